@@ -145,7 +145,9 @@ fn stage(
         return Stage::Failed(lost);
     }
     match &vm.run {
-        Run::Unplaced { why: Unplaced::Failed { generation, .. } } if *generation == wanted => {
+        Run::Unplaced { why: Unplaced::Failed { generation, .. } }
+            if *generation == wanted && !state.awaits_last_attempt(id, vm) =>
+        {
             Stage::Failed(describe_failure(state, vm, waiting.get(id), None))
         }
         Run::Unplaced { .. } => Stage::Placing(waiting.get(id).cloned()),

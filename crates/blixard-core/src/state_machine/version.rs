@@ -22,7 +22,7 @@ pub struct StateMachineVersion(pub u32);
 /// Increment `newest` for every change to how `apply` handles an entry that could already be in a log, and guard the
 /// change with [`ClusterState::machine_version`]. Raise `oldest` when the code for old versions is removed.
 pub const SUPPORTED_VERSIONS: SupportedVersions =
-    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V3 };
+    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V4 };
 
 /// An inclusive range of state machine versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,6 +60,9 @@ impl StateMachineVersion {
     /// Fences only VMs that can move, and adds pausing of failover, lease extensions, `onPartition = "replace"`, prompt
     /// rollback and the rotation of the certificate authority.
     pub const V3: Self = Self(3);
+
+    /// Rolls back a generation that its host cannot start after two attempts instead of five.
+    pub const V4: Self = Self(4);
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
     pub(crate) fn is_unnumbered(&self) -> bool {

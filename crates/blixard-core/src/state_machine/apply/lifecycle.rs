@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use blixard_types::{Epoch, NodeId, VmId};
 
 use super::fence::in_partition;
-use super::rollback::is_exhausted;
 use super::{ApplyContext, MembershipRejection, Rejection, Reporter};
 use crate::scheduler::{self, RefusalReason};
 use crate::state_machine::command::Outcome;
@@ -115,7 +114,6 @@ impl ClusterState {
             );
         }
         let is_task = self.vms.get(id).is_some_and(|vm| self.is_task(vm));
-        let version = self.machine_version;
         let vm = self.known_vm(id)?;
         let Run::Placed { node: host, epoch: at, phase } = &vm.run else {
             return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch });
@@ -182,7 +180,7 @@ impl ClusterState {
                     *count = count.saturating_add(1);
                     vm.failed_on.insert(node);
                 }
-                let exhausted = *generation == vm.target && is_exhausted(vm, host_failed, version);
+                let exhausted = *generation == vm.target && self.is_exhausted(id, host_failed);
                 let (at, generation) = (context.at, *generation);
                 let why = Unplaced::Failed { reason: cut(reason), at, generation, host_failed };
                 let outcome = self.end(id, epoch, why, context);

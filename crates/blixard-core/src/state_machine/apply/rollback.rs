@@ -7,23 +7,42 @@ use blixard_types::{GenerationNumber, VmId};
 
 use super::ApplyContext;
 use super::fence::runs_next;
-use crate::scheduler::FAILURES_MAX;
+use crate::scheduler::{BACKOFF_FIRST_MS, FAILURES_MAX};
 use crate::state_machine::command::Outcome;
 use crate::state_machine::state::{
-    ClusterState, EventKind, Generation, HealthHistory, InPartition, Rollback, Vm,
+    ClusterState, EventKind, Generation, HealthHistory, InPartition, Rollback, Run, Unplaced, Vm,
 };
 use crate::state_machine::version::StateMachineVersion;
 
-/// Whether the latest failure of a VM's target generation triggers a rollback.
-///
-/// A host reports a failed guest only once systemd has used up its restart burst, so one report is enough. A host
-/// failure may be transient and is retried first. It counts too, because the previous generation may need less of its
-/// host.
-pub(super) fn is_exhausted(vm: &Vm, host_failed: bool, version: StateMachineVersion) -> bool {
-    (!host_failed && version >= StateMachineVersion::V3) || vm.tries() >= FAILURES_MAX
-}
+/// Number of failed starts after which a host failure, such as a missing bridge, causes a rollback.
+const HOST_ATTEMPTS_MAX: u32 = 2;
 
 impl ClusterState {
+    /// Whether the latest failure of a VM's target generation triggers a rollback.
+    ///
+    /// A host reports a failed guest only once systemd has used up its restart burst, so one report is enough. A host
+    /// failure may be transient, so it is retried once, unless the delay would pass the health deadline. It counts too,
+    /// because the previous generation may need less of its host.
+    pub(super) fn is_exhausted(&self, id: &VmId, host_failed: bool) -> bool {
+        let Some(vm) = self.vms.get(id) else { return false };
+        let has_no_time =
+            self.target_spec(vm).is_some_and(|spec| spec.health.deadline_ms <= BACKOFF_FIRST_MS);
+        let is_prompt = if host_failed {
+            self.machine_version >= StateMachineVersion::V4
+                && (has_no_time || vm.tries() >= HOST_ATTEMPTS_MAX)
+        } else {
+            self.machine_version >= StateMachineVersion::V3
+        };
+        is_prompt || vm.tries() >= FAILURES_MAX
+    }
+
+    /// Whether a VM that its host could not start is rolled back if its next attempt fails too.
+    pub(crate) fn awaits_last_attempt(&self, id: &VmId, vm: &Vm) -> bool {
+        self.machine_version >= StateMachineVersion::V4
+            && matches!(vm.run, Run::Unplaced { why: Unplaced::Failed { host_failed: true, .. } })
+            && self.rollback_target(id, vm).is_some()
+    }
+
     /// Rolls a VM back, if possible, after its target generation has failed for `reason`. Returns `without` if there is
     /// no rollback.
     pub(super) fn roll_back(

@@ -364,3 +364,11 @@ fn version_3_log_matches_golden_digests() {
     let digests = made_of(log);
     insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-9Uorw23CZNyq4EXgOqvd1X5cYDZaiK9KilcXaWlzjLM=");
 }
+
+#[test]
+fn version_4_log_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V4 };
+    let log = [members(), vec![announce(1), announce(2)], instances(), troubles()].concat();
+    let digests = made_of(log);
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"V4DIGEST");
+}

@@ -41,6 +41,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let printed = check_rollback(host, Runner { script: "sleep 1; exit 3", spec, ..good }, 3)?;
     ensure!(printed.contains("before the health deadline"), "{printed}");
     ensure!(status::count_events(host, "failed")? == 1, "the slow crash loop used up its burst");
+
+    let spec =
+        r#"interfaces = [ { kind = "tap"; id = "vm-web"; mac = "02:00:00:00:00:01"; bridge = "absent"; } ];"#;
+    let printed = check_rollback(host, good.with_spec(spec), 4)?;
+    ensure!(printed.contains("absent"), "{printed}");
+    ensure!(status::count_events(host, "failed")? == 3, "the host failure was not retried exactly once");
     Ok(())
 }
 

@@ -139,20 +139,23 @@ fn version_2_rolls_back_after_five_failed_starts() {
 }
 
 #[test]
-fn generation_rolls_back_after_five_host_failures() {
-    let mut cluster = upgraded(spec(100), spec(100));
-    cluster.ok(report(1, "web", 1, VmReport::Stopped));
-    for epoch in 2..2 + u64::from(FAILURES_MAX) {
-        assert_eq!(target(&cluster), 2);
-        cluster.ok(place("web", 1, epoch));
-        let (generation, reason) = (GenerationNumber(2), "there is no bridge br1".to_owned());
-        cluster.ok(report(1, "web", epoch, VmReport::HostFailed { generation, reason }));
+fn host_failures_roll_back_by_the_health_deadline() {
+    let (old, new) = (StateMachineVersion::V3, StateMachineVersion::V4);
+    for (version, deadline_ms, attempts) in [(old, 5000, FAILURES_MAX), (new, 120_000, 2), (new, 5000, 1)] {
+        let mut second = spec(100);
+        second.health.deadline_ms = deadline_ms;
+        let mut cluster = upgraded(spec(100), second);
+        cluster.state.machine_version = version;
+        cluster.ok(report(1, "web", 1, VmReport::Stopped));
+        for epoch in 2..2 + u64::from(attempts) {
+            assert_eq!(target(&cluster), 2, "version {version}, deadline {deadline_ms}");
+            cluster.ok(place("web", 1, epoch));
+            let (generation, reason) = (GenerationNumber(2), "there is no bridge br1".to_owned());
+            cluster.ok(report(1, "web", epoch, VmReport::HostFailed { generation, reason }));
+        }
+        let after = (target(&cluster), cluster.vm("web").tries());
+        assert_eq!(after, (1, 0), "version {version}, deadline {deadline_ms}");
     }
-    assert_eq!(
-        (target(&cluster), cluster.vm("web").tries()),
-        (1, 0),
-        "the old generation starts without backoff"
-    );
 }
 
 #[test]
