@@ -147,6 +147,16 @@ impl<'a> Evaluation<'a> {
         let mut vms = match selection {
             Selection::All => self.together(None, progress).await?,
             Selection::Named(names) => self.wanted(None, names, progress).await?,
+            Selection::Mixed { named, configurations } => {
+                let mut vms = self.wanted(None, named, progress).await?;
+                for vm in self.wanted(Some(FlakeOutput::Configurations), configurations, progress).await? {
+                    // `#NAME` can select the same configuration.
+                    if !vms.contains(&vm) {
+                        vms.push(vm);
+                    }
+                }
+                vms
+            }
             Selection::Configurations(names) => {
                 self.wanted(Some(FlakeOutput::Configurations), names, progress).await?
             }

@@ -199,6 +199,13 @@ fn choose(vms: Vec<FakeVm>, selection: Selection) -> Result<Vec<FakeVm>, Evaluat
         Selection::All => return Ok(vms),
         Selection::Named(names) => (FlakeOutput::Microvms, names),
         Selection::Configurations(names) => (FlakeOutput::Configurations, names),
+        Selection::Mixed { named, configurations } => {
+            let mut chosen = choose(vms.clone(), Selection::Named(named))?;
+            chosen.extend(choose(vms, Selection::Configurations(configurations))?);
+            chosen.sort_by(|a, b| a.vm.attribute.cmp(&b.vm.attribute));
+            chosen.dedup_by(|a, b| a.vm == b.vm);
+            return Ok(chosen);
+        }
     };
     let is_of = |fake: &FakeVm| output == FlakeOutput::Microvms || fake.vm.output == output;
     let missing = |name: &&String| !vms.iter().any(|fake| is_of(fake) && fake.vm.attribute == **name);

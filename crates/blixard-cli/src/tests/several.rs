@@ -88,7 +88,7 @@ async fn more_vms_than_parallel_limit_keep_their_order() {
 #[tokio::test]
 async fn deploy_accepts_several_vms_of_one_flake() {
     let (daemon, nix) = (daemon(), FakeNix::new());
-    for references in [".#a ./other#b", ". .#a", ".#a .#nixosConfigurations.b"] {
+    for references in [".#a ./other#b", ". .#a"] {
         assert_eq!(blixard(&daemon.socket(), &nix.nix(), &format!("deploy {references}")).await.code, 2);
     }
     assert_eq!(blixard(&daemon.socket(), &nix.nix(), "deploy .#a #b .#a").await.code, 0);
@@ -96,14 +96,9 @@ async fn deploy_accepts_several_vms_of_one_flake() {
 }
 
 #[tokio::test]
-async fn mixed_references_error_gives_both_commands() {
-    let daemon = daemon();
-    insta::assert_snapshot!(daemon.blixard("deploy .#a .#nixosConfigurations.b .#c").await, @"
-    --- stderr
-    error: cannot combine `#NAME` with `#nixosConfigurations.NAME` in one deployment
-    hint: run `blixard deploy .#a .#c`, then `blixard deploy .#nixosConfigurations.b`
-    --- exit 2
-    ");
-    let ran = daemon.blixard("deploy .?dir=x#a .?dir=x#nixosConfigurations.b").await;
-    assert!(ran.err.contains("`blixard deploy '.?dir=x'#a`"), "{ran}");
+async fn deploy_accepts_vms_of_both_outputs() {
+    let (daemon, nix) = (daemon(), FakeNix::new());
+    let ran = blixard(&daemon.socket(), &nix.nix(), "deploy .#a .#nixosConfigurations.b .#c").await;
+    assert_eq!(ran.code, 0, "{ran}");
+    assert!(daemon.calls().contains(r#"deploy ["a", "c"]"#));
 }

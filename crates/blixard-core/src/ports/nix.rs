@@ -53,6 +53,8 @@ pub enum Selection {
     Named(Vec<String>),
     /// The flake's `nixosConfigurations.<name>` for each of these names, even if `blixard.microvmNix` does not list it.
     Configurations(Vec<String>),
+    /// The VMs of both [`Self::Named`] and [`Self::Configurations`].
+    Mixed { named: Vec<String>, configurations: Vec<String> },
 }
 
 /// The flake output that defines a VM.

@@ -181,7 +181,7 @@ fn order(request: DeployRequest, by: Option<Principal>) -> Result<DeployOrder, S
         (named, configurations) if named.is_empty() && configurations.is_empty() => Selection::All,
         (named, configurations) if configurations.is_empty() => Selection::Named(named),
         (named, configurations) if named.is_empty() => Selection::Configurations(configurations),
-        _ => return Err(Status::invalid_argument("attributes and configurations are mutually exclusive")),
+        (named, configurations) => Selection::Mixed { named, configurations },
     };
     if request.prune && selection != Selection::All {
         return Err(Status::invalid_argument("prune requires deploying the whole flake"));

@@ -54,6 +54,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         listed.console()?
     );
     host.run_ok(&["blixard", "deploy", &format!("{FLAKE}#listed")])?;
+    let both = [format!("{FLAKE}#listed"), format!("{FLAKE}#nixosConfigurations.web")];
+    let printed = host.run_ok(&["blixard", "deploy", "-o", "json", &both[0], &both[1]])?;
+    ensure!(printed.contains("/listed") && printed.contains("/web"), "{printed}");
 
     host.run_ok(&["blixard", "vm", "stop", "web"])?;
     ensure!(web.shutdowns()? == 1, "the guest was not asked to shut down: {}", web.console()?);

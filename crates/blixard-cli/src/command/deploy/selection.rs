@@ -34,25 +34,8 @@ impl Selected {
                 names.push(name);
             }
         }
-        // A `DeployRequest` holds only one of the two lists.
-        if !selected.attributes.is_empty() && !selected.configurations.is_empty() {
-            let message = "cannot combine `#NAME` with `#nixosConfigurations.NAME` in one deployment";
-            let first = command(flake, "", &selected.attributes);
-            let second = command(flake, "nixosConfigurations.", &selected.configurations);
-            return Err(
-                Failure::new(ErrorKind::Usage, message).hint(format!("run `{first}`, then `{second}`"))
-            );
-        }
         Ok(selected)
     }
-}
-
-/// The command that deploys `names`, quoted for a shell.
-fn command(flake: &str, prefix: &str, names: &[String]) -> String {
-    let is_plain = flake.chars().all(|c| c.is_ascii_alphanumeric() || "./:_-+@".contains(c));
-    let flake = if is_plain { flake.to_owned() } else { format!("'{}'", flake.replace('\'', r"'\''")) };
-    let references: Vec<String> = names.iter().map(|name| format!("{flake}#{prefix}{name}")).collect();
-    format!("blixard deploy {}", references.join(" "))
 }
 
 fn usage(message: String) -> Failure {

@@ -58,6 +58,12 @@ impl EvaluationKey {
             Selection::All => (0, &[][..]),
             Selection::Named(names) => (1, names.as_slice()),
             Selection::Configurations(names) => (2, names.as_slice()),
+            Selection::Mixed { named, configurations } => {
+                let first = Self::of(source, &Selection::Named(named.clone()), evaluator);
+                text.push(3);
+                text.extend(first.0.0);
+                (2, configurations.as_slice())
+            }
         };
         text.push(kind);
         // The evaluator sorts and deduplicates the names.
