@@ -6,9 +6,9 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::runners::{self, LOCAL_VOLUME, REPLACE, Runner};
-use super::{GUESTS, LIMIT, Trio, await_healthy, await_renewed, lease_of, status};
+use super::{GUESTS, LIMIT, Trio, await_healthy, await_ready, await_renewed, lease_of, status};
 use crate::fixture::{self, Fixture};
-use crate::host::Host;
+use crate::host::{Binaries, Host};
 use crate::release::Release;
 use crate::scenario::cluster::{Kind, await_equal_states, await_voters, bootstrap_config, config, token};
 use crate::scenario::guest::Guest;
@@ -17,7 +17,7 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "upgrade_from_released",
-    shows: "three nodes of the last release are upgraded one by one: no guest restarts, no data is lost, and the old CLI works",
+    shows: "four nodes of the last release are upgraded one by one: no guest restarts, no data is lost, and the old CLI works",
     needs: Needs::Release,
     run,
 };
@@ -31,7 +31,7 @@ const DATABASE: &str = "database";
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let release = Release::build(&context.workspace)?;
-    let hosts = released_cluster(context, &release)?;
+    let (hosts, old_host) = released_cluster(context, &release)?;
     let trio = Trio::watching(hosts.clone(), &[])?;
     let first = trio.host("n1")?;
     for fixture in [Fixture::ThreeGuests, Fixture::Volumes] {
@@ -77,6 +77,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     ensure!(leases()? == leases_before, "a lease expired during the upgrade");
     new_rules_are_on(&trio, first, hosts.len() - 1)?;
     trio.check_never_twice()?;
+    new_rules_wait_for_host(first, &hosts, &old_host, &binaries)?;
 
     // The new daemon stops a guest that the old one started, and starts it with its old disk.
     first.run_ok(&[OLD_CLI, "vm", "restart", VOLUME_GUEST])?;
@@ -130,8 +131,40 @@ fn new_rules_are_on(trio: &Trio, first: &Host, release: usize) -> anyhow::Result
     Ok(())
 }
 
-fn released_cluster(context: &mut Context, release: &Release) -> anyhow::Result<Vec<Host>> {
-    let hosts = context.test_cluster(3)?.hosts().to_vec();
+/// A host of the last release keeps fencing a VM with a local volume, although every server is upgraded.
+fn new_rules_wait_for_host(
+    first: &Host,
+    servers: &[Host],
+    old_host: &Host,
+    binaries: &Binaries,
+) -> anyhow::Result<()> {
+    const VM: &str = "on-old-host";
+    let deploy = |script| {
+        runners::deploy_on(
+            first,
+            servers,
+            old_host,
+            &[Runner { script, spec: LOCAL_VOLUME, ..Runner::sleeper(VM) }],
+        )
+    };
+    first.run_ok(&["blixard", "node", "uncordon", old_host.name()])?;
+    deploy("exec sleep infinity")?;
+    ensure!(!runners::is_unfenced(old_host, VM)?, "a VM runs unfenced on an old host");
+    let guest = Guest { host: old_host, name: VM };
+    let pid = guest.main_pid()?;
+    old_host.place_blixard(binaries, &config(old_host, Kind::Host))?;
+    old_host.run_ok(&["systemctl", "restart", "blixardd"])?;
+    await_renewed(std::slice::from_ref(old_host))?;
+    ensure!(guest.main_pid()? == pid, "the upgrade of the host restarted its VM");
+    deploy("echo upgraded; exec sleep infinity")?;
+    ensure!(runners::is_unfenced(old_host, VM)?, "the next generation is still fenced on the upgraded host");
+    Ok(())
+}
+
+/// Returns three nodes with all roles, and a cordoned node that is only a host.
+fn released_cluster(context: &mut Context, release: &Release) -> anyhow::Result<(Vec<Host>, Host)> {
+    let mut hosts = context.test_cluster(4)?.hosts().to_vec();
+    let host_only = hosts.pop().context("no hosts")?;
     let [first, others @ ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };
     release.install(first, &bootstrap_config(first, Kind::AllRoles))?;
     first.run_ok(&["blixard", "cluster", "init"])?;
@@ -140,10 +173,14 @@ fn released_cluster(context: &mut Context, release: &Release) -> anyhow::Result<
         release.install(other, &config(other, Kind::AllRoles))?;
     }
     await_voters(first, 3)?;
+    host_only.write("/etc/blixard/join", token(first, &[])?, 0o600)?;
+    release.install(&host_only, &config(&host_only, Kind::Host))?;
+    await_ready(first, &host_only)?;
+    first.run_ok(&["blixard", "node", "cordon", host_only.name()])?;
     for host in &hosts {
         host.copy_in(&release.cli(), OLD_CLI, 0o755)?;
     }
-    Ok(hosts)
+    Ok((hosts, host_only))
 }
 
 fn old_cli_json(host: &Host, arguments: &[&str]) -> anyhow::Result<Value> {
