@@ -6,11 +6,12 @@ use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::cluster::{Kind, bootstrap_config, config, join};
 use crate::scenario::{Context, Needs, Scenario};
+use crate::test_cluster::TestCluster;
 use crate::wait::{self, Seen};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "transfer_limits",
-    shows: "transfers obey the sender's and the receiver's rate limit",
+    shows: "transfers obey the sender's and the receiver's rate limit, and continue after a stall of 3 s",
     needs: Needs::Blixard,
     run,
 };
@@ -37,17 +38,56 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     restart_with(&host, &(config(&host, Kind::Runs) + &fetches))?;
     deploy(&builder, 2)?;
     check_throttled(&host, 2).context("with the receiver's limit")?;
+
+    restart_with(&host, &(config(&host, Kind::Runs) + &sends))?;
+    restart_with(&builder, &(bootstrap_config(&builder, Kind::Builds) + &sends))?;
+    stalled(context.last_cluster()?, &builder, &host)?;
     refused(&builder)
+}
+
+/// Deploys from `host`, and cuts its link in the middle of the flake's upload and of the closure's transfer.
+fn stalled(cluster: &TestCluster, builder: &Host, host: &Host) -> anyhow::Result<()> {
+    let flake = write_flake(host, 3)?;
+    host.shell(&format!("head -c {BYTES} /dev/urandom > {flake}/filler; git -C {flake} add filler || true"))?;
+    let received = |by: &Host| -> anyhow::Result<u64> {
+        Ok(by.run_ok(&["cat", "/sys/class/net/host0/statistics/rx_bytes"])?.trim().parse()?)
+    };
+    let receivers = [(builder, received(builder)?), (host, received(host)?)];
+    let cut = format!("ip link set {0} down; sleep 3; ip link set {0} up", host.wire());
+    std::thread::scope(|scope| {
+        let deployment = scope.spawn(|| host.run_ok(&["blixard", "deploy", "--take-over", &flake]));
+        for (receiver, before) in receivers {
+            wait::until("half of the data to arrive", crate::scenario::cluster::LIMIT, || {
+                let bytes = received(receiver)? - before;
+                Ok(if bytes > BYTES / 2 { Seen::Done(()) } else { Seen::Instead(format!("{bytes} bytes")) })
+            })?;
+            cluster.on_the_bridge(&["sh", "-ec", &cut])?;
+        }
+        deployment.join().map_err(|_| anyhow::anyhow!("the deployment's thread panicked"))?
+    })?;
+    for (receiver, before) in receivers {
+        let bytes = received(receiver)? - before;
+        ensure!(
+            bytes < BYTES * 3 / 2,
+            "{} received {bytes} bytes, so the transfer began again",
+            receiver.name()
+        );
+    }
+    Ok(())
 }
 
 /// Deploys a generation whose runner has `BYTES` bytes of new data.
 fn deploy(builder: &Host, generation: u64) -> anyhow::Result<()> {
+    builder.run_ok(&["blixard", "deploy", &write_flake(builder, generation)?]).map(drop)
+}
+
+fn write_flake(builder: &Host, generation: u64) -> anyhow::Result<String> {
     let flake = fixture::prepare(builder, Fixture::Sleepers(1))?;
     let filler = format!("head -c {BYTES} /dev/urandom > $out/share/filler-{generation}");
     builder.shell(&format!(
         "sed -i 's|mkdir -p $out/bin|&; mkdir -p $out/share; {filler}; mkdir -p $out/bin|' {flake}/flake.nix"
     ))?;
-    builder.run_ok(&["blixard", "deploy", &flake]).map(drop)
+    Ok(flake)
 }
 
 /// Checks the duration that the daemon logged, because journald's timestamps can lag.
