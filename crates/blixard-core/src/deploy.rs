@@ -1,4 +1,4 @@
-//! From an evaluated flake to a finished rollout: validation, dry runs and progress.
+//! The decisions of a deployment, from an evaluated flake to running VMs: validation, dry runs and progress.
 
 pub mod dry_run;
 pub mod microvm_nix;

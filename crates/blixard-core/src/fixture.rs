@@ -18,7 +18,7 @@ use crate::state_machine::state::{
 };
 use crate::state_machine::version::SUPPORTED_VERSIONS;
 
-/// The default platform of hosts and VMs.
+/// The default Nix platform of test hosts and test VMs.
 pub(crate) const SYSTEM: &str = "x86_64-linux";
 /// The flake that test VMs come from by default.
 pub(crate) const SOURCE: &str = "git+https://example.org/machines";
@@ -31,7 +31,7 @@ pub(crate) fn store_path(name: &str) -> StorePath {
     format!("/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-{name}").parse().unwrap()
 }
 
-/// A closure of one path, different for each name.
+/// A test Nix closure with a single store path, which differs for each name.
 pub(crate) fn closure(name: &str) -> ClosureRef {
     let path = store_path(name);
     let record = PathRecord {
@@ -68,7 +68,7 @@ pub(crate) fn facts(memory_mib: u64) -> NodeFacts {
     }
 }
 
-/// The ID of a node's daemon after its `start`-th start.
+/// The daemon ID that a test node has after its `start`-th start.
 pub(crate) fn daemon(node: u64, start: u64) -> DaemonId {
     DaemonId((u128::from(node) << 64 | u128::from(start)).to_be_bytes())
 }
@@ -114,7 +114,7 @@ pub(crate) fn report_of(node: u64, daemon: DaemonId, name: &str, epoch: u64, rep
     }
 }
 
-/// The next report sequence number of this test.
+/// The next sequence number for a host's VM report in this test.
 fn next() -> u64 {
     thread_local!(static SENT: std::cell::Cell<u64> = const { std::cell::Cell::new(0) });
     SENT.with(|sent| {
@@ -127,7 +127,7 @@ pub(crate) fn starting(generation: u64) -> VmReport {
     VmReport::Starting { generation: GenerationNumber(generation) }
 }
 
-/// Sets or clears the host for the standby copy of a VM.
+/// Builds the command that sets or clears a VM's standby host, which prefetches the VM's closure for failover.
 pub(crate) fn standby(name: &str, epoch: u64, node: Option<u64>) -> Command {
     let (vm, epoch, node) = (vm(name), Epoch(epoch), node.map(NodeId));
     Command::Placement(PlacementCommand::SetStandby { vm, epoch, node })
@@ -180,14 +180,14 @@ pub(crate) fn forget_volumes(name: &str, volume: Option<&str>) -> Command {
     Command::Volume(VolumeCommand::Forget { vm: vm(name), volume })
 }
 
-/// The first daemon of a node reports that it has deleted a volume.
+/// Builds the command with which a node's first daemon reports that it has deleted a volume.
 pub(crate) fn volume_gone(node: u64, name: &str, volume: &str, instance: u64) -> Command {
     report(node, name, instance, VmReport::VolumeGone { volume: volume.parse().unwrap() })
 }
 
 const AUTHORITY: LeaderStamp = LeaderStamp { incarnation: Incarnation(1), term: 1 };
 
-/// The leader declares a host lost.
+/// Builds the command with which the leader declares a host lost.
 pub(crate) fn lost(node: u64) -> Command {
     Command::Fence(FenceCommand::NodeLost { node: NodeId(node), stamp: AUTHORITY })
 }
@@ -218,19 +218,19 @@ pub(crate) fn session(node: u64, start: u64, facts: NodeFacts) -> Command {
     }
 }
 
-/// A state with an implicit log. Each command gets the next position and a unique request ID.
+/// A cluster state for tests, without a real Raft log. Each command gets the next log position and a unique request ID.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Cluster {
     pub(crate) state: ClusterState,
     pub(crate) index: u64,
-    /// The time stamped on the next commands.
+    /// The timestamp that the next test commands get.
     pub(crate) at: UnixMillis,
     /// The caller that the next test commands are attributed to.
     pub(crate) by: Option<Principal>,
 }
 
 impl Cluster {
-    /// An initialised cluster with these hosts (ID and memory), each with a session of its first daemon.
+    /// Creates an initialised test cluster with these hosts (ID and memory), each with a connected daemon.
     pub(crate) fn with_hosts(hosts: &[(u64, u64)]) -> Self {
         let mut cluster = Self::default();
         cluster.ok(Command::InitCluster {
@@ -269,13 +269,13 @@ impl Cluster {
         self.state.apply(&envelope, position)
     }
 
-    /// Applies a command that must be accepted.
+    /// Applies a command to the test cluster, and panics if it is rejected.
     #[track_caller]
     pub(crate) fn ok(&mut self, command: Command) -> Outcome {
         self.apply(command).unwrap_or_else(|refused| panic!("refused: {refused}"))
     }
 
-    /// Applies a standby change, and then the standby host's report of success or failure.
+    /// Sets a VM's standby host, and then applies that host's report that it prefetched the VM's closure, or failed to.
     pub(crate) fn copy(&mut self, change: &StandbyChange, last_error: Option<&str>) {
         let StandbyChange { vm, epoch, node } = change.clone();
         self.ok(Command::Placement(PlacementCommand::SetStandby { vm: vm.clone(), epoch, node }));
@@ -284,7 +284,7 @@ impl Cluster {
         self.ok(report(standby.node.0, &name, standby.epoch.0, copied(target, last_error)));
     }
 
-    /// Deploys one VM with this runner and spec.
+    /// Deploys one test VM with this spec. `runner` names the VM's closure.
     #[track_caller]
     pub(crate) fn deploy(&mut self, name: &str, runner: &str, spec: Spec) -> Outcome {
         self.ok(deploy(vec![definition(name, runner, spec)]))

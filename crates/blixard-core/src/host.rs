@@ -1,4 +1,5 @@
-//! What a host does with its assignments: the reconcile plan, and the units, shares and images that it needs.
+//! What a host does with the VMs assigned to it: the plan that reconciles them with the running units, and the systemd
+//! units, shares and disk images that they need.
 
 pub mod exit;
 pub mod images;

@@ -1,4 +1,5 @@
-//! Ports: narrow traits with boxed futures, one for each external system.
+//! Ports: the traits through which the core reaches external systems, one narrow trait with boxed futures for each
+//! system.
 //!
 //! An adapter crate implements each port, `blixard-fakes` has a fake that passes the same contract tests, and
 //! `blixardd` wires them together. Implementations make no decisions.

@@ -35,13 +35,14 @@ pub use reason::{HostRefusal, REFUSALS_SHOWN, RefusalReason, WaitingOn};
 use requirements::Requirement;
 pub use score::Points;
 
-/// Delay before a failed service is placed again. It doubles with each consecutive failure. Tasks set their own.
+/// Delay before a failed service VM is placed again. It doubles with each consecutive failure. A task's spec sets its
+/// own delay.
 pub const BACKOFF_FIRST_MS: u64 = 10_000;
 /// Maximum delay before a failed VM is placed again.
 pub const BACKOFF_MAX_MS: u64 = 300_000;
 /// Maximum difference between the clocks of successive leaders, unless one of them is wrong.
 const CLOCKS_DIFFER_MS: u64 = 10_000;
-/// Number of consecutive failures after which a service waits for an operator.
+/// Number of consecutive failures after which a service VM is not retried until an operator starts or redeploys it.
 pub const FAILURES_MAX: u32 = 5;
 
 /// The placements to make now, and why the other VMs are pending.
@@ -75,13 +76,13 @@ pub(crate) fn admits(node: &Node) -> Result<(), RefusalReason> {
     filter::admits(node)
 }
 
-/// Whether this VM may return to a cordoned host, which otherwise accepts no VMs.
+/// Whether this VM may return to its previous host although that host is cordoned, and so accepts no new VMs.
 pub(crate) fn takes_back(id: NodeId, node: &Node, vm: &Vm) -> bool {
     filter::takes_back(id, node, vm)
 }
 
 /// Checks that a host meets the requirements of a VM's target generation, except capacity. `apply` uses this to verify
-/// the planner's choice.
+/// the host that the scheduler chose.
 pub(crate) fn meets(state: &ClusterState, vm: &Vm, node: &Node) -> Result<(), RefusalReason> {
     let target = vm.target_generation().zip(state.target_spec(vm));
     target.map_or(Ok(()), |(generation, spec)| suits(node, &generation.system, spec))
@@ -94,7 +95,7 @@ pub(crate) fn suits(node: &Node, system: &str, spec: &Spec) -> Result<(), Refusa
 
 /// How a failed VM is retried.
 pub(crate) struct RetryPolicy {
-    /// Number of consecutive failures after which the VM waits for an operator.
+    /// Number of consecutive failures after which the VM is not retried until an operator starts or redeploys it.
     pub(crate) attempts: u32,
     /// The delay before the first retry of a failed VM. It doubles with each failure.
     first_ms: u64,
@@ -120,7 +121,8 @@ fn backoff(state: &ClusterState, vm: &Vm, now: UnixMillis) -> Option<WaitingOn> 
         return None;
     }
     let RetryPolicy { attempts, first_ms } = retry_policy(state, vm);
-    // A host failure may clear at any time, so it is retried without an operator.
+    // A failure that is the host's fault, such as a full disk, may clear at any time, so the VM is retried without an
+    // operator.
     if failures >= attempts && !host_failed {
         return Some(WaitingOn::Operator { failures });
     }

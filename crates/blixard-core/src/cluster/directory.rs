@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::state_machine::state::{ClusterState, Node, PeerStatus, Role, Roles};
 
-/// A snapshot of the nodes of a cluster.
+/// The list of a cluster's nodes at one moment, as kept by a node without a copy of the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Directory {
     pub nodes: BTreeMap<NodeId, Listed>,
     /// The highest node ID ever issued.
     pub highest_node: NodeId,
-    /// The highest certificate serial ever issued.
+    /// The highest serial number ever issued for a node's TLS certificate.
     pub highest_serial: CertificateSerial,
 }
 
@@ -29,7 +29,7 @@ pub struct Listed {
     pub roles: Roles,
     /// The address that other nodes connect to. `None` if no node needs to connect.
     pub address: Option<NodeAddress>,
-    /// The node's valid certificates, oldest first.
+    /// The serial numbers of the node's valid TLS certificates, oldest first.
     pub certificates: VecDeque<CertificateSerial>,
 }
 
@@ -50,7 +50,7 @@ impl Directory {
         Self { nodes, highest_node, highest_serial }
     }
 
-    /// The status of a peer that presents this certificate.
+    /// Whether a peer that presents this node ID and certificate serial is a current member of the cluster.
     #[must_use]
     pub fn raft_status(&self, node: NodeId, serial: CertificateSerial) -> PeerStatus {
         let certificates = self.nodes.get(&node).map(|node| &node.certificates);

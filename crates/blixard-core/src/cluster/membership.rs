@@ -20,17 +20,17 @@ use crate::state_machine::state::{ClusterState, Departure, Node, Role};
 pub const VOTERS_MAX: usize = 5;
 /// Maximum lag, in log entries, at which a learner can be promoted.
 pub const CAUGHT_UP_ENTRIES: u64 = 256;
-/// A member that has not responded for this long counts as unhealthy.
+/// A Raft member that has not responded to the leader for this long counts as unhealthy.
 pub const HEALTHY_WITHIN_MS: u64 = 3_000;
-/// A voter that has not responded for this long is replaced, if a learner is eligible.
+/// A Raft voter that has not responded for this long is replaced, if a learner (non-voting member) can be promoted.
 pub const REPLACED_AFTER_MS: u64 = 30_000;
 
 /// The Raft group as its leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
     pub leader: NodeId,
-    /// How long the Raft leader has led. For a member that has never responded to it, this is the only known bound on
-    /// the downtime.
+    /// How long the Raft leader has been the leader. For a member that has never responded to this leader, that is the
+    /// only known bound on the member's downtime.
     pub led_ms: u64,
     pub members: Vec<Progress>,
     /// Whether a membership change is in progress.
@@ -40,7 +40,7 @@ pub struct Group {
 /// The next membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipStep {
-    /// Add a learner, or update a member's name or address.
+    /// Add a learner (non-voting member) to the Raft group, or update a member's name or address.
     Add { node: NodeId, name: NodeName, address: NodeAddress },
     /// Make exactly these members the Raft voters.
     Voters(BTreeSet<NodeId>),
@@ -48,7 +48,7 @@ pub enum MembershipStep {
     HandOver { to: NodeId },
     /// Remove a non-voting member from the Raft group.
     Expel { node: NodeId },
-    /// Delete a departing node from the state once it has left the group.
+    /// Delete a node that is being removed from the cluster state, once the node has left the Raft group.
     Forget { node: NodeId },
 }
 
@@ -118,7 +118,7 @@ impl View<'_> {
         self.group.members.iter().filter(|one| is_voter(one)).map(|one| one.member.node).collect()
     }
 
-    /// Whether a member must leave the group: it is being removed, was removed, or is no longer a server.
+    /// Whether a member must leave the Raft group: it is being removed, was removed, or is no longer a server.
     fn must_leave(&self, node: NodeId) -> bool {
         self.state
             .nodes
@@ -143,8 +143,8 @@ impl View<'_> {
         answer.count() > voters.len() / 2
     }
 
-    /// Picks an odd number of voters, in this order: the leader, healthy voters, briefly unresponsive voters, eligible
-    /// learners, and voters that have been unresponsive for long.
+    /// Picks an odd number of Raft voters, in this order of preference: the leader, healthy voters, briefly
+    /// unresponsive voters, eligible learners, and voters that have been unresponsive for long.
     fn wanted_voters(&self) -> BTreeSet<NodeId> {
         let mut pool: Vec<(u8, NodeId)> =
             self.group.members.iter().filter_map(|one| Some((self.rank(one)?, one.member.node))).collect();

@@ -13,7 +13,7 @@ use crate::ports::UnixMillis;
 use crate::state_machine::command::{Command, Envelope, FenceCommand, MembershipCommand};
 use crate::state_machine::state::{ClusterState, Deletion, Node, Role, SourceId, Vm};
 
-/// 2020-01-01, in minutes since 1970.
+/// The date 2020-01-01, in minutes since 1970. Incarnation numbers that are derived from the time count from this date.
 const EPOCH_MINUTES: u64 = 26_297_280;
 
 /// The effects of a recovery on the cluster state.
@@ -29,40 +29,42 @@ pub struct Recovery {
     pub cut_off: Vec<NodeName>,
     /// Number of placed VMs that will be rescheduled.
     pub placed: usize,
-    /// No VM is placed for this long after the recovery.
+    /// No VM is placed for this long after the recovery, so that all earlier leases can expire.
     pub quarantine_ms: u64,
     /// Volumes on the nodes that the recovery excludes from the cluster. Their VMs wait for them.
     pub volumes: Vec<(VolumeId, NodeName)>,
     /// VMs that may keep running without a deadline, on the nodes that the recovery excludes.
     pub kept: Vec<(VmId, NodeName)>,
-    /// Excluded hosts that never confirmed a lease deadline. They block all placement.
+    /// The hosts that the recovery excludes and that never confirmed a lease deadline. Their VMs may still run, so no
+    /// VM is placed while such a host remains.
     pub unfenced: Vec<NodeName>,
-    /// The excluded nodes that the operator confirms to be off.
+    /// The nodes that the recovery excludes and that the operator confirms to be powered off.
     pub off: Vec<NodeOff>,
     /// The backup that the state comes from, or `None` for the server's own log.
     pub backup: Option<BackupSource>,
-    /// After a restore, the volumes that are recorded on the survivor.
+    /// After a restore from a backup, the volumes that the restored state records on this server.
     pub own_volumes: Vec<VolumeId>,
     /// The flakes that must be deployed again, with the VMs whose closures the survivor may lack.
     pub flakes: BTreeMap<SourceId, Vec<VmId>>,
 }
 
-/// A node that the operator confirms to be off.
+/// A node that the operator confirms to be powered off, during a recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeOff {
     pub node: NodeId,
     pub name: NodeName,
-    /// Whether the recovery removes the node. One that still has volumes or VMs stays listed.
+    /// Whether the recovery removes the powered-off node from the cluster. A node that still has volumes or VMs stays
+    /// listed.
     pub removed: bool,
 }
 
-/// A backup, and the machine that restores it.
+/// The backup that a cluster is restored from, and the machine that restores it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupSource {
     pub age_ms: u64,
-    /// The machine's configured name.
+    /// The node name in the configuration of the machine that restores the backup.
     pub name: NodeName,
-    /// Whether the backup has a node of that name.
+    /// Whether the backup contains a node with the same name as the restoring machine.
     pub replaces: bool,
 }
 
@@ -80,7 +82,8 @@ pub enum CannotRecover {
 }
 
 impl ClusterState {
-    /// Whether a recovery has excluded the node permanently. Any other node is a server or has a certificate.
+    /// Whether a recovery has excluded the node permanently. A node that was not excluded is a server or has a
+    /// certificate.
     pub fn is_cut_off(&self, node: &Node) -> bool {
         let has_no_access = node.certificates.is_empty() && !node.roles.contains(&Role::Server);
         has_no_access && node.session.is_none() && self.incarnation() > Incarnation(1)
@@ -122,7 +125,7 @@ pub fn plan(state: &ClusterState, survivor: NodeId, now: UnixMillis) -> Result<R
     })
 }
 
-/// Whether the state records a copy of the VM's target closure on the node.
+/// Whether the cluster state records that the node has the Nix closure of the generation that the VM should run.
 fn has_closure(node: NodeId, vm: &Vm) -> bool {
     let built = vm.target_generation().is_some_and(|target| target.builder == Some(node));
     let runs = vm.run.host() == Some(node) && vm.run.generation() == Some(vm.target);
@@ -153,7 +156,8 @@ impl Recovery {
         Command::Fence(FenceCommand::BeginIncarnation { incarnation, survivor })
     }
 
-    /// All commands of the recovery, in order: [`Self::command`], and those for the nodes that are off.
+    /// All commands of the recovery, in order: [`Self::command`], and those for the nodes that the operator confirms to
+    /// be powered off.
     #[must_use]
     pub fn commands(&self) -> Vec<Command> {
         let lost = self.off.iter().map(|off| Command::Fence(FenceCommand::DeclareLost { node: off.node }));
@@ -176,9 +180,9 @@ impl Recovery {
                 self.off.push(NodeOff { node, name: name.clone(), removed: false });
             }
         }
-        // `apply` decides which nodes can be removed, so try the commands on a copy.
+        // Only `apply` knows which nodes can be removed, so try the removal commands on a copy of the cluster state.
         let (mut trial, mut request) = (state.clone(), 0_u128);
-        // A remembered request with the same ID would return its old outcome.
+        // Clear the copy's deduplication table, or an earlier request with the same ID would return its old outcome.
         trial.requests = crate::state_machine::state::RequestLog::default();
         let mut accepts = |command| {
             request += 1;

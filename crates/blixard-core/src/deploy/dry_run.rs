@@ -47,7 +47,7 @@ pub enum PlannedAction {
     Done,
 }
 
-/// What a deployment may take over, and the VMs that it prunes.
+/// Options of a deployment's dry run: whether it may take over VMs from other flakes, and which VMs it deletes.
 #[derive(Clone, Copy)]
 pub struct DryRunOptions<'a> {
     pub take_over: TakeOver,
@@ -68,7 +68,8 @@ pub fn preview(
     vms: Vec<ValidatedVm>,
     now: UnixMillis,
 ) -> Result<Vec<VmPreview>, Rejection> {
-    // Placeholder IDs. No request is sent with them, and the copy of the state is discarded.
+    // Placeholder request and deployment IDs for the dry run. No request is sent with them, and the copy of the state
+    // is discarded.
     let (request, deployment) = (RequestId([0xff; 16]), DeploymentId([0xff; 16]));
     let vms = vms.into_iter().map(|vm| definition(state, vm)).collect();
     let command = Command::Deploy(Deploy {
@@ -82,7 +83,7 @@ pub fn preview(
     let mut position = state.applied;
     position.index += 1;
     let mut after = state.clone();
-    // A dry run builds nothing, so there is no signature to check.
+    // A dry run builds nothing and has no builder signature, so remove the nodes' signing keys to skip that check.
     after.nodes.values_mut().for_each(|node| node.key = None);
     let outcome = after.apply(&Envelope { request, at: now, by: None, command }, position)?;
     let deployed = match outcome {
@@ -100,10 +101,10 @@ pub fn preview(
 pub enum Absence {
     /// The flake no longer defines the VM.
     Gone,
-    /// A configuration of the flake has the VM's name, or declared the VM in `microvm.vms`. It may have been deployed
-    /// that way.
+    /// The flake has a `nixosConfigurations` entry with the VM's name, or one that declared the VM in `microvm.vms`.
+    /// The VM may have been deployed from that entry.
     Configuration,
-    /// The VM may come from a configuration, but the flake's configurations could not be listed.
+    /// The VM may come from the flake's `nixosConfigurations`, but those could not be listed.
     Unknown,
 }
 
@@ -170,8 +171,8 @@ pub fn check_machine(
     Ok(())
 }
 
-/// Returns the node that deployed the VM from this path and the node that deploys now, if they differ. A node that has
-/// left the cluster is ignored, because it may be the same machine after rejoining.
+/// Returns the node that deployed a VM from a flake at this local path and the node that deploys now, if they differ. A
+/// node that has left the cluster is ignored, because it may be the same machine after rejoining.
 fn other_machine(
     state: &ClusterState,
     vm: &Vm,
@@ -184,7 +185,8 @@ fn other_machine(
     (differ && state.nodes.contains_key(&theirs)).then_some((theirs, ours))
 }
 
-/// The closure of an unbuilt runner is unknown. A placeholder that differs from the current closure is enough.
+/// Builds the VM definition for a dry run. The VM is not built, so its closure is unknown, and a placeholder that
+/// differs from the current closure stands in for it.
 fn definition(state: &ClusterState, vm: ValidatedVm) -> VmDefinition {
     let ValidatedVm { vm, drv, out, system, spec } = vm;
     let present = state.vms.get(&vm).and_then(Vm::target_generation).map(|generation| &generation.closure);

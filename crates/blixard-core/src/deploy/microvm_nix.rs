@@ -11,21 +11,21 @@ pub const LABEL_DECLARED_IN: &str = "blixard/declared-in";
 /// The JSON key that marks a spec as converted from microvm.nix options. It is not part of the schema.
 const MARKER: &str = "microvmNix";
 
-/// Removes the marker from a converted spec, and returns the options that the conversion refused. Returns `None` if
-/// the spec was not converted.
+/// Removes the marker from a spec that was converted from microvm.nix options, and returns the options that the
+/// conversion refused. Returns `None` if the spec was not converted.
 pub(crate) fn take_refusals(spec: &mut Value) -> Option<Vec<String>> {
     let marker = spec.as_object_mut()?.remove(MARKER)?;
     let refusals = marker.get("refusals").and_then(Value::as_array).into_iter().flatten();
     Some(refusals.filter_map(Value::as_str).map(str::to_owned).collect())
 }
 
-/// The host in whose `microvm.vms` the guest is declared.
+/// The `nixosConfigurations` entry in whose `microvm.vms` a microvm.nix guest is declared.
 pub(crate) fn declaring_host(spec: &Value) -> Option<String> {
     Some(spec.get("labels")?.get(LABEL_DECLARED_IN)?.as_str()?.to_owned())
 }
 
-/// Describes a problem with a key of a converted spec: the option, the problem, and the fix where the problem does
-/// not imply it.
+/// Describes a problem with a key of a spec that was converted from microvm.nix options: the option, the problem, and
+/// the fix where the problem does not imply it.
 pub(crate) fn describe(key: &str, problem: &str) -> String {
     let (head, field) = key.split_once('.').unwrap_or((key, ""));
     let list = head.split_once('[').map_or(head, |(list, _)| list);

@@ -6,9 +6,9 @@ use crate::deploy::validate::ValidatedVm;
 use crate::state_machine::state::ClusterState;
 use crate::state_machine::version::StateMachineVersion;
 
-/// Replaces `auto` with `stop`, the former default, while some server does not know `auto`, and in each VM that would
-/// otherwise be unchanged. So an upgrade restarts no VM, and `auto` takes effect with the VM's next generation. Returns
-/// whether any spec was altered.
+/// Replaces `placement.onPartition = "auto"` with `stop`, the former default, while some server does not know `auto`,
+/// and in each VM that would otherwise be unchanged. So an upgrade restarts no VM, and `auto` takes effect with the
+/// VM's next generation. Returns whether any spec was altered.
 pub fn keep_former_default(state: &ClusterState, vms: &mut [ValidatedVm]) -> bool {
     let mut altered = false;
     for vm in vms.iter_mut().filter(|vm| vm.spec.placement.on_partition == OnPartition::Auto) {

@@ -24,7 +24,7 @@ pub enum Stage {
     Checking(NodeId),
     /// The VM runs on this host and is healthy.
     Healthy(NodeId),
-    /// A task is running. The deployment does not wait for its result.
+    /// A task (a VM that runs to completion) is running. The deployment does not wait for its result.
     Runs(NodeId),
     /// A task (a VM that runs to completion) has finished successfully.
     Succeeded,
@@ -56,7 +56,7 @@ impl Stage {
     }
 }
 
-/// Returns the stage of each VM of a deployment. `waiting` is the scheduler's latest result.
+/// Returns the rollout stage of each VM of a deployment. `waiting` is the scheduler's latest result.
 ///
 /// A VM that was rolled back passes through the stages of its earlier generation, and then fails.
 #[must_use]
@@ -72,7 +72,7 @@ pub fn stages(
     vms.iter().map(|deployed| (deployed.vm.clone(), stage(deployed))).collect()
 }
 
-/// The rollback of a deployed generation, if any, and the generation that replaces it.
+/// If the deployed generation of a VM was rolled back, returns that rollback and the generation that replaces it.
 #[must_use]
 pub fn rollback_of<'a>(
     state: &'a ClusterState,
@@ -83,8 +83,8 @@ pub fn rollback_of<'a>(
     Some((rollback, vm.target))
 }
 
-/// If the deployed generation was rolled back, turns the final stage of the earlier generation into a failure that
-/// reports the rollback. Other stages are unchanged.
+/// If a VM's deployed generation was rolled back, turns the final rollout stage of the earlier generation into a
+/// failure that reports the rollback. Other stages are unchanged.
 #[must_use]
 pub fn after_rollback(state: &ClusterState, deployed: &DeployedVm, stage: Stage) -> Stage {
     let Some((rollback, target)) = rollback_of(state, deployed).filter(|_| stage.is_final()) else {
@@ -92,7 +92,7 @@ pub fn after_rollback(state: &ClusterState, deployed: &DeployedVm, stage: Stage)
     };
     let summary = rollback.told(target);
     Stage::Failed(match stage {
-        // The summary may end with console output.
+        // Continue on a new line, because the rollback summary may end with the guest's console output.
         Stage::Failed(reason) => {
             format!("{}\ngeneration {target} is not healthy either: {reason}", summary.trim_end())
         }

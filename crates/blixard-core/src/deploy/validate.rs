@@ -38,15 +38,15 @@ pub struct ValidatedVm {
 pub struct ValidationError {
     /// The flake output that defines the VM.
     pub output: FlakeOutput,
-    /// The attribute in that output, or in the host's `microvm.vms`.
+    /// The VM's attribute name in its flake output, or in the `microvm.vms` of the configuration that declares it.
     pub attribute: String,
-    /// The configuration that declares the VM in its `microvm.vms`.
+    /// The `nixosConfigurations` entry that declares the VM in its `microvm.vms`, if any.
     pub host: Option<String>,
     pub problem: ValidationProblem,
 }
 
 impl ValidationError {
-    /// Where to read more about the problem.
+    /// The documentation file that explains this validation problem.
     #[must_use]
     pub const fn hint(&self) -> &'static str {
         match self.problem {
@@ -67,7 +67,7 @@ impl ValidationError {
     }
 }
 
-/// The attribute set that contains a VM.
+/// The path of the flake's attribute set that contains a VM, for error messages.
 fn parent_of(output: FlakeOutput, host: Option<&str>) -> String {
     match host {
         Some(host) => format!("{}.{}: microvm.vms", output.name(), shown(host)),
@@ -75,7 +75,7 @@ fn parent_of(output: FlakeOutput, host: Option<&str>) -> String {
     }
 }
 
-/// Prefixes the problem with its key as written in the flake. A problem with the whole spec has no key.
+/// Prefixes a spec error with its key as written in the flake. A problem with the whole spec has no key.
 fn of_spec(error: &SpecError) -> String {
     match error.key.as_str() {
         "spec" => format!("blixard: {}", error.problem),
@@ -112,7 +112,7 @@ pub enum ValidationProblem {
         /// The name of the unsupported feature, as a plural noun for the error message.
         what: &'static str,
     },
-    /// The spec exceeds [`SPEC_MAX_BYTES`].
+    /// The VM's spec is larger than [`SPEC_MAX_BYTES`].
     #[error("blixard.{key}: the spec is too large: {whole} bytes, of which {size} are in this key; the limit \
          is {limit}", limit = SPEC_MAX_BYTES)]
     TooLarge {
@@ -143,7 +143,7 @@ pub enum ValidationProblem {
 }
 
 impl ValidationProblem {
-    /// The same problem in the terms of microvm.nix, for a spec that was converted from its options.
+    /// Rewords this validation problem in the terms of microvm.nix, for a spec that was converted from its options.
     fn into_microvm_option(self) -> Self {
         let (key, problem) = match &self {
             Self::Spec(error) => (error.key.as_str(), error.problem.to_string()),
@@ -196,7 +196,8 @@ pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<ValidatedVm>, Vec<Valida
     if problems.is_empty() { Ok(admitted) } else { Err(problems) }
 }
 
-/// The IDs and claims of the VMs validated so far, each with the attribute that defines it.
+/// The VM IDs and exclusive resources (such as MAC addresses) of the VMs validated so far, each with the flake
+/// attribute that defines it.
 #[derive(Debug, Default)]
 struct Seen {
     vms: BTreeMap<VmId, String>,
@@ -245,7 +246,8 @@ fn admit_spec(json: &Value) -> Result<Spec, Vec<ValidationProblem>> {
     if problems.is_empty() { Ok(spec) } else { Err(problems) }
 }
 
-/// The size limit is not part of spec parsing, because existing logs may contain larger specs.
+/// Reports a spec that exceeds the size limit. This check is not part of spec parsing, because existing Raft logs may
+/// contain larger specs.
 fn too_large(json: &Value) -> Option<ValidationProblem> {
     let size = |value: &Value| value.to_string().len();
     let whole = size(json);
@@ -280,7 +282,8 @@ pub fn is_supported(hypervisor: Hypervisor) -> bool {
     hypervisor != Hypervisor::Crosvm
 }
 
-/// With 9p the hypervisor serves the directory itself, and its sandbox hides the host's home and temporary directories.
+/// Whether the hypervisor's sandbox hides a shared directory. With 9p the hypervisor serves the directory itself, and
+/// its sandbox hides the host's home and temporary directories.
 fn is_hidden(share: &Share) -> bool {
     let is_below = |hidden: &str| Path::new(&share.source).starts_with(hidden);
     share.protocol == ShareProtocol::NineP && HIDDEN.into_iter().any(is_below)

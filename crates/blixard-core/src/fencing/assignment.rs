@@ -1,4 +1,5 @@
-//! The content of a grant: the complete set of VMs that a host may run, and the data that it must keep.
+//! The content of a grant (the leader's reply to a host's heartbeat): the complete set of VMs that a host may run, and
+//! the data that it must keep.
 //!
 //! The [`Index`] finds the VMs that may concern a host. The assignments themselves are read from the state.
 
@@ -20,13 +21,14 @@ pub use standby::{StandbyCopy, WantedClosure};
 pub struct AssignmentSet {
     /// The VMs placed on the host.
     pub assignments: BTreeMap<VmId, Assignment>,
-    /// The generations whose GC roots the host keeps, whether or not they run.
+    /// The VM generations whose closures the host protects from garbage collection, whether or not they run.
     pub retained: BTreeMap<VmId, BTreeSet<GenerationNumber>>,
-    /// The standby copies that the host keeps for VMs that run elsewhere.
+    /// The standby copies: closures that the host keeps for VMs that run elsewhere, so that they can fail over quickly.
     pub copies: BTreeMap<VmId, StandbyCopy>,
-    /// The VMs whose files the host must delete, each with its last epoch, which has ended.
+    /// The deleted VMs whose files the host must remove, each with the epoch (placement number) of its last placement.
     pub discarded: BTreeMap<VmId, Epoch>,
-    /// The volumes that the host must delete, each with the epoch that identifies its instance.
+    /// The volumes that the host must delete. Each has the epoch (placement number) in which it was created, which
+    /// distinguishes it from later volumes with the same name.
     pub deleted_volumes: BTreeMap<VmId, BTreeMap<VolumeName, Epoch>>,
 }
 
@@ -54,18 +56,19 @@ pub struct Assignment {
 pub enum Intent {
     /// Run the VM.
     Run(Box<RunIntent>),
-    /// Stop the VM and report that, which ends the epoch.
+    /// Stop the VM and report the stop, which ends this placement of the VM.
     Stop,
     /// Stop the VM immediately, without a graceful shutdown.
     Kill,
-    /// A newer server sent an intent that this version cannot decode. No server sends this variant itself.
+    /// A newer server sent an instruction for the VM that this version of Blixard cannot decode. No server sends this
+    /// variant itself.
     Unreadable(Unreadable),
 }
 
-/// The known parts of an intent that could not be decoded.
+/// The parts that could be read of a leader's instruction for a VM, when the rest could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unreadable {
-    /// The generation to run, if that much could be decoded.
+    /// The VM generation to run, if that part of the leader's instruction could be decoded.
     pub generation: Option<GenerationNumber>,
     /// Why the host cannot decode the VM's assignment.
     pub reason: String,
@@ -80,13 +83,13 @@ pub struct RunIntent {
     pub spec: Spec,
     /// The nodes to fetch the closure from, ordered by how likely they are to have it.
     pub sources: Vec<NodeId>,
-    /// The local volumes. Each is on this host already, or must be created there.
+    /// The VM's local volumes. Each is on this host already, or must be created there.
     pub volumes: BTreeMap<VolumeName, VolumeInstance>,
 }
 
 impl RunIntent {
-    /// Returns this run with its effective account: the one in the spec, or else `own`, the VM's dedicated account on
-    /// its host. Units, taps and images belong to `spec.account` of the result.
+    /// Returns these run instructions with the Unix account that the VM will use: the one in the spec, or else `own`,
+    /// the VM's dedicated account on its host. Units, taps and images belong to `spec.account` of the result.
     #[must_use]
     pub fn under(&self, own: Account) -> Self {
         let mut run = self.clone();
@@ -98,9 +101,11 @@ impl RunIntent {
 /// Identifies one instance of a volume. A volume that is created again under the same name is a new instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VolumeInstance {
-    /// The epoch for which this instance of the volume was created or reserved.
+    /// The epoch (placement number) for which the volume was created or reserved. It distinguishes this volume from
+    /// others with the same name.
     pub epoch: Epoch,
-    /// Whether the volume's disk image was created. If so, a missing image is an error and is not created again.
+    /// Whether the volume's disk image was already created. If so, a missing image is an error and is not created
+    /// again.
     pub made: Creation,
 }
 
@@ -111,14 +116,14 @@ pub fn assignments_of(state: &ClusterState, host: NodeId) -> AssignmentSet {
 }
 
 impl Index {
-    /// The assignments of a host. `state` must be the state that the index last followed.
+    /// The VMs that a host must run or stop. `state` must be the cluster state that this index was last updated from.
     #[must_use]
     pub fn assignments(&self, state: &ClusterState, host: NodeId) -> AssignmentSet {
         let mut set = AssignmentSet::default();
         for id in self.vms_of(host) {
             let mut deleted = BTreeMap::new();
-            // Several instances of a volume may share a name, all but one of them abandoned. They are deleted one at a
-            // time.
+            // A VM may have several disk images with the same volume name, all but one of them abandoned. They are
+            // deleted one at a time.
             for (name, image) in state.images_of(id) {
                 if image.disposition == VolumeDisposition::Delete && image.node == host {
                     deleted.entry(name.clone()).or_insert(image.instance);
@@ -185,7 +190,7 @@ impl Index {
 }
 
 fn volumes(state: &ClusterState, id: &VmId, spec: &Spec) -> BTreeMap<VolumeName, VolumeInstance> {
-    // An image whose creation may have started may also be missing. In that case it must be created.
+    // If the creation of a disk image was interrupted, the image may be missing, and the host must then create it.
     let made =
         |record: &Volume| if record.made == Creation::Begun { Creation::Reserved } else { record.made };
     let instance = |record: &Volume| VolumeInstance { epoch: record.instance, made: made(record) };

@@ -19,7 +19,7 @@ pub enum Reachability {
 /// A reason not to declare a host lost.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Objection {
-    /// The host is not powered off.
+    /// The host still responds, so it is not powered off.
     #[error(
         "the host is still reachable, so its VMs would be killed when its lease expires instead of being shut \
          down"
@@ -31,7 +31,7 @@ pub enum Objection {
         /// Number of VMs on the host.
         vms: usize,
     },
-    /// The host has no lease deadline, so nothing stops its VMs.
+    /// The host's lease has no deadline, so nothing stops its VMs.
     #[error("the host's lease never expires, so its VMs will run twice unless it is powered off")]
     NoLease,
     /// These VMs keep running when their host is cut off from the cluster.
@@ -44,15 +44,16 @@ fn names(vms: &[VmId]) -> String {
 }
 
 impl Objection {
-    /// Whether the operator must override this objection. The others also apply to a host that is powered off, so they
-    /// are only warnings.
+    /// Whether this objection blocks declaring the host lost unless the operator overrides it. Other objections also
+    /// apply to a host that is powered off, so they are only warnings.
     #[must_use]
     pub fn forbids(&self) -> bool {
         matches!(self, Self::StillReachable | Self::OnlyHost { .. })
     }
 }
 
-/// All objections to declaring a node lost. A node that is already lost has at most the one about VMs that keep running.
+/// All objections to declaring a node lost. For a node that is already lost, the only possible objection is that some
+/// of its VMs may keep running.
 #[must_use]
 pub fn objections(state: &ClusterState, id: NodeId, answers: Reachability) -> Vec<Objection> {
     let Some(node) = state.nodes.get(&id).filter(|node| node.fence != Fence::None) else {

@@ -12,7 +12,8 @@ use crate::fencing::LeaseTimings;
 use crate::fencing::assignment::AssignmentSet;
 use crate::ports::BootMillis;
 
-/// Maximum number of outstanding heartbeats. A reply to an older one would be too late anyway.
+/// Maximum number of a host's heartbeats that may await a reply. A reply to an older heartbeat would be too late
+/// anyway.
 const HEARTBEATS_OPEN: usize = 256;
 
 /// A host's periodic request to the leader, which renews its lease and returns the VMs that it must run.
@@ -27,8 +28,8 @@ pub struct Heartbeat {
     pub running: Vec<RunningVm>,
     /// The cluster incarnation and state revision of the newest VM assignments that the host holds.
     pub holds: Option<(Incarnation, Revision)>,
-    /// Revision of the grant whose deadline the lease watchdog enforces for all fenced VMs on this host. `None` if
-    /// there is no such grant.
+    /// The state revision of the heartbeat reply whose lease deadline the lease watchdog enforces for all lease-bound
+    /// VMs on this host. `None` if there is no such reply.
     pub fenced_by: Option<Revision>,
     /// Whether the daemon is about to stop, and requests an extended lease.
     pub stopping: bool,
@@ -68,7 +69,8 @@ pub struct HostTimings {
     pub heartbeat_ms: u64,
     /// The grace period (G): the time that the kernel may take to kill all VMs after the lease expires.
     pub grace_ms: u64,
-    /// The extended lease that the daemon can request before it stops. 0 if the cluster grants it none.
+    /// The duration of the longer lease that a host's daemon can request before a planned stop. 0 if the cluster grants
+    /// none.
     pub restart_lease_ms: u64,
 }
 
@@ -97,7 +99,7 @@ pub enum GrantContent {
 /// Why a host rejects a grant, the leader's reply to its heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GrantRefusal {
-    /// This daemon did not send the heartbeat, or has already received a reply to it.
+    /// The leader's reply is for a heartbeat that this daemon did not send, or that was already answered.
     #[error("the lease grant is for heartbeat {n}, but the latest heartbeat is {outstanding}")]
     OtherHeartbeat {
         n: u64,
@@ -120,17 +122,18 @@ pub enum LeaseDeadline {
     /// This daemon has not received a lease from the leader yet.
     #[default]
     Nothing,
-    /// The lease never expires, because this is the only host.
+    /// The lease never expires, because this is the cluster's only host.
     Endless,
     /// The lease expires at this instant, and the VMs that depend on it are killed.
     Until(BootMillis),
 }
 
-/// Decides which grants a host accepts, and tracks their deadline (lease rule R3).
+/// Decides which of the leader's heartbeat replies (grants) a host accepts, and tracks the resulting lease deadline
+/// (lease rule R3).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GrantGate {
     sent: u64,
-    /// Send times of the outstanding heartbeats, each read before the send started.
+    /// Send times of the heartbeats that await the leader's reply, each read before the send started.
     sent_at: BTreeMap<u64, BootMillis>,
     answered: u64,
     newest: Option<(Incarnation, Revision)>,

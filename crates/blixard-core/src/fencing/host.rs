@@ -21,7 +21,7 @@ use crate::host::unit::ENV_KEPT;
 use crate::ports::BootMillis;
 use crate::ports::units::ObservedUnit;
 
-/// The lease under which a VM may start.
+/// Which lease, if any, the host holds for starting VMs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum LeaseStatus {
     /// The lease watchdog process has not confirmed the host's current lease yet.
@@ -42,7 +42,7 @@ pub struct HostLease {
     term: LeaseDeadline,
 }
 
-/// The deadline to send to the lease watchdog, or `None` before the first grant.
+/// The deadline to send to the lease watchdog, or `None` before the leader has granted a lease.
 #[must_use]
 pub fn order(term: LeaseDeadline) -> Option<Until> {
     match term {
@@ -53,7 +53,7 @@ pub fn order(term: LeaseDeadline) -> Option<Until> {
 }
 
 impl HostLease {
-    /// The lease status at `now`. After the deadline it is always `NotYet`.
+    /// The status of the host's lease at `now`. After the lease deadline it is always `NotYet`.
     pub fn lease_status(&self, now: BootMillis) -> &LeaseStatus {
         if is_over(self.term, now) { &LeaseStatus::NotYet } else { &self.lease_status }
     }
@@ -71,8 +71,8 @@ impl HostLease {
         self.term = term;
     }
 
-    /// Records that the lease watchdog confirmed `order` under `lease`. Returns the previous lease if it differs, which
-    /// means that it has ended.
+    /// Records that the lease watchdog confirmed the deadline `order` under the lease name `lease`. Returns the
+    /// previous lease name if it differs, which means that the previous lease has ended.
     pub fn held(&mut self, order: Until, lease: LeaseName) -> Option<LeaseName> {
         let same_kind = matches!(
             (self.term, order),
@@ -85,8 +85,8 @@ impl HostLease {
         before
     }
 
-    /// Records that the lease watchdog failed to confirm the grant. VMs may then start only if the grant has no deadline
-    /// to enforce.
+    /// Records that the lease watchdog failed to confirm the host's latest lease. VMs may then start only if that lease
+    /// has no deadline to enforce.
     pub fn not_held(&mut self) {
         self.lease_status = match self.term {
             LeaseDeadline::Endless => LeaseStatus::Leaseless,
@@ -110,14 +110,15 @@ impl HostLease {
         units.values().all(bound) && !memories.iter().any(busy)
     }
 
-    /// Whether a unit belongs to an earlier lease, so that its run has ended regardless of the unit's state.
+    /// Whether a VM's systemd unit was started under an earlier lease of the host. Its run has then ended, whatever the
+    /// unit's state.
     pub fn has_ended(&self, unit: &ObservedUnit) -> bool {
         let other = |held: &LeaseName| lease_of(unit).is_some_and(|lease| *lease != held.0);
         !is_kept(unit) && self.last.as_ref().is_some_and(other)
     }
 
-    /// Whether an action is allowed at `now`. A VM that appears to have exited may have been killed with the lease.
-    /// That is only known once the next lease is held.
+    /// Whether the host's lease allows an action on a VM at `now`. A VM that appears to have exited may have been
+    /// killed when the lease expired, which is only known once the next lease is held.
     pub fn allows(&self, action: &Action, now: BootMillis) -> bool {
         let not_yet = *self.lease_status(now) == LeaseStatus::NotYet;
         match action {
@@ -126,7 +127,7 @@ impl HostLease {
             }
             Action::Stop(StopCause::Ended(ended))
             | Action::Shutdown { cause: StopCause::Ended(ended), .. } => !not_yet || ended.was_told(),
-            // None of these actions executes code of a VM. A fetch only writes to the Nix store.
+            // These actions need no lease, because none executes a VM's code. A fetch only writes to the Nix store.
             Action::Fetch { .. }
             | Action::Prepare { .. }
             | Action::CancelFetch

@@ -32,18 +32,19 @@ use crate::state_machine::state::{ClusterState, Fence, LeaderStamp, Node, Presen
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderLeases {
     stamp: LeaderStamp,
-    /// Heartbeat timeouts run from this instant at the earliest: the start of the leadership, or the last tick that
-    /// was late or had no quorum.
+    /// Heartbeat timeouts count from this instant at the earliest: the start of the leadership, or the last periodic
+    /// check that ran late or had no quorum.
     from: BootMillis,
     ticked: BootMillis,
-    /// When the latest quorum round succeeded.
+    /// When a majority of the servers last confirmed this server's leadership.
     quorum_at: BootMillis,
     extensions: Extensions,
-    /// Per host, when the newest heartbeat that may have been answered was received.
+    /// For each host, when the leader received the newest heartbeat that it may have answered with a lease.
     answered: BTreeMap<NodeId, BootMillis>,
-    /// When each host became subject to the heartbeat timeout.
+    /// When the leader began to apply the heartbeat timeout to each host.
     watched: BTreeMap<NodeId, BootMillis>,
-    /// Hosts for which `NodeLost` was proposed. It may be in the log even though no outcome has arrived.
+    /// The hosts that this leader has proposed to mark as lost (`NodeLost`). The command may be in the log even though
+    /// no outcome has arrived.
     declaring_lost: BTreeSet<NodeId>,
     /// The revision of the pending change of the lease timings, and when this leader first saw that change.
     pending_change: Option<(Revision, BootMillis)>,
@@ -64,14 +65,14 @@ pub enum GrantDenied {
     /// The node is unknown, or this daemon has no open session on it.
     #[error("the session on node {node} belongs to another daemon")]
     StaleSession { node: NodeId },
-    /// The host is lost, and `NodeBack` is not in the log yet.
+    /// The host is marked as lost, and the command that readmits it (`NodeBack`) is not in the Raft log yet.
     #[error("node {node} is lost and has not rejoined yet")]
     Lost { node: NodeId },
     /// An operator declared the node lost.
     #[error("node {node} was declared lost")]
     DeclaredLost { node: NodeId },
     /// The cluster was recovered or restored. No lease is renewed until all earlier leases have expired.
-    #[error("waiting for the leases from before the recovery or restore to expire")]
+    #[error("no lease is granted until the leases from before the recovery or restore have expired")]
     Quarantine,
     /// The leader has proposed to mark the node as lost, and the command is not applied yet.
     #[error("node {node} is being declared lost")]
@@ -82,7 +83,7 @@ pub enum GrantDenied {
 pub type Duty = FenceCommand;
 
 impl LeaderLeases {
-    /// Starts tracking heartbeat timeouts for a leadership whose first entry has been applied locally.
+    /// Starts tracking the hosts' heartbeat timeouts, once this new leader has applied the first log entry of its term.
     #[must_use]
     pub fn begin(stamp: LeaderStamp, now: BootMillis) -> Self {
         Self {
@@ -112,20 +113,23 @@ impl LeaderLeases {
         self.trust = trust;
     }
 
-    /// Records that a quorum round has just succeeded. Heartbeat timeouts advance only while rounds do (lease rule R13).
+    /// Records that a majority of the servers has just confirmed the leadership. Heartbeat timeouts advance only while
+    /// such confirmations succeed (lease rule R13).
     pub fn quorum_confirmed(&mut self, now: BootMillis) {
         self.quorum_at = self.quorum_at.max(now);
     }
 
-    /// Whether the leader must start a quorum round of its own, because no heartbeat has caused one recently.
+    /// Whether the leader must ask a majority of the servers to confirm its leadership, because no heartbeat has caused
+    /// such a check recently.
     #[must_use]
     pub fn needs_quorum_round(&self, state: &ClusterState, now: BootMillis) -> bool {
         let timings = &state.fencing.timings;
         now.since(self.quorum_at).saturating_add(timings.tick_ms) > timings.lease_ms / 4
     }
 
-    /// Decides whether to grant a heartbeat that was received at `received`. `state` must include the read index of a
-    /// quorum round that started after that. Returns the lease duration, or `None` for no deadline.
+    /// Decides whether to renew a host's lease in reply to a heartbeat that was received at `received`. `state` must
+    /// include the read index of a quorum round that started after that. Returns the lease duration, or `None` for no
+    /// deadline.
     ///
     /// # Errors
     /// Fails if the host may not get a grant now. The caller must then send none.
@@ -184,8 +188,8 @@ impl LeaderLeases {
         armed.then_some(FenceCommand::FenceArmed { node, daemon, held })
     }
 
-    /// Checks the timeouts and returns the commands to propose. A host for which `NodeLost` is returned gets no grants
-    /// until [`Self::node_lost_resolved`] is called.
+    /// Checks the hosts' heartbeat timeouts and returns the Raft commands to propose. A host for which `NodeLost` is
+    /// returned gets no lease until [`Self::node_lost_resolved`] is called.
     pub fn tick(&mut self, state: &ClusterState, now: BootMillis) -> Vec<Duty> {
         let late = now.since(self.ticked) > state.fencing.timings.lease_ms / 2;
         let has_quorum = now.since(self.quorum_at) <= state.fencing.timings.lease_ms / 2;
@@ -219,7 +223,7 @@ impl LeaderLeases {
         duties
     }
 
-    /// Records that the `NodeLost` proposal for this node was applied or rejected.
+    /// Records that the leader's proposal to mark this node as lost (`NodeLost`) was applied or rejected.
     pub fn node_lost_resolved(&mut self, node: NodeId) {
         self.declaring_lost.remove(&node);
     }
@@ -229,7 +233,8 @@ impl LeaderLeases {
         now.since(answered.max(watched).max(self.from))
     }
 
-    /// Commits a timing change or ends a quarantine, once this leader has waited for all earlier leases to expire.
+    /// Commits a change of the lease timings, or allows VM placement again after a recovery, once this leader has
+    /// waited for all earlier leases to expire.
     fn expired_waits(&mut self, state: &ClusterState, now: BootMillis) -> Vec<Duty> {
         let (fencing, from, stamp) = (&state.fencing, self.from, self.stamp);
         let waited = |since: BootMillis| now.since(since.max(from));
@@ -257,7 +262,7 @@ fn can_be_lost(host: &Node) -> bool {
     }
 }
 
-/// The host that sent a heartbeat, if the sender is the daemon with the open session.
+/// Looks up the host that sent a heartbeat, provided that the sender is the host's current daemon.
 fn reporter(state: &ClusterState, node: NodeId, daemon: DaemonId) -> Option<&Node> {
     let open = |host: &&Node| host.session.as_ref().is_some_and(|session| session.daemon == daemon);
     state.nodes.get(&node).filter(open)

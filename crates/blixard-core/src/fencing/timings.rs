@@ -1,13 +1,13 @@
-//! Lease timings, and the inequalities that make them safe.
+//! Lease timings, and the inequalities between them that keep a VM from running on two hosts at once.
 
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// Maximum clock rate error, as one part in this many (ρ = 0.01).
+/// The maximum clock drift that leases tolerate, as one part in this many: 100 means 1 % (ρ = 0.01).
 pub const CLOCK_RATE_ERROR: u64 = 100;
 
-/// The round-trip time between two nodes that the timings tolerate.
+/// The round-trip time between two nodes that the lease timings tolerate.
 pub const ROUND_TRIP_MS: u64 = 50;
 
 /// The longest stall of a daemon that the lease timings tolerate.
@@ -19,11 +19,11 @@ const RECONNECT_MS: u64 = 2 * ROUND_TRIP_MS + PAUSE_MS;
 /// The time that the leader's reply to a heartbeat, including its quorum round, may take on a busy node.
 const ANSWER_MS: u64 = 300;
 
-/// Minimum grace period (G) for killing VMs after a lease expires. In `fence_under_load`, the kernel and PID 1 took at
-/// most 123 ms after the lease watchdog died. A stopped watchdog is killed 50 ms after its deadline.
+/// Minimum grace period (G) for killing VMs after a lease expires. In the test `fence_under_load`, the kernel and PID 1
+/// took at most 123 ms after the lease watchdog died. A stopped watchdog is killed 50 ms after its deadline.
 pub const LEAST_GRACE_MS: u64 = 200;
 
-/// Maximum for any configured timing: one day.
+/// Maximum for any configured lease timing: one day.
 const LONGEST_MS: u64 = 86_400_000;
 
 /// The default lease of a host whose daemon is stopped on purpose, as in an upgrade.
@@ -38,11 +38,11 @@ pub const RESTART_LEASE_MAX_MS: u64 = 3_600_000;
 pub struct LeaseTimings {
     /// Interval between two heartbeats of a host.
     pub heartbeat_ms: u64,
-    /// L: the lease duration, counted from when the heartbeat was sent.
+    /// The lease duration (L), counted from when the heartbeat was sent.
     pub lease_ms: u64,
     /// The grace period (G): the time that the kernel may take to kill all VMs after the lease expires.
     pub grace_ms: u64,
-    /// W: the time without a heartbeat after which a host is declared lost.
+    /// The heartbeat timeout (W): the time without a heartbeat after which a host is declared lost.
     #[serde(rename = "silenceMs")]
     pub heartbeat_timeout_ms: u64,
     /// How often the leader checks the hosts' heartbeat timeouts. Also the margin for rounding.
@@ -108,7 +108,7 @@ impl FromStr for Profile {
     }
 }
 
-/// An unknown profile name.
+/// A name that is not one of the lease profiles `fast`, `default` and `relaxed`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown lease profile {0:?}; expected fast, default or relaxed")]
 pub struct UnknownProfile(String);
@@ -123,10 +123,11 @@ impl Default for LeaseTimings {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum TimingsError {
-    /// A timing is too small, or longer than a day. `name` is part of the stored text, so it must not change.
+    /// A lease timing is too small, or longer than a day. `name` is part of an error text in the replicated state, so
+    /// it must not change.
     #[error("{name} is {ms} ms, but must be between {least_ms} and {LONGEST_MS} ms")]
     OutOfRange { name: &'static str, ms: u64, least_ms: u64 },
-    /// A host could be declared lost while its VMs still run.
+    /// With these lease timings, a host could be declared lost while its VMs still run.
     #[error(
         "the heartbeat timeout of {heartbeat_timeout_ms} ms must be at least {least_ms} ms: a lease of \
          {lease_ms} ms and a grace period of {grace_ms} ms can last {lasts_ms} ms with 1 % clock drift, \
@@ -140,7 +141,8 @@ pub enum TimingsError {
         tick_ms: u64,
         least_ms: u64,
     },
-    /// A lease could expire on a healthy host. This message is also the stored text, so it must not change.
+    /// With these lease timings, the lease of a healthy host could expire. This message is also stored in the
+    /// replicated state, so it must not change.
     #[error(
         "a lease of {lease_ms} ms is too short for a heartbeat every {heartbeat_ms} ms: two heartbeats, an election \
          of {election_ms} ms, two round trips of {ROUND_TRIP_MS} ms and a pause of {PAUSE_MS} ms take {least_ms} ms"
@@ -149,7 +151,8 @@ pub enum TimingsError {
 }
 
 impl TimingsError {
-    /// The text that `apply` stores in `Rejection::LeaseTimings`. It is part of the state digest and must not change.
+    /// The text that `apply` stores in `Rejection::LeaseTimings`. The text is part of the replicated state, whose hash
+    /// the servers compare, so it must not change.
     pub(crate) fn stored_text(&self) -> String {
         match self {
             Self::OutOfRange { name, ms, least_ms } => {
@@ -168,8 +171,8 @@ impl TimingsError {
 }
 
 impl LeaseTimings {
-    /// How long VMs may still run after their heartbeat was sent, measured by a fast clock while the host's clock is
-    /// slow: (L + G)(1 + ρ)/(1 − ρ), rounded up.
+    /// The longest time that a host's VMs may run after the host sent a heartbeat: the lease (L) plus the grace period
+    /// (G), with the worst clock drift (ρ). That is (L + G)(1 + ρ)/(1 − ρ), rounded up.
     #[must_use]
     pub const fn lasts_ms(&self) -> u64 {
         let most = self.lease_ms.saturating_add(self.grace_ms);
@@ -226,9 +229,9 @@ impl LeaseTimings {
     }
 }
 
-/// How long a host waits for a grant before it drops the stream, in milliseconds. The peer may be powered off, which
-/// produces no error. The timeout allows two more heartbeats, but leaves time to reconnect within the lease, which runs
-/// from the previous heartbeat.
+/// How long a host waits for the reply to a heartbeat before it drops its stream to the leader, in milliseconds. The
+/// leader may be powered off, which produces no error. The timeout allows two more heartbeats, but leaves time to
+/// reconnect within the lease, which runs from the previous heartbeat.
 #[must_use]
 pub fn timeout_ms(heartbeat_ms: u64, lease_ms: Option<u64>) -> u64 {
     let left = lease_ms.unwrap_or(u64::MAX).saturating_sub(heartbeat_ms).saturating_sub(RECONNECT_MS);

@@ -9,10 +9,11 @@ use crate::ports::UnixMillis;
 use crate::scheduler::{WaitingOn, retry_policy};
 use crate::state_machine::state::{ClusterState, Run, Unplaced, Vm};
 
-/// Begins the reason of a process that exited. It is stored in logs and parsed, so it must not change.
+/// The prefix of the failure reason of a VM whose process exited. It is stored in Raft logs and parsed, so it must not
+/// change.
 const EXITED: &str = "exited with status ";
 
-/// Separates a reason from the last lines of the guest's console.
+/// The text between a VM's failure reason and the last lines of the guest's console.
 pub const CONSOLE_TAIL: &str = "; last console output:\n";
 /// The text that older hosts put between a VM's failure reason and its last console lines.
 const OLD_CONSOLE_TAIL: &str = "; its console said last:\n";
@@ -70,7 +71,7 @@ pub fn describe_failure(
         None => return reason.clone(),
         Some(WaitingOn::Backoff { failures, until }) => {
             let seconds = until.0.saturating_sub(now.unwrap_or(*at).0).div_ceil(1000);
-            // Host failures are retried without limit.
+            // A start that failed because of the host, such as a full disk, is retried without limit.
             if *host_failed {
                 format!("attempt {failures}, next in {seconds}s")
             } else {
@@ -120,7 +121,7 @@ mod tests {
             texts[0],
             "exited with status 3 (attempt 1 of 5, next in 10s); last console output:\nboom"
         );
-        assert!(texts[4].starts_with("exited with status 3 (failed 5 times in a row;"), "{texts:?}");
+        assert!(texts[4].starts_with("exited with status 3 (the VM failed 5 times in a row;"), "{texts:?}");
         assert!(texts[4].ends_with("output:\nboom"), "{texts:?}");
         assert_eq!(cluster.vm("web").exit_status(), Some(3));
     }

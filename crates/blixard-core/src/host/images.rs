@@ -1,4 +1,4 @@
-//! Maps a spec to the volume images that its runner opens on this host.
+//! Maps a VM's spec to the disk images that the VM opens on this host.
 
 use blixard_types::spec::{Volume, VolumeKind};
 use blixard_types::{Epoch, VolumeName};
@@ -10,7 +10,7 @@ use crate::ports::volumes::{ImageOrigin, VolumeImage};
 /// Why a volume of a VM has no image on this host.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoImage {
-    /// The leader's assignment does not specify which instance of this local volume to use.
+    /// The leader did not specify which disk image to use for this local volume, of those that have had its name.
     #[error("the leader's assignment does not specify which instance of volume {0} to use")]
     NotGranted(VolumeName),
     /// The shared volume is not in this host's configuration.
@@ -49,7 +49,7 @@ fn image(
     Ok(VolumeImage { name, image, size_mib, origin, fs_type, label })
 }
 
-/// The paths of shared volumes, which the runner may write to in addition to its own directories.
+/// The paths of a VM's shared volumes, which the VM's process may write to in addition to its own directories.
 #[must_use]
 pub fn shared_paths(run: &RunIntent, layout: &HostLayout) -> Vec<String> {
     let shared = run.spec.volumes_of(VolumeKind::Shared);

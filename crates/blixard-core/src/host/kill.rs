@@ -13,11 +13,11 @@ use crate::state_machine::state::{EventKind, Run, Unplaced, Vm};
 /// The placeholder generation number in a host's report about a VM that was told to stop.
 pub(crate) const TOLD_TO_STOP: GenerationNumber = GenerationNumber(0);
 
-/// The prefix of the stop reason that a host reports for a killed guest. Events have no generation, so only this tells
-/// a kill from a failure. It is stored in logs and must not change.
+/// The prefix of the stop reason that a host reports for a killed guest. Events have no generation, so only this prefix
+/// distinguishes a kill from a failure. It is stored in Raft logs and must not change.
 const PREFIX: &str = "killed without a clean shutdown: ";
 
-/// The reason to report for a guest that was killed for this cause.
+/// The stop reason that a host reports for a guest that it killed for this cause.
 fn reason(cause: &str) -> String {
     format!("{PREFIX}{cause}")
 }
@@ -36,7 +36,7 @@ impl StopCause {
 }
 
 impl Vm {
-    /// Why the guest was killed, if the VM is on no host and its last stop ended that way.
+    /// Why the guest was killed, if the VM has no host and its last stop was a kill.
     #[must_use]
     pub fn kill_reason(&self) -> Option<&str> {
         match &self.run {
@@ -47,7 +47,7 @@ impl Vm {
 }
 
 impl EventKind {
-    /// Why the guest was killed, if this event is a stop that ended that way.
+    /// Why the guest was killed, if this event records a stop that was a kill.
     #[must_use]
     pub fn kill_reason(&self) -> Option<&str> {
         match self {

@@ -21,13 +21,14 @@ pub struct HostLayout {
     pub bridge: Option<String>,
     /// Path of `blixard-lease`. It executes each VM's program, provided that the VM may still start.
     pub lease_program: String,
-    /// Directory of the epoch tombstones. It survives a daemon restart, but not a reboot.
+    /// Directory of the epoch tombstones: files that record each VM's last ended placement, to prevent a late start. It
+    /// survives a daemon restart, but not a reboot.
     pub epochs_dir: String,
     /// Paths of the shared volumes on this host.
     pub shared: BTreeMap<VolumeName, String>,
-    /// Which host directories VMs may share.
+    /// Which host directories may be shared with guests.
     pub sharing: Sharing,
-    /// Path of virtiofsd. `sharing` records whether it exists.
+    /// Path of virtiofsd, the server for virtiofs shares. The field `sharing` records whether it is installed.
     pub virtiofsd: String,
     /// Directory of VM credentials, with one subdirectory per tenant.
     pub credentials_dir: String,
@@ -57,7 +58,7 @@ impl HostLayout {
         format!("{}/vms", self.state_dir)
     }
 
-    /// The working directory of a VM's runner.
+    /// The VM's state directory, which is the working directory of its hypervisor.
     pub fn vm_state_dir(&self, vm: &VmId) -> String {
         format!("{}/{}/{}", self.vms_dir(), vm.tenant(), vm.name())
     }

@@ -28,7 +28,7 @@ use health::{Health, health};
 pub use prepare::{Preparation, Prepared};
 pub use work::Work;
 
-/// A daemon's in-memory state of a VM. It is lost when the daemon exits, and it never causes a start.
+/// What a host's daemon remembers about one VM. This is lost when the daemon exits, and never causes a VM to start.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct VmMemory {
     /// The operation that the host is currently performing on the VM.
@@ -40,7 +40,7 @@ pub struct VmMemory {
     /// The last observed exit of the hypervisor. systemd unloads a service that has used up its restarts, so the status
     /// is only visible while a restart is pending.
     pub last_exit: Option<(Epoch, ProcessExit)>,
-    /// The hypervisor's current period of uninterrupted activity.
+    /// The period since which the VM's hypervisor has run without interruption.
     pub active: Option<ActiveSpell>,
     /// The latest result of the VM's health checks.
     pub checks: Checks,
@@ -48,7 +48,7 @@ pub struct VmMemory {
     pub fenced: Option<Epoch>,
     /// The VM's last epoch (placement number), once its files have been deleted.
     pub discarded: Option<Epoch>,
-    /// The volume instances that were deleted.
+    /// The VM's volumes that this daemon has deleted, each with the epoch (placement number) in which it was created.
     pub deleted: BTreeSet<(VolumeName, Epoch)>,
     /// The VM's epoch and generation whose closure was missing from the Nix store when the host tried to start it.
     pub lacking: Option<(Epoch, GenerationNumber)>,
@@ -75,11 +75,11 @@ pub struct Started {
     pub at: BootMillis,
 }
 
-/// A run that has ended. None of its processes is left.
+/// A run of a VM that has ended on this host. None of its processes is left.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ended {
     pub epoch: Epoch,
-    /// The generation that ran, or 0 if the run was stopped on request.
+    /// The VM generation that ran, or 0 if the VM was stopped on request.
     pub generation: GenerationNumber,
     pub exit: Exit,
     pub reason: String,
@@ -131,7 +131,7 @@ impl Ended {
         Self::told(epoch, "ended before the daemon started")
     }
 
-    /// Whether the run was stopped by the servers or by the expiry of the host's lease.
+    /// Whether the VM's run was stopped by the servers or by the expiry of the host's lease.
     #[must_use]
     pub fn was_told(&self) -> bool {
         self.generation == TOLD_TO_STOP
@@ -175,16 +175,17 @@ pub enum Checks {
 /// The next action for one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Fetch the VM's closure from other nodes, and add a GC root.
+    /// Fetch the VM's closure from other nodes, and protect it with a Nix GC root.
     Fetch { epoch: Epoch, run: Box<RunIntent> },
     /// Cancel the fetch of the VM's closure.
     CancelFetch,
-    /// Prefetch and root a closure while the VM keeps running, on its previous generation or on another host.
+    /// Prefetch a VM's closure and protect it with a GC root, while the VM keeps running, on its previous generation or
+    /// on another host.
     Prepare {
         epoch: Epoch,
         /// The closure to prefetch, because the VM may run it next.
         wanted: Box<WantedClosure>,
-        /// Whether to fetch missing paths. Set once their absence has been reported.
+        /// Whether to download the closure's missing store paths. Set once the host has reported that they are missing.
         fetch: bool,
     },
     /// Verify the VM's closure, give it a GC root, and start the VM's systemd unit.
@@ -195,14 +196,14 @@ pub enum Action {
     Stop(StopCause),
     /// Ask the guest to shut down, wait up to its stop timeout, then stop the unit.
     Shutdown { ask: Box<GracefulStop>, cause: StopCause },
-    /// Run the health checks.
+    /// Run the VM's health checks.
     Probe(Box<RunIntent>),
     /// Delete the files of a VM that is being deleted.
     Discard {
         /// The last epoch (placement number) of the VM whose files are deleted.
         epoch: Epoch,
     },
-    /// Delete a volume instance.
+    /// Delete the disk image of one of the VM's volumes.
     DeleteVolume {
         volume: VolumeName,
         /// The epoch (placement number) in which the volume was created, which identifies this instance of it.
@@ -217,7 +218,7 @@ pub enum Action {
 pub enum StopCause {
     /// The VM is not assigned to this host.
     Orphan,
-    /// The unit belongs to a placement of the VM that has ended.
+    /// The systemd unit belongs to a placement of the VM that has ended.
     Withdrawn,
     /// The unit must be replaced, because another generation or placement of the VM should run.
     Replaced,
@@ -228,7 +229,7 @@ pub enum StopCause {
 /// The next step for every VM.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HostPlan {
-    /// At most one action per VM.
+    /// The next action for each VM that needs one.
     pub actions: BTreeMap<VmId, Action>,
     /// The VMs whose closure prefetch is obsolete and must be cancelled.
     pub obsolete: BTreeSet<VmId>,
@@ -295,7 +296,7 @@ enum Step {
     Wait(Option<BootMillis>),
 }
 
-/// Plans the deletion of a VM's files. Only called when the VM has no process and cannot get one.
+/// Plans the deletion of a VM's files. Only called when the VM has no process and cannot be started.
 fn discard(epoch: Epoch, memory: &VmMemory) -> Step {
     if memory.discarded == Some(epoch) {
         report(memory, epoch, VmReport::FilesGone, None)
@@ -332,8 +333,8 @@ fn step(
         return unit.map_or(Step::Wait(None), |_| Step::Do(Action::Stop(StopCause::Orphan)));
     };
     let epoch = assignment.epoch;
-    // Once this daemon has recorded the end of a VM's run, it may have reported that, and the next epoch may run
-    // elsewhere. So the epoch has ended permanently, even if an older grant still assigns the VM.
+    // Once this daemon has recorded the end of a VM's run, it may have reported that end, and the VM may already run on
+    // another host. So this placement never starts again, even if an older reply from the leader still assigns the VM.
     let ended = memory.ended.as_ref().filter(|ended| ended.epoch == epoch);
     match (&assignment.intent, unit, ended) {
         (_, Some(_), Some(_)) => Step::Do(Action::Stop(StopCause::Withdrawn)),
@@ -358,8 +359,8 @@ fn step(
     }
 }
 
-/// Stops a VM, gracefully if the run belongs to the current epoch. A run of another epoch is killed immediately,
-/// because its successor may already run elsewhere.
+/// Stops a VM, gracefully if its unit belongs to the current placement (epoch). A unit from another placement is killed
+/// immediately, because the VM may already run elsewhere.
 fn stop(epoch: Epoch, unit: Option<&ObservedUnit>, cause: StopCause) -> Action {
     match unit.filter(|unit| unit.epoch == Some(epoch)).and_then(graceful_stop) {
         Some(ask) => Action::Shutdown { ask: Box::new(ask), cause },
@@ -367,7 +368,8 @@ fn stop(epoch: Epoch, unit: Option<&ObservedUnit>, cause: StopCause) -> Action {
     }
 }
 
-/// The VM should run but has no unit: it was never started here, or its unit is gone.
+/// Plans the next step for a VM that should run but has no systemd unit: it was never started here, or its unit is
+/// gone.
 fn absent(epoch: Epoch, run: &RunIntent, memory: &VmMemory) -> Step {
     let ours = |started: Started| started.epoch == epoch && started.generation == run.generation;
     if memory.running.is_some_and(ours) {
@@ -405,7 +407,7 @@ fn present(epoch: Epoch, run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory
     }
 }
 
-/// Decides the next step for a VM whose run at this epoch is ending or has ended.
+/// Decides the next step for a VM whose run in this placement (epoch) is ending or has ended.
 fn down(epoch: Epoch, generation: GenerationNumber, unit: &ObservedUnit) -> Step {
     let ended = match &unit.state {
         UnitState::Ended { result } => {
@@ -433,7 +435,8 @@ fn report(memory: &VmMemory, epoch: Epoch, report: VmReport, again: Option<BootM
     if known { Step::Wait(again) } else { Step::Do(Action::Report { epoch, report }) }
 }
 
-/// The generations whose GC roots the host may remove: those neither retained nor running.
+/// The VM generations whose GC roots the host may remove: those that are not running and that the leader has not told
+/// it to keep.
 #[must_use]
 pub fn stale_generations(
     rooted: &BTreeSet<(VmId, GenerationNumber)>,
@@ -446,7 +449,8 @@ pub fn stale_generations(
         let mut kept = granted.retained.get(vm).into_iter().chain(copied);
         let retained = kept.any(|kept| kept.contains(generation));
         let runs = units.get(vm).is_some_and(|unit| unit.generation.is_none_or(|runs| runs == *generation));
-        // An operation in flight may need a different generation than the unit's.
+        // Keep the GC roots of a VM with an operation in progress, which may need another generation than the running
+        // one.
         retained || runs || memory.get(vm).is_some_and(VmMemory::is_busy)
     };
     rooted.iter().filter(|root| !kept(root)).cloned().collect()

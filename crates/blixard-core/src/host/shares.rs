@@ -15,7 +15,7 @@ use crate::state_machine::state::{NoShare, ShareRequirement};
 /// The `blixard-lease` subcommand that shares host directories with a guest over virtiofs.
 pub const SERVE: &str = "serve";
 
-/// Adds a VM's shares to its run unit.
+/// Adds a VM's shared host directories to the systemd unit that runs the VM.
 ///
 /// # Errors
 /// Fails if the host policy forbids one of the shares.
@@ -43,7 +43,8 @@ fn written(share: &Share) -> Option<String> {
     (!share.read_only && !share.is_store()).then(|| share.source.clone())
 }
 
-/// Like the runner, virtiofsd runs behind the guard that checks whether the VM may still start.
+/// Builds the command line of virtiofsd. Like the VM itself, it is started through `blixard-lease run`, which checks
+/// that the VM may still start.
 fn argv(unit: &TransientUnit, served: &[&Share], layout: &HostLayout) -> Vec<String> {
     let guard = unit.argv.split_last().map(|(_, guard)| guard.to_vec()).unwrap_or_default();
     let serve = [layout.lease_program.clone(), SERVE.to_owned(), layout.virtiofsd.clone()];

@@ -20,7 +20,7 @@ pub use crate::host::paths::HostLayout;
 pub const ENV_VM: &str = "BLIXARD_VM";
 /// Environment variable: the running generation.
 pub const ENV_GENERATION: &str = "BLIXARD_GENERATION";
-/// Environment variable: the epoch of the placement.
+/// Environment variable: the epoch (placement number) that the VM was started for.
 pub const ENV_EPOCH: &str = "BLIXARD_EPOCH";
 /// Environment variable: the directory for sockets, which is empty at each start.
 pub const ENV_RUNTIME_DIR: &str = "BLIXARD_RUNTIME_DIR";
@@ -29,8 +29,8 @@ pub const ENV_STATE_DIR: &str = "BLIXARD_STATE_DIR";
 /// Environment variable: the directory of the VM's credentials. Unset if it has none.
 pub const ENV_CREDENTIALS_DIR: &str = "BLIXARD_CREDENTIALS_DIR";
 
-/// Where a runner finds its credentials. Each VM sees its own at this same path, so the path can be built into a
-/// runner.
+/// Where a VM's start script finds its credentials (secret files). Each VM sees its own at this same path, so the path
+/// can be fixed at build time.
 pub const CREDENTIALS_DIR: &str = "/run/blixard-credentials";
 
 /// Environment variable: the program that asks the guest to shut down. Unset if there is none.
@@ -40,33 +40,33 @@ pub const ENV_STOP_TIMEOUT: &str = "BLIXARD_STOP_TIMEOUT_MS";
 /// Environment variable: the unit's account, as `user:group`. Units that predate per-VM accounts lack it and run as
 /// root.
 pub const ENV_ACCOUNT: &str = "BLIXARD_ACCOUNT";
-/// Environment variable: set if the unit keeps running in a partition.
+/// Environment variable: set if the VM keeps running when its host is cut off from the cluster.
 pub const ENV_KEPT: &str = "BLIXARD_KEPT";
 /// Environment variable: the hypervisor's PID, for the shutdown program.
 pub const ENV_MAIN_PID: &str = "MAINPID";
 /// The prefix of all Blixard environment variables.
 pub const ENV_PREFIX: &str = "BLIXARD_";
 
-/// The runner's shutdown program, relative to its store path.
+/// The program that asks a guest to shut down, relative to the store path of the VM's runner package.
 pub const SHUTDOWN_PROGRAM: &str = "bin/microvm-shutdown";
-/// The runner's main program, relative to its store path.
+/// The program that starts a VM, relative to the store path of the VM's runner package.
 pub const RUN_PROGRAM: &str = "bin/microvm-run";
 
-/// Stop timeout of a unit without a lease. A stop is a SIGKILL, and the time goes into the kernel freeing the guest's
-/// memory, at about 0.2 s per GiB.
+/// Stop timeout of a VM's systemd unit that does not depend on the host's lease. A stop is a SIGKILL, and the time goes
+/// into the kernel freeing the guest's memory, at about 0.2 s per GiB.
 const STOP_TIMEOUT_MS: u64 = 20_000;
-/// How long systemd may take to execute a runner that does not notify.
+/// How long systemd may take to execute the start program of a VM that sends no readiness notification.
 const EXEC_TIMEOUT_MS: u64 = 90_000;
 /// Limit for a hypervisor's threads and processes: a few per vCPU and per disk, plus QEMU's pool of 64.
 const TASKS_MAX: u64 = 1024;
-/// The quota of one CPU, in microseconds per second.
+/// The systemd CPU quota that equals one full CPU, in microseconds per second.
 const ONE_CPU_US: u64 = 1_000_000;
-/// Additional CPUs for the hypervisor's own work: disks, network and console.
+/// CPUs added to a VM's CPU quota for the hypervisor's own work: disks, network and console.
 const OVERHEAD_CPUS: u64 = 1;
 /// systemd's default CPU weight, applied per vCPU. Units with limits share CPUs by weight and not by thread, so with
 /// equal weights a VM with many vCPUs would get no more than a VM with one.
 const CPU_WEIGHT: u64 = 100;
-/// The largest weight that systemd accepts.
+/// The largest `CPUWeight=` that systemd accepts.
 const CPU_WEIGHT_MAX: u64 = 10_000;
 
 /// The host lease that a VM's systemd unit depends on.
@@ -77,8 +77,8 @@ pub struct UnitLease {
     pub grace_ms: u64,
 }
 
-/// The unit that runs a generation at an epoch, under this host's lease. A VM that keeps running in a partition ignores
-/// the lease.
+/// Builds the systemd unit that runs one generation of a VM for one placement (epoch). The unit stops with the host's
+/// lease, unless the VM is set to keep running in a network partition.
 #[must_use]
 pub fn run_unit(
     vm: &VmId,
@@ -123,9 +123,10 @@ fn slice(vm: &VmId, kept: bool) -> String {
     if kept { tenant_keep_slice(vm.tenant()) } else { tenant_slice(vm.tenant()) }
 }
 
-/// The runner is executed by a guard that checks whether it may still start, because a start can execute long after it
-/// was decided, when its epoch or lease has ended. The guard runs inside the unit that is stopped with the epoch, and
-/// inside the cgroup that is killed with the lease.
+/// Builds the command line of a VM's unit. A guard (`blixard-lease run`) first checks that the VM may still start,
+/// because a start can execute long after it was decided, when the VM's placement (epoch) or the host's lease has
+/// ended. The guard runs inside the unit that is stopped with the epoch, and inside the cgroup that is killed with the
+/// lease.
 fn argv(
     vm: &VmId,
     epoch: Epoch,
@@ -144,8 +145,8 @@ fn argv(
     guard.into_iter().chain([layout.epoch_mark(vm), epoch.to_string(), runner]).collect()
 }
 
-/// The unit's environment also serves as its record. It has enough to adopt the unit, and to stop it as its own
-/// generation specifies, regardless of the VM's later state.
+/// Builds the environment of a VM's systemd unit. The variables also record how the unit was started, so that a
+/// restarted daemon can adopt the unit and stop it with the settings of the generation that it runs.
 fn environment(
     vm: &VmId,
     epoch: Epoch,
@@ -203,7 +204,7 @@ pub fn graceful_stop(unit: &ObservedUnit) -> Option<GracefulStop> {
     })
 }
 
-/// Parses an account in the format that [`environment`] writes.
+/// Parses a Unix account from the `user:group` format that [`environment`] writes.
 fn account(text: String) -> Result<Account, String> {
     match text.split_once(':') {
         Some((user, group)) => Ok(Account { user: user.to_owned(), group: group.to_owned() }),
@@ -211,7 +212,7 @@ fn account(text: String) -> Result<Account, String> {
     }
 }
 
-/// The taps that a spec's runner opens. They use the host's bridge unless they name another.
+/// The tap interfaces that a VM with this spec opens. They use the host's default bridge unless they name another.
 #[must_use]
 pub fn taps(spec: &Spec, bridge: Option<&str>) -> Vec<Tap> {
     let tap = |interface: &Interface| Tap {

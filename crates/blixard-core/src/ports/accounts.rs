@@ -8,7 +8,7 @@ use super::BoxFuture;
 /// Why a VM could not get a dedicated Unix account.
 #[derive(Debug, thiserror::Error)]
 pub enum AccountError {
-    /// The account does not resolve, so systemd could not start a unit with it.
+    /// The host cannot look up the VM's Unix account, so systemd could not start a unit with it.
     #[error(
         "this host cannot resolve VM accounts ({reason}): install libnss-systemd, and add `systemd` to \
          `passwd:` and `group:` in /etc/nsswitch.conf"
@@ -32,8 +32,8 @@ pub enum AccountError {
 /// Ownership of the VM's directory is the record of the allocation. The account stays the same while the directory
 /// exists, and is free once it is gone.
 pub trait Accounts: Send + Sync + 'static {
-    /// Returns a VM's account and makes it resolvable on the host. Afterwards the VM's directory exists, and the
-    /// account owns it recursively. The VM must not be running.
+    /// Returns a VM's Unix account and registers it with the host's user database. Afterwards the VM's directory
+    /// exists, and the account owns it recursively. The VM must not be running.
     fn open(&self, vm: VmId) -> BoxFuture<'_, Result<Account, AccountError>>;
 
     /// Unregisters the account of a VM that is not running. Succeeds if there is none.

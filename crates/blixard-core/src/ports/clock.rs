@@ -32,7 +32,7 @@ impl BootMillis {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct RawMillis(pub u64);
 
-/// Maximum attempts to read two clocks at the same instant.
+/// Maximum number of attempts to read the boot clock and the raw clock at the same instant.
 const READINGS: u32 = 8;
 
 /// A source of time.

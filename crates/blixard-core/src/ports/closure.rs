@@ -11,7 +11,8 @@ use crate::store::transfer::{InsufficientCapacity, PeerFault, Progress};
 /// Receives the progress of a closure fetch. It is called often and must not block.
 pub type FetchProgress = Arc<dyn Fn(Progress) + Send + Sync>;
 
-/// Protects a closure in the store from garbage collection until dropped. Add a GC root first.
+/// Protects a closure in the store from garbage collection until dropped. Add a permanent GC root before dropping this
+/// guard.
 pub struct HeldClosure(pub Box<dyn Any + Send + Sync>);
 
 impl std::fmt::Debug for HeldClosure {
@@ -23,10 +24,10 @@ impl std::fmt::Debug for HeldClosure {
 /// Why a closure fetch failed. No path of the closure is registered in the store in that case.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
-    /// There is no peer to fetch from.
+    /// There is no other node to fetch the closure from.
     #[error("no other node has the closure; run `blixard deploy` to rebuild it")]
     NoPeers,
-    /// Every peer failed or sent invalid data.
+    /// Every node that the closure was requested from failed or sent invalid data.
     #[error("no peer could serve the closure: {}", list(.0))]
     Peers(Vec<(NodeId, PeerFault)>),
     /// The Nix store has too little free space for the closure.

@@ -49,20 +49,20 @@ pub struct RestoreError {
 /// The result of a committed command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// The encoded outcome from [`ReplicatedMachine::apply`].
+    /// The command's encoded outcome, from [`ReplicatedMachine::apply`].
     pub outcome: Vec<u8>,
     /// The command's position in the log. Any node that has applied this position shows its effects.
     /// [`RaftStatus::applied`] may still be behind it when the proposal returns.
     pub position: LogPosition,
 }
 
-/// The client interface of the replicated log.
+/// The interface through which the rest of Blixard proposes commands to the Raft log and reads its status.
 pub trait Consensus: Send + Sync + 'static {
-    /// Appends a command and waits until it is durable on a quorum and applied here.
+    /// Appends a command to the Raft log, and waits until it is on the disks of a quorum and applied on this node.
     fn propose(&self, command: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>>;
 
-    /// Runs a quorum round that starts after this call, and waits until this node has applied everything committed by
-    /// then. A subsequent read of the local state is linearizable.
+    /// Confirms the leadership with a majority of the servers, in a round that starts after this call, and waits until
+    /// this node has applied everything committed by then. A subsequent read of the local state is linearizable.
     fn linearize(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>>;
 
     /// A cheaper way to prepare a linearizable read, which assumes similar clock rates on all nodes. A leader that a
@@ -84,7 +84,7 @@ pub type SharedConsensus = Arc<dyn Consensus>;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RaftStatus {
     pub node: NodeId,
-    /// The newest term this node knows.
+    /// The newest Raft term that this node knows.
     pub term: u64,
     /// The leader of the node's current Raft term, if known.
     pub leader: Option<NodeId>,
@@ -96,9 +96,9 @@ pub struct RaftStatus {
     pub snapshot: Option<LogPosition>,
     /// The Raft voters. During a membership change, both the old and the new ones.
     pub voters: Vec<NodeId>,
-    /// All members including learners, ordered by node ID.
+    /// All members of the Raft group, including learners, ordered by node ID.
     pub members: Arc<[Member]>,
-    /// Whether a change of voters is in progress.
+    /// Whether a change of the Raft voters is in progress.
     pub change: Change,
     /// Why the Raft node has stopped permanently, if it has.
     pub stopped: Option<String>,
@@ -115,13 +115,13 @@ impl RaftStatus {
 /// Why a command proposed to the Raft log failed, or has an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This node is not the leader. Nothing was appended.
+    /// This node is not the Raft leader. Nothing was appended to the log.
     #[error("this node is not the leader{}", leader_suffix(.leader.as_ref()))]
     NotLeader {
         /// The current Raft leader, if this node knows it.
         leader: Option<NodeId>,
     },
-    /// The command exceeds the size limit. Nothing was appended.
+    /// The proposed command exceeds the size limit. Nothing was appended to the Raft log.
     #[error("the change is too large for the Raft log: {size} bytes, the limit is {limit}")]
     TooLarge { size: usize, limit: usize },
     /// The proposed Raft log entry may still be committed. Retry with the same request ID.
@@ -136,7 +136,7 @@ pub enum ProposeError {
     /// The leader rejected the command.
     #[error("the leader rejected the command: {reason}")]
     Refused { reason: String },
-    /// The node has stopped. As with [`Self::OutcomeUnknown`], the entry may be applied after a restart.
+    /// The local Raft node has stopped. As with [`Self::OutcomeUnknown`], the log entry may be applied after a restart.
     #[error("the consensus node has stopped: {reason}")]
     Stopped { reason: String },
 }

@@ -11,13 +11,13 @@ pub enum DeviceError {
     /// The host has no PCI device at this address.
     #[error("this host has no PCI device {device}")]
     NotThere { device: String },
-    /// Without an IOMMU, the device could access the host's memory.
+    /// The PCI device is in no IOMMU group. Without an IOMMU, the device could access the host's memory.
     #[error(
         "PCI device {device} is not in an IOMMU group: enable the IOMMU in the firmware and, on Intel, add the \
          kernel parameter `intel_iommu=on`"
     )]
     NoIommu { device: String },
-    /// Another VM has this device, or another one in its IOMMU group.
+    /// Another VM has this PCI device, or another device in the same IOMMU group.
     #[error("PCI device {device} and its IOMMU group are in use by VM {vm}")]
     Taken { device: String, vm: VmId },
     /// The host uses another device in the same IOMMU group.
@@ -32,7 +32,7 @@ pub enum DeviceError {
         /// The host driver that is bound to the other device of the IOMMU group.
         driver: String,
     },
-    /// vfio-pci is not loaded, or did not bind to the device.
+    /// The kernel driver vfio-pci is not loaded, or did not bind to the PCI device.
     #[error("cannot bind PCI device {device} to vfio-pci: run `modprobe vfio-pci` and check `dmesg`")]
     NotBound { device: String },
     /// The Unix account that the VM runs as does not exist.

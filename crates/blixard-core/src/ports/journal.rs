@@ -8,21 +8,21 @@ use super::{BoxFuture, BoxStream, UnixMillis};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogLine {
     pub at: UnixMillis,
-    /// The line without its terminator. Invalid UTF-8 is replaced.
+    /// The console line without its terminator. Invalid UTF-8 is replaced.
     pub text: String,
-    /// The invocation ID of the run unit, which changes at every start. `None` for the output of virtiofsd, and if the
-    /// journal did not record it.
+    /// The systemd invocation ID of the VM's unit, which changes at every start. `None` for the output of virtiofsd,
+    /// and if the journal did not record it.
     pub run_id: Option<String>,
 }
 
 /// Selects which lines of a guest's console log to return.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogQuery {
-    /// How many of the newest existing lines to return. `None` returns all.
+    /// How many of the newest existing console lines to return. `None` returns all.
     pub tail: Option<u32>,
-    /// Whether to keep streaming new lines.
+    /// Whether to keep streaming new console lines.
     pub follow: bool,
-    /// Return only lines from this time on.
+    /// Return only console lines that were logged at or after this time.
     pub since: Option<UnixMillis>,
 }
 
@@ -38,6 +38,6 @@ pub type LogLines = BoxStream<'static, Result<LogLine, JournalError>>;
 
 /// Reads the console output of guests from the systemd journal.
 pub trait Journal: Send + Sync + 'static {
-    /// Streams the lines of a unit across all its starts. Dropping the stream stops the reader.
+    /// Streams the console lines of a VM's systemd unit across all its starts. Dropping the stream stops the reader.
     fn lines(&self, unit: RunUnitName, query: LogQuery) -> BoxFuture<'_, Result<LogLines, JournalError>>;
 }

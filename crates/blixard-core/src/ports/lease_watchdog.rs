@@ -27,9 +27,10 @@ pub enum WatchdogError {
     },
 }
 
-/// The host agent's interface to the lease watchdog.
+/// The interface through which a host's daemon sends deadlines to the lease watchdog, the process that kills VMs when
+/// the lease expires.
 pub trait LeaseWatchdog: Send + Sync + 'static {
-    /// Sends the deadline for all fenced VMs, and starts the watchdog if necessary. Returns the name of the current
-    /// lease, which changes if the previous one has expired.
+    /// Sends the watchdog the deadline at which it must kill all lease-bound VMs, and starts the watchdog if necessary.
+    /// Returns the name of the current lease, which changes if the previous one has expired.
     fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, WatchdogError>>;
 }

@@ -1,6 +1,7 @@
 //! Membership of the Raft group, and each member's replication progress.
 //!
-//! This port executes changes, one at a time and each safe on its own. Out of scope: who should be a member or a voter.
+//! The trait in this module executes changes, one at a time and each safe on its own. Out of scope: who should be a
+//! member or a voter.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +43,8 @@ pub enum Change {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
     pub member: Member,
-    /// The last entry known to match the leader's log. `None` until the member has responded.
+    /// The last entry of the member's Raft log that is known to match the leader's. `None` until the member has
+    /// responded.
     pub matched: Option<u64>,
     /// How many entries of the leader's Raft log the member is missing.
     pub lag: u64,
@@ -69,8 +71,8 @@ pub trait Membership: Send + Sync + 'static {
     /// Bootstraps a single-node cluster. Does nothing if the node is already in a cluster.
     fn form(&self) -> BoxFuture<'_, Result<(), MembershipError>>;
 
-    /// Adds a learner and waits until the change is committed. An existing member keeps its role, and gets this name
-    /// and address.
+    /// Adds a learner (non-voting member) to the Raft group and waits until the change is committed. An existing member
+    /// keeps its role, and gets this name and address.
     fn add_learner(
         &self,
         node: NodeId,
@@ -78,14 +80,14 @@ pub trait Membership: Send + Sync + 'static {
         address: String,
     ) -> BoxFuture<'_, Result<(), MembershipError>>;
 
-    /// Waits until a member lags by at most `lag` entries. There is no timeout.
+    /// Waits until a member is at most `lag` entries behind the leader's Raft log. There is no timeout.
     fn caught_up(&self, node: NodeId, lag: u64) -> BoxFuture<'_, Result<(), MembershipError>>;
 
     /// Makes exactly these members the voters, promoting and demoting as needed. Returns when only the new set applies.
     /// Also finishes a change that another leader started.
     fn set_voters(&self, voters: BTreeSet<NodeId>) -> BoxFuture<'_, Result<(), MembershipError>>;
 
-    /// Removes a voter or learner. Succeeds if the node is not a member.
+    /// Removes a voter or learner from the Raft group. Succeeds if the node is not a member.
     fn remove(&self, node: NodeId) -> BoxFuture<'_, Result<(), MembershipError>>;
 
     /// Transfers leadership to an up-to-date voter, and waits until it leads. If it does not take over in time, this
@@ -99,7 +101,7 @@ pub trait Membership: Send + Sync + 'static {
     fn storage(&self) -> BoxFuture<'_, Result<StorageUse, std::io::Error>>;
 }
 
-/// Why a membership change is not known to be applied.
+/// Why a change of the Raft membership failed, or has an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// This node is not the leader. Nothing was changed.
@@ -129,7 +131,8 @@ pub enum MembershipError {
     /// The Raft membership change may still be applied. Check the members, then retry.
     #[error("the outcome is unknown: the leader changed before the membership change was committed")]
     OutcomeUnknown,
-    /// The node has stopped. As with [`Self::OutcomeUnknown`], the change may be made after a restart.
+    /// The local Raft node has stopped. As with [`Self::OutcomeUnknown`], the membership change may be made after a
+    /// restart.
     #[error("the consensus node has stopped: {reason}")]
     Stopped { reason: String },
 }

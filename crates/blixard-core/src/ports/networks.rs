@@ -43,13 +43,14 @@ pub enum NetworkError {
 /// Creates and removes the interfaces of VMs. Each interface carries a marker, so that a restarted daemon recognises
 /// those of its predecessor.
 pub trait Networks: Send + Sync + 'static {
-    /// Recreates exactly these taps for a VM that is not running. After a failure, some of them may exist.
+    /// Recreates exactly these tap interfaces for a VM that is not running. After a failure, some of them may exist.
     fn prepare(&self, vm: VmId, taps: Vec<Tap>) -> BoxFuture<'_, Result<(), NetworkError>>;
 
     /// Removes all interfaces of a VM. Succeeds if there are none.
     fn remove(&self, vm: VmId) -> BoxFuture<'_, Result<(), NetworkError>>;
 
-    /// A command line that removes this tap without the daemon. It leaves a foreign interface with the same name alone.
+    /// A command line that removes this tap interface without the daemon's help. The command leaves alone an interface
+    /// with the same name that Blixard did not create.
     fn removal(&self, tap: &Tap) -> Vec<String>;
 
     /// The VMs that have network interfaces on this host.

@@ -27,11 +27,12 @@ pub struct LockedSource {
     pub rev_count: Option<u64>,
     /// When the source was last changed, in seconds since the Unix epoch.
     pub last_modified: Option<u64>,
-    /// The directory of `flake.nix` within the tree. Empty for the root.
+    /// The directory of `flake.nix` within the flake's source tree. Empty for the root.
     pub subdir: String,
-    /// A flake lock file in the local store that is used instead of the one in the tree, which lacks inputs.
+    /// A flake lock file in the local store that is used instead of the flake's own `flake.lock`, when that does not
+    /// lock all inputs.
     pub lock: Option<StorePath>,
-    /// Present if the caller's Nix read the flake with its git fetcher.
+    /// The flake's Git metadata. Present if the caller's Nix read the flake with its git fetcher.
     pub git: Option<GitTree>,
 }
 
@@ -47,7 +48,7 @@ pub struct GitTree {
 /// Which VMs of a flake to evaluate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Selection {
-    /// All of `microvms`, and the configurations that `blixard.microvmNix` lists.
+    /// All VMs in the flake output `microvms`, and the `nixosConfigurations` that `blixard.microvmNix` lists.
     All,
     /// Only the VMs with these attribute names.
     Named(Vec<String>),
@@ -62,7 +63,8 @@ pub enum Selection {
 pub enum FlakeOutput {
     /// The flake output `microvms`.
     Microvms,
-    /// `nixosConfigurations`: a guest of microvm.nix, whose spec is derived.
+    /// The flake output `nixosConfigurations`, for a microvm.nix guest. The VM's spec is derived from its `microvm.*`
+    /// options.
     Configurations,
 }
 
@@ -96,7 +98,7 @@ pub struct EvaluatedVm {
 /// Progress of a long-running Nix command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NixProgress {
-    /// Of `expected` derivations, `done` are built.
+    /// Build progress: Nix has built `done` of `expected` derivations.
     Builds {
         done: u64,
         /// Number of builds that Nix knows to be needed so far.
@@ -106,7 +108,7 @@ pub enum NixProgress {
     BuildStarted { drv: String },
     /// A line of a build's log.
     BuildLog {
-        /// The derivation's name, as far as known.
+        /// The name of the derivation whose build printed the line, if known.
         drv: String,
         /// The build log line, without terminal colour codes.
         line: String,
@@ -123,7 +125,7 @@ pub enum NixProgress {
 /// Receives the progress of a Nix command. It is called from the task that reads Nix's output, and must not block.
 pub type ProgressSink = Arc<dyn Fn(NixProgress) + Send + Sync>;
 
-/// Where in a user's tree an evaluation failed.
+/// The position in a user's Nix source file at which a flake evaluation failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourcePosition {
     /// The file, relative to the flake's source if it is inside it.
@@ -156,10 +158,11 @@ pub enum EvaluateError {
         position: Option<SourcePosition>,
         /// The first error with its stack frames, as `--show-trace` prints it. May be empty.
         trace: String,
-        /// The evaluation restriction that caused the first error, if any.
+        /// The builder's restriction (such as no network access) that caused the first evaluation error, if any.
         restriction: Option<Restriction>,
     },
-    /// The evaluation needs a locked input that the builder lacks and cannot fetch. The caller can upload it.
+    /// The evaluation needs a locked flake input that the builder node lacks and cannot fetch. The caller can upload
+    /// it.
     #[error("the builder cannot fetch the input `{name}`: {reason}")]
     MissingInput {
         /// The flake input's key in `flake.lock`.
@@ -169,7 +172,7 @@ pub enum EvaluateError {
         /// Why the flake input could not be fetched.
         reason: String,
     },
-    /// A build for import-from-derivation was stopped.
+    /// The evaluation needed a build (import from derivation), and that build was stopped.
     #[error(transparent)]
     Build(BuildError),
     /// The evaluation timed out.
@@ -179,7 +182,7 @@ pub enum EvaluateError {
     #[error("the evaluation{} was stopped: it needed more than {mib} MiB of memory", of(.vm.as_deref()))]
     MemoryLimit {
         mib: u64,
-        /// The flake attribute of the VM that exceeds the limit on its own, if known.
+        /// The flake attribute of the VM whose evaluation alone exceeds the memory limit, if known.
         vm: Option<String>,
     },
     /// The evaluation's result or messages exceeded the output limit.
@@ -191,7 +194,7 @@ pub enum EvaluateError {
         /// Nix's message, without colours or trace.
         message: String,
     },
-    /// Fetching the inputs timed out.
+    /// Fetching the flake's inputs timed out.
     #[error("fetching the flake's inputs was stopped: it took longer than {seconds} s")]
     FetchTimeLimit { seconds: u64 },
     /// The JSON result of the evaluation has an unexpected structure.
@@ -257,14 +260,14 @@ pub enum NixCommandError {
 /// The result of evaluating a flake.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Evaluated {
-    /// The selected VMs, sorted by attribute.
+    /// The selected VMs of the evaluated flake, sorted by attribute name.
     pub vms: Vec<EvaluatedVm>,
     /// The names under `nixosConfigurations`, if all VMs were selected and the flake can list them. They may include
     /// microvm.nix guests that the flake does not list and that were deployed by name.
     pub configurations: Option<Vec<String>>,
 }
 
-/// Evaluates flakes, purely. Untrusted code runs behind this port.
+/// Evaluates flakes in Nix's pure mode. Implementations of this trait run untrusted code.
 pub trait FlakeEvaluator: Send + Sync + 'static {
     /// Evaluates the selected VMs together. Afterwards their derivations are in the store.
     fn evaluate(
@@ -278,7 +281,8 @@ pub trait FlakeEvaluator: Send + Sync + 'static {
     /// cannot be read.
     fn input_paths(&self, source: &LockedSource) -> Vec<StorePath>;
 
-    /// A hash of everything in the evaluator that a result depends on: the expression, the settings.
+    /// A hash of everything in the evaluator that can affect an evaluation's result: its Nix expression and its
+    /// settings.
     fn fingerprint(&self) -> Sha256Hash;
 }
 
@@ -295,7 +299,7 @@ pub enum BuildError {
         /// The last lines of the failed build's log.
         log_tail: Vec<String>,
     },
-    /// A builder exceeded its time limit, or printed nothing for too long.
+    /// A Nix build exceeded its time limit, or printed nothing for too long.
     #[error("building {} was stopped: {message}", .drv.as_deref().unwrap_or("a derivation"))]
     TimeLimit {
         /// The derivation whose build was stopped, if Nix names it.
@@ -306,13 +310,13 @@ pub enum BuildError {
     /// The build logs exceeded the output limit.
     #[error("the build was stopped: its logs exceed {mib} MiB")]
     OutputLimit { mib: u64 },
-    /// The build reached the free space reserve of the store.
+    /// The build was stopped, because the disk of the Nix store reached the minimum space that must stay free.
     #[error("the build was stopped: only {mib} MiB is left on the disk of the Nix store")]
     DiskFull {
         /// The free space left on the disk of the Nix store, in MiB.
         mib: u64,
     },
-    /// A builder filled the store's disk or the build directory's before it could be stopped.
+    /// A Nix build filled the disk of the store or of the build directory before it could be stopped.
     #[error("building {drv} failed because a disk is full: {said}")]
     NoSpace {
         drv: String,
@@ -346,16 +350,16 @@ pub enum ClosureError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProgramError {
     /// The program does not exist, or is a dangling symlink.
-    #[error("does not exist")]
+    #[error("the program does not exist")]
     Missing,
-    /// A link to a path outside the store, which other nodes may not have.
-    #[error("links to a path outside the Nix store")]
+    /// The program is a symlink to a path outside the Nix store, which other nodes may not have.
+    #[error("the program links to a path outside the Nix store")]
     Elsewhere,
     /// The program's path is not a regular file, but for example a directory.
-    #[error("is not a regular file")]
+    #[error("the program is not a regular file")]
     NoFile,
     /// The file has no execute permission.
-    #[error("is not executable")]
+    #[error("the program is not executable")]
     NotExecutable,
 }
 
@@ -374,10 +378,10 @@ pub struct RootError {
     pub cause: std::io::Error,
 }
 
-/// The result of [`NixStore::share_root`].
+/// Whether [`NixStore::share_root`] could protect a store path by reusing an existing GC root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sharing {
-    /// The path is protected from garbage collection.
+    /// The store path is protected from garbage collection.
     Shared,
     /// The existing GC root does not protect the store path. Use [`NixStore::add_roots`] instead.
     NotHeld,
@@ -393,16 +397,17 @@ pub struct Garbage {
 
 /// The local store's garbage collector.
 pub trait GarbageCollector: Send + Sync + 'static {
-    /// The garbage that would be collected if these Blixard roots were removed.
+    /// The store paths that Nix could collect as garbage if these Blixard GC roots were removed.
     fn dead(&self, without: Vec<RootName>) -> BoxFuture<'_, Result<Garbage, NixCommandError>>;
 
     /// Runs a garbage collection.
     fn collect(&self) -> BoxFuture<'_, Result<(), NixCommandError>>;
 
-    /// Like `dead`, but only for the closures of paths that have or had a Blixard root.
+    /// Like `dead`, but measures only the garbage in the closures of paths that have or had a Blixard GC root.
     fn own_dead(&self, without: Vec<RootName>) -> BoxFuture<'_, Result<Garbage, NixCommandError>>;
 
-    /// Deletes the paths that `own_dead` measures, and no others.
+    /// Deletes the unreachable store paths in closures that have or had a Blixard GC root, and no others. `own_dead`
+    /// measures the same paths.
     fn collect_own(&self) -> BoxFuture<'_, Result<Garbage, NixCommandError>>;
 }
 
@@ -420,7 +425,7 @@ pub trait NixStore: Send + Sync + 'static {
     /// The closures of these store paths, in input order.
     fn closures(&self, roots: Vec<StorePath>) -> BoxFuture<'_, Result<Vec<Manifest>, ClosureError>>;
 
-    /// Checks that `below`, relative to a store path, is a runnable program.
+    /// Checks that the file `below`, relative to a store path, is an executable program.
     fn check_program(&self, path: StorePath, below: &'static str) -> BoxFuture<'_, Result<(), ProgramError>>;
 
     /// The closure of a store path: the path and everything that it references.

@@ -14,7 +14,7 @@ use super::{BoxFuture, BoxStream};
 /// A peer and its address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerAddress {
-    /// The transport verifies that this node is the one that responds.
+    /// The peer's node ID. The transport verifies that the responding server is this node.
     pub node: NodeId,
     /// The address of the peer's Raft endpoint, as recorded in the membership.
     pub address: String,
@@ -27,14 +27,14 @@ pub enum PeerCall {
     Heartbeat,
     /// A Raft candidate requests a vote.
     Vote,
-    /// A would-be candidate asks whether it would get a vote.
+    /// A server asks whether it would get a vote, before it starts a Raft election.
     PreVote,
     /// A leader asks a follower to take over.
     TransferLeadership,
 }
 
 impl PeerCall {
-    /// Every kind of unary Raft call.
+    /// Every kind of Raft call that has one request and one response.
     pub const ALL: [Self; 4] = [Self::Heartbeat, Self::Vote, Self::PreVote, Self::TransferLeadership];
 }
 
@@ -51,8 +51,8 @@ pub type Arriving = BoxStream<'static, Result<Bytes, SenderGone>>;
 /// An unresponsive peer is detected within seconds, and its streams and calls then fail. Dropping a future cancels the
 /// call.
 pub trait PeerTransport: fmt::Debug + Send + Sync + 'static {
-    /// Opens a stream of appended entries. Messages are pipelined and arrive complete and in order. Responses come in
-    /// the same order. Dropping the response stream closes it.
+    /// Opens a stream that sends Raft log entries to a peer. Messages are pipelined and arrive complete and in order.
+    /// Responses come in the same order. Dropping the response stream closes it.
     fn append(
         &self,
         peer: &PeerAddress,
@@ -81,8 +81,8 @@ pub type SharedPeerTransport = Arc<dyn PeerTransport>;
 
 /// Handles Raft traffic from peers.
 pub trait PeerEndpoint: Send + Sync + 'static {
-    /// Receives appended entries. Responses come in message order, and end with the messages or after an error. The
-    /// sender then opens a new stream.
+    /// Receives Raft log entries from the leader. Responses come in message order, and end with the messages or after
+    /// an error. The sender then opens a new stream.
     fn append(&self, messages: Arriving) -> BoxStream<'static, Result<Bytes, PeerRefusal>>;
 
     /// Handles one Raft request from a peer and returns the response.
@@ -98,7 +98,7 @@ pub type SharedPeerEndpoint = Arc<dyn PeerEndpoint>;
 /// Why a request to a peer failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// There is no connection, and nothing was sent.
+    /// There is no connection to the peer, and nothing was sent.
     #[error("node {node} is unreachable: {reason}")]
     Unreachable { node: NodeId, reason: String },
     /// The connection to the peer broke; what was sent may have arrived.
@@ -109,7 +109,7 @@ pub enum PeerError {
     Refused { node: NodeId, reason: String },
 }
 
-/// The sender disconnected before the end of its stream.
+/// The peer that was sending a Raft stream disconnected before the end of the stream.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the sender of a Raft stream disconnected: {reason}")]
 pub struct SenderGone {

@@ -28,9 +28,9 @@ pub struct Limits {
     pub memory_max: u64,
     /// Maximum number of threads and processes.
     pub tasks_max: u64,
-    /// Maximum bytes on standard output. All of it is buffered.
+    /// Maximum bytes that the sandboxed program may write to standard output. All of them are buffered.
     pub stdout_max: u64,
-    /// Maximum bytes on standard error.
+    /// Maximum bytes that the sandboxed program may write to standard error.
     pub stderr_max: u64,
 }
 
@@ -44,8 +44,8 @@ pub struct SandboxedProgram {
     /// Environment variables to set for the sandboxed program. The implementation sets any others. The daemon's own
     /// environment is never inherited.
     pub environment: BTreeMap<String, String>,
-    /// Files that the program may read although its user may not. Each key is a variable that is set to the path of a
-    /// copy.
+    /// Files that the sandboxed program may read although its Unix user may not. Each key names an environment variable
+    /// that is set to the path of a copy.
     pub files: BTreeMap<String, PathBuf>,
     /// The supplementary group IDs of the sandboxed program.
     pub groups: Vec<u32>,
@@ -53,7 +53,7 @@ pub struct SandboxedProgram {
     pub limits: Limits,
 }
 
-/// How a program ended, if no limit killed it.
+/// How a sandboxed program ended, if it was not killed for exceeding a resource limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProgramEnd {
     /// The process exited with this status.
@@ -73,20 +73,20 @@ pub struct SandboxOutput {
 /// The resource limit for which a sandboxed program was killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LimitReached {
-    /// The time limit, in milliseconds.
+    /// The sandboxed program reached this time limit, in milliseconds.
     Time(u64),
-    /// The memory limit, in bytes.
+    /// The sandboxed program reached this memory limit, in bytes.
     Memory(u64),
-    /// The output limit of one stream, in bytes.
+    /// The sandboxed program reached this limit for one output stream, in bytes.
     Output(u64),
 }
 
 impl fmt::Display for LimitReached {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Time(limit) => write!(out, "it took longer than {} s", limit / 1000),
-            Self::Memory(limit) => write!(out, "it needed more than {} MiB of memory", limit >> 20),
-            Self::Output(limit) => write!(out, "it printed more than {} MiB", limit >> 20),
+            Self::Time(limit) => write!(out, "the program ran longer than {} s", limit / 1000),
+            Self::Memory(limit) => write!(out, "the program needed more than {} MiB of memory", limit >> 20),
+            Self::Output(limit) => write!(out, "the program printed more than {} MiB", limit >> 20),
         }
     }
 }
@@ -105,7 +105,7 @@ pub enum SandboxError {
     Lost { reason: String },
 }
 
-/// Receives standard error as it arrives, in chunks of any size.
+/// Receives a sandboxed program's standard error as it arrives, in chunks of any size.
 pub type StderrSink<'a> = &'a mut (dyn FnMut(&[u8]) + Send);
 
 /// Runs programs in a sandbox.

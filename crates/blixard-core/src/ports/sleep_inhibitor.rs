@@ -11,7 +11,7 @@ pub struct InhibitGuard {
 }
 
 impl InhibitGuard {
-    /// Wraps the adapter's inhibitor lock.
+    /// Wraps the implementation's inhibitor lock, which prevents suspend until the guard is dropped.
     #[must_use]
     pub fn holding(what: impl Any + Send) -> Self {
         Self { _held: Box::new(what) }
@@ -24,7 +24,7 @@ impl fmt::Debug for InhibitGuard {
     }
 }
 
-/// The inhibitor lock could not be taken.
+/// The systemd inhibitor lock, which prevents the host from suspending, could not be taken.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot prevent this host from suspending: {reason}")]
 pub struct InhibitError {

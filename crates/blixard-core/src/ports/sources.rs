@@ -19,7 +19,7 @@ pub struct ContentSource {
     nar_hash: Sha256Hash,
 }
 
-/// A store path that does not match the source's hash.
+/// The store path of an uploaded source is not the one that its content hash determines.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{path} is not the path of a source with the hash {nar_hash}")]
 pub struct SourcePathMismatch {

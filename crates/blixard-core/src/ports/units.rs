@@ -23,7 +23,7 @@ pub enum Readiness {
 pub enum RestartPolicy {
     /// systemd restarts the program after any exit, up to a number of starts per time window.
     Always {
-        /// Delay before each restart.
+        /// Delay before systemd restarts the unit, in milliseconds.
         delay_ms: u64,
         /// Maximum number of times that systemd starts the unit within `within_ms`.
         burst: u32,
@@ -34,8 +34,9 @@ pub enum RestartPolicy {
     Never,
 }
 
-/// The complete description of a transient service. The adapter only adds `CollectMode=`, `RemainAfterExit=` for units
-/// that never restart, `KillMode=control-group` and `KillSignal=SIGKILL`. The last two make stopping a unit the fence.
+/// The complete description of a transient systemd service. The code that starts it only adds `CollectMode=`,
+/// `RemainAfterExit=` for units that never restart, `KillMode=control-group` and `KillSignal=SIGKILL`. The last two
+/// ensure that stopping a unit kills all of its processes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransientUnit {
     pub name: RunUnitName,
@@ -47,9 +48,9 @@ pub struct TransientUnit {
     /// The absolute program path and its arguments.
     pub argv: Vec<String>,
     pub environment: BTreeMap<String, String>,
-    /// The unit's working directory, as an absolute path. The adapter creates it with mode 0700 if it is missing.
+    /// The unit's working directory, as an absolute path. It is created with mode 0700 if it is missing.
     pub working_directory: String,
-    /// An absolute directory for sockets under `/run`. It is recreated for each start.
+    /// The absolute path of the directory for the VM's sockets, under `/run`. It is recreated for each start.
     pub runtime_directory: String,
     pub readiness: Readiness,
     pub start_timeout_ms: u64,
@@ -71,7 +72,7 @@ pub struct TransientUnit {
     pub credentials: Vec<Credential>,
     /// The systemd unit that this unit is bound to. This unit starts after that one and stops with it.
     pub bound_to: Option<&'static str>,
-    /// The unit that must stop before this one when the host shuts down.
+    /// The systemd unit that must stop before this VM's unit when the host shuts down.
     pub before: &'static str,
     /// The systemd unit that serves the VM's virtiofs shares, if the VM has any.
     pub files: Option<FilesUnit>,
@@ -80,8 +81,8 @@ pub struct TransientUnit {
     pub tap_removals: Vec<Vec<String>>,
 }
 
-/// A unit that serves virtiofs shares to a run unit. It runs as root without network or devices. Otherwise it matches
-/// the run unit: same slice, environment, limits and lease.
+/// A systemd unit that serves virtiofs shares to a VM's hypervisor unit (the run unit). It runs as root without network
+/// or devices. Otherwise it matches the run unit: same slice, environment, limits and lease.
 ///
 /// It is ready before the run unit starts, survives its restarts, and stops after it. If it fails, both units restart,
 /// because a guest cannot recover from losing its file server.
@@ -95,12 +96,13 @@ pub struct FilesUnit {
     pub writable: Vec<String>,
 }
 
-/// A credential of a unit. Only the service manager reads it, when the unit starts.
+/// A systemd credential (secret file) of a VM's unit. Only systemd reads the file, when the unit starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Credential {
     /// The credential's file name, as the unit's program sees it.
     pub name: String,
-    /// The absolute path on this host. The same path with the suffix `.cred` holds the encrypted form.
+    /// The absolute path of the credential file on this host. The same path with the suffix `.cred` holds the encrypted
+    /// form.
     pub file: String,
 }
 
@@ -109,11 +111,11 @@ pub struct Credential {
 pub enum UnitState {
     /// systemd is starting the VM's unit, or waiting to restart it.
     Activating,
-    /// The VM's unit's program runs.
+    /// The program of the VM's systemd unit is running.
     Active,
     /// The VM's unit is being stopped.
     Deactivating,
-    /// A run-once program has exited with status 0. Other processes may remain.
+    /// The VM's program, which runs only once, has exited with status 0. Other processes of its unit may remain.
     Completed,
     /// The VM's unit has ended, and systemd will not restart it.
     Ended {
@@ -125,7 +127,7 @@ pub enum UnitState {
 /// A VM's hypervisor unit, as systemd reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObservedUnit {
-    /// The VM, from the unit's name.
+    /// The VM that the systemd unit runs, parsed from the unit's name.
     pub vm: VmId,
     /// The VM's epoch (placement number), from the unit's environment. `None` if it cannot be read.
     pub epoch: Option<Epoch>,
@@ -143,15 +145,15 @@ pub struct ObservedUnit {
 }
 
 impl ObservedUnit {
-    /// Whether the VM's unit's program runs, or is about to.
+    /// Whether the program of the VM's systemd unit is running, or is about to.
     #[must_use]
     pub fn is_up(&self) -> bool {
         matches!(self.state, UnitState::Activating | UnitState::Active)
     }
 }
 
-/// How to shut down the guest of a run unit gracefully. The shutdown program runs as a separate unit, in the same
-/// sandbox as the hypervisor, and outlives the daemon that started it.
+/// How to shut down a VM's guest gracefully. The shutdown program runs as a separate unit, in the same sandbox as the
+/// hypervisor, and outlives the daemon that started it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GracefulStop {
     /// The systemd unit of the VM to shut down.
@@ -178,9 +180,9 @@ pub struct GracefulStop {
 /// The result of asking a guest to shut down gracefully.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ShutdownOutcome {
-    /// The hypervisor has exited.
+    /// The guest shut down, and its hypervisor has exited.
     Ended,
-    /// The hypervisor is still running.
+    /// The guest did not shut down, and its hypervisor is still running.
     Runs {
         /// Why the graceful shutdown failed or timed out.
         reason: String,
@@ -261,6 +263,7 @@ pub trait UnitManager: Send + Sync + 'static {
     /// Like [`Self::observe`], but only for these VMs. VMs without a loaded unit are omitted.
     fn look(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>>;
 
-    /// A stream of changes from now on. A slow reader gets [`UnitChange::Any`] in place of the changes that it missed.
+    /// A stream of changes to the systemd units of VMs, from now on. A slow reader gets [`UnitChange::Any`] in place of
+    /// the changes that it missed.
     fn changes(&self) -> BoxStream<'static, UnitChange>;
 }

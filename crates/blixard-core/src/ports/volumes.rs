@@ -6,13 +6,13 @@ use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
 use super::BoxFuture;
 use crate::state_machine::state::Creation;
 
-/// An imported disk waits in the VM's directory under the volume's name and this suffix.
+/// The file name suffix of an imported disk image that waits in the VM's directory, after the volume's name.
 pub const IMPORT_SUFFIX: &str = ".import";
 
 /// A disk to import as a local volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Import {
-    /// The volume. Its VM does not have to exist yet.
+    /// The volume to import the disk as. Its VM does not have to exist yet.
     pub volume: VolumeId,
     /// The size of the disk in bytes, holes included.
     pub size: u64,
@@ -22,14 +22,14 @@ pub struct Import {
 
 /// A disk import in progress. If it is dropped before the commit, nothing of it remains.
 pub trait ImportWriter: Send {
-    /// Writes a range within the disk. Ranges that are never written are holes.
+    /// Writes a range of the disk that is being imported. Ranges that are never written stay sparse.
     fn write(&mut self, offset: u64, data: Vec<u8>) -> BoxFuture<'_, Result<(), VolumeError>>;
 
-    /// Makes the disk durable and visible in one step, and returns its absolute path.
+    /// Completes the import: makes the disk image durable and visible in one step, and returns its absolute path.
     fn commit(self: Box<Self>) -> BoxFuture<'static, Result<String, VolumeError>>;
 }
 
-/// The image of a volume, as a runner expects it.
+/// The disk image of a volume, as the VM's hypervisor expects it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeImage {
     pub name: VolumeName,
@@ -48,7 +48,7 @@ pub struct VolumeImage {
 /// The lifetime and origin of a volume's disk image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ImageOrigin {
-    /// A persistent image. An image of another instance is moved aside.
+    /// A persistent disk image on this host. An image left by an earlier volume with the same name is moved aside.
     Local {
         /// The epoch (placement number) in which the volume was created, which identifies this instance of it.
         instance: Epoch,
@@ -74,7 +74,8 @@ pub enum VolumeError {
     /// A file that Blixard did not create is in the image's place.
     #[error("{image} exists, but Blixard did not create it for volume {volume}; move it away")]
     Foreign { volume: VolumeName, image: String },
-    /// An unknown file is in the place of a local volume. It may be the disk that the VM should use.
+    /// A file that Blixard did not create is at the path of a local volume's image. It may be the disk that the VM
+    /// should use.
     #[error(
         "the image of volume {} exists, but Blixard did not create it; adopt it with \
          `blixard volume import {volume} {path}`, or move it away",
@@ -85,7 +86,8 @@ pub enum VolumeError {
         /// The absolute path of the disk image that Blixard did not create.
         path: String,
     },
-    /// A disk was imported under a name that the spec does not have, and a volume would start empty instead.
+    /// A disk was imported under a volume name that the VM's spec does not have, so one of the VM's volumes would start
+    /// empty.
     #[error(
         "a disk was imported as volume {imported}, which the VM does not have, and volume {empty} would start empty; \
          rename {path} to {empty}{IMPORT_SUFFIX}, or remove it"
@@ -119,10 +121,10 @@ pub enum VolumeError {
     /// A shared volume is not at its configured path.
     #[error("shared volume {volume} does not exist at {path}")]
     NotThere { volume: VolumeName, path: String },
-    /// The user or group does not exist.
+    /// The Unix user or group that must own the disk image does not exist.
     #[error(transparent)]
     NoAccount(#[from] NoAccount),
-    /// The file system could not be created.
+    /// The file system could not be created on a new volume.
     #[error("cannot create a file system on volume {volume}: {reason}")]
     Format { volume: VolumeName, reason: String },
     /// A file system operation failed.
@@ -135,8 +137,8 @@ pub enum VolumeError {
     },
 }
 
-/// Creates and deletes images. It records its images in a register that VMs cannot reach, so that it never mistakes a
-/// foreign file or another instance for a volume.
+/// Creates and deletes the disk images of volumes. The images are recorded in a register that VMs cannot reach, so that
+/// a foreign file, or an earlier volume with the same name, is never mistaken for a volume.
 pub trait Volumes: Send + Sync + 'static {
     /// Ensures that every image exists durably and belongs to the VM's account, or to root without one. The VM must not
     /// be running. Returns the volumes whose images it created. If it fails, it has created none.
@@ -147,18 +149,19 @@ pub trait Volumes: Send + Sync + 'static {
         images: Vec<VolumeImage>,
     ) -> BoxFuture<'_, Result<Vec<VolumeName>, VolumeError>>;
 
-    /// Begins an import. The next [`Self::prepare`] with that local volume makes the committed disk its image, and
-    /// renames a file in its place to `<volume>.replaced-<n>`. An imported image is not returned as created, because
-    /// the caller deletes created images when the start fails.
+    /// Begins importing a disk as a local volume. The next [`Self::prepare`] with that local volume makes the committed
+    /// disk its image, and renames a file in its place to `<volume>.replaced-<n>`. An imported image is not returned as
+    /// created, because the caller deletes created images when the start fails.
     fn import(&self, import: Import) -> BoxFuture<'_, Result<Box<dyn ImportWriter>, VolumeError>>;
 
-    /// Deletes a VM's ephemeral images at the end of a placement.
+    /// Deletes the disk images of a VM's ephemeral volumes when its placement on this host ends.
     fn end(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>>;
 
-    /// Deletes this instance of a local volume, even if it was moved aside. Succeeds if the instance does not exist.
+    /// Deletes the disk image that was created for a local volume in the given epoch (placement number), even if it was
+    /// moved aside. Succeeds if that image does not exist.
     fn delete(&self, vm: VmId, volume: VolumeName, instance: Epoch)
     -> BoxFuture<'_, Result<(), VolumeError>>;
 
-    /// Deletes all records of a VM whose directory is gone.
+    /// Deletes the records of all disk images of a VM whose directory is gone.
     fn forget(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>>;
 }

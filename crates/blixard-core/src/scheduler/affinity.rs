@@ -10,7 +10,7 @@ use super::requirements::Peers;
 #[derive(Debug, Default)]
 pub(super) struct AffinityIndex {
     vms: BTreeMap<VmId, NodeId>,
-    /// Number of VMs on each host, by label key and value.
+    /// Number of VMs on each host that carry a label, by the label's key and value.
     labels: BTreeMap<String, BTreeMap<String, BTreeMap<NodeId, usize>>>,
 }
 

@@ -1,4 +1,4 @@
-//! Keeps the eligible hosts for one requirement sorted, so that a choice inspects only a few of them.
+//! Keeps the eligible hosts for one set of VM requirements sorted, so that a choice inspects only a few of them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,8 @@ use crate::state_machine::state::{Capacity, Usage};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
     points: i32,
-    /// Free memory for the spread strategy, and `u64::MAX` minus free memory for bin packing.
+    /// The part of a host's sort key that comes from memory: free memory for the spread strategy, and `u64::MAX` minus
+    /// free memory for bin packing.
     room: u64,
     node: Reverse<NodeId>,
 }
@@ -39,7 +40,7 @@ impl Rank {
         Self { points, ..self }
     }
 
-    /// The best scheduling rank, at score 0, of a host that has `needed_mib` free.
+    /// The best sort key that a host without a score can have if it has at least `needed_mib` of free memory.
     fn ceiling(strategy: Strategy, needed_mib: u64) -> Self {
         let room = match strategy {
             Strategy::Spread => u64::MAX,
@@ -82,7 +83,7 @@ pub(super) struct Order {
 }
 
 impl Order {
-    /// Updates a host's rank, or removes the host if it is not eligible.
+    /// Updates a host's position in this ranking, or removes the host if it is not eligible.
     pub(super) fn set(&mut self, node: NodeId, rank: Option<Rank>) {
         let before = match rank {
             Some(rank) => self.of.insert(node, rank),
@@ -101,7 +102,7 @@ impl Order {
         self.of.get(&node).copied()
     }
 
-    /// The best host with enough capacity, skipping those for which `beside` is true.
+    /// The best host with enough free capacity for a VM, skipping the hosts for which `beside` is true.
     pub(super) fn best(
         &self,
         strategy: Strategy,

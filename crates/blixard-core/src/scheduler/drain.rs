@@ -35,23 +35,25 @@ pub struct DrainPlan {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DrainBlocker {
     /// The drain's limit of parallel moves is reached, because these VMs are still moving.
-    #[error("waiting for {} to move and become healthy", list(.0))]
+    #[error("the drain is waiting for {} to move and become healthy", list(.0))]
     Others(Vec<VmId>),
     /// No other host is eligible to run the VM.
     #[error(transparent)]
     NoHost(WaitingOn),
     /// The destination host does not have the VM's closure yet.
-    #[error("waiting for {host} to fetch the closure{}", last_error.as_ref().map(|why| format!(" (last error: {why})")).unwrap_or_default())]
+    #[error("the drain is waiting for {host} to fetch the VM's closure{}", last_error.as_ref().map(|why| format!(" (last error: {why})")).unwrap_or_default())]
     Closure {
         host: String,
         /// Why the destination last failed to fetch the closure. The fetch is retried.
         last_error: Option<String>,
     },
     /// The VM is being stopped.
-    #[error("stopping")]
+    #[error("the VM is stopping")]
     Stopping,
-    /// A task is not moved, because it would start from the beginning.
-    #[error("tasks are not moved; it runs here until it finishes or the drain's deadline passes")]
+    /// A task (a VM that runs to completion) is not moved, because it would start from the beginning.
+    #[error(
+        "tasks are not moved; the task runs on this host until it finishes or the drain's deadline passes"
+    )]
     Task,
 }
 
@@ -71,7 +73,7 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> DrainPlan {
     if drains.is_empty() {
         return plan;
     }
-    // Reserve capacity for the VMs that are already moving before more are sent.
+    // Reserve capacity for the VMs that are already moving, before more moves are planned.
     let mut planner = Planner::of(state);
     planner.placements(state, now);
     for (id, _) in state.vms.iter().filter(|(_, vm)| is_leaving(vm)) {

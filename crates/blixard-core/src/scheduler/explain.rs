@@ -17,7 +17,8 @@ pub struct Explanation {
     pub host: Option<NodeId>,
     /// What the VM waits for, if it should run, has no host, and the plan does not place it.
     pub waiting: Option<WaitingOn>,
-    /// The host that the scheduler would choose for the VM, if any. A running VM's own usage is ignored.
+    /// The host that the scheduler would choose for the VM, if any. The resources that the VM itself uses now count as
+    /// free.
     pub best: Option<NodeId>,
     /// All nodes: the eligible ones, best first, and then the others by node ID.
     pub verdicts: Vec<Verdict>,

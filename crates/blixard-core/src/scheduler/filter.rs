@@ -1,4 +1,5 @@
-//! Eligibility checks that do not depend on other VMs. [`crate::state_machine::state::Capacity`] checks capacity.
+//! Checks of whether a host is eligible for a VM that do not depend on other VMs.
+//! [`crate::state_machine::state::Capacity`] checks capacity.
 
 use blixard_types::NodeId;
 
@@ -25,7 +26,8 @@ pub(super) fn admits(node: &Node) -> Result<(), RefusalReason> {
     Ok(())
 }
 
-/// Whether a cordoned host accepts a VM back: the VM last ran there and was not being moved away.
+/// Whether a cordoned host (one that accepts no new VMs) takes a VM back: the VM last ran there and was not being moved
+/// away.
 pub(super) fn takes_back(id: NodeId, node: &Node, vm: &Vm) -> bool {
     let stayed = vm.last_host == Some(id) && vm.moves_from != Some(id);
     stayed && node.eligibility == Eligibility::Cordoned
@@ -64,10 +66,10 @@ pub(super) fn meets(node: &Node, requirement: &Requirement) -> Result<(), Refusa
 pub(super) enum Gate {
     /// No VM may be placed, because leases from before a recovery or restore may still be valid.
     Quarantine,
-    /// Up to two of the hosts that may run VMs without a lease deadline. If there is only one, it alone may receive
-    /// VMs. Otherwise no host may.
+    /// Some hosts may run VMs without a lease deadline, and this variant names up to two of them. If there is only one,
+    /// that host alone may receive VMs. Otherwise no host may.
     Unfenced(NodeId, Option<NodeId>),
-    /// Every host holds a lease, or is the only one.
+    /// Any host may receive VMs, because every host holds a lease with a deadline, or there is only one host.
     Open,
 }
 

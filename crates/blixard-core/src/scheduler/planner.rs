@@ -29,18 +29,18 @@ use crate::state_machine::state::{ClusterState, Node, Preemption, Usage, Vm};
 use ranking::Orders;
 pub use standby::{StandbyChange, StandbyPlan};
 
-/// Plans placements from a cached view of the state.
+/// Plans VM placements from a cached view of the cluster state.
 #[derive(Debug, Default)]
 pub struct Planner {
     /// The newest revision of the cluster state that the planner has processed.
     seen: Revision,
     hosts: BTreeMap<NodeId, Host>,
     vms: BTreeMap<VmId, Known>,
-    /// The usage counted for each VM's volumes, per host.
+    /// The disk space that the planner counts for each VM's volumes, per host.
     volumes: BTreeMap<VmId, BTreeMap<NodeId, Usage>>,
     /// The VMs to place: higher priority first, then those pinned to one host, then by name.
     pending: BTreeSet<(Reverse<i32>, Reverse<bool>, VmId)>,
-    /// Cached scheduling requirements of VMs, by spec digest and platform.
+    /// Cached scheduling requirements of VMs, keyed by the hash of their spec and by their Nix platform.
     shapes: BTreeMap<Sha256Hash, BTreeMap<String, Arc<VmRequirements>>>,
     orders: Orders,
     /// The hosts whose position in the scheduler's ranking must be recomputed.
@@ -53,7 +53,7 @@ pub struct Planner {
 /// A host's capacity and usage.
 #[derive(Debug, Default)]
 struct Host {
-    /// The host's total capacity. `None` if the host has no session or accepts no placements.
+    /// The host's total capacity. `None` if the host has no connected daemon or accepts no new VMs.
     capacity: Option<crate::state_machine::state::Capacity>,
     used: Usage,
 }
@@ -78,7 +78,7 @@ enum Reasons {
     LeftOut,
 }
 
-/// The VM to score a host for.
+/// The VM for which the scheduler is scoring a host.
 #[derive(Clone, Copy)]
 pub(super) struct Subject<'a> {
     pub(super) id: &'a VmId,
@@ -99,7 +99,8 @@ impl Planner {
         self.decide(state, now, usize::MAX, Reasons::Given)
     }
 
-    /// Plans placements. Reasons are only given for VMs that wait for a backoff or an operator.
+    /// Plans VM placements without explaining why hosts are ineligible. A pending VM gets a reason only if it has
+    /// failed and waits for a retry or an operator.
     pub fn placements(&mut self, state: &ClusterState, now: UnixMillis) -> SchedulePlan {
         self.decide(state, now, usize::MAX, Reasons::LeftOut)
     }
@@ -118,7 +119,7 @@ impl Planner {
     ) -> SchedulePlan {
         self.follow(state);
         let (mut plan, gate) = (SchedulePlan::default(), Gate::of(state));
-        // The VMs that are being preempted. Computed once, and only if a VM finds no host.
+        // The VMs that are being preempted. They are looked up once, and only if a VM finds no host.
         let mut victims = None;
         let mut next = self.pending.first().cloned();
         while let Some(key) = next.filter(|_| plan.placements.len() < most) {
@@ -148,15 +149,15 @@ impl Planner {
         plan
     }
 
-    /// Reserves the host on which VMs are being preempted for this pending VM. They do not stop at the same time, and
-    /// no other VM may take the capacity meanwhile.
+    /// Reserves the host on which VMs are being preempted for this pending VM. The preempted VMs do not all stop at the
+    /// same time, and no other VM may take the freed capacity meanwhile.
     fn reserve_capacity(&mut self, state: &ClusterState, id: &VmId, vm: &Vm, victims: &[Victim<'_>]) {
         let Some(&(_, node)) = victims.first() else { return };
         self.take(id, node, Tie::of(state, id, vm).new);
         self.tentative.push(id.clone());
     }
 
-    /// The best eligible host for a VM, and the usage that new volumes will add there.
+    /// The best eligible host for a VM, and the disk space that the VM's new volumes will use there.
     pub(super) fn choose(
         &mut self,
         state: &ClusterState,
@@ -249,7 +250,7 @@ impl Planner {
         self.put(id, node, takes);
     }
 
-    /// Adds a VM with this usage to a host, without its volumes.
+    /// Counts a VM and its resource usage, except its volumes, on a host in the planner's cached view.
     fn put(&mut self, id: &VmId, node: NodeId, takes: Usage) {
         let (Some(known), Some(host)) = (self.vms.get_mut(id), self.hosts.get_mut(&node)) else { return };
         (known.host, known.takes) = (Some(node), takes);
@@ -258,7 +259,7 @@ impl Planner {
         self.load_changed(node);
     }
 
-    /// Why hosts are not eligible for a VM, up to the display limit.
+    /// The reasons why hosts are not eligible for a VM, for as many hosts as are shown to the user.
     pub(crate) fn refusals(&self, state: &ClusterState, id: &VmId) -> Option<WaitingOn> {
         self.refusals_given(
             state,
@@ -344,7 +345,8 @@ impl Planner {
         Ok((rank, HostScore { points, free_mib, closure: vm.closure_at(node) }))
     }
 
-    /// Marks a host for re-sorting. Its usage can change several times between two choices.
+    /// Marks a host whose resource usage changed, so that it is re-sorted before the next host is chosen. Its usage can
+    /// change several times until then.
     fn load_changed(&mut self, node: NodeId) {
         self.unsorted.insert(node);
     }
@@ -365,7 +367,7 @@ impl Planner {
 /// A VM that is being preempted, and its host.
 type Victim<'a> = (&'a VmId, NodeId);
 
-/// The VMs that are being preempted, keyed by the VM that they yield to.
+/// The VMs that are being preempted, keyed by the higher-priority VM that needs their capacity.
 fn preemption_victims(state: &ClusterState) -> BTreeMap<&VmId, Vec<Victim<'_>>> {
     let mut victims: BTreeMap<&VmId, Vec<Victim<'_>>> = BTreeMap::new();
     if state.preemption == Preemption::Off {
@@ -385,7 +387,7 @@ impl Host {
     }
 }
 
-/// A host's rank for a requirement, or `None` if it is not eligible regardless of capacity.
+/// A host's sort key for a set of VM requirements, or `None` if the host is not eligible, whatever its free capacity.
 fn rank(
     hosts: &BTreeMap<NodeId, Host>,
     state: &ClusterState,

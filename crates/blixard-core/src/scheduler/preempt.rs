@@ -56,12 +56,13 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> Vec<Eviction> {
     if waits.is_empty() {
         return Vec::new();
     }
-    // Higher priority first, then by name.
+    // Sort the pending VMs by descending priority, then by name.
     waits.sort_by(|(one, a), (other, b)| other.cmp(one).then_with(|| a.cmp(b)));
     for (id, _) in state.vms.iter().filter(|(_, vm)| vm.run.host().is_some() && !vm.wanted_there()) {
         planner.leave(id);
     }
-    // Computed once for all pending VMs, because log entries and grants are blocked during planning.
+    // Compute the preemption candidates once for all pending VMs, because planning blocks log entries and lease
+    // renewals.
     let mut candidates = candidates(state, &planner);
     let mut evictions = Vec::new();
     for (priority, id) in waits {
@@ -82,8 +83,8 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> Vec<Eviction> {
     evictions
 }
 
-/// The priority of a VM that may preempt others. A VM that has failed since it was last healthy may not, or each of its
-/// retries would stop other VMs.
+/// The priority of a VM, if it may preempt other VMs. A VM that has failed since it was last healthy may not, because
+/// each of its retries would stop other VMs.
 fn preempts(state: &ClusterState, vm: &Vm) -> Option<i32> {
     let placement = &state.target_spec(vm)?.placement;
     (placement.preempts && vm.tries() == 0).then_some(placement.priority)
@@ -114,7 +115,7 @@ fn room_for(
     let takes = requirements.takes.and(tie.new);
     let mut best: Option<((i32, usize, NodeId), Vec<Victim>)> = None;
     for (&node, there) in &*candidates {
-        // The candidates are sorted by ascending priority.
+        // The VMs that could be preempted are sorted by ascending priority, so the lower-priority ones come first.
         let lower = there.partition_point(|victim| victim.priority < priority);
         let lower = there.get(..lower).unwrap_or_default();
         let Some(victims) = victims(
@@ -144,7 +145,7 @@ fn room_for(
     Some(victims.into_iter().map(|victim| (node, victim)).collect())
 }
 
-/// The host to free capacity on, and the VM that needs it.
+/// The host on which VMs would be preempted, and the pending VM that needs the capacity.
 #[derive(Clone, Copy)]
 struct Target<'a> {
     node: NodeId,
@@ -152,7 +153,7 @@ struct Target<'a> {
     tie: &'a Tie,
 }
 
-/// The resources that the VM needs, and the lower-priority VMs that could yield them.
+/// The resources that a pending VM needs, and the lower-priority VMs that could be stopped to free them.
 #[derive(Clone, Copy)]
 struct Demand<'a> {
     takes: Usage,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::ports::UnixMillis;
 use crate::state_machine::state::{NoDevice, NoShare, Shortage};
 
-/// Number of hosts listed in [`WaitingOn::Host`]. `vm explain` lists all.
+/// Maximum number of ineligible hosts that a pending VM's reason ([`WaitingOn::Host`]) lists. `vm explain` lists all.
 pub const REFUSALS_SHOWN: usize = 8;
 
 /// Why a VM that should run has no host.
@@ -25,7 +25,7 @@ pub enum WaitingOn {
         others: usize,
     },
     /// The VM's volumes pin it to a host that is not eligible.
-    #[error("its {} on {host}, which {reason}{}", count(.volumes), hint(.vm, .volumes, .reason))]
+    #[error("the VM's {} on {host}, which is not eligible: {reason}{}", count(.volumes), hint(.vm, .volumes, .reason))]
     Volume {
         vm: VmId,
         /// The host that has the VM's volumes.
@@ -36,14 +36,14 @@ pub enum WaitingOn {
         reason: RefusalReason,
     },
     /// Lower-priority VMs are being stopped to free capacity for this VM.
-    #[error("waiting for lower-priority {} to stop", names(.vms))]
+    #[error("the VM is waiting for lower-priority {} to stop and free capacity", names(.vms))]
     #[serde(rename = "room")]
     FreeCapacity {
         /// The lower-priority VMs that are being stopped.
         vms: Vec<VmId>,
     },
     /// The VM was stopped to free capacity for a higher-priority VM.
-    #[error("preempted by higher-priority {by}; {then}")]
+    #[error("the VM was preempted by higher-priority {by}; {then}")]
     Preempted {
         /// The higher-priority VM that preempted this one.
         by: VmId,
@@ -51,7 +51,7 @@ pub enum WaitingOn {
         then: Box<WaitingOn>,
     },
     /// The VM failed recently.
-    #[error("failed {}, will retry", blixard_types::text::count(.failures, "time"))]
+    #[error("the VM failed {} and will be retried", blixard_types::text::count(.failures, "time"))]
     Backoff {
         /// How many times in a row the VM has failed.
         failures: u32,
@@ -59,7 +59,7 @@ pub enum WaitingOn {
         until: UnixMillis,
     },
     /// The VM failed too often, and is not retried until an operator starts or redeploys it.
-    #[error("failed {} in a row; to retry, run `blixard vm start` or deploy a new generation", blixard_types::text::count(.failures, "time"))]
+    #[error("the VM failed {} in a row; to retry, run `blixard vm start` or deploy a new generation", blixard_types::text::count(.failures, "time"))]
     Operator {
         /// How many times in a row the VM has failed.
         failures: u32,
@@ -79,34 +79,34 @@ pub struct HostRefusal {
 #[serde(rename_all = "kebab-case")]
 pub enum RefusalReason {
     /// The node does not have the role `host`, so it runs no VMs.
-    #[error("does not run VMs")]
+    #[error("the node does not run VMs")]
     Role,
     /// The host is being removed from the cluster.
-    #[error("is leaving the cluster")]
+    #[error("the host is leaving the cluster")]
     Leaving,
     /// The host's daemon has not connected to the cluster yet.
-    #[error("has not reported yet")]
+    #[error("the host has not reported to the cluster yet")]
     NoSession,
     /// The host's heartbeats timed out, or an operator declared it lost.
-    #[error("is lost")]
+    #[error("the host is lost")]
     Lost,
-    /// The host is cordoned or draining.
-    #[error("accepts no new VMs")]
+    /// The host accepts no new VMs, because it is cordoned or draining.
+    #[error("the host accepts no new VMs")]
     Cordoned,
     /// Another host still runs VMs without a lease, so they would not stop in a network partition.
     #[error(
-        "is waiting for {other} to hold a lease (if this takes minutes, run `blixard vm restart` for each \
-         VM there)"
+        "the host cannot accept VMs until {other} holds a lease (if this takes minutes, run \
+         `blixard vm restart` for each VM there)"
     )]
     BesideUnfenced {
         /// The host that does not hold a lease yet.
         other: String,
     },
     /// VMs from before a recovery or restore may still run.
-    #[error("is waiting for the leases from before the recovery or restore to expire")]
+    #[error("the host cannot accept VMs until the leases from before the recovery or restore expire")]
     Quarantine,
     /// The VM is built for a different platform than the host's.
-    #[error("is {host}, but the VM is built for {vm}")]
+    #[error("the host is {host}, but the VM is built for {vm}")]
     System {
         /// The host's Nix platform, such as `x86_64-linux`.
         host: String,
@@ -114,18 +114,19 @@ pub enum RefusalReason {
         vm: String,
     },
     /// The VM requires KVM, and the host has none that is usable.
-    #[error("has no usable KVM, which the VM requires")]
+    #[error("the host has no usable KVM, which the VM requires")]
     Kvm,
     /// The host's configuration does not allow the hypervisor.
-    #[error("does not allow {hypervisor}")]
+    #[error("the host does not allow the hypervisor {hypervisor}")]
     Hypervisor { hypervisor: String },
     /// The host's configuration does not allow the tenant.
-    #[error("does not accept VMs of tenant {tenant}")]
+    #[error("the host does not accept VMs of tenant {tenant}")]
     Tenant { tenant: String },
     /// The host does not match one of the VM's placement constraints.
-    #[error("does not match the constraint: {}", blixard_types::text::one_line(.constraint))]
+    #[error("the host does not match the constraint: {}", blixard_types::text::one_line(.constraint))]
     Constraint {
-        /// The rendered constraint. It is stored in the state, so `Constraint`'s `Display` must not change.
+        /// The placement constraint as text. It is stored in the replicated state, so `Constraint`'s `Display` must not
+        /// change.
         constraint: String,
     },
     /// The host has too little free capacity for the VM.
@@ -133,14 +134,14 @@ pub enum RefusalReason {
     #[serde(rename = "room")]
     FreeCapacity(Shortage),
     /// The VM's volume is on another host.
-    #[error("does not have volume {volume}, which is on {host}")]
+    #[error("the host does not have volume {volume}, which is on {host}")]
     VolumeElsewhere {
         volume: VolumeName,
         /// The host that has the volume.
         host: String,
     },
     /// The host's configuration does not list the shared volume.
-    #[error("does not have the shared volume {volume}")]
+    #[error("the host does not have the shared volume {volume}")]
     NotShared { volume: VolumeName },
     /// The host's configuration forbids sharing a directory that the VM needs.
     #[error("{0}")]
@@ -148,20 +149,20 @@ pub enum RefusalReason {
     /// The host policy does not offer one of the VM's devices, or another VM has it.
     #[error("{0}")]
     Device(NoDevice),
-    /// The VM's lost host may still write to its shared volume.
-    #[error("is waiting until the lost host {host} can no longer write to the shared volume {volume}")]
+    /// The VM's previous host is lost, and may still write to the VM's shared volume.
+    #[error("the lost host {host} may still write to the VM's shared volume {volume}")]
     MayBeWritten {
         volume: VolumeName,
         /// The lost host that may still write to the shared volume.
         host: String,
     },
     /// The VM's volume is being deleted.
-    #[error("is waiting for volume {volume} to be deleted")]
+    #[error("the VM's volume {volume} is still being deleted")]
     VolumeGoing { volume: VolumeName },
 }
 
 impl WaitingOn {
-    /// Whether the VM only lacks an eligible host.
+    /// Whether the only reason that the VM is pending is that no host is eligible.
     pub(crate) fn is_for_a_host(&self) -> bool {
         match self {
             Self::Host { .. } | Self::Volume { .. } => true,
@@ -185,8 +186,8 @@ fn count(volumes: &[VolumeName]) -> String {
     }
 }
 
-/// A hint for cases in which waiting may not help. It names each volume, because without a name `volume forget` would
-/// abandon all volumes of the VM on every host.
+/// Suggests `volume forget` for a VM that is pinned to a host that may never return. The hint names each volume,
+/// because without a name `volume forget` would abandon all volumes of the VM on every host.
 fn hint(vm: &VmId, volumes: &[VolumeName], reason: &RefusalReason) -> String {
     let forget = |volume: &VolumeName| format!("`blixard volume forget {vm}:{volume}`");
     match reason {
@@ -195,7 +196,7 @@ fn hint(vm: &VmId, volumes: &[VolumeName], reason: &RefusalReason) -> String {
             let them = if volumes.len() == 1 { "the volume" } else { "the volumes" };
             format!("; wait for that host to return, or abandon {them} with {}", each.join(" and "))
         }
-        // The host may be about to report, or may never return.
+        // The host may be about to connect, or may never return, so the hint is conditional.
         RefusalReason::NoSession | RefusalReason::Role => {
             let each: Vec<String> = volumes.iter().map(forget).collect();
             let them = if volumes.len() == 1 { "the volume" } else { "the volumes" };

@@ -1,4 +1,4 @@
-//! The scheduler's summary of a generation, computed once for all identical VMs.
+//! The scheduling requirements of a VM generation, computed once for all identical VMs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use blixard_types::{Spec, TenantName, VmId, VolumeName};
 
 use crate::state_machine::state::{Generation, ShareRequirement, Usage};
 
-/// What a generation requires of a host. Generations with equal requirements share one order of hosts.
+/// What a VM generation requires of a host. Generations with equal requirements share one cached ranking of hosts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Requirement {
     pub(super) system: String,

@@ -25,7 +25,7 @@ const FAILED_BEFORE: i32 = -25;
 /// Score penalty for the host that the VM is being moved away from.
 const LEAVES: i32 = -50;
 
-/// The components of a host's score for a VM.
+/// The components of the score with which the scheduler rates a host for a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Points {
     /// Score from the VM's placement preferences that the host matches.
@@ -83,12 +83,12 @@ pub(super) fn points(
     points
 }
 
-/// The VM's last host, and the score that its last run gives it.
+/// The VM's last host, and the score bonus or penalty that this host gets for the VM's last run there.
 fn history(vm: &Vm) -> Option<(NodeId, i32)> {
     let points = match &vm.run {
         _ if vm.moves_from.is_some() && vm.moves_from == vm.last_host => LEAVES,
         Run::Unplaced { why: Unplaced::Failed { generation, .. } } if *generation == vm.target => FAILED_HERE,
-        // A host that was lost gets no bonus.
+        // The VM's last host gets no score bonus if it was lost.
         Run::Unplaced { why: Unplaced::Lost { .. } } => 0,
         Run::Unplaced { .. } | Run::Placed { .. } => STAYS,
     };

@@ -1,4 +1,5 @@
-//! Closures on hosts that do not run their VM: where they are, and when a move may rely on one.
+//! Standby copies: Nix closures on hosts that do not run their VM. Decides where the copies are, and when a VM's move
+//! may rely on one.
 
 pub mod locations;
 pub(crate) mod moves;

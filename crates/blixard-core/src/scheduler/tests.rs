@@ -55,8 +55,8 @@ fn each_ineligible_host_has_reason() {
     wanted.resources.vcpus = 65;
     cluster.deploy("wide", "a", wanted);
     insta::assert_snapshot!(shown(&cluster.state, 0), @"
-    default/web: no eligible node: n1: needs 200 MiB of memory, 100 free; n2: does not run VMs; n3: has not reported yet; n4: is aarch64-linux, but the VM is built for x86_64-linux; n5: has no usable KVM, which the VM requires
-    default/wide: no eligible node: n1: needs 65 vCPUs, 64 free; n2: does not run VMs; n3: has not reported yet; n4: is aarch64-linux, but the VM is built for x86_64-linux; n5: has no usable KVM, which the VM requires
+    default/web: no eligible node: n1: the VM needs 200 MiB of memory, but the host has 100 free; n2: the node does not run VMs; n3: the host has not reported to the cluster yet; n4: the host is aarch64-linux, but the VM is built for x86_64-linux; n5: the host has no usable KVM, which the VM requires
+    default/wide: no eligible node: n1: the VM needs 65 vCPUs, but the host has 64 free; n2: the node does not run VMs; n3: the host has not reported to the cluster yet; n4: the host is aarch64-linux, but the VM is built for x86_64-linux; n5: the host has no usable KVM, which the VM requires
     ");
 }
 
@@ -66,7 +66,7 @@ fn unfenced_host_reason_includes_hint() {
     cluster.ok(register(2, &[Role::Host]));
     cluster.ok(session(2, 1, facts(9000)));
     cluster.deploy("web", "a", spec(200));
-    insta::assert_snapshot!(shown(&cluster.state, 0), @"default/web: no eligible node: n1: needs 200 MiB of memory, 100 free; n2: is waiting for n1 to hold a lease (if this takes minutes, run `blixard vm restart` for each VM there)");
+    insta::assert_snapshot!(shown(&cluster.state, 0), @"default/web: no eligible node: n1: the VM needs 200 MiB of memory, but the host has 100 free; n2: the host cannot accept VMs until n1 holds a lease (if this takes minutes, run `blixard vm restart` for each VM there)");
     cluster.arm();
     insta::assert_snapshot!(shown(&cluster.state, 0), @"default/web -> 2 at 1");
 }
@@ -108,7 +108,7 @@ fn order_is_priority_then_name_onto_emptiest_host() {
     default/d -> 2 at 1
     default/a -> 1 at 1
     default/b -> 3 at 1
-    default/c: no eligible node: n1: needs 600 MiB of memory, 400 free; n2: needs 600 MiB of memory, 500 free; n3: needs 600 MiB of memory, 400 free
+    default/c: no eligible node: n1: the VM needs 600 MiB of memory, but the host has 400 free; n2: the VM needs 600 MiB of memory, but the host has 500 free; n3: the VM needs 600 MiB of memory, but the host has 400 free
     ");
 }
 
@@ -145,16 +145,16 @@ fn backoff_doubles_until_operator_is_needed() {
     }
     insta::assert_snapshot!(out, @"
     0 failures: default/web -> 1 at 1
-    1 failures: default/web: failed 1 time, will retry
+    1 failures: default/web: the VM failed 1 time and will be retried
     again at 11000
-    2 failures: default/web: failed 2 times, will retry
+    2 failures: default/web: the VM failed 2 times and will be retried
     again at 21000
-    3 failures: default/web: failed 3 times, will retry
+    3 failures: default/web: the VM failed 3 times and will be retried
     again at 41000
-    4 failures: default/web: failed 4 times, will retry
+    4 failures: default/web: the VM failed 4 times and will be retried
     again at 81000
-    5 failures: default/web: failed 5 times in a row; to retry, run `blixard vm start` or deploy a new generation
-    6 failures: default/web: failed 6 times in a row; to retry, run `blixard vm start` or deploy a new generation
+    5 failures: default/web: the VM failed 5 times in a row; to retry, run `blixard vm start` or deploy a new generation
+    6 failures: default/web: the VM failed 6 times in a row; to retry, run `blixard vm start` or deploy a new generation
     ");
 }
 
@@ -301,7 +301,7 @@ fn host_failures_retry_indefinitely_with_capped_backoff() {
     cluster.ok(place("web", 1, 8));
     cluster.ok(host_failed(8));
     let text = shown(&cluster.state, 1000);
-    assert_eq!(text, "default/web: failed 8 times, will retry\nagain at 301000\n");
+    assert_eq!(text, "default/web: the VM failed 8 times and will be retried\nagain at 301000\n");
     // A guest failure after that still waits for an operator.
     cluster.ok(place("web", 1, 9));
     cluster.ok(report(1, "web", 9, failed(1, "boom")));
@@ -332,7 +332,7 @@ fn host_failures_do_not_count_towards_limit() {
         cluster.ok(place("web", 1, epoch));
         cluster.ok(report(1, "web", epoch, failed(1, "boom")));
     }
-    assert!(shown(&cluster.state, 1000).contains("failed 23 times, will retry"));
+    assert!(shown(&cluster.state, 1000).contains("the VM failed 23 times and will be retried"));
     assert!(shown(&cluster.state, u64::MAX).contains("-> 1"), "{}", shown(&cluster.state, u64::MAX));
     cluster.ok(place("web", 1, 24));
     cluster.ok(report(1, "web", 24, failed(1, "boom")));

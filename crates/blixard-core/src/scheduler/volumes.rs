@@ -11,7 +11,7 @@ use crate::state_machine::state::{ClusterState, Pin, PinReason, Usage, Vm};
 /// The constraints that a VM's volumes and previous host put on its next host.
 #[derive(Debug, Default)]
 pub(super) struct Tie {
-    /// The only eligible host, if the VM is pinned.
+    /// The only host that the VM may run on, if its volumes pin it to one.
     pub(super) pin: Option<Pin>,
     /// Set while one of the VM's volumes is being deleted, which makes every host ineligible.
     deleting: Option<RefusalReason>,
@@ -53,7 +53,8 @@ impl Tie {
     }
 }
 
-/// A node's name. The text for a removed node can be stored in a `Rejection`, so it must not change.
+/// A node's name for messages. The text for a removed node can be stored in the replicated state as part of a
+/// `Rejection`, so it must not change.
 pub(super) fn name(state: &ClusterState, node: NodeId) -> String {
     let known = state.nodes.get(&node);
     known.map_or_else(|| format!("the removed node {node}"), |node| node.name.to_string())

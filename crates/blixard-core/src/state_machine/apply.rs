@@ -32,7 +32,7 @@ use crate::state_machine::command::{Command, Envelope, Outcome};
 use crate::state_machine::principal::Principal;
 use crate::state_machine::state::{ClusterState, Event, EventKind};
 
-/// The log position, time and principal of the command being applied.
+/// The log position and time of the command being applied, and who requested it.
 #[derive(Debug, Clone, Copy)]
 struct ApplyContext {
     revision: Revision,
@@ -55,7 +55,7 @@ impl ClusterState {
             return outcome.clone();
         }
         if self.requests.is_full(envelope.command.caller()) {
-            // This rejection is not stored for deduplication, so a retry can succeed.
+            // This rejection is not stored in the request deduplication table, so a retry of the request can succeed.
             return Err(Rejection::TooManyCalls);
         }
         let (revision, term) = (position.revision(), position.term);
@@ -100,7 +100,7 @@ impl ClusterState {
             Command::Fence(command) => self.fence(command, context),
             Command::Membership(command) => self.change_membership(command, context),
             Command::AnnounceVersion { node, newest } => self.announce_version(*node, *newest, context),
-            // Each server compares the state digest outside `apply`. The state does not change.
+            // Each server compares the hash of its state outside `apply`, so this command changes nothing here.
             Command::CheckDigest { .. } => Ok(Outcome::Unchanged),
         }
     }

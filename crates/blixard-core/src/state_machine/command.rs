@@ -65,7 +65,7 @@ pub enum Command {
         daemon: DaemonId,
         /// The kernel's boot ID, which changes when the machine reboots.
         boot: String,
-        /// The node's hardware and policy.
+        /// The node's hardware, software and host policy, as its daemon reports them.
         facts: Box<NodeFacts>,
     },
     /// Publishes a node's signing key.
@@ -107,12 +107,12 @@ pub enum Command {
         vm: VmId,
         /// Whether the VM's files are deleted too.
         files: Files,
-        /// When pruning, the flake that the VM must still belong to.
+        /// For a deletion by `deploy --prune`, the flake that the VM must still belong to.
         source: Option<SourceId>,
-        /// When pruning, the cluster's revision when that flake was evaluated.
+        /// For a deletion by `deploy --prune`, the revision of the cluster state when the flake was evaluated.
         base_revision: Option<Revision>,
     },
-    /// Prunes the unused generations of every VM, except the newest.
+    /// Deletes the unused generations of every VM, except for its newest ones.
     ForgetGenerations {
         /// How many of the VM's newest generations to keep.
         keep: u64,
@@ -127,11 +127,11 @@ pub enum Command {
     Fence(FenceCommand),
     /// A command that changes the cluster's nodes, join tokens or certificates.
     Membership(MembershipCommand),
-    /// Carries the state digest at an earlier entry. A server whose digest differs stops.
+    /// Carries the hash of the replicated state at an earlier log entry. A server whose own hash differs stops.
     CheckDigest {
-        /// The earlier log entry after which the servers compare their state digests.
+        /// The earlier log entry after which the servers compare the hashes of their replicated state.
         revision: Revision,
-        /// The digest of the cluster state after the entry `revision`.
+        /// The hash of the replicated state after the log entry `revision`.
         digest: Sha256Hash,
         /// The state machine version in effect after the entry `revision`.
         machine_version: StateMachineVersion,
@@ -144,12 +144,12 @@ pub enum Command {
     },
 }
 
-/// On whose behalf a kind of command is proposed.
+/// Whether a kind of command is proposed on behalf of an API client, or of the cluster itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Caller {
     /// The command is proposed on behalf of an API client.
     Caller,
-    /// The command is proposed on behalf of the servers and hosts, to keep each VM running exactly once.
+    /// The command is the cluster's own: the servers and hosts need it to keep each VM running exactly once.
     Cluster,
 }
 
@@ -224,14 +224,15 @@ pub struct VmDefinition {
     pub spec: Spec,
 }
 
-/// The result of an evaluation that was fully built and deployed. It refers to that deployment's specs by digest.
+/// The result of a flake evaluation whose VMs were all built and deployed. It refers to that deployment's specs by
+/// their hashes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CacheEvaluation {
     /// The cache key: a hash of everything that the flake evaluation depends on.
     pub key: EvaluationKey,
     /// The VMs that the flake defines, in the order of evaluation.
     pub vms: Vec<CachedVm>,
-    /// The names of the flake's configurations, if all VMs were selected and the flake can list them.
+    /// The names under the flake's `nixosConfigurations`, if all VMs were selected and the flake can list them.
     pub configurations: Option<Vec<String>>,
 }
 

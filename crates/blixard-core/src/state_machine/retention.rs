@@ -6,7 +6,7 @@ use blixard_types::{GenerationNumber, VmId};
 
 use crate::state_machine::state::{ClusterState, Vm};
 
-/// The unused generations of each VM, except its newest `keep`.
+/// The generations of each VM that can be pruned: the unused ones, except the VM's newest `keep` generations.
 #[must_use]
 pub fn forgettable(state: &ClusterState, keep: usize) -> Vec<(VmId, GenerationNumber)> {
     let of = |(id, vm): (&VmId, &Vm)| {

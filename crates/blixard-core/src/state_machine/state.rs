@@ -61,7 +61,7 @@ pub use volume::{Creation, Pin, PinReason, SharedStorage, Volume, VolumeDisposit
 pub struct ClusterState {
     /// The cluster's identity, or `None` before the cluster is initialised.
     pub identity: Option<Identity>,
-    /// The state machine version that applies the next entry.
+    /// The version of the state machine's behaviour with which the next log entry is applied.
     #[serde(default, skip_serializing_if = "StateMachineVersion::is_unnumbered")]
     #[serde(rename = "rules")]
     pub machine_version: StateMachineVersion,
@@ -79,13 +79,13 @@ pub struct ClusterState {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(rename = "givenUp")]
     pub abandoned: BTreeMap<VmId, Vec<(VolumeName, Volume)>>,
-    /// The highest epoch of any deleted VM. A new VM's epochs start above it, so that a late report about a deleted VM
-    /// is never mistaken for one about a new VM with the same name.
+    /// The highest epoch (placement number) of any deleted VM. A new VM's epochs start above it, so that a late report
+    /// about a deleted VM is never mistaken for one about a new VM with the same name.
     pub retired_epoch: Epoch,
     /// The cluster-wide lease settings and status.
     #[serde(default)]
     pub fencing: Fencing,
-    /// Set while failover is paused.
+    /// Set while failover is paused: leases then have no deadline, and no host is declared lost automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause: Option<Pause>,
     /// The rebalance in progress, if any: VM moves that even out the hosts' load.
@@ -94,7 +94,7 @@ pub struct ClusterState {
     /// Whether a higher-priority VM may stop lower-priority VMs to get their capacity.
     #[serde(default, skip_serializing_if = "Preemption::is_off")]
     pub preemption: Preemption,
-    /// The specs that generations and cached evaluations refer to, by digest.
+    /// The VM specs that generations and cached evaluations refer to, keyed by their hash.
     pub specs: BTreeMap<Sha256Hash, Spec>,
     /// Cached results of recent flake evaluations.
     #[serde(default)]
@@ -103,7 +103,8 @@ pub struct ClusterState {
     pub requests: RequestLog,
     /// The most recent changes of the cluster state, for clients that watch it.
     pub events: EventLog,
-    /// The newest revision with an expired event. Watchers can resume from here or later.
+    /// The newest state revision whose event was dropped from the event list. Clients can resume watching from this
+    /// revision or later.
     #[serde(default)]
     pub events_forgotten: Revision,
 }
@@ -196,8 +197,9 @@ impl ClusterState {
         self.taken_with(id, vm, self.target_spec(vm).filter(|_| vm.restart != Restart::Leaves))
     }
 
-    /// A VM's usage if it is to run `next`: the maximum of both generations, because the running one keeps its memory
-    /// and ephemeral volumes until it is replaced. New local volumes count if the VM's other volumes are on this host.
+    /// The resources that a VM uses if it is to run the spec `next`: the maximum of the old and the new generation,
+    /// because the running one keeps its memory and ephemeral volumes until it is replaced. New local volumes count if
+    /// the VM's other volumes are on this host.
     pub(crate) fn taken_with(&self, id: &VmId, vm: &Vm, next: Option<&Spec>) -> Usage {
         let runs = self.spec_that_runs(vm).map(Usage::of).unwrap_or_default();
         let needs = |spec| match self.volumes_on(id, spec) {
@@ -223,7 +225,8 @@ impl ClusterState {
 }
 
 impl Usage {
-    /// The usage of a placed VM with this spec. Local volumes outlive the placement and are counted separately.
+    /// The resources that a placed VM with this spec uses. Local volumes outlive the placement and are counted
+    /// separately.
     #[must_use]
     pub fn of(spec: &Spec) -> Self {
         let with_it = spec.volumes.iter().filter(|volume| volume.kind == VolumeKind::Ephemeral);
@@ -234,7 +237,7 @@ impl Usage {
         }
     }
 
-    /// This usage plus that of a VM with this spec.
+    /// Adds the resources that a VM with this spec uses to this total.
     #[must_use]
     pub fn plus(self, spec: &Spec) -> Self {
         self.and(Self::of(spec))

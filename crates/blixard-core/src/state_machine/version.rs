@@ -17,7 +17,7 @@ use crate::state_machine::state::ClusterState;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct StateMachineVersion(pub u32);
 
-/// The versions that this program supports.
+/// The state machine versions that this program supports.
 ///
 /// Increment `newest` for every change to how `apply` handles an entry that could already be in a log, and guard the
 /// change with [`ClusterState::machine_version`]. Raise `oldest` when the code for old versions is removed.
@@ -53,12 +53,12 @@ impl StateMachineVersion {
     /// apply such a log differently.
     pub const UNNUMBERED: Self = Self(0);
 
-    /// Adds the commands `RevokeToken` and `KillVm`, records when a VM started, and clears a rollback when the flake is
-    /// reverted.
+    /// State machine version 2. Adds the commands `RevokeToken` and `KillVm`, records when a VM started, and clears a
+    /// rollback when the flake is reverted.
     pub const V2: Self = Self(2);
 
-    /// Fences only VMs that can move, and adds pausing of failover, lease extensions, `onPartition = "replace"`, prompt
-    /// rollback and the rotation of the certificate authority.
+    /// State machine version 3. Stops only VMs that can move when a lease expires, and adds pausing of failover, lease
+    /// extensions, `onPartition = "replace"`, prompt rollback and the rotation of the certificate authority.
     pub const V3: Self = Self(3);
 
     /// Rolls back a generation that its host cannot start after two attempts instead of five.

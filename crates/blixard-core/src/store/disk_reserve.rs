@@ -4,8 +4,8 @@
 
 /// Disk space that must stay free. On a small file system, half of its size is reserved instead.
 const RESERVE_BYTES: u64 = 2 << 30;
-/// Volumes leave at least a twentieth of the file system free, because their space is committed permanently and fetches
-/// still need some.
+/// Volumes must leave at least a twentieth of the file system free, because their space is committed permanently and
+/// closure downloads need space too.
 const PART_BESIDE_VOLUMES: u64 = 20;
 
 /// The size and free space of a file system.
@@ -24,14 +24,14 @@ impl Space {
         RESERVE_BYTES.min(self.whole / 2)
     }
 
-    /// The space that volumes must leave free.
+    /// The disk space that volumes must leave free on this file system, in bytes.
     #[must_use]
     pub fn reserve_beside_volumes(self) -> u64 {
         self.reserve().max(self.whole / PART_BESIDE_VOLUMES)
     }
 
-    /// Whether a writer that does not check beforehand has used half of the disk space that must stay free, and must be
-    /// stopped.
+    /// Whether half of the disk space that must stay free is used up, so that a writer that does not check beforehand,
+    /// such as a build, must be stopped.
     #[must_use]
     pub fn runs_out(self) -> bool {
         self.free < self.reserve() / 2

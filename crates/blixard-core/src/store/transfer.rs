@@ -29,13 +29,13 @@ pub const WINDOW_PATHS: usize = 512;
 const TRIES: u32 = 4;
 /// Delay before a closure fetch retries a peer, multiplied by its number of failures.
 const PAUSE_MS: u64 = 500;
-/// Estimated disk overhead per path, for partial blocks and directories.
+/// Estimated disk overhead per store path, for partial blocks and directories.
 const PATH_BYTES: u64 = 8 << 10;
 
 /// The index of a store path in the closure's list of paths.
 pub type PathIndex = u32;
 
-/// The index of a peer in the list of sources.
+/// The index of a peer in the list of nodes that a closure is fetched from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PeerIndex(pub usize);
 
@@ -43,10 +43,10 @@ pub struct PeerIndex(pub usize);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerFault {
     /// The connection failed, or the peer cannot serve the closure now.
-    #[error("the transfer failed: {0}")]
+    #[error("the closure transfer failed: {0}")]
     Broken(String),
-    /// The peer sent data that does not match the closure reference. It is not retried.
-    #[error("sent invalid data: {0}")]
+    /// The peer sent data that does not match the closure's hashes. That peer is not tried again.
+    #[error("the peer sent invalid data: {0}")]
     Lied(String),
 }
 
@@ -88,7 +88,7 @@ pub struct Transfer {
 pub struct Progress {
     /// Number of store paths received so far, and in total.
     pub paths: (u64, u64),
-    /// NAR bytes received, and in total.
+    /// Bytes of the closure's archives (NARs) received so far, and in total.
     pub bytes: (u64, u64),
 }
 
@@ -109,7 +109,7 @@ struct Peer {
 }
 
 impl Transfer {
-    /// A transfer of these paths, with their NAR sizes, from `peers` peers.
+    /// Creates the state for fetching these store paths, each with its archive (NAR) size, from `peers` peers.
     #[must_use]
     pub fn new(missing: impl IntoIterator<Item = (PathIndex, u64)>, peers: usize) -> Self {
         let sizes: BTreeMap<PathIndex, u64> = missing.into_iter().collect();
@@ -122,7 +122,7 @@ impl Transfer {
         self.progress
     }
 
-    /// Whether all paths have been received.
+    /// Whether all store paths of the closure have been received.
     pub fn is_done(&self) -> bool {
         self.progress.paths.0 == self.progress.paths.1
     }
@@ -165,8 +165,8 @@ impl Transfer {
         (paths, bytes)
     }
 
-    /// Records a received store path, and resets the peer's failure count. If the path was reopened or requested from
-    /// another peer meanwhile, that is withdrawn.
+    /// Records a received store path, and resets the peer's failure count. If the path was queued again or requested
+    /// from another peer meanwhile, that request is withdrawn.
     pub fn landed(&mut self, peer: PeerIndex, path: PathIndex) {
         let Some(&size) = self.sizes.get(&path) else { return };
         if !self.landed.insert(path) {
@@ -185,7 +185,8 @@ impl Transfer {
         self.progress.bytes.0 += size;
     }
 
-    /// Records a peer's fault, and reopens the paths that were requested from it.
+    /// Records that fetching from a peer failed, and puts the store paths that were requested from it back in the
+    /// queue.
     pub fn parted(&mut self, peer: PeerIndex, fault: PeerFault) -> PeerRetry {
         let Some(state) = self.peers.get_mut(peer.0) else { return PeerRetry::Dropped };
         for path in std::mem::take(&mut state.asked) {
@@ -262,7 +263,8 @@ pub fn may_serve(roots: &[(RootName, StorePath)], closure: &StorePath) -> bool {
 #[derive(Debug, Clone)]
 pub struct RateLimiter {
     bytes_per_s: u64,
-    /// When the bytes allowed so far will have been sent, in microseconds of the boot clock.
+    /// The time at which the rate limit will have let all bytes admitted so far through, in microseconds of the boot
+    /// clock.
     through_us: u64,
 }
 

@@ -115,7 +115,8 @@ impl Recovery {
             steps.push(format!("blixard node remove {node}"));
         }
         for (flake, vms) in &self.flakes {
-            // A local path on another node counts as another flake.
+            // A flake at the same local path on another node counts as a different flake, so deploying it needs
+            // `--take-over`.
             let flag = if flake.is_local() { " --take-over" } else { "" };
             let vms: Vec<String> = vms.iter().map(ToString::to_string).collect();
             let quoted = flake.as_str().replace('\'', r"'\''");

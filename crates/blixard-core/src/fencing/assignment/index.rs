@@ -11,7 +11,7 @@ use blixard_types::{ClosureRef, NodeId, Revision, Sha256Hash, VmId};
 
 use crate::state_machine::state::{ClusterState, Subject};
 
-/// Maps hosts and closures to VMs.
+/// An index from each host to the VMs that concern it, and from each Nix closure to the VMs that use it.
 #[derive(Debug, Default)]
 pub struct Index {
     /// The newest revision of the cluster state that the index includes.
@@ -22,14 +22,14 @@ pub struct Index {
     vms: BTreeMap<VmId, Known>,
 }
 
-/// The index entries of one VM.
+/// The hosts and closures under which one VM is listed in the index.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Known {
     hosts: BTreeSet<NodeId>,
     closures: BTreeSet<Sha256Hash>,
 }
 
-/// The hosts whose assignments may have changed since the last call of `follow`.
+/// The hosts whose VM assignments may have changed since the index was last updated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AffectedHosts {
     Hosts(BTreeSet<NodeId>),
@@ -45,7 +45,7 @@ impl Index {
         index
     }
 
-    /// Updates the index from the events since the last call.
+    /// Updates the index of hosts and their VMs from the cluster events since the last call.
     pub fn follow(&mut self, state: &ClusterState) -> AffectedHosts {
         let revision = state.applied.revision();
         let events = state.events_after(self.seen).ok().filter(|_| revision >= self.seen);
@@ -86,7 +86,7 @@ impl Index {
         }
     }
 
-    /// Reindexes a VM, and adds its previous and current hosts to `touched`.
+    /// Updates a VM's entries in the index, and adds its previous and current hosts to `touched`.
     fn reindex(&mut self, state: &ClusterState, id: &VmId, touched: &mut BTreeSet<NodeId>) {
         let (before, now) = (self.vms.remove(id).unwrap_or_default(), Known::of(state, id));
         touched.extend(before.hosts.iter().chain(&now.hosts));
@@ -111,7 +111,7 @@ impl Known {
     }
 }
 
-/// Moves a VM from the keys in `before` to the keys in `now`.
+/// Updates an index, so that a VM is listed under the keys in `now` and no longer under those in `before`.
 fn exchange<K: Ord + Copy>(
     of: &mut BTreeMap<K, BTreeSet<VmId>>,
     id: &VmId,

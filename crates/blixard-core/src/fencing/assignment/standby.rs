@@ -7,7 +7,8 @@ use blixard_types::{ClosureRef, Epoch, GenerationNumber, NodeId};
 use super::{Index, RunIntent};
 use crate::state_machine::state::{ClusterState, Deletion, Vm};
 
-/// The standby copy of a VM that is not placed on the host.
+/// A standby copy: the Nix closure that a host keeps for a VM that runs elsewhere, so that the VM can fail over
+/// quickly.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StandbyCopy {
     /// The VM's epoch (placement number) when this host became its standby host. The host's reports about prefetching
@@ -15,7 +16,7 @@ pub struct StandbyCopy {
     pub epoch: Epoch,
     /// The VM generations whose closures the standby host protects from garbage collection.
     pub retained: BTreeSet<GenerationNumber>,
-    /// The closure that the host must prefetch.
+    /// The VM's closure that the standby host still lacks and must prefetch, if any.
     pub lacks: Option<Box<WantedClosure>>,
 }
 

@@ -7,17 +7,19 @@ use blixard_types::{NodeId, Revision};
 use crate::ports::BootMillis;
 use crate::state_machine::state::{ClusterState, LeaseExtension};
 
-/// The lease extensions that one leadership has seen.
+/// The longer leases for stopping daemons that this leader has seen since its election, by host.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Extensions(BTreeMap<NodeId, Wait>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Wait {
-    /// The revision that recorded the extension.
+    /// The revision of the cluster state that recorded the lease extension, which distinguishes it from the host's
+    /// other extensions.
     since: Revision,
-    /// No extended lease that this leader granted to the host began after this instant.
+    /// The latest instant at which an extended lease that this leader granted to the host can have begun.
     from: BootMillis,
-    /// Whether this leader has proposed to end the extension. It then grants no more extended leases under it.
+    /// Whether this leader has proposed to end the host's lease extension. The leader then grants no more extended
+    /// leases under that extension.
     ending: bool,
 }
 
@@ -31,7 +33,8 @@ impl Extensions {
         wait
     }
 
-    /// The extended lease for a heartbeat that arrived at `received`, unless the extension is ending.
+    /// The duration of the extended lease for a stopping daemon's heartbeat that arrived at `received`, or `None` if
+    /// the extension is ending.
     pub(super) fn grant(
         &mut self,
         node: NodeId,
@@ -45,7 +48,7 @@ impl Extensions {
         })
     }
 
-    /// The extensions whose leases have expired. No wait counts time before `earliest`.
+    /// Finds the hosts whose extended leases have expired. Time before `earliest` does not count towards the expiry.
     pub(super) fn expired(
         &mut self,
         state: &ClusterState,

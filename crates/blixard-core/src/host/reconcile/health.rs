@@ -19,14 +19,14 @@ pub(super) enum Health {
     RunChecks,
 }
 
-/// Evaluates the health of a VM whose expected unit is up.
+/// Evaluates the health of a VM whose systemd unit is running the expected generation.
 pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, now: BootMillis) -> Health {
     let policy = &run.spec.health;
     let this =
         |started: &Started| unit.epoch == Some(started.epoch) && unit.generation == Some(started.generation);
     let started = memory.running.filter(this).map_or(now, |started| started.at);
     let deadline = BootMillis(started.0.saturating_add(policy.deadline_ms));
-    // A VM that is not healthy yet is pending until its deadline, and unhealthy after it.
+    // A VM that is not healthy yet is pending until its health deadline, and unhealthy after it.
     let not_yet = |reason: &str, again: Option<BootMillis>| {
         if now < deadline {
             let again = again.map_or(deadline, |at| at.min(deadline));

@@ -12,7 +12,7 @@ use crate::ports::BootMillis;
 use crate::ports::units::ObservedUnit;
 use crate::state_machine::state::VmReport;
 
-/// Delay before a failed prefetch is retried. The fetch has already made several attempts.
+/// Delay before a failed prefetch of a VM's closure is retried. The fetch has already made several attempts.
 pub(super) const RETRY_AFTER_MS: u64 = 30_000;
 
 /// The download of the closure for a VM's next generation, before the VM switches to it.
@@ -20,7 +20,7 @@ pub(super) const RETRY_AFTER_MS: u64 = 30_000;
 pub struct Preparation {
     pub epoch: Epoch,
     pub generation: GenerationNumber,
-    /// The result of prefetching the closure, or `None` while that is in progress.
+    /// The result of prefetching the VM's next closure, or `None` while that is in progress.
     pub outcome: Option<Prepared>,
 }
 
@@ -36,22 +36,22 @@ pub enum Prepared {
 }
 
 impl Preparation {
-    /// Whether the prefetch is still in progress.
+    /// Whether the prefetch of the VM's next closure is still in progress.
     #[must_use]
     pub fn is_under_way(&self) -> bool {
         self.outcome.is_none()
     }
 
-    /// Whether the closure prefetch is in progress but useless: another generation is wanted, or no old generation is
-    /// running.
+    /// Whether the prefetch of a VM's next generation is in progress but no longer needed: another generation is
+    /// wanted, or no old generation is running.
     pub(super) fn is_obsolete(&self, assignment: Option<&Assignment>, unit: Option<&ObservedUnit>) -> bool {
         let runs = unit.is_some_and(|unit| unit.epoch == Some(self.epoch) && unit.is_up());
         self.is_under_way() && !(runs && is_wanted(assignment, self.epoch, self.generation))
     }
 }
 
-/// Plans the next step for a VM that runs an older generation at the current epoch. That generation is replaced as soon
-/// as the new one can start.
+/// Plans the next step for a VM that still runs an older generation in its current placement. The old generation is
+/// replaced as soon as the new one can start.
 pub(super) fn replace(
     epoch: Epoch,
     run: &RunIntent,
@@ -67,7 +67,7 @@ pub(super) fn replace(
         return prepare(false);
     };
     match &preparation.outcome {
-        // Also waits for a cancelled prefetch, so that a VM never has two in flight.
+        // Wait for the closure prefetch, even a cancelled one, so that a VM never has two at once.
         None => Step::Wait(None),
         Some(_) if (preparation.epoch, preparation.generation) != (epoch, generation) => prepare(false),
         Some(Prepared::Ready) => Step::Do(stop(epoch, Some(unit), StopCause::Replaced)),

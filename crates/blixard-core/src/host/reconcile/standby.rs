@@ -1,4 +1,4 @@
-//! Prefetches standby copies for VMs that run elsewhere. The host's own VMs take priority.
+//! Prefetches the closures of VMs that run elsewhere and may fail over to this host. The host's own VMs take priority.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,7 @@ pub(super) fn plan(
                 free -= 1;
                 plan.actions.insert(vm.clone(), action);
             }
-            // The plan runs again when another operation finishes.
+            // No timer is needed, because the host plans again when another operation finishes.
             Step::Do(_) | Step::Wait(None) => {}
             Step::Wait(Some(until)) => plan.again_at = Some(plan.again_at.map_or(until, |at| at.min(until))),
         }
@@ -80,8 +80,8 @@ fn cancel_obsolete_prefetches(
 }
 
 /// Whether an action fetches a closure that one of the host's VMs waits for. A retry of a failed prefetch does not
-/// count. It may never succeed, and each retry would cancel the standby copies, so that one with a single large path
-/// would never finish.
+/// count: it may never succeed, and each retry would cancel the prefetches for failover, so that a large store path
+/// would never finish downloading.
 fn is_waited_for(action: &Action, memory: Option<&VmMemory>) -> bool {
     match action {
         Action::Fetch { .. } => true,

@@ -1,5 +1,6 @@
 //! Handles an assignment from a newer server that this version cannot decode. The VM is neither started nor stopped
-//! because of it, and the host reports the error. The epoch can be decoded, so epochs still end as usual.
+//! because of it, and the host reports the error. The epoch (placement number) can always be decoded, so placements
+//! still end as usual.
 
 use blixard_types::{Epoch, GenerationNumber};
 
@@ -8,7 +9,8 @@ use crate::fencing::assignment::{Assignment, Intent, Unreadable};
 use crate::ports::units::ObservedUnit;
 use crate::state_machine::state::VmReport;
 
-/// Whether a VM's operations for this epoch continue because its assignment cannot be decoded.
+/// Whether the host lets a VM's operations in this placement (epoch) continue, because it cannot decode the VM's
+/// assignment.
 pub(super) fn leaves_alone(assignment: Option<&Assignment>, epoch: Epoch) -> bool {
     assignment.is_some_and(|one| one.epoch == epoch && matches!(one.intent, Intent::Unreadable(_)))
 }
@@ -21,26 +23,28 @@ pub(super) fn step(epoch: Epoch, what: &Unreadable, unit: Option<&ObservedUnit>,
             report(memory, epoch, VmReport::Preparing { generation, last_error }, None)
         }),
         Some(runs) => down(epoch, runs, unit),
-        // The unit belongs to an epoch that has ended.
+        // The VM's systemd unit belongs to a placement that has ended, so stop it.
         None => Step::Do(Action::Stop(StopCause::Replaced)),
     }
 }
 
-/// The VM has no unit. Ends the epoch, so that another host can run it.
+/// Handles a VM that has an undecodable assignment and no systemd unit. Ends its placement, so that another host can
+/// run the VM.
 fn absent(epoch: Epoch, what: &Unreadable, memory: &VmMemory) -> Step {
     let reason = what.reason.clone();
     let ended = match (begun(epoch, memory), what.generation) {
-        // The VM may have written to new volumes, which the servers would forget after a host failure.
+        // Report a failure of the VM and not of the host. The VM may have written to new volumes, which the servers
+        // would forget after a host failure.
         (Some(ran), _) => Ended::failed(epoch, ran, reason),
         (None, Some(generation)) => Ended::host_failed(epoch, generation, reason),
-        // Servers count host failures per generation and back off. Without a generation they would place the VM here
-        // again immediately, in an endless loop.
+        // Report nothing if the generation is unknown. The servers delay retries per generation, so without one they
+        // would place the VM here again immediately, in an endless loop.
         (None, None) => return Step::Wait(None),
     };
     Step::Do(Action::Stop(StopCause::Ended(ended)))
 }
 
-/// The VM generation that this daemon has begun to run at this epoch.
+/// The VM generation that this daemon has begun to run in this placement (epoch), if any.
 fn begun(epoch: Epoch, memory: &VmMemory) -> Option<GenerationNumber> {
     let running = memory.running.filter(|started| started.epoch == epoch).map(|started| started.generation);
     running.or_else(|| match &memory.acknowledged {

@@ -8,14 +8,14 @@ use blixard_types::{Epoch, GenerationNumber};
 use super::{Action, is_wanted, unreadable};
 use crate::fencing::assignment::Assignment;
 
-/// The operation in flight on a VM.
+/// The operation that the host is currently performing on a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Work {
     #[default]
     Idle,
     /// An operation on the VM is in progress and cannot be cancelled.
     Busy,
-    /// The closure of this generation is being fetched. This does not affect the VM.
+    /// The host is fetching the Nix closure of this VM generation. The fetch does not affect a running VM.
     Fetching { epoch: Epoch, generation: GenerationNumber },
     /// This generation of the VM is being started.
     Starting { epoch: Epoch, generation: GenerationNumber },

@@ -1,9 +1,10 @@
-//! Rules of the builder that a local `nix build` may not have. Each has its own hint.
+//! Restrictions on flake evaluation that a builder node has and a local `nix build` may not. Each has its own hint for
+//! the user.
 
-/// A rule of the builder that made an evaluation fail.
+/// A restriction on the builder node that made a flake evaluation fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Restriction {
-    /// The flake reads the output of a derivation, and the builder forbids that.
+    /// The flake reads the output of a derivation, during evaluation, and the builder node forbids that.
     ImportFromDerivation,
     /// The flake calls a builtin fetcher, and the evaluation has no network.
     Network,

@@ -86,27 +86,27 @@ fn each_vm_leaves_after_previous_is_healthy() {
     let mut cluster = cluster(1, None);
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/a leaves at 1
-    default/b stays: waiting for default/a to move and become healthy
-    default/c stays: waiting for default/a to move and become healthy
+    default/b stays: the drain is waiting for default/a to move and become healthy
+    default/c stays: the drain is waiting for default/a to move and become healthy
     ");
     assert_eq!(lead(&mut cluster), vec![], "it is not placed again before it has stopped");
     insta::assert_snapshot!(shown(&cluster, 0), @"
-    default/a stays: stopping
-    default/b stays: waiting for default/a to move and become healthy
-    default/c stays: waiting for default/a to move and become healthy
+    default/a stays: the VM is stopping
+    default/b stays: the drain is waiting for default/a to move and become healthy
+    default/c stays: the drain is waiting for default/a to move and become healthy
     ");
     cluster.ok(report(1, "a", 1, VmReport::Stopped));
     assert_eq!(lead(&mut cluster), [("a".to_owned(), 2)]);
     assert_eq!(cluster.vm("a").last_epoch, Epoch(2));
     cluster.ok(report(2, "a", 2, running(1, HealthStatus::Pending)));
     insta::assert_snapshot!(shown(&cluster, 0), @"
-    default/b stays: waiting for default/a to move and become healthy
-    default/c stays: waiting for default/a to move and become healthy
+    default/b stays: the drain is waiting for default/a to move and become healthy
+    default/c stays: the drain is waiting for default/a to move and become healthy
     ");
     cluster.ok(report(2, "a", 2, running(1, HealthStatus::Healthy)));
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/b leaves at 1
-    default/c stays: waiting for default/b to move and become healthy
+    default/c stays: the drain is waiting for default/b to move and become healthy
     ");
 }
 
@@ -118,13 +118,13 @@ fn failed_vm_pauses_drain_until_stopped() {
     lead(&mut cluster);
     cluster.ok(report(2, "a", 2, failed(1, "boom")));
     insta::assert_snapshot!(shown(&cluster, 0), @"
-    default/b stays: waiting for default/a to move and become healthy
-    default/c stays: waiting for default/a to move and become healthy
+    default/b stays: the drain is waiting for default/a to move and become healthy
+    default/c stays: the drain is waiting for default/a to move and become healthy
     ");
     cluster.ok(desired("a", Desired::Stopped));
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/b leaves at 1
-    default/c stays: waiting for default/b to move and become healthy
+    default/c stays: the drain is waiting for default/b to move and become healthy
     ");
 }
 
@@ -139,8 +139,8 @@ fn returned_vm_does_not_count_as_moving() {
     cluster.ok(eligibility(1, draining(1, None)));
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/a leaves at 2
-    default/b stays: waiting for default/a to move and become healthy
-    default/c stays: waiting for default/a to move and become healthy
+    default/b stays: the drain is waiting for default/a to move and become healthy
+    default/c stays: the drain is waiting for default/a to move and become healthy
     ");
 }
 
@@ -156,7 +156,7 @@ fn vm_without_destination_stays_until_deadline() {
     default/a leaves at 1
     default/b leaves at 1
     default/c leaves at 1
-    default/d stays: no eligible node: n1: accepts no new VMs; n2: needs 100 MiB of memory, 0 free; n3: needs 100 MiB of memory, 0 free
+    default/d stays: no eligible node: n1: the host accepts no new VMs; n2: the VM needs 100 MiB of memory, but the host has 0 free; n3: the VM needs 100 MiB of memory, but the host has 0 free
     again at 5000
     ");
     insta::assert_snapshot!(shown(&cluster, 5000), @"
@@ -174,19 +174,19 @@ fn moving_vms_keep_their_reserved_capacity() {
     lead(&mut cluster);
     cluster.ok(report(1, "a", 1, VmReport::Stopped));
     insta::assert_snapshot!(shown(&cluster, 0), @"
-    default/b stays: stopping
-    default/c stays: waiting for default/a, default/b to move and become healthy
+    default/b stays: the VM is stopping
+    default/c stays: the drain is waiting for default/a, default/b to move and become healthy
     ");
     cluster.ok(eligibility(1, draining(3, None)));
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/c leaves at 1
-    default/b stays: stopping
+    default/b stays: the VM is stopping
     ");
     // With one host fewer, the moving VMs take the remaining capacity.
     cluster.ok(eligibility(2, Eligibility::Cordoned));
     insta::assert_snapshot!(shown(&cluster, 0), @"
-    default/b stays: stopping
-    default/c stays: no eligible node: n1: accepts no new VMs; n2: accepts no new VMs; n3: needs 100 MiB of memory, 0 free
+    default/b stays: the VM is stopping
+    default/c stays: no eligible node: n1: the host accepts no new VMs; n2: the host accepts no new VMs; n3: the VM needs 100 MiB of memory, but the host has 0 free
     ");
 }
 
@@ -249,13 +249,13 @@ fn vm_leaves_after_prefetch_or_deadline() {
     cluster.ok(eligibility(1, draining(1, Some(5000))));
     insta::assert_snapshot!(shown_now(&cluster, 0), @"
     2 gets default/a
-    default/a stays: waiting for n2 to fetch the closure
+    default/a stays: the drain is waiting for n2 to fetch the VM's closure
     again at 5000
     ");
     let asked = plan(&cluster.state, UnixMillis(0)).copies.remove(0);
     cluster.copy(&asked, Some("its disk is full"));
     insta::assert_snapshot!(shown_now(&cluster, 4999), @"
-    default/a stays: waiting for n2 to fetch the closure (last error: its disk is full)
+    default/a stays: the drain is waiting for n2 to fetch the VM's closure (last error: its disk is full)
     again at 5000
     ");
     insta::assert_snapshot!(shown_now(&cluster, 5000), @"default/a leaves at 1");

@@ -1,4 +1,4 @@
-//! Host devices are exclusive to one VM, including the VMs that the planner has just placed.
+//! Checks in the scheduler that each PCI device of a host goes to only one VM, including VMs that were just placed.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ pub(super) fn are_free(
 }
 
 impl Planner {
-    /// Checks the devices of a host for an unplaced VM.
+    /// Checks that the PCI devices that an unplaced VM needs are free on a host.
     pub(in crate::scheduler) fn has_devices(
         &self,
         node: NodeId,

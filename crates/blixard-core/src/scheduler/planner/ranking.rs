@@ -1,4 +1,4 @@
-//! An LRU cache of host orders, one per requirement.
+//! An LRU cache of host rankings, one for each set of VM requirements.
 
 use std::collections::BTreeMap;
 

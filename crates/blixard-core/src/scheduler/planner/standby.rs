@@ -18,8 +18,8 @@ use crate::state_machine::state::{ClosureThere, ClusterState, Phase, Run, Vm};
 
 /// Number of eligible hosts that are compared when choosing a VM's standby host.
 const CANDIDATES: usize = 16;
-/// Extra weight of the memory that a standby host reserves for VMs of the same host, because they would fail over at
-/// the same time.
+/// How much more a standby host's reserved memory counts if it is for VMs from the same source host, because those VMs
+/// would fail over at the same time.
 const SAME_HOST: i128 = 4;
 
 /// Planned changes to standby hosts, which prefetch a VM's closure for failover.
@@ -41,7 +41,8 @@ pub struct StandbyChange {
     pub node: Option<NodeId>,
 }
 
-/// Prefers a host that has or is fetching the VM's closure over the best host, if it is about as good.
+/// Prefers a host that has or is fetching the VM's closure over the highest-ranked host, if the two are about equally
+/// good.
 pub(super) fn or_copy(
     vm: &Vm,
     best: Rank,
@@ -65,7 +66,7 @@ enum Need {
     Release,
 }
 
-/// The memory that VMs would use on their standby hosts after a failover.
+/// The memory that VMs would use on their standby hosts (their likely next hosts) after a failover.
 #[derive(Debug, Default)]
 struct Reserved {
     all: BTreeMap<NodeId, u64>,
@@ -79,7 +80,8 @@ impl Reserved {
         *self.between.entry((from, to)).or_default() += requirements.takes.memory_mib;
     }
 
-    /// The memory of `to` that counts as used for a VM on `from`. VMs that would fail over together weigh more.
+    /// How much memory on the standby host `to` counts as reserved, when it is considered for a VM that runs on `from`.
+    /// Other VMs from the same host count more, because they would fail over together.
     fn at(&self, from: NodeId, to: NodeId) -> i128 {
         let all = self.all.get(&to).copied().unwrap_or_default();
         let together = self.between.get(&(from, to)).copied().unwrap_or_default();
@@ -88,7 +90,8 @@ impl Reserved {
 }
 
 impl Planner {
-    /// Chooses standby hosts for at most `most` VMs, starting after the VM `after`.
+    /// Chooses standby hosts, which prefetch closures for failover, for at most `most` VMs, starting after the VM
+    /// `after`.
     pub fn standbys(&mut self, state: &ClusterState, after: Option<&VmId>, most: usize) -> StandbyPlan {
         self.follow(state);
         let mut reserved = Reserved::default();
@@ -130,7 +133,8 @@ impl Planner {
     ) -> Need {
         let Some(spec) = state.target_spec(vm) else { return Need::Nothing };
         let next = vm.standbys.next.as_ref().map(|next| next.node);
-        // A task restarts from the beginning, which is not urgent. A VM with a local volume cannot move.
+        // Some VMs need no standby host: a task restarts from the beginning, which is not urgent, and a VM with a local
+        // volume cannot move.
         if state.is_task(vm) || !spec.volumes.is_empty() && state.pin(id, vm, spec).is_some() {
             return if vm.standbys.is_empty() { Need::Nothing } else { Need::Release };
         }

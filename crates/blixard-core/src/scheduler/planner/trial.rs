@@ -22,7 +22,8 @@ impl Planner {
         self.vms.get(id).map(|known| Arc::clone(&known.requirements))
     }
 
-    /// The usage counted for a VM on its host. It exceeds the target generation's while a larger generation still runs.
+    /// The resources that the planner counts for a VM on its host. While an older, larger generation still runs, this
+    /// is more than the new generation needs.
     pub(in crate::scheduler) fn takes_of(&self, id: &VmId) -> Option<Usage> {
         self.vms.get(id).map(|known| known.takes)
     }
@@ -44,13 +45,13 @@ impl Planner {
         Some(Share::of(change(host.used).memory_mib, capacity.memory_mib))
     }
 
-    /// Whether `takes` fits on a host once `freed` is released.
+    /// Whether the resources `takes` fit on a host once the resources `freed` are released.
     pub(in crate::scheduler) fn fits_without(&self, node: NodeId, freed: Usage, takes: Usage) -> bool {
         let Some(host) = self.hosts.get(&node) else { return false };
         host.capacity.is_some_and(|capacity| capacity.fits(host.used.without(freed), takes).is_ok())
     }
 
-    /// Runs `ask` with the VM temporarily removed from its host.
+    /// Calls `ask` with the VM temporarily removed from its host in the planner's cached view.
     pub(in crate::scheduler) fn aside<T>(&mut self, id: &VmId, ask: impl FnOnce(&mut Self) -> T) -> T {
         let before = self.vms.get(id).and_then(|known| Some((known.host?, known.takes)));
         self.leave(id);
@@ -70,7 +71,7 @@ impl Planner {
         other.inspect(|&node| self.relocate(id, node))
     }
 
-    /// What a placed VM would wait for if it had to leave its host.
+    /// Why a placed VM would find no other host if it had to leave its current one, if that is so.
     pub(crate) fn refusals_aside(&mut self, state: &ClusterState, id: &VmId) -> Option<WaitingOn> {
         self.aside(id, |planner| planner.refusals(state, id))
     }

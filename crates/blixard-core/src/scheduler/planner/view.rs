@@ -1,4 +1,4 @@
-//! Builds the planner's view from the state, in full or incrementally.
+//! Builds the scheduler's cached view of hosts and VMs from the cluster state, in full or incrementally.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ impl Planner {
             }
         }
         self.seen = revision;
-        // Evict the requirements of generations that no longer exist.
+        // Evict the cached scheduling requirements of VM generations that no longer exist.
         if self.shapes.len() > 2 * state.specs.len() + 16 {
             self.shapes
                 .retain(|_, shapes| shapes.values().any(|requirements| Arc::strong_count(requirements) > 1));

@@ -128,7 +128,10 @@ fn freed_capacity_goes_to_preempting_vm() {
     cluster.ok(evict("low", "vip"));
     assert_eq!(planned(&cluster), [] as [&str; 0], "the stopping VM frees the capacity");
     let waits = scheduler::plan(&cluster.state, UnixMillis(0)).waiting;
-    assert_eq!(waits[&vm("vip")].to_string(), "waiting for lower-priority default/low to stop");
+    assert_eq!(
+        waits[&vm("vip")].to_string(),
+        "the VM is waiting for lower-priority default/low to stop and free capacity"
+    );
     cluster.ok(report(1, "low", 1, VmReport::Stopped));
     let plan = scheduler::plan(&cluster.state, UnixMillis(0));
     let placed: Vec<_> = plan.placements.iter().map(|one| (one.vm.clone(), one.node.0)).collect();
@@ -137,8 +140,8 @@ fn freed_capacity_goes_to_preempting_vm() {
     let plan = scheduler::plan(&cluster.state, UnixMillis(0));
     assert_eq!(
         plan.waiting[&vm("low")].to_string(),
-        "preempted by higher-priority default/vip; no eligible node: n1: needs 100 MiB of memory, 0 free; \
-         n2: needs 100 MiB of memory, 0 free"
+        "the VM was preempted by higher-priority default/vip; no eligible node: n1: the VM needs 100 MiB of memory, but the host has 0 free; \
+         n2: the VM needs 100 MiB of memory, but the host has 0 free"
     );
     assert_eq!(planned(&cluster), [] as [&str; 0], "the victim does not preempt in return");
 }

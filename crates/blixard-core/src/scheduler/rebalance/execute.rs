@@ -83,7 +83,7 @@ pub fn next(state: &ClusterState) -> RebalanceStep {
         (false, ..) => RebalanceStep::Moves(moves),
         (true, false, _) => RebalanceStep::Copies(copies),
         (true, true, 0) => RebalanceStep::End,
-        // Moves in progress may free capacity.
+        // Wait, because the VM moves in progress may free capacity for the remaining ones.
         (true, true, _) => RebalanceStep::Wait,
     }
 }

@@ -66,10 +66,10 @@ pub struct Move {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MoveReason {
     /// The VM's host is no longer eligible.
-    #[error("its host {0}")]
+    #[error("the VM's current host is no longer eligible: {0}")]
     Unfit(RefusalReason),
     /// The destination host matches more of the VM's preferences and affinities.
-    #[error("its affinity score improves from {here:+} to {there:+}")]
+    #[error("the VM's affinity score improves from {here:+} to {there:+}")]
     Affinity {
         /// The VM's affinity score on its current host.
         here: i32,
@@ -78,7 +78,8 @@ pub enum MoveReason {
     },
     /// The VM's host uses a larger share of its memory than the destination host.
     #[error(
-        "memory use goes from {from} to {from_then} on its host, and from {to} to {to_then} on the other"
+        "memory use goes from {from} to {from_then} on the VM's current host, and from {to} to {to_then} on \
+         the destination"
     )]
     FreeCapacity {
         /// Memory utilisation of the source host before the move.
@@ -111,7 +112,7 @@ struct Rebalancer<'a> {
     state: &'a ClusterState,
     gate: Gate,
     planner: Planner,
-    /// The movable VMs that have not been moved yet.
+    /// The VMs that the rebalance may move and has not moved yet, each with its host and epoch (placement number).
     settled: BTreeMap<VmId, (NodeId, Epoch)>,
     moves: Vec<Move>,
 }
@@ -130,7 +131,7 @@ impl<'a> Rebalancer<'a> {
             node.is_some_and(|node| node.eligibility == Eligibility::Open && filter::admits(node).is_ok())
         };
         let settled = state.vms.iter().filter_map(|(id, vm)| Some((id.clone(), settled(vm)?)));
-        // A task would restart from the beginning.
+        // Tasks (VMs that run to completion) are not moved, because they would restart from the beginning.
         let is_task = |id: &VmId| state.vms.get(id).is_some_and(|vm| state.is_task(vm));
         let settled = settled.filter(|(id, (node, _))| open(*node) && !is_task(id)).collect();
         let (gate, planner) = (Gate::of(state), Planner::of(state));
@@ -152,7 +153,8 @@ impl<'a> Rebalancer<'a> {
         }
     }
 
-    /// Repeats until nothing moves, because a move can change the scores of other VMs.
+    /// Moves VMs to hosts that better match their affinities. Repeats until nothing moves, because a move can change
+    /// the scores of other VMs.
     fn seek_affinities(&mut self) {
         loop {
             let before = self.moves.len();
@@ -193,7 +195,8 @@ impl<'a> Rebalancer<'a> {
         None
     }
 
-    /// The utilisation of the fuller of the two hosts after this VM moves, if it improves by at least [`GAIN`].
+    /// The memory utilisation of the fuller of the source and destination hosts after this VM moves, if the move lowers
+    /// it by at least [`GAIN`].
     fn for_room(
         &mut self,
         shares: &BTreeMap<NodeId, Share>,
@@ -217,7 +220,7 @@ impl<'a> Rebalancer<'a> {
         gains.then_some((fuller, id, to, reason))
     }
 
-    /// Where a VM would go if it left its host, with its spec's score on both hosts.
+    /// Where a VM would go if it left its host, with its preference and affinity score on both hosts.
     fn candidate(&mut self, id: &VmId, from: NodeId) -> Option<Candidate> {
         let vm = leaving(self.state.vms.get(id)?, from);
         let requirements = self.planner.requirements_of(id)?;
@@ -239,7 +242,7 @@ impl<'a> Rebalancer<'a> {
     }
 }
 
-/// The placement of a VM that may be moved.
+/// The host and epoch (placement number) of a VM, if a rebalance may move the VM.
 fn settled(vm: &Vm) -> Option<(NodeId, Epoch)> {
     let Run::Placed { node, epoch, phase: Phase::Running { generation, health } } = &vm.run else {
         return None;

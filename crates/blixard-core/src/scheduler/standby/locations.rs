@@ -28,20 +28,20 @@ pub enum NoStandbyReason {
     /// The VM cannot fail over, because its volumes pin it to one host.
     #[error("the VM's volumes pin it to one host")]
     Volumes,
-    /// The VM is a task (it runs to completion), and tasks get no standby host.
-    #[error("tasks get no standby copy")]
+    /// The VM is a task (it runs to completion), and the closures of tasks are not prefetched for failover.
+    #[error("the VM is a task, and tasks get no standby copy of their closure")]
     Task,
     /// The VM is configured to keep running in a network partition, so it does not fail over.
-    #[error("`placement.onPartition` keeps it on its host")]
+    #[error("`placement.onPartition` keeps the VM on its host, so it needs no standby copy")]
     KeptInPartition,
     /// The VM gets a standby host only once it is healthy.
     #[error("the VM's closure is copied to a standby host once the VM is running")]
     NotYet,
     /// The cluster has only one node, so no other can keep a copy of the closure.
-    #[error("no other node")]
+    #[error("the cluster has no other node to keep a copy of the VM's closure")]
     SingleNode,
     /// No other host is eligible to run the VM.
-    #[error("no other node is eligible; see `blixard vm explain {0}`")]
+    #[error("no other node is eligible to run the VM; see `blixard vm explain {0}`")]
     NoHost(VmId),
 }
 

@@ -28,7 +28,8 @@ impl Destination {
             return Self::Ready;
         }
         let told = vm.standbys.next.as_ref().filter(|next| next.node == to);
-        // A recovery raises every VM's last epoch, but a `keep` VM continues at its old one.
+        // Prefer the epoch of the VM's current placement. A recovery raises every VM's last epoch, but a VM with
+        // `onPartition = "keep"` continues at its old one.
         let epoch = match vm.run {
             Run::Placed { epoch, .. } => epoch,
             Run::Unplaced { .. } => vm.last_epoch,

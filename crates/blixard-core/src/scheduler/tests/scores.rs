@@ -99,11 +99,11 @@ fn host_policy_and_constraints_are_enforced() {
     insta::assert_snapshot!(explained(&cluster, "web"), @"
     best Some(5)
     n5: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
-    n1: does not allow qemu
-    n2: does not accept VMs of tenant default
-    n3: does not match the constraint: label zone in [a, c]
-    n4: does not match the constraint: label old absent
-    n6: does not match the constraint: label zone in [a, c]
+    n1: the host does not allow the hypervisor qemu
+    n2: the host does not accept VMs of tenant default
+    n3: the host does not match the constraint: label zone in [a, c]
+    n4: the host does not match the constraint: label old absent
+    n6: the host does not match the constraint: label zone in [a, c]
     ");
     cluster.deploy(
         "db",
@@ -138,8 +138,8 @@ fn capacity_covers_memory_cpus_and_disk() {
     insta::assert_snapshot!(shown(&cluster.state, 0), @"
     default/elsewhere -> 2 at 1
     default/fits -> 2 at 1
-    default/large: no eligible node: n1: needs 1 vCPU, 0 free; n2: needs 501 MiB of disk, 0 free
-    default/wide: no eligible node: n1: needs 65 vCPUs, 0 free; n2: needs 65 vCPUs, 62 free
+    default/large: no eligible node: n1: the VM needs 1 vCPU, but the host has 0 free; n2: the VM needs 501 MiB of disk, but the host has 0 free
+    default/wide: no eligible node: n1: the VM needs 65 vCPUs, but the host has 0 free; n2: the VM needs 65 vCPUs, but the host has 62 free
     ");
 }
 
@@ -247,8 +247,8 @@ fn vm_prefers_last_host_unless_it_failed_there() {
     insta::assert_snapshot!(explained(&cluster, "web"), @"
     best Some(2)
     n2: Points { preference: 0, affinity: 0, anti_affinity: 0, history: -50 }, 2000 free
-    n1: needs 1500 MiB of memory, 1000 free
-    n3: needs 1500 MiB of memory, 1000 free
+    n1: the VM needs 1500 MiB of memory, but the host has 1000 free
+    n3: the VM needs 1500 MiB of memory, but the host has 1000 free
     ");
 }
 
@@ -258,7 +258,7 @@ fn long_host_list_is_truncated() {
     let mut cluster = Cluster::with_hosts(&hosts);
     cluster.deploy("web", "a", spec(100));
     let text = shown(&cluster.state, 0);
-    assert!(text.contains("n8: needs 100 MiB") && !text.contains("n9:"), "{text}");
+    assert!(text.contains("n8: the VM needs 100 MiB") && !text.contains("n9:"), "{text}");
     assert!(text.ends_with("; and 12 more\n"), "{text}");
     assert_eq!(explain(&cluster.state, &vm("web"), UnixMillis(0)).unwrap().verdicts.len(), 20);
 }
@@ -300,14 +300,14 @@ fn vm_needs_host_that_allows_its_shares() {
     insta::assert_snapshot!(explained(&cluster, "web"), @"
     best Some(5)
     n5: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
-    n1: does not allow sharing /srv/work: add it to the host's `shared_directories`
-    n2: does not allow sharing /srv/work: add it to the host's `shared_directories`
-    n3: allows VMs only to read /srv/work, but the VM's share is writable: set `readOnly` on the share, or `writable` in the host's `shared_directories`
-    n4: has no virtiofsd, which the VM's shares require
+    n1: the host does not allow sharing /srv/work: add it to the host's `shared_directories`
+    n2: the host does not allow sharing /srv/work: add it to the host's `shared_directories`
+    n3: the host allows VMs only to read /srv/work, but the VM's share is writable: set `readOnly` on the share, or `writable` in the host's `shared_directories`
+    n4: the host has no virtiofsd, which the VM's shares require
     ");
     cluster.deploy("db", "a", shares("/etc"));
     insta::assert_snapshot!(shown(&cluster.state, 0), @"
     default/web -> 5 at 1
-    default/db: no eligible node: n1: does not allow sharing /etc: add it to the host's `shared_directories`; n2: does not allow sharing /etc: add it to the host's `shared_directories`; n3: does not allow sharing /etc: add it to the host's `shared_directories`; n4: does not allow sharing /etc: add it to the host's `shared_directories`; n5: does not allow sharing /etc: add it to the host's `shared_directories`
+    default/db: no eligible node: n1: the host does not allow sharing /etc: add it to the host's `shared_directories`; n2: the host does not allow sharing /etc: add it to the host's `shared_directories`; n3: the host does not allow sharing /etc: add it to the host's `shared_directories`; n4: the host does not allow sharing /etc: add it to the host's `shared_directories`; n5: the host does not allow sharing /etc: add it to the host's `shared_directories`
     ");
 }

@@ -12,7 +12,7 @@ use super::Rejection;
 use crate::state_machine::state::{ClusterState, Deletion, Vm};
 
 impl ClusterState {
-    /// Checks that the claims of these specs are not held by other VMs.
+    /// Checks that no other VM holds the exclusive resources (claims) of these specs, such as MAC addresses.
     pub(super) fn check_claims(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Rejection> {
         let mut owners: BTreeMap<Claim, &VmId> = BTreeMap::new();
         for (id, vm) in &self.vms {
@@ -34,9 +34,9 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Whether [`Self::check_claims`] would allow a VM to roll back from `now` to `then`. Many VMs can roll back at
-    /// once, so the full check is avoided where possible: no other VM targets the claims of `now`, although one may
-    /// still run an older generation with them.
+    /// Whether [`Self::check_claims`] would allow a VM to roll back from the spec `now` to the spec `then`. Many VMs
+    /// can roll back at once, so the full check is avoided where possible: no other VM targets the claims of `now`,
+    /// although one may still run an older generation with them.
     pub(super) fn may_return(&self, id: &VmId, now: &Spec, then: &Spec) -> bool {
         let claims = then.claims();
         let goes_on = |vm: &Vm| {
@@ -52,8 +52,8 @@ impl ClusterState {
         self.target_spec(vm).filter(|_| vm.deletion == Deletion::Keep)
     }
 
-    /// The spec of the generation that the VM runs. Until the host has reported, that can only be the target
-    /// generation.
+    /// The spec of the generation that the VM runs. Until its host has reported, this is the generation that it should
+    /// run.
     fn running_spec(&self, vm: &Vm) -> Option<&Spec> {
         vm.run.host()?;
         match vm.run.generation() {

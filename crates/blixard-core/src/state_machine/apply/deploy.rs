@@ -45,8 +45,8 @@ impl ClusterState {
         vms.map(|(definition, &digest)| self.define(deploy, definition, digest, context)).collect()
     }
 
-    /// Closures are accepted only with a builder's signature. Until a builder has published its key, there is nothing
-    /// to verify against, and an unsigned deployment is accepted.
+    /// Checks that a builder node has signed the deployment's closures. Until a builder has published its key, there is
+    /// nothing to verify against, and an unsigned deployment is accepted.
     fn check_builder(&self, deploy: &Deploy) -> Result<(), Rejection> {
         let builds = |node: &Node| node.roles.contains(&Role::Builder);
         let Some(signature) = &deploy.builder else {
@@ -82,7 +82,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Rejects a VM's deletion if another flake has taken the VM over since the caller evaluated its own.
+    /// Rejects a VM's deletion if another flake has taken the VM over since the caller evaluated the flake that it is
+    /// pruning.
     pub(super) fn check_source(&self, vm: &VmId, source: Option<&SourceId>) -> Result<(), Rejection> {
         let owner = self.vms.get(vm).map(|present| &present.source);
         match (owner, source) {
@@ -95,7 +96,7 @@ impl ClusterState {
     }
 
     /// Rejects the deletion of a VM that was deployed after `base_revision`. The caller may have evaluated an older
-    /// commit that lacks it.
+    /// commit of the flake that lacks the VM.
     pub(super) fn check_seen(&self, vm: &VmId, base_revision: Option<Revision>) -> Result<(), Rejection> {
         let present = self.vms.get(vm).zip(base_revision);
         let Some((generation, newest)) =
@@ -134,19 +135,22 @@ impl ClusterState {
         let same =
             |generation: &Generation| generation.closure == definition.closure && generation.spec == spec;
         if vm.target_generation().is_some_and(same) {
-            // The flake defines the target generation again, so the rollback needs no more attention.
+            // The flake again defines the generation that the VM was rolled back to, so clear the record of the
+            // rollback.
             if self.machine_version >= StateMachineVersion::V2 {
                 vm.rollback = None;
             }
-            // The principal of the newest generation identifies the node whose local path defines the VM.
+            // For a flake at a local path, the deployer recorded in the newest generation identifies the node that has
+            // the flake.
             let taken_over = before != deploy.source || deploy.take_over == TakeOver::Allow;
             if let Some(mut newest) = vm.generations.last_entry().filter(|_| taken_over) {
                 newest.get_mut().by = context.by;
             }
-            // Record the new builder, which has the closure and has signed it. The previous one may be gone
+            // Record the new builder, which has the closure and has signed it. The previous builder may be gone
             // permanently.
             let (generation, by) = (vm.target, deploy.builder.as_ref().map(|signature| signature.node));
-            // The host may have failed for lack of the closure, which this deployment has just built.
+            // The VM's host may have failed to start it because the closure was missing. This deployment has just built
+            // the closure, so retry.
             let retries = self.machine_version >= StateMachineVersion::V3
                 && by.is_some()
                 && matches!(vm.run, Run::Unplaced { why: Unplaced::Failed { host_failed: true, .. } });
@@ -181,7 +185,8 @@ impl ClusterState {
         (vm.target, vm.preparing, vm.rollback) = (number, None, None);
         // Failures of earlier generations do not count against a new one.
         vm.reset_failures();
-        // Never prune the running generation, which holds its claims, or the rollback target.
+        // Never prune the running generation, which holds exclusive resources such as MAC addresses, or the last
+        // healthy one, which a rollback returns to.
         let needed = [vm.run.generation(), vm.last_healthy()];
         while vm.generations.len() > GENERATIONS_KEPT
             && let Some(oldest) = vm.generations.keys().copied().find(|&one| !needed.contains(&Some(one)))

@@ -5,8 +5,8 @@ use crate::state_machine::command::{CacheEvaluation, Outcome};
 use crate::state_machine::state::{ClusterState, Evaluation};
 
 impl ClusterState {
-    /// Caches a flake evaluation, provided that the state still has its specs. They arrive with the deployment, and a
-    /// VM may have been deleted since.
+    /// Caches a flake evaluation, provided that the cluster state still has the specs of its VMs. The specs arrive with
+    /// the deployment, and a VM may have been deleted since.
     pub(super) fn remember_evaluation(
         &mut self,
         remember: &CacheEvaluation,

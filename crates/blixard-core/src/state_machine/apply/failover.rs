@@ -44,7 +44,8 @@ impl ClusterState {
         context.changed()
     }
 
-    /// Keeps every host disarmed during a pause, including new ones, and ends a pause that has no reason left.
+    /// While failover is paused, marks every host, including new ones, as possibly holding a lease without a deadline.
+    /// Ends the pause once neither an operator nor a server needs it.
     pub(super) fn review_pause(&mut self, context: ApplyContext) {
         let Some(pause) = &mut self.pause else { return };
         let nodes = &mut self.nodes;
@@ -57,7 +58,7 @@ impl ClusterState {
         }
         if !pause.by_operator && pause.for_servers.is_empty() {
             self.pause = None;
-            // A host's confirmation of a deadline from before the pause must not arm it again.
+            // A host's confirmation of a lease deadline from before the failover pause must not count after the pause.
             self.fencing.since = self.fencing.since.map(|_| context.revision);
             self.note(context, EventKind::FailoverResumed);
         }
@@ -89,7 +90,8 @@ impl ClusterState {
         if requested == 0 || host.extension.is_some_and(|extension| extension.daemon == daemon) {
             return Ok(Outcome::Unchanged);
         }
-        // The lease watchdog keeps the later deadline, so an earlier daemon's longer extension still counts.
+        // Keep the longer of the two lease extensions, because the lease watchdog keeps the later deadline, even if an
+        // earlier daemon requested it.
         let lease_ms = host.extension.map_or(requested, |earlier| earlier.lease_ms.max(requested));
         host.extension = Some(LeaseExtension { daemon, lease_ms, since: context.revision });
         self.note(context, EventKind::LeaseExtended { node, lease_ms });

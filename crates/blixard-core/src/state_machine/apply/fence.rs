@@ -12,8 +12,9 @@ use crate::state_machine::state::{
     Quarantine, Role, Run, Unplaced, Vm,
 };
 
-/// Size of each incarnation's range of epochs and certificate serials. A number identifies its incarnation, so one
-/// issued by an earlier incarnation is never valid in a later one.
+/// How many epochs (placement numbers) and certificate serials each cluster incarnation may issue. Each recovery starts
+/// a new incarnation. A number identifies its incarnation, so one issued by an earlier incarnation is never valid in a
+/// later one.
 const NUMBERS_PER_INCARNATION: u64 = 1 << 24;
 
 /// The numbers that a cluster incarnation issues, such as epochs, are all above this value.
@@ -101,7 +102,8 @@ impl ClusterState {
         let declared = host.presence == Presence::DeclaredLost;
         host.presence = Presence::Lost;
         self.note(context, EventKind::NodeLost { node });
-        // The timeout ends fenced VMs, and those that may run twice. The operator's confirmation ends all.
+        // A heartbeat timeout ends the placements of VMs that stop with the host's lease, and of those that are allowed
+        // to run twice. An operator's confirmation that the host is off ends all of its placements.
         let over = |_: &Self, vm: &Vm| {
             declared || matches!(vm.in_partition, InPartition::Stops | InPartition::Replaced)
         };
@@ -128,8 +130,9 @@ impl ClusterState {
         }
     }
 
-    /// `keep` VMs have no lease to wait for, so the operator's confirmation ends them immediately. VMs that are or may
-    /// be fenced wait for `NodeLost`, unless that has already happened (lease rule R11).
+    /// Applies an operator's confirmation that a host is off. The placements of VMs with `onPartition = "keep"` end
+    /// immediately, because they have no lease to wait for. VMs that may depend on the lease wait for `NodeLost`,
+    /// unless that has already happened (lease rule R11).
     fn declare_lost(&mut self, node: NodeId, context: ApplyContext) -> Result<Outcome, Rejection> {
         let host = self.known_node(node)?;
         let (newly, waited) = (host.presence == Presence::Present, host.presence == Presence::Lost);
@@ -144,7 +147,7 @@ impl ClusterState {
         Ok(if newly || ended > 0 { context.changed() } else { Outcome::Unchanged })
     }
 
-    /// Ends the epochs of the VMs on one host, or on all hosts, that match `which`.
+    /// Ends the placements of the VMs that match `which`, on one host or on all hosts.
     fn end_placements(
         &mut self,
         of: Option<NodeId>,
@@ -203,8 +206,8 @@ impl ClusterState {
         if self.fencing.pending_change.is_some() {
             return Err(Rejection::TimingChangePending);
         }
-        // New lease timings need no wait if no lease can be outstanding, so a new cluster uses its configured timings
-        // immediately.
+        // New lease timings take effect without a wait if no host can hold a lease with the old ones, so a new cluster
+        // uses its configured timings immediately.
         self.fencing.pending_change_since = context.revision;
         self.fencing.pending_change = self.fencing.may_be_held().then_some(self.fencing.timings);
         self.fencing.max_heartbeat_timeout_ms =
@@ -240,7 +243,8 @@ impl ClusterState {
             let timeout_ms = self.extension_timeout_ms(extended_ms);
             self.fencing.max_heartbeat_timeout_ms = self.fencing.max_heartbeat_timeout_ms.max(timeout_ms);
         }
-        // Sessions belong to the previous incarnation, so every daemon must open a new one.
+        // Daemon sessions belong to the cluster from before the recovery or restore, so every daemon must open a new
+        // one.
         self.nodes.values_mut().for_each(|node| node.session = None);
         let floor = Epoch(floor_of(incarnation));
         self.retired_epoch = self.retired_epoch.max(floor);
@@ -253,10 +257,10 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// Cuts off the other nodes, which may come back without knowing about the recovery. Their certificates and all
-    /// tokens are revoked, and they lose the server role. They stay listed, for their volumes, until they are removed.
-    /// The survivor may not know recent nodes and certificates, so new IDs and serials skip past any that could have
-    /// been issued.
+    /// Excludes all nodes but the survivor of a recovery, because they may come back without knowing about the
+    /// recovery. Their certificates and all tokens are revoked, and they lose the server role. They stay listed, for
+    /// their volumes, until they are removed. The survivor may not know recent nodes and certificates, so new IDs and
+    /// serials skip past any that could have been issued.
     fn cut_off_all_but(&mut self, survivor: NodeId, incarnation: Incarnation) {
         for (_, node) in self.nodes.iter_mut().filter(|(id, _)| **id != survivor) {
             node.certificates.clear();
@@ -264,11 +268,12 @@ impl ClusterState {
         }
         let registry = &mut self.registry;
         registry.tokens.clear();
-        // A backup lacks the keys of a CA rotation. One that has issued no certificate yet can be abandoned.
+        // A backup lacks the keys of a certificate authority rotation. A rotation that has issued no certificate yet
+        // can be abandoned.
         registry.rotation.take_if(|rotation| !rotation.switching);
         registry.highest_serial = registry.highest_serial.max(CertificateSerial(floor_of(incarnation)));
-        // Node IDs are shown to users, so they stay small. If two recoveries issue the same ID, the certificates
-        // differ.
+        // Node IDs are shown to users, so a recovery raises the counter only a little. If two recoveries issue the same
+        // ID, the nodes' certificates still differ.
         registry.highest_node = registry.highest_node.max(NodeId(incarnation.0));
     }
 
@@ -287,7 +292,7 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// Checks that leases and the host's state allow a placement on it.
+    /// Checks that the hosts' leases and this host's state allow placing the VM on this host.
     pub(super) fn check_fence(&self, vm: &Vm, node: NodeId, host: &Node) -> Result<(), Rejection> {
         if self.fencing.quarantine == Quarantine::Waiting {
             return Err(Rejection::Quarantine);
@@ -324,8 +329,8 @@ impl ClusterState {
         self.review_pause(context);
     }
 
-    /// A node's fence state once it has these roles. A host that joins other hosts starts armed, because it has never
-    /// had a grant without a deadline.
+    /// Whether a node counts as enforcing its lease once it has these roles. A host that joins other hosts does from
+    /// the start, because it has never had a lease without a deadline.
     pub(super) fn fence_of(&self, id: NodeId, runs_vms: bool) -> Fence {
         let before = self.nodes.get(&id).map_or(Fence::None, |node| node.fence);
         let runs = self.vms.values().any(|vm| vm.run.host() == Some(id));
@@ -338,15 +343,16 @@ impl ClusterState {
     }
 }
 
-/// The partition behaviour of a VM's epoch once it is to run a generation that behaves like `next`.
+/// Whether a VM keeps running in a network partition during its current placement, once it is to run a generation whose
+/// setting is `next`.
 pub(super) fn in_partition(vm: &Vm, next: InPartition) -> InPartition {
     let before = vm.run.host().map(|_| vm.in_partition);
     if before.is_none_or(|before| before == next) { next } else { InPartition::Either }
 }
 
-/// Updates the partition behaviour for a new target generation. The behaviour is fixed per placement, so a change
-/// requests a restart. Otherwise the epoch would stay `Either` indefinitely, and the VM would not fail over from a lost
-/// host.
+/// Updates whether a VM keeps running in a network partition, when it gets a new target generation. The behaviour is
+/// fixed per placement, so a change requests a restart. Otherwise the placement would stay ambiguous (`Either`)
+/// indefinitely, and the VM would not fail over from a lost host.
 pub(super) fn runs_next(vm: &mut Vm, next: InPartition) {
     vm.in_partition = in_partition(vm, next);
     if vm.in_partition == InPartition::Either && vm.run.host().is_some() && vm.wanted() {

@@ -21,8 +21,8 @@ impl ClusterState {
         self.vms.get_mut(vm).ok_or_else(|| Rejection::UnknownVm { vm: vm.clone() })
     }
 
-    /// A placement is accepted only after the previous one has ended, so that at most one host runs a VM (lease rule
-    /// R8).
+    /// Places a VM on a host. This is accepted only after the VM's previous placement has ended, so that at most one
+    /// host runs a VM (lease rule R8).
     pub(super) fn place(
         &mut self,
         id: &VmId,
@@ -50,7 +50,7 @@ impl ClusterState {
         vm.last_epoch = epoch;
         vm.goes_to(node);
         vm.standbys.leave(node);
-        // A VM that is placed back on its source host is no longer moving.
+        // A VM that is placed back on the host that it was leaving is no longer moving.
         vm.moves_from = vm.moves_from.filter(|&from| from != node);
         vm.preempted_by = None;
         vm.last_report_sequence = 0;
@@ -142,7 +142,8 @@ impl ClusterState {
             VmReport::Running { generation, health } => {
                 let reached = Phase::Running { generation: *generation, health: bounded(health) };
                 if *health == HealthStatus::Healthy && reached != *phase {
-                    // A task is healthy as soon as it runs, but it can still fail.
+                    // A task (a VM that runs to completion) counts as healthy as soon as it runs, but it can still
+                    // fail.
                     if !is_task {
                         vm.reset_failures();
                     }
@@ -163,7 +164,7 @@ impl ClusterState {
                 })
             }
             VmReport::Stopped => Ok(self.end(id, epoch, Unplaced::Stopped, context)),
-            // These reports are handled above.
+            // These kinds of VM reports were already handled earlier in this function.
             VmReport::FilesGone | VmReport::VolumeGone { .. } | VmReport::Prefetched { .. } => {
                 Ok(Outcome::Unchanged)
             }
@@ -174,7 +175,7 @@ impl ClusterState {
             }
             VmReport::Failed { generation, reason } | VmReport::HostFailed { generation, reason } => {
                 let host_failed = matches!(report, VmReport::HostFailed { .. });
-                // The failure of an older generation does not count against the target.
+                // The failure of an older generation does not count against the generation that the VM should run now.
                 if *generation == vm.target {
                     let count = if host_failed { &mut vm.host_failures } else { &mut vm.failures };
                     *count = count.saturating_add(1);
@@ -225,7 +226,7 @@ impl ClusterState {
         context.changed()
     }
 
-    /// Ends an epoch: the VM has no process on the host, or can no longer execute there.
+    /// Ends a VM's placement (epoch), because the VM has no process on the host, or can no longer execute there.
     pub(super) fn end(&mut self, id: &VmId, epoch: Epoch, why: Unplaced, context: ApplyContext) -> Outcome {
         let kind = match &why {
             Unplaced::Failed { reason, .. } => {
@@ -244,7 +245,8 @@ impl ClusterState {
         vm.preparing = None;
         vm.run = Run::Unplaced { why };
         if vm.restart != Restart::No {
-            // A requested restart runs a finished task again. A move or a preemption does not.
+            // A requested restart runs a finished task (a VM that runs to completion) again. A move or a preemption
+            // does not.
             if was_done && vm.moves_from.is_none() && vm.preempted_by.is_none() {
                 vm.run = Run::Unplaced { why: Unplaced::Stopped };
             }
@@ -258,7 +260,7 @@ impl ClusterState {
         context.changed()
     }
 
-    /// The host has deleted the VM's files, which completes the deletion.
+    /// Applies a host's report that it has deleted a VM's files, which completes the VM's deletion.
     fn files_gone(
         &mut self,
         id: &VmId,
@@ -314,14 +316,15 @@ impl ClusterState {
         if vm.kill_epoch.replace(epoch) == Some(epoch) {
             return Ok(stopped);
         }
-        // Assignments are recomputed only for the VMs of new events.
+        // Record an event anyway, because a host's assignments are recomputed only for VMs that have a new event.
         if stopped == Outcome::Unchanged {
             self.note(context, EventKind::DesiredSet { vm: id.clone(), desired: Desired::Stopped });
         }
         Ok(context.changed())
     }
 
-    /// A restart is a new placement: the epoch ends when the host reports the stop, and the next one follows.
+    /// Restarts a VM by placing it again: the current placement ends when the host reports the stop, and the next one
+    /// follows.
     pub(super) fn restart_vm(&mut self, id: &VmId, context: ApplyContext) -> Result<Outcome, Rejection> {
         let vm = self.known_vm(id)?;
         if vm.deletion == Deletion::Requested {
@@ -342,8 +345,8 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// A move is a restart that is tracked until the VM is healthy on another host. It applies only to the given epoch,
-    /// and only while the drain or rebalance is still running.
+    /// Starts moving a VM: a restart that is tracked until the VM is healthy on another host. The move applies only to
+    /// the given placement (epoch), and only while the drain or rebalance is still running.
     pub(super) fn move_vm(
         &mut self,
         id: &VmId,
@@ -375,8 +378,8 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// Deletes a VM. A repeated request can add the deletion of the VM's files. It can also withdraw that if their host
-    /// is gone, which leaves the files there and frees the name.
+    /// Deletes a VM. A repeated request can add the deletion of the VM's files. If the host with the files is gone, a
+    /// repeated request can instead cancel their deletion, which leaves the files there and frees the VM's name.
     pub(super) fn delete_vm(
         &mut self,
         id: &VmId,
@@ -391,7 +394,8 @@ impl ClusterState {
         if asked && !leaves_files {
             return Ok(Outcome::Unchanged);
         }
-        // A new VM with this name would not know that the old one's writes may still arrive.
+        // Refuse while a lost host may still write to the VM's shared volumes. A new VM with this name would not know
+        // about those writes.
         self.check_written(id)?;
         let vm = self.known_vm(id)?;
         (vm.deletion, vm.files) = (Deletion::Requested, files);
@@ -430,7 +434,7 @@ pub(super) fn try_again(vm: &mut Vm) -> bool {
 }
 
 /// Whether a host's report announces a VM start that is no longer wanted. Other VMs may have taken the capacity since
-/// (see docs/design/scheduling.md). The host's next grant corrects it.
+/// (see docs/design/scheduling.md). The reply to the host's next heartbeat corrects the host.
 fn is_late(vm: &Vm, report: &VmReport) -> bool {
     let (VmReport::Fetching { generation } | VmReport::Starting { generation }) = report else {
         return false;

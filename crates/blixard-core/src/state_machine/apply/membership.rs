@@ -122,8 +122,9 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// A token admits one node. Two machines that race with it are distinguished by their keys. The winner may retry,
-    /// and gets the same node ID with a new certificate.
+    /// Adds a machine to the cluster with a join token, which admits only one node. Two machines that race with the
+    /// same token are distinguished by their keys. The winner may retry, and gets the same node ID with a new
+    /// certificate.
     fn admit_node(&mut self, admit: &AdmitNode, context: ApplyContext) -> Result<Outcome, Rejection> {
         let token = self.registry.tokens.get(&admit.token).ok_or(Refused::UnknownToken)?;
         if let Some(used) = token.used {
@@ -160,8 +161,8 @@ impl ClusterState {
         self.certify_node(id, None, context)
     }
 
-    /// Issues a node's TLS certificate. The one that the node presented stays valid, along with the newest ones,
-    /// because the others may never have reached it.
+    /// Issues a node's TLS certificate. The certificate that the node presented stays valid along with the newest ones,
+    /// because newer certificates may never have reached the node.
     pub(super) fn certify_node(
         &mut self,
         id: NodeId,
@@ -217,7 +218,8 @@ impl ClusterState {
         let (name, was_server) = (node.name.clone(), node.roles.contains(&Role::Server));
         self.nodes.remove(&id);
         if was_server && self.machine_version >= StateMachineVersion::V3 {
-            // Unused tokens pin the server's key, so a joining machine would still reveal them to it.
+            // Drop the unused join tokens. They identify the removed server by its key, so a joining machine would
+            // still send its token to that server.
             self.registry.tokens.retain(|_, token| token.used.is_some());
         }
         self.drop_abandoned(|_, _, image| image.node == id);

@@ -77,7 +77,8 @@ impl ClusterState {
     ) -> Result<Outcome, Rejection> {
         let mut facts = facts.clone();
         facts.restart_lease_ms = facts.restart_lease_ms.min(RESTART_LEASE_MAX_MS);
-        // Older servers do not decode these facts. The leader opens the session again once the version is active.
+        // Servers with an older state machine version do not decode these node facts. The leader opens the session
+        // again once the newer version is active.
         if self.machine_version < StateMachineVersion::V3 {
             (facts.machine_version, facts.restart_lease_ms) = (StateMachineVersion::UNNUMBERED, 0);
         }
@@ -87,8 +88,8 @@ impl ClusterState {
         if node.session.as_ref().is_some_and(same) {
             return Ok(Outcome::Unchanged);
         }
-        // This command can be duplicated and arrive late. If it gave a dead daemon its session back, that daemon's last
-        // reports would end the epochs of running VMs.
+        // Reject a daemon that was already replaced, because this command can be duplicated and arrive late. If a dead
+        // daemon got its session back, its last reports would end the placements of running VMs.
         if node.replaced.contains(&daemon) {
             return Err(Rejection::StaleSession { node: id });
         }
@@ -102,13 +103,14 @@ impl ClusterState {
         if node.session.replace(session).is_none_or(|before| before.daemon != daemon) {
             self.daemon_begins(id);
         }
-        // Also emitted when the same daemon only updates its facts, because planners follow the state through events.
+        // Emit this event even when the same daemon only updates the node's facts, because the scheduler learns of
+        // changes through events.
         self.note(context, EventKind::SessionOpened { node: id });
         Ok(context.changed())
     }
 
-    /// A new daemon numbers its reports from 1. It does not know which volumes a start by its predecessor has created,
-    /// so it cannot undo that start.
+    /// Resets the state of a host's VMs for a new daemon, which numbers its reports from 1. The new daemon does not
+    /// know which volumes a start by its predecessor has created, so it cannot undo that start.
     fn daemon_begins(&mut self, host: NodeId) {
         let mut starting = Vec::new();
         for (id, vm) in self.vms.iter_mut().filter(|(_, vm)| vm.run.host() == Some(host)) {

@@ -87,7 +87,8 @@ impl ClusterState {
         context.changed()
     }
 
-    /// A VM is preempted only for a pending VM that has opted in and has a higher priority.
+    /// Stops a VM to free capacity, provided that the pending VM has set `placement.preempts` and has a higher
+    /// priority.
     fn preempt(
         &mut self,
         id: &VmId,

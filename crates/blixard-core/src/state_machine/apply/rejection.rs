@@ -1,7 +1,7 @@
 //! Why a command is rejected.
 //!
-//! Rejections are stored in the state for request deduplication, so their serialised form is part of the state digest.
-//! The messages are not stored, and may change.
+//! Rejections are stored in the state for request deduplication, so their serialised form affects the state hash that
+//! the servers compare. The messages are not stored, and may change.
 
 use blixard_types::{Epoch, GenerationNumber, Incarnation, NodeId, NodeName, VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use crate::state_machine::state::{REQUESTS_MAX, Role, Roles, Shortage, SourceId,
 #[serde(rename_all = "kebab-case", tag = "rejection")]
 #[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum Rejection {
-    /// The first command must be `InitCluster`.
+    /// The cluster is not initialised: its first command must be `InitCluster`.
     #[error("the cluster is not initialised")]
     NotInitialised,
     /// The table of recent request IDs, which deduplicates retries, is full.
@@ -35,7 +35,7 @@ pub enum Rejection {
     /// A newer report, or a newer desired state, has superseded this host's report about the VM.
     #[error("the report about VM {vm} is outdated")]
     Overtaken { vm: VmId },
-    /// The command names an epoch or host that is not the VM's current one.
+    /// The command names a placement (epoch) or host that is not the VM's current one.
     #[error("VM {vm} is not at epoch {epoch} on node {node}")]
     OtherEpoch { vm: VmId, node: NodeId, epoch: Epoch },
     /// The VM cannot be placed, because it may still run on its previous host.
@@ -53,16 +53,16 @@ pub enum Rejection {
     NotLeaving { vm: VmId, node: NodeId },
     #[error("preemption is disabled in this cluster")]
     NoPreemption,
-    /// Preemption needs a strictly higher priority and `placement.preempts`.
+    /// A VM can preempt another only if it has a strictly higher priority and sets `placement.preempts`.
     #[error("VM {by} cannot preempt {vm}: it needs a higher priority and `placement.preempts`")]
     NoHigherPriority { vm: VmId, by: VmId },
     #[error("VM {vm} is not placed on a host")]
     NotPlaced { vm: VmId },
-    /// The node is not a host, or has no session.
+    /// The node does not have the role `host`, or its daemon has not connected.
     #[error("node {node} does not run VMs")]
     NotAHost { node: NodeId },
     /// The command was issued by a former Raft leader.
-    #[error("the decision was made in term {term}, which is not the current term")]
+    #[error("the command was proposed by the leader of Raft term {term}, which is not the current term")]
     OtherLeadership { term: u64 },
     /// Only a host whose lease has a deadline can be marked as lost by a heartbeat timeout.
     #[error("node {node} holds no lease with a deadline")]
@@ -75,7 +75,7 @@ pub enum Rejection {
     DeclaredLost { node: NodeId },
     #[error("node {node} is lost")]
     HostLost { node: NodeId },
-    /// The host is cordoned or draining.
+    /// The host accepts no new VMs, because it is cordoned or draining.
     #[error("node {node} accepts no new VMs")]
     Cordoned { node: NodeId },
     /// Another host still runs VMs without a lease, so they would not stop in a network partition.
@@ -87,7 +87,8 @@ pub enum Rejection {
     /// The command names a cluster incarnation from before the latest recovery or restore.
     #[error("incarnation {incarnation} is older than the cluster's current one")]
     OtherIncarnation { incarnation: Incarnation },
-    /// The lease timings are invalid. `reason` is stored, so it has the fixed wording of `TimingsError::stored_text`.
+    /// The lease timings are invalid. `reason` is stored in the replicated state, so it has the fixed wording of
+    /// `TimingsError::stored_text`.
     #[error("invalid lease timings: {reason}")]
     #[serde(rename = "lease-times")]
     LeaseTimings { reason: String },
@@ -95,15 +96,15 @@ pub enum Rejection {
     #[error("the previous change of the lease timings is still in progress")]
     #[serde(rename = "still-settling")]
     TimingChangePending,
-    /// The VM does not fit. A running VM keeps its disks until it stops, while a volume grows immediately. To turn
-    /// ephemeral space into a larger volume, stop the VM first.
+    /// The VM does not fit on the host. A running VM keeps its disks until it stops, while a volume grows immediately.
+    /// To turn ephemeral space into a larger volume, stop the VM first.
     #[error("VM {vm} does not fit on node {node}: {shortage}")]
     #[serde(rename = "no-room")]
     InsufficientCapacity { vm: VmId, node: NodeId, shortage: Shortage },
     /// The host does not meet the VM's requirements.
-    #[error("cannot place VM {vm} on {node}, which {reason}")]
+    #[error("cannot place VM {vm} on {node}: {reason}")]
     Unfit { vm: VmId, node: NodeName, reason: Box<RefusalReason> },
-    /// A placed VM is never stopped for a generation that cannot run anywhere.
+    /// No host could run the VM's new generation, so the deployment is rejected and the VM is not stopped.
     #[error("VM {vm} was not updated, because its new generation cannot be placed: {waiting}")]
     NoPlace { vm: VmId, waiting: Box<WaitingOn> },
     #[error("the deployment contains no VMs")]
@@ -116,7 +117,8 @@ pub enum Rejection {
     /// A concurrent deployment changed the VM first.
     #[error("VM {vm} received generation {generation}{} while this deployment was in progress", from_suffix(.by.as_ref()))]
     DeployedMeanwhile { vm: VmId, generation: GenerationNumber, by: Option<Principal> },
-    /// Two VMs claim the same exclusive resource. `claim` is stored, so it has the fixed wording of `Claim::stored_text`.
+    /// Two VMs claim the same exclusive resource. `claim` is stored in the replicated state, so it has the fixed
+    /// wording of `Claim::stored_text`.
     #[error("VM {vm} cannot use {}: it is already used by VM {owner}", .claim.replace("hardware address", "MAC address"))]
     Claimed { vm: VmId, claim: String, owner: VmId },
     #[error("VM {vm} is being deleted")]
@@ -128,7 +130,7 @@ pub enum Rejection {
     /// The deployment is not signed by the node that built it.
     #[error("the deployment is not signed by its builder")]
     NotSigned,
-    /// The signer is not a builder, or its key is unknown.
+    /// The node that signed the deployment is not a builder, or its signing key is unknown.
     #[error("the deployment is signed by node {node}, which is not a builder with a known key")]
     NotABuilder { node: NodeId },
     /// The signature does not match the deployment.
@@ -196,10 +198,11 @@ pub enum MembershipRejection {
     /// A cluster has only one certificate authority.
     #[error("the cluster already has a different certificate authority")]
     OtherAuthority,
-    /// Joining, renewal and a second rotation must wait until the CA rotation has finished.
+    /// Joining, certificate renewal and a second rotation must wait until the rotation of the certificate authority has
+    /// finished.
     #[error("a rotation of the certificate authority is in progress")]
     RotationInProgress,
-    /// The report belongs to another CA rotation, or skips a phase.
+    /// A node's progress report belongs to another rotation of the certificate authority, or skips a phase.
     #[error("the report does not match the current rotation of the certificate authority")]
     RotationMismatch,
     #[error("a join token needs at least one role")]
@@ -237,7 +240,7 @@ pub enum MembershipRejection {
     /// No VM is placed on a node that is being removed.
     #[error("node {name} is leaving the cluster")]
     Leaving { name: NodeName },
-    /// `ForgetNode` requires an earlier `RemoveNode`.
+    /// The node's removal cannot be completed (`ForgetNode`), because it was never started (`RemoveNode`).
     #[error("node {name} is not leaving the cluster")]
     NotLeaving { name: NodeName },
 }

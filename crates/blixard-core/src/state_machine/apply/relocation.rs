@@ -34,7 +34,8 @@ impl ClusterState {
         if vm.restart == Restart::Leaves {
             return false;
         }
-        // A host that already fails the old generation's requirements does not block the replacement.
+        // A host that already fails the requirements of the VM's old generation does not force the VM to move for the
+        // new one.
         let host = self.nodes.get(&node).filter(|host| scheduler::meets(self, vm, host).is_ok());
         let suits = host.is_none_or(|host| scheduler::suits(host, system, spec).is_ok());
         let had_volumes = self.target_spec(vm).is_none_or(|spec| self.has_volumes(id, spec, node));
@@ -69,8 +70,8 @@ impl ClusterState {
         }
     }
 
-    /// Whether a VM only needs a new placement to create more volumes on the same host. Its assignment is to stop until
-    /// then, regardless of later changes.
+    /// Whether a VM only needs a new placement to create more volumes on the same host. Until that placement, the host
+    /// is told to stop the VM, regardless of later changes.
     fn only_lacks_volumes(&self, id: &VmId, vm: &Vm) -> bool {
         let there = self.target_spec(vm).zip(vm.run.host());
         there.is_some_and(|(spec, node)| {
@@ -78,7 +79,8 @@ impl ClusterState {
         })
     }
 
-    /// A VM with volumes cannot move, so its growth and that of its volumes must fit on their host.
+    /// Checks that the growth of each VM with local volumes, and of its volumes, fits on its host, because such a VM
+    /// cannot move.
     pub(super) fn check_pinned_growth(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Rejection> {
         for (&id, &spec) in defined {
             let placed = self.vms.get(id).and_then(|vm| vm.run.host());

@@ -1,4 +1,4 @@
-//! Prunes old generations on request.
+//! Deletes the old, unused generations of VMs from the cluster state on request.
 
 use super::ApplyContext;
 use crate::state_machine::command::Outcome;

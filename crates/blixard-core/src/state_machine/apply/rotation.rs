@@ -94,7 +94,7 @@ impl ClusterState {
         Ok(self.registry.highest_serial)
     }
 
-    /// Stops waiting for a node that was removed.
+    /// Stops a rotation of the certificate authority from waiting for a node that was removed.
     pub(super) fn leave_rotation(&mut self, node: NodeId, was_server: bool, context: ApplyContext) {
         let Some(rotation) = &mut self.registry.rotation else { return };
         let was_certified = rotation.nodes.remove(&node).is_some_and(|node| node.serial.is_some());
@@ -102,7 +102,8 @@ impl ClusterState {
         self.advance_rotation(context);
     }
 
-    /// Ends the current phase if every node has completed it. Returns whether it did.
+    /// Ends the current phase of the certificate authority (CA) rotation if every node has completed it. Returns
+    /// whether it did.
     ///
     /// Certificates from the old CA keep their serial numbers. Revoking them would reject a handshake that is in
     /// flight, and the node would then pause its connections for longer than its lease.

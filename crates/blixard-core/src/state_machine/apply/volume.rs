@@ -114,7 +114,7 @@ impl ClusterState {
         }
     }
 
-    /// Checks that the host has the VM's local and shared volumes.
+    /// Checks that a host has the VM's local and shared volumes.
     pub(super) fn check_pin(&self, id: &VmId, vm: &Vm, node: NodeId) -> Result<(), Rejection> {
         let spec = self.target_spec(vm).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
         if let Some(name) = self.going_volume(id, spec) {
@@ -199,7 +199,7 @@ impl ClusterState {
         }
     }
 
-    /// Checks that a volume may be deleted. An abandoned volume must be named by its instance.
+    /// Checks that a volume may be deleted. An abandoned volume must be identified by its instance number.
     ///
     /// # Errors
     /// Fails if the volume does not exist, or if its VM must be stopped first.
@@ -305,7 +305,7 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// Removes and returns these volume records.
+    /// Removes these volumes of a VM from the cluster state, and returns their records.
     fn take_volumes(&mut self, id: &VmId, names: &[VolumeName]) -> Vec<(VolumeName, Volume)> {
         let Some(records) = self.volumes.get_mut(id) else { return Vec::new() };
         let taken = names.iter().filter_map(|name| records.remove_entry(name)).collect();
@@ -327,8 +327,8 @@ impl ClusterState {
         any
     }
 
-    /// Abandons volumes, so that the VM can run again with new ones. The old image is another instance, so it is never
-    /// mistaken for the new volume. It uses disk space until it is deleted.
+    /// Abandons volumes, so that the VM can run again with new ones. The old disk image has another instance number, so
+    /// it is never mistaken for the new volume. It uses disk space until it is deleted.
     fn forget_volumes(
         &mut self,
         id: &VmId,

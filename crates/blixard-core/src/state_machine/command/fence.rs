@@ -8,7 +8,7 @@ use crate::state_machine::state::{Eligibility, LeaderStamp};
 /// A change to the state of hosts and their leases.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FenceCommand {
-    /// A host's heartbeat timeout has passed, so its lease has expired and no fenced VM runs there.
+    /// A host's heartbeat timeout has passed, so its lease has expired and no VM that depends on the lease runs there.
     NodeLost {
         node: NodeId,
         /// The cluster incarnation and Raft term of the leader that decides. Decisions of a former leader are rejected.
@@ -22,7 +22,7 @@ pub enum FenceCommand {
     },
     /// An operator confirms that a host is powered off.
     DeclareLost { node: NodeId },
-    /// A host confirms that its fenced VMs stop when its lease expires.
+    /// A host confirms that it enforces its lease: the VMs that depend on the lease stop when it expires.
     FenceArmed {
         node: NodeId,
         daemon: DaemonId,
@@ -31,14 +31,15 @@ pub enum FenceCommand {
     },
     /// Changes the lease timings.
     SetLeaseTimings { timings: LeaseTimings },
-    /// All leases from before the last timing change have expired.
+    /// Completes a change of the lease timings, because all leases from before that change have expired.
     CommitLeaseTimings {
         /// The cluster incarnation and Raft term of the leader that decides. Decisions of a former leader are rejected.
         stamp: LeaderStamp,
         /// The state revision of the lease timing change to commit, because another change may have followed.
         since: Revision,
     },
-    /// The cluster was recovered or restored. Fenced VMs are rescheduled after the quarantine.
+    /// The cluster was recovered or restored. VMs that depend on a lease are rescheduled once all earlier leases have
+    /// expired.
     BeginIncarnation {
         /// The cluster's new incarnation number. It is higher than the last incarnation, and not used by any other
         /// recovery or restore.
@@ -68,13 +69,14 @@ pub enum FenceCommand {
     },
     /// Ends a pause of failover.
     ResumeFailover {
-        /// The server that is back, which withdraws only its own reason. `None`, an operator's request, withdraws all.
+        /// The server that has restarted and no longer needs failover paused. `None` is an operator's request, which
+        /// ends the pause regardless of who started it.
         server: Option<NodeId>,
     },
-    /// A host has received a lease without a deadline.
+    /// A host confirms a pause of failover: it has received a lease without a deadline.
     ConfirmPause {
         node: NodeId,
-        /// The revision at which that pause of failover began.
+        /// The revision of the cluster state at which the confirmed pause of failover began.
         since: Revision,
     },
     /// A host's daemon is stopping, and may be granted a longer lease. Requires state machine version 3.
@@ -82,9 +84,10 @@ pub enum FenceCommand {
     /// A host's extended lease has expired.
     EndExtension {
         node: NodeId,
-        /// The revision that recorded the extension, because another may have followed.
+        /// The revision of the cluster state that recorded the lease extension to end, because another extension may
+        /// have followed.
         since: Revision,
-        /// The leadership that waited for the lease to expire.
+        /// The cluster incarnation and Raft term of the leader that waited for the extended lease to expire.
         stamp: LeaderStamp,
     },
 }

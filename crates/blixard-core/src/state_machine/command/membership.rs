@@ -42,35 +42,35 @@ pub enum MembershipCommand {
     ForgetNode { node: NodeId },
     /// Starts a rotation of the certificate authority (CA). Requires state machine version 3.
     BeginRotation {
-        /// The new CA's certificate (DER).
+        /// The certificate (DER) of the new certificate authority.
         root: Vec<u8>,
-        /// The server that has the new CA's key.
+        /// The server that has the private key of the new certificate authority.
         origin: NodeId,
-        /// Whether to replace a rotation that is in progress.
+        /// Whether to replace a certificate authority rotation that is already in progress.
         restart: bool,
     },
     /// Records a node's progress in a CA rotation. Requires state machine version 3.
     ReportRotation {
         node: NodeId,
-        /// SHA-256 of the new CA's certificate, which identifies the rotation.
+        /// SHA-256 of the new certificate authority's certificate, which identifies the rotation.
         fingerprint: Sha256Hash,
         report: RotationReport,
     },
 }
 
-/// A node's progress in a CA rotation.
+/// One node's progress in a rotation of the certificate authority (CA).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RotationReport {
     /// The node trusts the new CA, and requests a certificate from it.
     Trusts {
-        /// The hash of the node's signing request.
+        /// The hash of the node's certificate signing request for the new certificate authority.
         key: Sha256Hash,
-        /// The certificate that the node presented. It stays valid.
+        /// The serial number of the TLS certificate that the node presented. That certificate stays valid.
         shown: CertificateSerial,
     },
     /// The node presents a certificate from the new CA. If it is a server, it also has the new CA key.
     Switched,
-    /// The node trusts only the new CA.
+    /// The node trusts only the new certificate authority.
     Retired,
 }
 
@@ -79,7 +79,8 @@ pub enum RotationReport {
 pub struct AdmitNode {
     /// The hash of the join token's secret.
     pub token: Sha256Hash,
-    /// The hash of the machine's public key request. The same key may use the token again.
+    /// The hash of the joining machine's certificate request. A machine with the same key may use the join token again,
+    /// to retry.
     pub key: Sha256Hash,
     /// The node's name, unique in the cluster.
     pub name: NodeName,

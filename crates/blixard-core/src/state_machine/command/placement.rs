@@ -1,4 +1,4 @@
-//! Commands about placed VMs.
+//! Commands about VMs that are already placed: rebalancing, preemption and standby hosts.
 
 use blixard_types::{Epoch, NodeId, VmId};
 
@@ -14,7 +14,7 @@ pub enum PlacementCommand {
         /// Maximum number of VMs that move at the same time.
         max_parallel: u32,
     },
-    /// Ends a rebalance. Moves in progress finish.
+    /// Ends a rebalance of VMs between hosts. VM moves that are in progress finish.
     EndRebalance,
     /// Sets whether a higher-priority VM may stop lower-priority VMs to get their capacity.
     SetPreemption { preemption: Preemption },

@@ -16,10 +16,10 @@ use super::{ClusterState, Restart, Vm};
 #[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum NoDevice {
     /// The host's configuration does not offer the PCI device to VMs.
-    #[error("does not offer {device} to VMs: add it to the host's `devices`")]
+    #[error("the host does not offer device {device} to VMs: add it to the host's `devices`")]
     NotNamed { device: String },
     /// Another VM on the host has the PCI device, or is about to.
-    #[error("has assigned {device} to {vm}")]
+    #[error("the host has assigned device {device} to VM {vm}")]
     Taken { device: String, vm: VmId },
 }
 
@@ -38,7 +38,7 @@ pub fn offers<'a>(
 }
 
 impl ClusterState {
-    /// The devices that a VM holds on its host.
+    /// The PCI devices that a VM holds on its host.
     pub(crate) fn devices_of(&self, vm: &Vm) -> BTreeSet<String> {
         self.devices_with(vm, self.target_spec(vm).filter(|_| vm.restart != Restart::Leaves))
     }
@@ -49,7 +49,8 @@ impl ClusterState {
         specs.flat_map(|spec| spec.devices.iter().cloned()).collect()
     }
 
-    /// Checks that a spec's devices are free on a host, after the definitions in `defined` apply.
+    /// Checks that a spec's PCI devices are free on a host, once the deployment's new VM definitions (`defined`) are
+    /// applied.
     pub(crate) fn check_devices(
         &self,
         defined: &BTreeMap<&VmId, &Spec>,

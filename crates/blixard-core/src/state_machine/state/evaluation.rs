@@ -30,7 +30,7 @@ const VM_OVERHEAD: usize = 128;
 pub struct EvaluationKey(pub Sha256Hash);
 
 impl EvaluationKey {
-    /// The key for evaluating a selection of a source with this evaluator.
+    /// Computes the cache key for evaluating the selected VMs of a flake source with this evaluator.
     ///
     /// The source's hash covers its lock file. A substitute lock file is identified by its content-addressed path. The
     /// key also includes everything else that a flake can read about itself: its path, directory, revision and dates.
@@ -66,7 +66,8 @@ impl EvaluationKey {
             }
         };
         text.push(kind);
-        // The evaluator sorts and deduplicates the names.
+        // The order and repetition of VM names must not affect the cache key, because the evaluator sorts and
+        // deduplicates them.
         let names: BTreeSet<&String> = names.iter().collect();
         for name in names {
             put(&mut text, name);
@@ -91,7 +92,7 @@ fn put_option(text: &mut Vec<u8>, part: Option<&str>) {
 pub struct Evaluation {
     /// The VMs that the flake defines, in the order of evaluation.
     pub vms: Vec<CachedVm>,
-    /// The names of the flake's configurations, if all VMs were selected and the flake can list them.
+    /// The names under the flake's `nixosConfigurations`, if all VMs were selected and the flake can list them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub configurations: Option<Vec<String>>,
     /// The cached evaluation's size, counted against [`EVALUATIONS_MAX_BYTES`].
@@ -110,12 +111,13 @@ pub struct CachedVm {
     pub out: StorePath,
     /// The Nix platform that the VM is built for, such as `x86_64-linux`.
     pub system: String,
-    /// The digest of the VM's spec, a key of the state's specs.
+    /// The hash of the VM's spec, under which the cluster state stores the spec.
     pub spec: Sha256Hash,
 }
 
 impl CachedVm {
-    /// The cached VM's size for [`EVALUATIONS_MAX_BYTES`], given the length of its spec.
+    /// The size that this VM counts against the evaluation cache's limit ([`EVALUATIONS_MAX_BYTES`]), given the length
+    /// of its spec.
     pub(crate) fn bytes(&self, spec: usize) -> usize {
         let texts = [self.attribute.as_str(), self.drv.as_str(), self.out.as_str(), &self.system];
         texts.iter().map(|text| text.len()).sum::<usize>() + spec + VM_OVERHEAD
@@ -132,18 +134,18 @@ pub struct EvaluationCache {
 }
 
 impl EvaluationCache {
-    /// The cached result for a key.
+    /// The cached flake evaluation for a key, if any.
     pub fn get(&self, key: EvaluationKey) -> Option<&Evaluation> {
         self.entries.get(&key)
     }
 
-    /// The digests of all specs the evaluation cache refers to.
+    /// The hashes of all VM specs that the evaluation cache refers to.
     pub(crate) fn specs(&self) -> impl Iterator<Item = Sha256Hash> {
         self.entries.values().flat_map(|entry| entry.vms.iter().map(|vm| vm.spec))
     }
 
-    /// Inserts an evaluation as the newest, and evicts the oldest entries beyond the limits, possibly including this
-    /// one. Returns whether the cache changed.
+    /// Inserts a flake evaluation as the newest cache entry, and evicts the oldest entries beyond the limits, possibly
+    /// including this one. Returns whether the cache changed.
     pub(crate) fn remember(&mut self, key: EvaluationKey, evaluation: Evaluation) -> bool {
         if self.entries.get(&key) == Some(&evaluation) && self.order.back() == Some(&key) {
             return false;

@@ -10,7 +10,7 @@ use crate::fencing::LeaseTimings;
 use crate::ports::UnixMillis;
 use crate::state_machine::principal::Principal;
 
-/// Number of cluster events kept. A watcher that falls further behind must list again.
+/// Number of cluster events kept. A client that falls further behind while watching must fetch the current state again.
 pub const EVENTS_KEPT: usize = 1000;
 
 /// A recorded change of the cluster state.
@@ -106,7 +106,7 @@ pub enum EventKind {
     FailoverResumed,
     /// A host may hold a longer lease, because its daemon is stopping.
     LeaseExtended { node: NodeId, lease_ms: u64 },
-    /// A node was cordoned, drained or reopened.
+    /// Whether a node accepts VMs has changed: it was cordoned, drained or reopened.
     #[serde(rename = "admission-set")]
     EligibilitySet {
         node: NodeId,
@@ -210,9 +210,10 @@ impl EventKind {
     }
 }
 
-/// Some events after the requested revision have expired. List again, then watch from there.
+/// Some events after the requested revision have expired. The client must fetch the current state again, and watch from
+/// its revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("events before revision {oldest} have expired")]
+#[error("the cluster events before revision {oldest} have expired")]
 pub struct Compacted {
     /// The oldest revision of the cluster state that a client can still watch events from.
     pub oldest: Revision,
@@ -236,7 +237,7 @@ impl EventLog {
         self.0.iter()
     }
 
-    /// The latest user request for a VM among the kept events.
+    /// The latest user request for a VM among the recent events that the state still has.
     pub fn last_asked(&self, vm: &VmId) -> Option<&Event> {
         self.iter().rev().find(|event| event.by.is_some() && event.kind.is_request_for(vm))
     }

@@ -19,13 +19,14 @@ use crate::state_machine::version::StateMachineVersion;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Pause {
-    /// The revision at which the pause began. Leases that are granted from then on have no deadline.
+    /// The revision of the cluster state at which the pause of failover began. Leases that are granted from then on
+    /// have no deadline.
     pub since: Revision,
     /// Whether an operator has paused failover.
     pub by_operator: bool,
     /// The servers that have paused failover because the quorum depends on them, and are not back yet.
     pub for_servers: BTreeSet<NodeId>,
-    /// The hosts that may still hold a lease with a deadline from before the pause.
+    /// The hosts that may still hold a lease with a deadline from before the pause of failover.
     pub unconfirmed: BTreeSet<NodeId>,
 }
 
@@ -34,11 +35,12 @@ pub struct Pause {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct LeaseExtension {
-    /// The stopping daemon. No other daemon gets the longer lease.
+    /// The daemon that is being stopped on purpose. No other daemon gets the longer lease.
     pub daemon: DaemonId,
-    /// The duration of the longer lease.
+    /// The duration of the longer lease that a host holds while its daemon is stopped on purpose.
     pub lease_ms: u64,
-    /// The revision that recorded the extension, which distinguishes it from the host's other extensions.
+    /// The revision of the cluster state that recorded the lease extension, which distinguishes it from the host's
+    /// other extensions.
     pub since: Revision,
 }
 
@@ -69,8 +71,9 @@ impl ClusterState {
         held.chain(self.nodes.keys().map(|&host| self.restart_lease_ms(host))).max().unwrap_or(0)
     }
 
-    /// How long VM placement waits for old leases to expire after a recovery. The survivor's state may be arbitrarily
-    /// old and miss later settings, so this covers at least the slowest profile and the default extension.
+    /// How long VM placement waits for old leases to expire after a recovery. The surviving server's state may be
+    /// arbitrarily old and miss later settings, so this covers at least the slowest lease profile and the default lease
+    /// extension.
     #[must_use]
     pub fn recovery_quarantine_ms(&self) -> u64 {
         let ordinary = self.fencing.quarantine_ms().max(Profile::Relaxed.timings().heartbeat_timeout_ms);
@@ -95,8 +98,8 @@ impl ClusterState {
         vm.run.host().filter(|host| self.nodes.get(host).is_some_and(|host| host.presence == Presence::Lost))
     }
 
-    /// How a VM with this spec behaves in a partition if it is placed on `host`. `auto` and `replace` are fenced like
-    /// `stop` on a host that predates them.
+    /// How a VM with this spec behaves in a network partition if it is placed on `host`. On a host whose Blixard
+    /// version predates `auto` and `replace`, both behave like `stop`.
     pub(crate) fn partition_rule(&self, spec: &Spec, host: Option<NodeId>) -> InPartition {
         let session = host.and_then(|host| self.nodes.get(&host)?.session.as_ref());
         let is_supported = session.is_some_and(|open| open.facts.machine_version >= StateMachineVersion::V3);
@@ -110,7 +113,8 @@ impl ClusterState {
 }
 
 impl InPartition {
-    /// The policy that a VM's host is sent: always `stop` or `keep`, so that a host never infers it from the spec.
+    /// The `onPartition` setting that is sent to a VM's host: always `stop` or `keep`, so that a host never infers it
+    /// from the spec.
     #[must_use]
     pub fn for_host(self, spec: &Spec) -> OnPartition {
         match self {

@@ -51,7 +51,7 @@ pub enum Deadlines {
     Granted,
 }
 
-/// Whether placements wait for the leases of an earlier incarnation to expire.
+/// Whether VM placement waits for the leases from before a recovery or restore to expire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Quarantine {
@@ -62,8 +62,8 @@ pub enum Quarantine {
     Waiting,
 }
 
-/// The leadership under which a command was proposed. The command is rejected under any other, because heartbeat
-/// timeouts do not carry over to the next leader.
+/// Identifies the leader that proposed a command, by cluster incarnation and Raft term. The command is rejected under
+/// any other leader, because heartbeat timeouts do not carry over to the next leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaderStamp {
     /// The cluster's incarnation: a number that each recovery or restore raises.
@@ -83,8 +83,8 @@ pub enum Fence {
     Open,
     /// All of the host's leases had a deadline, or the host has confirmed that it holds such a lease.
     Armed,
-    /// The host may hold a lease without a deadline, because failover is or was paused. Unlike `Open`, this does not
-    /// block placements on other hosts.
+    /// The host may hold a lease without a deadline, because failover is or was paused. Unlike with `Open`, VMs may
+    /// still be placed on other hosts.
     Disarmed,
 }
 
@@ -95,7 +95,8 @@ pub enum Presence {
     /// The host is not known to be lost.
     #[default]
     Present,
-    /// An operator declared the host lost. Its lease is not renewed, and its fenced VMs wait for the heartbeat timeout.
+    /// An operator declared the host lost. Its lease is not renewed, and the VMs that depend on the lease are
+    /// rescheduled only after the heartbeat timeout.
     DeclaredLost,
     /// The host is lost, and no VM that depends on its lease runs there. Its lease is not renewed until `NodeBack` is
     /// in the log.
@@ -122,20 +123,20 @@ pub enum Eligibility {
 }
 
 impl Fencing {
-    /// Whether any host may hold a lease with a deadline, from this incarnation or an earlier one.
+    /// Whether any host may hold a lease with a deadline, including one from before a recovery or restore.
     pub(crate) fn may_be_held(&self) -> bool {
         self.deadlines == Deadlines::Granted || self.quarantine == Quarantine::Waiting
     }
 
-    /// W: the heartbeat timeout that covers every lease that may still be valid (lease rule R12).
+    /// The heartbeat timeout (W) that outlasts every lease that may still be valid (lease rule R12).
     #[must_use]
     pub fn heartbeat_timeout_ms(&self) -> u64 {
         let before = self.pending_change.map_or(0, |timings| timings.heartbeat_timeout_ms);
         self.timings.heartbeat_timeout_ms.max(before)
     }
 
-    /// How long a new incarnation waits for the previous one's leases (lease rule R10): the longest timeout that the
-    /// state knows. Timings that were set after the backup are unknown.
+    /// How long a recovered or restored cluster waits for the earlier leases to expire (lease rule R10): the longest
+    /// heartbeat timeout that the state records. Timings that were set after the backup are unknown.
     #[must_use]
     pub fn quarantine_ms(&self) -> u64 {
         self.heartbeat_timeout_ms().max(self.max_heartbeat_timeout_ms)
@@ -148,7 +149,7 @@ impl ClusterState {
         self.nodes.iter().filter(|(_, node)| node.fence != Fence::None).map(|(&id, _)| id)
     }
 
-    /// The hosts that may run VMs without a lease deadline. They block placements on all other hosts.
+    /// The hosts that may run VMs without a lease deadline. While one exists, no VM is placed on any other host.
     pub fn unfenced(&self) -> impl Iterator<Item = NodeId> {
         let open = self.nodes.iter().filter(|(_, node)| node.fence == Fence::Open);
         open.filter(|(_, node)| node.presence != Presence::Lost).map(|(&id, _)| id)

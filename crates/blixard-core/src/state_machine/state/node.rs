@@ -39,7 +39,7 @@ pub struct Node {
     /// The node's name, unique in the cluster.
     pub name: NodeName,
     pub roles: Roles,
-    /// The node's current daemon. `None` until one has opened a session.
+    /// The session of the node's current daemon process. `None` until a daemon has connected.
     pub session: Option<Session>,
     /// The node's previous daemons, oldest first. Their late commands are rejected.
     pub replaced: VecDeque<DaemonId>,
@@ -53,7 +53,7 @@ pub struct Node {
     /// The address that other nodes connect to. `None` if no node needs to connect.
     #[serde(default)]
     pub address: Option<NodeAddress>,
-    /// The node's valid certificates, oldest first.
+    /// The serial numbers of the node's valid TLS certificates, oldest first.
     #[serde(default)]
     pub certificates: VecDeque<CertificateSerial>,
     #[serde(default)]
@@ -134,7 +134,7 @@ pub struct NodeFacts {
     /// The node's disk space for volumes. If it is unknown, disk usage is not limited.
     #[serde(default)]
     pub disk_mib: Option<u64>,
-    /// The installed hypervisors. None is required, because a runner brings its own.
+    /// The hypervisors that are installed on the node. None is required, because each VM's closure includes its own.
     #[serde(default)]
     pub hypervisors: BTreeSet<Hypervisor>,
     /// The version of Nix. Empty if it is unknown.
@@ -147,10 +147,12 @@ pub struct NodeFacts {
     /// The shared volumes that the host has.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shared: BTreeMap<VolumeName, SharedStorage>,
-    /// The newest state machine version whose rules the host's daemon supports. Recorded from version 3.
+    /// The newest state machine version whose rules the host's daemon supports. Recorded only from state machine
+    /// version 3.
     #[serde(default, skip_serializing_if = "StateMachineVersion::is_unnumbered")]
     pub machine_version: StateMachineVersion,
-    /// The lease that the host's daemon requests when it is stopped on purpose, or 0. Recorded from version 3.
+    /// The duration of the longer lease that the host's daemon requests when it is stopped on purpose, or 0. Recorded
+    /// only from state machine version 3.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restart_lease_ms: u64,
 }
@@ -166,7 +168,7 @@ fn is_zero(number: &u64) -> bool {
 pub struct HostPolicy {
     /// The labels that placement constraints match.
     pub labels: BTreeMap<String, String>,
-    /// Maximum number of vCPUs per CPU.
+    /// Maximum number of guest vCPUs per CPU of the host.
     pub cpu_overcommit: u32,
     /// The tenants whose VMs the host accepts. Empty allows all.
     pub tenants: BTreeSet<TenantName>,
@@ -221,7 +223,7 @@ pub struct Capacity {
 }
 
 impl Capacity {
-    /// Checks that `wanted` fits in addition to `used`.
+    /// Checks that the resources `wanted` fit on the host in addition to those already `used`.
     ///
     /// # Errors
     /// Names the first resource that is short.
@@ -244,7 +246,7 @@ impl Capacity {
 
 /// A resource of which a host has too little.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-#[error("needs {resource_amount}, {free} free", resource_amount = self.amount())]
+#[error("the VM needs {resource_amount}, but the host has {free} free", resource_amount = self.amount())]
 pub struct Shortage {
     pub resource: Resource,
     /// How much of the scarce resource the VM needs.

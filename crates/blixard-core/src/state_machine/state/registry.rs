@@ -1,8 +1,9 @@
 //! Join tokens, removed nodes, and the counters for node IDs and certificate serials.
 //!
-//! Both are numbered from 1 and never reused. So an unknown number up to the highest has been revoked, and a higher one
-//! is newer than this copy of the state. A lagging server can distinguish the two without a revocation list. A recovery
-//! advances both counters to its incarnation's range, which also revokes the numbers that it does not know.
+//! Node IDs and certificate serials are numbered from 1 and never reused. So an unknown number up to the highest has
+//! been revoked, and a higher one is newer than this copy of the state. A lagging server can distinguish the two
+//! without a revocation list. A recovery advances both counters to its incarnation's range, which also revokes the
+//! numbers that it does not know.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -32,7 +33,7 @@ pub struct Registry {
     pub authority: Option<Sha256Hash>,
     /// The highest node ID ever issued.
     pub highest_node: NodeId,
-    /// The highest certificate serial ever issued.
+    /// The highest serial number ever issued for a node's TLS certificate.
     pub highest_serial: CertificateSerial,
     /// The join tokens, keyed by the hash of their secret.
     pub tokens: BTreeMap<Sha256Hash, Token>,
@@ -76,7 +77,7 @@ pub struct RemovedNode {
     pub at: UnixMillis,
 }
 
-/// The status of a peer that presents a certificate.
+/// Whether a peer that presents a TLS certificate is a current member of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerStatus {
     /// The peer is a member of the cluster, and its certificate is valid.
@@ -110,7 +111,7 @@ impl PeerStatus {
 }
 
 impl ClusterState {
-    /// The status of a peer that presents this certificate.
+    /// Whether a peer that presents this node ID and certificate serial is a current member of the cluster.
     pub fn peer_status(&self, node: NodeId, serial: CertificateSerial) -> PeerStatus {
         let certificates = self.nodes.get(&node).map(|node| &node.certificates);
         PeerStatus::of(certificates, node, serial, self.registry.highest_node, self.registry.highest_serial)

@@ -30,11 +30,12 @@ const REQUESTS_RESERVED: usize = 8_192;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RequestLog {
-    /// Each request with the value of `clock` when it was applied, in order.
+    /// The ID of each recent request, with the value of `clock` when it was applied, oldest first.
     applied: VecDeque<(RequestId, u64)>,
     outcomes: BTreeMap<RequestId, Result<Outcome, Rejection>>,
-    /// A lower bound on the elapsed milliseconds: the sum of the intervals between commands of the same leader. The gap
-    /// between leaders is not counted, because their clocks may differ. Outcomes are then kept longer.
+    /// The clock by which request outcomes expire, a lower bound on the elapsed milliseconds: the sum of the intervals
+    /// between commands of the same leader. The gap between leaders is not counted, because their clocks may differ.
+    /// Outcomes are then kept longer.
     clock: u64,
     /// The Raft term of the previous command, and the latest timestamp in that term.
     before: Option<(u64, UnixMillis)>,

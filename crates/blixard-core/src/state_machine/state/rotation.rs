@@ -13,20 +13,21 @@ use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
 
-/// A CA rotation in progress.
+/// A rotation of the cluster's certificate authority (CA) that is in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Rotation {
-    /// The new CA's certificate (DER).
+    /// The certificate (DER) of the new certificate authority.
     pub root: Vec<u8>,
-    /// The server that created the new CA.
+    /// The server that created the new certificate authority.
     pub origin: NodeId,
     pub phase: RotationPhase,
-    /// Whether nodes may have certificates from different CAs. No node can then join or renew its certificate.
+    /// Whether some nodes may have certificates from the old certificate authority and others from the new one. No node
+    /// can then join or renew its certificate.
     pub switching: bool,
-    /// Whether a server that may have the new CA key was removed. The rotation must then start again.
+    /// Whether a server that may have the new CA key was removed. The CA rotation must then start again.
     pub exposed: bool,
-    /// The nodes that have registered a key.
+    /// The progress of each node that has registered a key for the new certificate authority.
     pub nodes: BTreeMap<NodeId, RotationProgress>,
 }
 
@@ -42,7 +43,7 @@ pub enum RotationPhase {
     Retire,
 }
 
-/// One node's progress in a CA rotation.
+/// One node's progress in a rotation of the certificate authority (CA).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RotationProgress {
@@ -50,14 +51,14 @@ pub struct RotationProgress {
     pub key: Sha256Hash,
     /// The serial number of the node's certificate from the new CA.
     pub serial: Option<CertificateSerial>,
-    /// The last phase that the node has completed.
+    /// The last phase of the certificate authority rotation that the node has completed.
     pub completed: RotationPhase,
     /// Whether a second key was presented in this node's name, which means that two machines claim to be the node.
     pub disputed: bool,
 }
 
 impl Rotation {
-    /// SHA-256 of the new CA's certificate.
+    /// SHA-256 of the new certificate authority's certificate.
     pub fn fingerprint(&self) -> Sha256Hash {
         Sha256Hash::of(&self.root)
     }

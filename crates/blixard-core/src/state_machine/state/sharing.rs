@@ -29,7 +29,7 @@ pub struct Sharing {
     pub directories: BTreeMap<String, DirectoryUse>,
 }
 
-/// What a share requires of a host, without the parts that only the guest sees.
+/// What a VM's shared directory requires of a host, without the settings that only the guest sees.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ShareRequirement {
     protocol: ShareProtocol,
@@ -43,16 +43,16 @@ pub struct ShareRequirement {
 #[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum NoShare {
     /// The host's configuration does not allow sharing the directory.
-    #[error("does not allow sharing {directory}: add it to the host's `shared_directories`")]
+    #[error("the host does not allow sharing {directory}: add it to the host's `shared_directories`")]
     NotNamed { directory: String },
     /// The share is writable, but the host only allows reading.
     #[error(
-        "allows VMs only to read {directory}, but the VM's share is writable: set `readOnly` on the share, or \
-         `writable` in the host's `shared_directories`"
+        "the host allows VMs only to read {directory}, but the VM's share is writable: set `readOnly` on the \
+         share, or `writable` in the host's `shared_directories`"
     )]
     NotWritable { directory: String },
     /// The share uses virtiofs, and the host has no virtiofsd.
-    #[error("has no virtiofsd, which the VM's shares require")]
+    #[error("the host has no virtiofsd, which the VM's shares require")]
     NoVirtiofs,
 }
 
@@ -71,7 +71,7 @@ impl ShareRequirement {
 }
 
 impl Sharing {
-    /// Whether the host can only share the Nix store, over 9p.
+    /// Whether the host can share nothing with guests except the Nix store, over 9p.
     #[must_use]
     pub fn is_none(&self) -> bool {
         *self == Self::default()
@@ -126,7 +126,7 @@ mod tests {
         assert_eq!(refused(&host, "/nix/store", NineP, false), "shared");
         assert_eq!(
             refused(&host, "/nix/store", Virtiofs, true),
-            "has no virtiofsd, which the VM's shares require"
+            "the host has no virtiofsd, which the VM's shares require"
         );
         host.virtiofs = true;
         assert_eq!(refused(&host, "/nix/store", Virtiofs, false), "shared");
@@ -134,11 +134,11 @@ mod tests {
         for protocol in [NineP, Virtiofs] {
             for unnamed in ["/etc", "/srv", "/srv/media/films", "/nix"] {
                 let why = refused(&host, unnamed, protocol, true);
-                assert!(why.starts_with(&format!("does not allow sharing {unnamed}: ")), "{why}");
+                assert!(why.starts_with(&format!("the host does not allow sharing {unnamed}: ")), "{why}");
             }
             assert_eq!(refused(&host, "/srv/media", protocol, true), "shared");
             let why = refused(&host, "/srv/media", protocol, false);
-            assert!(why.starts_with("allows VMs only to read /srv/media"), "{why}");
+            assert!(why.starts_with("the host allows VMs only to read /srv/media"), "{why}");
         }
         host.directories.insert("/srv/media".to_owned(), DirectoryUse::Write);
         assert_eq!(refused(&host, "/srv/media", Virtiofs, false), "shared");

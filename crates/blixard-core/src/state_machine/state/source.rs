@@ -30,7 +30,7 @@ impl SourceId {
         scheme == "path" || scheme.ends_with("file")
     }
 
-    /// A flake's local path together with its node's name, for messages.
+    /// Combines a flake's local path with the name of the node that has it, for messages.
     #[must_use]
     pub fn on(&self, machine: &str) -> Self {
         format!("{self} on {machine}").parse().unwrap_or_else(|_| self.clone())

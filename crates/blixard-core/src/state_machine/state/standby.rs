@@ -48,7 +48,7 @@ impl Standbys {
         self.next.is_none() && self.before.is_none()
     }
 
-    /// All standby hosts, `next` first.
+    /// All standby hosts of the VM, beginning with the one that it would fail over to (`next`).
     pub fn iter(&self) -> impl Iterator<Item = &Standby> {
         self.next.iter().chain(&self.before)
     }
@@ -59,7 +59,8 @@ impl Standbys {
         self.iter().any(|one| one.node == node && one.has.contains(&generation))
     }
 
-    /// Makes `node` the next standby host. One earlier host is kept, preferably one with the target generation.
+    /// Makes `node` the standby host that the VM would fail over to. One earlier standby host is kept, preferably one
+    /// that has the closure of the VM's target generation.
     pub(crate) fn appoint(&mut self, node: NodeId, epoch: Epoch, target: GenerationNumber) {
         let known = self.iter().find(|one| one.node == node).cloned();
         let others = [self.next.take(), self.before.take()].into_iter().flatten();
@@ -70,14 +71,14 @@ impl Standbys {
         self.relieve(target);
     }
 
-    /// Removes a standby host because the VM is placed on it.
+    /// Removes a host from the VM's standby hosts, because the VM is now placed on it.
     pub(crate) fn leave(&mut self, node: NodeId) {
         let [next, before] =
             [self.next.take(), self.before.take()].map(|one| one.filter(|one| one.node != node));
         (self.next, self.before) = if next.is_some() { (next, before) } else { (before, None) };
     }
 
-    /// Releases the previous standby host once the next one has the target generation.
+    /// Releases the VM's previous standby host once the next one has the closure of the VM's target generation.
     pub(crate) fn relieve(&mut self, target: GenerationNumber) {
         if self.next.as_ref().is_some_and(|next| next.has.contains(&target)) {
             self.before = None;
@@ -104,7 +105,7 @@ pub enum ClosureThere {
 }
 
 impl Vm {
-    /// Whether `node` has a standby copy of the target generation.
+    /// Whether `node` has prefetched the closure of the generation that the VM should run.
     #[must_use]
     pub fn closure_at(&self, node: NodeId) -> ClosureThere {
         let next = self.standbys.next.as_ref().filter(|next| next.node == node && next.last_error.is_none());

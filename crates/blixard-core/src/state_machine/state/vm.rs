@@ -25,7 +25,7 @@ use crate::state_machine::principal::Principal;
 
 use super::SourceId;
 
-/// Number of generations kept per VM. Older ones are pruned with their GC roots.
+/// Number of generations (deployed versions) kept per VM. Older ones are deleted, along with their Nix GC roots.
 pub const GENERATIONS_KEPT: usize = 10;
 
 /// The replicated record of one VM.
@@ -51,8 +51,8 @@ pub struct Vm {
     /// The host that the VM is moving away from, until it is healthy on another.
     #[serde(default)]
     pub moves_from: Option<NodeId>,
-    /// Whether the VM's move to another host is part of a rebalance, which ignores standby copies when it chooses the
-    /// host.
+    /// Whether the VM's move to another host is part of a rebalance, which chooses the destination without regard to
+    /// prefetched closures.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub balances: bool,
     /// The VM's most recent generations (deployed versions), by number.
@@ -80,16 +80,17 @@ pub struct Vm {
     /// Whether the VM's latest placement keeps running when its host is cut off from the cluster.
     #[serde(default)]
     pub in_partition: InPartition,
-    /// Consecutive placements in which the target generation failed without becoming healthy.
+    /// Number of consecutive placements in which the VM's target generation failed without becoming healthy.
     pub failures: u32,
-    /// Placements that failed because of the host, such as a full disk. Reset together with `failures`.
+    /// Number of the VM's placements that failed because of the host, for example a full disk. Reset together with
+    /// `failures`.
     #[serde(default)]
     #[serde(rename = "hindrances")]
     pub host_failures: u32,
     /// The hosts on which the VM has recently failed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub failed_on: BTreeSet<NodeId>,
-    /// The higher-priority VM that preempted this one, until this one is placed again.
+    /// The higher-priority VM for which this VM was stopped, until this VM is placed again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preempted_by: Option<VmId>,
     /// The VM's last rollback to an earlier generation. The next deployment clears it.
@@ -99,8 +100,8 @@ pub struct Vm {
     /// When the VM's host last reported that a generation began to run. Recorded from state machine version 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<UnixMillis>,
-    /// The placement (epoch) that the VM's host must end without a graceful shutdown. Set only from state machine
-    /// version 2.
+    /// The number (epoch) of the VM placement that the VM's host must end without a graceful shutdown. Set only from
+    /// state machine version 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kill_epoch: Option<Epoch>,
 }
@@ -138,7 +139,7 @@ impl Vm {
         self.failures.saturating_add(self.host_failures)
     }
 
-    /// The newest generation that was healthy, which is the rollback target.
+    /// The VM's newest generation that was healthy, which a rollback returns to.
     pub(crate) fn last_healthy(&self) -> Option<GenerationNumber> {
         self.generations
             .iter()
@@ -154,7 +155,8 @@ impl Vm {
 
     /// Records the VM's placement on `node`, and the host that it came from.
     pub(crate) fn goes_to(&mut self, node: NodeId) {
-        // After failed starts on several hosts, the first host is still the one with the closure.
+        // Keep the earliest host that the VM came from. After failed starts on several hosts, it is still the one with
+        // the closure.
         let from = self.came_from.or(self.last_host);
         self.came_from = from.filter(|&from| from != node);
         self.last_host = Some(node);
@@ -188,7 +190,7 @@ impl Rollback {
     }
 }
 
-/// A generation that a host is prefetching while the previous one runs.
+/// A VM generation whose closure a host is prefetching while the previous generation runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Preparing {
@@ -226,7 +228,7 @@ pub enum Files {
     Discard,
 }
 
-/// Whether a placement must end so that a new one can follow.
+/// Whether a VM's placement must end so that the VM is placed again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Restart {
@@ -235,8 +237,8 @@ pub enum Restart {
     No,
     /// The VM's host stops the VM, and then the VM is placed again.
     Requested,
-    /// The VM is stopped and placed again as with `Requested`, but a stop does not cancel that, because the host cannot
-    /// run the target generation.
+    /// The VM is stopped and placed again, because its host cannot run the target generation. Unlike with `Requested`,
+    /// a request to stop the VM does not cancel this.
     Leaves,
 }
 
@@ -248,21 +250,22 @@ impl Restart {
     }
 }
 
-/// How a VM behaves on a partitioned host. It belongs to an epoch and not to a generation, because a `keep` generation
-/// may still run after a fenced one has become the target.
+/// How a VM behaves when its host is cut off from the cluster. This belongs to a placement (epoch) and not to a
+/// generation, because a generation with `onPartition = "keep"` may still run after one with `stop` has been deployed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum InPartition {
     /// The VM is killed when its host's lease expires.
     #[default]
     Stops,
-    /// The VM may keep running when its host is cut off from the cluster: every target generation of this epoch was
-    /// `keep`.
+    /// The VM may keep running when its host is cut off from the cluster: every generation deployed during this
+    /// placement had `onPartition = "keep"`.
     MayRun,
-    /// The VM may stop or keep running when its host is cut off from the cluster: this epoch had target generations of
-    /// both kinds.
+    /// The VM may stop or keep running when its host is cut off from the cluster: generations with both settings were
+    /// deployed during this placement.
     Either,
-    /// The VM may keep running, but is placed elsewhere once its host is lost (`onPartition = "replace"`).
+    /// The VM may keep running when its host is cut off from the cluster, but is placed elsewhere once its host is lost
+    /// (`onPartition = "replace"`).
     Replaced,
 }
 
@@ -272,7 +275,7 @@ pub enum InPartition {
 pub struct Generation {
     /// The Nix closure of the runner, the package that starts the VM.
     pub closure: ClosureRef,
-    /// The digest of the generation's spec, a key of the state's specs.
+    /// The hash of the generation's spec, under which the cluster state stores the spec.
     pub spec: Sha256Hash,
     /// The Nix derivation of the runner, the package that starts the VM.
     pub drv: StorePath,
@@ -429,9 +432,10 @@ pub enum VmReport {
     Running { generation: GenerationNumber, health: HealthStatus },
     /// The VM was stopped on request, and no process is left.
     Stopped,
-    /// The files of a deleted VM are gone. The report carries the VM's last epoch.
+    /// The host has removed the files of a deleted VM. The report carries the VM's last epoch (placement number).
     FilesGone,
-    /// A volume was deleted on request. The report's epoch is the volume instance.
+    /// The host has deleted a volume on request. The report carries the epoch (placement number) in which the volume
+    /// was created.
     VolumeGone { volume: VolumeName },
     /// A task has finished successfully, and no process is left.
     Succeeded { generation: GenerationNumber },

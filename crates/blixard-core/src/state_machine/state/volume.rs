@@ -70,7 +70,7 @@ pub enum VolumeDisposition {
     Delete,
 }
 
-/// Restricts a VM to one host.
+/// The only host that a VM may run on, because of its volumes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pin {
     pub node: NodeId,
@@ -84,7 +84,7 @@ pub struct Pin {
 pub enum PinReason {
     /// The VM's local volumes are on this host.
     Has,
-    /// The host is lost, and may still write to the VM's shared volumes.
+    /// The VM's previous host is lost, and may still write to the VM's shared volumes.
     MayWrite,
 }
 
@@ -147,8 +147,8 @@ impl ClusterState {
         (!volumes.is_empty()).then_some((node, volumes))
     }
 
-    /// Whether the storage rejects writes from a lost host. If that host has no session, because it was removed or cut
-    /// off, the other hosts' configuration decides.
+    /// Whether a shared volume's storage rejects writes from a lost host. If that host's configuration is unknown,
+    /// because the host was removed or excluded by a recovery, the other hosts' configuration decides.
     fn is_fenced_from(&self, lost: NodeId, name: &VolumeName) -> bool {
         let says = |node: &Node| node.session.as_ref()?.facts.shared.get(name).copied();
         if let Some(session) = self.nodes.get(&lost).and_then(|node| node.session.as_ref()) {
@@ -167,7 +167,7 @@ impl ClusterState {
             .map(|(name, ..)| name)
     }
 
-    /// The additional usage of a VM with this spec, excluding volumes that are already counted.
+    /// The additional resources that a VM with this spec needs on a host, excluding volumes that are already counted.
     pub fn needs(&self, id: &VmId, spec: &Spec) -> Usage {
         let new = self.local_volumes(id, spec).filter(|(_, _, record)| record.is_none());
         let new_mib = new.map(|(_, wanted, _)| wanted.size_mib).sum();

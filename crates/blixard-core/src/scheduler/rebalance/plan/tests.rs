@@ -46,7 +46,7 @@ fn fuller_host_sheds_as_few_vms_as_possible() {
         runs(&mut cluster, name, 1, spec(memory));
     }
     insta::assert_snapshot!(shown(&cluster), @"
-    default/b n1 -> n2: memory use goes from 80 % to 40 % on its host, and from 0 % to 40 % on the other
+    default/b n1 -> n2: memory use goes from 80 % to 40 % on the VM's current host, and from 0 % to 40 % on the destination
     n1 80 % -> 40 %; n2 0 % -> 40 %;
     ");
 }
@@ -80,7 +80,7 @@ fn vm_leaves_host_that_no_longer_matches() {
     assert_eq!(plan(&cluster.state).moves, []);
     labelled(&mut cluster, 1, 3, "b");
     insta::assert_snapshot!(shown(&cluster), @"
-    default/web n1 -> n2: its host does not match the constraint: label zone in [a]
+    default/web n1 -> n2: the VM's current host is no longer eligible: the host does not match the constraint: label zone in [a]
     n1 1 % -> 0 %; n2 0 % -> 1 %;
     ");
 }
@@ -101,8 +101,8 @@ fn moves_follow_affinity_and_anti_affinity() {
     runs(&mut cluster, "cache", 1, near);
     runs(&mut cluster, "db", 2, spec(10));
     insta::assert_snapshot!(shown(&cluster), @"
-    default/cache n1 -> n2: its affinity score improves from +0 to +10
-    default/web-1 n1 -> n2: its affinity score improves from -10 to +0
+    default/cache n1 -> n2: the VM's affinity score improves from +0 to +10
+    default/web-1 n1 -> n2: the VM's affinity score improves from -10 to +0
     n1 3 % -> 1 %; n2 1 % -> 3 %;
     ");
 }
@@ -121,7 +121,7 @@ fn preference_outranks_memory_balance() {
     runs(&mut cluster, "b", 2, prefers(400));
     runs(&mut cluster, "c", 2, prefers(400));
     insta::assert_snapshot!(shown(&cluster), @"
-    default/a n1 -> n2: its affinity score improves from +0 to +10
+    default/a n1 -> n2: the VM's affinity score improves from +0 to +10
     n1 10 % -> 0 %; n2 80 % -> 90 %;
     ");
 }

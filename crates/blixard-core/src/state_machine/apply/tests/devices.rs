@@ -44,12 +44,12 @@ fn each_device_serves_one_vm() {
         cluster.deploy(name, "r1", with_device());
     }
     assert_eq!(planned(&cluster), [1, 2]);
-    insta::assert_snapshot!(plan(&cluster.state, cluster.at).waiting[&vm("c")], @"no eligible node: n1: has assigned 0000:01:00.0 to default/a; n2: has assigned 0000:01:00.0 to \
-         default/b; n3: does not offer 0000:01:00.0 to VMs: add it to the host's `devices`");
+    insta::assert_snapshot!(plan(&cluster.state, cluster.at).waiting[&vm("c")], @"no eligible node: n1: the host has assigned device 0000:01:00.0 to VM default/a; n2: the host has assigned device 0000:01:00.0 to VM \
+         default/b; n3: the host does not offer device 0000:01:00.0 to VMs: add it to the host's `devices`");
     cluster.ok(place("a", 1, 1));
     // A placement from a stale plan.
     let refused = cluster.apply(place("b", 1, 1)).unwrap_err();
-    insta::assert_snapshot!(refused, @"cannot place VM default/b on n1, which has assigned 0000:01:00.0 to default/a");
+    insta::assert_snapshot!(refused, @"cannot place VM default/b on n1: the host has assigned device 0000:01:00.0 to VM default/a");
     cluster.ok(place("b", 2, 1));
     cluster.ok(report(1, "a", 1, VmReport::Stopped));
     cluster.ok(place("c", 1, 1));

@@ -44,27 +44,27 @@ fn in_zone_a(spec: &mut blixard_types::Spec) {
 #[test]
 fn stale_plan_cannot_violate_label_constraint() {
     let reason = replaced(|facts| facts.policy.labels.clear(), in_zone_a);
-    assert_eq!(reason, "does not match the constraint: label zone in [a]");
+    assert_eq!(reason, "the host does not match the constraint: label zone in [a]");
 }
 
 #[test]
 fn stale_plan_cannot_violate_tenant_policy() {
     let reason = replaced(|facts| facts.policy.tenants = ["other".parse().unwrap()].into(), |_| {});
-    assert_eq!(reason, "does not accept VMs of tenant default");
+    assert_eq!(reason, "the host does not accept VMs of tenant default");
 }
 
 #[test]
 fn stale_plan_cannot_violate_hypervisor_policy() {
     let reason = replaced(|facts| facts.policy.hypervisors = [Hypervisor::Firecracker].into(), |_| {});
-    assert_eq!(reason, "does not allow qemu");
+    assert_eq!(reason, "the host does not allow the hypervisor qemu");
 }
 
 #[test]
 fn stale_plan_cannot_violate_platform_or_kvm() {
     let reason = replaced(|facts| facts.system = "aarch64-linux".to_owned(), |_| {});
-    assert_eq!(reason, "is aarch64-linux, but the VM is built for x86_64-linux");
+    assert_eq!(reason, "the host is aarch64-linux, but the VM is built for x86_64-linux");
     let reason = replaced(|facts| facts.kvm = false, |spec| spec.kvm = KvmUse::Required);
-    assert_eq!(reason, "has no usable KVM, which the VM requires");
+    assert_eq!(reason, "the host has no usable KVM, which the VM requires");
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn placement_checks_requirements_of_newest_generation() {
     assert!(matches!(refused, Rejection::Unfit { .. }), "{refused}");
     assert_eq!(
         refused.to_string(),
-        "cannot place VM default/web on n1, which does not match the constraint: label zone in [a]"
+        "cannot place VM default/web on n1: the host does not match the constraint: label zone in [a]"
     );
     assert!(cluster.state.nodes.contains_key(&NodeId(1)));
 }

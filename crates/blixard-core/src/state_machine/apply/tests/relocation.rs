@@ -62,11 +62,20 @@ fn unplaceable_generation_is_rejected_while_vm_runs() {
     for (wants, lacks) in [
         (
             in_zone("c"),
-            "n1: does not match the constraint: label zone in [c]; n2: does not match the constraint: label zone in [c]",
+            "n1: the host does not match the constraint: label zone in [c]; n2: the host does not match the constraint: label zone in [c]",
         ),
-        (shared, "n1: does not have the shared volume data; n2: does not have the shared volume data"),
-        (too_large, "n1: needs 1001 MiB of disk, 1000 free; n2: needs 1001 MiB of disk, 1000 free"),
-        (spec(1001), "n1: needs 1001 MiB of memory, 900 free; n2: needs 1001 MiB of memory, 1000 free"),
+        (
+            shared,
+            "n1: the host does not have the shared volume data; n2: the host does not have the shared volume data",
+        ),
+        (
+            too_large,
+            "n1: the VM needs 1001 MiB of disk, but the host has 1000 free; n2: the VM needs 1001 MiB of disk, but the host has 1000 free",
+        ),
+        (
+            spec(1001),
+            "n1: the VM needs 1001 MiB of memory, but the host has 900 free; n2: the VM needs 1001 MiB of memory, but the host has 1000 free",
+        ),
     ] {
         let mut cluster = cluster();
         let refused = cluster.apply(next(wants.clone())).unwrap_err();

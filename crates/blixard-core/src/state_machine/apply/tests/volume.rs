@@ -105,7 +105,8 @@ fn volume_pins_vm_even_to_lost_host() {
     let waiting = plan(&cluster.state, cluster.at).waiting.remove(&vm("db")).unwrap();
     assert_eq!(
         waiting.to_string(),
-        "its volume data is on n1, which is lost; wait for that host to return, or abandon the volume with \
+        "the VM's volume data is on n1, which is not eligible: the host is lost; wait for that host to \
+         return, or abandon the volume with \
          `blixard volume forget default/db:data`"
     );
     let explained = explain(&cluster.state, &vm("db"), cluster.at).unwrap();
