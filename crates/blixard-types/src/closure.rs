@@ -21,9 +21,9 @@ pub struct ClosureRef {
     pub root: StorePath,
     /// SHA-256 of the NAR of the closure's top-level store path.
     pub nar_hash: Sha256Hash,
-    /// [`Manifest::digest`] of the whole closure.
+    /// The hash of the list of all store paths in the closure, from [`Manifest::digest`].
     pub closure_digest: Sha256Hash,
-    /// Paths in the closure, the root included.
+    /// Number of store paths in the closure, including the top-level path.
     pub path_count: u64,
     /// Total NAR size of all store paths in the closure, in bytes.
     pub nar_size: u64,
@@ -35,9 +35,9 @@ pub struct ClosureRef {
 pub struct PathRecord {
     /// The store path that this record describes.
     pub path: StorePath,
-    /// SHA-256 of the store path's NAR.
+    /// SHA-256 of the store path's Nix archive (NAR).
     pub nar_hash: Sha256Hash,
-    /// Bytes of the store path's NAR.
+    /// Size of the store path's Nix archive (NAR), in bytes.
     pub nar_size: u64,
     /// The store paths that this path refers to, possibly including itself.
     pub references: BTreeSet<StorePath>,
@@ -138,9 +138,9 @@ impl Manifest {
         &self.records
     }
 
-    /// SHA-256 over `"blixard-closure-v1\0"`, the number of records, and each record sorted by
-    /// basename: length and bytes of the basename, NAR hash, NAR size, number of references, and each
-    /// reference's length and basename, sorted. Numbers are u64, little-endian.
+    /// The hash that identifies the closure's content: SHA-256 over `"blixard-closure-v1\0"`, the number of records,
+    /// and each record sorted by basename: length and bytes of the basename, NAR hash, NAR size, number of references,
+    /// and each reference's length and basename, sorted. Numbers are u64, little-endian.
     #[must_use]
     pub fn digest(&self) -> Sha256Hash {
         let mut hasher = Sha256::new();
@@ -158,7 +158,7 @@ impl Manifest {
         Sha256Hash(hasher.finalize().into())
     }
 
-    /// The reference that pins this closure.
+    /// The compact reference that identifies this closure by its content.
     ///
     /// # Errors
     /// Never fails for a manifest from [`Manifest::new`], which has checked the root and the size.

@@ -1,4 +1,5 @@
-//! Identifiers. Each has its own type, so that an epoch cannot be passed as a generation.
+//! Identifiers. Each has its own type, so that one kind of number, such as a VM's epoch, cannot be passed as another,
+//! such as its generation.
 
 use std::fmt;
 use std::str::FromStr;
@@ -44,7 +45,8 @@ counter!(
     GenerationNumber
 );
 counter!(
-    /// The index of the log entry that made a change. Watchers resume from one.
+    /// A revision of the cluster state: the index of the Raft log entry that made a change. Clients resume watching
+    /// events from a revision.
     Revision
 );
 counter!(
@@ -53,7 +55,8 @@ counter!(
     CertificateSerial
 );
 counter!(
-    /// Increases when a cluster is recovered or restored, so that older messages are rejected.
+    /// The number of a period in the cluster's history. It increases when a cluster is recovered or restored, so that
+    /// older messages are rejected.
     Incarnation
 );
 
@@ -115,7 +118,7 @@ random_id!(
     UploadId
 );
 random_id!(
-    /// One daemon process. Reports from an earlier process are rejected.
+    /// The random ID of one run of a node's daemon. Reports from an earlier run are rejected.
     DaemonId
 );
 
@@ -141,7 +144,7 @@ pub struct LogPosition {
 }
 
 impl LogPosition {
-    /// The revision of a change made by the entry at this position.
+    /// The state revision of a change that was made by the log entry at this position.
     #[must_use]
     pub const fn revision(self) -> Revision {
         Revision(self.index)

@@ -13,19 +13,21 @@ use crate::Epoch;
 pub const WATCHDOG_SOCKET: &str = "/run/blixard-lease/socket";
 /// The file in which the lease watchdog publishes its lease and deadline.
 pub const WATCHDOG_STATUS: &str = "/run/blixard-lease/status";
-/// The cgroup of all fenced VMs, which is killed when the lease expires.
+/// The cgroup of all VMs that depend on the host's lease. Its processes are killed when the lease expires.
 pub const FENCED_CGROUP: &str = "/sys/fs/cgroup/blixard.slice";
-/// Environment variable: the lease under which a unit was started.
+/// Environment variable: the name of the host lease under which a VM's unit was started.
 pub const ENV_LEASE: &str = "BLIXARD_LEASE";
 
-/// The directory of epoch tombstones. It has one file per VM, named like its run unit, with the newest epoch that has
-/// ended on this host. It is empty after a boot, when nothing runs.
+/// The directory of epoch tombstones, which prevent late VM starts. It has one file per VM, named like the VM's systemd
+/// unit, with the newest epoch (placement number) that has ended on this host. It is empty after a boot, when nothing
+/// runs.
 pub const EPOCHS_DIR: &str = "/run/blixard-epochs";
 /// A marker file in [`EPOCHS_DIR`], created when the host first holds a lease. It blocks pending VM starts that were
 /// planned without a lease, when this was the only host.
 pub const EPOCHS_LEASED: &str = "leased";
 
-/// Parses an epoch tombstone, which is written with [`Epoch`]'s `Display`.
+/// Parses an epoch tombstone: the file with the number of a VM's last ended placement, written with [`Epoch`]'s
+/// `Display`.
 ///
 /// # Errors
 /// Fails if the text is not a number. A corrupt tombstone must not count as a missing one.
@@ -36,11 +38,11 @@ pub fn epoch_over(mark: &str) -> Result<Epoch, ParseIntError> {
 /// The condition under which a VM's program may execute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StartUnder {
-    /// The VM may start only while the host holds this lease.
+    /// The VM may start only while the host holds the lease with this name.
     Lease(LeaseName),
     /// The VM keeps running in a network partition, and needs no lease.
     Kept,
-    /// The VM may start only while this is the single host and has never been fenced.
+    /// The VM may start only while this is the cluster's only host and has never held a lease.
     Alone,
 }
 
@@ -95,7 +97,7 @@ pub enum Until {
 
 impl Until {
     /// The lease deadline after the watchdog receives the new deadline `order`. Messages can be delayed, so an earlier
-    /// instant never replaces a later one. A lease without a deadline does get one.
+    /// instant never replaces a later one. A lease that had no deadline takes the new one.
     #[must_use]
     pub const fn and_then(self, order: Self) -> Self {
         match (self, order) {

@@ -32,7 +32,7 @@ pub use nix::{derivation_name, nix_string};
 pub use spec::{Spec, SpecError};
 pub use store_path::{STORE_DIR, StorePath, StorePathError};
 
-/// The names that [`lease_watchdog`] had in earlier releases.
+/// Aliases that keep the names from earlier releases for the items of [`lease_watchdog`].
 #[doc(hidden)]
 pub mod holder {
     pub use crate::lease_watchdog::{

@@ -16,7 +16,7 @@ pub const NAME_MAX: usize = 63;
 /// Why a string is not a valid name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// The string is empty.
+    /// The name is empty.
     #[error("the {what} is empty")]
     Empty {
         /// The kind of name that is invalid, for the error message.
@@ -121,7 +121,7 @@ macro_rules! name {
 }
 
 name!(
-    /// A namespace of VMs.
+    /// The name of a tenant, which is a namespace of VMs.
     TenantName,
     "tenant name"
 );

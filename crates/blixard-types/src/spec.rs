@@ -30,14 +30,14 @@ pub use units::Unit;
 
 use crate::{Sha256Hash, TenantName, VolumeName};
 
-/// The schema version that this program reads and writes.
+/// The version of the VM spec's schema that this program reads and writes.
 pub const SPEC_SCHEMA: u32 = 1;
 
 /// The specification of a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Spec {
-    /// The schema version. Must be 1.
+    /// The version of the spec's schema. Must be 1.
     #[schemars(range(min = 1, max = 1))]
     pub schema: u32,
     /// The namespace that the VM belongs to.
@@ -48,16 +48,16 @@ pub struct Spec {
     pub kind: VmKind,
     /// The CPUs and memory that the VM needs.
     pub resources: Resources,
-    /// The hypervisor that the runner starts. `crosvm` is not supported yet.
+    /// The hypervisor that runs the VM. `crosvm` is not supported yet.
     #[serde(default)]
     pub hypervisor: Hypervisor,
     /// Whether the VM needs hardware virtualisation (KVM).
     #[serde(default)]
     pub kvm: KvmUse,
-    /// Whether the runner sends READY=1 to systemd when the guest is up.
+    /// Whether the VM's runner (its start script) sends READY=1 to systemd when the guest is up.
     #[serde(default)]
     pub notify: bool,
-    /// Whether the runner has `bin/microvm-shutdown`, which shuts the guest down gracefully.
+    /// Whether the VM's runner package has `bin/microvm-shutdown`, which shuts the guest down gracefully.
     #[serde(default)]
     pub can_shutdown: bool,
     /// How long to wait for a graceful shutdown before the VM is killed, in milliseconds.
@@ -73,10 +73,10 @@ pub struct Spec {
     /// Which hosts the VM may run on.
     #[serde(default)]
     pub placement: Placement,
-    /// How a new generation replaces the old one.
+    /// How a newly deployed generation of the VM replaces the old one.
     #[serde(default)]
     pub update: Update,
-    /// The account that runs the hypervisor. By default the VM gets a dedicated account.
+    /// The Unix account that runs the hypervisor. By default the VM gets a dedicated account.
     #[serde(default)]
     pub account: Option<Account>,
     /// The VM's network interfaces.
@@ -113,10 +113,10 @@ const fn default_stop_timeout() -> u64 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum VmKind {
-    /// Runs indefinitely, and is restarted whenever it exits.
+    /// The VM runs indefinitely, and is restarted whenever it exits.
     #[default]
     Service,
-    /// Runs to completion. It succeeds when its runner exits with status 0, and is not run again.
+    /// The VM runs to completion. It succeeds when its runner exits with status 0, and is not run again.
     Task,
 }
 
@@ -142,7 +142,7 @@ const fn default_overhead() -> u64 {
     256
 }
 
-/// A hypervisor that a runner starts.
+/// A hypervisor that can run a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "each is the name of a program")]
@@ -183,7 +183,7 @@ pub struct Restart {
     /// of failed attempts, with no time window. Runs that were stopped or lost their host do not count.
     #[schemars(range(min = 1, max = 1000))]
     pub burst: u32,
-    /// The window in which starts are counted, in milliseconds.
+    /// The time window in which the VM's starts are counted against `burst`, in milliseconds.
     #[serde(deserialize_with = "units::milliseconds")]
     #[schemars(range(min = 1000, max = 86_400_000), transform = units::or_duration)]
     pub within_ms: u64,
@@ -195,7 +195,7 @@ impl Default for Restart {
     }
 }
 
-/// How a new generation replaces the old one.
+/// How a newly deployed generation of the VM replaces the old one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Update {
@@ -211,7 +211,7 @@ impl Default for Update {
 }
 
 impl Hypervisor {
-    /// Every hypervisor.
+    /// Every hypervisor that a spec can name.
     pub const ALL: [Self; 7] = [
         Self::Qemu,
         Self::CloudHypervisor,
@@ -222,7 +222,7 @@ impl Hypervisor {
         Self::Alioth,
     ];
 
-    /// The name used in a spec.
+    /// The hypervisor's name as written in a spec.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -275,7 +275,7 @@ impl Spec {
         serde_json::to_string(self)
     }
 
-    /// Whether the VM keeps running on a partitioned host.
+    /// Whether the VM keeps running when its host is cut off from the cluster.
     pub fn keeps_in_partition(&self) -> bool {
         self.placement.on_partition == OnPartition::Keep
     }

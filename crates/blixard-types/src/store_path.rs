@@ -48,7 +48,7 @@ impl StorePath {
         &self.0
     }
 
-    /// The absolute path.
+    /// The store path as an absolute file system path.
     pub fn as_path(&self) -> &Path {
         Path::new(&self.0)
     }

@@ -13,7 +13,7 @@ pub const UNIT_NAME_MAX: usize = 255;
 /// The prefix of all unit names of VMs.
 pub const VM_UNIT_PREFIX: &str = "blixard-vm-";
 
-/// The unit of the lease watchdog. When it stops, all units that are bound to it stop.
+/// The systemd unit of the lease watchdog. When it stops, all VM units that are bound to it stop.
 pub const LEASE_UNIT: &str = "blixard-lease.service";
 
 /// The unit that shuts guests down gracefully at host shutdown, before their units are stopped.
@@ -39,7 +39,7 @@ impl RunUnitName {
         Self(format!("{VM_UNIT_PREFIX}{tenant}-{name}{RUN_SUFFIX}"))
     }
 
-    /// Parses the VM from a unit name. Returns `None` if it is not a run unit.
+    /// Parses the VM's ID from a systemd unit name. Returns `None` if the unit does not run a VM's hypervisor.
     pub fn vm(unit: &str) -> Option<VmId> {
         let (tenant, name) = unit.strip_prefix(VM_UNIT_PREFIX)?.strip_suffix(RUN_SUFFIX)?.split_once('-')?;
         let vm = VmId::new(unescape(tenant)?.parse().ok()?, unescape(name)?.parse().ok()?).ok()?;
@@ -51,7 +51,8 @@ impl RunUnitName {
         &self.0
     }
 
-    /// The companion unit that owns the VM's taps: `blixard-vm-<tenant>-<name>-net.service`.
+    /// The systemd unit that removes the VM's tap interfaces when the VM ends:
+    /// `blixard-vm-<tenant>-<name>-net.service`.
     #[must_use]
     pub fn net_unit(&self) -> String {
         format!("{}{NET_SUFFIX}", self.0.trim_end_matches(RUN_SUFFIX))
@@ -130,7 +131,8 @@ impl fmt::Display for RunUnitName {
     }
 }
 
-/// The slice of a tenant's fenced VMs. It is under `blixard.slice`, which the fence kills.
+/// The systemd slice of a tenant's VMs that depend on the host's lease. It is under `blixard.slice`, whose processes
+/// are killed when the lease expires.
 #[must_use]
 pub fn tenant_slice(tenant: &TenantName) -> String {
     format!("blixard-{}.slice", escape(tenant.as_str()))

@@ -1,4 +1,4 @@
-//! The account that runs a hypervisor: one named in the spec, or a dedicated one.
+//! The Unix account that runs a VM's hypervisor: one named in the spec, or one dedicated to the VM.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Account {
-    /// The user name.
+    /// The name of the Unix user.
     #[schemars(regex(pattern = r"^[a-z_][a-z0-9_-]{0,30}$"))]
     pub user: String,
-    /// The group name.
+    /// The name of the Unix group.
     #[schemars(regex(pattern = r"^[a-z_][a-z0-9_-]{0,30}$"))]
     pub group: String,
 }
@@ -19,13 +19,13 @@ pub struct Account {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("there is no {what} {name} on this host")]
 pub struct NoAccount {
-    /// "user" or "group".
+    /// The kind of account that is missing: "user" or "group".
     pub what: &'static str,
-    /// The account's name.
+    /// The name of the user or group that does not exist.
     pub name: String,
 }
 
-/// Looks up the ID of a name in `/etc/passwd` or `/etc/group` (`name:x:id:…`).
+/// Looks up the numeric ID of a user or group name in `/etc/passwd` or `/etc/group` (`name:x:id:…`).
 fn number_in(text: &str, name: &str) -> Option<u32> {
     text.lines().find_map(|line| {
         let mut fields = line.split(':');
@@ -35,7 +35,7 @@ fn number_in(text: &str, name: &str) -> Option<u32> {
 }
 
 impl Account {
-    /// Whether `text` is a name that useradd accepts, and so not a number, systemd specifier or option.
+    /// Whether `text` is a user or group name that useradd accepts, and so not a number, systemd specifier or option.
     pub(super) fn is_name(text: &str) -> bool {
         let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"_-".contains(&byte);
         text.len() <= 31
@@ -73,28 +73,30 @@ impl Account {
 pub struct OwnNumber(u16);
 
 impl OwnNumber {
-    /// The first UID of the block. It marks the block as taken, and belongs to no VM.
+    /// The first UID of the range for VM accounts. It marks the range as taken for other allocators, and belongs to no
+    /// VM.
     pub const BLOCK: u32 = 0x6FFF_0000;
-    /// Number of accounts. The last UIDs of the block are skipped, because they are the overflow IDs.
+    /// Number of dedicated VM accounts. The last UIDs of the range are skipped, because they are the overflow IDs.
     pub const COUNT: u16 = 65_533;
-    /// The prefix of all these account names.
+    /// The name prefix of all dedicated VM accounts.
     pub const PREFIX: &str = "blixard-vm";
-    /// The directory of their user records, `<uid>.user`. A record exists while its VM may run.
+    /// The directory of the systemd user records (`<uid>.user`) of dedicated VM accounts. A record exists while its VM
+    /// may run.
     pub const RECORDS: &str = "/run/userdb";
 
-    /// The account at the zero-based position `others`, wrapping around.
+    /// The dedicated VM account at the zero-based position `others` in the UID range, wrapping around at its end.
     #[must_use]
     pub const fn after(others: u16) -> Self {
         Self(others % Self::COUNT + 1)
     }
 
-    /// The next account, wrapping around.
+    /// The dedicated VM account with the next UID, wrapping around at the end of the range.
     #[must_use]
     pub const fn next(self) -> Self {
         Self::after(self.0)
     }
 
-    /// The account with this UID.
+    /// The dedicated VM account with this UID, if the UID is in their range.
     #[must_use]
     pub fn of_uid(uid: u32) -> Option<Self> {
         let number = u16::try_from(uid.checked_sub(Self::BLOCK)?).ok()?;
@@ -115,7 +117,7 @@ impl OwnNumber {
         Self::BLOCK + u32::from(self.0)
     }
 
-    /// Its user and group, which have the same name.
+    /// The user and group of this dedicated VM account, which have the same name.
     #[must_use]
     pub fn account(self) -> Account {
         let name = format!("{}-{}", Self::PREFIX, self.0);

@@ -1,4 +1,4 @@
-//! Resources that are fixed in a runner at evaluation, and that only one VM may have.
+//! Claims: resources such as MAC addresses, which are fixed when a VM is built and which only one VM may have.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,7 +8,7 @@ use super::{InterfaceKind, Spec};
 /// A resource that only one VM may have at a time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Claim {
-    /// The name of a host interface.
+    /// The name of a network interface on the host.
     Interface(String),
     /// A MAC address, in lower case.
     Mac(String),
@@ -27,8 +27,8 @@ impl fmt::Display for Claim {
 }
 
 impl Claim {
-    /// The text that a rejected deployment stores in the replicated state. It is hashed and must not change, which also
-    /// applies to the variants for which it is the `Display` text.
+    /// The description of this resource that a rejected deployment stores in the replicated state. The servers compare
+    /// a hash of that state, so the text must not change, even where it is the `Display` text.
     #[must_use]
     pub fn stored_text(&self) -> String {
         match self {
@@ -39,7 +39,8 @@ impl Claim {
 }
 
 impl Spec {
-    /// The claims of this VM. A user-mode interface claims nothing, because no other VM can see its name or address.
+    /// The resources that only this VM may have, such as its MAC addresses. A user-mode interface claims nothing,
+    /// because no other VM can see its name or address.
     #[must_use]
     pub fn claims(&self) -> BTreeSet<Claim> {
         let outside = self.interfaces.iter().filter(|interface| interface.kind != InterfaceKind::User);

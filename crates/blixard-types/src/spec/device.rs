@@ -7,7 +7,7 @@ use super::parse::{duplicate, rule_broken};
 use super::{SpecError, units};
 use crate::VolumeName;
 
-/// A network interface. Its settings are built into the runner.
+/// A network interface of a VM. Its settings are fixed when the VM is built.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Interface {
@@ -19,10 +19,11 @@ pub struct Interface {
     /// The MAC address in the guest, such as `02:00:00:00:00:01`.
     #[schemars(regex(pattern = r"^([0-9a-f]{2}:){5}[0-9a-f]{2}$"))]
     pub mac: String,
-    /// The bridge to attach it to. By default, the bridge in the host's configuration.
+    /// The bridge to attach the interface to. By default, the bridge in the host's configuration.
     #[serde(default)]
     pub bridge: Option<String>,
-    /// Whether to create the tap with multiple queues. This is required if the hypervisor opens one queue per vCPU.
+    /// Whether to create the tap interface with multiple queues. This is required if the hypervisor opens one queue per
+    /// vCPU.
     #[serde(default)]
     pub multi_queue: bool,
 }
@@ -48,11 +49,11 @@ pub struct Volume {
     pub name: String,
     /// The image file, relative to the VM's state directory.
     pub image: String,
-    /// The size in MiB.
+    /// The volume's size in MiB.
     #[serde(deserialize_with = "units::mebibytes")]
     #[schemars(range(min = 1, max = 1_073_741_824), transform = units::or_size)]
     pub size_mib: u64,
-    /// Where the data lives, and whether it outlasts a placement.
+    /// Where the volume's data is stored, and whether it survives when the VM is placed on a host again.
     #[serde(default)]
     pub kind: VolumeKind,
     /// The file system to create on a new volume. By default the volume is left unformatted.
@@ -78,7 +79,7 @@ pub enum FileSystem {
 }
 
 impl FileSystem {
-    /// The name used in a spec and in `mkfs.<name>`.
+    /// The file system's name as written in a spec and in `mkfs.<name>`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -93,7 +94,7 @@ impl FileSystem {
 }
 
 impl FileSystem {
-    /// Maximum length of a label in bytes (mkfs.fat(8), mkfs.xfs(8), mke2fs(8); btrfs allows more).
+    /// Maximum length of a file system label in bytes (mkfs.fat(8), mkfs.xfs(8), mke2fs(8); btrfs allows more).
     #[must_use]
     pub const fn label_max(self) -> usize {
         match self {
@@ -105,23 +106,23 @@ impl FileSystem {
 }
 
 impl Volume {
-    /// The parsed name. It is never `None` in a validated spec.
+    /// The volume's name as a [`VolumeName`]. It is never `None` in a validated spec.
     #[must_use]
     pub fn volume_name(&self) -> Option<VolumeName> {
         self.name.parse().ok()
     }
 }
 
-/// Where a volume's data lives, and whether it outlasts a placement.
+/// Where the volume's data is stored, and whether it survives when the VM is placed on a host again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum VolumeKind {
-    /// Persistent, on one host. The VM can then only run on that host.
+    /// The volume is persistent, and stored on one host. The VM can then only run on that host.
     #[default]
     Local,
-    /// Created empty for each placement.
+    /// The volume is created empty each time the VM is placed on a host.
     Ephemeral,
-    /// On shared storage that several hosts can access.
+    /// The volume is on shared storage that several hosts can access.
     Shared,
 }
 
@@ -132,7 +133,7 @@ pub fn is_pci_address(text: &str) -> bool {
     text.chars().map(shape).eq("0000:00:00.0".chars())
 }
 
-/// Checks the devices of a spec.
+/// Validates the PCI device addresses of a spec.
 pub(super) fn check(devices: &[String]) -> Result<(), SpecError> {
     for (at, device) in devices.iter().enumerate() {
         if !is_pci_address(device) {

@@ -10,7 +10,7 @@ use super::units;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Health {
-    /// How long the VM must stay up if its runner does not notify, in milliseconds.
+    /// How long the VM must stay up to count as healthy if it sends no READY notification, in milliseconds.
     #[serde(deserialize_with = "units::milliseconds")]
     #[schemars(range(max = 3_600_000), transform = units::or_duration)]
     pub active_for_ms: u64,
@@ -18,7 +18,7 @@ pub struct Health {
     #[serde(deserialize_with = "units::milliseconds")]
     #[schemars(range(min = 1000, max = 86_400_000), transform = units::or_duration)]
     pub deadline_ms: u64,
-    /// Additional checks that must pass.
+    /// Additional TCP or HTTP checks that must pass before the VM counts as healthy.
     pub checks: Vec<Check>,
 }
 

@@ -17,33 +17,33 @@ use super::{
 pub struct SpecError {
     /// The dotted path of the key, such as `health.checks[0].address`, or `spec` for the whole spec.
     pub key: String,
-    /// What is wrong.
+    /// What is wrong with the value of the spec key.
     pub problem: SpecProblem,
 }
 
-/// What is wrong with a value.
+/// What is wrong with a value in a VM's spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecProblem {
     /// The schema version is not supported.
     #[error("schema {found} is not supported, this version reads schema {SPEC_SCHEMA}")]
     Schema {
-        /// The value of `schema`.
+        /// The unsupported value of the spec's `schema` key.
         found: String,
     },
-    /// A wrong type, or a missing or unknown key, as serde reports it.
+    /// The spec has a value of the wrong type, or a missing or unknown key. Holds serde's message.
     #[error("{}", crate::text::one_line(.0))]
     Shape(String),
-    /// A number outside its limits.
+    /// A number in the spec is outside its allowed range.
     #[error("{value} is out of range, expected {low} to {high}")]
     Range {
-        /// The number.
+        /// The number that is out of range.
         value: u64,
-        /// The smallest allowed.
+        /// The smallest allowed value.
         low: u64,
-        /// The largest allowed.
+        /// The largest allowed value.
         high: u64,
     },
-    /// A value that breaks a rule.
+    /// A value in the spec violates a validation rule.
     #[error("{value:?} is not allowed: {rule}")]
     Rule {
         /// The rejected value of the spec key.
@@ -51,7 +51,7 @@ pub enum SpecProblem {
         /// The requirement that the spec value fails, as shown to the user.
         rule: &'static str,
     },
-    /// A value that must be unique is repeated.
+    /// A value that must be unique within the spec is repeated.
     #[error("{value:?} is used twice")]
     Duplicate {
         /// The rejected value of the spec key.
@@ -229,7 +229,7 @@ impl Spec {
                 let rule = "a credential's name has letters, digits, `-`, `_` or `.`";
                 return rule_broken("credentials".to_owned(), name, rule);
             }
-            // The suffix of an encrypted credential on the host.
+            // A credential's path must not have the suffix that marks encrypted credential files on the host.
             let sealed = source.to_ascii_lowercase().ends_with(".cred");
             if sealed || source.len() > 1024 || !source.split('/').all(is_file_name) {
                 let rule = "expected a path relative to the tenant's credentials directory, such as `web/key`, \
@@ -246,12 +246,14 @@ pub(super) fn is_file_name(text: &str) -> bool {
     (1..=255).contains(&text.len()) && text.bytes().all(plain) && !text.starts_with('.')
 }
 
-/// A shared volume's image may be anywhere on the host. Other images must be in the VM's state directory.
+/// Checks the path of a volume's disk image. A shared volume's image may be anywhere on the host. Other images must be
+/// in the VM's state directory.
 fn check_image(at: usize, volume: &Volume) -> Result<(), SpecError> {
     let inside = |image: &str| {
         !image.is_empty()
             && !image.split('/').any(|part| {
-                // `.name.new` is the temporary name of an image during its creation.
+                // Reject image names of the form `.name.new`, which is the temporary name of a disk image during its
+                // creation.
                 let half_made =
                     part.strip_prefix('.').is_some_and(|rest| rest.strip_suffix(".new").is_some());
                 matches!(part, "" | "." | "..")

@@ -9,8 +9,9 @@ impl Spec {
         self.volumes.iter().any(|volume| volume.kind == kind)
     }
 
-    /// Applies the default, `auto`, to a spec that was read from `json`. `auto` is stored only where it differs from
-    /// `stop`, so that all other specs keep the digests that they had when `stop` was the default.
+    /// Applies the default of `placement.onPartition`, `auto`, to a spec that was read from `json`. `auto` is stored
+    /// only where it differs from `stop`, so that all other specs keep the hashes that they had when `stop` was the
+    /// default.
     pub(super) fn default_on_partition(&mut self, json: &Value) {
         let is_unset = json.pointer("/placement/onPartition").is_none();
         if is_unset || self.placement.on_partition == OnPartition::Auto {
@@ -19,7 +20,7 @@ impl Spec {
         }
     }
 
-    /// Checks that two instances of a `replace` VM can run at the same time without harm.
+    /// Checks that two instances of a VM with `onPartition = "replace"` can run at the same time without harm.
     pub(super) fn check_replace(&self) -> Result<(), SpecError> {
         let rule = if self.placement.on_partition != OnPartition::Replace {
             return Ok(());

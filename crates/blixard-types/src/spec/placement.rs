@@ -38,8 +38,8 @@ pub struct Placement {
     pub preempts: bool,
 }
 
-/// Fields that were added to the schema later are only serialised when set, so that the digests of older specs do not
-/// change.
+/// Whether a value is its type's default. Fields that were added to the schema later are only serialised when set, so
+/// that the hashes of older specs do not change.
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -48,10 +48,10 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Strategy {
-    /// The host with the most free memory.
+    /// Choose the host with the most free memory.
     #[default]
     Spread,
-    /// The host with the least free memory that is sufficient.
+    /// Choose the host with the least free memory that is sufficient for the VM.
     Binpack,
 }
 
@@ -79,11 +79,11 @@ pub enum OnPartition {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Constraint {
-    /// The label's key.
+    /// The key of the host label that the condition tests.
     pub label: String,
     /// How the label's value is compared.
     pub operator: ConstraintOperator,
-    /// The values to compare with. Must be empty for `exists` and `absent`.
+    /// The values to compare the host's label with. Must be empty for `exists` and `absent`.
     #[serde(default)]
     pub values: Vec<String>,
 }
@@ -92,13 +92,13 @@ pub struct Constraint {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ConstraintOperator {
-    /// The label has one of the values.
+    /// The host's label has one of the listed values.
     In,
-    /// The label has none of the values, or is not set.
+    /// The host's label has none of the listed values, or is not set.
     NotIn,
-    /// The label is set.
+    /// The host has the label, with any value.
     Exists,
-    /// The label is not set.
+    /// The host does not have the label.
     Absent,
 }
 
@@ -115,7 +115,7 @@ impl Constraint {
     }
 }
 
-// A rejected placement stores this text in the replicated state, so it must not change.
+// Formats a placement constraint. A rejected placement stores this text in the replicated state, so it must not change.
 impl std::fmt::Display for Constraint {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (label, values) = (&self.label, self.values.join(", "));

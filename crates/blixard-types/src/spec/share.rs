@@ -19,12 +19,12 @@ const SOCKET_MAX: usize = 100;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Share {
-    /// The tag that the guest uses to mount it.
+    /// The tag that the guest uses to mount the shared directory.
     pub tag: String,
     /// The directory on the host. Every host shares `/nix/store`. Any other directory must be in the host's
     /// `shared_directories` setting.
     pub source: String,
-    /// The protocol of the share.
+    /// The protocol with which the directory is shared with the guest: virtiofs or 9p.
     pub protocol: ShareProtocol,
     /// Whether the share is read-only. `/nix/store` is always read-only.
     #[serde(default, skip_serializing_if = "is_writable")]
@@ -35,7 +35,7 @@ pub struct Share {
     pub socket: Option<String>,
 }
 
-/// The protocol of a share.
+/// The protocol with which the directory is shared with the guest: virtiofs or 9p.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "each is the name of a protocol")]
@@ -65,7 +65,7 @@ pub fn is_plain_directory(path: &str) -> bool {
     path.len() <= 1024 && path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(plain))
 }
 
-/// Checks all shares of a spec.
+/// Validates all shared directories of a spec.
 pub(super) fn check(shares: &[Share]) -> Result<(), SpecError> {
     let (mut tags, mut sockets) = (BTreeSet::new(), BTreeSet::new());
     for (at, Share { tag, source, protocol, socket, .. }) in shares.iter().enumerate() {

@@ -23,10 +23,11 @@ pub enum Unit {
 }
 
 impl Unit {
-    /// Converts a duration or size to this unit. It rounds up, so that a small limit never becomes 0.
+    /// Parses a duration or size, such as `4GiB`, into a number of this unit. It rounds up, so that a small limit never
+    /// becomes 0.
     #[must_use]
     pub fn parse(self, text: &str) -> Option<u64> {
-        // Without a unit, "2048" would be read as bytes.
+        // Require a unit in the string, because "2048" alone would be read as bytes.
         let text = Some(text.trim()).filter(|text| text.ends_with(char::is_alphabetic))?;
         let duration =
             |unit: Duration| parse_duration(text)?.as_nanos().div_ceil(unit.as_nanos()).try_into().ok();
@@ -40,19 +41,21 @@ impl Unit {
     }
 }
 
-/// humantime 2.4 panics if the terms add up to exactly 2^64 seconds. Within these limits, they stay far below that.
+/// Parses a duration such as `1h30m`. The input is limited first, because humantime 2.4 panics if the terms add up to
+/// exactly 2^64 seconds.
 fn parse_duration(text: &str) -> Option<Duration> {
     let mut numbers = text.split(char::is_alphabetic);
     let is_short = text.len() <= 64 && numbers.all(|number| number.matches(char::is_numeric).count() <= 10);
     is_short.then(|| humantime::parse_duration(text).ok())?
 }
 
-/// The values that a duration key or a size key accepts.
+/// The values that a duration or size setting accepts: a plain number, or a string with a unit.
 struct Quantity {
     unit: Unit,
-    /// Describes the plain number.
+    /// The schema's description of the plain number form of the setting.
     number: &'static str,
-    /// Describes the string. The guest module uses it as the name of the option's type.
+    /// The schema's description of the string form of the setting. The NixOS guest module uses it as the name of the
+    /// option's type.
     text: &'static str,
 }
 
@@ -85,12 +88,12 @@ impl Visitor<'_> for Quantity {
 }
 
 impl Quantity {
-    /// Turns the schema of an integer into a choice between that integer and a string.
+    /// Turns the JSON schema of an integer setting into a choice between that integer and a string.
     fn allow_string(&self, schema: &mut Schema) {
         let keys = ["type", "format", "minimum", "maximum"].into_iter();
         let number: Map<String, Value> =
             keys.filter_map(|key| Some((key.to_owned(), schema.remove(key)?))).collect();
-        // Only the outline: a number first and a unit last.
+        // The schema's pattern checks only the outline of the string: a number first and a unit last.
         let text = json!({ "type": "string", "title": self.text, "pattern": "^[0-9].*[A-Za-z]$" });
         schema.insert("anyOf".to_owned(), json!([number, text]));
     }
