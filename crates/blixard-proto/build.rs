@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // Read at run time, because a target directory may be moved after this script is compiled.
+    // Read the crate's directory at run time, because a target directory may be moved after this script is compiled.
     let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
     let dir = root.join("blixard/v1");
     println!("cargo::rerun-if-changed={}", dir.display());

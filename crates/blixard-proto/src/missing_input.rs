@@ -8,7 +8,7 @@ const KEY: &str = "blixard-missing-input";
 /// Adds the store path of the flake input that the builder lacks to a gRPC error status.
 #[must_use]
 pub fn with_missing_input(mut status: Status, path: &StorePath) -> Status {
-    // A store path is printable ASCII, so it is always a valid value.
+    // A store path is printable ASCII, so it is always a valid gRPC metadata value.
     if let Ok(value) = path.as_str().parse() {
         status.metadata_mut().insert(KEY, value);
     }

@@ -1,4 +1,5 @@
-//! Carries the principal of a forwarded call in its metadata. A node uses this to name the local user that it acts for.
+//! Carries the original caller (principal) of a forwarded gRPC call in its metadata. A node uses this to name the local
+//! user that it acts for.
 
 use blixard_core::state_machine::principal::Principal;
 use blixard_types::NodeId;
@@ -7,14 +8,15 @@ use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 /// The gRPC metadata key that identifies the original caller of a forwarded request.
 pub const PRINCIPAL: &str = "blixard-principal";
 
-/// Returns the metadata value `node/uid` for a user. Other principals are not forwarded and yield `None`.
+/// Returns the gRPC metadata value `node/uid` that identifies a user as the caller. Other kinds of callers are not
+/// forwarded and yield `None`.
 #[must_use]
 pub fn principal_value(principal: Principal) -> Option<MetadataValue<Ascii>> {
     let Principal::User { node, uid } = principal else { return None };
     format!("{node}/{uid}").parse().ok()
 }
 
-/// Returns the principal that a call claims to act for, or `None` if its metadata names none.
+/// Returns the user that a forwarded gRPC call claims to act for, or `None` if its metadata names none.
 ///
 /// # Errors
 /// Fails if the value is not of the form `node/uid`.

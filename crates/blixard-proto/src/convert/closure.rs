@@ -1,4 +1,5 @@
-//! Encodes closure manifests as a sequence of messages. A reference is an index into the sorted paths.
+//! Encodes the manifest (list of store paths) of a Nix closure as a sequence of gRPC messages. A path's references are
+//! encoded as indexes into the sorted paths.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ const REFERENCES_MAX: usize = 4 << 20;
 const BASENAME_MAX: usize = 255;
 const STORE: &str = "/nix/store/";
 
-/// Decodes a closure reference.
+/// Decodes the reference that identifies a Nix closure from protobuf.
 ///
 /// # Errors
 /// Fails if a field is missing or invalid.
@@ -29,7 +30,7 @@ pub fn manifest_request(closure: &ClosureRef) -> v1::ManifestRequest {
     v1::ManifestRequest { closure: Some(closure_to(closure)) }
 }
 
-/// Builds the request that opens a NAR stream.
+/// Builds the request that opens a stream for downloading a closure's store paths as Nix archives (NARs).
 #[must_use]
 pub fn fetch_closure(closure: &ClosureRef) -> v1::FetchRequest {
     let request = v1::fetch_request::Request::Closure(closure_to(closure));
@@ -54,7 +55,8 @@ pub fn manifest_parts(manifest: &Manifest) -> Vec<v1::ManifestPart> {
     records.chunks(RECORDS_PER_PART).map(part).collect()
 }
 
-/// Reassembles a manifest from its parts. The closure reference bounds how much is buffered.
+/// Reassembles a closure's manifest (list of store paths) from its gRPC messages. The expected closure limits how much
+/// is buffered.
 #[derive(Debug)]
 pub struct ManifestReader<'a> {
     closure: &'a ClosureRef,
@@ -92,7 +94,7 @@ impl<'a> ManifestReader<'a> {
         Ok(())
     }
 
-    /// Returns the complete manifest.
+    /// Returns the complete list of the closure's store paths.
     ///
     /// # Errors
     /// Fails if the manifest is invalid or does not match the closure reference.

@@ -28,7 +28,8 @@ pub fn node_view(state: &ClusterState, id: NodeId, node: &Node) -> v1::Node {
     }
 }
 
-/// A node that a recovery has cut off is lost, even before its heartbeat timeout has passed.
+/// The state to show for a node. A node that a recovery has excluded is shown as lost, even before its heartbeat
+/// timeout has passed.
 fn listed_state(state: &ClusterState, node: &Node) -> v1::NodeState {
     let is_lost = state.is_cut_off(node) && node.departure == Departure::NotRequested;
     if is_lost { v1::NodeState::Lost } else { node_state(node) }

@@ -23,8 +23,8 @@ use super::{
 use super::{role_to, roles_from, spec_from, spec_to, store_path, vm_id};
 use crate::v1::{self, envelope};
 
-/// The newest format version of Raft log entries that this build can read. It is written only for entries with a
-/// principal, because older builds do not know that field.
+/// The newest format version of Raft log entries that this build can read. It is written only for entries that record
+/// their caller (principal), because older builds do not know that field.
 pub const ENVELOPE_VERSION: u32 = 2;
 /// The format version of Raft log entries that record no caller (principal), which includes all entries from older
 /// builds.

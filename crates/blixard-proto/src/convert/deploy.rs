@@ -53,7 +53,8 @@ pub fn offered_source(source: &v1::OfferedSource) -> Result<ContentSource, Conve
     ContentSource::new(path, hash).map_err(|error| ConvertError::of("offer.path", &error))
 }
 
-/// Builds the event that previews a deployment. `builds` lists the VMs whose runners are not in the store.
+/// Builds the API event that previews a deployment. `builds` lists the VMs that must be built, because they are not in
+/// the Nix store.
 #[must_use]
 pub fn planned(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<VmId>) -> v1::DeployEvent {
     let name = |id: &NodeId| state.nodes.get(id).map(|node| node.name.to_string()).unwrap_or_default();
@@ -93,7 +94,7 @@ fn change(change: VmChange) -> v1::VmChange {
     }
 }
 
-/// Builds the event for a deployment that has been committed.
+/// Builds the API event that tells the client that its deployment has been committed.
 #[must_use]
 pub fn accepted(deployment: DeploymentId, vms: &[DeployedVm]) -> v1::DeployEvent {
     let vm = |vm: &DeployedVm| v1::DeployedVm {
@@ -106,7 +107,7 @@ pub fn accepted(deployment: DeploymentId, vms: &[DeployedVm]) -> v1::DeployEvent
     v1::DeployEvent { event: Some(deploy_event::Event::Accepted(accepted)) }
 }
 
-/// Builds the event for a VM that has reached a deployment stage.
+/// Builds the API event that tells the client that a VM has reached another stage of its deployment.
 #[must_use]
 pub fn stage_reached(state: &ClusterState, vm: &VmId, stage: &Stage) -> v1::DeployEvent {
     let name = |id: &NodeId| state.nodes.get(id).map(|node| node.name.to_string()).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Converts node facts and host policies.
+//! Converts the hardware facts and host policy that a node reports, to and from protobuf.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Converts the messages of the host stream: heartbeats, grants and reports.
+//! Converts the messages between a host and the leader: heartbeats, the replies to them (grants), and VM status
+//! reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,8 @@ use super::{
 use super::{spec_from, spec_to, vm_id, volume_name};
 use crate::v1::{self, assignment, grant};
 
-/// The status with which a server permanently rejects a daemon whose session another daemon has replaced.
+/// The gRPC status code with which a server permanently rejects a daemon that a newer daemon on the same node has
+/// replaced.
 pub const SESSION_TAKEN: tonic::Code = tonic::Code::AlreadyExists;
 
 /// The first message of a host's stream to the leader, which identifies the host.
@@ -69,7 +71,7 @@ pub fn decode_hello(hello: v1::Hello) -> Result<Hello, ConvertError> {
     })
 }
 
-/// Encodes a heartbeat. The sender is omitted, because the stream's hello identifies it.
+/// Encodes a host's heartbeat. The sender is omitted, because the first message of the stream identifies it.
 #[must_use]
 pub fn encode_heartbeat(heartbeat: &Heartbeat) -> v1::Heartbeat {
     let running = |vm: &RunningVm| v1::RunningVm {
@@ -220,7 +222,7 @@ fn copy_from(copy: v1::KeptCopy) -> Result<(VmId, StandbyCopy), ConvertError> {
         Ok::<_, ConvertError>(Box::new(WantedClosure { generation, closure, sources }))
     };
     let retained = copy.generations.into_iter().map(GenerationNumber).collect();
-    // An undecodable closure is not prefetched. The VM runs on another host and is not affected.
+    // Ignore a closure to prefetch that cannot be decoded. Its VM runs on another host and is not affected.
     let lacks = copy.lacks.and_then(|lacks| wanted(lacks).ok());
     Ok((vm_id(&copy.vm)?, StandbyCopy { epoch: Epoch(copy.epoch), retained, lacks }))
 }
@@ -261,9 +263,9 @@ fn set_from(set: v1::AssignmentSet) -> Result<AssignmentSet, ConvertError> {
     })
 }
 
-/// Decodes an assignment. An intent from a newer server may be unreadable, and that must affect only this VM: a host
-/// that rejected the whole grant would lose its lease and all its VMs. The VM name must be readable, or the host would
-/// treat the VM as an orphan.
+/// Decodes the leader's instruction for one VM. An instruction from a newer server may be unreadable, and that must
+/// affect only this VM: a host that rejected the whole heartbeat reply would lose its lease and all its VMs. The VM
+/// name must be readable, or the host would stop the VM as unassigned.
 fn assignment_from(assignment: v1::Assignment) -> Result<(VmId, Assignment), ConvertError> {
     let vm = vm_id(&assignment.vm)?;
     let unreadable = |generation, error: &ConvertError| {

@@ -58,7 +58,7 @@ pub(crate) fn placement_from(command: v1::PlacementCommand) -> Result<PlacementC
     })
 }
 
-/// Converts the wire flag to a preemption setting.
+/// Converts the protobuf boolean to the cluster's preemption setting.
 #[must_use]
 pub fn preemption(on: bool) -> Preemption {
     if on { Preemption::On } else { Preemption::Off }

@@ -161,7 +161,7 @@ fn running_generation(vm: &Vm) -> Option<GenerationNumber> {
     }
 }
 
-/// Returns the status of a VM that still runs an old generation while its target is fetched or started.
+/// Returns the status of a VM that still runs an old generation while the new generation is fetched or started.
 fn replacement_status(vm: &Vm) -> (VmStatus, String) {
     let Some(next) = vm.preparing.as_ref().filter(|next| next.generation == vm.target) else {
         return (VmStatus::Starting, String::new());
