@@ -7,13 +7,13 @@ use std::convert::Infallible;
 
 use tokio::sync::mpsc;
 
-/// A drop guard. Make it the last field of its owner, so that it is dropped last.
+/// A guard that signals when its owner has been dropped. Make it the owner's last field, so that it is dropped last.
 #[derive(Debug, Clone)]
 pub(crate) struct Alive {
     _sender: mpsc::Sender<Infallible>,
 }
 
-/// Waits until every `Alive` guard, and thus every task that holds one, is dropped.
+/// Waits until every `Alive` guard is dropped, which means that all tasks that held one have ended.
 #[derive(Debug)]
 pub(crate) struct Gone(mpsc::Receiver<Infallible>);
 

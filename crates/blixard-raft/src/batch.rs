@@ -10,7 +10,8 @@ use futures_util::{Stream, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-/// The most entries that openraft puts into one append. Further callers wait.
+/// The most log entries that openraft puts into one append, and so the largest batch of proposals. Further proposers
+/// wait.
 const BATCH_MAX: usize = 4096;
 /// How long a batch of Raft proposals may delay the next one. After that batches overlap, as with servers that are far
 /// apart.

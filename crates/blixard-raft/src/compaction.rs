@@ -21,7 +21,7 @@ const QUEUE_CAPACITY: usize = 4;
 #[derive(Debug)]
 pub(crate) enum Due {
     Checkpoint,
-    /// Purge the log up to `upto`, now that a checkpoint covers it up to `covered`.
+    /// Remove the Raft log entries up to `upto`, now that a checkpoint covers the log up to `covered`.
     Purge {
         upto: u64,
         covered: LogId,
@@ -74,7 +74,7 @@ impl Compaction {
 }
 
 impl Purge {
-    /// Requests a purge, now that a durable checkpoint covers the log up to `covered`.
+    /// Requests the removal of old Raft log entries, now that a durable checkpoint covers the log up to `covered`.
     pub(crate) fn after(&self, covered: Option<LogId>) {
         let Some(covered) = covered else { return };
         let end = covered.index + 1;
@@ -100,11 +100,12 @@ pub(crate) async fn follow(
         due = due.recv() => due,
         () = unreadable.notified() => Some(Due::Checkpoint),
     } {
-        // Errors mean that Raft has stopped, and can be ignored.
+        // An error from openraft here means that the Raft node has stopped, and can be ignored.
         match due {
             Due::Checkpoint => drop(raft.trigger().snapshot().await),
             Due::Purge { upto, covered } => {
-                // openraft purges only entries that a checkpoint covers, and may not know about this one yet.
+                // Wait until openraft knows about the new checkpoint, because it purges only log entries that a
+                // checkpoint covers.
                 let known =
                     raft.wait(None).metrics(|now| now.snapshot >= Some(covered), "its checkpoint").await;
                 if known.is_ok() {

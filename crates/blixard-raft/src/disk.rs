@@ -1,4 +1,4 @@
-//! The port for a database's file, and its real implementation. The simulation uses the port to inject faults.
+//! The trait for a database's file, and its real implementation. The simulation implements the trait to inject faults.
 //!
 //! Synced writes survive a crash. Of unsynced writes, any subset of whole 512-byte sectors may survive.
 

@@ -1,4 +1,4 @@
-//! Runs a node's tasks on the caller's runtime or on a dedicated thread.
+//! Runs a Raft node's async tasks on the caller's runtime or on a dedicated thread.
 //!
 //! Tasks that openraft spawns stay on the runtime of its core task.
 
@@ -66,7 +66,7 @@ fn own_thread() -> io::Result<OwnThread> {
     let handle = runtime.handle().clone();
     let (stop, stopped) = oneshot::channel::<()>();
     let run = move || {
-        // Nothing is ever sent. This waits until the sender is dropped.
+        // Block until the sender is dropped, which is the signal to stop this thread. Nothing is ever sent.
         runtime.block_on(stopped).ok();
         // Do not wait for tasks, which may be blocked on a hung disk.
         runtime.shutdown_background();

@@ -1,5 +1,5 @@
-//! The port for the file operations of checkpoints, and its real implementation. The simulation uses the port to inject
-//! faults.
+//! The trait for the file operations of checkpoints, and its real implementation. The simulation implements the trait
+//! to inject faults.
 //!
 //! A file's contents survive a crash once the file is synced. A created, renamed or removed name does once its
 //! directory is synced.
@@ -35,7 +35,7 @@ pub trait Files: Debug + Send + Sync + 'static {
     /// A file's size in bytes.
     fn size(&self, path: &Path) -> io::Result<u64>;
 
-    /// Free bytes on a directory's file system. Unlimited by default.
+    /// Free bytes on a directory's file system. The default implementation reports unlimited space.
     fn room(&self, _directory: &Path) -> io::Result<u64> {
         Ok(u64::MAX)
     }

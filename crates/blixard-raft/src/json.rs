@@ -12,7 +12,7 @@ use crate::types::{LogId, Membership, Peer, SnapshotMeta, StoredMembership, log_
 
 #[derive(Serialize, Deserialize)]
 struct MembershipJson {
-    /// One set of voters, or two during a membership change.
+    /// The sets of Raft voters: one set, or two during a membership change.
     configs: Vec<BTreeSet<u64>>,
     /// All members of the Raft group, voters and learners, by node ID.
     nodes: BTreeMap<u64, Peer>,
@@ -35,7 +35,7 @@ struct StoredMembershipJson {
 struct HeaderJson {
     last_log_id: Option<LogIdJson>,
     last_membership: StoredMembershipJson,
-    /// Always empty. Format version 1 has this key.
+    /// Always empty. The field exists only because version 1 of the checkpoint format has this key.
     #[serde(default)]
     snapshot_id: String,
 }

@@ -1,4 +1,4 @@
-//! The replicated log: implements the `Consensus` port of `blixard-core` with openraft and redb.
+//! The replicated log: implements the `Consensus` trait of `blixard-core` with openraft and redb.
 //!
 //! This crate makes commands durable, commits them and applies them. It contains the log on disk, elections,
 //! checkpoints and recovery. Commands are opaque bytes, which are passed to the

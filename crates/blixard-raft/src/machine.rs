@@ -38,8 +38,8 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Converts a panic into a halt. openraft does not monitor the apply task, so the node would keep leading with a
-    /// partly applied command.
+    /// Applies one command, and turns a panic into an error that stops the node. openraft does not monitor the apply
+    /// task, so the node would keep leading with a partly applied command.
     fn apply_command(&self, id: LogId, command: &[u8]) -> Result<Vec<u8>, ApplyHalt> {
         let position = position(id);
         catch_unwind(AssertUnwindSafe(|| self.replicated.apply(position, command))).unwrap_or_else(|_| {
@@ -76,7 +76,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         Ok((self.applied, self.membership.clone()))
     }
 
-    /// Applies all entries before responding, so that proposers are not woken in between.
+    /// Applies all given log entries before responding, so that proposers are not woken in between.
     async fn apply<S>(&mut self, entries: S) -> Result<(), io::Error>
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + Send,
@@ -95,7 +95,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 }
             }
         }
-        // Entries applied before a halt still get their response.
+        // Respond to the proposers of the entries that were applied, even if a later entry stopped the state machine.
         for (responder, reply) in answers {
             responder.send(reply);
         }

@@ -1,4 +1,4 @@
-//! Implements the [`Membership`] port with openraft.
+//! Implements the [`Membership`] trait, which changes the Raft group, with openraft.
 //!
 //! Every change of voters goes through a joint configuration, which another leader can complete. The caller decides who
 //! should be a member.
@@ -21,11 +21,11 @@ use crate::types::{Peer, TypeConfig, node_id};
 /// Leadership is not transferred to a voter that lags by more entries than this.
 const TRANSFER_LAG: u64 = 1_000;
 
-/// Timeout of a leadership transfer, in maximum election timeouts. The target campaigns immediately, but the vote must
-/// be written to two disks.
+/// Timeout of a leadership transfer, as a multiple of the maximum election timeout. The new leader starts its election
+/// immediately, but the vote must be written to two disks.
 const TRANSFER_TIMEOUTS: u32 = 10;
 
-/// How long a membership change waits for the previous one to commit, in maximum election timeouts.
+/// How long a membership change waits for the previous one to commit, as a multiple of the maximum election timeout.
 const SETTLE_TIMEOUTS: u32 = 5;
 
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
@@ -73,7 +73,7 @@ impl Membership for RaftNode {
     }
 }
 
-/// Whether a removed voter stays as a learner.
+/// Whether a server that stops being a Raft voter stays in the group as a learner (non-voting member).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Retain {
     Yes,
@@ -85,7 +85,7 @@ impl RaftNode {
         let me = BTreeMap::from([(self.number(), self.peer().clone())]);
         match self.raft().initialize(me).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            // Cannot happen, because this node is in the initial set of members.
+            // This openraft error cannot occur, because this node is in the initial set of members.
             Err(RaftError::APIError(InitializeError::NotInMembers(error))) => {
                 Err(MembershipError::Stopped { reason: error.to_string() })
             }

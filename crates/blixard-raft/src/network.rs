@@ -50,7 +50,7 @@ pub(crate) struct PeerNetwork {
     pub(crate) answer_limit: Duration,
 }
 
-/// The kind of Raft traffic that a peer client carries.
+/// The kind of Raft traffic that a connection to another server carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Heartbeat,
@@ -192,8 +192,9 @@ impl PeerClient {
     }
 }
 
-/// The responses to appended entries, with a timeout. openraft does not purge entries that are in flight to a peer.
-/// After the timeout it does, and later sends a snapshot, which has no timeout.
+/// A peer's outstanding responses to the log entries sent to it, with a timeout. openraft does not purge entries that
+/// are in flight to a peer. After the timeout openraft may purge them, and later sends the peer a snapshot, which has
+/// no timeout.
 struct PendingAppends {
     answers: Incoming,
     outstanding: Arc<AtomicU64>,
@@ -249,7 +250,7 @@ where
         match next? {
             Ok(message) => Some((message, (messages, dropped))),
             Err(error) => {
-                // Ends the stream; openraft opens another.
+                // Returning nothing ends the stream to the peer, and openraft then opens another.
                 tracing::error!(%error, "cannot encode entries for a peer");
                 None
             }
@@ -289,8 +290,8 @@ impl NetTransferLeader<TypeConfig> for PeerClient {
 impl NetSnapshot<TypeConfig> for PeerClient {
     type SnapshotData = CheckpointBody;
 
-    /// There is no overall timeout, because the state may be large and the link slow. The transport detects a stalled
-    /// peer.
+    /// Sends a snapshot to a peer. There is no overall timeout, because the state may be large and the link slow. The
+    /// transport detects a stalled peer.
     async fn full_snapshot(
         &mut self,
         vote: Vote,

@@ -41,8 +41,9 @@ mod recover;
 pub use open::OpenError;
 pub use recover::ForceSingleVoterError;
 
-/// Timeout of a read's quorum round. openraft's default is the leader lease of a few heartbeats. Busy servers exceed
-/// that, and then all hosts lose their streams and reconnect at once.
+/// How long a linearizable read waits for a majority of the servers to confirm the leadership. openraft's default is
+/// the leader lease of a few heartbeats. Busy servers exceed that, and then all hosts lose their streams and reconnect
+/// at once.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for the reason why the Raft node stopped, after it dropped a proposal.
 const STOP_REASON_TIMEOUT: Duration = Duration::from_secs(10);
@@ -66,7 +67,7 @@ struct Inner {
     files: SharedFiles,
     offload: Offload,
     longest_timeout: Duration,
-    /// The resources to wait for at shutdown.
+    /// The threads and open files that the node's shutdown waits for.
     teardown: Mutex<Option<Teardown>>,
 }
 
@@ -77,7 +78,7 @@ struct Teardown {
 }
 
 impl Teardown {
-    /// Waits until the files are closed and all threads have exited.
+    /// Waits until the Raft node's files are closed and all its threads have exited.
     async fn wait(self) {
         let Self { gone, writer, executor } = self;
         gone.wait().await;
@@ -127,7 +128,8 @@ impl RaftNode {
         recover::force_single_voter(options, machine, decide)
     }
 
-    /// Creates the log of a single voter in an empty directory, from a checkpoint that ends at `applied`.
+    /// Creates a Raft log in an empty directory, with this node as the only voter, from a checkpoint of the state up to
+    /// the log position `applied`.
     pub fn create_from_state(
         options: &RaftOptions,
         applied: blixard_types::LogPosition,
@@ -144,8 +146,8 @@ impl RaftNode {
         })
     }
 
-    /// Waits until the state covers everything that the log held when it was opened. After that, even a stale read is
-    /// not older than a read before the restart.
+    /// Waits until the node has applied everything that its Raft log held when it was opened. After that, even a stale
+    /// read is not older than a read before the restart.
     pub async fn recovered(&self) -> Result<(), NodeStopped> {
         match self.0.raft.wait_for_recovery(None).await {
             Ok(_) => Ok(()),
@@ -199,7 +201,8 @@ impl RaftNode {
         Ok(StorageUse {
             log_bytes: match self.0.files.size(&self.0.log_file) {
                 Ok(size) => size,
-                // A log opened with `open_on` has no file.
+                // The log file may not exist, because a node that was opened with `open_on` keeps its log on a custom
+                // disk.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => 0,
                 Err(error) => return Err(error),
             },
@@ -243,7 +246,8 @@ impl RaftNode {
         let fatal = match wait.metrics(|now| now.running_state.is_err(), "its end").await {
             Err(WaitError::Timeout(..)) => return ProposeError::OutcomeUnknown,
             Ok(last) => last.running_state.err(),
-            // A panic does not appear in the metrics, but every call returns it.
+            // A panic in openraft does not appear in its metrics, but every call to openraft returns the panic as an
+            // error.
             Err(WaitError::ShuttingDown) => self.0.raft.with_raft_state(|_| ()).await.err(),
         };
         ProposeError::Stopped { reason: self.stopped(&fatal.unwrap_or(Fatal::Stopped)).reason }
@@ -279,7 +283,7 @@ impl Consensus for RaftNode {
     }
 
     fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-        // Use the leader lease if it is valid, and a quorum round otherwise.
+        // Skip the confirmation by a majority of the servers while openraft's leader lease is valid.
         Box::pin(self.read_point(LinearizerOption::new(None, true).with_wait_timeout(QUORUM_TIMEOUT)))
     }
 

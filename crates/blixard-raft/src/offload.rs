@@ -18,7 +18,7 @@ pub enum Offload {
     Inline(Arc<dyn Pace>),
 }
 
-/// The durations of blocking work in a simulation.
+/// Provides the durations of blocking disk work in a simulation.
 pub trait Pace: Debug + Send + Sync + 'static {
     /// The simulated duration of the next blocking operation.
     fn next(&self) -> Duration;

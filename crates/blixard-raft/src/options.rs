@@ -17,37 +17,38 @@ use crate::no_peers::NoPeers;
 use crate::offload::Offload;
 use crate::types::Peer;
 
-/// The maximum command size. The log carries references, not content.
+/// The maximum size of one command in the Raft log. Commands carry references to closures, not their content.
 pub const MAX_COMMAND_BYTES: usize = blixard_core::state_machine::command::COMMAND_MAX_BYTES;
 
 /// Default number of log entries between checkpoints. A checkpoint writes the whole state, which may be tens of
 /// megabytes. At 24,000 writes per second, an interval of 10,000 entries would mean more than two checkpoints per
 /// second.
 const CHECKPOINT_EVERY: u64 = 50_000;
-/// Default bytes of applied commands between checkpoints. 50,000 typical entries are half this size, and 50,000 of the
-/// largest are 1,500 times this size.
+/// Default bytes of applied commands after which a checkpoint is taken. The other limit, 50,000 entries, is half this
+/// size with typical entries, but 1,500 times this size with the largest.
 const CHECKPOINT_BYTES: u64 = 32 * 1024 * 1024;
 
 /// The options of a Raft node.
 #[derive(Debug, Clone)]
 pub struct RaftOptions {
     pub node: NodeId,
-    /// This node's membership record, used when it bootstraps a cluster.
+    /// This node's entry in the Raft membership, used when it bootstraps a cluster.
     pub peer: Peer,
     pub transport: SharedPeerTransport,
     /// The directory for this node's log and checkpoints. Created if missing, and never shared.
     pub data_dir: PathBuf,
-    /// The file system for checkpoints.
+    /// The file system that the node's checkpoints are stored on.
     pub files: SharedFiles,
     /// Where the Raft node's blocking disk I/O runs.
     pub offload: Offload,
-    /// The size of the write-ahead ring of a new log, in sectors of 512 bytes.
+    /// The size of the write-ahead log's ring buffer in a new Raft log file, in sectors of 512 bytes.
     pub wal_sectors: u32,
     /// Take a checkpoint after this many committed entries, which bounds the startup time.
     pub checkpoint_every: u64,
     /// Also take a checkpoint after this many bytes of applied commands, which bounds the log's size.
     pub checkpoint_bytes: u64,
-    /// Number of entries kept before a checkpoint, so that a slightly lagging follower does not need a snapshot.
+    /// Number of log entries that are kept although a checkpoint covers them, so that a slightly lagging follower does
+    /// not need a snapshot.
     pub keep_entries: u64,
     /// Maximum total size of the Raft log entries that are kept after a checkpoint.
     pub keep_bytes: u64,
@@ -93,21 +94,23 @@ impl RaftOptions {
             heartbeat_interval: millis(self.elections.heartbeat),
             // Short election timeouts need pre-vote, or a node that returns from a partition would depose the leader.
             enable_pre_vote: Some(true),
-            // The default, true, lets a restarted leader resume its old term without an election. Followers may hold
-            // entries that its disk lacks, and it then reuses their (term, index) for other entries. Killing all three
-            // nodes under load left them with different data in 4 of 65 runs with true, and in 0 of 35 with false.
+            // openraft's default, true, lets a restarted leader resume its old term without an election. Followers may
+            // hold entries that its disk lacks, and it then reuses their (term, index) for other entries. Killing all
+            // three nodes under load left them with different data in 4 of 65 runs with true, and in 0 of 35 with
+            // false.
             enable_leader_restore: Some(self.restore_leadership),
             // A follower restored from an older backup has lost acknowledged entries, which the next leader may lack
             // too. By default the leader never resends them. Resending restores safety as early as possible.
             allow_log_reversion: Some(true),
-            // With the default of 5,000, a briefly lagging follower would get a snapshot.
+            // With openraft's default lag threshold of 5,000 entries, a briefly lagging follower would get a snapshot.
             replication_lag_threshold: 100_000,
-            // The default of 200 ms is too short for a large state.
+            // openraft's default timeout of 200 ms is too short to install a snapshot of a large state.
             install_snapshot_timeout: 60_000,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.checkpoint_every.max(1)),
-            // openraft counts entries regardless of size and could keep gigabytes, so `compaction` purges instead.
+            // Turn off openraft's own log purging, which counts entries regardless of size and could keep gigabytes.
+            // The `compaction` module purges instead.
             max_in_snapshot_log_to_keep: u64::MAX,
-            // The default of 200 ms delays reconnecting to a peer that is reachable again.
+            // openraft's default backoff of 200 ms delays reconnecting to a peer that is reachable again.
             backoff: "50ms".to_owned(),
             ..Config::default()
         }
@@ -120,14 +123,15 @@ impl RaftOptions {
 pub struct ElectionTiming {
     /// The leader's heartbeat interval.
     pub heartbeat: Duration,
-    /// The minimum election timeout, which starts after the leader lease expires.
+    /// The minimum election timeout. A follower starts counting it once the leader's lease has expired.
     pub timeout_min: Duration,
-    /// The maximum election timeout (exclusive), which is also the leader lease.
+    /// The maximum election timeout (exclusive). openraft also uses it as the duration of the leader's lease.
     pub timeout_max: Duration,
 }
 
 impl Default for ElectionTiming {
-    /// On three nodes, the first write succeeded 326 ms after the leader was killed.
+    /// The default election timing. With it, the first write on three nodes succeeded 326 ms after the leader was
+    /// killed.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(30),

@@ -48,8 +48,8 @@ pub enum BadRecord {
 }
 
 impl BadRecord {
-    /// Whether a newer release wrote the record. Kinds and memberships are read after the checksum has matched, so
-    /// unknown ones are not damage.
+    /// Whether a newer release of Blixard wrote the log record. An unknown record kind or membership format counts as
+    /// newer and not as corrupt, because the checksum has already matched.
     pub(crate) const fn is_newer(&self) -> bool {
         match *self {
             Self::Version { found } => found > VERSION,

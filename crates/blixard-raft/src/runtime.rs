@@ -4,7 +4,7 @@
 //! thread-local. A simulation runs all nodes on one thread and calls [`draw_from_seed`]. Otherwise the numbers come
 //! from the operating system.
 
-// openraft deprecates its own re-export in favour of a crate that it depends on anyway.
+// Allow openraft's deprecated re-export, which avoids a direct dependency on the crate that openraft re-exports from.
 #![allow(deprecated)]
 
 use std::cell::Cell;

@@ -21,7 +21,7 @@ impl PeerEndpoint for RaftNode {
     fn append(&self, messages: Arriving) -> BoxStream<'static, Result<Bytes, PeerRefusal>> {
         let node = self.clone();
         let this = self.number();
-        // The first invalid message ends the request stream. This variable stores why the message was rejected.
+        // The first invalid Raft message ends the request stream. This variable stores why the message was rejected.
         let refusal = Arc::new(Mutex::new(None));
         let requests = {
             let refusal = Arc::clone(&refusal);

@@ -19,7 +19,7 @@ pub(crate) type Metrics = RaftMetrics<TypeConfig>;
 #[derive(Clone)]
 pub(crate) struct StatusSource {
     pub(crate) metrics: WatchReceiverOf<TypeConfig, Metrics>,
-    /// The in-memory end of the Raft log. It is needed because openraft's metrics have the last index without its term.
+    /// The in-memory end of the Raft log. It supplies the term of the last entry, which openraft's metrics lack.
     pub(crate) tail: Arc<Tail>,
     pub(crate) stop: StopCause,
     /// Caches the member list, which changes far less often than the other metrics.

@@ -12,7 +12,7 @@ use blixard_types::chain;
 pub(crate) struct StopCause(Arc<OnceLock<String>>);
 
 impl StopCause {
-    /// Records and logs the error, unless an earlier one is recorded.
+    /// Records and logs a fatal error of the Raft node, unless an earlier one is recorded.
     fn set(&self, error: &(dyn std::error::Error + 'static)) {
         let reason = chain(error);
         if self.0.set(reason.clone()).is_ok() {

@@ -130,8 +130,8 @@ impl<T: Send + Sync> WatchSender<Watched, T> for Sender<T> {
         let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
         let modified = modify(&mut value);
         if modified {
-            // Increment the channel's version under the write lock, so that a receiver that has seen the value does not
-            // wait for it.
+            // Increment the channel's version under the write lock, so that a receiver that has already read the new
+            // value is not notified of it again.
             self.0.wait_state().version += 1;
         }
         drop(value);

@@ -28,7 +28,7 @@ const BLANK: u8 = 0;
 const COMMAND: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-/// Approximate size of an append message without its entries.
+/// Approximate size in bytes of a Raft append message without its log entries.
 const APPEND_HEAD_BYTES: usize = 96;
 /// Encoded size of a Raft log entry without its payload, in bytes.
 const ENTRY_HEAD_BYTES: usize = 13;
@@ -91,7 +91,7 @@ pub(crate) fn request(route: Route, message: &impl Message) -> Result<Bytes, Bad
     Ok(out.into())
 }
 
-/// Decodes a request for the node `this`.
+/// Decodes a Raft request, which must be addressed to the node `this`.
 pub(crate) fn read_request<M: Message>(this: u64, mut bytes: Bytes) -> Result<M, PeerRefusal> {
     let message = read_route(this, &mut bytes)
         .and_then(|_| Ok(M::get(&mut bytes)?))
@@ -184,7 +184,7 @@ impl Message for AppendEntriesRequest<TypeConfig> {
         self.prev_log_id.put(out)?;
         self.leader_commit.put(out)?;
         out.put_u64(self.entries.first().map_or(0, |entry| entry.log_id.index));
-        // openraft sends at most a few thousand entries.
+        // The count fits into 32 bits, because openraft sends at most a few thousand entries at once.
         out.put_u32(u32::try_from(self.entries.len()).unwrap_or(u32::MAX));
         self.entries.iter().try_for_each(|entry| put_entry(entry, out))
     }
@@ -198,7 +198,7 @@ impl Message for AppendEntriesRequest<TypeConfig> {
         let follows = prev_log_id.map_or(Some(0), |before| before.index.checked_add(1));
         let end = first.checked_add(count).filter(|_| count == 0 || follows == Some(first));
         let end = end.ok_or(BadMessage::Follows { first, before: prev_log_id.map(|id| id.index) })?;
-        // Do not preallocate, because `count` is untrusted.
+        // Do not preallocate, because the entry count comes from the network and is untrusted.
         let mut entries = Vec::new();
         for index in first..end {
             entries.push(get_entry(index, bytes)?);
@@ -211,7 +211,7 @@ impl Message for AppendEntriesRequest<TypeConfig> {
     }
 }
 
-/// An entry's encoded size, ignoring membership payloads.
+/// The encoded size of a Raft log entry, not counting the payload of a membership entry.
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     match &entry.payload {
         EntryPayload::Normal(command) => ENTRY_HEAD_BYTES + command.0.len(),
@@ -223,7 +223,7 @@ fn put_entry(entry: &Entry, out: &mut Vec<u8>) -> Result<(), BadMessage> {
     out.put_u64(entry.log_id.leader_id.term);
     let mut put = |kind: u8, payload: &[u8]| {
         out.put_u8(kind);
-        // A command is less than 1 MiB.
+        // The length fits into 32 bits, because a command is less than 1 MiB.
         out.put_u32(u32::try_from(payload.len()).unwrap_or(u32::MAX));
         out.put_slice(payload);
     };

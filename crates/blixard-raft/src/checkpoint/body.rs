@@ -32,7 +32,7 @@ pub(crate) struct CheckpointBody {
 
 #[derive(Debug)]
 enum Origin {
-    /// A stored checkpoint. `unreadable` is notified if it cannot be read.
+    /// A checkpoint in this node's checkpoint directory. `unreadable` is notified if the file cannot be read.
     Store { unreadable: Arc<Notify> },
     /// A snapshot received from a peer.
     Peer { _removed: Received },
@@ -64,7 +64,7 @@ impl CheckpointBody {
         Self { files, offload, path, origin: Origin::Store { unreadable } }
     }
 
-    /// A temporary file for a snapshot that is being received.
+    /// Creates the handle of a temporary file for a snapshot that is being received from a peer.
     pub(super) fn received(files: SharedFiles, offload: Offload, path: PathBuf) -> Self {
         let received = Received(Arc::clone(&files), path.clone());
         Self { files, offload, path, origin: Origin::Peer { _removed: received } }

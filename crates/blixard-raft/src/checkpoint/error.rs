@@ -74,7 +74,8 @@ impl CheckpointError {
         matches!(self, Self::Database { source: DatabaseError::Disk(source), .. } if source.kind() == io::ErrorKind::NotFound)
     }
 
-    /// Whether a newer release wrote the checkpoint. The header is parsed after its checksum has matched.
+    /// Whether a newer release of Blixard wrote the checkpoint. A header that cannot be parsed counts as newer, because
+    /// its checksum has already matched.
     pub(crate) const fn is_newer(&self) -> bool {
         matches!(*self, Self::Version { found, .. } if found > VERSION) || matches!(self, Self::Header { .. })
     }

@@ -24,7 +24,8 @@ const PIECE_BYTES: usize = 256 * 1024 - 64;
 /// The file extension of a checkpoint that is still being written.
 pub(super) const TEMPORARY: &str = "tmp";
 
-/// Upper bound for a database's size beyond its state: the rest of the last chunk, and a few pages.
+/// Upper bound for how much larger a checkpoint's database is than the state in it: the rest of the last chunk, and a
+/// few pages.
 pub(super) const OVERHEAD_BYTES: u64 = 1 << 20;
 
 /// Fails unless the file system of `path` has `needed` bytes free.

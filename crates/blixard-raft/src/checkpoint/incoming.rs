@@ -31,7 +31,8 @@ pub(crate) async fn receive(
     let checked = on_disk(offload, move || {
         file.sync()?;
         drop(file);
-        // The checkpoint will need the snapshot's space plus some overhead, and failing to write it stops the node.
+        // Check the free space now. The checkpoint made from this snapshot needs the snapshot's size plus some
+        // overhead, and failing to write it stops the node.
         let room = file::check_free_space(files.as_ref(), &path, file::OVERHEAD_BYTES);
         Ok(room.and_then(|()| snapshot::check(files.as_ref(), &path)))
     });

@@ -39,7 +39,7 @@ impl Lengths {
         bytes
     }
 
-    /// Number of bytes in a snapshot file before its header.
+    /// Number of bytes in a snapshot file before its JSON header.
     const PREFIX: usize = MAGIC.len() + 1 + 4 + 8 + DIGEST_BYTES;
 }
 
@@ -63,7 +63,8 @@ pub(super) fn check(files: &dyn Files, path: &Path) -> Result<SnapshotMeta, Chec
     scan(files, path, |_| {})
 }
 
-/// Reads a snapshot and passes its state to `give` in chunks. The chunks are valid only if this succeeds.
+/// Reads a snapshot and passes the replicated state in it to the callback `give` in chunks. The chunks are valid only
+/// if this succeeds.
 fn scan(
     files: &dyn Files,
     path: &Path,

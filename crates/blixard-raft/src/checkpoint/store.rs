@@ -22,10 +22,11 @@ use crate::types::SnapshotMeta;
 /// The file extension of a complete checkpoint.
 const EXTENSION: &str = "redb";
 
-/// Free space that a local checkpoint must leave. The log keeps growing meanwhile, and the server stops if it cannot.
+/// Disk space that must stay free when this node writes its own checkpoint. The Raft log keeps growing meanwhile, and
+/// the server stops if the log cannot grow.
 const LOG_RESERVE_BYTES: u64 = 4 << 20;
 
-/// A checkpoint's metadata and state.
+/// A loaded checkpoint: its metadata and the encoded replicated state.
 type Loaded = (SnapshotMeta, Vec<u8>);
 type CurrentSnapshot = openraft::alias::SnapshotOf<crate::types::TypeConfig, CheckpointBody>;
 
@@ -65,7 +66,8 @@ impl CheckpointStore {
             Some(path) => Some((file::read(files.as_ref(), &path)?, path)),
         };
         if loaded.is_some() {
-            // A killed process may not have synced the rename, and the log will be purged based on this checkpoint.
+            // Sync the directory, because a killed process may not have synced the checkpoint's rename, and the Raft
+            // log will be purged based on this checkpoint.
             files.sync_directory(directory).map_err(failed)?;
         }
         for older in whole {
@@ -103,7 +105,7 @@ impl CheckpointStore {
         Ok(self.replace(Current { meta, path }))
     }
 
-    /// Like `save`, but fails if that would leave too little space for the log.
+    /// Like `save`, but fails if writing the checkpoint would leave too little disk space for the Raft log.
     pub(crate) fn save_if_space(
         &self,
         meta: SnapshotMeta,
@@ -166,8 +168,8 @@ impl CheckpointStore {
         self.lock().as_ref().map(|current| self.snapshot(current))
     }
 
-    /// The result for openraft when no checkpoint could be written: the current one, or an empty one. Either leaves
-    /// openraft's state unchanged.
+    /// The snapshot to return to openraft when no new checkpoint could be written: the current checkpoint, or an empty
+    /// one. Either leaves openraft's state unchanged.
     pub(crate) fn unchanged(&self) -> CurrentSnapshot {
         let nothing = || Current { meta: SnapshotMeta::default(), path: self.directory.join("none") };
         self.current().unwrap_or_else(|| self.snapshot(&nothing()))

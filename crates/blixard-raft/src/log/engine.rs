@@ -1,4 +1,5 @@
-//! The storage interface of the log: indexed records, four metadata slots, and atomic batches.
+//! The storage interface of the Raft log: entries by index, four metadata records (such as the vote), and atomic
+//! batches of writes.
 //!
 //! It is deliberately narrow, so that the engine can be replaced by a measurably faster one.
 
@@ -79,11 +80,12 @@ pub(crate) trait LogEngine: Debug + Send + Sync + 'static {
     /// Reads at most `limit` encoded Raft log entries in the range, in index order.
     fn read(&self, range: Range<u64>, limit: usize) -> Result<Vec<(u64, Vec<u8>)>, EngineError>;
 
-    /// The first index of the longest suffix of `range` whose records total at most `bytes`.
+    /// Finds how many of the newest log entries in `range` fit into `bytes`, and returns the index of the first of
+    /// them.
     fn last_within(&self, range: Range<u64>, bytes: u64) -> u64 {
         let mut sum = 0;
         for index in range.clone().rev() {
-            // An entry that cannot be read has an unknown size, so it is kept.
+            // A log entry that cannot be read has an unknown size, so it is kept.
             let Some((_, record)) = self.read(index..index + 1, 1).ok().and_then(|mut one| one.pop()) else {
                 break;
             };

@@ -1,4 +1,4 @@
-//! Appends entries to a log while no node has it open, for recovery.
+//! Appends entries to a Raft log that no running node has open. Used to recover a cluster.
 
 use super::engine::{EngineError, Slot, Write};
 use super::store::{FoundLog, LogOpenError};

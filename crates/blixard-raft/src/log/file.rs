@@ -24,13 +24,13 @@ use crate::disk::DiskFile;
 
 pub(crate) use layout::newer_version;
 
-/// Size of the write-ahead ring in sectors, which makes 512 KiB. About a thousand typical entries share one
-/// transaction, which takes a few milliseconds.
+/// Size of the write-ahead log's ring buffer in sectors, which makes 512 KiB. When it is full, about a thousand typical
+/// entries move to the database in one transaction, which takes a few milliseconds.
 pub(crate) const WAL_SECTORS: u32 = 1024;
 
-/// The Raft log file is compacted at startup only if it exceeds both this many ring sizes (32 MiB) and `SPARSE_FACTOR`
-/// times its contents. Compaction delays the daemon while its lease runs, which is worthwhile only after a large
-/// backlog.
+/// The Raft log file is compacted at startup only if it exceeds both this many times the size of its write-ahead ring
+/// (32 MiB) and `SPARSE_FACTOR` times its contents. Compaction delays the daemon while its lease runs, which is
+/// worthwhile only after a large backlog.
 const SPARSE_FROM_RINGS: u64 = 64;
 const SPARSE_FACTOR: u64 = 8;
 
@@ -48,7 +48,8 @@ pub(crate) struct LogFile {
 }
 
 impl LogFile {
-    /// Opens the log, or creates it in an empty file with a ring of `sectors`. Everything recovered is durable.
+    /// Opens the Raft log, or creates it in an empty file with a write-ahead ring of `sectors` sectors. Everything that
+    /// is recovered from the file is durable on return.
     pub(crate) fn open(file: Box<dyn DiskFile>, sectors: u32) -> Result<Self, DatabaseError> {
         let file = Arc::from(file);
         let mut log = Self::recover(&file, sectors)?;
@@ -59,7 +60,8 @@ impl LogFile {
             return Ok(log);
         }
         match log.table.compact() {
-            // Compaction needs free space too, and redb is unusable after a failed write, so reopen it.
+            // Compacting the database needs free disk space too, and redb is unusable after a failed write, so reopen
+            // the database.
             Err(DatabaseError::Disk(error))
                 if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
             {
@@ -71,7 +73,7 @@ impl LogFile {
     }
 
     fn recover(file: &Arc<dyn DiskFile>, sectors: u32) -> Result<Self, DatabaseError> {
-        // A killed process may leave writes that are readable but not yet on disk.
+        // Sync the file first, because a killed process may have left writes that are readable but not yet on disk.
         file.sync()?;
         let layout::Parts { sectors, ring, table } = layout::open(file, sectors)?;
         let (wal, frames) = Wal::open(ring, sectors, table.commits()? + 1)?;
@@ -120,7 +122,8 @@ impl LogEngine for LogFile {
     }
 }
 
-/// Encodes each record as key (8), length (4) and data. Returns `None` if the batch removes anything.
+/// Encodes a batch of log writes as one frame of the write-ahead log: each record as key (8 bytes), length (4 bytes)
+/// and data. Returns `None` if the batch removes anything.
 fn frame_of(writes: &[Write]) -> Option<Vec<u8>> {
     let mut frame = Vec::new();
     for write in writes {

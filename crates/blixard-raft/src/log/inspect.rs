@@ -8,12 +8,12 @@ use crate::disk::{DiskFile, RealFile};
 use crate::record;
 use crate::types::Vote;
 
-/// The raw records of a log, by index. `None` if it is unreadable.
+/// The raw records of a Raft log, by index. `None` if the log is unreadable.
 pub fn entries(disk: Box<dyn DiskFile>) -> Option<Vec<(u64, Vec<u8>)>> {
     LogFile::open(disk, WAL_SECTORS).ok()?.read(0..u64::MAX, usize::MAX).ok()
 }
 
-/// Like `entries`, for the log in `file`.
+/// Like `entries`, returns the raw records of a Raft log, here from the file at this path.
 pub fn entries_of(file: &Path) -> Option<Vec<(u64, Vec<u8>)>> {
     entries(Box::new(RealFile::open(file).ok()?))
 }

@@ -24,8 +24,8 @@ use crate::wire;
 /// Number of Raft log entries read from disk at a time. Each may be almost a mebibyte.
 const STEP_RECORDS: usize = 32;
 
-/// Size of one message to a follower, excluding its last entry. This is far more than a typical batch, and far below
-/// the gRPC message limit.
+/// Maximum size of one message of Raft log entries to a follower, not counting its last entry. This is far more than a
+/// typical batch, and far below the gRPC message limit.
 const MESSAGE_BYTES: usize = 1024 * 1024;
 
 /// Why a Raft log cannot be opened.
@@ -73,7 +73,7 @@ pub(crate) struct FoundLog {
 }
 
 impl FoundLog {
-    /// Verifies the log and that it belongs to `node`.
+    /// Reads and verifies the Raft log, and checks that it belongs to `node`.
     pub(crate) fn read(node: u64, engine: Arc<dyn LogEngine>) -> Result<Self, LogOpenError> {
         claim(engine.as_ref(), node)?;
         let ends = scan(engine.as_ref())?;
@@ -139,7 +139,7 @@ fn writer_gone() -> io::Error {
     io::Error::other("the log's writer thread has stopped")
 }
 
-/// Records `node` as the log's owner, or fails if it has another.
+/// Records `node` as the owner of the Raft log, or fails if the log belongs to another node.
 fn claim(engine: &dyn LogEngine, node: u64) -> Result<(), LogOpenError> {
     let slot = Slot::Node;
     match note(engine, slot, record::decode_node)? {
@@ -201,7 +201,7 @@ fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
 }
 
 impl LogReader {
-    /// The Raft log entries in the range. Stops early after about `most` bytes from disk.
+    /// The Raft log entries in the range. Stops early once about `most` bytes have been read from disk.
     fn entries(&self, range: Range<u64>, most: usize) -> Result<Vec<Entry>, io::Error> {
         loop {
             // Read the in-memory cache of the newest entries first. Entries that leave it meanwhile are on disk.
@@ -222,7 +222,7 @@ impl LogReader {
         }
     }
 
-    /// Reads entries from disk, up to about `most` bytes.
+    /// Reads Raft log entries from disk, up to about `most` bytes.
     fn read_disk(&self, range: Range<u64>, most: usize) -> Result<Vec<Entry>, io::Error> {
         let (mut entries, mut next, mut bytes) = (Vec::new(), range.start, 0);
         while next < range.end && bytes < most {

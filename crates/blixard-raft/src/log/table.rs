@@ -25,7 +25,8 @@ type Rows<'t> = Table<'t, u64, Records>;
 const LOG: TableDefinition<'_, u64, Records> = TableDefinition::new("log");
 const NOTED: TableDefinition<'_, u64, Records> = TableDefinition::new("notes");
 const COMMITS: TableDefinition<'_, (), u64> = TableDefinition::new("commits");
-/// The first key for metadata records. No log index reaches it.
+/// The first database key for the Raft log's metadata records. Log entries use their index as the key, and no index
+/// gets this high.
 pub(super) const NOTES: u64 = u64::MAX - 255;
 /// Maximum size of a run (consecutive log entries in one database row), which is always read whole. redb rounds a row
 /// up to a power of two, and this leaves space for the lengths.
@@ -66,8 +67,8 @@ impl LogTable {
         })
     }
 
-    /// The size of the stored data. Allocated pages would be misleading, because after a crash they include those that
-    /// the last commit freed.
+    /// The size of the data in the log's database. Counting allocated pages would be misleading, because after a crash
+    /// they include pages that the last commit freed.
     pub(super) fn used_bytes(&self) -> Result<u64, DatabaseError> {
         guarded(|| {
             let stats = self.0.begin_write()?.stats()?;
@@ -75,7 +76,7 @@ impl LogTable {
         })
     }
 
-    /// Shrinks the file. Does not change the commit count.
+    /// Shrinks the log's database file. The count of committed transactions does not change.
     pub(super) fn compact(&mut self) -> Result<(), DatabaseError> {
         guarded(|| Ok(self.0.compact(CompactionMode::Balanced).map(drop)?))
     }
@@ -97,7 +98,8 @@ impl LogTable {
         let commits = self.commits().map_err(EngineError::Write)?;
         guarded(|| {
             let mut transaction = self.0.begin_write()?;
-            // Otherwise redb mistakes a corrupt last commit for a torn one, and silently rolls it back.
+            // Without two-phase commit, redb mistakes a corrupt last commit for an incomplete one, and silently rolls
+            // it back.
             transaction.set_two_phase_commit(true);
             transaction.open_table(COMMITS)?.insert((), commits + 1)?;
             change(&mut transaction.open_table(LOG)?, &mut transaction.open_table(NOTED)?, changes)?;
@@ -127,7 +129,7 @@ impl LogTable {
     }
 }
 
-/// The key of a metadata slot, which shares the key space with the entries.
+/// The database key of a metadata record of the Raft log. Metadata and log entries share one key space.
 pub(super) fn key_of(slot: Slot) -> u64 {
     NOTES + u64::from(slot.number())
 }

@@ -10,14 +10,14 @@ use openraft::EntryPayload;
 
 use crate::types::{Entry, LogId, Vote};
 
-/// Cache size for durable entries, so that the state machine and up-to-date followers never read the disk. 8 MiB is
-/// about 20,000 typical entries.
+/// Size of the in-memory cache of Raft log entries that are already on disk, so that the state machine and up-to-date
+/// followers never read the disk. 8 MiB is about 20,000 typical entries.
 const HELD_BYTES: usize = 8 * 1024 * 1024;
 
 /// Estimated memory overhead of each cached Raft log entry, in bytes.
 const ENTRY_BYTES: usize = 128;
 
-/// The log in memory, shared by the store, its readers and its writer.
+/// The in-memory part of the Raft log, shared by the log store, its readers and its writer.
 #[derive(Debug, Default)]
 pub(crate) struct Tail(Mutex<Inner>);
 
@@ -83,8 +83,8 @@ impl Tail {
         inner.ends.committed = committed;
     }
 
-    /// Returns the commit ID if it changed since the last call. An ID after `last` is held back, because an entry must
-    /// be on disk before it is recorded as committed.
+    /// Returns the ID of the last committed log entry if it changed since the last call. An ID after `last` is held
+    /// back, because an entry must be on disk before it is recorded as committed.
     pub(crate) fn new_committed(&self, last: u64) -> Option<LogId> {
         let mut inner = self.lock();
         let last = last.max(inner.durable_end.saturating_sub(1));
@@ -129,19 +129,20 @@ impl Tail {
         self.lock().durable_commits
     }
 
-    /// Number of truncations and purges. If it changes during a disk read, the result may be incomplete.
+    /// How many times the Raft log has been truncated or purged. If this changes during a disk read, the entries that
+    /// were read may be incomplete.
     pub(crate) fn cuts(&self) -> u64 {
         self.lock().cuts
     }
 
-    /// Hides the entries after `keep`, which are about to be removed from disk.
+    /// Hides the Raft log entries after `keep` from readers, because they are about to be removed from disk.
     pub(crate) fn begin_truncation(&self, keep: Option<LogId>) {
         let mut inner = self.lock();
         inner.truncating = Some(keep.map_or(0, |id| id.index + 1));
         inner.cuts += 1;
     }
 
-    /// Removes the entries after `keep`, or all for `None`. Call this once the truncation is durable.
+    /// Removes the cached log entries after `keep`, or all for `None`. Call this once the truncation is durable.
     pub(crate) fn truncate_after(&self, keep: Option<LogId>) {
         let mut inner = self.lock();
         inner.truncating = None;
@@ -170,7 +171,7 @@ impl Tail {
         }
     }
 
-    /// Returns the cached entries of the range, and the part before them that is only on disk.
+    /// Returns the cached log entries in the range, and the earlier part of the range that is only on disk.
     pub(crate) fn read(&self, range: Range<u64>) -> Readable {
         let inner = self.lock();
         let cuts = inner.cuts;

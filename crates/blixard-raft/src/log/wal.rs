@@ -38,8 +38,8 @@ pub(super) struct Wal {
 }
 
 impl Wal {
-    /// Opens the write-ahead ring and returns the frames that were written in the pass `lap`. A torn last frame was
-    /// never acknowledged, and is blanked.
+    /// Opens the write-ahead ring and returns the frames that were written in the pass `lap`. A partly written last
+    /// frame was never acknowledged, and is erased.
     pub(super) fn open(
         file: Box<dyn DiskFile>,
         sectors: u32,
@@ -54,7 +54,8 @@ impl Wal {
                 |what| DatabaseError::Damaged(format!("sector {number} of its write-ahead ring {what}"));
             match decode(number, sector) {
                 None if !ended => return Err(damaged("does not match its checksum")),
-                // This sector is past the last frame. Blank it, because a torn frame could later end there.
+                // This sector is past the last complete frame. Erase it, because a partly written frame could later end
+                // there.
                 None => written = number + 1,
                 Some((head, _)) if head.lap < lap => ended = true,
                 Some((head, _)) if head.lap > lap => return Err(damaged("is newer than its table")),

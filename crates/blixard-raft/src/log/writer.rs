@@ -29,7 +29,7 @@ pub(crate) enum Job {
     Append { writes: Vec<Write>, last: u64, done: IOFlushed<TypeConfig> },
     /// A write to the Raft log whose caller waits until it is on disk.
     Wait { write: Write, done: oneshot::Sender<Result<(), io::Error>> },
-    /// Raft log writes that are ordered with the others, but deferred until the next commit.
+    /// Raft log writes that keep their place in the queue, but are written to disk only with the next batch.
     Later(Vec<Write>),
 }
 
@@ -102,8 +102,8 @@ impl Writer {
         self.finish();
     }
 
-    /// Like `run`, as a task. Jobs queue up during the simulated disk delay and are lost in a crash, as with the
-    /// thread.
+    /// Runs the log writer as an async task, for simulations. As with the real thread, jobs queue up during the disk
+    /// delay and are lost in a crash.
     async fn run_inline(mut self, mut jobs: mpsc::Receiver<Job>, pace: Arc<dyn Pace>) {
         let mut batch = Vec::with_capacity(QUEUE_JOBS);
         while jobs.recv_many(&mut batch, QUEUE_JOBS).await > 0 {
@@ -159,7 +159,8 @@ impl Writer {
 
     fn commit(&mut self) {
         if !self.failed {
-            // A panic in this thread would leave all waiters without a response.
+            // Catch panics, because a panic in the log writer's thread would leave all waiting callers without a
+            // response.
             let committed = catch_unwind(AssertUnwindSafe(|| self.engine.commit(&self.pending)));
             if let Err(error) = committed.unwrap_or(Err(EngineError::Panicked)) {
                 self.failed = true;

@@ -69,7 +69,7 @@ pub enum OpenError {
     #[error("the checkpoint is intact, but its state cannot be restored")]
     Restore(#[from] RestoreError),
     /// Log entries that the newest checkpoint does not cover were already removed.
-    #[error("the log begins after entry {purged}, but {}: entries are missing between them", reach(*checkpoint))]
+    #[error("the Raft log begins after entry {purged}, but {}: entries are missing between them", reach(*checkpoint))]
     Gap {
         /// The index of the last entry that compaction removed from the Raft log.
         purged: u64,
@@ -127,7 +127,7 @@ pub(super) fn disk_at(path: &Path) -> Result<Box<dyn DiskFile>, OpenError> {
     }
 }
 
-/// Starts openraft, the proposal batcher and log compaction.
+/// Starts openraft, and the tasks that batch proposals and compact the log.
 async fn start(
     opening: impl Future<Output = Result<Started, Fatal<TypeConfig>>> + Send,
     due: mpsc::Receiver<Due>,
@@ -223,7 +223,8 @@ impl RaftNode {
     }
 }
 
-/// The log and checkpoint metadata. The checkpoint's state has been restored into the state machine.
+/// The Raft log and the checkpoint metadata, as read at startup. The checkpoint's state has been restored into the
+/// state machine.
 pub(super) struct OnDisk {
     pub(super) found: FoundLog,
     pub(super) meta: SnapshotMeta,
@@ -247,7 +248,8 @@ impl OnDisk {
         let (checkpoints, newest) =
             CheckpointStore::open(files.clone(), options.offload.clone(), &checkpoints).map_err(|error| {
                 match crate::log::newer_version(file.as_ref()) {
-                    // Checkpoints beside a newer log may have any format, so their error means nothing.
+                    // If a newer release wrote the Raft log, report that. Its checkpoints may have any format, so their
+                    // error would be misleading.
                     Some(source) => OpenError::Database { path: path.clone(), source },
                     None => error.into(),
                 }

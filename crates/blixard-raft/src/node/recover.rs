@@ -47,7 +47,8 @@ pub(super) fn force_single_voter<C: IntoIterator<Item = Vec<u8>>>(
     decide: impl FnOnce() -> C,
 ) -> Result<(), ForceSingleVoterError> {
     let path = options.data_dir.join(LOG_FILE);
-    // Opening would initialise an empty file as a log, which would hide that the real log is missing.
+    // Check that the log file exists and is not empty. Opening would initialise an empty file as a new log, which would
+    // hide that the real log is missing.
     if !std::fs::metadata(&path).is_ok_and(|log| log.len() > 0) {
         return Err(ForceSingleVoterError::NoLog(path));
     }
@@ -103,7 +104,7 @@ pub(super) fn create_from_state(
     Ok(found.extend(last, &Vote::new(applied.term + 1, node), &[])?)
 }
 
-/// The state machine of a directory that must be empty.
+/// A placeholder state machine for opening a data directory that must be empty.
 struct NoState;
 
 impl ReplicatedMachine for NoState {

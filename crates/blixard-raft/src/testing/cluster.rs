@@ -43,7 +43,7 @@ impl Cluster {
         Self::with(|_| ()).await
     }
 
-    /// Like `of_three`, with modified options.
+    /// Like `of_three`, starts a test cluster of three voters, but with modified Raft options.
     pub(crate) async fn with(change: fn(&mut RaftOptions)) -> Self {
         let mut cluster = Self { hub: PeerHub::default(), nodes: BTreeMap::new(), change };
         for number in 1..=3 {

@@ -102,7 +102,7 @@ impl Disk {
         self.lock().full_from = None;
     }
 
-    /// Blocks syncs until `let_syncs_go`.
+    /// Blocks all syncs of the simulated disk until `let_syncs_go` is called.
     pub(crate) fn hold_syncs(&self) {
         self.lock().held = true;
     }

@@ -18,7 +18,8 @@ pub(crate) struct Files(Arc<Disk>);
 struct Disk {
     at_the_next_sync: Mutex<Option<Hook>>,
     full: AtomicBool,
-    /// Whether `room` reports the full disk. Otherwise only writes reveal it.
+    /// Whether the free-space query (`room`) shows that the simulated disk is full. Otherwise only failing writes show
+    /// it.
     reports_full: AtomicBool,
 }
 

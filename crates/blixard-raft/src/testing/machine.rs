@@ -14,7 +14,7 @@ pub(crate) struct Recorder(Mutex<Vec<Vec<u8>>>);
 
 impl Recorder {
     pub(crate) const UNKNOWN: &[u8] = UNKNOWN;
-    /// A command that causes a panic.
+    /// A command that makes the test state machine panic.
     pub(crate) const BUG: &[u8] = b"a bug";
 
     pub(crate) fn new() -> Arc<Self> {

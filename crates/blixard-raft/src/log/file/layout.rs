@@ -50,7 +50,8 @@ pub(super) fn open(file: &Arc<dyn DiskFile>, sectors: u32) -> Result<Parts, Data
         sectors if file.size()? <= database_at(sectors) => Err(damaged("the file ends before its database")),
         sectors => {
             let table = LogTable::open(from(database_at(sectors)))?;
-            // The header's last sync may have failed, so the disk may still mark the file as being created.
+            // Write the header again. Its last sync may have failed, so the disk may still mark the file as being
+            // created.
             write_header(file.as_ref(), sectors)?;
             Ok(Parts { sectors, ring, table })
         }
@@ -96,14 +97,14 @@ fn damaged(what: &str) -> DatabaseError {
     DatabaseError::Damaged(what.to_owned())
 }
 
-/// The part of a file from offset `begin` on.
+/// A view of the part of a file from the offset `begin` to its end.
 #[derive(Debug)]
 struct FileSuffix {
     file: Arc<dyn DiskFile>,
     begin: u64,
     /// The first write error of any section of the log file. After the write-ahead ring fails, redb must not write
-    /// either, not even on close. The kind is kept because redb ignores a failed write-back and reports only the next
-    /// write.
+    /// either, not even on close. The error's kind is kept because redb ignores a failed write-back and reports only
+    /// the next write.
     failed: Arc<OnceLock<io::ErrorKind>>,
 }
 
