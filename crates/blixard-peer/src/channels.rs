@@ -27,7 +27,7 @@ pub enum ChannelKind {
     Append,
     /// Heartbeats and votes: small and latency-sensitive.
     Calls,
-    /// Raft snapshots, which are the largest transfers.
+    /// Raft snapshots, which are the largest transfers between servers.
     Snapshots,
     /// Forwarded user requests, and all other non-Raft traffic.
     Requests,

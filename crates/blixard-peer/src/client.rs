@@ -1,6 +1,7 @@
 //! The client side of the Raft transport.
 //!
-//! Status codes that the peer's [`service`](crate::service) returns are refusals. All others are connection errors.
+//! The gRPC status codes that the peer's [`service`](crate::service) returns mean that the peer rejected the request.
+//! All other codes mean a connection error.
 
 use std::error::Error as _;
 use std::pin::Pin;
@@ -41,7 +42,7 @@ fn message(content: Bytes) -> PeerMessage {
     PeerMessage { content, last: false }
 }
 
-/// An outgoing message stream.
+/// A stream of Raft messages that are being sent to a peer.
 struct Messages {
     contents: Fuse<Outgoing>,
     /// The end marker to send after the stream's last message, if any.

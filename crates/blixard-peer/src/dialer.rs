@@ -1,4 +1,5 @@
-//! The `Dialer` port, its plaintext implementation, and the settings that all peer connections share.
+//! The `Dialer` trait, which opens gRPC channels to other nodes, its plaintext implementation, and the settings that
+//! all peer connections share.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,8 +10,8 @@ use tonic::transport::{Channel, Endpoint};
 use crate::keepalive::{self, Keepalive};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The flow control window per stream. A connection gets twice as much. It holds several large messages, so that the
-/// sender does not wait for a round trip between them.
+/// The HTTP/2 flow control window per stream. A connection gets twice as much. It holds several large messages, so that
+/// the sender does not wait for a round trip between them.
 pub(crate) const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 
 /// Creates gRPC channels to other nodes.

@@ -12,17 +12,20 @@ use tonic::transport::Endpoint;
 pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
 const CONTROL_MIN: Duration = Duration::from_secs(1);
 const CONTROL_MAX: Duration = Duration::from_secs(5);
-/// TCP doubles its retransmission delay from 200 ms, so a connection can take 6.2 s to recover from a stall of 3 s.
+/// The shortest keepalive timeout for bulk transfers. TCP doubles its retransmission delay from 200 ms, so a connection
+/// can take 6.2 s to recover from a stall of 3 s.
 const BULK_MIN: Duration = Duration::from_secs(10);
-/// Also the timeout of listeners, which do not know the kind of a connection. They only free resources with it.
+/// The longest keepalive timeout for bulk transfers. Listeners use it for all connections, because they do not know a
+/// connection's kind and need the timeout only to free resources.
 pub(crate) const BULK_MAX: Duration = Duration::from_secs(20);
 
 /// How long a caller waits for the response to a ping before it closes the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Keepalive {
-    /// For Raft messages, heartbeats and short calls. A host must reconnect well within its lease.
+    /// The keepalive timeout for Raft messages, heartbeats and short calls. A host must reconnect well within its
+    /// lease.
     control: Duration,
-    /// For transfers, and for streams that are forwarded for clients.
+    /// The keepalive timeout for bulk transfers, and for streams that are forwarded on behalf of API clients.
     bulk: Duration,
 }
 
@@ -33,18 +36,18 @@ impl Default for Keepalive {
 }
 
 impl Keepalive {
-    /// The timeouts for a cluster whose hosts hold leases of this duration.
+    /// The keepalive timeouts for a cluster whose hosts hold leases of this duration.
     #[must_use]
     pub fn for_lease(lease: Duration) -> Self {
         Self { control: (lease / 6).clamp(CONTROL_MIN, CONTROL_MAX), bulk: lease.clamp(BULK_MIN, BULK_MAX) }
     }
 
-    /// Sets the timeout for Raft messages, heartbeats and short calls.
+    /// Sets the keepalive timeout for Raft messages, heartbeats and short calls.
     pub fn control(self, endpoint: Endpoint) -> Endpoint {
         endpoint.keep_alive_timeout(self.control)
     }
 
-    /// Sets the timeout for transfers and forwarded streams.
+    /// Sets the keepalive timeout for transfers and forwarded streams.
     pub fn bulk(self, endpoint: Endpoint) -> Endpoint {
         endpoint.keep_alive_timeout(self.bulk)
     }

@@ -1,4 +1,5 @@
-//! Implements the [`PeerTransport`](blixard_core::ports::peer::PeerTransport) port with gRPC.
+//! Implements the [`PeerTransport`](blixard_core::ports::peer::PeerTransport) trait, which carries Raft messages
+//! between nodes, with gRPC.
 //!
 //! This crate manages the connections to other nodes: their number, timeouts and backoff. Raft messages are opaque
 //! bytes here, and the [`Dialer`] secures connections.

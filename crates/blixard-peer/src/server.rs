@@ -15,7 +15,7 @@ use crate::MAX_MESSAGE_BYTES;
 use crate::dialer::WINDOW_BYTES;
 use crate::keepalive;
 
-/// The implementation of `RaftService`.
+/// The server implementation of the gRPC service `RaftService`.
 pub struct PeerService {
     endpoint: SharedPeerEndpoint,
 }
@@ -62,7 +62,7 @@ fn appended(messages: Streaming<PeerMessage>) -> Arriving {
     messages.map(|message| message.map(|m| m.content).map_err(|status| gone(status.message()))).boxed()
 }
 
-/// The chunks of a snapshot. A stream without the end marker is an error.
+/// The chunks of a Raft snapshot from a peer. A stream that ends without the end marker is an error.
 fn pieces(messages: Streaming<PeerMessage>) -> Arriving {
     let pieces = stream::unfold(Some(messages), |open| async move {
         let mut messages = open?;
