@@ -1,5 +1,5 @@
-//! Kills all fenced VMs with one write to `cgroup.kill`. The kernel kills every process in the subtree, including those
-//! that are being forked.
+//! Kills all VMs that depend on the host's lease with one write to `cgroup.kill`. The kernel kills every process in the
+//! subtree, including those that are being forked.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
@@ -13,7 +13,7 @@ pub(crate) struct FenceError {
 }
 
 /// Kills every process in a cgroup. A missing cgroup counts as empty. A cgroup without `cgroup.kill` is an error,
-/// because the kernel or hierarchy cannot fence.
+/// because the kernel or cgroup hierarchy then cannot kill VMs reliably.
 pub(crate) fn kill_all(group: &Path) -> Result<(), FenceError> {
     let killed = OpenOptions::new().write(true).open(group.join("cgroup.kill"));
     match killed.and_then(|mut file| file.write_all(b"1")) {

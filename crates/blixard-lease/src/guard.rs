@@ -1,4 +1,4 @@
-//! The last check before a VM starts, made by a process that is already in the VM's unit and cgroup.
+//! The last check before a VM starts, made by a process that is already in the VM's systemd unit and cgroup.
 //!
 //! A start may execute long after it was decided, for example if the daemon or PID 1 was stopped in between. By then
 //! the lease may have expired and the VM may belong elsewhere, or the next daemon may have ended the epoch and reported
@@ -35,7 +35,8 @@ pub(crate) enum GuardError {
         /// The VM's highest epoch (placement number) that has ended on this host.
         over: u64,
     },
-    /// A file that decides whether the VM may start is unreadable: its epoch tombstone or the lease marker.
+    /// A file that decides whether the VM may start is unreadable: the record of its last ended placement, or the
+    /// marker that the host has held a lease.
     #[error("cannot read {} to check whether the VM may start: {cause}", .mark.display())]
     Unreadable { mark: PathBuf, cause: io::Error },
     /// The VM was to start without a lease, but the host has since joined a cluster that uses leases.
@@ -48,7 +49,7 @@ pub(crate) enum GuardError {
     Execute { program: String, cause: nix::errno::Errno },
 }
 
-/// The conditions of a VM's start, from the unit's command line.
+/// The conditions under which a VM may start, from the command line of its systemd unit.
 pub(crate) struct Start<'a> {
     pub(crate) under: StartUnder,
     /// The file that records the VM's highest ended epoch (placement number).
@@ -56,7 +57,7 @@ pub(crate) struct Start<'a> {
     pub(crate) epoch: u64,
 }
 
-/// Checks that this lease is currently held.
+/// Checks in the watchdog's status file that the host currently holds this lease.
 pub(crate) fn check(status: &Path, lease: &LeaseName) -> Result<(), GuardError> {
     let text = std::fs::read_to_string(status)
         .map_err(|cause| GuardError::NoStatus { status: status.to_owned(), cause })?;
@@ -79,7 +80,8 @@ fn may_start(status: &Path, start: &Start<'_>) -> Result<(), GuardError> {
     }
 }
 
-/// The VM's highest epoch that has ended on this host, if any. An unreadable tombstone file is an error.
+/// The VM's highest epoch (placement number) that has ended on this host, if any, from its tombstone file. An
+/// unreadable file is an error.
 fn newest_ended(mark: &Path) -> Result<Option<u64>, GuardError> {
     let unknown = |cause| GuardError::Unreadable { mark: mark.to_owned(), cause };
     match std::fs::read_to_string(mark) {

@@ -50,7 +50,7 @@ fn main() -> ExitCode {
                 fenced: Path::new(FENCED_CGROUP),
                 systemd: systemd.as_deref(),
             };
-            // `hold` returns only on an error or when the lease has expired.
+            // The lease watchdog's main loop (`hold`) returns only on an error or when the lease has expired.
             match watchdog::hold(&paths) {
                 Ok(watchdog::Lapsed) => ExitCode::FAILURE,
                 Err(error) => fail(&error, ExitCode::FAILURE),

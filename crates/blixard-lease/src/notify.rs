@@ -22,8 +22,8 @@ pub(crate) fn try_notify(systemd: Option<&Path>, what: &str) -> bool {
     address_of(path).and_then(send).is_ok()
 }
 
-/// Sends a notification to systemd, blocking if necessary. For services that are not used until systemd has received
-/// it.
+/// Sends a notification to systemd, blocking if necessary. Meant for services that nothing uses until systemd has
+/// received the notification.
 pub(crate) fn notify_blocking(what: &str) {
     let Some(path) = systemd() else { return };
     let send = |address: SocketAddr| UnixDatagram::unbound()?.send_to_addr(what.as_bytes(), &address);

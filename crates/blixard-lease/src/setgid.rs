@@ -28,16 +28,17 @@ use seccompiler::{
     SeccompRule, TargetArch,
 };
 
-/// The subcommand that calls [`confine`].
+/// The `blixard-lease` subcommand that runs a program under seccomp filters ([`confine`]).
 pub(crate) const CONFINE: &str = "confine";
 
 const SETUID: u64 = 0o4000;
 const SETGID: u64 = 0o2000;
 
-/// `O_CREAT` and `__O_TMPFILE`, the flags with which `open` reads its mode.
+/// `O_CREAT` and `__O_TMPFILE`: the flags with which `open` creates a file, and so uses its mode argument.
 const CREATE_FLAGS: [u64; 2] = [0o100, 0o2000_0000];
 
-/// System calls that set a file's mode, with the index of that argument. `mkdir` ignores both bits.
+/// System calls that set a file's mode, with the index of that argument. `mkdir` is not listed, because it ignores the
+/// setuid and setgid bits.
 const MODE_CALLS: [(i64, u8); 6] = [
     (libc::SYS_chmod, 1),
     (libc::SYS_fchmod, 1),
@@ -58,7 +59,8 @@ fn rule(bits: &[(u8, u64)]) -> Result<SeccompRule, BackendError> {
     SeccompRule::new(bits.iter().map(condition).collect::<Result<_, _>>()?)
 }
 
-/// One seccomp filter for each action. If two match, the kernel prefers the error to the tracer.
+/// Builds one seccomp filter for each action. If two filters match a call, the kernel returns the error and does not
+/// notify the tracer.
 fn filters() -> Result<[BpfProgram; 3], BackendError> {
     let mut refused = BTreeMap::from([(libc::SYS_fchmodat, vec![rule(&[(2, SETUID)])?])]);
     for bit in [SETUID, SETGID] {
@@ -95,14 +97,16 @@ fn install_filters() -> io::Result<()> {
 #[expect(clippy::disallowed_methods, reason = "this is the program that starts virtiofsd")]
 pub(crate) fn confine(program: &str, arguments: &[&str]) -> io::Result<Infallible> {
     install_filters()?;
-    // Only the tracing parent process needs this capability.
+    // Drop this capability from the confined program, because only the tracing parent process needs it.
     remove_capability_from_bounding_set(CapabilitySet::SYS_PTRACE)?;
-    // A host may forbid tracing. The share still works then, without setgid directories.
+    // Ignore a failure, because a host may forbid ptrace. The shared directory then still works, but without setgid
+    // directories.
     let _ = ptrace::traceme();
     Err(Command::new(program).args(arguments).exec())
 }
 
-/// Runs the program and arguments of a command to their end under [`confine`], and handles their traced calls.
+/// Runs a command to completion under the seccomp filters of [`confine`], and handles the system calls that they pass
+/// to this tracer.
 pub(crate) fn run(command: &mut Command, stdin: OwnedFd) -> io::Result<ExitStatus> {
     #[expect(clippy::disallowed_methods, reason = "this is the program that starts virtiofsd")]
     let mut sandboxed = Command::new("/proc/self/exe");
@@ -115,20 +119,21 @@ pub(crate) fn run(command: &mut Command, stdin: OwnedFd) -> io::Result<ExitStatu
         | Options::PTRACE_O_TRACEEXEC
         | Options::PTRACE_O_EXITKILL;
     loop {
-        // Other threads trace the virtiofsd of other shares.
+        // Wait only for this thread's own children, because other threads trace the virtiofsd processes of other
+        // shares.
         let resumed = match waitpid(None, Some(WaitPidFlag::__WALL | WaitPidFlag::__WNOTHREAD))? {
             WaitStatus::Exited(pid, code) if pid == child => return Ok(ExitStatus::from_raw(code << 8)),
             WaitStatus::Signaled(pid, signal, _) if pid == child => {
                 return Ok(ExitStatus::from_raw(signal as i32));
             }
-            // The first stop, after the `exec` in `confine`.
+            // The traced process stops for the first time, after the `exec` in `confine`.
             WaitStatus::Stopped(pid, Signal::SIGTRAP) if pid == child => {
                 ptrace::setoptions(pid, options).and_then(|()| ptrace::cont(pid, None))
             }
             WaitStatus::PtraceEvent(pid, _, libc::PTRACE_EVENT_SECCOMP) => {
                 emulate_chmod(pid).and_then(|()| ptrace::cont(pid, None))
             }
-            // Every new thread or process begins with a SIGSTOP.
+            // Every new traced thread or process begins with a SIGSTOP.
             WaitStatus::Stopped(pid, Signal::SIGSTOP) | WaitStatus::PtraceEvent(pid, ..) => {
                 ptrace::cont(pid, None)
             }

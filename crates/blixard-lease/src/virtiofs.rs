@@ -25,7 +25,7 @@ use crate::setgid::run as run_sandboxed;
 /// Why sharing directories over virtiofs failed to start or stopped.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServeError {
-    /// The arguments are malformed.
+    /// The command-line arguments that describe the shares are malformed.
     #[error("expected `read` or `write`, a socket and a directory for each share")]
     Usage,
     #[error("cannot create the socket {socket}: {cause}")]
@@ -63,14 +63,15 @@ pub(crate) fn serve(program: &str, words: &[&str]) -> Result<Infallible, ServeEr
     let (shares, []) = words.as_chunks() else { return Err(ServeError::Usage) };
     let served = shares.iter().map(open).collect::<Result<Vec<_>, _>>()?;
     notify::notify_blocking("READY=1");
-    // A unit with a writable share has no `RestrictSUIDSGID=` (blixard-systemd/src/files.rs).
+    // The systemd unit of a writable share has no `RestrictSUIDSGID=` (blixard-systemd/src/files.rs), so virtiofsd
+    // needs this program's own seccomp filters.
     let run: Run = if served.iter().any(|one| one.writable) { run_sandboxed } else { run_directly };
     let (failed, failure) = mpsc::channel();
     for one in served {
         let (failed, program) = (failed.clone(), program.to_owned());
         std::thread::spawn(move || {
             let Err(error) = serve_one(&program, &one, run);
-            // The receiver is dropped only when this process exits.
+            // Ignore a failed send: the channel's receiver is dropped only when this process exits.
             let _ = failed.send(error);
         });
     }

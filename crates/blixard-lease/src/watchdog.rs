@@ -29,8 +29,8 @@ use rustix::time::{
 use crate::fence;
 use crate::notify::try_notify;
 
-/// How long after the deadline the kernel kills a watchdog that has not exited. Long in tests, where it would kill the
-/// test process.
+/// How long after the deadline the kernel kills a watchdog that has not exited. The delay is long in tests, where the
+/// kernel would kill the test process.
 const SELF_KILL_DELAY_MS: u64 = if cfg!(test) { 600_000 } else { 50 };
 
 /// Interval of keep-alive messages to systemd, well below the unit's `WatchdogSec=`.
@@ -52,7 +52,7 @@ pub(crate) struct Paths<'a> {
     pub(crate) systemd: Option<&'a Path>,
 }
 
-/// Why the watchdog failed.
+/// Why the lease watchdog failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HoldError {
     #[error("the lease watchdog cannot use {}: {cause}", .path.display())]
@@ -77,7 +77,7 @@ pub(crate) fn tell(socket: &Path, order: Until) -> io::Result<()> {
 
 /// Waits until the host's lease expires, accepting new deadlines meanwhile, and then kills the VMs.
 pub(crate) fn hold(paths: &Paths) -> Result<Lapsed, HoldError> {
-    // Without locked memory, swapping can delay the kill, but the watchdog is still useful.
+    // Without locked memory, swapping can delay killing the VMs, but the watchdog is still useful.
     if let Err(error) = mlockall(MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE) {
         try_notify(paths.systemd, &format!("STATUS=memory is not locked: {error}"));
     }
@@ -99,7 +99,7 @@ pub(crate) fn hold(paths: &Paths) -> Result<Lapsed, HoldError> {
         let mut bytes = [0; ORDER_MAX_BYTES];
         while let Ok(length) = socket.recv(&mut bytes) {
             let text = bytes.get(..length).and_then(|bytes| std::str::from_utf8(bytes).ok());
-            // Malformed messages are ignored.
+            // The watchdog ignores a message that is not a valid deadline.
             if let Some(order) = text.and_then(|text| text.parse().ok()) {
                 watchdog.take(order)?;
             }
@@ -157,8 +157,9 @@ impl<'a> Watchdog<'a> {
         if self.until != Some(until) {
             self.arm(until)?;
             self.until = Some(until);
-            // A stale status file is not a safety problem, because the deadline is enforced anyway. Exiting would kill
-            // every VM, and a guest may be able to cause this failure by exhausting memory.
+            // Continue if the status file cannot be written. A stale file is not a safety problem, because the deadline
+            // is enforced anyway. Exiting would kill every VM, and a guest may be able to cause this failure by
+            // exhausting memory.
             match self.publish(until) {
                 Err(error) if !first => {
                     let status =
@@ -173,13 +174,14 @@ impl<'a> Watchdog<'a> {
         Ok(())
     }
 
-    /// Sets both lease expiry timers. A time of zero disarms them.
+    /// Sets the timer for the lease's expiry, and the timer that kills a stuck watchdog. A time of zero disarms them.
     fn arm(&mut self, until: Until) -> Result<(), HoldError> {
         let (alarm, kill) = match until {
             Until::At(deadline) => (deadline, deadline.saturating_add(SELF_KILL_DELAY_MS)),
             Until::Endless => (0, 0),
         };
-        // Set the kill timer first, so that one timer is armed whatever happens in between.
+        // Set the timer that kills the watchdog first, so that one of the two timers is armed whatever happens in
+        // between.
         let kill = TimeSpec::from_duration(Duration::from_millis(kill));
         let flags = TimerSetTimeFlags::TFD_TIMER_ABSTIME;
         let set = self.kill_timer.set(Expiration::OneShot(kill), flags);
