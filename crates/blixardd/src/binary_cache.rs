@@ -18,7 +18,8 @@ use tokio::time::sleep;
 
 use crate::config::{self, Config};
 
-/// The public key file in the data directory. Clients add its contents to `trusted-public-keys`.
+/// The file in the data directory that holds the binary cache's public key. Nix clients add its contents to
+/// `trusted-public-keys`.
 const PUBLIC_KEY: &str = "cache-key.pub";
 /// Delay before retrying to start the binary cache. It is short, so that the cache starts soon after the operator fixes
 /// the problem.

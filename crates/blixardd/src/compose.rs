@@ -1,4 +1,5 @@
-//! The composition root, which creates every adapter and wires it to its users.
+//! Assembles the daemon: creates the real implementation of every interface, and passes it to the components that use
+//! it.
 //!
 //! There are two kinds of nodes: [`server`] for any node with the `server` role, and [`host`] for a host that holds no
 //! log.
@@ -101,7 +102,7 @@ pub(crate) enum RunError {
 }
 
 impl RunError {
-    /// Whether a restart cannot help until the operator intervenes.
+    /// Whether this error is permanent: restarting the daemon cannot help until the operator intervenes.
     pub(crate) fn is_final(&self) -> bool {
         match self {
             Self::Token(_) | Self::TokenInFile { .. } | Self::Damaged { .. } | Self::Newer(_) => true,

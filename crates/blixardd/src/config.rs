@@ -51,7 +51,7 @@ pub(crate) struct Node {
     /// The node's name in the cluster. Defaults to the host name.
     pub(crate) name: Option<NodeName>,
     pub(crate) roles: Roles,
-    /// Labels that VM constraints match.
+    /// Labels of this node, which the placement constraints of VMs are matched against.
     pub(crate) labels: BTreeMap<String, String>,
 }
 
@@ -81,29 +81,30 @@ pub(crate) struct Host {
     pub(crate) state_dir: PathBuf,
     /// Directory for VM sockets, which are in `<tenant>/<name>` below it. Must be below /run.
     pub(crate) runtime_dir: PathBuf,
-    /// The bridge for tap interfaces that do not name one.
+    /// The network bridge for VM tap interfaces whose spec does not name a bridge.
     pub(crate) bridge: Option<String>,
     /// The `ip` program, which creates tap devices.
     pub(crate) ip_command: PathBuf,
-    /// Maximum number of vCPUs per CPU.
+    /// Maximum number of guest vCPUs that may be scheduled per host CPU.
     pub(crate) cpu_overcommit: u32,
-    /// Capacity for volumes. Defaults to the space available on the file system of `state_dir`.
+    /// Disk space for VM volumes, in MiB. Defaults to the space available on the file system of `state_dir`.
     pub(crate) disk_mib: Option<u64>,
     /// The tenants whose VMs may run here. Empty means all.
     pub(crate) tenants: BTreeSet<TenantName>,
     /// The hypervisors that VMs on this host may use. Empty means all.
     pub(crate) hypervisors: BTreeSet<Hypervisor>,
-    /// Volumes that several hosts can access, by name.
+    /// The volumes on storage that several hosts can access, by volume name.
     pub(crate) shared_volumes: BTreeMap<VolumeName, SharedVolume>,
-    /// Directories that VMs may share, by absolute path.
+    /// Host directories that may be shared with guests, by absolute path.
     pub(crate) shared_directories: BTreeMap<String, SharedDirectory>,
     /// Addresses of the PCI devices available for passthrough.
     pub(crate) devices: BTreeSet<String>,
     /// Absolute path of `virtiofsd`. By default the usual locations are searched.
     pub(crate) virtiofsd_command: Option<PathBuf>,
-    /// Absolute path of `blixard-lease`. By default it is next to the daemon's binary.
+    /// Absolute path of `blixard-lease`, the program that kills this host's VMs when its lease expires. The default is
+    /// next to the daemon's binary.
     pub(crate) lease_command: Option<PathBuf>,
-    /// Absolute path of the directory with VM secrets, in `<tenant>/`.
+    /// Absolute path of the directory with VM secrets, which has one subdirectory per tenant.
     pub(crate) credentials_dir: PathBuf,
     /// The Unix accounts that a VM's spec may choose to run as.
     pub(crate) accounts: Vec<Account>,
@@ -115,7 +116,7 @@ pub(crate) struct Host {
 pub(crate) struct SharedVolume {
     /// Absolute path of the file or block device.
     pub(crate) path: PathBuf,
-    /// Whether the shared volume's storage rejects writes from a lost host.
+    /// Whether the shared volume's storage rejects writes from a host that the cluster has declared lost.
     #[serde(default)]
     pub(crate) fenced: bool,
 }
@@ -127,7 +128,7 @@ impl Host {
         self.shared_volumes.iter().map(|(name, volume)| (name.clone(), path(volume))).collect()
     }
 
-    /// The shared volumes as reported to the cluster.
+    /// This host's shared volumes, in the form in which they are reported to the cluster.
     pub(crate) fn shared(&self) -> BTreeMap<VolumeName, SharedStorage> {
         let storage = |volume: &SharedVolume| {
             if volume.fenced { SharedStorage::Fenced } else { SharedStorage::Unfenced }
@@ -221,14 +222,14 @@ pub(crate) enum ConfigError {
         cause: std::io::Error,
     },
     /// The file is not valid TOML.
-    #[error("{}: {reason}", .file.display())]
+    #[error("invalid configuration {}: {reason}", .file.display())]
     Syntax {
         file: PathBuf,
         /// The TOML parser's error message.
         reason: String,
     },
     /// A key is unknown or has an invalid value.
-    #[error("{}: {key}: {reason}", .file.display())]
+    #[error("invalid configuration {}: {key}: {reason}", .file.display())]
     Key {
         file: PathBuf,
         /// The invalid configuration key, in dotted form such as `host.state_dir`.
@@ -267,7 +268,8 @@ impl Config {
         }
     }
 
-    /// Removes redundant slashes. systemd rejects them in a runtime directory, and paths are compared as text.
+    /// Removes redundant slashes from the configured paths. systemd rejects them in a runtime directory, and paths are
+    /// compared as text.
     fn normalized(mut self) -> Self {
         let Host { state_dir, runtime_dir, credentials_dir, .. } = &mut self.host;
         for path in [&mut self.storage.data_dir, state_dir, runtime_dir, credentials_dir] {

@@ -1,4 +1,4 @@
-//! Reports the free space on the disk that holds the log.
+//! Reports the free space on the disk that holds the Raft log.
 
 use std::path::PathBuf;
 

@@ -28,7 +28,8 @@ pub(crate) struct DrainArguments {
 
 #[derive(Debug, thiserror::Error)]
 enum DrainError {
-    /// Without the marker file, the daemon would restart the guests.
+    /// The file that marks the host as shutting down cannot be updated. Without it, the daemon would restart the
+    /// guests.
     #[error("cannot update the shutdown marker file")]
     Mark(#[source] io::Error),
     #[error("cannot shut down the guests on this host")]
@@ -102,8 +103,8 @@ async fn stop_all() -> Result<(), DrainError> {
     Ok(())
 }
 
-/// The time needed to stop all guests concurrently. It extends the unit's own timeout, which covers only the default
-/// stop timeouts.
+/// The time needed to stop all guests concurrently. It is used to extend the timeout of `blixard-drain.service`, which
+/// is long enough only for VMs with the default stop timeout.
 fn longest(stops: &[GracefulStop]) -> Option<Duration> {
     let longest = stops.iter().map(|ask| ask.timeout_ms).max()?;
     Some(Duration::from_millis(longest).saturating_add(MARGIN))

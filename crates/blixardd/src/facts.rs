@@ -22,9 +22,9 @@ use crate::config::{Config, uses};
 const MIB_IN_KIB: u64 = 1024;
 /// Maximum directory depth when measuring the disk usage of VMs.
 const DEPTH_MAX: usize = 8;
-/// NixOS's system-wide programs, which are not in a unit's PATH.
+/// The directory of NixOS's system-wide programs, which is not in the `PATH` of a systemd unit.
 const SYSTEM_PROGRAMS: &str = "/run/current-system/sw/bin";
-/// The unit of `st_blocks`, regardless of the file system's block size (stat(3)).
+/// Bytes per block in a file's `st_blocks`, regardless of the file system's block size (stat(3)).
 const BLOCK_BYTES: u64 = 512;
 
 pub(crate) fn facts(config: &Config) -> NodeFacts {
@@ -74,7 +74,7 @@ pub(crate) fn virtiofsd(config: &Config) -> Option<PathBuf> {
     dirs.map(|dir| dir.join("virtiofsd")).find(|program| is_program(program))
 }
 
-/// Returns a gauge for the disk capacity, or `None` if the capacity is configured.
+/// Returns an object that measures the disk space for volumes, or `None` if `host.disk_mib` sets a fixed capacity.
 pub(crate) fn gauge(config: &Config) -> Option<Arc<dyn DiskGauge>> {
     let measured = config.host.disk_mib.is_none();
     measured.then(|| -> Arc<dyn DiskGauge> { Arc::new(FileSystem(config.host.state_dir.clone())) })
@@ -90,7 +90,7 @@ impl DiskGauge for FileSystem {
     }
 }
 
-/// The capacity for volumes: the free space plus the space that they already use, minus a reserve.
+/// The disk capacity for volumes in MiB: the free space plus the space that volumes already use, minus a reserve.
 fn disk_mib(state_dir: &Path) -> Option<u64> {
     let existing = state_dir.ancestors().find(|dir| dir.exists())?;
     let fs = rustix::fs::statvfs(existing).ok()?;
@@ -130,14 +130,15 @@ fn is_program(file: &Path) -> bool {
     fs::metadata(file).is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
 }
 
-/// The last word of `nix-store (Nix) 2.26.3`. Empty if Nix is not installed.
+/// The installed Nix version, which is the last word of output such as `nix-store (Nix) 2.26.3`. Empty if Nix is not
+/// installed.
 fn nix_version(nix_store: &Path) -> String {
     let output = Command::new(nix_store).arg("--version").output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
     text.lines().next().and_then(|line| line.split_whitespace().next_back()).unwrap_or_default().to_owned()
 }
 
-/// The kernel's boot id.
+/// The kernel's boot ID, a random value that changes at every boot.
 pub(crate) fn boot_id() -> Result<String, std::io::Error> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }

@@ -12,7 +12,8 @@ use crate::file;
 /// The ID of the node that creates a cluster.
 pub(crate) const FIRST_NODE: NodeId = NodeId(1);
 
-/// The contents of `node.json` in the data directory. The bootstrap node has no such file, and is [`FIRST_NODE`].
+/// The contents of `node.json` in the data directory. The node that created the cluster has no such file, and its ID is
+/// [`FIRST_NODE`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct NodeFile {
@@ -77,14 +78,16 @@ pub(crate) enum IdentityError {
     Guests { guests: Vec<String>, data_dir: PathBuf },
     /// GC roots of another cluster exist on this machine.
     #[error(
-        "{} holds GC roots of VMs that {} has no record of. Check that the data directory's disk is \
-         mounted. To start from scratch, remove the roots first: rm -r {0}", .roots.display(), .data_dir.display()
+        "the directory {} holds Nix GC roots of VMs that the data directory {} has no record of. Check that the \
+         data directory's disk is mounted. To start from scratch, remove the roots first: rm -r {0}",
+        .roots.display(), .data_dir.display()
     )]
     Roots { roots: PathBuf, data_dir: PathBuf },
     /// Volumes of another cluster exist on this machine.
     #[error(
-        "{} lists volumes that {} has no record of. Check that the data directory's disk is mounted. To \
-         start from scratch, first move away {0} and the images in {}", .register.display(), .data_dir.display(), .images.display()
+        "the directory {} lists volumes that the data directory {} has no record of. Check that the data \
+         directory's disk is mounted. To start from scratch, first move away {0} and the images in {}",
+        .register.display(), .data_dir.display(), .images.display()
     )]
     Volumes {
         /// The directory in which the host records its volumes.
@@ -94,9 +97,9 @@ pub(crate) enum IdentityError {
     },
     /// TLS keys exist on this machine without the Raft log of their cluster.
     #[error(
-        "{} holds the keys of a cluster whose log is not in {}. Check that the data directory's disk is \
-         mounted. If a join was interrupted, start blixardd with the token again. To create a new cluster, \
-         move {0} away first",
+        "the directory {} holds the keys of a cluster whose Raft log is not in the data directory {}. Check \
+         that the data directory's disk is mounted. If a join was interrupted, start blixardd with the token \
+         again. To create a new cluster, move {0} away first",
         .keys.display(), .data_dir.display()
     )]
     Keys { keys: PathBuf, data_dir: PathBuf },
@@ -145,7 +148,7 @@ pub(crate) enum IdentityError {
 }
 
 impl IdentityError {
-    /// Whether a restart cannot help until the operator intervenes.
+    /// Whether this error is permanent: restarting the daemon cannot help until the operator intervenes.
     pub(crate) fn is_final(&self) -> bool {
         match self {
             Self::InUse(_)
@@ -173,8 +176,8 @@ impl IdentityError {
     }
 }
 
-/// Checks that the certificate names `node`, so that this server cannot act as another node. There is no certificate
-/// before `cluster init`.
+/// Checks that this node's TLS certificate names `node`, so that this server cannot act as another node. There is no
+/// certificate before `cluster init`.
 pub(crate) fn check_certificate(node: NodeId, data_dir: &Path) -> Result<(), IdentityError> {
     let credentials = KeyFiles::below(data_dir).credentials()?;
     let certified = credentials.map_or(node, |credentials| credentials.identity().node);
@@ -184,7 +187,7 @@ pub(crate) fn check_certificate(node: NodeId, data_dir: &Path) -> Result<(), Ide
     Err(IdentityError::OtherNode { node, certified, data_dir: data_dir.to_owned() })
 }
 
-/// Recovery instructions for a server that lost its log.
+/// Recovery instructions for a server that lost its Raft log.
 pub(crate) fn lost_log_hint(node: NodeId, data_dir: &Path) -> String {
     let data_dir = data_dir.display();
     format!(
@@ -196,7 +199,7 @@ pub(crate) fn lost_log_hint(node: NodeId, data_dir: &Path) -> String {
     )
 }
 
-/// Creates the data directory, accessible only to root because the log holds every VM's spec.
+/// Creates the data directory, accessible only to root because the Raft log holds every VM's spec.
 pub(crate) fn prepare_data_dir(path: &Path) -> Result<(), IdentityError> {
     use std::os::unix::fs::DirBuilderExt as _;
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);

@@ -18,11 +18,12 @@ pub(crate) struct ImportArguments {
     nix_daemon: PathBuf,
 }
 
-/// The command that starts an importer, given the daemon's own program and `nix.store_command`.
+/// The command that starts the process that imports paths into the Nix store, given the daemon's own program and
+/// `nix.store_command`.
 pub(crate) fn command(blixardd: PathBuf, nix_store: &Path) -> ImporterCommand {
     let mut argv = vec![blixardd.into(), "import".into(), "--nix-store".into(), nix_store.into()];
-    // Nix's own installer puts its programs in one directory outside the unit's PATH. If `nix-store` is a
-    // wrapper with no `nix-daemon` beside it, PATH is searched.
+    // Look for `nix-daemon` beside `nix-store`, because Nix's installer puts both in a directory outside the daemon's
+    // `PATH`. If `nix-daemon` is not there, `PATH` is searched.
     let nix_daemon = nix_store.with_file_name("nix-daemon");
     if nix_daemon.is_absolute() && nix_daemon.exists() {
         argv.extend(["--nix-daemon".into(), nix_daemon.into()]);

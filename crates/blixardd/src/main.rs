@@ -61,7 +61,7 @@ enum Part {
     Recover(recover::RecoverArguments),
 }
 
-/// `EX_CONFIG`, for errors that a restart cannot fix. systemd does not restart the daemon after it.
+/// The exit code `EX_CONFIG`, for errors that a restart cannot fix. systemd does not restart the daemon after it.
 const EXIT_CONFIG: u8 = 78;
 
 fn main() -> ExitCode {
@@ -87,7 +87,7 @@ fn main() -> ExitCode {
         return recover::main(&config, &arguments);
     }
     let filter = EnvFilter::new(filter);
-    // The journal adds timestamps, and does not handle colours.
+    // Log without timestamps and colours, because the systemd journal adds timestamps and does not handle colours.
     tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).without_time().init();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,

@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use sd_notify::NotifyState;
 
-/// Sends `READY=1`. If that fails, systemd's start timeout applies.
+/// Tells systemd that the daemon has started (`READY=1`). If that fails, systemd's start timeout applies.
 pub(crate) fn ready() {
     send(NotifyState::Ready);
 }
 
-/// Extends the unit's stop timeout to `time` from now.
+/// Asks systemd to extend this service's stop timeout to `time` from now.
 pub(crate) fn needs(time: Duration) {
-    // Format the message here, because the library's own timeout message holds at most 71 minutes.
+    // Format the message by hand, because the `sd-notify` crate's own message for extending a timeout can express at
+    // most 71 minutes.
     send(NotifyState::Custom(&format!("EXTEND_TIMEOUT_USEC={}", time.as_micros())));
 }
 

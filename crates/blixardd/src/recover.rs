@@ -22,7 +22,8 @@ use crate::fail;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, check_certificate};
 use crate::system::{KernelEntropy, SystemClock};
 
-/// The exit code for a missing `--confirm`, as in `blixard`. clap uses 2.
+/// The exit code when `--confirm` is missing. It is the same as in the `blixard` command, and differs from clap's code
+/// 2 for usage errors.
 const EXIT_UNCONFIRMED: u8 = 6;
 
 #[derive(Debug, Args)]

@@ -1,4 +1,4 @@
-//! The system's clocks and random numbers, as adapters for the ports.
+//! The real clocks and random numbers of the operating system, behind the traits that the core logic uses.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -24,17 +24,17 @@ pub(super) enum EncryptionError {
 /// Why a backup cannot be decrypted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DecryptionError {
-    #[error("the file is encrypted; pass its age private key with --identity FILE")]
+    #[error("the backup file is encrypted; pass its age private key with --identity FILE")]
     NoIdentity,
     #[error("cannot read an age private key from {}", .0.display())]
     Identity(PathBuf, #[source] io::Error),
     #[error("no key in {} decrypts the file; use the private key of one of its recipients", .0.display())]
     WrongKey(PathBuf),
-    #[error("the encrypted file is truncated or damaged; use another copy of the backup")]
+    #[error("the encrypted backup file is truncated or damaged; use another copy of the backup")]
     Damaged,
 }
 
-/// Encrypts a file to the recipients. Without recipients, returns it unchanged.
+/// Encrypts a backup file to the given age public keys. Without any keys, returns the file unchanged.
 pub(super) fn encrypt(file: Vec<u8>, recipients: &[String]) -> Result<Vec<u8>, EncryptionError> {
     if recipients.is_empty() {
         return Ok(file);
@@ -55,7 +55,8 @@ fn recipient(text: &str) -> Option<Box<dyn Recipient>> {
     }
 }
 
-/// Decrypts a file with the keys in `identity`. Returns a file that is not encrypted unchanged.
+/// Decrypts a backup file with the age private keys in the file `identity`. Returns a file that is not encrypted
+/// unchanged.
 pub(super) fn decrypt(file: Vec<u8>, identity: Option<&Path>) -> Result<Vec<u8>, DecryptionError> {
     if !file.starts_with(MAGIC) {
         return Ok(file);

@@ -12,7 +12,7 @@ use blixard_types::Sha256Hash;
 use serde::{Deserialize, Serialize};
 
 const MAGIC: &[u8; 16] = b"blixard-backup\n\0";
-/// The format version that this program reads and writes.
+/// The backup file format version that this program reads and writes.
 const VERSION: u32 = 1;
 
 /// The contents of a backup file. It has no `Debug`, because it holds the CA key.
@@ -26,11 +26,11 @@ pub(super) struct Backup {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Header {
     pub(super) created: UnixMillis,
-    /// `None` before `cluster init`.
+    /// The cluster's certificate authority (CA). `None` before `cluster init`.
     pub(super) authority: Option<StoredAuthority>,
 }
 
-/// The cluster's CA.
+/// The cluster's certificate authority (CA), as stored in a backup.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct StoredAuthority {
@@ -43,16 +43,16 @@ pub(super) struct StoredAuthority {
 pub(crate) enum FormatError {
     #[error("the file is not a Blixard backup")]
     Foreign,
-    #[error("the file is truncated; use another copy of the backup")]
+    #[error("the backup file is truncated; use another copy of the backup")]
     Truncated,
-    #[error("the file is damaged: its checksum does not match; use another copy of the backup")]
+    #[error("the backup file is damaged: its checksum does not match; use another copy of the backup")]
     Checksum,
     #[error(
-        "the file has format version {0}, but this program reads version {VERSION}; install the version of Blixard \
-         that wrote it"
+        "the backup file has format version {0}, but this program reads version {VERSION}; install the version of \
+         Blixard that wrote it"
     )]
     Version(u32),
-    #[error("the file's header is invalid")]
+    #[error("the backup file's header is invalid")]
     Header(#[from] serde_json::Error),
 }
 
@@ -78,7 +78,7 @@ pub(super) fn frame(body: &[u8]) -> Vec<u8> {
     [&MAGIC[..], &(body.len() as u64).to_be_bytes(), &Sha256Hash::of(body).0, body].concat()
 }
 
-/// Verifies the length and the checksum, and returns the body.
+/// Verifies a backup file's length and checksum, and returns its body.
 fn unframe(file: &[u8]) -> Result<&[u8], FormatError> {
     let Some(rest) = file.strip_prefix(MAGIC) else {
         return Err(if MAGIC.starts_with(file) { FormatError::Truncated } else { FormatError::Foreign });

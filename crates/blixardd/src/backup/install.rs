@@ -21,7 +21,7 @@ use crate::compose::write_log_marker;
 use crate::identity::{NodeFile, prepare_data_dir};
 
 const STAGING: &str = "restore.tmp";
-/// The files that tie a data directory to a cluster. The log comes first.
+/// The files that tie a data directory to a cluster. The Raft log is listed first.
 const CLUSTER_FILES: [&str; 6] = ["log", "checkpoints", "pki", "node.json", "directory.json", "join.json"];
 
 pub(super) fn install(
@@ -58,7 +58,7 @@ fn stage(
         replica.read(|state| (state.identity, state.applied, state.registry.highest_serial));
     let cluster = identity.ok_or(CannotRecover::NoCluster)?.cluster;
     RaftNode::create_from_state(&RaftOptions::new(node, staging), applied, &replica.checkpoint()())?;
-    // With this file, the daemon ignores a join token in its configuration.
+    // Write `node.json`, which makes the daemon ignore a join token in its configuration.
     NodeFile { version: NodeFile::VERSION, node, cluster, servers: Vec::new() }.write(staging)?;
     let Some(authority) = authority else { return Ok(()) };
     let (files, key) = (KeyFiles::below(staging), NodeKey::generate()?);

@@ -35,7 +35,7 @@ pub(super) type Cause = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) struct RestoreOptions<'a> {
     pub(crate) file: &'a Path,
     pub(crate) identity: Option<&'a Path>,
-    /// The nodes that the operator confirms to be off.
+    /// The nodes that the operator has confirmed to be powered off (`--node-off`).
     pub(crate) off: &'a [NodeName],
     pub(crate) confirm: bool,
     pub(crate) now: UnixMillis,
@@ -78,7 +78,8 @@ pub(crate) enum RestoreError {
     Write(PathBuf, #[source] Cause),
 }
 
-/// Plans the restore, and performs it if confirmed. `no_leftovers` fails if the machine has guests or volumes.
+/// Plans the restore of a backup, and performs it if confirmed. `no_leftovers` fails if the machine has guests or
+/// volumes.
 pub(crate) fn restore(
     config: &Config,
     options: &RestoreOptions<'_>,
@@ -114,7 +115,8 @@ pub(crate) fn restore(
     })?;
     recovery.commands().into_iter().try_for_each(apply)?;
     if authority.is_some() {
-        // A node has two valid certificates. Issuing two revokes both of a replaced machine's.
+        // A node's two newest certificates are valid. Issue two new ones, so that all certificates of the machine that
+        // this one replaces are revoked.
         let certify = Command::Membership(MembershipCommand::CertifyNode { node, shown: None });
         [certify.clone(), certify].into_iter().try_for_each(apply)?;
     }
@@ -126,7 +128,7 @@ pub(crate) fn restore(
     Ok(recovery)
 }
 
-/// A verified backup.
+/// The contents of a backup file that has been read and verified.
 struct Loaded {
     replica: Replica,
     authority: Option<Authority>,
@@ -182,7 +184,7 @@ fn check_machine(config: &Config) -> Result<(), RestoreError> {
     if is_empty { Ok(()) } else { Err(RestoreError::InUse(data_dir.clone())) }
 }
 
-/// Applies a command as the next log entry, and fails if it is rejected.
+/// Applies a command to the restored cluster state as the next log entry, and fails if the command is rejected.
 pub(super) fn apply(replica: &Replica, command: Command, at: UnixMillis) -> Result<(), Cause> {
     let last = replica.read(|state| state.applied);
     let entry = encode_envelope(&Envelope { request: RequestId(KernelEntropy.id()), at, by: None, command })?;

@@ -1,4 +1,4 @@
-//! `BackupService`: creates a backup from the running server's replica.
+//! `BackupService`: creates a backup from the running server's copy of the cluster state.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use tonic::{Extensions, Request, Response, Status};
 use super::encryption::{EncryptionError, encrypt};
 use super::format::{Backup, Header, StoredAuthority};
 
-/// Bytes per message, far below gRPC's default limit of 4 MiB.
+/// Bytes of a backup per streamed message, far below gRPC's default limit of 4 MiB.
 const CHUNK_BYTES: usize = 1 << 20;
 
 type Chunks = tokio_stream::Iter<std::vec::IntoIter<Result<CreateBackupResponse, Status>>>;
@@ -48,7 +48,7 @@ impl BackupService for BackupApi {
     }
 }
 
-/// Membership in `api.group` is not enough, because a backup contains the CA key.
+/// Allows only root to create a backup. Membership in `api.group` is not enough, because a backup contains the CA key.
 pub(super) fn check_root(extensions: &Extensions) -> Result<(), Status> {
     if matches!(extensions.get(), Some(LocalUser(0))) {
         return Ok(());
@@ -57,7 +57,7 @@ pub(super) fn check_root(extensions: &Extensions) -> Result<(), Status> {
     Err(with_hint(status, "run the command with sudo"))
 }
 
-/// Encodes and encrypts the replica's current state.
+/// Encodes this server's current cluster state as a backup file, and encrypts it if recipients are given.
 pub(super) fn create(
     replica: &Replica,
     authority: Option<&Authority>,
@@ -65,7 +65,8 @@ pub(super) fn create(
     recipients: &[String],
 ) -> Result<(BackupSummary, Vec<u8>), Status> {
     let state = replica.checkpoint()();
-    // The live replica may have advanced, so inspect a copy. This also proves that the checkpoint can be restored.
+    // The live cluster state may have changed since the checkpoint was taken, so inspect a copy restored from the
+    // checkpoint. This also proves that the checkpoint can be restored.
     let copy = Replica::default();
     copy.restore(&state).map_err(|error| internal(&error))?;
     if copy.read(|state| state.registry.rotation.as_ref().is_some_and(|rotation| rotation.switching)) {
@@ -92,7 +93,7 @@ pub(super) fn create(
     Ok((summary, file))
 }
 
-/// The CA that the state names, or `None` before `cluster init`.
+/// The certificate authority (CA) that the cluster state refers to, or `None` before `cluster init`.
 fn stored_authority(
     state: &ClusterState,
     held: Option<&Authority>,

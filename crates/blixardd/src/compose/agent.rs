@@ -1,4 +1,4 @@
-//! Composes the host agent, which is the same on every node with the `host` role.
+//! Assembles the host agent, which starts and stops this node's VMs. It is the same on every node with the `host` role.
 
 use std::sync::Arc;
 
@@ -27,9 +27,9 @@ use crate::{facts, importer};
 /// The host agent's dependencies that differ between servers and other hosts.
 pub(super) struct AgentDeps {
     pub(super) node: NodeId,
-    /// Connections to the leader.
+    /// Connections to the cluster's leader, for sending heartbeats.
     pub(super) servers: Arc<dyn ServerAccess>,
-    /// Connections to the nodes that serve closures.
+    /// Connections to the other nodes, from which this host fetches Nix closures.
     pub(super) mesh: Mesh,
     pub(super) systemd: Arc<Systemd>,
     pub(super) nix: Arc<NixCli>,
@@ -80,7 +80,8 @@ fn layout(config: &Config, facts: &NodeFacts) -> std::io::Result<HostLayout> {
     })
 }
 
-/// This host's VM accounts. If they cannot be resolved, VMs whose specs name an account can still run.
+/// The per-VM Unix accounts of this host. If the host cannot resolve them, VMs whose specs name an existing account can
+/// still run.
 fn accounts(layout: &HostLayout) -> UserRecords {
     let accounts = UserRecords::new(layout.vms_dir());
     if let Err(error) = accounts.check() {
@@ -92,7 +93,8 @@ fn accounts(layout: &HostLayout) -> UserRecords {
     accounts
 }
 
-/// The path of `blixard-lease`, which wraps every VM's runner. By default it is next to this binary.
+/// The path of `blixard-lease`, the program that wraps each VM's start script to enforce the host's lease. By default
+/// the program is next to this binary.
 fn lease_program(config: &Config) -> std::io::Result<String> {
     if let Some(program) = &config.host.lease_command {
         return Ok(program.display().to_string());
@@ -101,7 +103,7 @@ fn lease_program(config: &Config) -> std::io::Result<String> {
     Ok(beside.display().to_string())
 }
 
-/// Creates the component that fetches closures from other nodes.
+/// Creates the component that fetches Nix closures from other nodes.
 fn fetcher(config: &Config, deps: &AgentDeps) -> std::io::Result<Arc<Fetcher>> {
     let importer = importer::command(std::env::current_exe()?, &config.nix.store_command);
     let limits = config.transfer.fetch();

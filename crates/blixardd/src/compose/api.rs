@@ -28,7 +28,7 @@ use crate::net::socket::{SocketAccess, admit_root};
 /// names.
 const UNAUTHENTICATED_MESSAGE_MAX: usize = 16 << 10;
 
-/// The services on the local socket.
+/// The gRPC services that the daemon serves on its local Unix socket.
 pub(super) struct SocketServices {
     pub(super) services: Services,
     pub(super) stores: StoreService,
@@ -38,7 +38,7 @@ pub(super) struct SocketServices {
     pub(super) state_dir: PathBuf,
 }
 
-/// Serves root and the members of `api.group` on the local socket.
+/// Serves the API to root and the members of `api.group` on the local Unix socket.
 pub(super) async fn local(
     served: SocketServices,
     listener: tokio::net::UnixListener,
@@ -72,7 +72,7 @@ pub(super) struct Apis {
     pub(super) state_dir: PathBuf,
 }
 
-/// Serves other nodes once this node has a certificate.
+/// Serves the gRPC API to other nodes, once this node has a TLS certificate.
 pub(super) async fn cluster(
     server: Server,
     Apis { services, stores, state_dir }: Apis,

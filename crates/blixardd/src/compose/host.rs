@@ -1,4 +1,4 @@
-//! A host without the `server` role. It holds no log, runs its assigned VMs, and forwards API calls to a server.
+//! A host without the `server` role. It holds no Raft log, runs its assigned VMs, and forwards API calls to a server.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -148,7 +148,7 @@ impl PeerServices {
     }
 }
 
-/// Serves other nodes once the list of the cluster's nodes is available.
+/// Serves the gRPC API to other nodes, once the list of the cluster's nodes is available.
 async fn peers(
     keyring: Arc<Keyring>,
     node_directory: NodeDirectoryCache,

@@ -22,7 +22,8 @@ pub(super) async fn none(config: &Config) -> Result<(), RunError> {
     Ok(no_roots(&config.nix.gc_roots, &config.storage.data_dir)?)
 }
 
-/// Fails if there are leftover guests or volumes. Closures are harmless once their cluster is known to be gone.
+/// Fails if guests or volumes of another cluster are left on this machine. Leftover Nix closures are harmless once
+/// their cluster is known to be gone.
 pub(crate) async fn no_vms(config: &Config) -> Result<(), RunError> {
     let data_dir = &config.storage.data_dir;
     no_guests(data_dir).await?;
@@ -36,14 +37,14 @@ async fn no_guests(data_dir: &Path) -> Result<(), RunError> {
     if guests.is_empty() {
         return Ok(());
     }
-    // systemd lists units in no particular order.
+    // Sort the names, because systemd lists units in no particular order.
     let mut guests: Vec<String> = guests.into_iter().map(|unit| unit.vm.to_string()).collect();
     guests.sort_unstable();
     Err(IdentityError::Guests { guests, data_dir: data_dir.to_owned() }.into())
 }
 
-/// Fails if GC roots exist. GC roots of VMs or builds that exist before the cluster does belong to another cluster,
-/// whose log is missing.
+/// Fails if Nix GC roots of VMs or builds exist before this node is in a cluster. They belong to another cluster, whose
+/// Raft log is missing.
 fn no_roots(roots: &Path, data_dir: &Path) -> Result<(), IdentityError> {
     let kept = ["vms", "builds"].map(|dir| roots.join(dir)).into_iter().find(|dir| has_files(dir));
     match kept {
@@ -52,7 +53,8 @@ fn no_roots(roots: &Path, data_dir: &Path) -> Result<(), IdentityError> {
     }
 }
 
-/// Fails if volumes exist, because they belong to another cluster. Only its log knows their instance numbers.
+/// Fails if volumes exist before this node is in a cluster. They belong to another cluster, and only that cluster's log
+/// records which VM placement each was created for.
 fn no_volumes(state_dir: &Path, data_dir: &Path) -> Result<(), IdentityError> {
     let register = state_dir.join("volumes");
     if !has_files(&register) {
@@ -61,8 +63,8 @@ fn no_volumes(state_dir: &Path, data_dir: &Path) -> Result<(), IdentityError> {
     Err(IdentityError::Volumes { register, images: state_dir.join("vms"), data_dir: data_dir.to_owned() })
 }
 
-/// Fails if TLS keys exist without a Raft log. A bootstrap node creates its keys after its log. With older keys, it
-/// would impersonate another cluster.
+/// Fails if TLS keys exist without a Raft log. A node that creates a cluster writes its log before its keys, so such
+/// keys are left over. With them, this node would impersonate another cluster.
 pub(super) fn no_keys(data_dir: &Path) -> Result<(), IdentityError> {
     let keys = KeyFiles::below(data_dir);
     if !keys.exist() {
@@ -80,8 +82,9 @@ fn has_files(dir: &Path) -> bool {
     })
 }
 
-/// Removes the epoch tombstones, because a new cluster numbers epochs from the start. Call this only once the node is
-/// certain to enter a new cluster: until then, the old log may come back.
+/// Removes the files that record which VM placement numbers (epochs) have ended, because a new cluster numbers
+/// placements from the start. Call this only once the node is certain to enter a new cluster: until then, the old Raft
+/// log may come back.
 pub(super) fn clear_epoch_tombstones() -> std::io::Result<()> {
     let marks = match fs::read_dir(EPOCHS_DIR) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),

@@ -80,7 +80,8 @@ pub(super) async fn open(
     options.place = Place::OwnThread;
     options.elections = config.fencing.elections();
     if config.cluster.listen.is_none() {
-        // There are no followers, and each heartbeat wakes this process, so use the longest allowed interval.
+        // A single-node cluster has no followers, and each Raft heartbeat wakes this process, so use the longest
+        // allowed interval.
         options.elections.heartbeat = options.elections.timeout_min * 9 / 10;
     }
     let opened = RaftNode::open(options, machine).await;
@@ -90,8 +91,8 @@ pub(super) async fn open(
         tracing::warn!(%error, "cannot write the log marker file; will retry at the next start");
     }
     if member.is_some() {
-        // This server is the only voter, as after a recovery. Apply the log first, so that removed nodes are rejected
-        // from the first handshake on.
+        // If this server is the only voter, as after a recovery, apply the whole Raft log before serving. Removed nodes
+        // are then rejected from the first TLS handshake on.
         if raft.is_only_voter().await? {
             lead(&raft).await?;
         }
@@ -103,7 +104,8 @@ pub(super) async fn open(
     Ok(raft)
 }
 
-/// Adds the advice that fits an error in opening the Raft log. Only damage may lead an operator to discard the data.
+/// Adds the advice that fits an error in opening the Raft log. Discarding the data is suggested only if the log is
+/// damaged.
 fn explain(cause: OpenError, node: NodeId, data_dir: &Path) -> RunError {
     if cause.is_newer() {
         RunError::Newer(cause)

@@ -31,8 +31,8 @@ pub(super) async fn membership(config: &Config, token: Option<String>) -> Result
     }
     if let Some(token) = PendingJoin::read(data_dir)? {
         match join_with(config, &token).await {
-            // The pending join can never succeed, for example because a VM was deployed just before the restart. A
-            // daemon that stays down could not fix that.
+            // The pending join can never succeed, for example because a VM was deployed just before the restart. Keep
+            // the daemon running, because the operator needs it to fix the cause.
             Err(error) if error.is_final() => {
                 tracing::error!(
                     error = chain(&error),
@@ -84,7 +84,7 @@ pub(super) fn applicant(config: &Config) -> Result<Applicant, IdentityError> {
     Ok(Applicant { name: new_name(config)?, roles, address })
 }
 
-/// The validated name for a node that enters a cluster.
+/// Returns the validated name under which this node joins or creates a cluster.
 fn new_name(config: &Config) -> Result<NodeName, IdentityError> {
     let name = node_name(config.node.name.clone())?;
     if name.is_number() { Err(IdentityError::Number(name)) } else { Ok(name) }
@@ -116,7 +116,8 @@ async fn leave_own_cluster(config: &Config) -> Result<(), RunError> {
     if in_use? {
         return Err(IdentityError::InUse(data_dir.clone()).into());
     }
-    // Also check for guests and volumes that the log does not list, because the next cluster would reuse such a volume.
+    // Also check for guests and volumes that the Raft log does not list, because the cluster that this node joins would
+    // reuse such a volume.
     leftovers::no_vms(config).await?;
     let aside = data_dir.join(format!("{ASIDE}{}", replica.read(cluster_name)));
     fs::create_dir_all(&aside)?;
@@ -139,7 +140,8 @@ fn cluster_name(state: &ClusterState) -> String {
     state.identity.map_or_else(|| "unnamed".to_owned(), |identity| identity.cluster.to_string())
 }
 
-/// Resolves node addresses from `cluster.peers`, then from the state, then from the join response.
+/// Resolves node addresses from `cluster.peers`, then from the cluster state, then from the server list received when
+/// this node joined.
 pub(super) fn addresses(config: &Config, member: Option<&NodeFile>, replica: &Arc<Replica>) -> Addresses {
     let first = member.map(|member| member.servers.clone()).unwrap_or_default();
     let (peers, replica) = (config.cluster.peers.clone(), Arc::clone(replica));

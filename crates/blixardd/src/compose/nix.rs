@@ -1,4 +1,4 @@
-//! Composes this node's Nix adapter.
+//! Creates the component through which this node runs Nix.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use blixard_systemd::{SandboxOptions, Systemd, SystemdSandbox};
 
 use crate::config::Config;
 
-/// Creates the adapter for the Nix CLI and store.
+/// Creates the component that runs Nix commands and accesses the Nix store.
 pub(super) fn nix(config: &Config, systemd: &Systemd) -> Arc<NixCli> {
     let sandbox: Arc<dyn Sandbox> = Arc::new(sandbox(config, systemd));
     let nix = NixCli::new(options(config), &sandbox);
@@ -31,13 +31,13 @@ fn options(config: &Config) -> NixCliOptions {
     }
 }
 
-/// The evaluation sandbox, which hides all directories of the daemon and the VMs.
+/// Creates the sandbox for flake evaluations, which hides all directories of the daemon and the VMs.
 fn sandbox(config: &Config, systemd: &Systemd) -> SystemdSandbox {
     let socket_dir = config.api.socket.parent().map(ToOwned::to_owned);
     let mut hidden =
         vec![config.storage.data_dir.clone(), config.host.state_dir.clone(), config.host.runtime_dir.clone()];
     hidden.push(config.host.credentials_dir.clone());
-    // If the socket is directly in /run, hide only the socket.
+    // If the daemon's API socket is directly in /run, hide only the socket instead of its whole directory.
     hidden.push(socket_dir.filter(|dir| dir != Path::new("/run")).unwrap_or(config.api.socket.clone()));
     SystemdSandbox::new(systemd, SandboxOptions { user: config.evaluation.user.clone(), hidden })
 }

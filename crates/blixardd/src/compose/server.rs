@@ -1,4 +1,4 @@
-//! A node with the `server` role, which holds the log and serves the API.
+//! A node with the `server` role, which holds the Raft log and serves the API.
 
 use std::sync::Arc;
 
@@ -92,7 +92,8 @@ async fn serve(
         Handles { signer: &signer, leases },
     )?;
     let (name, roles) = (node_name(config.node.name.clone())?, config.node.roles.clone());
-    // A single-node cluster is initialised before it serves. In a larger cluster, that could block on other servers.
+    // A single-node cluster is initialised before the API is served. A larger cluster is not, because that could block
+    // on other servers.
     if log::is_alone(raft, node) {
         bootstrap::found_cluster(&server, &name, &roles).await?;
         bootstrap::announce_key(&server).await?;
@@ -160,14 +161,14 @@ async fn serve(
     }
 }
 
-/// The identity of this node, and its channels to the others.
+/// The identity of this node, and its gRPC channels to the other nodes.
 #[derive(Clone, Copy)]
 struct ThisNode<'a> {
     node: NodeId,
     mesh: &'a Mesh,
 }
 
-/// The node's signing key and its lease manager.
+/// The key with which this node signs its builds, and the handle of the task that renews the hosts' leases.
 struct Handles<'a> {
     signer: &'a Arc<FileSigner>,
     leases: LeaseManagerHandle,

@@ -8,7 +8,8 @@ use tokio::sync::Notify;
 
 use super::{RunError, background};
 
-/// The parts of the daemon that must act before it stops. Each is known once it has started.
+/// The components that must act before the daemon stops: the server and the host agent. Each registers here once it has
+/// started.
 #[derive(Clone, Default)]
 pub(super) struct Shutdown(Arc<Parts>);
 
@@ -20,14 +21,16 @@ struct Parts {
 }
 
 impl Shutdown {
-    /// Runs the host agent, which extends its lease at shutdown.
+    /// Runs the host agent. At shutdown, the agent requests a longer lease, so that its VMs keep running while the
+    /// daemon is down.
     pub(super) async fn run_agent(self, host: Host) -> Result<(), RunError> {
         let (lease, requests) = RestartLease::new();
         self.0.agent.get_or_init(|| lease);
         Ok(blixard_host::run_with(host, requests).await?)
     }
 
-    /// Ends the pause of failover that this server's last shutdown began, and allows the next shutdown to begin one.
+    /// Resumes failover if this server paused it at its last shutdown, and registers the server so that the next
+    /// shutdown can pause it again.
     pub(super) async fn guard_quorum(self, server: Server) -> Result<(), RunError> {
         self.0.server.get_or_init(|| server.clone());
         background(async {
@@ -40,14 +43,16 @@ impl Shutdown {
         .await
     }
 
-    /// Returns when the daemon may exit after `stop_signal`. Its tasks must keep running until then.
+    /// Waits for `stop_signal`, prepares the shutdown, and returns when the daemon may exit. The daemon's tasks must
+    /// keep running until then.
     pub(super) async fn after(&self, stop_signal: impl Future<Output = ()>) {
         stop_signal.await;
         self.0.begun.notify_one();
         if let Some(server) = self.0.server.get() {
             pause_before_shutdown(server).await;
         }
-        // A lease has no deadline during a pause, and is then not extended.
+        // Extend the host's lease, so that its VMs outlive the daemon. This is skipped while failover is paused,
+        // because the lease then has no deadline.
         if let Some(agent) = self.0.agent.get() {
             agent.obtain().await;
         }

@@ -1,4 +1,4 @@
-//! `[cache]`: the binary cache for stock Nix.
+//! `[cache]`: settings of the binary cache from which ordinary Nix clients can download this node's store paths.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -17,12 +17,12 @@ pub(crate) struct Cluster {
     /// Overrides the node addresses in the cluster state, by node name. Needed when most servers change address at
     /// once.
     pub(crate) peers: BTreeMap<NodeName, NodeAddress>,
-    /// A file with the join token. Ignored once the node has joined.
+    /// A file with the token for joining a cluster. Ignored once the node has joined.
     pub(crate) join_file: Option<PathBuf>,
 }
 
 impl Cluster {
-    /// The advertised address. `None` if this node does not listen.
+    /// The address that other nodes connect to. `None` if this node does not listen for other nodes.
     pub(crate) fn address(&self) -> Option<&NodeAddress> {
         self.listen.as_ref().map(|listen| self.advertise.as_ref().unwrap_or(listen))
     }

@@ -42,7 +42,7 @@ pub(super) fn problem(config: &Config) -> Option<(&'static str, String)> {
         if let Some(own) = own.iter().find(|own| overlap(own, Path::new(path))) {
             return Some(format!("{path} overlaps Blixard's own directory {}", own.display()));
         }
-        // A VM that can write to a parent directory could replace this shared directory.
+        // Reject a shared directory below a writable one, because a VM could replace it with a symlink.
         let above = |(other, shared): &(&String, &SharedDirectory)| {
             shared.writable && *other != path && Path::new(path).starts_with(other)
         };

@@ -4,7 +4,7 @@ use blixard_types::text::one_line;
 
 /// Maximum length of a configuration line or key that an error quotes, in bytes.
 const QUOTE_MAX: usize = 160;
-/// Maximum length of the reason in a configuration error. It fits the list of all keys of a table.
+/// Maximum length of the reason in a configuration error. It is long enough to list all valid keys of a TOML table.
 const REASON_MAX: usize = 600;
 
 /// Describes a TOML syntax error.

@@ -1,4 +1,4 @@
-//! `[fencing]`: how long a partitioned host may run its VMs, and when they are started elsewhere.
+//! `[fencing]`: how long a host that is cut off from the cluster may run its VMs, and when they are started elsewhere.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use blixard_peer::Keepalive;
 use blixard_raft::ElectionTiming;
 use serde::Deserialize;
 
-/// The `[fencing]` table: a profile of lease timings and optional overrides. If the table is empty, the cluster keeps
-/// its current timings.
+/// The `[fencing]` table: a preset for the timings of the hosts' leases, and optional overrides. If the table is empty,
+/// the cluster keeps its current timings.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Fencing {
@@ -24,9 +24,10 @@ pub(crate) struct Fencing {
     /// The heartbeat timeout (W): how long after a host's last heartbeat its VMs are started elsewhere.
     #[serde(rename = "silence_ms")]
     pub(crate) heartbeat_timeout_ms: Option<u64>,
-    /// How often the leader checks the heartbeat timeouts.
+    /// How often the leader checks whether any host's heartbeats have timed out, in milliseconds.
     pub(crate) tick_ms: Option<u64>,
-    /// How long this host's VMs keep running after its daemon was stopped on purpose. 0 takes no extended lease.
+    /// How long this host's VMs keep running after its daemon was stopped on purpose. With 0, they run only until the
+    /// normal lease expires.
     pub(crate) restart_lease_ms: Option<u64>,
 }
 
@@ -47,7 +48,8 @@ impl Fencing {
         })
     }
 
-    /// The lease that this host requests when its daemon is stopped on purpose.
+    /// The duration in milliseconds of the longer lease that this host requests to keep its VMs running when its daemon
+    /// is stopped on purpose.
     pub(crate) fn restart_lease_ms(&self) -> u64 {
         self.restart_lease_ms.unwrap_or(RESTART_LEASE_MS)
     }
@@ -58,7 +60,7 @@ impl Fencing {
         self.timings().map(for_lease).unwrap_or_default()
     }
 
-    /// Raft election timing. The relaxed profile is for servers that are far apart.
+    /// The Raft election timeouts. The `relaxed` profile has longer ones, for servers that are far apart.
     pub(crate) fn elections(&self) -> ElectionTiming {
         match self.profile.unwrap_or_default() {
             Profile::Fast | Profile::Default => ElectionTiming::default(),

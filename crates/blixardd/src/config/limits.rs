@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use blixard_nix::{BuildLimits, EvaluationLimits, SourceLimits};
 use serde::Deserialize;
 
-/// The lowest allowed memory limit for an evaluation. Nix needs this much to start.
+/// The lowest allowed memory limit for a flake evaluation. Nix needs this much to start.
 const MEMORY_MIN_MIB: u64 = 128;
 
 /// Upper bound for settings in MiB. It keeps the conversion to bytes from overflowing.
@@ -15,11 +15,11 @@ const MIB_MAX: u64 = 1 << 40;
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Sources {
-    /// Maximum size of one uploaded source.
+    /// Maximum size in MiB of one flake source that a client uploads.
     pub(crate) upload_max_mib: u64,
     /// Time to fetch the inputs of one flake, in seconds.
     pub(crate) fetch_time_limit_s: u64,
-    /// Absolute path of extra Nix settings for fetching inputs.
+    /// Absolute path of a `nix.conf` file with extra settings for fetching flake inputs.
     pub(crate) nix_conf_file: Option<PathBuf>,
 }
 
@@ -31,11 +31,12 @@ pub(crate) struct Evaluation {
     pub(crate) memory_max_mib: u64,
     /// Maximum size of a flake evaluation's result and messages, in MiB.
     pub(crate) output_max_mib: u64,
-    /// The system user that evaluates and requests builds. By default each run gets a dynamic user.
+    /// The system user that evaluates flakes and requests builds. By default each run gets a temporary user from
+    /// systemd (`DynamicUser=`).
     pub(crate) user: Option<String>,
-    /// Whether an evaluation may build a derivation and read its output.
+    /// Whether a flake evaluation may build a derivation and read its output (import from derivation).
     pub(crate) allow_import_from_derivation: bool,
-    /// Whether an evaluation has a network, for builtin fetchers such as `builtins.fetchGit`.
+    /// Whether a flake evaluation has network access, for builtin fetchers such as `builtins.fetchGit`.
     pub(crate) allow_network: bool,
 }
 
@@ -45,13 +46,13 @@ pub(crate) struct Evaluation {
 pub(crate) struct Builder {
     /// Build timeout per derivation, in seconds. 0 disables it.
     pub(crate) timeout_s: u64,
-    /// Timeout for a derivation that produces no output. 0 disables it.
+    /// Seconds after which a build that prints no output is aborted. 0 disables this timeout.
     pub(crate) max_silent_s: u64,
     /// Maximum total size of one deployment's build logs.
     pub(crate) log_max_mib: u64,
     /// Maximum number of concurrent builds.
     pub(crate) max_jobs: Option<u64>,
-    /// Cores that one derivation may use.
+    /// Number of CPU cores that the build of one derivation may use.
     pub(crate) cores: Option<u64>,
 }
 

@@ -9,7 +9,8 @@ impl Log {
     pub(crate) fn effective_filter(&self) -> (String, Option<String>) {
         let directives = || self.filter.split(',').map(str::trim).filter(|one| !one.is_empty());
         let has_level = directives().any(|one| one.parse::<LevelFilter>().is_ok());
-        // A bare word in the log filter is parsed as a module. Without a level, all other modules would be turned off.
+        // A bare word in the log filter is parsed as a module name. If the filter has no default level, the logs of all
+        // other modules would be turned off.
         let Some(word) = directives().find(|one| !has_level && !one.contains(['=', '['])) else {
             return (self.filter.clone(), None);
         };

@@ -1,4 +1,5 @@
-//! Durations and sizes with units. The suffix of a key names the unit of its plain number.
+//! Parses durations and sizes with units in the configuration. For a plain number, the key's suffix (such as `_mib`)
+//! gives the unit.
 
 use blixard_types::spec::Unit;
 use toml::{Table, Value};
@@ -24,8 +25,8 @@ fn expected(unit: Unit) -> &'static str {
     }
 }
 
-/// Replaces strings with units by numbers, or returns the first invalid key and the reason. Nested tables such as
-/// `node.labels` are skipped, because the user chooses their keys.
+/// Converts configuration values with units, such as `"2GiB"`, to plain numbers, or returns the first invalid key and
+/// the reason. Nested tables such as `node.labels` are skipped, because the user chooses their keys.
 pub(super) fn resolve(config: &mut Table) -> Result<(), (String, String)> {
     for (name, table) in config.iter_mut() {
         for (key, value) in table.as_table_mut().into_iter().flatten() {

@@ -40,7 +40,7 @@ pub(crate) enum ClusterError {
     Tls(#[from] TlsSetupError),
     #[error(transparent)]
     Trust(#[from] TrustError),
-    #[error("the CA certificate is missing")]
+    #[error("the cluster's CA certificate is missing from this node's data directory")]
     NoRoot,
 }
 
@@ -66,7 +66,7 @@ pub(crate) async fn await_tls(
     Ok(made)
 }
 
-/// Installs each renewed certificate. Never returns.
+/// Passes each renewed certificate of this node to its TLS configuration. Never returns.
 pub(crate) async fn follow_renewals(keyring: &Keyring, tls: &MutualTls) {
     let mut credentials = keyring.credentials();
     while credentials.changed().await.is_ok() {

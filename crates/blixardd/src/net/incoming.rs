@@ -19,7 +19,7 @@ use tonic::transport::server::{Connected, UdsConnectInfo};
 
 use crate::net::write_passthrough::writes_through;
 
-/// Maximum number of concurrent connections. An active one costs some tens of kilobytes.
+/// Maximum number of concurrent connections on the local Unix socket. An active one costs some tens of kilobytes.
 const CONNECTIONS_MAX: usize = 1024;
 
 /// Length in bytes of the HTTP/2 connection preface (RFC 9113 §3.4).
@@ -27,10 +27,10 @@ const PREFACE_BYTES: usize = 24;
 
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Delay after `accept` fails, for example for lack of file descriptors.
+/// Delay before accepting connections again after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// File descriptors reserved for the log and for the pipes of Nix and journalctl.
+/// File descriptors reserved for the Raft log and for the pipes of Nix and journalctl.
 const OTHER_FILES: u64 = 3072;
 
 /// Raises the soft limit of open files to what the daemon may need, up to the hard limit.
@@ -55,8 +55,8 @@ pub(crate) fn incoming(listener: UnixListener) -> impl Stream<Item = io::Result<
     })
 }
 
-/// Whether the peer is this process. The leader's own host agent sends heartbeats over this socket, and would lose its
-/// VMs if it were turned away.
+/// Whether a connection to the local socket comes from this process. The leader's own host agent sends heartbeats over
+/// this socket, and would lose its VMs if the connection limit rejected it.
 fn is_own(stream: &UnixStream) -> bool {
     let caller = stream.peer_cred().ok().and_then(|caller| caller.pid());
     caller.is_some_and(|caller| caller == rustix::process::getpid().as_raw_nonzero().get())
@@ -85,7 +85,7 @@ async fn next(
     }
 }
 
-/// A connection that is closed if it does not send the preface in time.
+/// A connection to the local socket that is closed if the client does not send the HTTP/2 preface in time.
 pub(crate) struct Connection {
     stream: UnixStream,
     /// The number of HTTP/2 preface bytes still missing, and the timeout. `None` once the preface is complete.

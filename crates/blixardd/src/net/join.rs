@@ -38,7 +38,7 @@ pub(crate) enum JoinError {
     Files(#[from] FileError),
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
-    #[error("the server's response is invalid")]
+    #[error("the server's response to the join request is invalid")]
     Answer(#[from] ResponseError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
@@ -58,7 +58,7 @@ pub(crate) enum ResponseError {
 }
 
 impl JoinError {
-    /// Whether a retry cannot help until the operator intervenes.
+    /// Whether this join error is permanent: a retry cannot help until the operator intervenes.
     pub(crate) fn is_final(&self) -> bool {
         matches!(self, Self::Refused { .. })
     }
@@ -83,7 +83,8 @@ pub(crate) async fn join(
     save_membership(token, &files, &key, &response, data_dir)
 }
 
-/// Asks the token's cluster to admit this machine, and stores nothing. The cluster accepts a repetition with this key.
+/// Asks the cluster that issued the join token to admit this machine, and stores nothing locally. The request can be
+/// repeated later with the same token and key.
 pub(crate) async fn request_admission(
     token: &JoinToken,
     applicant: &Applicant,
@@ -113,7 +114,8 @@ enum Failure {
 }
 
 impl From<Status> for Failure {
-    /// Join errors that are not about this machine may not occur on another server, or later.
+    /// Classifies a failed join request. An error that is not caused by this machine is retryable, on another server or
+    /// later.
     fn from(status: Status) -> Self {
         match status.code() {
             Code::Unavailable

@@ -35,11 +35,12 @@ pub(crate) use node_directory::{NodeDirectoryCache, NodeDirectoryError};
 
 /// Timeout for asking a server who the leader is, which takes about a millisecond within a data centre.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_millis(800);
-/// How long to wait for further servers to name the leader after the first has, unless a majority agrees earlier.
+/// After one server has reported who the leader is, how long to wait for the other servers' responses. The wait ends
+/// early once a majority agrees.
 const NEXT_RESPONSE_TIMEOUT: Duration = Duration::from_millis(150);
 /// How often the cached list of the cluster's nodes is refreshed. A removed node is rejected here within this time.
 const DIRECTORY_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// Timeout for fetching the list of the cluster's nodes, and for announcing this node.
+/// Timeout for fetching the list of the cluster's nodes, and for reporting this node's name and address to a server.
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for a certificate renewal.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -48,7 +49,7 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NoServer {
     /// No server is known. This cannot happen to a node that has joined.
-    #[error("no server is known")]
+    #[error("this node does not know any of the cluster's servers")]
     Unknown,
     #[error("no server responds: {}", .0.iter().map(ServerFailure::to_string).collect::<Vec<_>>().join("; "))]
     Unresponsive(Vec<ServerFailure>),
@@ -74,7 +75,7 @@ pub(crate) struct ServerFailure {
     reason: String,
 }
 
-/// The servers' responses to the question who the leader is.
+/// The responses collected by asking all servers which one is the leader.
 #[derive(Debug, Default)]
 struct Survey {
     /// The servers that responded, in order of arrival.
@@ -105,7 +106,7 @@ pub(crate) struct Servers {
     node: NodeId,
     node_directory: NodeDirectoryCache,
     mesh: Mesh,
-    /// Notified when a server reports a CA rotation.
+    /// Notified when a server reports that the cluster's certificate authority is being replaced.
     rotating: Arc<Notify>,
 }
 
@@ -114,7 +115,7 @@ impl Servers {
         Self { node, node_directory, mesh, rotating: Arc::default() }
     }
 
-    /// Asks all servers for the leader, until a majority agrees or no more responses are expected.
+    /// Asks all servers which one is the leader, until a majority agrees or no more responses are expected.
     async fn survey(&self) -> Survey {
         let servers = self.node_directory.servers();
         let asked = servers
@@ -160,7 +161,8 @@ impl Servers {
         likely_leader(&survey.leader_hints).ok_or_else(|| survey.into_error())
     }
 
-    /// The leader, or else the first server that responded, which can give the caller a precise error.
+    /// Picks the server to send a call to: the leader, or else the first server that responded, which can give the
+    /// caller a precise error.
     async fn any(&self) -> Result<NodeId, NoServer> {
         let survey = self.survey().await;
         let answers = |leader: &NodeId| survey.answered.contains(leader);

@@ -102,7 +102,7 @@ impl SocketAccess {
     }
 }
 
-/// Admits only root, for the services between hosts and servers.
+/// Rejects all callers except root. It protects the internal services that host agents call on the local socket.
 pub(crate) fn admit_root(request: Request<()>) -> Result<Request<()>, Status> {
     match caller(&request)?.uid {
         0 => Ok(request),
@@ -110,7 +110,7 @@ pub(crate) fn admit_root(request: Request<()>) -> Result<Request<()>, Status> {
     }
 }
 
-/// Whether a process has a supplementary group.
+/// Whether the process `pid` has `group` among its supplementary groups.
 fn supplementary(pid: Option<i32>, group: u32) -> bool {
     let status = pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/status")).ok());
     status.is_some_and(|status| has_group(&status, group))

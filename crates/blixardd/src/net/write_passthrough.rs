@@ -1,4 +1,4 @@
-//! Support for stream wrappers that change only reading.
+//! Support for stream wrappers that customise reading and pass writes through unchanged.
 
 /// Implements `AsyncWrite` by delegating to the `stream` field.
 macro_rules! writes_through {

@@ -11,7 +11,8 @@ use tempfile::TempDir;
 use super::*;
 use crate::net::servers::NodeDirectoryCache;
 
-/// The digest of the test data's cluster state, as `blixard cluster status --digest` of the release printed it.
+/// The SHA-256 hash of the test data's cluster state, as `blixard cluster status --digest` printed it in the release
+/// that wrote the data.
 const DIGEST: &str = "ec9776df393c12fa4cd081743ecb93695eb45f8327c8d3d39a04e6d800b83ece";
 const CLUSTER: &str = "930c5dc2d8c7789e7aef5951870b9fea";
 const SERVER: NodeId = NodeId(2);
@@ -36,13 +37,13 @@ fn vm(name: &str) -> VmId {
     format!("default/{name}").parse().unwrap()
 }
 
-/// The error with all of its causes.
+/// Formats an error together with all of its causes.
 fn report(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
-/// Prepares the local volume of `db` for a start, with an image that has data in it.
+/// Prepares the local volume of the test VM `db` for a start, with a disk image that contains data.
 async fn prepare_volume(data_dir: &Path) -> Result<Vec<VolumeName>, VolumeError> {
     let state_dir = data_dir.join("vms/default/db");
     fs::create_dir_all(&state_dir).unwrap();
@@ -98,7 +99,7 @@ fn host_reads_its_identity_and_node_list() {
 async fn newer_log_is_reported_as_newer_and_left_unchanged() {
     let data_dir = copy_of("server");
     let path = data_dir.path().join(LOG);
-    // The version follows the seven bytes of the magic number.
+    // In the file, the format version follows the seven bytes of the magic number.
     File::options().write(true).open(&path).unwrap().write_all_at(&[200], 7).unwrap();
     let written = fs::read(&path).unwrap();
     for unreadable_checkpoint in [false, true] {

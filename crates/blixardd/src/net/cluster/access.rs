@@ -19,10 +19,11 @@ use tonic::transport::{Channel, Endpoint};
 use super::Mesh;
 use crate::net::local::LocalNode;
 
-/// How long to wait for a leader. An election takes a third of a second, and the caller times out after one second.
+/// How long the host agent's connection attempt waits for a Raft leader to be elected. An election takes a third of a
+/// second, and the caller times out after one second.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// Uses the local socket for this node, and TLS for other nodes.
+/// Connects to any node's services: over the local socket for this node, and over TLS for other nodes.
 #[derive(Clone)]
 pub(crate) struct ClusterAccess {
     pub(crate) local: LocalNode,
@@ -61,8 +62,8 @@ impl ConsoleAccess for ClusterAccess {
     }
 }
 
-/// Channels for fetching closures. They are dedicated, so that bulk data cannot delay heartbeats, and their windows are
-/// as large as the memory limit allows.
+/// gRPC channels for fetching Nix closures. They have their own connections, so that bulk data cannot delay heartbeats.
+/// Their HTTP/2 flow control windows are as large as the memory limit allows.
 pub(crate) struct ClosureAccess {
     node: NodeId,
     mesh: Mesh,

@@ -1,4 +1,4 @@
-//! Authorises peers against this node's replica of the state.
+//! Decides which other nodes may connect, using this node's copy of the cluster state.
 
 use std::sync::Arc;
 
@@ -26,8 +26,9 @@ impl PeerGate for StateGate {
     }
 }
 
-/// Admits only servers. For a node that is not in the local state yet, the certificate decides, because a new or
-/// lagging server may not know the servers that bring it up to date.
+/// Returns a request filter that admits only nodes with the `server` role. If the caller is not in the local cluster
+/// state yet, the role in its certificate is used, because a new or lagging server may not know the servers that bring
+/// it up to date.
 pub(crate) fn servers_only(
     replica: Arc<Replica>,
 ) -> impl Fn(Request<()>) -> Result<Request<()>, Status> + Clone + Send + Sync + 'static {

@@ -31,12 +31,13 @@ use log_limiter::LogLimiter;
 
 use crate::net::write_passthrough::writes_through;
 
-/// Maximum number of connections from cluster members. Each of some hundred hosts keeps up to three, and each node may
-/// open 512 for client streams. This is an eighth of the unit's open file limit.
+/// Maximum number of connections from cluster members. Each of several hundred hosts keeps up to three, and each node
+/// may open 512 to forward its clients' streams. The value is an eighth of the daemon's open file limit.
 const MEMBERS_MAX: usize = 8192;
-/// Limits for concurrent TLS handshakes. They are separate, so that unidentified peers cannot displace anything else.
+/// Limits for concurrent TLS handshakes. Handshakes are counted separately, so that peers that are not identified yet
+/// cannot displace established connections.
 const HANDSHAKES: Size = Size { all: 1024, each: 64 };
-/// Limits for unauthenticated connections. Joining is rare and takes a second.
+/// Limits for unauthenticated connections. They are used only to join the cluster, which is rare and takes a second.
 const UNAUTHENTICATED: Size = Size { all: 64, each: 16 };
 /// Timeout of a TLS handshake, which needs only two round trips.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,7 +45,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_mins(1);
 /// How often an open connection from another node is authorised again. A removed node is disconnected within this time.
 const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(1);
-/// Delay after `accept` fails.
+/// Delay before accepting connections again after `accept` fails.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 type TlsStream = tokio_rustls::server::TlsStream<TcpStream>;
@@ -55,7 +56,8 @@ pub(crate) struct Incoming {
     pub(crate) unauthenticated: ReceiverStream<io::Result<PeerConnection>>,
 }
 
-/// Returns the connection streams, and the accept loop that feeds them.
+/// Returns the streams of authenticated and unauthenticated connections, and the future that accepts connections and
+/// feeds both streams.
 pub(crate) fn incoming(
     listener: TcpListener,
     tls: MutualTls,
@@ -213,7 +215,7 @@ pub(crate) fn calling_node(mut request: Request<()>) -> Result<Request<()>, Stat
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CertifiedServer(pub(super) bool);
 
-/// Extracts the calling node, for crates that do not depend on `blixard-server`.
+/// Returns the ID of the node that sent a gRPC request, for crates that do not depend on `blixard-server`.
 pub(crate) fn caller(extensions: &Extensions) -> Option<NodeId> {
     extensions.get::<CallingNode>().map(|CallingNode(node)| *node)
 }
@@ -225,8 +227,8 @@ impl AsyncRead for PeerConnection {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.expired.as_mut().poll(context).is_ready() {
-            // Replace the finished future, which must not be polled again. The reader drops the connection on this
-            // error.
+            // Replace the finished future, which must not be polled again. The error returned below makes the reader
+            // drop the connection.
             self.expired = Box::pin(std::future::ready(()));
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }

@@ -25,8 +25,9 @@ use super::refusals::{REFUSED, RefusalDetector, Refusals};
 
 /// Timeout for connecting to another node, which takes about a millisecond within a data centre.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of connections for streams that are forwarded for clients, to all nodes together. This is a sixteenth
-/// of a listener's limit, because a host that cannot connect for heartbeats loses its lease.
+/// Maximum number of connections, to all nodes together, for streams that this node forwards for its clients. It is a
+/// sixteenth of the connections that a node accepts, so that hosts can always connect for heartbeats and keep their
+/// leases.
 const BULK_CONNECTIONS_MAX: usize = 512;
 
 /// Resolves a node's address.
@@ -41,7 +42,7 @@ struct Inner {
     addresses: Addresses,
     channels: Mutex<BTreeMap<NodeId, Channel>>,
     refusals: Arc<Refusals>,
-    /// Permits for the connections of [`Mesh::dial_bulk`].
+    /// Limits the number of connections that [`Mesh::dial_bulk`] opens for streams forwarded for clients.
     bulk_permits: Arc<Semaphore>,
 }
 
@@ -57,12 +58,14 @@ impl Mesh {
         Self(self.0, keepalive)
     }
 
-    /// Creates a channel with a dedicated connection. `hint` is used if the node's address is unknown.
+    /// Creates a gRPC channel to `node` with a dedicated connection. The address `hint` is used if the node's address
+    /// is unknown.
     pub(crate) fn dial(&self, node: NodeId, hint: Option<NodeAddress>) -> Channel {
         self.lazy_channel(node, hint, None, |endpoint| self.1.control(endpoint))
     }
 
-    /// Like `dial`, for a transfer: it survives a stall of the network, and has custom endpoint settings.
+    /// Creates a dedicated gRPC channel to a node for a large transfer. Unlike those of `dial`, it survives a network
+    /// stall and takes custom endpoint settings.
     pub(crate) fn dial_transfer(
         &self,
         node: NodeId,
@@ -72,8 +75,8 @@ impl Mesh {
         self.lazy_channel(node, hint, None, |endpoint| change(self.1.bulk(endpoint)))
     }
 
-    /// Creates a channel for client streams. It has a dedicated connection, because unread data fills a connection's
-    /// window and blocks its other streams.
+    /// Creates a gRPC channel for streams that are forwarded for clients. It has a dedicated connection, because unread
+    /// data fills a connection's HTTP/2 flow control window and blocks its other streams.
     pub(crate) fn dial_bulk(&self, node: NodeId) -> Channel {
         self.lazy_channel(node, None, Some(Arc::clone(&self.0.bulk_permits)), |endpoint| {
             self.1.bulk(endpoint)
@@ -107,7 +110,8 @@ impl Mesh {
         self.0.refusals.recently().then_some(REFUSED)
     }
 
-    /// The shared channel for this node's own calls, whose responses are always read promptly.
+    /// The gRPC channel to `node` that all of this node's own calls share. Sharing is safe because their responses are
+    /// always read promptly.
     pub(crate) fn channel_to(&self, node: NodeId) -> Channel {
         let mut channels = self.0.channels.lock().unwrap_or_else(PoisonError::into_inner);
         channels.entry(node).or_insert_with(|| self.dial(node, None)).clone()
@@ -158,7 +162,8 @@ impl fmt::Debug for Mesh {
 
 impl Dialer for Mesh {
     fn channel(&self, peer: &PeerAddress) -> Result<Channel, DialError> {
-        // The Raft membership may lack the bootstrap node's address. The address in the state takes precedence.
+        // The address from the Raft membership is only a fallback, because it may be missing for the node that created
+        // the cluster. The address in the cluster state takes precedence.
         Ok(self.dial(peer.node, peer.address.parse().ok()))
     }
 

@@ -19,8 +19,8 @@ use tokio::time::Instant;
 
 use crate::net::write_passthrough::writes_through;
 
-/// Delay before reconnecting to a node that rejected this one. The rejection may be temporary, for example after that
-/// node was restored from a backup.
+/// Delay before reconnecting to a node that rejected this node's certificate. The rejection may be temporary, for
+/// example after that node was restored from a backup.
 const REJECTION_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The nodes that rejected this node's certificate, and when.
@@ -42,7 +42,7 @@ impl Refusals {
         }
     }
 
-    /// Whether any node rejected this one recently.
+    /// Whether any other node recently rejected this node's certificate.
     pub(super) fn recently(&self) -> bool {
         self.by
             .lock()
@@ -51,7 +51,7 @@ impl Refusals {
             .any(|at| at.elapsed() < REJECTION_RETRY_DELAY)
     }
 
-    /// Fails if `node` rejected this one recently.
+    /// Fails if `node` recently rejected this node's certificate.
     pub(super) fn check(&self, node: NodeId) -> io::Result<()> {
         let by = self.by.lock().unwrap_or_else(PoisonError::into_inner);
         match by.get(&node) {
@@ -61,10 +61,12 @@ impl Refusals {
     }
 }
 
-/// Includes the name of the TLS alert, which callers match on.
+/// The error message for a peer's rejection of this node's certificate. It includes the name of the TLS alert, which
+/// callers match on.
 pub(super) const REFUSED: &str = "the peer rejected this node's certificate: CertificateRevoked";
 
-/// A connection that records when the peer rejects this node's certificate, and ends when the peer's CA is retired.
+/// A connection that records when the peer rejects this node's certificate, and ends when this node stops trusting the
+/// peer's certificate authority.
 pub(super) struct RefusalDetector<S> {
     pub(super) stream: S,
     pub(super) node: NodeId,
@@ -82,7 +84,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for RefusalDetector<S> {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.distrusted.as_mut().poll(context).is_ready() {
-            // Replace the finished future, which must not be polled again.
+            // Replace the completed future with one that is always ready, because a completed future must not be polled
+            // again.
             self.distrusted = Box::pin(std::future::ready(()));
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }

@@ -20,12 +20,12 @@ use tonic::server::NamedService;
 
 use super::{NoServer, Servers};
 
-/// How long a call of a deployment waits for a server to respond. A deployment makes several calls, and a stall of the
-/// network between two of them must not abort it. Other calls fail at once.
+/// How long a forwarded call that is part of a deployment waits for a server to respond. A deployment makes several
+/// calls, and a stall of the network between two of them must not abort it. Other calls fail at once.
 const DEPLOY_SERVER_TIMEOUT: Duration = Duration::from_secs(8);
 const SERVER_RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// A proxy for the gRPC service `S`.
+/// A proxy that forwards all calls of the gRPC service `S` to a server.
 pub(crate) struct Forwarded<S> {
     servers: Servers,
     service: PhantomData<fn() -> S>,
@@ -63,7 +63,8 @@ impl<S> Service<Request<Body>> for Forwarded<S> {
     }
 }
 
-/// Replaces any principal that the caller claims with the uid reported by the kernel.
+/// Sets the caller's identity on a forwarded request. Replaces any identity that the caller claims with the uid
+/// reported by the kernel.
 fn set_principal<B>(here: NodeId, request: &mut Request<B>) {
     request.headers_mut().remove(PRINCIPAL);
     if let Some(&LocalUser(uid)) = request.extensions().get::<LocalUser>()
@@ -84,7 +85,7 @@ async fn await_server(servers: &Servers) -> Result<NodeId, NoServer> {
     }
 }
 
-/// Forwards a call without retrying, because a call that was in flight may have been executed.
+/// Forwards a gRPC call to a server without retrying, because a call that was in flight may have been executed.
 async fn forward_call(servers: Servers, request: Request<Body>) -> Result<Response<Body>, Status> {
     let deploys = request.uri().path().split('/').nth(1) == Some(deploy_service_server::SERVICE_NAME);
     let server = if deploys { await_server(&servers).await? } else { servers.any().await? };

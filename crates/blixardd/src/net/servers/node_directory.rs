@@ -1,4 +1,4 @@
-//! A host's cache of the node directory, which it uses to find and authorise peers.
+//! A host's cache of the list of the cluster's nodes (the node directory), which it uses to find and authorise peers.
 //!
 //! ```text
 //! node.json (servers at join time) ─▶ directory from a server ─▶ directory.json ─▶ reloaded after a restart
@@ -90,7 +90,7 @@ impl NodeDirectoryCache {
         inspect(&self.0.known.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The digest of the cached list of nodes, or empty if there is no list yet.
+    /// The hash of the cached list of nodes, or empty if there is no list yet.
     pub(super) fn digest(&self) -> Vec<u8> {
         self.inspect(|known| known.digest.clone())
     }
@@ -105,7 +105,7 @@ impl NodeDirectoryCache {
         listed.filter(|servers| !servers.is_empty()).unwrap_or_else(|| self.0.first.clone())
     }
 
-    /// A node's address. An entry in `peers` overrides the cached node list.
+    /// A node's address. An entry in the `cluster.peers` setting overrides the cached node list.
     pub(crate) fn address(
         &self,
         node: NodeId,
@@ -154,8 +154,8 @@ impl PeerGate for NodeDirectoryCache {
         let raft_status =
             |known: &Known| known.directory.as_ref().map(|list| list.raft_status(peer.node, peer.serial));
         match self.inspect(raft_status) {
-            // The node does not listen until it has a list of the cluster's nodes, and outbound connections verify the
-            // node ID.
+            // Accepting a peer without a node list (`None`) is safe: this node does not listen until it has the list,
+            // and outbound connections verify the peer's node ID.
             None | Some(PeerStatus::Member | PeerStatus::Newer) => Ok(()),
             Some(PeerStatus::Removed) => Err(PeerRefusal::Removed(peer.node)),
             Some(PeerStatus::Replaced) => Err(PeerRefusal::Replaced(peer.node)),

@@ -27,11 +27,11 @@ pub(super) struct ConnectionLimit {
 #[derive(Debug, Default)]
 struct Taken {
     next: u64,
-    /// The counted connections in order of arrival. Dropping the sender evicts the connection.
+    /// The open connections in order of arrival. Dropping an entry's sender closes its connection.
     slots: BTreeMap<u64, (IpAddr, oneshot::Sender<()>)>,
 }
 
-/// A connection's share of the connection limit, released on drop.
+/// Counts one connection against the connection limit until it is dropped.
 #[derive(Debug)]
 pub(super) struct Slot {
     number: u64,
@@ -39,7 +39,7 @@ pub(super) struct Slot {
     evicted: oneshot::Receiver<()>,
 }
 
-/// Whether a new connection evicted another.
+/// Whether an older connection was closed to keep a new one within the connection limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Eviction {
     NotNeeded,
@@ -99,11 +99,12 @@ impl Drop for Slot {
 }
 
 fn lock(taken: &Mutex<Taken>) -> MutexGuard<'_, Taken> {
-    // No code panics in the middle of an update, so a poisoned lock is safe to use.
+    // A poisoned lock is safe to use, because no code panics in the middle of updating the list of connections.
     taken.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Treats an IPv6 /64 as one address, because one owner controls all of it.
+/// The address that a connection counts against in the per-address limit. An IPv6 /64 counts as one address, because
+/// one owner controls all of it.
 fn address_group(from: IpAddr) -> IpAddr {
     match from.to_canonical() {
         IpAddr::V4(address) => address.into(),

@@ -17,7 +17,7 @@ const KEPT: usize = 256;
 pub(super) struct LogLimiter(Mutex<BTreeMap<(String, String), Instant>>);
 
 impl LogLimiter {
-    /// Whether to log the message `what` about the peer `of` now.
+    /// Whether the message `what` about the peer `of` may be logged now without exceeding the rate limit.
     pub(super) fn is_due(&self, of: impl Display, what: impl Display) -> bool {
         let (key, now) = ((of.to_string(), what.to_string()), Instant::now());
         let mut emitted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
