@@ -51,8 +51,9 @@ pub(crate) struct Introduction {
     pub(crate) address: Option<NodeAddress>,
 }
 
-/// Proposes the settings that differ from the node's record. If another node has the wanted name, this node keeps its
-/// current name, the other settings are still proposed, and the conflict is returned.
+/// Updates this node's record in the cluster state with the configured settings that differ from it. If another node
+/// has the wanted name, this node keeps its current name, the other settings are still proposed, and the conflict is
+/// returned.
 pub(crate) async fn introduce(
     server: &Server,
     proposer: &Proposer,
@@ -77,7 +78,8 @@ pub(crate) async fn introduce(
     Ok(other.map(|other| Rejection::NameTaken { name: wanted.name.clone(), other }))
 }
 
-/// Publishes the public key with which this node signs its builds. Its deployments are rejected until then.
+/// Publishes the public key with which this node signs its builds. The cluster rejects deployments built on this node
+/// until the key is published.
 pub async fn announce_key(server: &Server) -> Result<(), ProposeFailure> {
     let Some(builder) = &server.builder else { return Ok(()) };
     let (node, key) = (server.node, builder.signer.key());
@@ -90,8 +92,8 @@ pub async fn announce_key(server: &Server) -> Result<(), ProposeFailure> {
     Ok(())
 }
 
-/// Announces the newest state machine version that this binary supports. The cluster upgrades once every server has
-/// announced it.
+/// Announces the newest version of the replicated state machine that this binary supports. The cluster switches to a
+/// version once every server has announced it.
 async fn announce_version(server: &Server) -> Result<(), ProposeFailure> {
     let (node, newest) = (server.node, SUPPORTED_VERSIONS.newest);
     if server.replica.read(|state| state.has_announced(node, newest)) {
@@ -151,7 +153,8 @@ async fn attempt(
     if server.replica.read(|state| !state.nodes.contains_key(&node)) {
         return Ok(None);
     }
-    // No node can join before there is a CA, and `cluster init` records the address.
+    // Record this node's address only once the cluster has a certificate authority. No node can join before that, and
+    // `cluster init` records the address itself.
     let authority = server.replica.read(|state| state.registry.authority.is_some());
     let address = server.address.clone().filter(|_| authority);
     let (name, roles) = (name.clone(), roles.clone());

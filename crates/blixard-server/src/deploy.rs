@@ -58,14 +58,14 @@ pub(crate) enum Effect {
     DryRun,
 }
 
-/// What to do with VMs that were removed from the flake.
+/// What a deployment does with deployed VMs that the flake no longer defines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unlisted {
     Keep,
     Remove,
 }
 
-/// Progress events for the caller. Closed when the caller disconnects.
+/// The channel that sends a deployment's progress events to the caller. It closes when the caller disconnects.
 pub(crate) type Events = mpsc::Sender<DeployEvent>;
 
 /// Runs a deployment to completion.
@@ -86,7 +86,8 @@ pub(crate) async fn run(
     let base_revision = server.replica.read(|state| state.applied.revision());
     let Prepared { defined, configurations, memory } = prepare(server, deployment, &order, events).await?;
     let deployed = accept(server.clone(), guard, order, base_revision, Built { defined, configurations });
-    // The proposal may be committed even if the caller disconnects, so it must run to completion.
+    // Run the proposal in a background task: the deployment may be committed even if the caller disconnects, so it must
+    // not be cancelled.
     let deployed = builds.run_detached(deployed).await;
     let (deployed, unlisted) =
         deployed.map_err(|_| Status::internal("the deployment task ended unexpectedly"))??;
@@ -105,7 +106,7 @@ struct Built {
     configurations: Option<Vec<String>>,
 }
 
-/// Proposes the built VMs. Their GC roots are kept until the outcome is known.
+/// Proposes the built VMs to the Raft log. The GC roots of their builds are kept until the proposal's outcome is known.
 async fn accept(
     server: Server,
     guard: BuildGuard,
@@ -156,7 +157,8 @@ fn kept_sizes(server: &Server, deployed: &[DeployedVm]) -> Vec<KeptSize> {
     })
 }
 
-/// Reports volumes that are larger than the flake specifies, for example after a revert. They keep their size.
+/// Tells the caller about volumes that are larger than the flake specifies, for example after a size increase was
+/// reverted. Such volumes are not shrunk.
 async fn report_kept_sizes(events: &Events, kept: Vec<KeptSize>) {
     for one in kept {
         let message = deploy_event::Message { text: one.to_string() };
@@ -164,7 +166,8 @@ async fn report_kept_sizes(events: &Events, kept: Vec<KeptSize>) {
     }
 }
 
-/// Sends an event. A disconnected caller is not an error: dropping the call cancels the work.
+/// Sends a deployment progress event to the caller. A disconnected caller is not an error: dropping the call cancels
+/// the work.
 async fn send(events: &Events, event: DeployEvent) {
     let _ = events.send(event).await;
 }
@@ -173,7 +176,8 @@ async fn emit(events: &Events, event: deploy_event::Event) {
     send(events, DeployEvent { event: Some(event) }).await;
 }
 
-/// Forwards Nix progress. A slow caller may miss log lines, but never results.
+/// Returns a callback that forwards Nix's progress to the deployment's caller. A slow caller may miss log lines, but
+/// never results.
 fn sink(events: &Events) -> ProgressSink {
     use deploy_event::{BuildLog, BuildStarted, Building, Event, Fetching, Message};
     let events = events.clone();

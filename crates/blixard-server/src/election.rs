@@ -18,7 +18,7 @@ pub async fn leader_other_than(log: &dyn Consensus, lost: Option<NodeId>) -> Nod
     std::future::pending().await
 }
 
-/// Waits until the current leader is replaced. During an election, waits until the winner is replaced.
+/// Waits until the current Raft leader is replaced. If an election is in progress, waits until its winner is replaced.
 pub fn succession(log: &dyn Consensus) -> impl Future<Output = ()> + Send + '_ {
     let now = log.raft_status().leader;
     async move {

@@ -1,4 +1,4 @@
-//! Gives every server access to the log by forwarding writes and linearizable reads to the leader.
+//! Gives every server access to the Raft log by forwarding writes and linearizable reads to the leader.
 //!
 //! Finds the leader, retries when it changes, and fails with one clear error after a timeout. Retrying is safe because
 //! each command carries a request ID and is applied at most once.
@@ -24,7 +24,8 @@ pub trait PeerChannels: Send + Sync + 'static {
     /// Returns an authenticated channel to `node`.
     fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>>;
 
-    /// Returns a separate channel for client streams, so that a slow client does not block other traffic.
+    /// Returns a separate channel to `node` for streams that are forwarded for clients, so that a slow client does not
+    /// block other traffic.
     fn bulk_channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
         self.channel(node)
     }
@@ -83,7 +84,7 @@ impl Forwarding {
         tokio::time::timeout(QUORUM_TIMEOUT, attempts).await.unwrap_or(Err(ProposeError::NoQuorum))
     }
 
-    /// Runs an attempt against `leader`, and cancels it when another leader is elected.
+    /// Runs one attempt to forward a request to `leader`, and cancels it when another leader is elected.
     async fn while_leading<T, E>(
         &self,
         leader: NodeId,
@@ -110,7 +111,7 @@ impl Forwarding {
         match PeerServiceClient::new(channel).propose(request).await.map(tonic::Response::into_inner) {
             Ok(response) => match response.result {
                 Some(Answer::Applied(applied)) => {
-                    // Wait for the local replica, so that callers can read their own writes.
+                    // Wait until this server has applied the command too, so that callers can read their own writes.
                     self.applied(applied.index).await;
                     let position = LogPosition { term: applied.term, index: applied.index };
                     Attempt::Done(Ok(Applied { outcome: applied.outcome.to_vec(), position }))
@@ -169,7 +170,7 @@ impl Forwarding {
         }
     }
 
-    /// Waits until this server has applied `index`. Returns `None` if the log stops first.
+    /// Waits until this server has applied the Raft log entry at `index`. Returns `None` if the Raft node stops first.
     async fn applied(&self, index: u64) -> Option<LogPosition> {
         let mut raft_statuses = self.log.raft_statuses();
         while let Some(raft_status) = raft_statuses.next().await {
@@ -181,7 +182,8 @@ impl Forwarding {
     }
 }
 
-/// Whether the leader may serve a read from its leader lease, without a quorum round.
+/// Whether the Raft leader may serve a read while its leader lease is valid, without first confirming its leadership
+/// with a quorum.
 #[derive(Debug, Clone, Copy)]
 enum Lease {
     Never,

@@ -43,7 +43,7 @@ pub struct Keyring {
     files: KeyFiles,
     authority: RwLock<Option<Arc<Authority>>>,
     credentials: watch::Sender<Option<Arc<Credentials>>>,
-    /// The TLS configuration whose trusted CAs follow the files.
+    /// This node's TLS configuration. Its trusted certificate authorities are updated when their files change.
     tls: Mutex<Option<MutualTls>>,
     /// Held while a key or certificate is obtained and stored, so that a slow renewal cannot undo a CA rotation.
     changing: tokio::sync::Mutex<()>,
@@ -66,7 +66,7 @@ impl Keyring {
         })
     }
 
-    /// The CA, if this server has its key.
+    /// The cluster's certificate authority, if this server has its private key.
     #[must_use]
     pub fn authority(&self) -> Option<Arc<Authority>> {
         self.authority.read().unwrap_or_else(PoisonError::into_inner).clone()
@@ -86,7 +86,7 @@ impl Keyring {
         Ok(authority)
     }
 
-    /// Reloads the credentials after [`KeyFiles`] has written them.
+    /// Reloads this node's TLS key and certificate after [`KeyFiles`] has written them.
     pub fn reload(&self) -> Result<(), FileError> {
         self.credentials.send_replace(self.files.credentials()?.map(Arc::new));
         Ok(())
@@ -107,8 +107,9 @@ impl Keyring {
         self.identity().map(|identity| identity.serial)
     }
 
-    /// Whether the certificate is in the last third of its lifetime, or not yet valid. In the second case a clock was
-    /// wrong when it was issued, and only peers that know its serial number accept it.
+    /// Whether this node's certificate needs renewal, because it is in the last third of its lifetime, or is not yet
+    /// valid. In the second case a clock was wrong when it was issued, and only peers that know its serial number
+    /// accept it.
     fn is_stale(&self, now: UnixMillis) -> bool {
         self.credentials.borrow().as_ref().is_some_and(|credentials| {
             let identity = credentials.identity();
@@ -164,7 +165,7 @@ async fn issue_own(server: &Server, request: SigningRequest) -> Result<Vec<u8>, 
     certify(server, server.node, server.keyring.shown(), &request).await
 }
 
-/// Obtains this node's next certificate (DER) from `certify` and stores it.
+/// Obtains this node's next TLS certificate, in DER encoding, from `certify` and stores it.
 async fn renew_by<F>(keyring: &Keyring, certify: impl FnOnce(SigningRequest) -> F) -> Result<(), Status>
 where
     F: Future<Output = Result<Vec<u8>, Status>>,
@@ -199,13 +200,13 @@ pub async fn run_certificate_renewal_with<F>(
     renewal_loop(keyring, clock, |_| false, certify).await;
 }
 
-/// Whether the local state has revoked this server's certificate. That happens when recovery restores a backup that
-/// predates the certificate. A state that is only lagging does not revoke it.
+/// Whether this server's certificate is revoked according to the local cluster state. That happens when recovery
+/// restores a backup that predates the certificate. A state that is only lagging does not revoke it.
 fn is_revoked(server: &Server, serial: CertificateSerial) -> bool {
     server.replica.read(|state| state.peer_status(server.node, serial)) == PeerStatus::Replaced
 }
 
-/// Renews the certificate before it expires, and immediately if it is revoked.
+/// Renews this node's certificate before it expires, and immediately if it is revoked.
 async fn renewal_loop<F>(
     keyring: &Keyring,
     clock: &dyn Clock,
@@ -275,7 +276,8 @@ async fn fetch_from(server: &Server, other: NodeId) -> Result<(), Status> {
     Ok(())
 }
 
-/// Requests the key of the CA that issued the certificate with which `channel` is authenticated.
+/// Requests a certificate authority's private key from another server. The server returns the key of the authority that
+/// issued this node's certificate on `channel`.
 async fn request_key(channel: Channel, root: Root) -> Result<Authority, Status> {
     let mut client = PeerServiceClient::new(channel);
     let asked = client.authority(AuthorityRequest {});

@@ -22,8 +22,8 @@ use futures_util::{FutureExt, StreamExt};
 
 use crate::Server;
 
-/// Placements planned and proposed in one batch. Large enough to fill a group commit, and small enough to keep planning
-/// short, because it blocks log entries and lease renewals.
+/// Number of VM placements that are planned and proposed in one batch. Large enough to share one disk sync of the Raft
+/// log, and small enough to keep planning short, because it blocks log entries and lease renewals.
 const PLACEMENTS_PER_ROUND: usize = 64;
 
 /// Runs the tasks of the cluster's leader, until the Raft node stops.
@@ -53,7 +53,7 @@ pub async fn run(server: Server) {
     }
 }
 
-/// Proposes the scheduler's plan. Returns the delay after which the plan may change.
+/// Proposes the VM placements that the scheduler has planned. Returns the delay after which the plan may change.
 async fn place(server: &Server, planner: &mut Planner) -> Option<Duration> {
     let now = server.clock.wall();
     let plan = server.replica.read(|state| planner.next_placements(state, now, PLACEMENTS_PER_ROUND));
@@ -76,7 +76,7 @@ async fn place(server: &Server, planner: &mut Planner) -> Option<Duration> {
     rebalance(server).await;
     preempt(server).await;
     let again_at = plan.again_at.into_iter().chain(drained).min();
-    // Add a millisecond, so that the planner sees the time that it asked for as past.
+    // Wait one extra millisecond, so that the time at which the scheduler asked to run again has certainly passed.
     again_at.map(|at| Duration::from_millis(at.since(now) + 1))
 }
 
@@ -96,7 +96,7 @@ async fn drain(server: &Server) -> Option<UnixMillis> {
     plan.again_at
 }
 
-/// Proposes the next moves of a rebalance, or its end.
+/// Proposes the next VM moves of a running rebalance, or ends the rebalance if none remain.
 async fn rebalance(server: &Server) {
     match server.replica.read(execute::next) {
         RebalanceStep::Wait => {}

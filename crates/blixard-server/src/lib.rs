@@ -58,7 +58,7 @@ pub struct Server {
     pub peers: Arc<dyn PeerChannels>,
     pub leases: LeaseManagerHandle,
     pub keyring: Arc<Keyring>,
-    /// The advertised address. `None` if this node does not listen for peers.
+    /// The address that other nodes connect to. `None` if this node does not listen for other nodes.
     pub address: Option<NodeAddress>,
     /// The disk that holds the Raft log.
     pub disk: Arc<dyn Disk>,
@@ -81,7 +81,7 @@ pub struct Builder {
     pub spool: Arc<dyn UploadSpool>,
     pub evaluator: Arc<dyn FlakeEvaluator>,
     pub store: Arc<dyn NixStore>,
-    /// Signs build results.
+    /// Signs the results of this node's builds with the node's key.
     pub signer: Arc<dyn Signer>,
 }
 
@@ -93,7 +93,8 @@ impl Server {
         Proposer::new(Arc::clone(&self.consensus), clock, entropy)
     }
 
-    /// Returns a proposer that fails if this server is not the leader.
+    /// Returns a handle that proposes commands to the local Raft log. It fails instead of forwarding if this server is
+    /// not the leader.
     pub(crate) fn proposer_here(&self) -> Proposer {
         let (clock, entropy) = (Arc::clone(&self.clock), Arc::clone(&self.entropy));
         Proposer::new(Arc::clone(&self.log), clock, entropy)

@@ -1,4 +1,4 @@
-//! Identifies the principal of each mutating call.
+//! Identifies the principal (the requesting user or node) of each call that changes the cluster state.
 //!
 //! ```text
 //! local socket ─ kernel ──────▶ local uid
@@ -21,15 +21,15 @@ use crate::{CallingNode, Server, status};
 pub struct LocalUser(pub u32);
 
 impl Server {
-    /// Splits a request into its message and its principal. A node may act for its own users. A server may also act for
-    /// the callers whose requests it forwards.
+    /// Splits a request into its message and its principal (the user or node that sent it). A node may act for its own
+    /// users. A server may also act for the callers whose requests it forwards.
     pub(crate) fn asked<T>(&self, request: Request<T>) -> Result<(T, Option<Principal>), Status> {
         let is_server = |node| self.is_server(node);
         let by = who(self.node, request.extensions(), request.metadata(), is_server)?;
         Ok((request.into_inner(), by))
     }
 
-    /// Proposes a command for a caller, under the call's request ID.
+    /// Proposes a command to the Raft log on behalf of an API caller, using the request ID of the call.
     pub(crate) async fn ask_for(
         &self,
         request: RequestId,
@@ -40,7 +40,7 @@ impl Server {
         proposed.map_err(|failure| status::propose(&failure))
     }
 
-    /// Whether a node has the `server` role in the local state.
+    /// Whether a node has the `server` role in this server's copy of the cluster state.
     pub(crate) fn is_server(&self, node: NodeId) -> bool {
         let is_server = |state: &ClusterState| {
             state.nodes.get(&node).is_some_and(|node| node.roles.contains(&Role::Server))

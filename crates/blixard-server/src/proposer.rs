@@ -1,4 +1,4 @@
-//! Proposes commands: timestamps and encodes them, and decodes their outcome.
+//! Proposes commands to the Raft log: timestamps and encodes them, and decodes their outcome.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +70,7 @@ impl Proposer {
         Self { by, ..self }
     }
 
-    /// A new request ID for an internal command.
+    /// Generates a request ID, which makes retries idempotent, for a command that the server issues itself.
     #[must_use]
     pub fn fresh_request(&self) -> RequestId {
         RequestId(self.entropy.id())
@@ -83,7 +83,7 @@ impl Proposer {
         Ok(decode_outcome(&applied.outcome)??)
     }
 
-    /// Like `propose`, but retries while the request deduplication table is full.
+    /// Like `propose`, but retries while the cluster's table of recent request IDs is full.
     pub(crate) async fn propose_with_retry(
         &self,
         request: RequestId,

@@ -83,7 +83,7 @@ impl Default for Replica {
 }
 
 impl Replica {
-    /// Creates a replica that computes a state digest every `entries` entries.
+    /// Creates an empty copy of the cluster state that hashes itself every `entries` log entries, to detect divergence.
     #[must_use]
     pub fn with_digest_interval(entries: u64) -> Self {
         Self::supporting(SUPPORTED_VERSIONS, entries)
@@ -94,19 +94,19 @@ impl Replica {
         Self { state: RwLock::default(), changes: ChangeNotifier::default(), digests, assigned, known }
     }
 
-    /// Computes the digest of the current state.
+    /// Computes the SHA-256 hash of the current cluster state, and returns it with the state's revision.
     pub fn digest_now(&self) -> (Revision, Sha256Hash) {
         let state = self.read(ClusterState::clone);
         (state.applied.revision(), digest::of(&state))
     }
 
-    /// Subscribes to the newest periodic digest of the cluster state, which should be equal on all servers.
+    /// Subscribes to the newest periodic hash of the cluster state, which should be equal on all servers.
     #[must_use]
     pub fn digests(&self) -> watch::Receiver<Option<StateDigest>> {
         self.digests.newest()
     }
 
-    /// Reads the state. Keep the closure short, because it blocks `apply`.
+    /// Calls `look` with the cluster state. Keep `look` short, because no log entry can be applied while it runs.
     pub fn read<T>(&self, look: impl FnOnce(&ClusterState) -> T) -> T {
         // A poisoned lock means that `apply` panicked, and the node is stopping. Remaining readers may see a partly
         // applied entry, but no new requests are served.
@@ -118,12 +118,12 @@ impl Replica {
         self.assigned.of(state, host)
     }
 
-    /// Subscribes to changes that may affect a host's assignments.
+    /// Subscribes to changes that may affect which VMs a host must run or stop.
     pub(crate) fn assignment_changes(&self, host: NodeId) -> watch::Receiver<Revision> {
         self.assigned.listen(host)
     }
 
-    /// Subscribes to state changes.
+    /// Subscribes to changes of the cluster state.
     #[must_use]
     pub fn changes(&self) -> Changes {
         self.changes.listen()
@@ -161,7 +161,8 @@ impl ReplicatedMachine for Replica {
         let state = self.read(ClusterState::clone);
         Box::new(move || {
             let file = CheckpointFile { version: CHECKPOINT_VERSION, state };
-            // The state is always representable in JSON. An empty checkpoint would be rejected on restore.
+            // Serialising cannot fail, because the cluster state is always representable in JSON. If it did, the empty
+            // checkpoint would be rejected on restore.
             serde_json::to_vec(&file).unwrap_or_default()
         })
     }

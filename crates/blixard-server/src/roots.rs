@@ -23,7 +23,7 @@ const QUORUM_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The time within which all retries of a proposal reach the leader.
 const RETRY_WINDOW: Duration = Duration::from_secs(38);
 
-/// Work that has GC roots but is not in the state yet: deployments being built, and uploaded sources.
+/// Work that has Nix GC roots but is not in the cluster state yet: deployments being built, and uploaded sources.
 #[derive(Debug, Clone, Default)]
 pub struct BuildsInFlight(Arc<InFlight>);
 
@@ -98,8 +98,9 @@ impl BuildsInFlight {
 }
 
 impl BuildGuard {
-    /// Keeps the GC roots of a deployment with an unknown outcome until it is either in the state or can no longer be
-    /// committed. Proposals that were in flight when the quorum returned arrive within `RETRY_WINDOW`.
+    /// Keeps the GC roots of a deployment whose proposal has an unknown outcome, until the deployment is in the cluster
+    /// state or can no longer be committed. Once there is a quorum again, any pending retry reaches the leader within
+    /// `RETRY_WINDOW`.
     pub(crate) fn linger(self, log: SharedConsensus) {
         let builds = self.builds.clone();
         drop(builds.run_detached(async move {
@@ -135,7 +136,8 @@ impl Drop for UploadGuard {
 /// Removes unneeded GC roots after each state change and after each deployment, including rejected ones.
 pub async fn run(server: Server, builds: BuildsInFlight) {
     let Some(builder) = &server.builder else { return };
-    // A lagging replica would remove GC roots that are still needed.
+    // Catch up with the Raft log first. With an outdated cluster state, GC roots that are still needed would be
+    // removed.
     catch_up(server.consensus.as_ref()).await;
     let mut changes = server.replica.changes();
     let mut seen = None;
@@ -146,7 +148,8 @@ pub async fn run(server: Server, builds: BuildsInFlight) {
         }
         tokio::select! {
             biased;
-            // The build results of a rejected deployment are unneeded, although the state has not changed.
+            // Check the GC roots again when a deployment ends: a rejected one leaves unneeded build results without
+            // changing the cluster state.
             () = builds.0.ended.notified() => seen = None,
             changed = changes.changed() => if changed.is_err() {
                 return;
@@ -155,7 +158,7 @@ pub async fn run(server: Server, builds: BuildsInFlight) {
     }
 }
 
-/// A deployment, and the VM that it built a runner for.
+/// Identifies one build: a deployment, and the VM that was built for it.
 type Build = (DeploymentId, VmId);
 
 fn needed_builds(replica: &Replica) -> BTreeSet<Build> {
@@ -175,8 +178,8 @@ async fn sweep(store: &dyn NixStore, replica: &Replica, builds: &BuildsInFlight)
             return None;
         }
     };
-    // The order matters. Every listed root belongs to work that had begun by then, and work that has ended before
-    // `in_flight` is read is already in the state.
+    // The order matters: list the GC roots, then read the work in progress, then the cluster state. The deployment or
+    // upload behind each listed root is then either still in progress or has already finished.
     let in_flight = builds.work().clone();
     let needed = needed_builds(replica);
     for (name, _) in roots {

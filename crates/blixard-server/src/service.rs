@@ -47,7 +47,8 @@ pub use store::{HostStoreApi, host_store_service};
 /// The stream of responses of a streaming gRPC method.
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// The services of one server. `host` and `join` are not [`Bounded`]: their errors contain only validated names.
+/// The gRPC services of one server. `host` and `join` need no [`Bounded`] wrapper to shorten their errors, which
+/// contain only validated names.
 #[derive(Clone)]
 pub struct Services {
     pub cluster: Bounded<ClusterServiceServer<cluster::ClusterApi>>,
@@ -102,8 +103,8 @@ const WAIT_MAX: Duration = Duration::from_hours(30 * 24);
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Server {
-    /// Waits until `arrived` holds or the timeout expires. The state is up to date afterwards, and the caller checks
-    /// which of the two happened.
+    /// Waits until the predicate `arrived` is true of the cluster state, or the timeout expires. The local state is up
+    /// to date afterwards, and the caller checks which of the two happened.
     ///
     /// # Errors
     /// Fails if this server loses its quorum or stops.
@@ -143,7 +144,8 @@ impl Server {
         }
     }
 
-    /// Makes the next read of the local state linearizable.
+    /// Waits until this server has applied all committed log entries, so that the next read of the local cluster state
+    /// is up to date.
     pub(crate) async fn linearize(&self) -> Result<(), Status> {
         self.consensus.linearize().await.map(|_| ()).map_err(|error| status::linearize(&error))
     }
@@ -173,7 +175,7 @@ where
     });
     let sent = ReceiverStream::new(receiver).map(Ok);
     let driven = work.into_stream().filter_map(|()| std::future::ready(None));
-    // Deliver every message before the error, including those sent in the same poll.
+    // Deliver all response messages before the final error, including those that were sent just before the work failed.
     let sent = stream::select(sent, driven);
     Box::pin(sent.chain(failure.into_stream().filter_map(|failure| std::future::ready(failure.ok()))))
 }

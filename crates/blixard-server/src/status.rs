@@ -194,7 +194,8 @@ fn log(error: &ProposeError) -> Status {
 const QUORUM_HINT: &str = "this server is partitioned or too many servers are down; run `blixard cluster status`, or pass \
      `--stale` to read this server's last known state";
 
-/// Whether the remote service returned this status. A status with a source is a local transport error.
+/// Whether the remote service returned this gRPC status. A status with a source error comes from a local transport
+/// error.
 pub(crate) fn is_remote(status: &Status) -> bool {
     status.source().is_none()
 }

@@ -33,7 +33,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// store.
 const FIRST_CHUNK_TIMEOUT: Duration = Duration::from_mins(15);
 
-/// Responses buffered for the caller. There is one for the offer and one per source, and they are read in turn.
+/// Number of responses buffered for an uploading client. There is one for its list of sources and one per source, and
+/// the client reads each before it continues.
 pub(crate) const ANSWERS_QUEUED: usize = 8;
 
 /// Receives the flake sources that the builder lacks, and keeps all offered sources until the caller ends the call.
@@ -51,7 +52,7 @@ pub(crate) async fn run(
     };
     let offered = sources(&offer)?;
     let upload = UploadId(server.entropy.id());
-    // Dropping the guard releases the GC roots.
+    // The guard keeps the GC roots of the uploaded sources until it is dropped.
     let _guard = in_flight.begin_upload(upload);
     let wanted = wanted(builder, upload, offered, answers).await?;
     parts.next_timeout = FIRST_CHUNK_TIMEOUT;
@@ -75,8 +76,8 @@ fn sources(offer: &Offer) -> Result<Vec<ContentSource>, Status> {
     Ok(sources?.into_iter().collect())
 }
 
-/// Adds GC roots for all offered sources, and requests the missing ones. The roots come first, so that neither existing
-/// nor uploaded paths can be collected.
+/// Adds GC roots for all flake sources that the client offers, and asks it to upload the missing ones. The roots come
+/// first, so that neither existing nor uploaded paths can be collected.
 async fn wanted(
     builder: &Builder,
     upload: UploadId,

@@ -1,4 +1,5 @@
-//! Turns runners in the Nix store into VM definitions: adds GC roots and pins each closure by content.
+//! Turns built runners (the Nix packages that start VMs) into VM definitions: adds GC roots, and records a content hash
+//! of each closure.
 //!
 //! A closure is listed once. Its reference is reused while the builder still has the GC root that was added before the
 //! listing: a rooted path cannot be collected, so it cannot have been rebuilt with different contents. If that root is
@@ -25,7 +26,7 @@ pub(super) struct Defined {
     roots: Roots,
 }
 
-/// The GC roots of a deployment's runners on this node.
+/// The Nix GC roots on this node for a deployment's runners, the packages that start its VMs.
 #[derive(Default)]
 pub(super) struct Roots {
     /// Runner packages that got no GC root from this deployment, because their VMs are unchanged.
@@ -34,7 +35,7 @@ pub(super) struct Roots {
     rooted: Vec<(VmId, StorePath)>,
 }
 
-/// The generation that a VM should run, according to the replicated state.
+/// The generation (deployed version) that a VM should run, according to the replicated state.
 struct Known {
     deployment: DeploymentId,
     closure: ClosureRef,
@@ -104,8 +105,8 @@ impl Roots {
         let lost = self.rooted.into_iter().filter(|(vm, _)| !made(vm));
         let roots: Vec<_> = server.replica.read(|state| {
             let of = |vm: &VmId| Some(state.vms.get(vm)?.target_generation()?.deployment);
-            // The late GC roots include VMs that another builder deployed in between, and that now belong to this
-            // deployment.
+            // Add GC roots for the VMs that looked unchanged but got a new generation from this deployment, because
+            // another deployment changed them in the meantime.
             let late = self.unrooted.into_iter().filter(|(vm, _)| made(vm) || of(vm) == Some(deployment));
             let late = late.map(|(vm, out)| (build_root(deployment, &vm), out));
             late.chain(lost.filter_map(|(vm, out)| Some((build_root(of(&vm)?, &vm), out)))).collect()

@@ -38,7 +38,7 @@ pub(super) async fn lookup(
     builder: &Builder,
     key: EvaluationKey,
 ) -> Result<Option<Recalled>, NixCommandError> {
-    // Cached specs are validated again, because the validation rules may have changed.
+    // Validate the VM specs from the evaluation cache again, because the validation rules may have changed.
     let found = server.replica.read(|state| remembered(state, key));
     let Some(Evaluated { vms, configurations }) = found else { return Ok(None) };
     let Ok(vms) = admit(vms) else { return Ok(None) };
@@ -54,7 +54,8 @@ fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {
     let vm = |vm: &CachedVm| {
         let spec: Value = serde_json::to_value(state.specs.get(&vm.spec)?).ok()?;
         let CachedVm { attribute, drv, out, system, .. } = vm.clone();
-        // `output` appears only in validation errors, and an entry with errors is a cache miss.
+        // The cache does not store `output`, so use a fixed value. It appears only in validation errors, and a cache
+        // entry with errors is treated as a miss.
         Some(EvaluatedVm { output: FlakeOutput::Microvms, attribute, drv, out, system, spec })
     };
     let evaluation = state.evaluations.get(key)?;
@@ -63,7 +64,7 @@ fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {
     (!vms.is_empty()).then_some(Evaluated { vms, configurations })
 }
 
-/// Builds a cache entry from an evaluation result and the digests of its validated specs.
+/// Builds an evaluation cache entry from an evaluation result and the hashes of its validated VM specs.
 pub(super) fn memory(
     key: EvaluationKey,
     attributes: Vec<String>,
@@ -78,7 +79,8 @@ pub(super) fn memory(
     Some(CacheEvaluation { key, vms, configurations })
 }
 
-/// Stores a cache entry. A failure is only logged, because the next deployment can evaluate again.
+/// Stores a flake's result in the evaluation cache. A failure is only logged, because the next deployment can evaluate
+/// again.
 pub(super) async fn remember(server: &Server, evaluation: CacheEvaluation) {
     use blixard_core::ports::consensus::ProposeError::TooLarge;
     let vms = evaluation.vms.len();

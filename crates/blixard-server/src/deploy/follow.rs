@@ -20,8 +20,8 @@ use crate::Server;
 /// How long a VM may wait to be placed on a host before the deployment is reported as failed. Only the caller stops
 /// waiting: the VM stays in the state and is placed when there is capacity.
 const PLACEMENT_TIMEOUT_MS: u64 = 10_000;
-/// Replaces `PLACEMENT_TIMEOUT_MS` while other VMs are stopping and freeing capacity. A VM has 30 s to shut down by
-/// default. This also bounds the wait if the stopping VM's host is dead.
+/// How long a VM may wait for a host, instead of `PLACEMENT_TIMEOUT_MS`, while other VMs are stopping and freeing
+/// capacity. A VM has 30 s to shut down by default. This also bounds the wait if the stopping VM's host is dead.
 const CAPACITY_TIMEOUT_MS: u64 = 120_000;
 
 /// How often a deployment's timeouts are checked while the cluster state does not change.
@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 struct Waiting {
     /// The VMs that wait to be placed on a host, and since when.
     unplaced: BTreeMap<VmId, BootMillis>,
-    /// VMs waiting for their host's next report.
+    /// The rollout stage of each VM that waits for its host's next status report, and when the stage was reached.
     still: StageSince,
 }
 
@@ -80,8 +80,8 @@ async fn until_final(
     }
 }
 
-/// Describes each rollback that is not in `announced` yet, and adds it. The VM's later stages are those of its earlier
-/// generation.
+/// Returns a message for each VM that is being rolled back and is not in `announced` yet, and adds the VM to that set.
+/// Later progress reports for such a VM describe the generation that it rolls back to.
 fn new_rollbacks(server: &Server, vms: &[DeployedVm], announced: &mut BTreeSet<VmId>) -> Vec<String> {
     server.replica.read(|state| {
         let describe = |deployed: &DeployedVm| {
@@ -95,7 +95,7 @@ fn new_rollbacks(server: &Server, vms: &[DeployedVm], announced: &mut BTreeSet<V
     })
 }
 
-/// The current time on the wall clock and on the boot clock.
+/// The current time on the wall clock and on the monotonic clock that counts from boot.
 #[derive(Clone, Copy)]
 struct Now {
     wall: UnixMillis,
@@ -110,7 +110,8 @@ fn current(
     since: &mut Waiting,
 ) -> Vec<(VmId, Stage, DeployEvent)> {
     server.replica.read(|state| {
-        // Planning the whole cluster blocks log entries and lease renewals, so plan only if a VM is unplaced.
+        // Running the scheduler over the whole cluster blocks log entries and lease renewals, so run it only if a VM
+        // has no host.
         let is_unplaced = |vm: &Vm| vm.wanted() && vm.run.host().is_none();
         let some_wait = vms.iter().any(|one| state.vms.get(&one.vm).is_some_and(is_unplaced));
         let waiting = if some_wait { scheduler::plan(state, wall).waiting } else { BTreeMap::new() };
@@ -120,7 +121,8 @@ fn current(
             vm.run.host().is_some() && (is_replaced || !vm.wanted_there())
         };
         let frees_capacity = some_wait && state.vms.values().any(goes);
-        // The quarantine after a recovery ends by itself, so the placement timeout starts after it.
+        // After a recovery, no VM is placed for a fixed period (the quarantine). That period ends by itself, so the
+        // placement timeout starts after it.
         if state.fencing.quarantine == blixard_core::state_machine::state::Quarantine::Waiting {
             since.unplaced.clear();
         }
@@ -131,7 +133,7 @@ fn current(
             let was_final = stage.is_final();
             let stage = fail_on_timeout(&vm, stage, now, wait_limit, &mut since.unplaced);
             let stage = hosts.fail_on_timeout(state, &vm, stage, now, &mut since.still);
-            // A timeout during a rollback must report the rollback too.
+            // If the VM timed out while it was being rolled back, its failure message must mention the rollback too.
             let stage = if was_final { stage } else { after_rollback(state, deployed, stage) };
             let event = blixard_proto::stage_reached(state, &vm, &stage);
             told.push((vm, stage, event));
@@ -140,7 +142,7 @@ fn current(
     })
 }
 
-/// Turns the stage of an unplaced VM into a failure once the timeout has passed.
+/// Reports a VM's rollout as failed once the VM has waited longer than the timeout to be placed on a host.
 fn fail_on_timeout(
     vm: &VmId,
     stage: Stage,

@@ -1,4 +1,5 @@
-//! Prepares a locked flake for proposal: evaluates, validates, builds, lists closures and adds GC roots.
+//! Prepares a flake's deployment before it is proposed to the Raft log: evaluates, validates, builds, lists closures
+//! and adds GC roots.
 
 use std::collections::BTreeSet;
 
@@ -58,8 +59,8 @@ pub(super) async fn prepare(
     }
 }
 
-/// Adds a garbage collector root for each locked input, including the inputs that are not fetched yet. The roots are
-/// removed when the guard is dropped.
+/// Adds a garbage collector root for each locked flake input, including the inputs that are not fetched yet. The roots
+/// are removed when the guard is dropped.
 pub(super) async fn root_inputs(
     server: &Server,
     in_flight: &BuildsInFlight,
@@ -77,8 +78,8 @@ pub(super) async fn root_inputs(
     Ok(Some(guard))
 }
 
-/// Whether both a runner and its derivation are missing. Derivations have no GC root between evaluation and build,
-/// because their names are not known in advance.
+/// Whether garbage collection has removed a derivation that a VM still needs to build. Derivations have no GC root
+/// between evaluation and build, because their names are not known in advance.
 async fn lost_a_derivation(store: &dyn NixStore, vms: &[ValidatedVm]) -> bool {
     let paths = vms.iter().flat_map(|vm| [vm.out.clone(), vm.drv.clone()]).collect();
     // If the store query fails, report the original build error.
@@ -95,7 +96,8 @@ pub(crate) fn builder(server: &Server) -> Result<&Builder, Status> {
     })
 }
 
-/// Returns the selected VMs from the cache or by evaluation, and checks that they fit into a log entry. Builds nothing.
+/// Returns the deployment's VMs from the evaluation cache or by evaluating the flake, and checks that they fit into one
+/// Raft log entry. Builds nothing.
 pub(super) async fn admitted(
     server: &Server,
     builder: &Builder,
@@ -112,7 +114,8 @@ pub(super) async fn admitted(
             None => evaluate(builder, order, key, events).await?,
         };
     if server.replica.read(|state| keep_former_default(state, &mut found.vms)) {
-        // A cache entry refers to the deployed specs, which now differ from the evaluated ones.
+        // Do not cache this evaluation. A cache entry refers to the deployed VM specs, and those now differ from the
+        // evaluated ones.
         memory = None;
     }
     if let Some(one) = found.vms.iter().find(|vm| vm.spec.placement.on_partition == OnPartition::Replace) {
@@ -123,7 +126,8 @@ pub(super) async fn admitted(
     Ok((found, memory))
 }
 
-/// Rejects VMs that another node deployed from the same local path, unless a take-over was requested.
+/// Rejects VMs that were last deployed from the same local flake path on another node, where it may be a different
+/// flake. The caller can override this to take the VMs over.
 pub(super) fn check_machine(
     state: &ClusterState,
     order: &DeployOrder,
@@ -136,7 +140,8 @@ pub(super) fn check_machine(
     checked.map_err(|rejection| status::rejection(&rejection))
 }
 
-/// Checks that the source in the store has the locked hash, so that exactly the caller's source is evaluated.
+/// Checks that the flake's source in the Nix store has the hash that the caller sent, so that exactly the caller's
+/// source is evaluated.
 async fn check_source(builder: &Builder, order: &DeployOrder) -> Result<(), Status> {
     let path = &order.source.path;
     let found = builder.store.nar_hash(path.clone()).await.map_err(|error| status::nix_command(&error))?;
@@ -197,7 +202,7 @@ async fn evaluate(
 
 fn refused(problems: &[ValidationError]) -> Status {
     let errors = problems.iter().map(|error| {
-        // A validation error is displayed as `ATTRIBUTE: PROBLEM`.
+        // The code below relies on a validation error being displayed as `ATTRIBUTE: PROBLEM`.
         let (whole, problem) = (error.to_string(), error.problem.to_string());
         let attribute = whole.strip_suffix(&format!(": {problem}")).unwrap_or(&error.attribute);
         (attribute.to_owned(), problem)
@@ -206,8 +211,8 @@ fn refused(problems: &[ValidationError]) -> Status {
     with_hint(Status::invalid_argument(group_vm_errors(errors)), hint)
 }
 
-/// Builds the missing runners and returns their paths. Adds GC roots for all runners first, because a build may take
-/// hours and garbage collection would remove the existing ones.
+/// Builds the missing runners (the packages that start the VMs) and returns their paths. Adds GC roots for all runners
+/// first, because a build may take hours and garbage collection would remove the existing ones.
 async fn build(
     store: &dyn NixStore,
     deployment: DeploymentId,
@@ -220,7 +225,8 @@ async fn build(
     }
     let roots = vms.iter().map(|vm| (build_root(deployment, &vm.vm), vm.out.clone())).collect();
     store.reserve_roots(roots).await.map_err(|error| status::root(&error))?;
-    // Runners may have been garbage-collected before their GC roots were added.
+    // Check again which VM packages are missing, because some may have been garbage-collected before their GC roots
+    // were added.
     let outs = vms.iter().map(|vm| vm.out.clone()).collect();
     missing.extend(store.missing(outs).await.map_err(|error| status::nix_command(&error))?);
     emit(events, Event::Building(Building { done: 0, expected: missing.len() as u64 })).await;

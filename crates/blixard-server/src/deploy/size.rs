@@ -1,4 +1,4 @@
-//! Checks before building that a deployment will fit into one log entry.
+//! Checks before building that a deployment will fit into one Raft log entry.
 //!
 //! This module computes an upper bound for the command's size. The proposer enforces the limit.
 
@@ -12,7 +12,7 @@ use tonic::Status;
 use super::DeployOrder;
 use crate::{proposer, status};
 
-/// Rejects a deployment that the proposer would reject as too large.
+/// Rejects a deployment whose command would exceed the size limit of a Raft log entry.
 pub(super) fn check(order: &DeployOrder, vms: &[ValidatedVm]) -> Result<(), Status> {
     let command = Command::Deploy(Deploy {
         deployment: DeploymentId(order.request.0),
@@ -27,7 +27,8 @@ pub(super) fn check(order: &DeployOrder, vms: &[ValidatedVm]) -> Result<(), Stat
     proposer::encode(&envelope).map(drop).map_err(|failure| status::propose(&failure))
 }
 
-/// The VM's definition, with the closure's numbers at their maximum encoded length.
+/// The largest definition that this VM could have once it is built: the numbers that describe its closure are set to
+/// their maximum encoded length.
 fn largest(vm: &ValidatedVm) -> VmDefinition {
     let ValidatedVm { vm, drv, out, system, spec } = vm.clone();
     let hash = Sha256Hash([u8::MAX; 32]);

@@ -40,7 +40,7 @@ pub(super) type StageSince = BTreeMap<VmId, (Stage, BootMillis)>;
 
 impl UnresponsiveHosts {
     fn since(&self) -> MutexGuard<'_, BTreeMap<NodeId, BootMillis>> {
-        // No code panics in the middle of an update, so a poisoned lock is safe to use.
+        // A poisoned lock is safe to use, because no code panics in the middle of updating the list of hosts.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -74,7 +74,7 @@ impl UnresponsiveHosts {
         }
     }
 
-    /// Turns the stage of a VM that is stuck on an unresponsive host into a failure once the timeout has passed.
+    /// Reports a VM's rollout as failed once the VM has been stuck on an unresponsive host for longer than the timeout.
     pub(super) fn fail_on_timeout(
         &self,
         state: &ClusterState,
@@ -104,7 +104,7 @@ impl UnresponsiveHosts {
     }
 }
 
-/// The hosts of these VMs that the leader never declares lost, except for this node.
+/// The hosts of these VMs, other than this node, that the leader will never declare lost automatically.
 fn unfenced(state: &ClusterState, here: NodeId, vms: &[DeployedVm]) -> BTreeSet<NodeId> {
     let hosts = vms.iter().filter_map(|one| state.vms.get(&one.vm)?.run.host());
     let open = |host: &NodeId| {

@@ -1,10 +1,11 @@
-//! The leader periodically proposes its state digest, so that a server with a diverged state stops.
+//! The leader periodically writes a hash of its cluster state to the Raft log. A server whose own hash differs has
+//! diverged, and stops.
 
 use blixard_core::state_machine::command::Command;
 
 use crate::{Server, StateDigest};
 
-/// Periodically makes the servers compare their state digests, until the replica is dropped.
+/// Periodically makes the servers compare the hashes of their cluster states, until this server stops.
 pub async fn run(server: Server) {
     let mut digests = server.replica.digests();
     while digests.changed().await.is_ok() {

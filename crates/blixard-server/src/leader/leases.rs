@@ -33,11 +33,12 @@ use tokio::time::Instant;
 use crate::Server;
 use duties::Duties;
 
-/// Capacity of the heartbeat queue. Each stream has a few heartbeats in flight, and there are hundreds of hosts.
+/// Capacity of the heartbeat queue. Each host has a few heartbeats in flight, and there are hundreds of hosts.
 const QUEUE_CAPACITY: usize = 1024;
 
-/// Minimum interval between leadership transfers caused by a slewed clock. It limits how fast leadership rotates when
-/// all servers' clocks are slewed, as after a power cut.
+/// Minimum interval between leadership transfers caused by a clock that is being slewed (sped up or slowed down by time
+/// synchronisation). It limits how fast leadership moves between servers when all servers' clocks are slewed, as after
+/// a power cut.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The contents of the leader's reply to a heartbeat, which renews a host's lease.
@@ -54,7 +55,7 @@ pub(crate) struct Granting {
 /// Why the leader did not renew a host's lease in reply to a heartbeat.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotGranted {
-    /// A lease rule forbids renewing the host's lease.
+    /// One of the safety rules for leases forbids renewing the host's lease.
     #[error(transparent)]
     GrantDenied(#[from] GrantDenied),
     /// The leader could not confirm its leadership with a quorum of the servers.
@@ -73,7 +74,7 @@ struct GrantRequest {
     reply: oneshot::Sender<Answer>,
 }
 
-/// Sends heartbeats from the host streams to the lease manager.
+/// Passes the hosts' heartbeats to the lease manager, the leader's task that renews their leases.
 #[derive(Debug, Clone)]
 pub struct LeaseManagerHandle {
     requests: mpsc::Sender<GrantRequest>,
@@ -81,12 +82,12 @@ pub struct LeaseManagerHandle {
     received: Arc<Mutex<BTreeMap<NodeId, BootMillis>>>,
 }
 
-/// The receiving end of a [`LeaseManagerHandle`].
+/// The queue of heartbeats that the lease manager receives from a [`LeaseManagerHandle`].
 #[derive(Debug)]
 pub struct LeaseRequests(mpsc::Receiver<GrantRequest>);
 
 impl LeaseManagerHandle {
-    /// Creates a handle, and the receiver to pass to [`run`].
+    /// Creates a handle for sending heartbeats to the lease manager, and the receiver to pass to [`run`].
     #[must_use]
     pub fn new() -> (Self, LeaseRequests) {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
@@ -117,20 +118,22 @@ struct Round {
 
 struct LeaseManager {
     server: Server,
-    /// The lease timings from this server's configuration, if any.
+    /// The durations of host leases and heartbeat timeouts from this server's configuration, if it sets any.
     timings: Option<LeaseTimings>,
     leases: Option<LeaderLeases>,
     waiting: Vec<GrantRequest>,
-    /// The quorum round in flight, if any. It cannot serve the heartbeats in `waiting`, because it began before they
-    /// arrived.
+    /// The leadership confirmation by a quorum that is in progress, if any. It cannot serve the heartbeats in
+    /// `waiting`, because it began before they arrived.
     rounds: FuturesUnordered<BoxFuture<'static, Round>>,
-    /// Whether a quorum round has ended since the last tick. No round without heartbeats starts until the next tick,
-    /// because it may fail immediately, for example during a leadership transfer.
+    /// Whether an attempt to confirm leadership with a quorum has ended since the last timer tick. If so, only a
+    /// heartbeat starts another before the next tick. This avoids a busy loop when attempts fail immediately, as during
+    /// a leadership transfer.
     round_done: bool,
     duties: Duties,
     watch: ClockWatch,
     trust: Trust,
-    /// When to transfer leadership next. Set only while this server leads with a slewed clock.
+    /// When to transfer leadership next. Set only while this server is the leader and its clock is being slewed (sped
+    /// up or slowed down).
     transfer_at: Option<Instant>,
 }
 
@@ -198,7 +201,8 @@ impl LeaseManager {
         self.waiting.push(ask);
     }
 
-    /// Starts one quorum round for all waiting heartbeats. Without any, starts one if the quorum is not known to hold.
+    /// Starts one confirmation of leadership by a quorum for all waiting heartbeats. If none are waiting, starts one
+    /// only if this server is not known to have a quorum.
     fn begin_round(&mut self) {
         let Some(term) = self.leads() else {
             self.leases = None;
@@ -227,7 +231,8 @@ impl LeaseManager {
     fn answer(&mut self, round: Round) {
         let Round { term, asks, outcome } = round;
         self.round_done = true;
-        // The quorum round counts only if this server led the same term before and after it.
+        // The quorum's confirmation counts only if this server was the leader of the same Raft term before and after
+        // it.
         let led = outcome.and_then(|()| {
             let raft_status = self.server.log.raft_status();
             let same = raft_status.leads() && raft_status.term == term;
@@ -291,8 +296,8 @@ impl LeaseManager {
             return;
         }
         let now = Instant::now();
-        // If the clock was already slewed at the election, the previous leader may have stepped down for the same
-        // reason. Wait before transferring again.
+        // If this server's clock was already being slewed (sped up or slowed down) when it was elected, the previous
+        // leader may have stepped down for the same reason. Wait before transferring leadership again.
         let first = if before == Trust::Steady { now } else { now + TRANSFER_INTERVAL };
         if *self.transfer_at.get_or_insert(first) <= now {
             self.transfer_at = Some(now + TRANSFER_INTERVAL);

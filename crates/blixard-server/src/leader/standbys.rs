@@ -26,9 +26,10 @@ pub(super) struct StandbyScan {
     next_at: BootMillis,
     /// The next scan for VMs that need a standby host continues after this VM.
     after: Option<VmId>,
-    /// The state revision at which no VM up to `after` needed a change of its standby host.
+    /// The cluster state revision at which the scan found that no VM up to the VM `after` needs a different standby
+    /// host.
     quiet: Option<Revision>,
-    /// The state revision at which no VM's standby host needed a change.
+    /// The cluster state revision at which a complete scan found that no VM needs a different standby host.
     settled: Option<Revision>,
 }
 

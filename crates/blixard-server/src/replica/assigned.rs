@@ -1,4 +1,4 @@
-//! Caches each host's assignment set, and notifies only the hosts that a change affects.
+//! Caches the set of VMs that each host must run or stop, and notifies only the hosts that a change affects.
 //!
 //! A set is computed at most once per revision, from that host's VMs only. Every host requests its set at every
 //! heartbeat. Scanning all VMs per heartbeat, or all hosts per change, would delay grants while many VMs are being
@@ -51,7 +51,7 @@ impl Assigned {
     pub(super) fn follow(&self, state: &ClusterState, command: &Command) {
         let mut known = self.known();
         let touched = match command {
-            // This command emits no events, so the affected hosts are unknown.
+            // This command emits no events that would show which hosts it affects, so treat all hosts as affected.
             Command::ForgetGenerations { .. } => {
                 known.index.follow(state);
                 AffectedHosts::All

@@ -32,7 +32,7 @@ pub struct Changes {
 pub struct NoMoreChanges;
 
 fn locked(subscribers: &Mutex<Subscribers>) -> MutexGuard<'_, Subscribers> {
-    // Nothing panics while the lock is held.
+    // The lock cannot be poisoned, because nothing panics while the list of subscribers is locked.
     subscribers.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -64,7 +64,7 @@ impl Drop for ChangeNotifier {
 }
 
 impl Changes {
-    /// Waits for a change that this subscriber has not seen yet.
+    /// Waits for a change of the cluster state that this subscriber has not seen yet.
     ///
     /// # Errors
     /// Fails once the replica is dropped.
@@ -72,7 +72,7 @@ impl Changes {
         poll_fn(|context| self.poll(context)).await
     }
 
-    /// Marks all changes so far as seen.
+    /// Marks all changes of the cluster state so far as seen by this subscriber.
     pub fn mark_unchanged(&mut self) {
         self.seen = locked(&self.subscribers).version;
     }

@@ -1,4 +1,4 @@
-//! State digests, which detect a server whose state has diverged.
+//! State digests: hashes of the cluster state, which detect a server whose copy has diverged.
 //!
 //! Every server computes a digest after the same entries. The leader proposes its own in `CheckDigest`. A server with a
 //! different digest for that entry stops, because its responses would not match what the cluster decided. Digests of an
@@ -14,14 +14,15 @@ use blixard_core::state_machine::version::{StateMachineVersion, SupportedVersion
 use blixard_types::{LogPosition, Revision, Sha256Hash};
 use tokio::sync::watch;
 
-/// Number of Raft log entries between two digests of the cluster state. Each digest copies and hashes the state, which
-/// at this interval is a small fraction of the cost of the entries.
+/// Number of Raft log entries between two hashes of the cluster state. At this interval, copying and hashing the state
+/// costs much less than applying the entries.
 pub(super) const DIGEST_CHECK_INTERVAL: u64 = 4096;
 
-/// Number of cluster state digests kept. The leader proposes each digest long before the next is due.
+/// Number of recent hashes of the cluster state that a server keeps to compare with the leader's. The leader proposes
+/// each hash long before the next is due.
 const DIGESTS_KEPT: usize = 8;
 
-/// The digests of one server's copy of the cluster state, used to detect divergence.
+/// The recent hashes of one server's copy of the cluster state, used to detect divergence.
 #[derive(Debug)]
 pub(super) struct Digests {
     every: u64,
@@ -29,11 +30,11 @@ pub(super) struct Digests {
     newest: watch::Sender<Option<StateDigest>>,
 }
 
-/// The digest of the cluster state after a Raft log entry.
+/// The hash of the cluster state after a Raft log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StateDigest {
     pub revision: Revision,
-    /// The state machine version in effect after the entry.
+    /// The version of the replicated state machine that was active after the log entry at which the hash was taken.
     pub machine_version: StateMachineVersion,
     /// SHA-256 of the cluster state.
     pub digest: Sha256Hash,
@@ -56,13 +57,13 @@ impl Digests {
         self.newest.subscribe()
     }
 
-    /// Whether to compute a digest after this entry, which is true for the first entry at or past each multiple of the
-    /// interval. Both positions are part of the state, so all servers agree.
+    /// Whether to hash the cluster state after the log entry that advanced it from `before` to `after`. True for the
+    /// first entry at or past each multiple of the interval. Both positions are replicated, so all servers agree.
     pub(super) fn is_due(&self, before: LogPosition, after: LogPosition) -> bool {
         before.index / self.every < after.index / self.every
     }
 
-    /// Hashes a copy of the state, in the background if there is a runtime.
+    /// Hashes a copy of the cluster state, in the background if a tokio runtime is available.
     pub(super) fn take(self: &Arc<Self>, state: ClusterState) {
         let this = Arc::clone(self);
         let work = move || {
@@ -81,8 +82,8 @@ impl Digests {
         }
     }
 
-    /// Compares the digest in a `CheckDigest` command with the local one. Passes if the local digest is no longer kept
-    /// or the state machine version is unsupported.
+    /// Compares the leader's hash of the cluster state, from a `CheckDigest` command, with this server's. Passes if the
+    /// local hash is no longer kept or the state machine version is unsupported.
     pub(super) fn check(&self, envelope: &Envelope, known: SupportedVersions) -> Result<(), String> {
         let &Command::CheckDigest { revision, digest, machine_version } = &envelope.command else {
             return Ok(());

@@ -49,7 +49,8 @@ fn shown_role(members: &Arc<[Member]>, node: NodeId) -> Option<ShownRole> {
 
 #[tonic::async_trait]
 impl ClusterService for ClusterApi {
-    /// Works without a quorum, and then marks the response as stale, because operators use it to diagnose outages.
+    /// Returns the cluster's status. Operators use it to diagnose outages, so it works without a quorum and then marks
+    /// the response as stale.
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         Ok(Response::new(self.status_of(request.into_inner()).await))
     }
@@ -67,7 +68,8 @@ impl ClusterService for ClusterApi {
             let nodes = state.nodes.iter().map(|(&id, node)| {
                 let mut view = node_view(state, id, node);
                 view.member = shown_role(&raft_status.members, id).map(Into::into);
-                // Only hosts open sessions. A server is ready once it is a Raft member.
+                // A node normally becomes ready when its host agent connects. A server without the `host` role has no
+                // agent, so it counts as ready once it is a Raft member.
                 if view.member.is_some() && view.state() == NodeState::Joining {
                     view.state = NodeState::Ready.into();
                 }

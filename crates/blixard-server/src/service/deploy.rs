@@ -32,7 +32,8 @@ const EVENTS_QUEUED: usize = 1024;
 
 /// Timeout for probing another builder. A probe takes about a millisecond within a data centre.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often the preferred builder is probed before the next one is tried. An unanswered probe takes at least 2 s.
+/// Number of times that the previously used builder node is probed before another builder is tried. An unanswered probe
+/// takes at least 2 s.
 const PREFERRED_PROBES: u32 = 3;
 
 #[derive(Clone)]
@@ -48,7 +49,7 @@ pub(super) struct BuildersElsewhere(Arc<Mutex<Option<NodeId>>>);
 
 impl BuildersElsewhere {
     fn last(&self) -> MutexGuard<'_, Option<NodeId>> {
-        // No code panics in the middle of an update, so a poisoned lock is safe to use.
+        // A poisoned lock is safe to use, because no code panics in the middle of updating the stored node ID.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -112,15 +113,16 @@ impl DeployApi {
         Ok(Response::new(Box::pin(events)))
     }
 
-    /// Returns the first builder that responds. Prefers the previous one, so that an upload and its deployment reach
-    /// the same builder.
+    /// Returns the first builder node that responds. Prefers the builder that was used last, so that an upload and its
+    /// deployment reach the same builder.
     async fn remote_builder(&self) -> Result<(NodeName, Channel), Status> {
         self.server.linearize().await?;
         let last = *self.builders.last();
         let builders = self.server.replica.read(|state| builders(state, self.server.node, last));
         let mut failures = Vec::new();
         for (node, name) in builders {
-            // The preferred builder may hold the caller's upload, so a short stall must not replace it.
+            // The previously used builder may hold the caller's uploaded sources, so do not switch to another builder
+            // after only a short stall.
             let mut probed = self.probe(node).await;
             for _ in 1..PREFERRED_PROBES {
                 if probed.is_err() && failures.is_empty() {
@@ -154,7 +156,8 @@ impl DeployApi {
     }
 }
 
-/// Passes on the builder's own errors, and reports transport errors as a lost connection.
+/// Converts the error of a call that was forwarded to a builder node. Passes on the builder's own errors, and reports
+/// transport errors as a lost connection.
 fn builder_lost(builder: &NodeName, status: Status) -> Status {
     if status::is_remote(&status) {
         return status;

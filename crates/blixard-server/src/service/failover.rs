@@ -20,7 +20,7 @@ use crate::Server;
 
 /// How long a stopping server waits for another voter to respond, before it assumes that the voter is down.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a stopping server waits for its pause to be committed. There may be no quorum left to lose.
+/// How long a stopping server waits for its request to pause failover to be committed. The quorum may already be lost.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 const RESUME_RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -61,7 +61,8 @@ pub(super) async fn set(
     Ok(server.replica.read(view))
 }
 
-/// Waits until every host has followed a pause or a resume, or has had the time for it and is unreachable.
+/// Waits until every host has confirmed that failover was paused or resumed. The wait has a timeout, because some hosts
+/// may be unreachable.
 async fn await_hosts(server: &Server) -> Result<(), Status> {
     let wait_ms = server.replica.read(|state| timeout_ms(state.fencing.timings.heartbeat_ms, None));
     let have_followed = |state: &ClusterState| {
@@ -71,7 +72,8 @@ async fn await_hosts(server: &Server) -> Result<(), Status> {
     server.wait(wait_ms, have_followed).await
 }
 
-/// Pauses failover if the cluster loses its quorum when this server stops. Otherwise every lease would expire.
+/// Pauses failover if the cluster loses its quorum when this server stops. Otherwise every host's lease would expire,
+/// and its VMs would be killed.
 pub async fn pause_before_shutdown(server: &Server) {
     let can_pause = |state: &ClusterState| {
         state.machine_version >= StateMachineVersion::V3 && state.fencing.since.is_some()
@@ -114,7 +116,8 @@ async fn responds(server: &Server, voter: NodeId) -> bool {
     matches!(timeout(PROBE_TIMEOUT, asked).await, Ok(Ok(_)))
 }
 
-/// Withdraws the pause of this server's last shutdown. Drop this future before calling [`pause_before_shutdown`].
+/// Ends the failover pause that this server requested at its last shutdown. Drop this future before calling
+/// [`pause_before_shutdown`].
 pub async fn resume_after_restart(server: Server) {
     let mut changes = server.replica.changes();
     let is_awaited = |state: &ClusterState| {

@@ -1,4 +1,5 @@
-//! `HostService`: receives heartbeats and reports from hosts, and sends grants.
+//! `HostService`: receives heartbeats and reports from hosts, and replies with lease renewals and VM assignments
+//! (grants).
 //!
 //! The lease manager ([`crate::leader::leases`]) decides what is granted. This module handles one host's stream: it
 //! timestamps heartbeats, and omits assignments that the host already has.
@@ -78,7 +79,8 @@ async fn attend(
             message = incoming.next().fuse() => match message.transpose()?.map(|message| message.message) {
                 None => return Ok(()),
                 Some(Some(host_message::Message::Heartbeat(heartbeat))) => {
-                    // The heartbeat timeout counts from this instant, so read the clock first.
+                    // Read the clock before anything else, because the timeout for declaring the host lost counts from
+                    // the heartbeat's arrival.
                     let received = server.clock.boot();
                     let heartbeat = decode_heartbeat(&hello, heartbeat)?;
                     if renewals.is_empty() && server.replica.read(|state| lacks_version(state, &newest)) {
@@ -143,7 +145,7 @@ struct Granted {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Notified {
     Nothing,
-    /// The host was notified that its assignments changed.
+    /// The host was notified that its VM assignments changed.
     News,
     /// The host's assignments changed again after it was notified. The next heartbeat reply may or may not include
     /// them.
@@ -159,7 +161,8 @@ fn assignments_changed(granted: Option<&Granted>, server: &Server, hello: &Hello
     })
 }
 
-/// Whether the host opened its session before the cluster could record which rules the host supports.
+/// Whether the host's session record lacks the state machine version that the host supports, because the session was
+/// opened before the cluster could store that version.
 fn lacks_version(state: &ClusterState, hello: &Hello) -> bool {
     let session = state.nodes.get(&hello.node).and_then(|node| node.session.as_ref());
     let is_outdated = |open: &Session| {
@@ -176,7 +179,8 @@ async fn send(
     outgoing.send(message).await.map_err(|_| Status::cancelled("the host disconnected"))
 }
 
-/// Opens the host's session. From then on, reports from the node's earlier daemons are rejected.
+/// Opens a session, which records in the cluster state that this daemon process now represents the host. From then on,
+/// reports from the node's earlier daemons are rejected.
 async fn open_session(
     server: &Server,
     caller: Option<CallingNode>,
@@ -187,7 +191,7 @@ async fn open_session(
         return Err(Status::invalid_argument("expected hello"));
     };
     let hello = decode_hello(hello)?;
-    // Without a calling node, the caller is this node's own agent on the local socket.
+    // A request without a node certificate comes from this node's own host agent on the local socket.
     if caller.map_or(server.node, |CallingNode(node)| node) != hello.node {
         return Err(Status::permission_denied("a node may only open its own session"));
     }
@@ -206,11 +210,11 @@ async fn open_session(
     }
 }
 
-/// Records changed host facts. A failure does not end the stream, because opening a new stream would need a working log
-/// too.
+/// Records the host's changed hardware and software details in the cluster state. A failure does not end the heartbeat
+/// stream, because opening a new stream would need a working Raft log too.
 async fn renew_session(proposer: Proposer, Hello { node, daemon, boot, facts }: Hello) {
     let command = Command::OpenSession { node, daemon, boot, facts: Box::new(facts) };
-    // The host sends its changed facts only once, so retry after `TooManyCalls`.
+    // The host sends its changed details only once, so retry if the proposal is rejected with `TooManyCalls`.
     if let Err(failure) = proposer.propose_with_retry(proposer.fresh_request(), command).await {
         tracing::warn!(%node, %failure, "cannot record the host's changed facts");
     }
@@ -221,7 +225,8 @@ async fn renew_session(proposer: Proposer, Hello { node, daemon, boot, facts }: 
 fn answered(answer: Result<Granting, NotGranted>) -> Result<Option<Granting>, Status> {
     match answer {
         Ok(granting) => Ok(Some(granting)),
-        // The host's session is stale. It will reconnect and send a new hello.
+        // The cluster state names another daemon process for this host. End the stream, so that the host reconnects and
+        // opens a new session.
         Err(NotGranted::GrantDenied(GrantDenied::StaleSession { node })) => {
             Err(status::rejection(&Rejection::StaleSession { node }))
         }
@@ -259,7 +264,7 @@ async fn propose_report(
     let command = Command::Report { node, daemon, sequence, vm, epoch, report };
     match proposer.propose_with_retry(proposer.fresh_request(), command).await {
         Ok(_) => Ok(ReportAnswer { sequence, refusal: String::new() }),
-        // A rejection is final, so the host must not resend the report.
+        // The state machine's rejection of a VM status report is final, so the host must not resend the report.
         Err(ProposeFailure::Rejected(rejection)) => {
             Ok(ReportAnswer { sequence, refusal: rejection.to_string() })
         }

@@ -39,7 +39,8 @@ impl JoinService for JoinApi {
             let hint = "set `node.name` in blixardd.toml on the joining machine";
             return Err(with_hint(Status::invalid_argument(text), hint));
         }
-        // A caller without a valid token must not be able to write to the log.
+        // Check the join token against the current cluster state before proposing anything, so that a caller without a
+        // valid token cannot write to the Raft log.
         self.server.linearize().await?;
         let known = self.server.replica.read(|state| state.registry.tokens.contains_key(&admit.token));
         if !known {

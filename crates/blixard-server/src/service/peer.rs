@@ -70,7 +70,8 @@ impl PeerService for PeerApi {
         envelope.at = self.server.clock.wall();
         let log = &self.server.log;
         let result = match log.propose(encode_envelope(&envelope)?).await {
-            // Return the command's own position. The log's applied index may still be older.
+            // Return the log position of the proposed command itself. The last applied index that the Raft log reports
+            // may still be older.
             Ok(applied) => Proposed::Applied(Applied {
                 outcome: applied.outcome.into(),
                 index: applied.position.index,
@@ -179,14 +180,16 @@ pub(crate) fn no_key() -> Status {
     Status::unavailable("this server does not have the CA key yet; try another server")
 }
 
-/// Records a new certificate for a member in the log, and issues it (DER). `shown` is its current certificate.
+/// Records a node's new certificate in the Raft log, and returns the certificate in DER encoding. `shown` identifies
+/// the node's current certificate.
 pub(crate) async fn certify(
     server: &Server,
     node: NodeId,
     shown: Option<CertificateSerial>,
     request: &SigningRequest,
 ) -> Result<Vec<u8>, Status> {
-    // Recording a certificate revokes an older one, so first make sure that it can be issued.
+    // Recording a new certificate revokes an older one, so first check that this server has the CA key needed to issue
+    // it.
     server.keyring.authority().ok_or_else(no_key)?;
     let proposer = server.proposer();
     let command = Command::Membership(MembershipCommand::CertifyNode { node, shown });

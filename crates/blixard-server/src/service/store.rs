@@ -28,7 +28,7 @@ use crate::Server;
 pub(super) use local::OwnStore;
 pub use local::{HostStoreApi, host_store_service};
 
-/// Which unreferenced paths a collection removes.
+/// Which unreferenced Nix store paths a garbage collection removes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scope {
     WholeStore,
@@ -131,8 +131,8 @@ fn views(state: &ClusterState, old: &[(VmId, GenerationNumber)]) -> Vec<Forgotte
     old.iter().filter_map(view).collect()
 }
 
-/// The GC roots to remove with these generations: the host's root, and the builder's root unless another generation of
-/// the VM comes from the same deployment.
+/// The GC roots to remove with these VM generations: the host's root, and the builder's root unless another generation
+/// of the VM comes from the same deployment.
 fn roots_of(state: &ClusterState, old: &[(VmId, GenerationNumber)]) -> BTreeSet<RootName> {
     let of = |(id, number): &(VmId, GenerationNumber)| {
         let vm = state.vms.get(id)?;

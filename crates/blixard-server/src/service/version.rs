@@ -1,12 +1,12 @@
-//! Holds back commands that some server does not know yet, because a server stops at an unknown command.
+//! Rejects commands that some server's version does not support yet, because a server stops at an unknown command.
 
 use blixard_core::state_machine::state::{ClusterState, Role};
 use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_proto::hint::with_hint;
 use tonic::Status;
 
-/// Fails unless the cluster has reached the version that `feature` needs. The active version never decreases, so the
-/// check still holds when the command is applied.
+/// Fails unless the cluster has reached the state machine version that `feature` needs. The active version never
+/// decreases, so the check still holds when the command is applied.
 pub(crate) fn require(
     state: &ClusterState,
     needed: StateMachineVersion,

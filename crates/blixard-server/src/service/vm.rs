@@ -80,7 +80,8 @@ fn no_console(vm: &VmId, host: &str, status: Status) -> Status {
     let text = format!("cannot read the console of {vm}: host {host} is unreachable: {reason}");
     let mut lost =
         with_hint(Status::unavailable(text), &format!("run `blixard vm show {vm}` to see the VM's status"));
-    // Setting a source error marks this status as a transport error, which makes `follow` wait for the next host.
+    // Setting a source error marks this status as a transport error, which makes the code that follows a console wait
+    // for the VM's next host.
     lost.set_source(Arc::new(status));
     lost
 }
@@ -99,14 +100,15 @@ fn settled(vm: &VmState, desired: Desired) -> bool {
     }
 }
 
-/// Why the guest was killed after `revision`. Empty if it was not killed.
+/// The reason why the VM's guest was killed at some point after the state revision `revision`. Empty if it was not
+/// killed.
 fn kill_since(state: &ClusterState, vm: &VmId, revision: Revision) -> String {
     let recent = state.events.iter().rev().take_while(|event| event.revision > revision);
     let mut ends = recent.filter(|event| matches!(&event.kind, EventKind::Failed { vm: of, .. } if of == vm));
     ends.find_map(|event| event.kind.kill_reason()).unwrap_or_default().to_owned()
 }
 
-/// The name of the node that keeps the VM's files. Empty if they are discarded or the VM never ran.
+/// The name of the node that keeps a deleted VM's files. Empty if they are discarded or the VM never ran.
 fn kept_on(state: &ClusterState, vm: &VmId, files: Files) -> String {
     let host = state.vms.get(vm).and_then(|vm| vm.last_host).filter(|_| files == Files::Keep);
     let host = host.and_then(|host| state.nodes.get(&host));
@@ -191,7 +193,8 @@ impl VmService for VmApi {
         let requested = self.server.replica.read(|state| state.applied.revision());
         let command = Command::RestartVm { vm: vm.clone() };
         self.server.ask_for(id, by, command).await?;
-        // The restart ends the VM's current epoch (placement), so wait until it runs in a later one.
+        // A restart places the VM again with a higher placement number (epoch), so wait until the VM runs with a higher
+        // one.
         let runs_again = |vm: &VmState| Some(vm.last_epoch) > before && vm.restart == Restart::No;
         let arrived = |vm: &VmState| !vm.wanted() || runs_again(vm) && settled(vm, Desired::Running);
         self.server.wait(request.wait_ms, |state| state.vms.get(&vm).is_none_or(arrived)).await?;

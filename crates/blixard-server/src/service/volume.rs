@@ -88,7 +88,8 @@ impl VolumeService for VolumeApi {
             VolumeCommand::Delete { volume: id.clone(), instance: Some(instance) },
         )
         .await?;
-        // The volume counts as deleted even if another instance of it has the same name.
+        // Match the instance number as well as the name, because another instance of the volume may remain under the
+        // same name.
         let gone = |state: &ClusterState| {
             state.images_of(&id.vm).all(|(name, volume)| *name != id.name || volume.instance != instance)
         };

@@ -1,4 +1,5 @@
-//! The lease manager's fencing commands. Each is proposed until its outcome is known.
+//! The commands that the leader proposes about host leases, such as declaring a host lost. Each is retried until its
+//! outcome is known.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ const PROPOSE_RETRY_DELAY: Duration = Duration::from_millis(200);
 pub(super) struct Duties {
     proposer: Proposer,
     in_flight: FuturesUnordered<BoxFuture<'static, Option<FenceCommand>>>,
-    /// The fencing commands in flight, to avoid proposing duplicates.
+    /// The lease commands that are being proposed, tracked to avoid proposing duplicates.
     known: Vec<FenceCommand>,
     /// Number of leadership transfers attempted.
     handovers: usize,
@@ -45,8 +46,9 @@ impl Duties {
         }));
     }
 
-    /// Waits for the next fencing command to finish. For `NodeLost`, returns the host and the leader stamp, because a
-    /// later leader may declare the host lost again. Returns `None` if nothing is in flight.
+    /// Waits for the next proposed lease command to finish. For `NodeLost`, returns the host and the stamp that
+    /// identifies the proposing leader, because a later leader may declare the same host lost again. Returns `None` if
+    /// no command is in flight.
     pub(super) async fn next(&mut self) -> Option<Option<(NodeId, LeaderStamp)>> {
         let done = self.in_flight.next().await?;
         let Some(done) = done else { return Some(None) };
@@ -70,12 +72,12 @@ impl Duties {
         }
     }
 
-    /// Transfers leadership to another voter because this server's clock is slewed.
+    /// Transfers leadership to another voter because this server's clock is being slewed (sped up or slowed down).
     pub(super) fn step_down(&mut self, server: &Server) {
         let voters = server.log.raft_status().voters;
         let others: Vec<NodeId> = voters.into_iter().filter(|&voter| voter != server.node).collect();
-        // Rotate through the voters: the previous target of a leadership transfer may be down or have a slewed clock
-        // too.
+        // Try each voter in turn, because the previous target of a leadership transfer may be down or have an
+        // unreliable clock too.
         let Some(&to) = others.get(self.handovers % others.len().max(1)) else {
             return tracing::error!(
                 "this server's clock is slewed by more than 1% and there is no other voter; VMs of dead \

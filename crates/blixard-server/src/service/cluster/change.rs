@@ -65,12 +65,13 @@ impl ClusterApi {
         let (token, ttl_ms) = (secret.hash(), request.ttl_ms);
         let create = MembershipCommand::CreateToken { token, roles: allowed.clone(), ttl_ms };
         self.server.ask_for(id, by, Command::Membership(create)).await?;
-        // A reused request ID creates no join token for the newly generated secret. Return only a token that is in the
-        // state.
+        // If the request ID was used before, the command was ignored and the new secret was not stored. Return a join
+        // token only if it is in the cluster state.
         let expires = self.server.replica.read(|state| Some(state.registry.tokens.get(&token)?.expires));
         let expires = expires
             .ok_or_else(|| Status::already_exists("the request ID was already used by another call"))?;
-        // Collect the keys last, so that the removal of any of these servers revokes the token.
+        // Collect the server keys for the join token only after the token is stored. Removing any of these servers then
+        // happens after the token's creation, and revokes it.
         let pins = self.server_pins().await;
         Ok(CreateTokenResponse {
             token: JoinToken { secret, fingerprint, addresses, pins }.to_string(),
@@ -80,7 +81,8 @@ impl ClusterApi {
         })
     }
 
-    /// The keys of this server, and of the other servers that respond and are not leaving.
+    /// The fingerprints of the server keys to put in a join token: this server's, and those of the other servers that
+    /// respond and are not being removed.
     async fn server_pins(&self) -> Vec<KeyPin> {
         let ask = |server| async move {
             let mut client = PeerServiceClient::new(self.server.peers.channel(server).await.ok()?);
@@ -94,7 +96,7 @@ impl ClusterApi {
         own.into_iter().chain(others.into_iter().flatten()).map(KeyPin::of).collect()
     }
 
-    /// Only a server may create a token for the `server` role, because servers receive the CA key.
+    /// Only a server may create a join token for the `server` role, because servers receive the CA key.
     fn authorize_token(&self, roles: &Roles, by: Option<Principal>) -> Result<(), Status> {
         let Some(node) = by.and_then(Principal::node).filter(|_| roles.contains(&Role::Server)) else {
             return Ok(());

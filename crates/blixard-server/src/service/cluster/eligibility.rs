@@ -28,7 +28,8 @@ impl ClusterApi {
         self.server.linearize().await?;
         let node = self.server.replica.read(|state| find(state, &request.node))?;
         let command = match eligibility {
-            // The leader enforces the drain's deadline, so it is sent as a duration and measured on the leader's clock.
+            // The leader enforces the drain's deadline, so the deadline is sent as a duration and measured on the
+            // leader's clock.
             state::Eligibility::Draining { max_parallel, .. } => {
                 FenceCommand::Drain { node, max_parallel, within_ms: request.deadline_in_ms }
             }

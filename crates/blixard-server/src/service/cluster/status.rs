@@ -13,7 +13,7 @@ use tonic::{Code, Response, Status};
 use super::{ClusterApi, shown_role};
 use crate::{Server, status};
 
-/// Timeout for another server's status response, and for a quorum round.
+/// Timeout for another server's status response, and for confirming with a quorum that the local state is current.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 const REMOVED: &str = "this node was removed from the cluster; to join again, stop blixardd, move its data directory \
@@ -33,7 +33,8 @@ impl ClusterApi {
         response
     }
 
-    /// A server that was cut off never applies its own removal, and only sees that its certificate is rejected.
+    /// Whether this server has been removed from the cluster. A server that was disconnected never applies its own
+    /// removal, so a rejection of its certificate counts too.
     fn is_removed(&self, is_stale: bool) -> bool {
         let here = self.server.node;
         let applied =
@@ -46,7 +47,7 @@ impl ClusterApi {
         match tokio::time::timeout(STATUS_TIMEOUT, self.server.linearize()).await {
             Ok(Ok(())) => None,
             Ok(Err(status)) => Some(status::first_line(&status)),
-            // This server may only be catching up with the leader.
+            // A leader exists, so this server may just be catching up with the Raft log instead of lacking a quorum.
             Err(_) if self.server.log.raft_status().leader.is_some() => Some(format!(
                 "could not confirm within {} s that the state is current",
                 STATUS_TIMEOUT.as_secs()

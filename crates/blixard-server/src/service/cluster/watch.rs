@@ -17,7 +17,8 @@ const BATCH: usize = 128;
 /// How far a client that watches cluster events has read.
 #[derive(Clone, Copy)]
 struct Cursor {
-    /// The cluster incarnation that `revision` belongs to, or 0 if the watcher did not specify it.
+    /// The cluster incarnation (a number that each disaster recovery increases) that `revision` belongs to, or 0 if the
+    /// watcher did not specify it.
     incarnation: Incarnation,
     revision: Revision,
 }
@@ -27,8 +28,8 @@ impl Cursor {
         Self { incarnation: state.incarnation(), revision: state.applied.revision() }
     }
 
-    /// Whether the cursor predates a recovery, after which the same revisions may hold different events. A cursor at
-    /// revision 0 has seen no events and is always valid.
+    /// Whether the watching client's position predates a disaster recovery, after which the same revisions may hold
+    /// different events. A cursor at revision 0 has seen no events and is always valid.
     fn predates(self, now: Incarnation) -> bool {
         self.incarnation != Incarnation(0) && self.incarnation < now && self.revision != Revision(0)
     }
@@ -63,7 +64,8 @@ pub(super) async fn run(
         server.replica.read(Cursor::at_the_end)
     };
     if request.known_only {
-        // `known_only` covers all committed events, including those that this server has not applied yet.
+        // `known_only` asks for the events so far, without waiting for new ones. Catch up first, so that they include
+        // committed events that this server has not applied yet.
         server.linearize().await?;
     }
     let mut changes = server.replica.changes();

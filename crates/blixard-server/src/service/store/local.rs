@@ -15,7 +15,8 @@ use tonic::{Request, Response, Status};
 use super::{CallingNode, Scope};
 use crate::status;
 
-/// How long to wait for the host agent and the builder to remove the roots of forgotten generations.
+/// How long to wait for the host agent and the builder to remove the GC roots of VM generations that were deleted from
+/// the cluster state.
 const ROOT_REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -77,8 +78,8 @@ impl OwnStore {
     }
 }
 
-/// Measures the garbage, and collects it unless this is a dry run. If measuring fails, collection still runs and the
-/// result is `None`, because that tends to happen when space is most needed.
+/// Measures the garbage in the Nix store, and collects it unless this is a dry run. If measuring fails, collection
+/// still runs and the result is `None`, because such a failure tends to happen when space is most needed.
 async fn remove(
     collector: &dyn GarbageCollector,
     without: Vec<RootName>,
@@ -98,7 +99,8 @@ async fn remove(
 /// Whether a node is a server, according to this node's cached list of the cluster's nodes.
 type IsServer = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
 
-/// The store service of a host that is not a server. It cannot forget generations.
+/// The Nix store service of a host that is not a server. It can collect garbage, but cannot delete VM generations from
+/// the cluster state.
 #[derive(Clone)]
 pub struct HostStoreApi {
     store: OwnStore,

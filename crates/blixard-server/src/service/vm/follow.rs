@@ -70,8 +70,9 @@ impl VmApi {
         }
     }
 
-    /// After a connection loss, returns the host to continue on. Usually only the daemon restarted and the host is the
-    /// same. A dead host is declared lost, and the VM starts elsewhere.
+    /// After the connection to a VM's host is lost, returns the host from which to continue reading the console.
+    /// Usually only the daemon restarted and the host is the same. A dead host is declared lost, and the VM starts
+    /// elsewhere.
     async fn await_host(
         &self,
         vm: &VmId,

@@ -27,9 +27,10 @@ const TAIL_BYTES_MAX: usize = 32 << 20;
 /// Why a host is queried for a VM's earlier console lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Candidate {
-    /// The VM was placed on this host. A failed query causes a warning.
+    /// The VM was placed on this host. Failing to read its console there causes a warning.
     Known,
-    /// The VM's oldest events have expired, so it may have run on this host. A failed query is ignored.
+    /// The VM may have run on this host, but the events that would show it have expired. Failing to read its console
+    /// there is ignored.
     Possible,
 }
 
@@ -245,7 +246,7 @@ impl VmApi {
         let Resume::At(at_ms) = resume else { return self.console_on(host, vm, request).await };
         let since_ms = request.since_ms.max(Some(at_ms).filter(|&at_ms| at_ms > 0));
         let lines = self.console_on(host, vm, LogsRequest { tail: None, since_ms, ..request }).await?;
-        // An older host ignores `since_ms`.
+        // Filter the lines here too, because a host with an older Blixard version ignores `since_ms`.
         Ok(Box::pin(lines.try_skip_while(move |line| ready(Ok(line.at_ms < at_ms)))))
     }
 }

@@ -20,7 +20,7 @@ use crate::leader::leases::tests::bench::Bench;
 /// The time of the one new line that a followed console produces.
 pub(super) const LIVE_MS: u64 = 99;
 
-/// A host that was not added never responds.
+/// Fake console services of several hosts. A host that was not added never responds.
 #[derive(Default)]
 pub(super) struct TestHosts {
     channels: BTreeMap<NodeId, Channel>,
@@ -28,7 +28,7 @@ pub(super) struct TestHosts {
 }
 
 impl TestHosts {
-    /// Adds a host that has one line at each of these times.
+    /// Adds a host that has one console line at each of these times.
     pub(super) async fn with(mut self, node: u64, times_ms: &[u64]) -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = Endpoint::from_shared(format!("http://{}", listener.local_addr().unwrap())).unwrap();
@@ -59,7 +59,7 @@ struct Console(Vec<u64>);
 impl ConsoleService for Console {
     type LinesStream = ResponseStream<LogLine>;
 
-    /// Ignores `since_ms`, as older hosts do.
+    /// Returns the console lines. Ignores `since_ms`, as hosts with an older Blixard version do.
     async fn lines(&self, request: Request<LogsRequest>) -> Result<Response<Self::LinesStream>, Status> {
         let request = request.into_inner();
         let first = request.tail.map_or(0, |tail| self.0.len().saturating_sub(tail as usize));
