@@ -29,7 +29,7 @@ use crate::directory;
 /// as taken.
 const BLOCK_NAME: &str = "blixard-vms";
 
-/// Accounts for the VMs below one state directory. Clones share a lock.
+/// Manages the Unix accounts of the VMs below one state directory. Clones share a lock.
 #[derive(Debug, Clone)]
 pub struct UserRecords {
     vms_dir: PathBuf,
@@ -41,19 +41,20 @@ pub struct UserRecords {
 }
 
 impl UserRecords {
-    /// Creates the adapter for VM accounts, without any I/O.
+    /// Creates the manager of the VMs' Unix accounts, without any I/O.
     #[must_use]
     pub fn new(vms_dir: impl Into<PathBuf>) -> Self {
         let (vms_dir, records) = (vms_dir.into(), OwnNumber::RECORDS.into());
         Self { vms_dir, records, look_up, alone: Arc::default() }
     }
 
-    /// Checks that this host resolves systemd user records. The record for the first UID stays, and reserves the range.
+    /// Checks that this host resolves systemd user records. The test record, for the first UID of the VM accounts'
+    /// range, is left in place to reserve that range.
     pub fn check(&self) -> Result<(), AccountError> {
         self.record(BLOCK_NAME, OwnNumber::BLOCK, Path::new("/"), "Blixard VM accounts")
     }
 
-    /// Runs `work` on a blocking thread while holding the lock.
+    /// Runs `work` on a blocking thread while holding the lock that serialises UID allocation.
     async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, AccountError> + Send + 'static,
@@ -75,7 +76,7 @@ impl UserRecords {
         let state_dir = self.state_dir(vm);
         let number = self.number(vm, &state_dir)?;
         let (account, uid) = (number.account(), number.uid());
-        // The VM's state directory itself is chowned last, so its owner implies the owner of its contents.
+        // The state directory itself is chowned last. If it already has the right owner, so does everything in it.
         directory::hand_over(&state_dir, (uid, uid)).map_err(refused("change the owner of", &state_dir))?;
         self.record(&account.user, uid, &state_dir, &format!("Blixard VM {vm}"))?;
         Ok(account)

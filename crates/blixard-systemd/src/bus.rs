@@ -1,4 +1,4 @@
-//! The daemon's long-lived connection to the system bus.
+//! The daemon's long-lived connection to the D-Bus system bus.
 //!
 //! A background task connects, reads every signal and reconnects. An unread signal stream would block all calls on the
 //! connection.
@@ -34,7 +34,7 @@ use crate::error::CallError;
 pub(crate) use link::{Companion, JobEnd, JobPath, Link};
 use signal::Signal;
 
-/// Number of unit changes buffered for each subscriber. A subscriber that lags by more changes gets one
+/// Number of systemd unit changes buffered for each subscriber. A subscriber that lags by more changes gets one
 /// [`UnitChange::Any`] instead. A unit start causes about ten, so this covers a burst of 100 starts.
 const CHANGES_KEPT: usize = 1024;
 
@@ -77,16 +77,16 @@ impl Bus {
             .ok_or_else(|| UnitError::Unreachable { reason: "not connected to the system bus".to_owned() })
     }
 
-    /// Returns the current connection, or waits up to the call timeout for one. A disconnected bus thus behaves like a
-    /// hung one.
+    /// Returns the current D-Bus connection, or waits up to the call timeout for one. A disconnected bus thus behaves
+    /// like a hung one.
     pub(crate) async fn link_soon(&self) -> Result<Link, UnitError> {
         let mut link = self.link.clone();
-        // If no connection appears in time, the call of `link` below returns the error.
+        // Ignore a timeout here: if there is still no D-Bus connection, `self.link()` below returns the error.
         let _ = tokio::time::timeout(CALL_TIMEOUT, link.wait_for(Option::is_some)).await;
         self.link()
     }
 
-    /// Subscribes to unit changes.
+    /// Subscribes to notifications that a systemd unit has changed.
     pub(crate) fn changes(&self) -> broadcast::Receiver<UnitChange> {
         self.changes.subscribe()
     }
@@ -103,7 +103,8 @@ struct Opened {
 impl Opened {
     async fn open() -> Result<Self, CallError> {
         let connection = connection::Builder::system()?.method_timeout(CALL_TIMEOUT).build().await?;
-        // One stream for all messages keeps changes of systemd's bus name ordered with its signals.
+        // Read all D-Bus messages from one stream, so that a change of systemd's bus name is seen in the right order
+        // relative to systemd's signals.
         let mut messages = MessageStream::from(&connection);
         let link = Link::new(connection).await?;
         let systemd = reading(&mut messages, link.listen()).await?;
@@ -184,7 +185,7 @@ impl Reconnector {
     }
 
     fn emit(&self, change: UnitChange) {
-        // Sending fails only if nothing has subscribed to unit changes.
+        // Ignore a failed send, which happens only if nothing has subscribed to unit changes.
         let _ = self.changes.send(change);
     }
 }

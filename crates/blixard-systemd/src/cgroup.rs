@@ -19,7 +19,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// second.
 const LEFT_PAUSE: Duration = Duration::from_millis(25);
 
-/// `ENODEV`: the cgroup went away while its file was open.
+/// The error number `ENODEV`, which a read returns if the cgroup was removed while its file was open.
 const NO_DEVICE: i32 = 19;
 
 /// Returns the cgroup directory for a unit's `ControlGroup` property.
@@ -54,7 +54,7 @@ fn is_gone(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(NO_DEVICE)
 }
 
-/// A read error other than a missing cgroup counts as populated.
+/// Whether a cgroup still contains processes. A read error counts as yes, unless the cgroup does not exist.
 pub(crate) async fn is_populated(directory: &Path) -> bool {
     match tokio::fs::read_to_string(directory.join("cgroup.events")).await {
         Ok(events) => !events.lines().any(|line| line == "populated 0"),

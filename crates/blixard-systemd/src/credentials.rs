@@ -1,4 +1,4 @@
-//! Finds a unit's credential files and generates the settings that load them.
+//! Finds a VM's secret files (systemd credentials) and generates the unit settings that load them.
 //!
 //! The daemon never reads the files. systemd loads them at unit start into memory that only the unit's account can
 //! access (systemd.exec(5), "Credentials").
@@ -14,7 +14,7 @@ use crate::settings::Setting;
 pub(crate) const STORE: &str = "/run/credentials";
 /// systemd's size limit for all credentials of a unit together.
 const SIZE_MAX: u64 = 1 << 20;
-/// The default flag of `BindReadOnlyPaths=`, without `norbind`.
+/// The mount flag for a recursive bind mount, which is the default of `BindReadOnlyPaths=`.
 const MS_REC: u64 = 16384;
 
 /// A systemd credential for a VM whose file exists on the host.
@@ -23,7 +23,7 @@ pub(crate) struct Found {
     name: String,
     file: String,
     form: Form,
-    /// The size in bytes. It is 0 for an encrypted file, whose plain size is unknown.
+    /// The credential's size in bytes. It is 0 for an encrypted file, whose plain size is unknown.
     size: u64,
 }
 
@@ -34,7 +34,7 @@ enum Form {
     Sealed,
 }
 
-/// Finds the file of each credential, preferring the encrypted one.
+/// Finds the file of each of a VM's secrets (systemd credentials), preferring an encrypted file to a plain one.
 pub(crate) async fn find(credentials: &[Credential]) -> Result<Vec<Found>, UnitError> {
     let (mut found, mut total) = (Vec::new(), 0);
     for credential in credentials {
@@ -71,7 +71,8 @@ async fn find_one(Credential { name, file }: &Credential) -> Result<Found, UnitE
     Err(UnitError::NoCredential { name: name.clone(), file: file.clone() })
 }
 
-/// Returns the systemd unit settings that load a VM's credentials and mount them at the path that runners expect.
+/// Returns the systemd unit settings that load a VM's credentials and mount them at the path where the VM's start
+/// script expects them.
 pub(crate) fn settings(unit: &str, found: &[Found]) -> Vec<Setting> {
     if found.is_empty() {
         return Vec::new();
@@ -81,7 +82,8 @@ pub(crate) fn settings(unit: &str, found: &[Found]) -> Vec<Setting> {
         chosen.map(|one| (one.name.clone(), one.file.clone())).collect::<Vec<(String, String)>>()
     };
     let loads = [("LoadCredential", of(Form::Plain)), ("LoadCredentialEncrypted", of(Form::Sealed))];
-    // systemd keeps plain and encrypted credentials in one list, which an empty array for either clears.
+    // Omit an empty list of credentials. systemd keeps plain and encrypted credentials in one list, and an empty array
+    // for either kind would clear both.
     let loads = loads.into_iter().filter(|(_, files)| !files.is_empty());
     let loads = loads.map(|(name, files)| -> Setting { (name, files.into()) });
     let shown = (format!("{STORE}/{unit}"), CREDENTIALS_DIR.to_owned(), false, MS_REC);

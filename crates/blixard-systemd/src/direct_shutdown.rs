@@ -1,4 +1,4 @@
-//! Graceful stop without a stop unit, because systemd starts no units during host shutdown.
+//! Shuts a guest down gracefully without the usual helper unit, because systemd starts no units during host shutdown.
 //!
 //! Runs one child process per guest. The child inherits the sandbox of `blixard-drain.service`.
 

@@ -48,7 +48,7 @@ impl CallError {
         }
     }
 
-    /// Returns the error's reason, without the operation that failed.
+    /// Returns the text of this D-Bus error, without the name of the operation that failed.
     pub(crate) fn words(self) -> String {
         match self {
             Self::NoSuchUnit => "the unit is not loaded".to_owned(),
@@ -77,7 +77,7 @@ impl From<zbus::Error> for CallError {
                 let reason = detail.unwrap_or_else(|| name.to_string());
                 Self::named(name.as_str(), reason)
             }
-            // An encoding error. The connection is still usable.
+            // A D-Bus message could not be encoded or decoded. The connection is still usable.
             zbus::Error::Variant(cause) => Self::Refused { reason: cause.to_string() },
             other => Self::Unreachable { reason: other.to_string() },
         }

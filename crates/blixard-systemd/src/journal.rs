@@ -19,7 +19,7 @@ const ENTRY_MAX: usize = 1 << 20;
 /// Maximum bytes of `journalctl`'s standard error to quote in an error.
 const STDERR_MAX: u64 = 1024;
 
-/// Matches `SD_MESSAGE_JOURNAL_DROPPED`.
+/// The `journalctl` filter for journald's reports that it dropped messages (`SD_MESSAGE_JOURNAL_DROPPED`).
 const DROPPED_MATCH: &str = "MESSAGE_ID=a596d6fe7bfa4994828e72309e95d61e";
 
 /// Reads the journal with `journalctl`.
@@ -45,8 +45,8 @@ impl Journal for Journalctl {
     }
 }
 
-/// Selects the VM's console and the output of its virtiofsd, which only logs problems. Matching on trusted journald
-/// fields excludes systemd's own messages and forged entries.
+/// The `journalctl` arguments that select the VM's console and the output of its virtiofsd, which only logs problems.
+/// Matching on trusted journald fields excludes systemd's own messages and forged entries.
 fn arguments(unit: &RunUnitName, query: LogQuery) -> Vec<String> {
     let lines = query.tail.map_or_else(|| "all".to_owned(), |count| count.to_string());
     let mut arguments = vec![
@@ -68,7 +68,7 @@ fn arguments(unit: &RunUnitName, query: LogQuery) -> Vec<String> {
     arguments.push(format!("_SYSTEMD_UNIT={unit}"));
     arguments.extend(FilesUnitName::beside(unit).map(|files| format!("_SYSTEMD_UNIT={files}")));
     arguments.push("_TRANSPORT=stdout".to_owned());
-    // `+` starts an alternative: journald's own reports of lines that exceeded its rate limit.
+    // `+` is the OR operator of `journalctl`. It adds journald's own reports of lines that exceeded its rate limit.
     arguments.extend(["+", "_TRANSPORT=driver", DROPPED_MATCH].map(str::to_owned));
     arguments.push(format!("OBJECT_SYSTEMD_UNIT={unit}"));
     arguments

@@ -34,14 +34,14 @@ const START_TIMEOUT: Duration = Duration::from_millis(2500);
 const POLL_MIN: Duration = Duration::from_millis(1);
 const POLL_MAX: Duration = Duration::from_millis(20);
 
-/// A client of this host's lease watchdog.
+/// A client of this host's lease watchdog, the process that kills the host's VMs when its lease expires.
 #[derive(Debug, Clone)]
 pub struct SystemdWatchdog {
     bus: Arc<Bus>,
 }
 
 impl SystemdWatchdog {
-    /// Creates a client that shares the D-Bus connection of `systemd`.
+    /// Creates a client of the lease watchdog that shares the D-Bus connection of `systemd`.
     #[must_use]
     pub fn new(systemd: &Systemd) -> Self {
         Self { bus: systemd.bus() }
@@ -83,7 +83,7 @@ impl LeaseWatchdog for SystemdWatchdog {
 
 enum Delivery {
     Sent,
-    /// No lease watchdog is listening.
+    /// No lease watchdog process is listening on the socket for deadlines.
     NoListener,
 }
 

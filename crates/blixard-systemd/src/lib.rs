@@ -1,4 +1,5 @@
-//! systemd adapter: run units, sandboxed programs, the lease watchdog's unit, and VM consoles from the journal.
+//! Blixard's interface to systemd: the units that run VMs, sandboxed programs, the lease watchdog's unit, and VM
+//! consoles from the journal.
 //!
 //! No D-Bus type is part of the public API. Out of scope: deciding which VMs run, and lease logic.
 

@@ -19,7 +19,7 @@ pub struct Logind {
 }
 
 impl Logind {
-    /// Creates a client that shares the D-Bus connection of `systemd`.
+    /// Creates a logind client that shares the D-Bus connection of `systemd`.
     #[must_use]
     pub fn new(systemd: &Systemd) -> Self {
         Self { bus: systemd.bus() }

@@ -28,8 +28,8 @@ const READS_AT_ONCE: usize = 8;
 #[derive(Debug)]
 pub struct Systemd {
     bus: Arc<Bus>,
-    /// Units that are named like VM units but that Blixard did not create, and that have been logged, to avoid a
-    /// warning on every observation.
+    /// The names of units that look like VM units but were not created by Blixard, and that have already been logged.
+    /// This avoids repeating the warning each time the units are listed.
     foreign_units: Mutex<BTreeSet<String>>,
 }
 
@@ -45,14 +45,14 @@ impl Systemd {
         Arc::clone(&self.bus)
     }
 
-    /// Like [`UnitManager::shutdown`], but uses a child process. For host shutdown, when systemd no longer starts
-    /// units.
+    /// Like [`UnitManager::shutdown`], but runs the guest's shutdown program as a child process instead of a unit. Used
+    /// during host shutdown, when systemd no longer starts units.
     pub async fn shutdown_without_unit(&self, order: &GracefulStop) -> Result<ShutdownOutcome, UnitError> {
         direct_shutdown::shutdown(&self.bus.link()?, order).await
     }
 
     fn is_new(&self, unit_name: &str) -> bool {
-        // A panic cannot leave the set of logged unit names inconsistent.
+        // A poisoned lock is safe to use, because a panic cannot leave the set of logged unit names inconsistent.
         self.foreign_units.lock().unwrap_or_else(PoisonError::into_inner).insert(unit_name.to_owned())
     }
 

@@ -1,4 +1,4 @@
-//! Maps the properties of a run unit to the state of its VM.
+//! Maps the properties of the systemd unit that runs a VM to the state of that VM.
 //!
 //! ```text
 //! ActiveState                            UnitState
@@ -20,7 +20,7 @@ use zbus::zvariant::{OwnedObjectPath, OwnedValue};
 
 const UNIT: &str = "org.freedesktop.systemd1.Unit";
 const SERVICE: &str = "org.freedesktop.systemd1.Service";
-/// waitid(2): the process exited normally.
+/// The `si_code` value of waitid(2) for a process that exited normally instead of being killed.
 const CLD_EXITED: i32 = 1;
 const LOAD_STATE: &str = "LoadState";
 const ACTIVE_STATE: &str = "ActiveState";
@@ -102,8 +102,8 @@ impl UnitProperties {
         }
     }
 
-    /// Classifies the exit of a `RemainAfterExit` unit. Checks the status itself, because systemd also counts some
-    /// signals as success.
+    /// Decides whether the process of a `RemainAfterExit` unit succeeded or failed. Checks the exit status directly,
+    /// because systemd also counts some signals as success.
     fn completed(&self) -> UnitState {
         let (code, status) = (self.get::<i32>("ExecMainCode"), self.get::<i32>("ExecMainStatus"));
         match (code, status) {
@@ -113,7 +113,7 @@ impl UnitProperties {
         }
     }
 
-    /// The cgroup path relative to the hierarchy's root, if any.
+    /// The unit's cgroup path relative to the cgroup root, if the unit has a cgroup.
     pub(crate) fn control_group(&self) -> Option<String> {
         self.text("ControlGroup").filter(|group| !group.is_empty())
     }

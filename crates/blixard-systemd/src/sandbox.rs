@@ -31,7 +31,8 @@ use janitor::Janitor;
 use memory::MemoryController;
 use streams::Streams;
 
-/// The slice for evaluations and builds. It is outside `blixard.slice`, which fencing kills.
+/// The systemd slice for flake evaluations and builds. It is outside `blixard.slice`, whose processes are killed when
+/// the host's lease expires.
 const SLICE: &str = "blixardbuild.slice";
 
 /// Prefix of sandbox unit names.
@@ -139,7 +140,7 @@ impl SystemdSandbox {
         // Ensures that the sandbox unit does not outlive this call.
         let guard = self.janitor.guard(&name);
         let mut ticket = link.expect_job(&name);
-        // Once `settings` is dropped, only the unit holds the write ends of the output pipes.
+        // `settings` owns this process's copies of the pipes' write ends. Once it is dropped, only the unit holds them.
         let settings = properties::properties(&name, program, &self.options, self.memory, ends);
         let job = link.start_transient(&name, &settings, &[]).await?;
         drop(settings);
@@ -149,7 +150,7 @@ impl SystemdSandbox {
         };
         let (outcome, stdout) = follow(ended, streams, program, stderr, || link.unreference(&name)).await?;
         let end = outcome.end(program)?;
-        // systemd has unloaded the unit, or is about to.
+        // The sandbox unit need not be stopped, because systemd has unloaded it or is about to.
         guard.done();
         Ok(SandboxOutput { end, stdout })
     }
@@ -187,7 +188,8 @@ async fn follow<F: Future<Output = Result<(), CallError>>>(
             outcome = &mut ended => break outcome?,
         }
     };
-    // systemd may hold the write ends of the output pipes until the reference to the unit is released.
+    // Release the daemon's reference to the unit, because systemd may hold the write ends of the output pipes open
+    // until then.
     unreference().await?;
     let stdout = match stdout {
         Some(stdout) => stdout,

@@ -11,11 +11,11 @@ use zbus::zvariant::Value;
 /// One property of a systemd unit: its name and its value.
 pub(crate) type Setting = (&'static str, Value<'static>);
 
-/// The signal that stops a VM's unit. Stopping a unit fences the VM, so it kills immediately. A graceful shutdown is
-/// requested separately, beforehand.
+/// The signal that stops a VM's unit. The unit is also stopped when the host's lease expires, so the VM must die
+/// immediately. A graceful shutdown is requested separately, beforehand.
 const SIGKILL: i32 = 9;
 
-/// Memory limit of a shutdown program, typically a shell with socat or curl.
+/// Memory limit of the program that asks a guest to shut down, typically a shell with socat or curl.
 const STOP_MEMORY_MAX: u64 = 256 << 20;
 
 /// Maximum number of processes and threads of a VM's shutdown program.
@@ -29,9 +29,9 @@ const CALLS: [&str; 5] =
 /// A filtered system call fails with this error instead of killing the program.
 const EPERM: i32 = 1;
 
-/// The `PATH` of VM units. It lets runner scripts find `rm`, `mv`, `cat` and `sleep`, which systemd's default `PATH`
-/// lacks on NixOS. The daemon's own `PATH` is unsuitable, because its store paths may be garbage-collected while a VM
-/// runs.
+/// The `PATH` of VM units. It lets the VMs' start scripts find `rm`, `mv`, `cat` and `sleep`, which systemd's default
+/// `PATH` lacks on NixOS. The daemon's own `PATH` is unsuitable, because its store paths may be garbage-collected while
+/// a VM runs.
 pub(crate) const PATH: &str = "/run/current-system/sw/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 const ROOT: &str = "root";
@@ -44,7 +44,7 @@ const UNLIMITED: u64 = u64::MAX;
 pub(crate) enum BadUnit {
     #[error("the systemd unit has no program")]
     NoProgram,
-    /// `RuntimeDirectory=` is relative to `/run` and has no `..`.
+    /// The directory cannot be used as `RuntimeDirectory=`, which must be below `/run` and must not contain `..`.
     #[error("the runtime directory {0} is not below /run")]
     RuntimeDirectory(String),
 }
@@ -62,7 +62,7 @@ pub(crate) fn settings(unit: &TransientUnit) -> Result<Vec<Setting>, BadUnit> {
 }
 
 /// Returns the properties of the oneshot unit that requests a guest's shutdown. It has the hypervisor's sandbox, and
-/// uses the run unit's directories without removing them.
+/// uses the directories of the hypervisor's unit without removing them.
 pub(crate) fn stop_settings(ask: &GracefulStop) -> Vec<Setting> {
     let description = format!("Graceful shutdown of {}", ask.run);
     let (slice, argv) = (ask.slice.clone(), vec![ask.program.clone()]);
@@ -111,7 +111,7 @@ pub(crate) fn execution(
     argv: Vec<String>,
     environment: &BTreeMap<String, String>,
 ) -> Vec<Setting> {
-    // `ExecStart` would have systemd replace `$NAME` in the arguments.
+    // Disable variable expansion, because systemd would otherwise replace `$NAME` in the command's arguments.
     let flags = vec!["no-env-expand".to_owned()];
     // If an environment variable is set twice, the last value wins, so the unit can override `PATH`.
     let own = environment.iter().map(|(name, value)| format!("{name}={value}"));
@@ -123,7 +123,8 @@ pub(crate) fn execution(
         ("Environment", environment.into()),
         ("StandardOutput", "journal".into()),
         ("StandardError", "journal".into()),
-        // Otherwise a guest could log at emergency priority with `<0>`, which journald writes to all terminals.
+        // Ignore priority prefixes in the output. Otherwise a guest could print `<0>` to log at emergency priority,
+        // which journald writes to all terminals.
         ("SyslogLevelPrefix", false.into()),
     ]
 }
@@ -199,7 +200,8 @@ fn limits(unit: &TransientUnit) -> Vec<Setting> {
         unit.devices.iter().map(|device| (device.clone(), "rw".to_owned())).collect();
     let mut all = resources(unit);
     all.extend([
-        // Guests with devices passed through lock all their memory; MemoryMax bounds it.
+        // Allow unlimited locked memory, because a guest with PCI passthrough locks all of its memory. `MemoryMax`
+        // still applies.
         ("LimitMEMLOCK", UNLIMITED.into()),
         // A hypervisor opens about ten files per disk and CPU. microvm.nix's units use the same limit.
         ("LimitNOFILE", (1_u64 << 20).into()),
@@ -210,8 +212,8 @@ fn limits(unit: &TransientUnit) -> Vec<Setting> {
     all
 }
 
-/// The unit's resource limits. Each unit of a VM gets the VM's full limits. A guest page is charged to the process that
-/// touches it first, and virtiofsd performs the guest's file operations.
+/// The unit's resource limits. Each unit of a VM gets the VM's full limits. That includes virtiofsd, because it
+/// performs the guest's file operations, and a page of guest memory is charged to the process that touches it first.
 pub(crate) fn resources(unit: &TransientUnit) -> Vec<Setting> {
     vec![
         ("MemoryMax", unit.memory_max.into()),
@@ -243,7 +245,8 @@ fn sandbox(account: Option<&Account>) -> Vec<Setting> {
         ("LockPersonality", true.into()),
         ("UMask", 0o077_u32.into()),
     ];
-    // A runner that starts as root needs its privileges to set up and then switch users.
+    // Drop privileges only for non-root accounts. A VM start script that runs as root needs them to set up and then
+    // switch users.
     if account.is_some_and(|account| account.user != ROOT) {
         all.extend([
             ("CapabilityBoundingSet", 0_u64.into()),
@@ -259,7 +262,8 @@ fn sandbox(account: Option<&Account>) -> Vec<Setting> {
     all
 }
 
-/// Address families for control sockets, forwarded ports and interface queries.
+/// The socket address families that a VM's processes may use, for control sockets, forwarded ports and interface
+/// queries.
 fn families() -> Vec<String> {
     ["AF_UNIX", "AF_INET", "AF_INET6", "AF_NETLINK", "AF_VSOCK"].map(str::to_owned).to_vec()
 }

@@ -1,4 +1,5 @@
-//! Graceful stop: runs the VM's shutdown program in a stop unit, and waits for the hypervisor to exit.
+//! Graceful stop: runs the VM's shutdown program in a temporary systemd unit (the stop unit), and waits for the
+//! hypervisor to exit.
 //!
 //! The program reads from a hypervisor that the guest may have compromised, so it gets the same sandbox.
 //!

@@ -1,4 +1,4 @@
-//! Starts a run unit, and cleans up if the start fails.
+//! Starts the systemd unit that runs a VM, and cleans up if the start fails.
 //!
 //! ```text
 //! credentials ─▶ directory ─▶ StartTransientUnit ─▶ job ─ done ─▶ started
@@ -48,13 +48,13 @@ pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitErr
     if let Some(files) = &unit.files
         && has_ended(&link, name).await.map_err(|error| error.during(ACTION, name))?
     {
-        // The virtiofsd unit of an earlier run would conflict with the new one.
+        // Stop the virtiofsd unit left from the VM's earlier run, which would conflict with the new one.
         stop::stop(&link, files.name.as_str()).await?;
     }
     if has_leftover_process(&link, unit).await.map_err(|error| error.during(ACTION, name))? {
         return Err(refused("a process of the previous run has not exited yet".to_owned()));
     }
-    // systemd follows a failed start with a stop, so allow for both.
+    // Wait for the start timeout plus the stop timeout, because systemd stops a unit after a failed start.
     let limit = Duration::from_millis(unit.start_timeout_ms.saturating_add(unit.stop_timeout_ms));
     let job = run_job(&link, name, &settings, &auxiliary);
     let result = match timeout(limit.saturating_add(JOB_MARGIN), job).await {
@@ -69,13 +69,13 @@ pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitErr
     if let Err(error) = stop::stop(&link, name).await {
         tracing::warn!(unit = name, %error, "cannot stop the unit after a failed start");
     }
-    // If the job's result is `dependency`, the virtiofsd unit failed and the run unit never started.
+    // If the job's result is `dependency`, the virtiofsd unit failed and the VM's own unit never started.
     let failed =
         unit.files.as_ref().filter(|_| result == DEPENDENCY).map_or(name, |files| files.name.as_str());
     Err(UnitError::Job { action: ACTION, unit: failed.to_owned(), result })
 }
 
-/// Returns the virtiofsd and tap units that the VM needs.
+/// Returns the auxiliary systemd units that the VM needs: one for virtiofsd and one for its tap interfaces.
 fn companions(unit: &TransientUnit) -> Result<Vec<Companion>, BadUnit> {
     let companion = |files: &FilesUnit| {
         Ok(Companion { name: files.name.to_string(), settings: virtiofs_unit::settings(unit, files)? })
@@ -83,7 +83,8 @@ fn companions(unit: &TransientUnit) -> Result<Vec<Companion>, BadUnit> {
     unit.files.iter().map(companion).chain(tap_unit::companion(unit).map(Ok)).collect()
 }
 
-/// Whether a process remains from an unloaded unit of this name. It could still write to the next run's volumes.
+/// Whether a process remains from an earlier, unloaded systemd unit of this name. Such a process could still write to
+/// the VM's volumes after the VM starts again.
 async fn has_leftover_process(link: &Link, unit: &TransientUnit) -> Result<bool, CallError> {
     for group in unit.name.control_groups() {
         if cgroup::is_populated(&cgroup::directory(&group)).await

@@ -1,4 +1,4 @@
-//! Stops a unit. It counts as stopped once its cgroup is empty and systemd has unloaded it.
+//! Stops a systemd unit. It counts as stopped once its cgroup is empty and systemd has unloaded it.
 //!
 //! ```text
 //! loaded? ─ no ─▶ stopped
@@ -59,11 +59,12 @@ pub(crate) async fn stop(link: &Link, name: &str) -> Result<(), UnitError> {
     }
 }
 
-/// Stops a VM's run unit and its auxiliary units. systemd unloads a unit even if a process survives the kill timeout,
-/// so this also waits for the cgroup to empty.
+/// Stops the systemd unit that runs a VM, and its auxiliary units. systemd unloads a unit even if a process survives
+/// the kill timeout, so this also waits for the cgroup to empty.
 pub(crate) async fn stop_run(link: &Link, unit: &RunUnitName) -> Result<(), UnitError> {
     stop(link, unit.as_str()).await?;
-    // systemd stops the VM's auxiliary units automatically, but an explicit stop can be awaited.
+    // systemd would stop the VM's auxiliary units automatically. Stop them explicitly, so that this function can wait
+    // for them.
     if let Some(files) = FilesUnitName::beside(unit) {
         stop(link, files.as_str()).await?;
     }
@@ -78,7 +79,8 @@ pub(crate) async fn stop_run(link: &Link, unit: &RunUnitName) -> Result<(), Unit
     timeout(JOB_MARGIN, emptied).await.map_err(failed)
 }
 
-/// How long stopping this unit may take. systemd kills twice, and applies the unit's stop timeout each time.
+/// How long stopping this unit may take. systemd sends two rounds of kill signals, and waits for the unit's stop
+/// timeout after each.
 fn limit(unit: &UnitProperties) -> Duration {
     let own = Duration::from_micros(unit.stop_timeout_us().unwrap_or_default());
     own.saturating_mul(2).saturating_add(JOB_MARGIN)
@@ -103,7 +105,8 @@ async fn run_job(link: &Link, name: &str) -> Result<Stopped, CallError> {
     }
 }
 
-/// Resets an ended unit and waits until it is unloaded, so that it affects neither observations nor the next start.
+/// Resets a systemd unit that has ended and waits until it is unloaded, so that it affects neither the VM's reported
+/// state nor the next start.
 pub(crate) async fn forget(link: &Link, name: &str) -> Result<(), CallError> {
     match link.reset_failed(name).await {
         Ok(()) => {}
@@ -117,7 +120,7 @@ pub(crate) async fn forget(link: &Link, name: &str) -> Result<(), CallError> {
         Ok(())
     };
     timeout(FORGET_LIMIT, forgotten).await.unwrap_or_else(|_| {
-        // The unit is stopped. Another unit may be keeping it loaded.
+        // Only warn: the unit has stopped, and another unit may just be keeping it loaded.
         tracing::warn!(unit = name, "an ended unit is still loaded");
         Ok(())
     })

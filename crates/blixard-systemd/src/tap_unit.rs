@@ -1,4 +1,4 @@
-//! The auxiliary unit that removes a VM's taps when its run unit stops. See docs/design/host-agent.md.
+//! The auxiliary unit that removes a VM's tap interfaces when the VM's own unit stops. See docs/design/host-agent.md.
 //!
 //! ```text
 //! StartTransientUnit creates both ─▶ net is active, without a process ─▶ run starts
@@ -11,14 +11,15 @@ use blixard_core::ports::units::TransientUnit;
 use crate::bus::Companion;
 use crate::settings::{PATH, Setting, microseconds};
 
-/// Resolves a program through the unit's `PATH`, which systemd does not do. Also exists on NixOS.
+/// The path of `env`, which exists on NixOS too. It is used to look a program up in the unit's `PATH`, which systemd
+/// does not do.
 const ENV: &str = "/usr/bin/env";
 
 /// The bit of the Linux capability `CAP_NET_ADMIN`. See capabilities(7).
 const NET_ADMIN: u64 = 1 << 12;
 
-/// Timeout for removing one tap interface. The kernel removes interfaces sequentially, and fencing stops all VMs at
-/// once.
+/// Timeout for removing one tap interface. The kernel removes interfaces sequentially, and all VMs stop at once when
+/// the host's lease expires.
 const REMOVAL_LIMIT_MS: u64 = 30_000;
 
 /// Returns the dependencies of a VM's hypervisor unit on the unit that owns its tap interfaces.
@@ -38,12 +39,13 @@ pub(crate) fn companion(unit: &TransientUnit) -> Option<Companion> {
 fn settings(unit: &TransientUnit) -> Vec<Setting> {
     let command = |removal: &Vec<String>| {
         let argv: Vec<String> = std::iter::once(ENV.to_owned()).chain(removal.iter().cloned()).collect();
-        // A tap that is already gone must not prevent removing the others.
+        // Ignore failures, so that a tap interface that is already gone does not prevent removing the others.
         (ENV, argv, vec!["no-env-expand", "ignore-failure"])
     };
     vec![
         ("Description", format!("Tap interfaces of {}", unit.name).into()),
-        // Run this unit outside `blixard.slice`, or fencing would kill the cleanup.
+        // Run this cleanup unit outside `blixard.slice`, because all processes in that slice are killed when the host's
+        // lease expires.
         ("Slice", "system.slice".into()),
         ("Type", "oneshot".into()),
         ("RemainAfterExit", true.into()),

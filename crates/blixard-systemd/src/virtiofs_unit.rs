@@ -28,7 +28,8 @@ const CAPABILITIES: [u32; 8] = [
     21, // CAP_SYS_ADMIN
 ];
 
-/// `CAP_SYS_PTRACE`, which `blixard-lease serve` needs to inspect virtiofsd's descriptors. virtiofsd does not get it.
+/// The bit of `CAP_SYS_PTRACE`. The wrapper `blixard-lease serve` needs it to inspect virtiofsd's file descriptors, and
+/// does not pass it on to virtiofsd.
 const TRACE_CAPABILITY: u64 = 1 << 19;
 
 /// Returns the dependencies of a VM's hypervisor unit on its virtiofsd unit.
@@ -36,7 +37,8 @@ pub(crate) fn ties(unit: &TransientUnit) -> Vec<Setting> {
     let Some(files) = &unit.files else { return Vec::new() };
     let needs = match unit.restart {
         RestartPolicy::Always { .. } => "Requires",
-        // The virtiofsd of a task VM is never restarted, so the VM must stop when virtiofsd does.
+        // The virtiofsd of a VM that runs to completion (a task) is never restarted, so the VM must stop when virtiofsd
+        // does.
         RestartPolicy::Never => "BindsTo",
     };
     [needs, "After"].map(|word| (word, vec![files.name.to_string()].into())).into()
@@ -52,12 +54,14 @@ pub(crate) fn settings(unit: &TransientUnit, files: &FilesUnit) -> Result<Vec<Se
     // Omit `RemainAfterExit`: only the exit of the hypervisor's unit needs to stay observable.
     all.extend(restart(unit.restart).into_iter().filter(|(name, _)| *name != "RemainAfterExit"));
     all.extend(resources(unit));
-    // With the prefix `-`, a missing directory is reported by the program instead of failing the namespace setup.
+    // The prefix `-` makes systemd ignore a missing directory when it sets up the sandbox, so that the unit's program
+    // reports it instead.
     let writable = files.writable.iter().map(|directory| format!("-{directory}"));
     let writable = std::iter::once(unit.working_directory.clone()).chain(writable);
     let capabilities = CAPABILITIES.iter().fold(0_u64, |all, capability| all | 1 << capability);
-    // `RestrictSUIDSGID=` also blocks setgid directories. For writable shares, `blixard-lease serve` replaces it with a
-    // filter that allows only those (blixard-lease/src/setgid.rs).
+    // `RestrictSUIDSGID=` blocks setuid and setgid files, but also setgid directories. For writable shares,
+    // `blixard-lease serve` replaces it with a system call filter that permits setgid directories
+    // (blixard-lease/src/setgid.rs).
     let has_own_filter = cfg!(target_arch = "x86_64") && !files.writable.is_empty();
     let capabilities = if has_own_filter { capabilities | TRACE_CAPABILITY } else { capabilities };
     all.extend([
@@ -66,14 +70,15 @@ pub(crate) fn settings(unit: &TransientUnit, files: &FilesUnit) -> Result<Vec<Se
         ("NotifyAccess", "main".into()),
         ("StopWhenUnneeded", true.into()),
         ("WorkingDirectory", unit.working_directory.clone().into()),
-        // The VM's directory restricts access to virtiofsd's socket, so the hypervisor can connect under any account.
+        // Make virtiofsd's socket world-writable, so that the hypervisor can connect under any account. The permissions
+        // of the VM's directory still restrict access to it.
         ("UMask", 0_u32.into()),
         ("LimitNOFILE", OPEN_FILES.into()),
         ("DevicePolicy", "closed".into()),
         ("NoNewPrivileges", true.into()),
         ("CapabilityBoundingSet", capabilities.into()),
         ("ProtectSystem", "strict".into()),
-        // `ProtectSystem=strict` leaves home directories writable.
+        // Make home directories read-only too, because `ProtectSystem=strict` leaves them writable.
         ("ProtectHome", "read-only".into()),
         ("ReadWritePaths", writable.collect::<Vec<_>>().into()),
         ("PrivateNetwork", true.into()),

@@ -28,7 +28,7 @@ pub(crate) enum JobEvent {
     Closed,
 }
 
-/// A registration for the job events of one unit. Drop it to unregister.
+/// A registration to receive the events of one systemd unit's jobs. Drop it to unregister.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     // Events about the unit's systemd jobs. The channel is unbounded, but only holds the jobs that end during one call.

@@ -1,4 +1,4 @@
-//! One live connection to systemd, with a method for each D-Bus call that the adapter uses.
+//! One live connection to systemd, with a method for each D-Bus call that this crate uses.
 
 use std::sync::Arc;
 
@@ -94,7 +94,7 @@ impl Link {
         self.call(BUS, "/org/freedesktop/DBus", BUS, "GetNameOwner", &SYSTEMD).await
     }
 
-    /// systemd emits no signals unless a client has subscribed.
+    /// Asks systemd to emit D-Bus signals, which it does only once a client has subscribed.
     pub(super) async fn subscribe(&self) -> Result<(), CallError> {
         match self.limited(self.manager.subscribe()).await {
             Err(CallError::AlreadySubscribed) => Ok(()),
@@ -115,7 +115,7 @@ impl Link {
     ) -> Result<JobPath, CallError> {
         let auxiliary: Vec<_> =
             auxiliary.iter().map(|unit| (unit.name.as_str(), unit.settings.as_slice())).collect();
-        // `Mode::Fail`: a job that is queued for the unit already is not replaced.
+        // With `Mode::Fail`, the call fails instead of replacing a job that is already queued for the unit.
         let call = self.manager.start_transient_unit(unit, Mode::Fail, settings, &auxiliary);
         Ok(JobPath(self.limited(call).await?.to_string()))
     }
@@ -180,7 +180,7 @@ impl Link {
         }
     }
 
-    /// The properties of a unit; `None` if it is not loaded.
+    /// The properties of a systemd unit; `None` if the unit is not loaded.
     pub(crate) async fn unit(&self, name: &str) -> Result<Option<UnitProperties>, CallError> {
         match self.limited(self.manager.get_unit(name)).await {
             Ok(path) => self.properties(&path).await,
@@ -198,7 +198,7 @@ impl Link {
         }
     }
 
-    /// Name and object path of the loaded units that match a shell pattern.
+    /// The names and D-Bus object paths of the loaded systemd units that match a shell pattern.
     pub(crate) async fn units(&self, pattern: &str) -> Result<Vec<(String, OwnedObjectPath)>, CallError> {
         let arguments = (Vec::<&str>::new(), vec![pattern]);
         let listed: Vec<ListedUnit> =
@@ -245,7 +245,7 @@ impl Link {
 
     /// Makes a D-Bus call once fewer than [`CALLS_AT_ONCE`] are in flight.
     async fn limited<T>(&self, call: impl Future<Output = zbus::Result<T>>) -> Result<T, CallError> {
-        // The semaphore is never closed; if it were, the call would just not wait.
+        // Acquiring a permit fails only if the semaphore is closed, which never happens, so the result is not checked.
         let _turn = self.calls.acquire().await;
         Ok(call.await?)
     }

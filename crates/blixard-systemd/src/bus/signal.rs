@@ -55,7 +55,8 @@ pub(crate) enum Signal {
 }
 
 impl Signal {
-    /// Decodes a signal from the bus or from `systemd`, the unique name of systemd's connection.
+    /// Decodes a D-Bus signal, if its sender is the bus itself or systemd. `systemd` is the unique bus name of
+    /// systemd's connection.
     pub(crate) fn in_message(message: &Message, systemd: Option<&str>) -> Option<Self> {
         if message.message_type() != Type::Signal {
             return None;

@@ -17,7 +17,7 @@ struct Entry {
     unit: Option<String>,
     #[serde(rename = "_SYSTEMD_INVOCATION_ID")]
     invocation_id: Option<String>,
-    /// The number of lines that journald dropped. Only its own report has this field.
+    /// The number of lines that journald dropped. Only journald's own report about dropped lines has this field.
     #[serde(rename = "N_DROPPED")]
     dropped: Option<String>,
 }
@@ -44,12 +44,13 @@ pub(super) fn parse(entry: &[u8]) -> Option<LogLine> {
     let gap = |count| format!("[blixard: journald dropped {count} lines here, because of its rate limit]");
     let text = entry.dropped.map_or(text, gap);
     let microseconds: u64 = entry.microseconds.parse().ok()?;
-    // virtiofsd has its own invocation ID, and its lines are interleaved with the console.
+    // Only lines of the hypervisor's unit identify a run of the VM. The lines of virtiofsd are interleaved with them,
+    // but have a different systemd invocation ID.
     let is_run_unit = entry.unit.as_deref().and_then(RunUnitName::vm).is_some();
     Some(LogLine {
         run_id: entry.invocation_id.filter(|_| is_run_unit),
         at: UnixMillis(microseconds / 1000),
-        // A serial console ends lines with CRLF.
+        // Remove the carriage return, because a serial console ends lines with CRLF.
         text: text.trim_end_matches('\r').to_owned(),
     })
 }

@@ -77,7 +77,8 @@ async fn run(bus: Arc<Bus>, mut names: mpsc::UnboundedReceiver<String>) {
     }
 }
 
-/// Returns the sandbox units whose names do not contain this process's PID.
+/// Returns the sandbox units left behind by an earlier daemon, which are those whose names do not contain this
+/// process's PID.
 async fn left_behind(bus: &Bus) -> Vec<String> {
     let Ok(link) = bus.link() else { return Vec::new() };
     let own = format!("-{}-", std::process::id());

@@ -13,7 +13,7 @@ const STACKS_AND_ARENAS: u64 = 256 << 20;
 /// Source: `src/libutil/bump-memory-resource.cc`.
 const NIX_RESERVATION: u64 = 8 << 30;
 
-/// Whether the kernel enforces `MemoryMax`.
+/// Whether the cgroup memory controller is available, without which the kernel does not enforce `MemoryMax`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MemoryController {
     Available,

@@ -45,7 +45,7 @@ pub(super) fn properties(
 
 fn execution(unit: &str, program: &SandboxedProgram) -> Vec<Setting> {
     let path = program.argv.first().cloned().unwrap_or_default();
-    // `ExecStart` would have systemd replace `$NAME` in the arguments.
+    // Disable variable expansion, because systemd would otherwise replace `$NAME` in the command's arguments.
     let flags = vec!["no-env-expand".to_owned()];
     let given = program.environment.iter().map(|(name, value)| format!("{name}={value}"));
     let copies = program.files.keys().map(|name| format!("{name}={}/{unit}/{name}", credentials::STORE));
@@ -66,8 +66,8 @@ fn files(program: &SandboxedProgram) -> Option<Setting> {
     (!files.is_empty()).then(|| ("LoadCredential", files.into()))
 }
 
-/// The unit's type and time limits. The start job of a `oneshot` ends with the program, and the reference keeps its
-/// result readable.
+/// The unit's type and time limits. The start job of a `oneshot` ends with the program, and the daemon's reference to
+/// the unit (`AddRef`) keeps the result readable afterwards.
 fn lifecycle(time_ms: u64) -> Vec<Setting> {
     vec![
         ("Type", "oneshot".into()),
@@ -99,8 +99,8 @@ fn identity(program: &SandboxedProgram, options: &SandboxOptions) -> Vec<Setting
     let mut settings = vec![("SupplementaryGroups", groups.into())];
     match &options.user {
         Some(user) => settings.push(("User", user.clone().into())),
-        // A dynamic user is unique to the unit, so `LimitNPROC` can back up `TasksMax` on machines whose pids
-        // controller is in cgroup v1.
+        // Also limit processes per user with `LimitNPROC`, because `TasksMax` has no effect if the pids controller is
+        // in cgroup v1. This works because a dynamic user belongs to one unit only.
         None => {
             settings.extend([("DynamicUser", true.into()), ("LimitNPROC", program.limits.tasks_max.into())]);
         }
