@@ -16,16 +16,19 @@ use crate::internal_json::{Fault, Interpreter};
 use crate::query::StoreQueries;
 use crate::upload_spool::SpaceOf;
 
-/// Headings that end the summary of a build error. The lists below them are reported separately.
+/// The headings in Nix's build error message at which the summary ends. The output paths and log lines below them are
+/// reported separately.
 const LISTS: [&str; 3] = ["Output paths:", "Last ", "last "];
 
-/// Interval between free space checks. A fast disk writes about 500 MB in that time, which is less than the reserve.
+/// Interval between checks of the free disk space during a build. A fast disk writes about 500 MB in that time, which
+/// is less than the space that is kept in reserve.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// `strerror(ENOSPC)` in glibc and musl. Nix removes a failed builder's files, so checking the disk afterwards is too
-/// late.
+/// The text that identifies a full disk in a build log: `strerror(ENOSPC)` in glibc and musl. Nix removes a failed
+/// builder's files, so checking the disk afterwards is too late.
 const NO_SPACE: &str = "No space left on device";
-/// Number of final log lines searched for the cause of a failure. `make` adds one per recursion level.
+/// Number of final lines of a build log that are searched for the cause of a failure. After the cause, `make` prints
+/// one more line per recursion level.
 const STDERR_TAIL: usize = 5;
 
 /// The sandboxed Nix client that requests builds from nix-daemon, and its settings.
@@ -82,7 +85,7 @@ async fn build_batch(
     });
     let finished = tokio::select! {
         finished = running => finished.map_err(command_error)?,
-        // When the client exits, nix-daemon cancels the build and removes its files.
+        // Returning kills the Nix client process. nix-daemon then cancels the build and removes its files.
         left = disk_runs_out(client.space) => return Err(BuildError::DiskFull { mib: left.free >> 20 }),
     };
     if !finished.status.success() {
@@ -93,8 +96,8 @@ async fn build_batch(
     check_outputs(queries, &command, drvs).await
 }
 
-/// Resolves when the store's disk is almost full. Nix does not limit a build's size, and servers and guests share the
-/// disk.
+/// Returns once the Nix store's disk is almost full. Nix does not limit a build's size, and servers and guests share
+/// the disk.
 pub(crate) async fn disk_runs_out(space: SpaceOf) -> Space {
     loop {
         // A failed measurement does not stop the build.
@@ -107,7 +110,7 @@ pub(crate) async fn disk_runs_out(space: SpaceOf) -> Space {
     }
 }
 
-/// Returns the limits as Nix options, using only those that nix-daemon accepts from untrusted clients.
+/// Returns the build limits as Nix options, using only those that nix-daemon accepts from untrusted clients.
 pub(crate) fn settings(limits: &BuildLimits) -> Vec<String> {
     let mut settings = vec![
         "--timeout".to_owned(),
@@ -121,7 +124,8 @@ pub(crate) fn settings(limits: &BuildLimits) -> Vec<String> {
     settings
 }
 
-/// The client's output consists of the build logs, so its output limit is the log limit.
+/// Converts the failure of a `nix` build command. The command's output consists of the build logs, so exceeding its
+/// output limit is reported as exceeding the log limit.
 fn command_error(error: NixCommandError) -> BuildError {
     match error {
         NixCommandError::Limit { limit: LimitReached::Output(limit), .. } => {
@@ -147,7 +151,7 @@ async fn check_outputs(
     }
 }
 
-/// Returns the first error that names a derivation. With `--keep-going`, the errors of its dependents follow it.
+/// Returns the first Nix error that names a derivation. With `--keep-going`, the errors of its dependents follow it.
 fn failure(nix_log: &Interpreter) -> Option<BuildError> {
     nix_log.faults().iter().find_map(|fault| {
         // Matches "building of '…' timed out after 5 seconds" and "… of silence"; Nix 2.34 prints only the middle part.

@@ -34,8 +34,8 @@ impl Default for Caches {
 }
 
 impl Caches {
-    /// Reads the machine's binary cache settings from Nix. Falls back to Nix's default, so that the command that needs
-    /// them reports a broken Nix.
+    /// Reads the machine's binary cache settings from Nix. If that fails, returns Nix's defaults: the next Nix command
+    /// then reports what is broken.
     pub(crate) async fn of_machine(nix: &Path) -> Self {
         let command = NixCommand::new(nix, "config show")
             .args(["config", "show", "--json"])
@@ -57,8 +57,8 @@ impl Caches {
         ["--option", "substitute", if self.substitute { "true" } else { "false" }]
     }
 
-    /// The warning for a flake whose `nixConfig` lists these caches, separated by spaces. `None` if the machine uses
-    /// all of them.
+    /// The warning for a flake whose `nixConfig` lists the binary caches in `requested`, separated by spaces. `None` if
+    /// this machine already uses all of them.
     pub(crate) fn warning(&self, requested: &str) -> Option<String> {
         let is_used = |url: &str| self.substituters.iter().any(|own| address(own) == address(url));
         let ignored: Vec<&str> = requested.split_whitespace().filter(|url| !is_used(url)).collect();

@@ -1,4 +1,5 @@
-//! Implements the Nix ports with the Nix command line. Each method delegates to another module of this crate.
+//! Implements the core's traits for Nix operations with the Nix command line. Each method delegates to another module
+//! of this crate.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use crate::{build, closure, evaluate, garbage, hold, inputs, outputs};
 /// Default directory for GC roots. Symlinks below `gcroots` are roots without being registered.
 pub const DEFAULT_ROOTS: &str = "/nix/var/nix/gcroots/blixard";
 
-/// Default directory for uploads in progress.
+/// Default directory for the flake sources that clients are uploading.
 const DEFAULT_UPLOADS: &str = "/var/lib/blixard/uploads";
 
 /// Options for [`NixCli`].
@@ -39,11 +40,12 @@ pub struct NixCliOptions {
     pub nix_store: PathBuf,
     /// Directory for GC roots. Must be below Nix's `gcroots`.
     pub roots: PathBuf,
-    /// Directory for uploads in progress, private to the daemon.
+    /// Directory for the flake sources that clients are uploading, private to the daemon.
     pub uploads: PathBuf,
     /// Directory that records the targets of removed GC roots. Must not be below Nix's `gcroots`.
     pub released: Option<PathBuf>,
-    /// Nix configuration for fetching inputs, for example access tokens. The sandbox user does not need read access.
+    /// A Nix configuration file for fetching flake inputs, for example with access tokens. The sandbox's user does not
+    /// need permission to read it.
     pub fetch_conf: Option<PathBuf>,
     pub sources: SourceLimits,
     pub evaluation: EvaluationLimits,
@@ -59,7 +61,7 @@ pub struct SourceLimits {
     pub fetch_s: u64,
 }
 
-/// Limits for one evaluation.
+/// Limits for one flake evaluation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EvaluationLimits {
     /// Timeout of one flake evaluation, in seconds.
@@ -75,15 +77,15 @@ pub struct EvaluationLimits {
 /// Limits for the builds of one deployment. Memory is limited by nix-daemon's own unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BuildLimits {
-    /// Timeout per derivation, in seconds; 0 disables it.
+    /// Build timeout per derivation, in seconds; 0 disables it.
     pub timeout_s: u64,
-    /// Maximum time without output per derivation, in seconds; 0 disables it.
+    /// Seconds after which a build that prints no output is aborted; 0 disables this timeout.
     pub max_silent_s: u64,
     /// Maximum total size of the build logs, in bytes.
     pub log_max: u64,
-    /// Concurrent builds. Defaults to nix-daemon's setting.
+    /// Maximum number of concurrent builds. Defaults to nix-daemon's setting.
     pub max_jobs: Option<u64>,
-    /// Cores per build. Defaults to nix-daemon's setting.
+    /// Number of CPU cores per build. Defaults to nix-daemon's setting.
     pub cores: Option<u64>,
 }
 
@@ -149,7 +151,8 @@ pub struct NixCli {
 }
 
 impl NixCli {
-    /// Does no I/O: programs and directories are resolved on first use. Evaluations and build clients run in `sandbox`.
+    /// Creates the Nix interface without any I/O: programs and directories are resolved on first use. Flake evaluations
+    /// and the Nix processes that request builds run in `sandbox`.
     pub fn new(options: NixCliOptions, sandbox: &Arc<dyn Sandbox>) -> Self {
         let evaluation = Limits {
             time_ms: options.evaluation.time_s.saturating_mul(1000),
@@ -194,10 +197,11 @@ impl NixCli {
         }
     }
 
-    /// Removes uploads that a previous daemon left behind. Call it before the first upload starts.
+    /// Removes the partly uploaded flake sources that a previous daemon left behind. Call it before the first upload
+    /// starts.
     pub fn sweep_uploads(&self) {
         self.spool.sweep();
-        // Listing forgets the paths that other garbage collections have deleted.
+        // `list` is called for its side effect: it drops the records of released store paths that no longer exist.
         self.released.list();
     }
 

@@ -8,7 +8,7 @@ use blixard_types::{Manifest, PathRecord, StorePath};
 use crate::batches::batches;
 use crate::query::StoreQueries;
 
-/// Returns the closures of `roots` in order. The store is queried once for all of them.
+/// Returns the closures of `roots` in the same order. The Nix store is queried once for all of them.
 pub(crate) async fn closures(
     queries: StoreQueries<'_>,
     roots: Vec<StorePath>,
@@ -21,12 +21,12 @@ pub(crate) async fn closures(
     roots.into_iter().map(|root| manifest(&records, root)).collect()
 }
 
-/// Builds the manifest of `root` from the records that it references.
+/// Builds the list of all store paths in the closure of `root`, by following the references in `records`.
 fn manifest(records: &BTreeMap<StorePath, PathRecord>, root: StorePath) -> Result<Manifest, ClosureError> {
     let mut needed = BTreeSet::new();
     let mut open = vec![&root];
     while let Some(path) = open.pop() {
-        // `Manifest::new` reports references that have no record.
+        // Skip a referenced store path that has no record. `Manifest::new` reports it as an error.
         if let Some(record) = records.get(path)
             && needed.insert(&record.path)
         {

@@ -16,7 +16,7 @@ use tokio::process::Child;
 pub(crate) use lines::{Line, LineSplitter};
 pub(crate) use sandbox::SandboxProfile;
 
-/// Maximum bytes read from standard output. A closure of 100,000 paths takes 30 MB.
+/// Maximum bytes read from a Nix command's standard output. Listing a closure of 100,000 paths takes 30 MB.
 pub(crate) const STDOUT_MAX: usize = 64 * 1024 * 1024;
 
 /// Where Nix's daemon listens, unless Nix was built for another state directory.
@@ -43,7 +43,7 @@ pub(crate) struct Finished {
 }
 
 impl NixCommand {
-    /// Errors refer to the command by the program's name followed by `verb`.
+    /// Creates a Nix command. Error messages refer to it by the program's name followed by `verb`.
     pub(crate) fn new(program: &Path, verb: &str) -> Self {
         let name =
             program.file_name().map_or_else(|| program.to_string_lossy(), |name| name.to_string_lossy());
@@ -62,8 +62,8 @@ impl NixCommand {
         self
     }
 
-    /// Runs the command through nix-daemon, if it is listening. The garbage collector removes GC roots whose targets it
-    /// cannot see, and a sandboxed service cannot see home directories.
+    /// Runs the command through nix-daemon, if it is listening. A garbage collector run by this sandboxed service could
+    /// not see home directories, and would remove the GC roots that point there.
     pub(crate) fn by_daemon(mut self) -> Self {
         self.by_daemon = UnixStream::connect(DAEMON_SOCKET).is_ok();
         self

@@ -20,9 +20,9 @@ pub(crate) struct DumpError {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 enum Problem {
-    #[error("the record is truncated before the {0}")]
+    #[error("the output of `nix-store --dump-db` ends before the {0}")]
     Ends(&'static str),
-    #[error("{found:?} is not a {wanted}")]
+    #[error("the line {found:?} is not a {wanted}")]
     Wrong { wanted: &'static str, found: String },
     #[error("{0} is listed twice among the references of a store path")]
     Twice(StorePath),

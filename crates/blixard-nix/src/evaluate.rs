@@ -57,7 +57,7 @@ enum Trace {
 /// Why a Nix process returned no value.
 #[derive(Debug)]
 enum Failure {
-    /// The flake is at fault.
+    /// The evaluation failed because of an error in the flake.
     Flake(Interpreter),
     /// The command failed for a reason unrelated to the flake.
     Command(NixCommandError),
@@ -68,7 +68,8 @@ enum Failure {
 /// Why an evaluation returned no VMs.
 #[derive(Debug)]
 enum Stopped {
-    /// Nix rejected the flake or one of these VMs (any VM if `None`), with this output.
+    /// Nix failed to evaluate the flake or one of the listed VMs (`None` means all VMs). The second field holds Nix's
+    /// log.
     Refused(Option<Vec<Wanted>>, Interpreter),
     /// A final error that needs no further diagnosis.
     Error(EvaluateError),
@@ -85,7 +86,7 @@ impl<'a> Evaluation<'a> {
         Self { nix, cell, call, configurations: OnceCell::new() }
     }
 
-    /// Returns the VMs, sorted by attribute.
+    /// Evaluates the selected VMs, and returns them sorted by flake attribute.
     pub(crate) async fn run(
         &self,
         selection: Selection,
@@ -121,8 +122,8 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// Returns the VM names of a flake that fails only because it cannot list its configurations. Returns `None` if the
-    /// failure has another cause.
+    /// Returns the flake's VM names if its evaluation failed only because `nixosConfigurations` cannot be listed.
+    /// Returns `None` if the failure has another cause.
     async fn without_configurations(&self) -> Option<Vec<String>> {
         let names = async {
             if self.configurations().await.is_some() {
@@ -134,7 +135,7 @@ impl<'a> Evaluation<'a> {
         tokio::time::timeout(DIAGNOSIS_TIMEOUT, names).await.ok().flatten()
     }
 
-    /// Returns the names of the flake's configurations, or `None` if they cannot be listed.
+    /// Returns the names of the flake's `nixosConfigurations`, or `None` if they cannot be listed.
     async fn configurations(&self) -> Option<Vec<String>> {
         let names = async {
             let json = self.print(CONFIGURATIONS, Trace::Short, &silent()).await.ok()?;
@@ -176,7 +177,8 @@ impl<'a> Evaluation<'a> {
     ) -> Result<Vec<EvaluatedVm>, Stopped> {
         names.sort_unstable();
         names.dedup();
-        // Neither arguments nor Nix strings can contain NUL, so no such attribute exists.
+        // Report a VM name that contains NUL as missing: it can neither be passed as an argument nor be a Nix
+        // attribute.
         if let Some(attribute) = names.iter().find(|name| name.contains('\0')).cloned() {
             let output = output.unwrap_or(FlakeOutput::Microvms);
             return Err(EvaluateError::NoSuchVm { output, attribute }.into());
@@ -229,7 +231,8 @@ impl<'a> Evaluation<'a> {
                 Err(Stopped::Error(EvaluateError::MemoryLimit { mib, .. })) if part.len() == 1 => {
                     return Err(too_large(mib, part.first()));
                 }
-                // Guests of one flake are similar, so keep the smaller batch size for later batches.
+                // Nix ran out of memory, so halve the batch size. Keep it for later batches, because the VMs of one
+                // flake need similar amounts of memory.
                 Err(Stopped::Error(EvaluateError::MemoryLimit { .. })) => most = part.len().div_ceil(2),
                 evaluated => {
                     vms.extend(evaluated?);
@@ -250,7 +253,8 @@ impl<'a> Evaluation<'a> {
             Ok(json) => {
                 let Evaluated { vms, configurations } = printed::vms(&json)?;
                 if configurations.is_some() {
-                    // If the configuration names are already set, they are identical, so the error can be ignored.
+                    // Ignore the error if the names of the `nixosConfigurations` are already stored, because they are
+                    // the same each time.
                     let _ = self.configurations.set(configurations);
                 }
                 Ok(vms)
@@ -261,14 +265,14 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// After a joint evaluation has failed, finds the failing VMs and their errors. On timeout, reports those found so
-    /// far.
+    /// After evaluating several VMs in one process has failed, finds the failing VMs and their errors. On timeout,
+    /// reports those found so far.
     async fn diagnose(&self, wanted: Option<Vec<Wanted>>, nix_log: &Interpreter) -> EvaluateError {
         let limit = DIAGNOSIS_TIMEOUT.min(Duration::from_millis(self.cell.limits.time_ms));
         let mut found = Search::default();
         let searched = tokio::time::timeout(limit, self.search(wanted, &mut found)).await;
         if let Ok(Err(error @ EvaluateError::Failed { .. })) = searched {
-            // The flake itself cannot be read.
+            // The flake as a whole cannot be evaluated, so the error is not specific to any VM.
             return error;
         }
         if found.culprits.is_empty() {
@@ -316,14 +320,16 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// Retries without a trace when the error is too long to parse. A stack overflow has 10,000 frames.
+    /// Evaluates one VM again without `--show-trace`, for errors that are too long to parse. The trace of a stack
+    /// overflow has 10,000 frames.
     async fn alone_without_trace(&self, wanted: &Wanted) -> Result<Culprit, EvaluateError> {
         let apply = describing(Some(std::slice::from_ref(wanted)));
         let attribute = wanted.attribute();
         match self.print(&apply, Trace::Short, &silent()).await {
             Err(Failure::Flake(nix_log)) => Ok(Culprit::new(Some(attribute.clone()), &nix_log, self.call)
                 .unwrap_or_else(|| Culprit::unexplained(attribute))),
-            // The short output has no evaluation error either, so only the VM's name is known.
+            // Even without a stack trace, Nix's output has no usable error message, so only the failing VM's name can
+            // be reported.
             Err(Failure::Command(NixCommandError::Failed { .. })) | Ok(_) => {
                 Ok(Culprit::unexplained(attribute))
             }
@@ -361,7 +367,8 @@ impl<'a> Evaluation<'a> {
                 progress(reported);
             }
         });
-        // Builds for import-from-derivation must leave the same reserve as other builds.
+        // Builds that the evaluation starts (import from derivation) must leave as much disk space free as other
+        // builds.
         let disk_full = async {
             build_started.notified().await;
             BuildError::DiskFull { mib: disk_runs_out(space).await.free >> 20 }
@@ -382,7 +389,8 @@ impl<'a> Evaluation<'a> {
         {
             return Err(Failure::Builder(error));
         }
-        // Nix exits with 1 or 102. If it was killed or reported no error, the flake is not at fault.
+        // On an evaluation error, Nix exits with status 1 or 102. If it was killed or reported no error, the flake is
+        // not at fault.
         if finished.status.code().is_none() || (nix_log.faults().is_empty() && trace == Trace::Short) {
             let words = nix_log.stderr_tail();
             let words = if words.is_empty() { NO_MESSAGE } else { &words };
@@ -392,7 +400,8 @@ impl<'a> Evaluation<'a> {
     }
 }
 
-/// Converts an exceeded limit into an error of the flake.
+/// Converts the failure of a Nix command into an evaluation error. An exceeded resource limit is attributed to the
+/// flake.
 fn command_error(error: NixCommandError) -> EvaluateError {
     match error {
         NixCommandError::Limit { limit: LimitReached::Time(limit), .. } => {

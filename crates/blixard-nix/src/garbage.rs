@@ -13,8 +13,8 @@ use crate::batches::batches;
 use crate::query::StoreQueries;
 use crate::released::own_garbage;
 
-/// nix-daemon needs a moment to end a build after its client is gone. This many attempts to delete its partial outputs,
-/// with the delay between them, allow five seconds.
+/// Number of attempts to delete a cancelled build's partial outputs. They span five seconds, because nix-daemon needs a
+/// moment to end a build after its client has exited.
 const CLEANUP_ATTEMPTS: u32 = 20;
 const CLEANUP_PAUSE: Duration = Duration::from_millis(250);
 
@@ -64,8 +64,8 @@ pub(crate) async fn dead(
     Ok(Garbage { paths, bytes: bytes(queries, dead.into_iter().collect()).await? })
 }
 
-/// Like `dead`, but only for the closures of `released` and of the given GC roots. Also returns the paths, in the order
-/// in which they can be deleted.
+/// Measures the store paths that would be garbage without the given GC roots, but only within the closures of those
+/// roots and of `released`. Also returns the paths, in the order in which they can be deleted.
 pub(crate) async fn own_dead(
     queries: StoreQueries<'_>,
     dir: &Path,
@@ -117,9 +117,10 @@ async fn requisites(
     Ok(needed)
 }
 
-/// Sums the NAR sizes of the paths. Dumping the whole database instead would exceed the output limit.
+/// Sums the sizes of the store paths, as NAR archives. Queries only these paths, because a dump of the whole Nix
+/// database would exceed the output limit.
 async fn bytes(queries: StoreQueries<'_>, mut paths: Vec<StorePath>) -> Result<u64, NixCommandError> {
-    // Unregistered leftovers have no record, and querying one fails.
+    // Skip the paths that are on disk but not in the Nix database, because querying their size fails.
     let invalid: BTreeSet<StorePath> = queries.missing(paths.clone()).await?.into_iter().collect();
     paths.retain(|path| !invalid.contains(path));
     let mut bytes = 0;

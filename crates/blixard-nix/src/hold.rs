@@ -16,7 +16,7 @@ use crate::command::NixCommand;
 use crate::internal_json::Interpreter;
 use crate::query::StoreQueries;
 
-/// Returns the first path that is not in the store.
+/// Returns the first of the given paths that is not in the Nix store.
 pub(crate) async fn first_gone(
     queries: StoreQueries<'_>,
     paths: Vec<StorePath>,
@@ -39,7 +39,7 @@ async fn hold_batch(nix: &Path, paths: &[StorePath]) -> io::Result<()> {
         .args(paths.iter().map(StorePath::as_str))
         .args(["--extra-experimental-features", "nix-command flakes"])
         .args(["--log-format", "internal-json"])
-        // Do not substitute a path that has been collected.
+        // If a path has been garbage-collected, fail instead of downloading it from a binary cache.
         .args(["--option", "substitute", "false"]);
     let mut nix_log = Interpreter::default();
     let finished = command

@@ -27,7 +27,8 @@ const LOCK_MAX: u64 = 16 << 20;
 /// `evaluate/outputs.nix` reports a missing input by failing to download a file below this directory, which does not exist.
 pub(crate) const MISSING_INPUT_URL: &str = "/blixard-missing-input/";
 
-/// Keys of a lock entry that describe the tree without being needed to fetch it. The NAR hash alone verifies the result.
+/// Keys of a `flake.lock` entry that describe an input without being needed to fetch it. The NAR hash alone verifies
+/// the result.
 const DESCRIPTIVE_KEYS: [&str; 5] = ["dir", "lastModified", "revCount", "dirtyRev", "dirtyShortRev"];
 
 /// A flake input from `flake.lock` that has its own store path.
@@ -36,7 +37,7 @@ pub(crate) struct LockedInput {
     /// The input's key in `flake.lock`.
     name: String,
     pub(crate) path: StorePath,
-    /// The argument for `builtins.fetchTree`.
+    /// The attribute set that `builtins.fetchTree` takes to fetch this flake input.
     tree: Map<String, Value>,
 }
 
@@ -56,7 +57,7 @@ impl LockedInput {
         self.tree.get(key).and_then(Value::as_str).unwrap_or_default()
     }
 
-    /// Whether this error message of an evaluation reports that the store lacks this input.
+    /// Whether `message`, an evaluation error, reports that this flake input is missing from the Nix store.
     pub(crate) fn is_reported_missing(&self, message: &str) -> bool {
         let mut url = MISSING_INPUT_URL.to_owned();
         for byte in Sha256Hash::of(self.text("narHash").as_bytes()).0 {
@@ -100,13 +101,15 @@ fn read_lock(source: &LockedSource) -> io::Result<Vec<u8>> {
     }
 }
 
-/// Reads a file of an untrusted tree. Symbolic links must stay inside the tree, because the daemon runs as root.
+/// Reads a file of an untrusted flake source tree. Symbolic links must stay inside the tree, because the daemon runs as
+/// root.
 fn read_within(tree: &Path, file: &Path) -> io::Result<Vec<u8>> {
     let resolved = tree.join(file).canonicalize()?;
     read_below(tree, resolved.strip_prefix(tree).map_err(io::Error::other)?)
 }
 
-/// Opens one component at a time, because `RestrictSUIDSGID=` blocks `openat2`.
+/// Reads a file below `dir`. Opens the path one component at a time, because the systemd setting `RestrictSUIDSGID=`
+/// blocks `openat2`.
 fn read_below(dir: &Path, file: &Path) -> io::Result<Vec<u8>> {
     let reached = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut dir = openat(CWD, dir, reached, Mode::empty())?;
@@ -129,7 +132,8 @@ fn read_below(dir: &Path, file: &Path) -> io::Result<Vec<u8>> {
     Err(io::ErrorKind::InvalidInput.into())
 }
 
-/// Nix ignores an unreadable configuration file, and a private input would then appear not to exist.
+/// Checks that the Nix configuration file for fetching is readable. Nix ignores an unreadable one, and a private flake
+/// input would then appear not to exist.
 fn check_readable(conf: &Path) -> Result<(), EvaluateError> {
     let is_file = File::open(conf).and_then(|file| Ok(file.metadata()?.is_file()));
     let reason = match is_file {
@@ -178,7 +182,8 @@ impl<'a> Fetcher<'a> {
             return Err(input.missing("it is a path on the caller's machine"));
         }
         let tree = nix_string(&Value::Object(input.tree.clone()).to_string());
-        // Nix 2.35 copies a tree to the store only if the result refers to it.
+        // The expression must return the store path, because Nix 2.35 copies a fetched tree to the store only if the
+        // result refers to it.
         let expression = format!("(builtins.fetchTree (builtins.fromJSON {tree})).outPath");
         let output = self.run("eval", &["--json", "--expr", &expression]).await?;
         if self.queries.has(&input.path).await? { Ok(()) } else { Err(input.missing(output.stderr_tail())) }
@@ -192,7 +197,8 @@ impl<'a> Fetcher<'a> {
             .args(arguments)
             .args(["--extra-experimental-features", "nix-command flakes"])
             .args(["--log-format", "internal-json"])
-            // The caller can still upload the input, so an unreachable server should fail soon.
+            // Use short timeouts for an unreachable server, because the client can still upload the flake input
+            // instead.
             .args(["--option", "connect-timeout", "15", "--option", "download-attempts", "2"]);
         let mut output = Interpreter::default();
         command.run_sandboxed(self.cell, |line| drop(output.line(line))).await.map_err(stopped)?;

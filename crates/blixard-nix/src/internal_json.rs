@@ -19,26 +19,27 @@ use logs::LogTails;
 use record::Record;
 pub(crate) use text::clean;
 
-/// `actBuilds`: the aggregate of all builds.
+/// Nix's activity type `actBuilds`, which stands for all builds of a command together.
 const ACTIVITY_BUILDS: u64 = 104;
-/// `actBuild`: one build; its first field is the derivation.
+/// Nix's activity type `actBuild`, which stands for one build. Its first field is the derivation.
 const ACTIVITY_BUILD: u64 = 105;
-/// `resBuildLogLine`: a line of a build's log.
+/// Nix's result type `resBuildLogLine`, which carries a line of a build's log.
 const RESULT_BUILD_LOG_LINE: u64 = 101;
-/// `resProgress`: done, expected, running, failed.
+/// Nix's result type `resProgress`, which carries the counts of done, expected, running and failed items.
 const RESULT_PROGRESS: u64 = 105;
-/// `resPostBuildLogLine`: a line of the post-build hook's output.
+/// Nix's result type `resPostBuildLogLine`, which carries a line of the post-build hook's output.
 const RESULT_POST_BUILD_LOG_LINE: u64 = 107;
 /// Nix's log level for errors (`lvlError`).
 const LEVEL_ERROR: u64 = 0;
 /// Nix's log level for warnings (`lvlWarn`).
 const LEVEL_WARN: u64 = 1;
 
-/// Maximum errors kept per command. With `--keep-going`, each failed build adds one.
+/// Maximum number of errors kept per Nix command. With `--keep-going`, each failed build adds one.
 const FAULTS_MAX: usize = 64;
-/// Number of most recent non-JSON lines to keep.
+/// Number of most recent non-JSON lines of Nix's standard error to keep.
 const STRAYS_MAX: usize = 25;
-/// Maximum number of tracked Nix activities, such as builds and downloads. A build can emit its own.
+/// Maximum number of tracked Nix activities, such as builds and downloads. The limit is needed because a build script
+/// can emit activity records itself.
 const ACTIVITIES_MAX: usize = 10_000;
 
 /// An error that Nix reported.
@@ -71,7 +72,7 @@ enum Activity {
 }
 
 impl Interpreter {
-    /// Processes a line and returns its progress event, if any.
+    /// Processes a line of Nix's standard error and returns its progress event, if any.
     pub(crate) fn line(&mut self, line: Line<'_>) -> Option<NixProgress> {
         let (Line::Whole(bytes) | Line::Cut(bytes)) = line;
         let text = String::from_utf8_lossy(bytes);
@@ -93,7 +94,7 @@ impl Interpreter {
         self.logs.tail(drv.as_str())
     }
 
-    /// Returns the last error message, or else the last non-JSON lines.
+    /// Returns Nix's last error message, or else the last non-JSON lines of its standard error.
     pub(crate) fn stderr_tail(&self) -> String {
         match self.faults.last() {
             Some(fault) => fault.message.clone(),

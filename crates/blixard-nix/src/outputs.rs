@@ -7,11 +7,11 @@ use blixard_core::ports::nix::{EvaluateError, EvaluatedVm, ProgramError};
 use blixard_types::{STORE_DIR, StorePath};
 use nix_derivation::Derivation;
 
-/// Maximum derivation size. Enough for a million inputs.
+/// Maximum size in bytes of a `.drv` file that is read. Enough for a million inputs.
 const DERIVATION_MAX: u64 = 64 * 1024 * 1024;
 
-/// Checks that a VM's runner is an output of its derivation. A flake can claim any two paths, and could otherwise
-/// deploy any path in the builder's store.
+/// Checks that a VM's runner (the package that starts it) is an output of its derivation. A flake can claim any two
+/// paths, and could otherwise deploy any path in the builder's store.
 pub(crate) async fn check_made_by(vm: &EvaluatedVm) -> Result<(), EvaluateError> {
     let refused = |reason: String| EvaluateError::Malformed {
         reason: format!("`microvms.{}`: {reason}", vm.attribute),
@@ -38,8 +38,8 @@ async fn read_derivation(drv: &StorePath) -> Result<Derivation, String> {
         .map_err(|cause| format!("{drv} is not a derivation: {cause}"))
 }
 
-/// Checks that `below` in a store path is an executable file. Symlinks must resolve inside the store, because other
-/// targets differ between hosts.
+/// Checks that the relative path `below` inside a store path is an executable file. Symlinks must resolve inside the
+/// store, because other targets differ between hosts.
 pub(crate) async fn check_program(path: &StorePath, below: &str) -> Result<(), ProgramError> {
     let below = Path::new(below);
     if !below.components().all(|part| matches!(part, Component::Normal(_))) {

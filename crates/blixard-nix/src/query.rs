@@ -38,14 +38,14 @@ impl<'a> StoreQueries<'a> {
         Ok(self.missing(vec![path.clone()]).await?.is_empty())
     }
 
-    /// Returns the NAR hash of a valid path.
+    /// Returns the NAR hash of a path that is in the Nix store.
     pub(crate) async fn nar_hash(self, path: &StorePath) -> Result<Sha256Hash, NixCommandError> {
         let command = self.command("--query --hash").args(["--query", "--hash", path.as_str()]);
         let output = succeed(&command).await?;
         output.trim().parse().map_err(|cause: blixard_types::HashError| command.unexpected(cause.to_string()))
     }
 
-    /// Returns the closure of the paths.
+    /// Returns the given store paths and everything that they reference, directly or indirectly.
     pub(crate) async fn requisites(self, roots: &[StorePath]) -> Result<Vec<StorePath>, NixCommandError> {
         let command = self
             .command("--query --requisites")
@@ -63,7 +63,8 @@ impl<'a> StoreQueries<'a> {
         store_paths(&command, &succeed(&command).await?)
     }
 
-    /// Returns the records of valid paths. Without arguments, `--dump-db` would print the whole database.
+    /// Returns the Nix database records of the given store paths, which must exist. Without arguments, `--dump-db`
+    /// would print the whole database.
     pub(crate) async fn records(self, paths: &[StorePath]) -> Result<Vec<PathRecord>, NixCommandError> {
         if paths.is_empty() {
             return Ok(Vec::new());
@@ -88,12 +89,14 @@ impl<'a> StoreQueries<'a> {
         Ok(succeed(&command).await?.lines().filter_map(root).collect())
     }
 
-    /// Deletes a path, valid or not. Fails if a root or a running build needs it.
+    /// Deletes a store path, whether or not it is registered in the Nix database. Fails if a GC root or a running build
+    /// needs it.
     pub(crate) async fn delete(self, path: &StorePath) -> Result<(), NixCommandError> {
         succeed(&self.command("--delete").by_daemon().args(["--delete", path.as_str()])).await.map(drop)
     }
 
-    /// Deletes paths, each of which must precede its references. Fails if a root or a running build needs one.
+    /// Deletes store paths. Each must be listed before the paths that it references. Fails if a GC root or a running
+    /// build needs one.
     pub(crate) async fn delete_all(self, paths: &[StorePath]) -> Result<(), NixCommandError> {
         for batch in batches(paths, StorePath::as_str) {
             let command = self.command("--delete").by_daemon().args(["--delete"]);
@@ -112,8 +115,8 @@ impl<'a> StoreQueries<'a> {
     }
 }
 
-/// Nix 2.34 and later print the link of a root like C++'s `std::quoted`: in double quotes, with a
-/// backslash before each `"` and `\`. Older versions and Lix print it as it is.
+/// Removes the quoting from a GC root's path in Nix's output. Nix 2.34 and later print the path like C++'s
+/// `std::quoted`: in double quotes, with a backslash before each `"` and `\`. Older versions and Lix print it as it is.
 fn unquoted(link: &str) -> String {
     let Some(inner) = link.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
         return link.to_owned();

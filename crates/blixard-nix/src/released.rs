@@ -13,7 +13,7 @@ use blixard_types::StorePath;
 use crate::batches::batches;
 use crate::query::StoreQueries;
 
-/// The directory of released paths. Without one, nothing is remembered.
+/// The directory that records the store paths whose GC roots Blixard has removed. If `None`, nothing is recorded.
 #[derive(Debug, Clone)]
 pub(crate) struct ReleasedPaths(pub(crate) Option<PathBuf>);
 
@@ -24,7 +24,8 @@ impl ReleasedPaths {
         fs::write(dir.join(path.basename()), "")
     }
 
-    /// Lists the released paths, and forgets those that have left the store.
+    /// Lists the store paths whose GC roots Blixard has removed, and drops the records of those that are no longer in
+    /// the store.
     pub(crate) fn list(&self) -> Vec<StorePath> {
         let entries = self.0.iter().flat_map(fs::read_dir).flatten().flatten();
         let present = |entry: fs::DirEntry| {
@@ -32,7 +33,7 @@ impl ReleasedPaths {
             if path.as_path().symlink_metadata().is_ok() {
                 return Some(path);
             }
-            // A leftover entry is harmless, and the next call retries.
+            // Ignore a failure to delete the record: it is harmless, and the next call tries again.
             let _ = fs::remove_file(entry.path());
             None
         };
@@ -40,8 +41,8 @@ impl ReleasedPaths {
     }
 }
 
-/// The dead paths in the closures of `released`, each before its references. Paths that other dead paths refer to are
-/// left out, because Nix cannot delete them alone.
+/// Returns the garbage in the closures of the `released` store paths, with each path before those that it references.
+/// Paths that other garbage refers to are left out, because Nix cannot delete them alone.
 pub(crate) async fn own_garbage(
     queries: StoreQueries<'_>,
     released: Vec<StorePath>,
@@ -56,7 +57,7 @@ pub(crate) async fn own_garbage(
     Ok(own)
 }
 
-/// The closure of the valid ones among `paths`, each path after its references.
+/// The closure of those `paths` that are in the Nix store, with each path after those that it references.
 async fn closure(
     queries: StoreQueries<'_>,
     mut paths: Vec<StorePath>,
@@ -65,7 +66,7 @@ async fn closure(
     paths.retain(|path| !invalid.contains(path));
     let (mut sorted, mut seen) = (Vec::new(), BTreeSet::new());
     for batch in batches(&paths, StorePath::as_str) {
-        // `--requisites` prints in topological order.
+        // `nix-store --query --requisites` prints each path after those that it references, so no sorting is needed.
         sorted.extend(queries.requisites(batch).await?.into_iter().filter(|path| seen.insert(path.clone())));
     }
     Ok(sorted)

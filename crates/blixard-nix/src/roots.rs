@@ -46,8 +46,8 @@ impl RootsDir {
         added.map_err(|(name, cause)| self.error("add", &name, cause))
     }
 
-    /// Adds a GC root for `path`. It counts as shared only if the existing root `holder` points to `path` both before
-    /// and after.
+    /// Adds a second GC root for a store path that the root `holder` already protects. Returns `Shared` only if
+    /// `holder` points to `path` both before and after the new root is added.
     pub(crate) async fn share(
         &self,
         name: RootName,
@@ -127,7 +127,8 @@ fn share(dir: &Path, root: &RootFile, path: &StorePath, holder: &RootFile) -> io
         return Ok(Sharing::NotHeld);
     }
     if root == holder {
-        // The GC root is already durable, but a dangling one protects nothing.
+        // The requested GC root is the existing one, so nothing is added. Check that its target exists, because a
+        // dangling root protects nothing.
         return Ok(if path.as_path().try_exists()? { Sharing::Shared } else { Sharing::NotHeld });
     }
     sync(&add(dir, root, path)?)?;
@@ -166,7 +167,8 @@ fn remove(dir: &Path, root: &RootFile, released: &ReleasedPaths) -> io::Result<(
     remove_file(&unfinished(&within, root))?;
     let link = within.join(&root.file);
     if is_link(&link)? {
-        // A full disk must not prevent the removal, which frees space. A whole-store collection still finds the path.
+        // Record the root's target if possible, but remove the root even if the disk is too full for that. A garbage
+        // collection of the whole store still finds an unrecorded path.
         if let Ok(Some(path)) = target(&link) {
             let _ = released.add(&path);
         }

@@ -22,7 +22,8 @@ use tokio::sync::OnceCell;
 use crate::command::NixCommand;
 use crate::internal_json::Interpreter;
 
-/// File name of the NAR in its spool directory. Nix creates a directory named `nar` there.
+/// File name of an uploaded archive (NAR) in its temporary directory. It cannot be `nar`, because Nix creates a
+/// directory of that name there.
 const NAR: &str = "source.nar";
 
 pub(crate) type SpaceOf = fn(&Path) -> io::Result<Space>;
@@ -38,7 +39,7 @@ pub(crate) struct SpoolRoot {
     taken: AtomicU64,
     /// Total bytes of uploads that are on disk but not yet in the Nix store.
     pending_bytes: AtomicU64,
-    /// Set once the uploads of a previous daemon have been removed.
+    /// Set once the unfinished uploads left by a previous daemon process have been removed.
     swept: OnceCell<()>,
 }
 
@@ -52,7 +53,8 @@ impl SpoolRoot {
         Self { nix, dir, bytes_max, space, taken, pending_bytes, swept }
     }
 
-    /// Removes the uploads of a previous daemon, which can be gigabytes. Otherwise the first upload does this.
+    /// Removes the unfinished uploads left by a previous daemon process, which can be gigabytes. Otherwise the first
+    /// upload does this.
     pub(crate) fn sweep(&self) {
         match remove(&self.dir) {
             Ok(()) => drop(self.swept.set(())),
@@ -163,7 +165,8 @@ impl Incoming {
             let mib = root.bytes_max >> 20;
             return Err(TakeError::TooLarge { path: self.source.path().clone(), mib });
         }
-        // Nix will write a second copy of this upload, and of concurrent ones, to the store.
+        // Check the free disk space, because Nix will write a second copy of this upload, and of concurrent ones, to
+        // the store.
         let space = (root.space)(dir).map_err(failed)?;
         if !space.takes(pending_bytes.saturating_add(length)) {
             let (dir, mib) = (root.dir.display().to_string(), space.reserve() >> 20);
@@ -198,8 +201,8 @@ impl IncomingSource for Incoming {
     }
 }
 
-/// Writes the metadata that makes the directory a binary cache. With `CA`, Nix computes the path and needs no
-/// signature.
+/// Writes the metadata that makes the directory a binary cache. The `CA` (content address) field lets Nix verify the
+/// store path without a signature.
 fn describe(dir: &Path, source: &ContentSource, nar_size: u64) -> io::Result<()> {
     let path = source.path();
     let digest = path.basename().split('-').next().unwrap_or_default();

@@ -1,6 +1,7 @@
 //! Splits a byte stream into lines of bounded length.
 
-/// Longer lines are truncated. A NixOS module error with its full trace has several hundred kilobytes.
+/// Maximum length in bytes of a line of Nix's output. Longer lines are truncated. A NixOS module error with its full
+/// trace has several hundred kilobytes.
 pub(crate) const LINE_MAX: usize = 1024 * 1024;
 
 /// A line of a Nix command's output, without its terminator.

@@ -20,7 +20,7 @@ use super::{Finished, Line, LineSplitter, NixCommand};
 /// Where nix-daemon listens.
 const DAEMON_SOCKET_DIR: &str = "/nix/var/nix/daemon-socket";
 
-/// Proxy and certificate variables that Nix and git inherit from the daemon.
+/// The environment variables for proxies and certificates that Nix and git inherit from Blixard's daemon.
 const PROXY_VARIABLES: [&str; 11] = [
     "http_proxy",
     "https_proxy",
@@ -112,7 +112,7 @@ impl NixCommand {
 }
 
 /// The environment variables of a sandboxed Nix client. Nix rejects a home directory that another user owns, and
-/// creates a missing one. `own` looks up the daemon's variables.
+/// creates a missing one. `own` looks up a variable in this process's environment.
 fn environment(
     network: Network,
     limits: &Limits,
@@ -147,7 +147,7 @@ fn daemon_group(dir: &Path) -> Option<u32> {
     (!for_others && for_group && metadata.gid() != 0).then_some(metadata.gid())
 }
 
-/// Matches the messages of Nix and its garbage collector for a failed allocation.
+/// Whether this line is a message in which Nix, or its memory garbage collector, reports a failed allocation.
 fn reports_full_heap(line: Line<'_>) -> bool {
     let (Line::Whole(bytes) | Line::Cut(bytes)) = line;
     let text = String::from_utf8_lossy(bytes);
@@ -157,7 +157,7 @@ fn reports_full_heap(line: Line<'_>) -> bool {
         || text.contains("std::bad_alloc")
 }
 
-/// Resolves the program, using the daemon's `PATH` if it has no slash.
+/// Returns the program's absolute path. A name without a slash is looked up in this process's `PATH`.
 fn absolute(program: &Path) -> Option<PathBuf> {
     if program.components().count() > 1 {
         return std::path::absolute(program).ok();

@@ -55,12 +55,12 @@ fn truncated_record_is_rejected() {
 
 #[test]
 fn parse_error_names_record() {
-    insta::assert_snapshot!(refused(&RECORDED.replace("\n504\n", "\n+504\n")), @r#"invalid store path record 2: "+504" is not a number"#);
-    insta::assert_snapshot!(refused(&RECORDED.replace("\n120\n", "\n\n")), @r#"invalid store path record 1: "" is not a number"#);
-    insta::assert_snapshot!(refused(&RECORDED.replace("\n1\n", "\n2\n")), @"invalid store path record 2: the record is truncated before the references");
-    insta::assert_snapshot!(refused(&RECORDED.replace("\n0\n", "\n18446744073709551615\n")), @r#"invalid store path record 1: "71f7baf0964ca9bbadcf2c248de198b9156cb76aa2d363948feb42b2b71654c0" is not a store path"#);
-    insta::assert_snapshot!(refused(&RECORDED.replace("7bdbc9", "zbdbc9")), @r#"invalid store path record 1: "zbdbc9e6407d9d3ed40adc64d746be6366b5f58ee668c6b02866008bbef57202" is not a SHA-256 in base 16"#);
-    insta::assert_snapshot!(refused(&format!("{RECORDED}\n")), @r#"invalid store path record 3: "" is not a store path"#);
+    insta::assert_snapshot!(refused(&RECORDED.replace("\n504\n", "\n+504\n")), @r#"invalid store path record 2: the line "+504" is not a number"#);
+    insta::assert_snapshot!(refused(&RECORDED.replace("\n120\n", "\n\n")), @r#"invalid store path record 1: the line "" is not a number"#);
+    insta::assert_snapshot!(refused(&RECORDED.replace("\n1\n", "\n2\n")), @"invalid store path record 2: the output of `nix-store --dump-db` ends before the references");
+    insta::assert_snapshot!(refused(&RECORDED.replace("\n0\n", "\n18446744073709551615\n")), @r#"invalid store path record 1: the line "71f7baf0964ca9bbadcf2c248de198b9156cb76aa2d363948feb42b2b71654c0" is not a store path"#);
+    insta::assert_snapshot!(refused(&RECORDED.replace("7bdbc9", "zbdbc9")), @r#"invalid store path record 1: the line "zbdbc9e6407d9d3ed40adc64d746be6366b5f58ee668c6b02866008bbef57202" is not a SHA-256 in base 16"#);
+    insta::assert_snapshot!(refused(&format!("{RECORDED}\n")), @r#"invalid store path record 3: the line "" is not a store path"#);
     let twice = RECORDED.replace("\n1\n", "\n2\n/nix/store/s50cxk2llpib3wlxn8i5c7y85k9zbr4x-dep\n");
     insta::assert_snapshot!(refused(&twice), @"invalid store path record 2: /nix/store/s50cxk2llpib3wlxn8i5c7y85k9zbr4x-dep is listed twice among the references of a store path");
 }

@@ -17,7 +17,8 @@ use crate::inputs::{LockedInput, MISSING_INPUT_URL};
 
 const OUTPUTS: &str = include_str!("outputs.nix");
 
-/// Prefix of the trace in which `outputs.nix` reports the substituters of the flake's `nixConfig`.
+/// Prefix of the `builtins.trace` message in which `outputs.nix` reports the binary caches listed in the flake's
+/// `nixConfig`.
 pub(super) const SUBSTITUTERS_TRACE: &str = "blixard-nix-config-substituters: ";
 
 /// A flake, and the builder's settings for evaluating it.
@@ -33,8 +34,8 @@ pub(crate) struct FlakeCall {
     pub(crate) caches: Caches,
 }
 
-/// A hash of the expressions and settings that a result depends on, apart from the source. It leaves out the version of
-/// Nix, because a result from another version remains valid.
+/// A hash of the Nix expressions and settings that an evaluation's result depends on, apart from the flake's source. It
+/// leaves out the version of Nix, because a result from another version remains valid.
 pub(crate) fn fingerprint(limits: &EvaluationLimits) -> Sha256Hash {
     let (settings, network) = (settings(limits).join("\n"), limits.allow_network);
     let text = format!("{settings}\n{network}\n{OUTPUTS}\n{}\n{CONFIGURATIONS}", describing(None));
@@ -68,12 +69,13 @@ impl FlakeCall {
             .args(settings(&self.limits))
             .args(crate::build::settings(&self.builds))
             .args(self.caches.arguments())
-            // Without a network, a download should fail without retries.
+            // If the evaluation has no network access, `--offline` makes a download fail at once instead of being
+            // retried.
             .args((!self.limits.allow_network).then_some("--offline"))
             .args((trace == Trace::Full).then_some("--show-trace"))
     }
 
-    /// The argument of `outputs.nix`.
+    /// The JSON argument that is passed to `outputs.nix`, the expression that loads the flake.
     pub(super) fn arguments(&self) -> Value {
         let LockedSource { path, nar_hash, rev, rev_count, last_modified, subdir, git, lock: _ } =
             &self.source;

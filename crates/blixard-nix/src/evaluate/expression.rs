@@ -5,13 +5,14 @@ use blixard_types::nix_string;
 
 const EVALUATE: &str = include_str!("../evaluate.nix");
 
-/// Returns only the names of a flake's configurations.
+/// A Nix function that returns only the names of a flake's `nixosConfigurations`.
 pub(super) const CONFIGURATIONS: &str = "outputs: builtins.attrNames (outputs.nixosConfigurations or { })";
 
 /// A VM to evaluate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Wanted {
-    /// The flake output to search. If `None`, all VMs that the flake provides.
+    /// The flake output in which to look for the VM's name. If `None`, it is looked for among all VMs that the flake
+    /// provides.
     pub(super) output: Option<FlakeOutput>,
     pub(super) name: String,
 }
@@ -23,18 +24,18 @@ impl Wanted {
         format!("{{ output = {output}; name = {}; }}", nix_string(&self.name))
     }
 
-    /// Returns the attribute path for messages.
+    /// Returns the VM's flake attribute path, for use in messages.
     pub(super) fn attribute(&self) -> String {
         nix_attribute(self.output.unwrap_or(FlakeOutput::Microvms), &self.name)
     }
 }
 
-/// Returns the function that describes the given VMs, or all if `None`.
+/// Returns the source of a Nix function that evaluates the given VMs of a flake, or all if `None`.
 pub(super) fn describing(wanted: Option<&[Wanted]>) -> String {
     applied(wanted, true)
 }
 
-/// Returns the function that lists the VM names.
+/// Returns the source of a Nix function that lists the names of a flake's VMs.
 pub(super) fn naming() -> String {
     applied(None, false)
 }

@@ -14,7 +14,8 @@ use crate::caches::Caches;
 /// Maximum number of distinct Nix messages remembered to filter out repeats. A flake can print millions.
 const REMEMBERED_MAX: usize = 1000;
 
-/// Drops repeated messages, and turns the report of the flake's substituters into a warning.
+/// Wraps a progress callback: drops repeated Nix messages, and warns if the flake's `nixConfig` lists binary caches
+/// that this machine does not use.
 pub(crate) fn filtered(progress: ProgressSink, caches: Caches) -> ProgressSink {
     let seen = Mutex::new(BTreeSet::new());
     let is_new = move |text: &String| {
@@ -34,7 +35,7 @@ pub(crate) fn filtered(progress: ProgressSink, caches: Caches) -> ProgressSink {
                 progress(NixProgress::Message { text });
             }
         }
-        // Nix reports a count of zero builds whenever it looks for a store path.
+        // Drop this event: Nix reports a count of zero builds whenever it looks for a store path.
         NixProgress::Builds { expected: 0, .. } => {}
         other => progress(other),
     })

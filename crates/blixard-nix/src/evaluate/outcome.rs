@@ -44,7 +44,7 @@ impl Culprit {
     }
 }
 
-/// The error for all VMs that failed to evaluate, with the position and the trace of the first.
+/// The error for all VMs that failed to evaluate, with the source position and stack trace of the first failure.
 pub(super) fn failed(Search { culprits, unchecked }: Search, nix_log: &Interpreter) -> EvaluateError {
     let of_vms = culprits.iter().filter_map(|one| Some((one.attribute.clone()?, one.message.clone())));
     let grouped = group_vm_errors(of_vms);
@@ -64,7 +64,8 @@ pub(super) fn failed(Search { culprits, unchecked }: Search, nix_log: &Interpret
     }
 }
 
-/// The evaluation restriction that caused this error, if any. Nix has no error codes, so this matches its messages.
+/// The restriction on flake evaluations, such as the lack of network access, that caused this error, if any. Nix has no
+/// error codes, so this matches its messages.
 fn restriction(fault: &Fault) -> Option<Restriction> {
     const FETCH_FRAMES: [&str; 3] =
         ["while fetching ", "while calling the 'fetch", "while calling the 'getFlake'"];
@@ -80,13 +81,13 @@ fn restriction(fault: &Fault) -> Option<Restriction> {
     } else {
         let is_fetch =
             innermost_frame.is_some_and(|frame| FETCH_FRAMES.iter().any(|text| frame.contains(text)));
-        // A hash mismatch means that the download worked.
+        // A hash mismatch means that the download worked, so the lack of network access is not the cause.
         (is_fetch && !mentions("mismatch")).then_some(Restriction::Network)
     }
 }
 
-/// Returns the innermost position in the user's tree, or else the innermost overall. An error inside nixpkgs is usually
-/// caused by its caller's arguments.
+/// Returns an error's innermost source position within the user's flake, or else its innermost position anywhere. An
+/// error inside nixpkgs is usually caused by its caller's arguments.
 fn position_in(fault: &Fault, source: &LockedSource) -> Option<SourcePosition> {
     let dir = format!("{}/", source.path);
     let own = fault.positions.iter().rev().find_map(|position| {
@@ -96,7 +97,8 @@ fn position_in(fault: &Fault, source: &LockedSource) -> Option<SourcePosition> {
     own.or_else(|| fault.positions.last().cloned())
 }
 
-/// Nix prints a stack overflow from its signal handler, outside its structured log. The flake is still at fault.
+/// Detects a stack overflow in Nix's standard error, and reports it as an error in the flake. Nix prints it from a
+/// signal handler, outside its JSON log.
 pub(super) fn stack_overflow(stderr: &str) -> Option<EvaluateError> {
     const OVERFLOW: &str = "stack overflow (possible infinite recursion)";
     stderr.contains(OVERFLOW).then(|| EvaluateError::Failed {

@@ -16,7 +16,7 @@ struct Printed<T> {
     provides: bool,
     /// Requested VMs that do not exist.
     missing: Vec<PrintedName>,
-    /// The names of all configurations, if all VMs were requested.
+    /// The names of all of the flake's `nixosConfigurations`, if all VMs were requested.
     configurations: Option<Vec<String>>,
     /// The evaluated VMs. Empty if any requested VM is missing.
     vms: Vec<T>,
@@ -56,7 +56,7 @@ impl From<PrintedOutput> for FlakeOutput {
     }
 }
 
-/// Parses VM descriptions.
+/// Parses the evaluated VMs from the JSON output of `evaluate.nix`.
 pub(super) fn vms(json: &[u8]) -> Result<Evaluated, EvaluateError> {
     let Printed { configurations, vms, .. } = parse(json)?;
     let vms = vms.into_iter().map(PrintedVm::check).collect::<Result<_, _>>()?;

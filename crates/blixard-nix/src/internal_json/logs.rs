@@ -34,7 +34,7 @@ impl LogTails {
         }
     }
 
-    /// Exempts a failed build's log from eviction.
+    /// Keeps the log of this failed build, even when the logs of older builds are discarded.
     pub(super) fn pin(&mut self, drv: &str) {
         self.ended.retain(|ended| ended != drv);
     }

@@ -33,7 +33,7 @@ pub(super) enum Record {
     Other,
 }
 
-/// A log message. Only errors and warnings with a position have `raw_msg`.
+/// A message in Nix's JSON log. Only errors and warnings with a position have `raw_msg`.
 #[derive(Debug, Deserialize)]
 pub(super) struct Message {
     pub(super) level: u64,

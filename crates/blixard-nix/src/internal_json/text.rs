@@ -7,7 +7,7 @@ use blixard_types::{STORE_DIR, StorePath};
 
 use super::record::Message;
 
-/// Maximum length of one message, in bytes.
+/// Maximum length of one Nix message, in bytes.
 const TEXT_MAX: usize = 64 * 1024;
 
 /// Removes escape sequences and control characters other than tab and newline, which a flake could use to manipulate a
@@ -28,8 +28,8 @@ pub(crate) fn clean(text: &str) -> String {
     out
 }
 
-/// Skips what follows an ESC: ECMA-48 control sequences (`[`), strings (`]`, `P`, `_`, `^`, `X`) up to
-/// BEL or ST, or one character.
+/// Skips the rest of a terminal escape sequence after its ESC character: ECMA-48 control sequences (`[`), strings (`]`,
+/// `P`, `_`, `^`, `X`) up to BEL or ST, or one character.
 fn skip_escape(rest: &mut Chars<'_>) {
     match rest.next() {
         Some('[') => {
@@ -48,8 +48,8 @@ fn skip_string(rest: &mut Chars<'_>) {
     }
 }
 
-/// The positions in a cleaned message, in its order: lines `at <path>:<line>:<column>:`. Only files:
-/// Nix calls other sources `«string»` or `«none»`.
+/// The source positions in a Nix error message, in order, from lines of the form `at <path>:<line>:<column>:`.
+/// Positions outside files, which Nix prints as `«string»` or `«none»`, are skipped.
 pub(super) fn positions(text: &str) -> Vec<SourcePosition> {
     text.lines()
         .filter_map(|line| line.trim().strip_prefix("at ")?.strip_suffix(':'))
@@ -74,7 +74,7 @@ fn parse_position(text: &str) -> Option<SourcePosition> {
     })
 }
 
-/// The first derivation that a text names.
+/// The first derivation path that a Nix message mentions.
 pub(super) fn first_derivation(text: &str) -> Option<StorePath> {
     text.match_indices(STORE_DIR)
         .filter_map(|(at, _)| store_path_at(text.get(at..)?))
