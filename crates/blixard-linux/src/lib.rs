@@ -1,4 +1,4 @@
-//! Adapters for the host resources that VMs use: tap interfaces, PCI devices and volume images.
+//! Manages the Linux host resources that VMs use: tap interfaces, PCI devices and volume images.
 
 pub mod pci;
 pub mod tap;

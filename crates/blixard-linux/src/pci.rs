@@ -19,13 +19,14 @@ use blixard_core::ports::devices::{DeviceError, Devices};
 use blixard_types::VmId;
 use blixard_types::spec::Account;
 
-/// The driver that exposes a device to processes that can open its group.
+/// The kernel driver for PCI passthrough. It exposes a device to the processes that can open the device's IOMMU group.
 const DRIVER: &str = "vfio-pci";
 
 /// Substring of all VFIO driver names. The operator may have bound a device-specific one.
 const VFIO_NAME: &str = "vfio";
 
-/// Drivers that do no DMA, and that the kernel therefore allows in a group that is passed through.
+/// PCI drivers that do no DMA. The kernel therefore allows them on other devices in an IOMMU group that is passed to a
+/// VM.
 const HARMLESS: [&str; 2] = ["pci-stub", "pcieport"];
 
 /// The kernel interfaces for PCI devices, replaceable in tests.
@@ -99,7 +100,7 @@ impl Tree {
         devices: &[String],
     ) -> Result<Vec<String>, DeviceError> {
         let mut groups = BTreeMap::new();
-        // Check all devices before taking any from the host.
+        // Check all PCI devices before unbinding any from its host driver.
         for device in devices {
             let group = self.group_of(device)?;
             self.check(vm, device, &group, devices)?;
@@ -149,7 +150,8 @@ impl Tree {
         link_target(&dir.join("iommu_group")).ok_or(DeviceError::NoIommu { device })
     }
 
-    /// Checks that the VM can claim the PCI device's IOMMU group, given that it also gets `devices`.
+    /// Checks that the VM can claim the PCI device's IOMMU group, given that all of `devices` are passed through to the
+    /// VM.
     fn check(&self, vm: &VmId, device: &str, group: &str, devices: &[String]) -> Result<(), DeviceError> {
         let device = device.to_owned();
         if let Some(owner) = self.owner_of(group).filter(|owner| owner != vm) {
@@ -168,7 +170,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Binds a device to vfio-pci. It is never bound back.
+    /// Binds a PCI device to the vfio-pci driver. The device is never returned to its original driver.
     fn bind(&self, device: &str) -> Result<(), DeviceError> {
         let (dir, bus) = (self.dir(device), self.sys.join("bus/pci"));
         let is_bound = || link_target(&dir.join("driver")).is_some_and(|driver| driver.contains(VFIO_NAME));
@@ -225,7 +227,7 @@ fn link_target(link: &Path) -> Option<String> {
 
 /// Returns an account's UID and GID.
 fn numbers(account: &Account) -> Result<(u32, u32), DeviceError> {
-    // An unreadable file is treated as empty.
+    // An unreadable /etc/passwd or /etc/group is treated as empty.
     let [users, groups] =
         ["/etc/passwd", "/etc/group"].map(|file| fs::read_to_string(file).unwrap_or_default());
     Ok(account.numbers(&users, &groups)?)

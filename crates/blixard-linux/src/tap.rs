@@ -23,7 +23,7 @@ use link::Link;
 /// Temporary name of a new tap interface, until its alias identifies its VM.
 const UNMARKED: &str = "blixard-new";
 
-/// Implements `Networks` with `ip`. Clones share a lock, which serializes changes.
+/// Creates and removes the VMs' tap interfaces with the `ip` command. Clones share a lock, which serializes changes.
 #[derive(Debug, Clone)]
 pub struct IpNetworks {
     ip: Ip,
@@ -52,7 +52,8 @@ impl Network {
 }
 
 impl IpNetworks {
-    /// `program`, the `ip` command, is resolved on use, in `PATH` if it has no slash.
+    /// Creates the manager of tap interfaces. `program` is the `ip` command: a path, or a name that is looked up in
+    /// `PATH` on each use.
     #[must_use]
     pub fn new(program: impl Into<PathBuf>) -> Self {
         let ip = Ip::new(program.into());
@@ -85,7 +86,8 @@ impl Networks for IpNetworks {
 
     fn remove(&self, vm: VmId) -> BoxFuture<'_, Result<(), NetworkError>> {
         Box::pin(async move {
-            // Bypass the cache: another process may have started this VM and created interfaces.
+            // List the host's interfaces instead of trusting the cached list of VMs that have some: another process may
+            // have started this VM and created interfaces.
             let mut network = self.network.lock().await;
             for link in network.look().await?.iter().filter(|link| link.vm() == Some(&vm)) {
                 network.ip.delete(&link.name).await?;
@@ -106,7 +108,7 @@ impl Networks for IpNetworks {
     }
 }
 
-/// Checks that the taps can be created without touching foreign interfaces.
+/// Checks that the VM's tap interfaces can be created without touching interfaces that belong to something else.
 fn check(links: &[Link], vm: &VmId, taps: &[Tap]) -> Result<(), NetworkError> {
     let find = |name: &str| links.iter().find(|link| link.name == name);
     for tap in taps {

@@ -1,4 +1,4 @@
-//! Volume images on the host's disk, and the register that records their instances.
+//! Volume images on the host's disk, and the register that records which images Blixard created.
 //!
 //! Images are created, grown, set aside and removed atomically, also across a power cut.
 //!
@@ -33,8 +33,8 @@ use format::Formatter;
 use image::{Owner, VmDir};
 use register::{Entry, Kind, Register};
 
-/// Volumes below a state directory. Operations are serialized per VM, also across clones, so a hung operation does not
-/// block other VMs.
+/// Manages the VM volumes below a state directory. Operations are serialized per VM, also across clones, so a hung
+/// operation does not block other VMs.
 #[derive(Debug, Clone)]
 pub struct DiskVolumes {
     state_dir: PathBuf,
@@ -44,7 +44,7 @@ pub struct DiskVolumes {
 }
 
 impl DiskVolumes {
-    /// Creates the volume adapter without any I/O. Directories are created on demand.
+    /// Creates the volume manager without any I/O. Directories are created on demand.
     #[must_use]
     pub fn new(state_dir: impl Into<PathBuf>) -> Self {
         Self { state_dir: state_dir.into(), formatter: Formatter::default(), locks: Arc::default() }
@@ -57,7 +57,7 @@ impl DiskVolumes {
     }
 
     fn lock_of(&self, vm: &VmId) -> Arc<Mutex<()>> {
-        // A panic cannot leave the map inconsistent.
+        // A poisoned lock is safe to use, because a panic cannot leave the map of per-VM locks inconsistent.
         let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         Arc::clone(locks.entry(vm.clone()).or_default())
@@ -103,8 +103,8 @@ impl Volumes for DiskVolumes {
             work.clear_conflicts(&images)?;
             let (imported, others) = work.split_imported(images)?;
             let made = work.prepare(&others)?;
-            // Adopt imported disks last, so that no later failure leaves an imported disk with a placement that the
-            // cluster forgets.
+            // Turn imported disks into volumes last. If a later step failed, the disk would be registered for a
+            // placement of the VM that the cluster then discards.
             work.adopt_imports(&imported).inspect_err(|_| work.roll_back(&made))?;
             Ok(made)
         })
@@ -145,7 +145,8 @@ impl Volumes for DiskVolumes {
                 register.get(&volume).filter(|entry| entry.instance == instance && entry.kind == Kind::Local);
             let known = entry.is_some();
             let image = entry.map_or_else(|| aside(&volume, instance), |entry| entry.image.clone());
-            // Another volume's image may have the same name as a set-aside instance.
+            // Do not delete the file if it is another volume's image, which may happen to have the name used for a
+            // set-aside image.
             if !known && register.entries().any(|(_, other)| other.image == image) {
                 return Ok(());
             }
@@ -163,7 +164,7 @@ impl Volumes for DiskVolumes {
     }
 }
 
-/// File name of a volume instance's disk image that has been set aside for a newer instance.
+/// The file name to which a volume's old disk image is moved to make room for a newer instance of the volume.
 fn aside(volume: &VolumeName, instance: Epoch) -> String {
     format!("{volume}.life-{instance}")
 }
@@ -177,8 +178,8 @@ struct Work {
 }
 
 impl Work {
-    /// Clears conflicting images. Removes ephemeral ones that belong to another placement or are too large, and sets
-    /// aside other instances of local volumes.
+    /// Clears existing disk images that this VM start must not reuse. Removes ephemeral images that are from another
+    /// placement or too large, and renames images of other instances of a local volume.
     fn clear_conflicts(&mut self, images: &[VolumeImage]) -> Result<(), VolumeError> {
         for (name, entry) in self.register.all() {
             let wanted = images.iter().find(|image| image.name == name);
@@ -208,8 +209,8 @@ impl Work {
         Ok(ephemeral && self.vm_dir.size_of(&entry.image)? > Some(wanted.size_mib << 20))
     }
 
-    /// Prepares all images and returns the newly created ones. On failure, removes those again, because the cluster
-    /// would not know about them.
+    /// Prepares all disk images of a VM and returns the newly created ones. On failure, removes those again, because
+    /// the cluster would not know about them.
     fn prepare(&mut self, images: &[VolumeImage]) -> Result<Vec<VolumeName>, VolumeError> {
         let mut made = Vec::new();
         for image in images {
@@ -246,7 +247,8 @@ impl Work {
         };
         let known = self.register.get(&wanted.name).is_some();
         if !known && made == Creation::Reserved {
-            // A symlink is left over from a shared volume. Blixard's own images are never symlinks.
+            // Remove any symlink at the image's path. It is left over from a shared volume, because Blixard's own
+            // images are never symlinks.
             self.vm_dir.remove_link(&wanted.image)?;
         }
         match (self.vm_dir.is_there(&wanted.image)?, known) {
@@ -279,7 +281,7 @@ impl Work {
 
 /// Returns an account's UID and GID.
 fn ids(account: &Account) -> Result<Owner, VolumeError> {
-    // An unreadable file is treated as empty.
+    // An unreadable /etc/passwd or /etc/group is treated as empty.
     let [users, groups] =
         ["/etc/passwd", "/etc/group"].map(|file| std::fs::read_to_string(file).unwrap_or_default());
     let (user, group) = account.numbers(&users, &groups)?;

@@ -22,7 +22,8 @@ impl Ip {
         Self { program }
     }
 
-    /// Lists all interfaces. Returns none if `ip` is not installed, because VMs without interfaces do not need it.
+    /// Lists the host's network interfaces. Returns an empty list if `ip` is not installed, because VMs without
+    /// interfaces do not need it.
     pub(crate) async fn links(&self) -> Result<Vec<Link>, NetworkError> {
         match self.run(&["-json", "-details", "link", "show"]).await {
             Ok(listed) => link::parse(&listed),
@@ -31,7 +32,7 @@ impl Ip {
         }
     }
 
-    /// Creates a tap. The caller has checked its name and bridge.
+    /// Creates a tap network interface for a VM. The caller has checked its name and bridge.
     pub(crate) async fn make(&self, vm: &VmId, tap: &Tap) -> Result<(), NetworkError> {
         let refused = |action| move |failure| refusal(action, &tap.id, &failure);
         let command = add(tap);
@@ -58,9 +59,10 @@ impl Ip {
         Ok(())
     }
 
-    /// Returns the command with which another process removes the tap.
+    /// Returns the command with which another process removes the tap interface.
     pub(crate) fn removal(&self, tap: &Tap) -> Vec<String> {
-        // A store path may be garbage-collected while the VM runs, so use the system's program of that name.
+        // If `ip` is in the Nix store, it may be garbage-collected while the VM runs, so use the system's program of
+        // the same name.
         let name = self.program.file_name().filter(|_| self.program.starts_with(STORE_DIR));
         let program = name.unwrap_or(self.program.as_os_str()).to_string_lossy();
         [&*program, "link", "delete", "dev", &second_name(tap)].map(str::to_owned).into()
@@ -98,8 +100,8 @@ impl fmt::Display for Failure {
     }
 }
 
-/// An alternative name that only Blixard's taps have. It is too long for a primary name, and `ip` cannot select by
-/// alias.
+/// An alternative interface name that marks a tap as Blixard's. It is too long to be the primary name. The alias cannot
+/// serve this purpose, because `ip` cannot select an interface by alias.
 fn second_name(tap: &Tap) -> String {
     format!("blixard-vm-tap.{}", tap.id)
 }
@@ -108,12 +110,12 @@ fn refusal(action: &'static str, id: &str, failure: &Failure) -> NetworkError {
     NetworkError::Refused { action, id: id.to_owned(), reason: failure.to_string() }
 }
 
-/// Matches microvm.nix's `tap-up`: virtio-net headers, and owned by the user that opens it. No group is set, because
-/// the kernel would require both.
+/// The `ip` arguments that create a tap interface as microvm.nix's `tap-up` does: with virtio-net headers, and owned by
+/// the user that opens it. No group is set, because the kernel would then require both the user and the group to match.
 fn add(tap: &Tap) -> Vec<String> {
     let mut add = ["tuntap", "add", "dev", UNMARKED, "mode", "tap"].map(str::to_owned).to_vec();
     if let Some(account) = &tap.account {
-        // A numeric UID needs no lookup.
+        // Pass a per-VM account by its numeric UID, so that `ip` need not look up the user name.
         let own = OwnNumber::of(account).map(|own| own.uid().to_string());
         add.extend(["user".to_owned(), own.unwrap_or_else(|| account.user.clone())]);
     }

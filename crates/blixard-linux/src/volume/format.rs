@@ -40,7 +40,8 @@ impl Formatter {
         Self { dir: Some(dir), limit }
     }
 
-    /// Creates the requested file system, if any. `mkfs` gets the open descriptor, because a path could be replaced.
+    /// Creates the requested file system, if any, on a new disk image. `mkfs` gets the open descriptor, because a path
+    /// could be replaced.
     #[allow(clippy::disallowed_methods, reason = "this is the adapter's one wrapper around processes")]
     pub(crate) fn format(&self, wanted: &VolumeImage, file: &OwnedFd) -> Result<(), VolumeError> {
         let Some(fs_type) = wanted.fs_type else { return Ok(()) };
@@ -90,7 +91,7 @@ fn ended(child: &mut Child, within: Duration) -> std::io::Result<Option<ExitStat
     }
 }
 
-/// Returns quiet, non-interactive flags, and the label as a single argument.
+/// Returns the `mkfs` arguments: flags for a quiet, non-interactive run, and the label if there is one.
 fn arguments(fs_type: FileSystem, label: Option<&str>) -> Vec<String> {
     let (flags, of_label): (&[&str], _) = match fs_type {
         FileSystem::Ext2 | FileSystem::Ext3 | FileSystem::Ext4 => (&["-q", "-F"], "-L"),

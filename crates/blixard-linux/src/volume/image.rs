@@ -1,4 +1,4 @@
-//! File operations on one VM's images, in the directory that its runner can write.
+//! File operations on one VM's disk images, in a directory that the VM's own processes can write to.
 //!
 //! The runner may plant symlinks there, and the daemon runs as root. Every step therefore goes through an open
 //! directory, follows no symlink, and only touches regular files with a single link.
@@ -58,7 +58,7 @@ impl VmDir {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists && dir.is_dir() => {}
                 made => made.map_err(&refused)?,
             }
-            // Others may traverse the parents but not list them.
+            // Other users may traverse the parents of the VM's directory, but not list them.
             let mode = if dir == path { 0o700 } else { 0o711 };
             let dir = openat(CWD, dir, DIR, Mode::empty()).map_err(|error| refused(error.into()))?;
             fchmod(&dir, Mode::from_raw_mode(mode)).map_err(|error| refused(error.into()))?;
@@ -148,7 +148,7 @@ impl VmDir {
         }
     }
 
-    /// Chowns an existing image and grows it to the requested size. Never shrinks it.
+    /// Sets the owner of an existing disk image, and grows the image to the requested size. Never shrinks it.
     pub(crate) fn adopt(&self, wanted: &VolumeImage, owner: Option<Owner>) -> Result<(), VolumeError> {
         let image = wanted.image.as_str();
         let not_plain = || VolumeError::NotPlain { image: format!("{}/{image}", self.path) };
@@ -171,7 +171,7 @@ impl VmDir {
         Ok(())
     }
 
-    /// Creates a sparse image. It is formatted and synced before it gets its final name.
+    /// Creates a sparse disk image. It is formatted and synced before it gets its final name.
     pub(crate) fn create(&self, wanted: &VolumeImage, owner: Option<Owner>) -> Result<(), VolumeError> {
         let image = wanted.image.as_str();
         let refused = self.refused("create", image);
@@ -183,7 +183,7 @@ impl VmDir {
         disable_copy_on_write(&file);
         ftruncate(&file, wanted.size_mib << 20).map_err(&refused)?;
         self.formatter.format(wanted, &file).inspect_err(|_| {
-            // If this fails, the next attempt removes the file.
+            // Remove the unformatted image. If the removal fails, the next attempt to create the image removes it.
             let _ = unlink(&dir, &new);
         })?;
         set_owner(&file, owner).map_err(&refused)?;
@@ -195,13 +195,13 @@ impl VmDir {
         Ok(())
     }
 
-    /// Removes an image if it exists. Of a symlink, only the link is removed.
+    /// Removes a disk image if it exists. If it is a symlink, only the link is removed.
     pub(crate) fn remove(&self, image: &str) -> Result<(), VolumeError> {
         let (Some(dir), name) = self.place(image)? else { return Ok(()) };
         unlink(&dir, name).and_then(|()| fsync(&dir)).map_err(self.refused("remove", image))
     }
 
-    /// Removes the image's name if it is a symlink. The target stays.
+    /// Removes the symlink at the disk image's path, if there is one. The symlink's target stays.
     pub(crate) fn remove_link(&self, image: &str) -> Result<(), VolumeError> {
         let (Some(dir), name) = self.place(image)? else { return Ok(()) };
         let Ok(target) = readlinkat(&dir, name, Vec::new()) else { return Ok(()) };
@@ -209,7 +209,8 @@ impl VmDir {
         unlink(&dir, name).map_err(self.refused("remove", image))
     }
 
-    /// Moves the disk image of another instance of a volume to `aside`, directly in the VM's directory.
+    /// Renames the disk image of another instance of a volume to `aside`, a file name directly in the VM's directory,
+    /// to make room for the requested instance.
     pub(crate) fn set_aside(&self, image: &str, aside: &str) -> Result<(), VolumeError> {
         let (Some(dir), name) = self.place(image)? else { return Ok(()) };
         match renameat_with(&dir, name, &self.dir, aside, RenameFlags::NOREPLACE) {
@@ -252,7 +253,8 @@ impl VmDir {
         let source = format!("/proc/self/fd/{}", file.as_raw_fd());
         let linked = linkat(CWD, source, &self.dir, name, AtFlags::SYMLINK_FOLLOW);
         linked.and_then(|()| fsync(&self.dir)).map_err(self.refused("create", name))?;
-        // The VM's directory may be new, and so may those of its tenant and of all VMs.
+        // Sync the parent directories too, because the VM's directory, its tenant's directory and the directory of all
+        // VMs may be new.
         for above in Path::new(&self.path).ancestors().skip(1).take(3) {
             let synced =
                 openat(CWD, above, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).and_then(fsync);
@@ -270,7 +272,7 @@ impl VmDir {
         fsync(&dir).and_then(|()| fsync(&old_dir)).map_err(&refused)
     }
 
-    /// Symlinks the image's name to a shared volume that the operator provides.
+    /// Creates a symlink at the disk image's path that points to a shared volume provided by the operator.
     pub(crate) fn link(
         &self,
         wanted: &VolumeImage,
@@ -311,8 +313,9 @@ fn unlink(dir: &OwnedFd, name: &str) -> Result<(), Errno> {
     }
 }
 
-/// Chowns a shared file to a per-VM account, whose UID the operator cannot know in advance. Devices use groups instead.
-/// A file is not taken from a VM that may be running, because its hypervisor could not reopen it.
+/// Chowns a shared volume's file to a per-VM account, whose UID the operator cannot know in advance. Block devices are
+/// accessed through group membership instead. A file is not taken from a VM that may be running, because its hypervisor
+/// could not reopen it.
 fn lend(path: &str, owner: Option<Owner>, may_run: impl Fn(OwnNumber) -> bool) -> Result<(), Error> {
     let Some(own) = owner.and_then(|owner| owner.own) else { return Ok(()) };
     let found = metadata(path)?;
@@ -325,8 +328,8 @@ fn lend(path: &str, owner: Option<Owner>, may_run: impl Fn(OwnNumber) -> bool) -
         if !open_to_all(0o004) {
             return Err(Error::other(taken));
         }
-        // The shared file's current owner can stay for read-only use. A hypervisor that needs to write fails without a
-        // clear reason.
+        // Another VM owns the shared volume's file, which is fine for read-only use. Log a warning, because a
+        // hypervisor that needs to write fails without a clear reason.
         tracing::warn!(path, "{taken}; until then this VM can only read it");
         return Ok(());
     }
@@ -337,7 +340,8 @@ fn lend(path: &str, owner: Option<Owner>, may_run: impl Fn(OwnNumber) -> bool) -
     fchown(&file, Some(Uid::from_raw(own.uid())), None).map_err(|error| chown_error(path, error))
 }
 
-/// systemd sets up the daemon's writable paths at its start, and skips files that do not exist then.
+/// Explains a failure to chown a shared volume's file. A file that was created after the daemon started is read-only to
+/// it, because systemd sets up the daemon's writable paths only at its start.
 fn chown_error(path: &str, error: Errno) -> Error {
     match error {
         Errno::ROFS => Error::other(format!(
@@ -348,7 +352,8 @@ fn chown_error(path: &str, error: Errno) -> Error {
     }
 }
 
-/// Whether the VM with this account may be running. Only then does its user record exist.
+/// Whether the VM with this Unix account may be running. The account's systemd user record exists only while that is
+/// the case.
 fn may_run(account: OwnNumber) -> bool {
     Path::new(OwnNumber::RECORDS).join(format!("{}.user", account.uid())).exists()
 }

@@ -42,7 +42,7 @@ pub(crate) async fn begin(
     Ok(Box::new(Writer { volumes, import, file: Arc::new(file), directory }))
 }
 
-/// Fails if the volume has an image or an earlier import, unless the caller asked to replace it.
+/// Fails if the volume already has a disk image or a pending imported disk, unless the caller asked to replace it.
 fn check_vacant(state_dir: &Path, vm_dir: &VmDir, import: &Import) -> Result<(), VolumeError> {
     if import.replace {
         return Ok(());
@@ -117,7 +117,8 @@ impl ImportWriter for Writer {
             let Self { volumes, import, file, .. } = *self;
             let (vm, formatter) = (import.volume.vm.clone(), volumes.formatter.clone());
             let linked = volumes.with_vm_lock(&vm, move |state_dir| {
-                // Open the VM's directory again: the agent removes the directory of an unknown VM while it looks empty.
+                // Open the VM's directory again: the host agent may have removed it during the import, because it
+                // looked empty and the VM is not known yet.
                 let vm_dir = VmDir::make(state_dir, &import.volume.vm, formatter)?;
                 check_vacant(state_dir, &vm_dir, &import)?;
                 let name = import_name(&import.volume.name);
@@ -131,7 +132,7 @@ impl ImportWriter for Writer {
 }
 
 impl Work {
-    /// Splits the images into those for which an imported disk waits, and the others.
+    /// Splits a VM's volumes into those that have a pending imported disk, and the others.
     ///
     /// An import before the first deployment cannot be checked against a spec. If its name turns out to be wrong, the
     /// VM must not start with an empty volume in its place.
@@ -140,7 +141,8 @@ impl Work {
         images: Vec<VolumeImage>,
     ) -> Result<(Vec<VolumeImage>, Vec<VolumeImage>), VolumeError> {
         let mut files = self.vm_dir.names()?;
-        // A spec may give an image a name that looks like an import.
+        // Ignore files that are the VM's own disk images, because a spec may give an image a name that looks like that
+        // of an imported disk.
         files.retain(|file| images.iter().all(|image| image.image != *file));
         files.retain(|file| self.register.entries().all(|(_, entry)| entry.image != *file));
         let waiting = files.iter().filter_map(|file| file.strip_suffix(IMPORT_SUFFIX)?.parse().ok());

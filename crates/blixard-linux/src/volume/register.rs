@@ -1,4 +1,5 @@
-//! The volume register: one root-only file per volume that identifies its image.
+//! The volume register: one file per volume, readable only by root, which records the disk image that Blixard created
+//! for it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -20,7 +21,7 @@ pub(crate) struct Entry {
     pub(crate) kind: Kind,
     #[serde(rename = "life")]
     pub(crate) instance: Epoch,
-    /// The file system and label of an ephemeral volume. It is recreated if they change.
+    /// The file system and label of an ephemeral volume. The volume is recreated if either changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) format: Option<(FileSystem, Option<String>)>,
 }
@@ -77,8 +78,8 @@ fn refused(action: &'static str, path: &Path) -> impl FnOnce(Error) -> VolumeErr
 }
 
 impl Register {
-    /// Reads the records of a VM's disk images. An unreadable entry is an error, because its image would otherwise look
-    /// foreign.
+    /// Reads the records of a VM's disk images. An unreadable entry is an error, because its image would otherwise
+    /// appear not to have been created by Blixard.
     pub(crate) fn read(state_dir: &Path, vm: &VmId) -> Result<Self, VolumeError> {
         let dir = state_dir.join("volumes").join(vm.tenant().as_str()).join(vm.name().as_str());
         let mut entries = BTreeMap::new();
@@ -136,7 +137,7 @@ impl Register {
         self.sync()?;
         self.entries.remove(name);
         if self.entries.is_empty() {
-            // Removing the directory fails harmlessly if foreign files remain.
+            // Removing the directory fails harmlessly if it still contains files that Blixard did not create.
             let _ = fs::remove_dir(&self.dir);
         }
         Ok(())
