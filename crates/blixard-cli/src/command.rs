@@ -53,7 +53,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 struct Session<'a, 'out> {
     channel: Channel,
     format: Format,
-    /// Whether lists print only names.
+    /// Whether list commands print only names (`--quiet`).
     quiet: bool,
     poll_interval: Duration,
     out: &'a mut Out<'out>,
@@ -104,7 +104,7 @@ pub(crate) async fn run(cli: Cli, environment: &mut Environment<'_>) -> Result<(
             }
         }
     };
-    // Output that was written before a failure must appear before the error.
+    // Flush standard output even if the command failed, so that its output appears before the error message.
     let flushed = out.flush();
     result.and_then(|()| Ok(flushed?))
 }
@@ -197,7 +197,7 @@ fn write_names<'a>(out: &mut Out<'_>, mut names: impl Iterator<Item = &'a String
     Ok(names.try_for_each(|name| writeln!(out, "{name}"))?)
 }
 
-/// The error of a destructive command that only showed a preview.
+/// The error returned when a destructive command only showed a preview, because `--confirm` was not given.
 fn unconfirmed() -> Failure {
     let error = std::io::Error::other("not confirmed; nothing was changed");
     Failure::new(ErrorKind::Refused, error).hint("run again with `--confirm`")
@@ -219,7 +219,8 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Generates the idempotency key of a mutating call.
+/// Generates the request ID of a call that changes the cluster. The daemon applies each ID at most once, which makes
+/// retries safe.
 fn request_id() -> Result<[u8; 16], Failure> {
     let mut id = [0; 16];
     let drawn = File::open("/dev/urandom").and_then(|mut random| random.read_exact(&mut id));

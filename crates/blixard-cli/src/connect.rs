@@ -49,9 +49,9 @@ pub(crate) async fn connect(socket: &Path) -> Result<Channel, Failure> {
             stream.map(TokioIo::new).ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionReset))
         }
     });
-    // HTTP/2 requires a host name, which is unused on a Unix socket.
+    // HTTP/2 requires a host name, so use a placeholder: a Unix socket has none.
     let endpoint = Endpoint::from_static("http://blixardd");
-    // An older daemon does not shorten its errors, which travel in headers.
+    // Accept large HTTP/2 headers, because gRPC errors are sent in headers and an older daemon does not shorten them.
     let channel = endpoint.http2_max_header_list_size(4 << 20).connect_with_connector(connector).await;
     channel.map_err(|source| ConnectError::Protocol { path: path(), source }.into())
 }

@@ -17,14 +17,14 @@ use crate::output::one_line;
 use crate::output::units::size;
 
 const SYSTEMD_MIN: u32 = 257;
-/// The oldest Nix whose flake metadata is understood.
+/// The oldest supported Nix version, as (major, minor). It is the oldest whose flake metadata Blixard understands.
 const NIX_MIN: (u32, u32) = (2, 18);
 /// Minimum free disk space in bytes. Below this, even a small closure does not fit.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 /// Free disk space in bytes that causes a warning. Below this, a few NixOS closures fill the disk.
 const FREE_BYTES_LOW: u64 = 5 << 30;
 
-/// Facts about this machine.
+/// The facts about this machine that `blixard doctor` checks.
 #[derive(Debug)]
 pub(crate) struct Machine {
     /// The result of opening /dev/kvm for reading and writing.
@@ -34,7 +34,7 @@ pub(crate) struct Machine {
     pub(crate) has_nix_daemon_socket: bool,
     /// The output of `systemctl --version`; `None` if systemd is not the init system.
     pub(crate) systemd_version: Option<String>,
-    /// The root `cgroup.controllers`; `None` without cgroup v2.
+    /// The contents of the root cgroup's `cgroup.controllers` file; `None` without cgroup v2.
     pub(crate) cgroup_controllers: Option<String>,
     pub(crate) disks: Vec<Disk>,
     /// Whether a time service has synchronized the clock; `None` if unknown.
@@ -112,7 +112,7 @@ fn nix(version: Option<&str>, has_daemon_socket: bool) -> Check {
     let Some(text) = version.and_then(|text| text.lines().next()) else {
         return Check::failed("nix", "cannot run `nix`", "install Nix in multi-user mode, or add it to PATH");
     };
-    // The last word of "nix (Nix) 2.26.3" or "nix (Determinate Nix 3.6.2) 2.29.0".
+    // The version is the last word of output such as "nix (Nix) 2.26.3" or "nix (Determinate Nix 3.6.2) 2.29.0".
     let mut numbers = text.rsplit(' ').next().unwrap_or_default().split('.').map(leading_number);
     let (major, minor) = NIX_MIN;
     if numbers.next().flatten().zip(numbers.next().flatten()).is_some_and(|found| found < NIX_MIN) {
@@ -136,7 +136,7 @@ fn leading_number(text: &str) -> Option<u32> {
 fn systemd(version: Option<&str>) -> Check {
     let fix =
         format!("use a distribution with systemd {SYSTEMD_MIN} or newer, such as NixOS 25.05 or Debian 13");
-    // The second word of "systemd 257 (257.8-1)".
+    // The version is the second word of output such as "systemd 257 (257.8-1)".
     match version.map(|text| text.split_whitespace().nth(1).and_then(leading_number)) {
         None => Check::failed("systemd", "systemd is not running", &fix),
         Some(None) => Check::warning("systemd", "cannot determine the version of systemd", &fix),

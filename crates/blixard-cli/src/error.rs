@@ -34,7 +34,7 @@ pub(crate) enum ErrorKind {
 }
 
 impl ErrorKind {
-    /// The `kind` of a JSON error.
+    /// The name of this error kind, as printed in the `kind` field of JSON error output.
     const fn name(self) -> &'static str {
         match self {
             Self::Internal => "internal",
@@ -49,7 +49,7 @@ impl ErrorKind {
         }
     }
 
-    /// The exit code; listed in `blixard --help`.
+    /// The process exit code for this kind of error. The codes are listed in `blixard --help`.
     pub(crate) const fn exit_code(self) -> u8 {
         match self {
             Self::Internal => 1,
@@ -72,7 +72,7 @@ impl ErrorKind {
 pub(crate) struct Failure {
     pub(crate) kind: ErrorKind,
     error: Box<dyn Error>,
-    /// Source position, as `file:line:column`.
+    /// The position in the flake's source that caused the error, as `file:line:column`.
     position: Option<String>,
     hints: Vec<String>,
     /// Further failures of a command that acts on several VMs.
@@ -98,7 +98,7 @@ impl Failure {
         self
     }
 
-    /// Makes this error the cause of another one.
+    /// Wraps this error in a new one with the given message, so that this error is shown as its cause.
     #[must_use]
     pub(crate) fn context(self, message: String) -> Self {
         Self { error: Box::new(Context { message, source: self.error }), ..self }
@@ -122,7 +122,8 @@ impl Failure {
         error.is_some_and(|OutputError(error)| error.kind() == io::ErrorKind::BrokenPipe)
     }
 
-    /// Reports all failures. The first one decides the exit code.
+    /// Combines the failures of a command that acts on several VMs into one result. The first failure decides the exit
+    /// code.
     pub(crate) fn all(failures: Vec<Self>) -> Result<(), Self> {
         let mut failures = failures.into_iter();
         failures.next().map_or(Ok(()), |first| Err(Self { others: failures.collect(), ..first }))
@@ -205,7 +206,8 @@ struct OutputError(#[source] io::Error);
 #[error("lost the connection to blixardd")]
 struct ContactError(#[source] Box<dyn Error + Send + Sync>);
 
-/// Only output errors are converted implicitly. Code that reads or connects maps its own errors.
+/// Treats an I/O error as a failure to write the output. Code that reads or connects must convert its I/O errors
+/// explicitly.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         Self::new(ErrorKind::Internal, OutputError(error))
@@ -223,7 +225,8 @@ impl From<serde_json::Error> for Failure {
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
-        // A status with a source was created locally, by the transport.
+        // A gRPC status with a source error did not come from the daemon: the local transport created it when the
+        // connection failed.
         if status.source().is_some() {
             let cause = status.message().to_owned().into();
             return Self::new(ErrorKind::Unreachable, ContactError(cause)).hint(DAEMON_LOG);

@@ -51,7 +51,7 @@ impl From<OutputFormat> for Format {
     }
 }
 
-/// Sanitizes untrusted text, such as a reason or a message, and joins its lines.
+/// Removes terminal control sequences from untrusted text, such as an error message, and joins its lines into one.
 pub(crate) fn one_line(text: &str) -> String {
     lines(text)
         .map(|line| line.trim().to_owned())

@@ -35,7 +35,8 @@ pub(crate) struct Environment<'a> {
     pub(crate) poll_interval: Duration,
     pub(crate) probe: Probe,
     pub(crate) nix: Nix,
-    /// Completes on Ctrl-C. Commands that can simply be killed do not poll it.
+    /// A future that completes on Ctrl-C. Only commands that must react to the interrupt wait for it; the others are
+    /// simply killed.
     pub(crate) interrupt: Pin<Box<dyn Future<Output = ()>>>,
 }
 
@@ -69,7 +70,7 @@ fn report(failure: &Failure, format: Format, environment: &mut Environment<'_>) 
     failure.kind.exit_code()
 }
 
-/// Prints clap's output. Help and version are results; anything else is a usage error.
+/// Prints clap's output. Help and version text go to standard output; anything else is a usage error.
 fn print_usage(error: &clap::Error, environment: &mut Environment<'_>) -> u8 {
     if error.use_stderr() {
         let _ = write!(environment.err, "{}", usage::render(error, has_colour(environment.err_terminal)));

@@ -12,9 +12,10 @@ use crate::output::{excerpt, sanitize, truncate};
 
 /// Help is wrapped at this width, or at the terminal's if that is less.
 const HELP_WIDTH: usize = 100;
-/// Most characters of an invalid argument that an error quotes.
+/// Maximum number of characters of an invalid argument that a usage error quotes.
 const QUOTE_MAX: usize = 60;
-/// Longest line of a usage error. A value parser's message may quote the argument again.
+/// Maximum length of a line of a usage error. The limit is needed because a value parser's message may quote a huge
+/// argument in full.
 const LINE_MAX: usize = 400;
 
 pub(crate) fn parse(args: &[OsString], terminal: Option<Terminal>) -> Result<Cli, clap::Error> {
@@ -31,7 +32,7 @@ pub(crate) fn requests_json(args: &[OsString]) -> bool {
         || words.windows(2).any(|pair| matches!(pair, ["-o" | "--output", "json"]))
 }
 
-/// Converts a usage error for JSON output.
+/// Converts clap's usage error into a [`Failure`], so that it can be printed as JSON.
 pub(crate) fn failure(error: &clap::Error) -> Failure {
     let text = render(error, false);
     let message = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
@@ -47,7 +48,8 @@ pub(crate) fn render(error: &clap::Error, colour: bool) -> String {
     text.lines().map(line).collect()
 }
 
-/// Shortens quoted arguments, and removes suggestions that are not corrections of a typo.
+/// Cleans up a clap usage error: shortens the arguments that it quotes, and removes suggestions that do not correct a
+/// typo.
 fn tidy(mut error: clap::Error) -> clap::Error {
     for (invalid, suggested) in [
         (ContextKind::InvalidSubcommand, ContextKind::SuggestedSubcommand),
@@ -66,12 +68,13 @@ fn tidy(mut error: clap::Error) -> clap::Error {
         }
         error.insert(invalid, ContextValue::String(truncate(&typed, QUOTE_MAX).replace('\n', "\\n")));
     }
-    // clap suggests passing an unknown flag as a value, but no VM, node or flake has a name that starts with `-`.
+    // Remove clap's suggestion to pass an unknown flag as a value, because no VM, node or flake has a name that starts
+    // with `-`.
     error.remove(ContextKind::Suggested);
     error
 }
 
-/// clap suggests any name that shares a few letters, such as `--prune` for `--impure`.
+/// Whether `typed` is plausibly a typo of `name`. clap's own test is too loose: it suggests `--prune` for `--impure`.
 fn is_typo_of(typed: &str, name: &str) -> bool {
     let (typed, name) = (typed.trim_start_matches('-'), name.trim_start_matches('-'));
     let allowed_edits = if name.len() < 8 { 1 } else { 2 };

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    // humantime 2.4 panics if the terms add up to exactly 2^64 seconds.
+    // Reject huge numbers first, because humantime 2.4 panics if the parts of a duration add up to exactly 2^64
+    // seconds.
     let is_huge = |number: &str| number.matches(char::is_numeric).count() > 10;
     if text.len() > 64 || text.split(char::is_alphabetic).any(is_huge) {
         return Err("the duration is too long".to_owned());
     }
     match humantime::parse_duration(text.strip_prefix('+').unwrap_or(text)) {
-        // The daemon takes milliseconds, and zero often means "no limit" or "do not wait".
+        // Reject durations below 1 ms: the daemon takes milliseconds, and zero often means "no limit" or "do not wait".
         Ok(duration) if duration.as_millis() == 0 => Err("the duration must be at least 1ms".to_owned()),
         Ok(duration) => Ok(duration),
         Err(humantime::DurationError::NumberOverflow) => Err("the duration is too long".to_owned()),

@@ -39,23 +39,23 @@ impl EventFilter {
     }
 }
 
-/// Where a list of events starts.
+/// The point in the cluster's event history from which events are listed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Start {
     Revision(After),
     Time(Since),
 }
 
-/// A point in the past.
+/// The value of `--since`: a time in the past.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Since {
     Ago(Duration),
-    /// Time since the Unix epoch.
+    /// An absolute time, as the duration since the Unix epoch.
     At(Duration),
 }
 
 impl Since {
-    /// Milliseconds since the Unix epoch.
+    /// Converts this time to milliseconds since the Unix epoch.
     pub(crate) fn at_ms(self, now_ms: u64) -> u64 {
         let time = match self {
             Self::Ago(ago) => Duration::from_millis(now_ms).saturating_sub(ago),
@@ -77,16 +77,18 @@ fn start(text: &str) -> Result<Start, String> {
     after(text).map(Start::Revision).or_else(|_| since(text).map(Start::Time))
 }
 
-/// A revision and its cluster incarnation. Each recovery starts a new incarnation with its own revisions.
+/// The value of `--after`: a position in the cluster's event history. It consists of a revision (a Raft log index) and
+/// an incarnation, which each disaster recovery increases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct After {
-    /// 0 if unknown.
+    /// The cluster incarnation, which each disaster recovery increases; 0 if unknown.
     pub(crate) incarnation: u64,
     pub(crate) revision: u64,
 }
 
 impl fmt::Display for After {
-    /// Omits the incarnation until the first recovery.
+    /// Formats the position as `--after` accepts it. The incarnation is omitted until the cluster's first disaster
+    /// recovery.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.incarnation > 1 {
             write!(out, "{}/", self.incarnation)?;

@@ -12,11 +12,11 @@ pub(crate) struct SelectorArg {
     pub(crate) selector: Vec<Selector>,
 }
 
-/// One condition on a label.
+/// One condition of a label selector, such as `app=db`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Selector {
     key: String,
-    /// `None` matches any value.
+    /// The label value to match. `None` matches any value.
     value: Option<String>,
     negated: bool,
 }

@@ -139,7 +139,7 @@ pub(crate) struct ChangeArgs {
 }
 
 impl ChangeArgs {
-    /// The VM, if exactly one is named. Its JSON result is then an object instead of a list.
+    /// The VM, if the command line names exactly one. The command's JSON output is then an object instead of a list.
     pub(crate) fn single(&self) -> Option<&VmId> {
         self.vms.first().filter(|_| self.vms.len() == 1)
     }

@@ -51,7 +51,8 @@ fn rejected(status: Status) -> Failure {
         .hint("if this node is a server, upgrade blixardd; compare the versions with `blixard version`")
 }
 
-/// Writes the stream to `path`. An earlier backup is replaced only once the new one is complete and durable.
+/// Writes the backup that the daemon streams to `path`. An earlier backup is replaced only once the new one is complete
+/// and durable.
 async fn save(
     path: &Path,
     mut stream: impl Stream<Item = Result<CreateBackupResponse, Status>> + Unpin,
@@ -73,7 +74,8 @@ async fn save(
 }
 
 fn create(path: &Path) -> io::Result<AtomicWriteFile> {
-    // The final rename would replace a device or a link such as /dev/stdout.
+    // Reject a destination that is not a regular file, because renaming the finished backup into place would replace a
+    // device or a symlink such as /dev/stdout.
     if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
         return Err(io::Error::other("it exists and is not a regular file"));
     }

@@ -13,14 +13,14 @@ use crate::error::{ErrorKind, Failure};
 use crate::output::json::Vm;
 use crate::output::{Format, indent_below, one_line, spec};
 
-/// How long a start may take. Scheduling, fetching and booting a small guest takes seconds.
+/// How long the command waits for a VM to start. Scheduling, fetching and booting a small guest takes seconds.
 const START_WAIT: Duration = Duration::from_mins(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     Start,
     Stop,
-    /// `vm stop --force`.
+    /// Stop the VM without a graceful shutdown (`vm stop --force`).
     Kill,
     Restart,
 }
@@ -49,7 +49,7 @@ impl Action {
     fn is_done(self, vm: &Vm) -> bool {
         match self {
             Self::Stop | Self::Kill => vm.status == "stopped",
-            // A task has no health check.
+            // A VM that runs to completion (a task) has no health check, so it counts as started once it runs.
             _ if spec::is_task(&vm.spec) => matches!(vm.status, "running" | "succeeded"),
             _ => vm.status == "healthy",
         }
@@ -89,7 +89,7 @@ pub(super) async fn run(
             Ok(writeln!(session.out, "{}: {status}{on}", vm.vm)?)
         }),
     };
-    // A failed change takes precedence over an error in writing the output.
+    // A failure to start or stop a VM takes precedence over an error in writing the output.
     Failure::all(failures).and(written)
 }
 

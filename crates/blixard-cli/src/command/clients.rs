@@ -12,7 +12,8 @@ use tonic::transport::Channel;
 
 use super::Session;
 
-/// Largest accepted response. In `vm list`, a VM with its spec and ten generations takes about 10 KiB.
+/// Maximum size in bytes of a response from the daemon. In `vm list`, a VM with its spec and ten generations takes
+/// about 10 KiB.
 const RESPONSE_MAX: usize = 64 << 20;
 
 impl Session<'_, '_> {

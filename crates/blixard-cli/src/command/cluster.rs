@@ -13,7 +13,8 @@ use crate::output::cluster::{self, Cluster, Removal};
 use crate::output::units::duration;
 use crate::output::{Format, json};
 
-/// How long `node remove` waits. A leader transfers leadership first, and a membership change takes two steps.
+/// How long `node remove` waits for the removal. A leader that is removed transfers leadership first, and a Raft
+/// membership change takes two steps.
 const REMOVE_WAIT: Duration = Duration::from_mins(1);
 
 pub(super) async fn init(session: &mut Session<'_, '_>) -> Result<(), Failure> {

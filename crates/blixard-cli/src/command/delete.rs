@@ -18,7 +18,8 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: &DeleteArgs) -> Res
     if args.dry_run {
         return preview(session, args).await;
     }
-    // A selector can match more VMs than the user expects.
+    // Require `--confirm` to delete volumes, or to delete by label selector, which can match more VMs than the user
+    // expects.
     if !args.confirm && (args.volumes || !args.change.selector.is_empty()) {
         return preview(session, args).await.and(Err(unconfirmed()));
     }
@@ -134,7 +135,8 @@ async fn volumes(session: &Session<'_, '_>, args: &DeleteArgs) -> Result<Vec<Vol
     Ok(volume::read_all(session, tenant, false).await?.volumes)
 }
 
-/// A VM's current volumes. Abandoned instances are not deleted by name.
+/// A VM's current volumes. Those abandoned with `volume forget` are left out, because deleting by name does not affect
+/// them.
 fn volumes_of<'a>(all: &'a [Volume], vm: &VmId) -> impl Iterator<Item = &'a Volume> {
     let prefix = format!("{vm}:");
     all.iter().filter(move |volume| {

@@ -13,7 +13,7 @@ use crate::output::{Format, Out, count, json};
 
 #[derive(Serialize)]
 struct Report {
-    /// False if a check failed.
+    /// False if any check of `blixard doctor` failed.
     ok: bool,
     checks: Vec<Check>,
 }

@@ -19,7 +19,8 @@ use crate::output::{Format, cell, count, spec};
 const WAIT: Duration = Duration::from_mins(30);
 /// Additional wait after a drain's deadline, for the guests to shut down.
 const AFTER_DEADLINE: Duration = Duration::from_mins(5);
-/// Consecutive polls in which no VM can move before `node drain` stops waiting. A host may be ineligible only briefly.
+/// `node drain` stops waiting after this many consecutive polls in which no VM can move. One poll is not enough,
+/// because a destination host may be unavailable only briefly.
 const BLOCKED_POLLS: u32 = 5;
 
 /// Why `node drain` stopped waiting for the node's VMs to move.
@@ -101,7 +102,7 @@ impl Progress<'_> {
             match self.poll(session).await {
                 Ok(Some(end)) => return Ok(end),
                 Ok(None) => {}
-                // Reads fail during an election, but the drain continues.
+                // Keep waiting after a temporary error: reads fail during a leader election, but the drain continues.
                 Err(failure) if failure.is_temporary() => self.blocked_polls = 0,
                 Err(failure) => return Err(failure),
             }
@@ -126,7 +127,7 @@ impl Progress<'_> {
         Ok((self.blocked_polls >= BLOCKED_POLLS).then_some(End::Blocked))
     }
 
-    /// Prints the changes of a VM that is on the node, or was during this drain.
+    /// Prints the status changes of a VM that is on the draining node, or was on it earlier in this drain.
     fn report(&mut self, session: &mut Session<'_, '_>, vm: &Vm) {
         if !vm.occupies(self.node) && !self.lines.contains_key(&vm.vm) {
             return;
@@ -141,7 +142,7 @@ impl Progress<'_> {
     async fn is_blocked(&self, session: &Session<'_, '_>, vms: &[Vm]) -> Result<bool, Failure> {
         let mut is_any_left = false;
         for vm in vms.iter().filter(|vm| vm.occupies(self.node)) {
-            // A task VM leaves the draining node when it finishes.
+            // A VM that runs to completion (a task) leaves the draining node when it finishes.
             let is_leaving = matches!(vm.status, "stopping" | "deleting") || spec::is_task(&vm.spec);
             if is_leaving || plan(session, vm, self.node).await?.to.is_some() {
                 return Ok(false);
@@ -152,7 +153,7 @@ impl Progress<'_> {
     }
 }
 
-/// Asks the scheduler for the best host other than `node`.
+/// Asks the scheduler for the best host for the VM other than the draining `node`.
 async fn plan(session: &Session<'_, '_>, vm: &Vm, node: &str) -> Result<PlannedMove, Failure> {
     let stays = |reason| PlannedMove { vm: vm.vm.clone(), to: None, reason: Some(reason) };
     if spec::is_task(&vm.spec) {
@@ -161,7 +162,7 @@ async fn plan(session: &Session<'_, '_>, vm: &Vm, node: &str) -> Result<PlannedM
     let request = ExplainVmRequest { vm: vm.vm.clone(), stale: false };
     let verdicts = session.vms().explain(call(request)).await?.into_inner().verdicts;
     let mut refusals = Vec::new();
-    // Eligible nodes come first, by descending score.
+    // The scheduler lists eligible nodes first, by descending score, so the first eligible one is the best.
     for other in verdicts.into_iter().filter(|other| other.name != node) {
         match other.verdict {
             Some(Verdict::Refusal(refusal)) => refusals.push(format!("{}: {refusal}", other.name)),
@@ -171,7 +172,7 @@ async fn plan(session: &Session<'_, '_>, vm: &Vm, node: &str) -> Result<PlannedM
     Ok(stays(if refusals.is_empty() { "there is no other node".to_owned() } else { refusals.join("; ") }))
 }
 
-/// `node drain --dry-run`.
+/// Runs `node drain --dry-run`, which shows where each VM of the node would move.
 pub(super) async fn preview(session: &mut Session<'_, '_>, name: &str) -> Result<(), Failure> {
     let name = node::find(session, name, false).await?.node;
     let mut moves = Vec::new();

@@ -11,15 +11,16 @@ use crate::error::{ErrorKind, Failure};
 use crate::output::cluster::{self, Event, EventLine};
 use crate::output::{Format, json};
 
-/// The position in the event stream before the cluster's first event, in any incarnation.
+/// The position in the event stream before the cluster's first event, whether or not the cluster has been recovered
+/// since.
 const BEGINNING: After = After { incarnation: 0, revision: 0 };
 
-/// `blixard events`: starts at the oldest stored event by default.
+/// Runs `blixard events`, which by default lists events from the oldest stored one.
 pub(super) async fn list(session: &mut Session<'_, '_>, args: &EventsArgs) -> Result<(), Failure> {
     Printer::new(session, &args.filter, args.follow).run(session, Some(BEGINNING)).await
 }
 
-/// `blixard watch`: starts now by default.
+/// Runs `blixard watch`, which by default prints only new events.
 pub(super) async fn watch(session: &mut Session<'_, '_>, filter: &EventFilter) -> Result<(), Failure> {
     Printer::new(session, filter, true).run(session, filter.start().map(|_| BEGINNING)).await
 }
@@ -51,7 +52,7 @@ impl<'a> Printer<'a> {
             return check_compacted(Some(after), self.stream(session, Some(after)).await?);
         }
         match self.stream(session, default).await? {
-            // No revision was requested, so start at the oldest event that has not been compacted.
+            // The user requested no start position, so start at the oldest event that the cluster still stores.
             Some(oldest) if default.is_some() => {
                 check_compacted(None, self.stream(session, Some(oldest)).await?)
             }
@@ -68,15 +69,16 @@ impl<'a> Printer<'a> {
         is_of_node && is_of_vm && event.at_ms >= self.since_ms
     }
 
-    /// Prints events. Returns the oldest available revision if the requested one has been compacted.
+    /// Prints cluster events. If the events at the requested revision have been discarded, returns the oldest available
+    /// revision instead.
     async fn stream(
         &mut self,
         session: &mut Session<'_, '_>,
         after: Option<After>,
     ) -> Result<Option<After>, Failure> {
         let mut responses = session.cluster().watch(request(after, self.follow)).await?.into_inner();
-        // A revision is printed only when it is complete. Otherwise a client that resumes after the last line would
-        // miss the rest of it.
+        // Buffer events until all events of the same revision have arrived. Otherwise a client that resumes after the
+        // last printed line would miss the rest of that revision.
         let mut pending: Vec<EventLine> = Vec::new();
         while let Some(response) = responses.message().await? {
             let incarnation = response.incarnation;

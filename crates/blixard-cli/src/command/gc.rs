@@ -12,7 +12,8 @@ use crate::output::table::Table;
 use crate::output::units::size;
 use crate::output::{Format, NOTHING, count, json, one_line, or_nothing};
 
-/// Garbage collection scans the whole store, which is slow if the store is large.
+/// Timeout of `blixard gc`. It is long, because garbage collection scans the whole store, which is slow if the store is
+/// large.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_mins(30);
 
 /// What `blixard gc` removed, or would remove in a dry run.
@@ -20,7 +21,7 @@ const TIMEOUT: std::time::Duration = std::time::Duration::from_mins(30);
 #[serde(rename_all = "camelCase")]
 struct Collected {
     dry_run: bool,
-    /// Whether the collection was limited to paths that Blixard has released.
+    /// Whether the collection was limited to the store paths whose GC roots Blixard has removed.
     only_blixard: bool,
     forgotten: Vec<Forgotten>,
     /// Number of garbage store paths, summed over all nodes.
@@ -45,7 +46,7 @@ struct Store {
     /// Number of garbage paths in this node's Nix store; null if they could not be counted.
     paths: Option<u64>,
     bytes: Option<u64>,
-    /// GC roots of deleted generations that still exist.
+    /// Number of GC roots that still exist although their VM generations were deleted.
     roots_left: u64,
     /// Why garbage collection on this node failed; null if it succeeded.
     failed: Option<String>,

@@ -59,8 +59,8 @@ async fn read_cluster(session: &Session<'_, '_>, args: &ImportVolumeArgs) -> Res
     Ok(Cluster { vm, volumes, nodes })
 }
 
-/// Returns where the daemon stored the disk, and how many bytes of data it has. The call has no timeout, because
-/// its duration depends on the size of the disk.
+/// Streams a disk to the daemon. Returns where the daemon stored the disk, and how many bytes of data it has. The call
+/// has no timeout, because its duration depends on the size of the disk.
 async fn upload(session: &mut Session<'_, '_>, header: Header, disk: Disk) -> Result<(String, u64), Failure> {
     let (sender, parts) = mpsc::channel(PARTS_QUEUED);
     let mut client = session.imports();
@@ -81,7 +81,7 @@ async fn send(
     let (mut part, mut data_bytes) = (Part::Header(header), 0);
     loop {
         let is_last = matches!(part, Part::End(_));
-        // A closed channel means that the daemon has answered, and its answer has the reason.
+        // A closed channel means that the daemon ended the upload early. Its response carries the reason.
         if sender.send(ImportVolumeRequest { part: Some(part) }).await.is_err() || is_last {
             reporter.status_line("");
             return Ok(data_bytes);

@@ -18,10 +18,10 @@ const SCREEN: u32 = 24;
 /// Whether the console output that `vm logs` follows is expected to end.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ending {
-    /// The VM is a service, so its console is followed until the user interrupts.
+    /// The VM is a long-running service, so its console is followed until the user interrupts.
     Never,
     NotYet,
-    /// The VM is a finished task, whose last console lines may still be in flight.
+    /// The VM ran to completion and has finished, but its last console lines may still be in transit.
     Finished,
 }
 
@@ -37,7 +37,8 @@ impl CurrentRun {
     fn marker_before(&mut self, line: &LogLine) -> Option<String> {
         let mut change = None;
         if !line.node.is_empty() && line.node != self.node {
-            // A notice from the server already reports that the VM has moved to another host.
+            // Print no separator for a notice line from the server, which already reports that the VM has moved to
+            // another host.
             if !self.node.is_empty() && line.kind() != LogLineKind::Notice {
                 change = Some(format!("moved from {} to {}", one_line(&self.node), one_line(&line.node)));
             }
@@ -73,7 +74,7 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Resul
                 if line.kind() == LogLineKind::Warning {
                     session.out.flush()?;
                     session.reporter.warning(one_line(&line.text));
-                // An older host ignores `since_ms`.
+                // Filter the lines here too, because a host with an older Blixard version ignores `since_ms`.
                 } else if line.at_ms >= since_ms.unwrap_or_default() {
                     if let Some(text) = run.marker_before(&line).filter(|_| session.format != Format::Json) {
                         write(session, args, &LogLine { at_ms: line.at_ms, text, ..LogLine::default() })?;
@@ -120,7 +121,7 @@ fn write(session: &mut Session<'_, '_>, args: &LogsArgs, line: &LogLine) -> Resu
     if args.timestamps {
         write!(session.out, "{} ", utc(*at_ms))?;
     }
-    // Piped output is filtered too, because `| tail` or `| grep` passes it on to a terminal.
+    // Remove terminal control sequences from piped output too, because `| tail` or `| grep` passes it on to a terminal.
     let text = if args.raw { text } else { &sanitize::line(text, has_colour(session.out.terminal)) };
     Ok(writeln!(session.out, "{text}")?)
 }

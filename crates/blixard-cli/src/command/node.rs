@@ -23,7 +23,8 @@ pub(super) async fn find(session: &Session<'_, '_>, name: &str, stale: bool) -> 
     take(&mut read_all(session, stale).await?.nodes, name)
 }
 
-/// Removes a node from a list. A name wins over an ID, because a name may be a number.
+/// Removes the node with the given name or ID from `nodes`, and returns it. Names are matched before IDs, because a
+/// name may be a number.
 fn take(nodes: &mut Vec<Node>, name: &str) -> Result<Node, Failure> {
     let by_name = nodes.iter().position(|node| node.node == name);
     let index = by_name.or_else(|| nodes.iter().position(|node| node.node_id.to_string() == name));
@@ -66,7 +67,7 @@ pub(super) async fn uncordon(session: &mut Session<'_, '_>, args: NodeArg) -> Re
     set_eligibility(session, request(args.node, Admission::Open)?).await
 }
 
-/// `node remove --dry-run`. Repeats the checks of the state machine, and fails where the removal would.
+/// Runs `node remove --dry-run`. Repeats the cluster's checks for removing a node, and fails if the real removal would.
 pub(super) async fn preview_removal(session: &mut Session<'_, '_>, name: &str) -> Result<(), Failure> {
     let mut others = read_all(session, false).await?.nodes;
     let node = take(&mut others, name)?;

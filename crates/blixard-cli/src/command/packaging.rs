@@ -34,7 +34,7 @@ fn script(shell: &impl Generator, out: &mut dyn Write) -> Result<(), Failure> {
     Ok(shell.try_generate(&command, out)?)
 }
 
-/// Writes one page per command, such as `blixard-vm-list.1`.
+/// Writes one man page per command, such as `blixard-vm-list.1`.
 pub(super) fn manual(dir: &Path) -> Result<(), Failure> {
     let written = fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Cli::command(), dir));
     written.map_err(|source| {

@@ -13,7 +13,7 @@ use crate::output::placement::{self, Preemption, Rebalance};
 use crate::output::units::duration;
 use crate::output::{Format, json};
 
-/// How long `rebalance` waits.
+/// How long `blixard rebalance` waits for the VMs to move.
 const WAIT: Duration = Duration::from_mins(30);
 
 pub(super) async fn rebalance(session: &mut Session<'_, '_>, args: &RebalanceArgs) -> Result<(), Failure> {
@@ -48,7 +48,7 @@ pub(super) async fn rebalance(session: &mut Session<'_, '_>, args: &RebalanceArg
         .hint("the rebalance continues when they are healthy; cancel it with `blixard rebalance --stop`"))
 }
 
-/// Sets preemption, or shows the setting if `to` is `None`.
+/// Turns preemption (evicting VMs to free capacity for others) on or off, or shows the setting if `to` is `None`.
 pub(super) async fn preemption(session: &mut Session<'_, '_>, to: Option<Switch>) -> Result<(), Failure> {
     let on = if let Some(to) = to {
         let request =

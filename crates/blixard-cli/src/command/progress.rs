@@ -12,7 +12,7 @@ const CLEAR: &str = "\r\u{1b}[K";
 
 pub(super) struct Reporter<'a> {
     to: &'a mut dyn Write,
-    /// `None` if standard error is not a terminal.
+    /// Returns the terminal's width. `None` if standard error is not a terminal.
     terminal: Option<Columns>,
     status_line: String,
     /// Whether only warnings are printed.
@@ -29,7 +29,7 @@ impl<'a> Reporter<'a> {
         Self { to, terminal: None, status_line: String::new(), quiet: true }
     }
 
-    /// Whether a status line is shown.
+    /// Whether standard error is a terminal, on which a status line is shown and redrawn in place.
     pub(super) const fn is_terminal(&self) -> bool {
         self.terminal.is_some()
     }
@@ -57,7 +57,7 @@ impl<'a> Reporter<'a> {
     /// Replaces the status line, truncated to the terminal's width. An empty text clears it.
     pub(super) fn status_line(&mut self, text: &str) {
         let Some(columns) = self.terminal else { return };
-        // Some terminals wrap after a character in the last column.
+        // Leave the last column empty, because some terminals wrap the line after a character is printed there.
         let status_line: String = text.chars().take(columns().saturating_sub(1)).collect();
         if status_line != self.status_line {
             let _ = write!(self.to, "{CLEAR}{status_line}");

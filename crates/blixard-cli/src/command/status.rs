@@ -13,15 +13,16 @@ use crate::error::{ErrorKind, Failure};
 use crate::output::json::{self, Status};
 use crate::output::{Format, Out, one_line, status};
 
-/// Timeout of commands that also work without a daemon. The daemon needs 2 s each to miss a quorum and a peer.
+/// Timeout for querying the daemon in commands that also work without one. The daemon may take 2 s to detect a missing
+/// quorum, and 2 s more for an unresponsive server.
 const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(session: &mut Session<'_, '_>) -> Result<(), Failure> {
     let mut status =
         Status::from(session.cluster().status(call(StatusRequest::default())).await?.into_inner());
     note_stale(session, &status.node, status.stale.as_deref());
-    // A stale read of the node list works without a quorum. If it fails anyway, the cluster's totals are still worth
-    // showing.
+    // Read the node list from the server's local state, which works without a quorum. If it fails anyway, the cluster's
+    // totals are still worth showing.
     for node in node::read_all(session, true).await.iter().flat_map(|list| &list.nodes) {
         *status.nodes_by_state.entry(node.state).or_default() += 1;
     }
@@ -43,7 +44,7 @@ pub(super) fn note_stale(session: &mut Session<'_, '_>, node: &str, stale: Optio
     }
 }
 
-/// Connects and reads the status, for a command that continues if this fails.
+/// Connects to the daemon and reads the cluster's status, for a command that continues if this fails.
 pub(super) async fn try_read(socket: &Path, request: StatusRequest) -> Result<StatusResponse, Failure> {
     let read =
         async { Ok(ClusterServiceClient::new(connect(socket).await?).status(request).await?.into_inner()) };

@@ -23,7 +23,7 @@ const PARALLEL_MAX: usize = 32;
 
 pub(super) struct Target {
     pub(super) id: VmId,
-    /// The spec's `stopTimeoutMs`; zero if the VM was not looked up.
+    /// The VM's graceful shutdown timeout (`stopTimeoutMs` in its spec); zero if the VM was not looked up.
     stop_timeout: Duration,
 }
 
@@ -81,7 +81,7 @@ pub(super) fn announce(
     session.reporter.line(format_args!("waiting up to {} for {subject} to {goal}", duration(longest)));
 }
 
-/// Runs `calls`, one for each target, and returns their results in the same order.
+/// Runs `calls`, one for each VM that the command acts on, and returns their results in the same order.
 pub(super) async fn call_all<T: Send + 'static>(
     session: &mut Session<'_, '_>,
     targets: &[Target],
@@ -118,7 +118,8 @@ struct Waiting<'a> {
 async fn report_progress(session: &mut Session<'_, '_>, waiting: &mut BTreeMap<usize, Waiting<'_>>) {
     tokio::time::sleep(session.poll_interval).await;
     for Waiting { id, last_line } in waiting.values_mut() {
-        // Progress is optional. If there is a real problem, the waiting call reports it.
+        // Ignore a failure to read the VM's progress. If there is a real problem, the call that changes the VM reports
+        // it.
         let Ok(vm) = vm::get(session, id, true).await else { continue };
         let line = Vm::from(vm).progress();
         if line != *last_line {
@@ -128,7 +129,7 @@ async fn report_progress(session: &mut Session<'_, '_>, waiting: &mut BTreeMap<u
     }
 }
 
-/// Writes the result itself for one named VM, and `{"vms": […]}` for several names or a selector.
+/// Writes the JSON output: a single object for one named VM, and `{"vms": […]}` for several names or a selector.
 pub(super) fn write_json<T: Serialize>(
     out: &mut Out<'_>,
     args: &ChangeArgs,

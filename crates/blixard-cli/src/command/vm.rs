@@ -28,11 +28,12 @@ pub(super) async fn read_all(
 async fn read_filtered(session: &Session<'_, '_>, args: &ListArgs) -> Result<Vms, Failure> {
     let mut list = read_all(session, args.tenant.as_ref(), args.stale.stale).await?;
     if let Some(name) = &args.node {
-        // If no VM is on the node given as a filter, that value is either an ID, an empty node or a typo.
+        // If no VM matches the node filter by name, look the node up: the filter may be a node ID, a node without VMs,
+        // or a typo.
         let is_known = list.vms.iter().any(|vm| vm.node.as_ref() == Some(name));
         let name =
             if is_known { name.clone() } else { node::find(session, name, args.stale.stale).await?.node };
-        // A pending VM is on no node; its `node` is the last one that it ran on.
+        // Leave out pending VMs. They are on no node, and their `node` field is only the last node that it ran on.
         list.vms.retain(|vm| vm.node.as_ref() == Some(&name) && vm.status != "pending");
     }
     list.vms.retain(|vm| {
@@ -55,7 +56,7 @@ pub(super) async fn list(session: &mut Session<'_, '_>, args: &ListArgs) -> Resu
     }
 }
 
-/// Prints the list, and then each VM that changes. A VM that leaves the list is printed with the status `gone`.
+/// Prints the list of VMs, and then each VM that changes. A VM that leaves the list is printed with the status `gone`.
 ///
 /// This polls, because a pending VM's reason changes without an event.
 pub(super) async fn watch(session: &mut Session<'_, '_>, args: &ListArgs) -> Result<(), Failure> {

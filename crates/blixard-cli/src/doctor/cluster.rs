@@ -1,4 +1,4 @@
-//! Checks of the local daemon and its peers.
+//! The checks of `blixard doctor` that concern the local daemon and the other nodes.
 
 use blixard_proto::v1::StatusResponse;
 

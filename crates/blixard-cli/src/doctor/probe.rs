@@ -22,7 +22,8 @@ pub(crate) async fn machine(state_dir: PathBuf) -> Machine {
     Machine {
         kvm: File::options().read(true).write(true).open("/dev/kvm").map(drop).map_err(|error| error.kind()),
         nix_version,
-        // Debian hides nix-daemon's socket from users outside the group `nix-users`.
+        // "Permission denied" counts as present, because Debian hides nix-daemon's socket from users outside the group
+        // `nix-users`.
         has_nix_daemon_socket: fs::exists(NIX_DAEMON_SOCKET)
             .unwrap_or_else(|error| error.kind() == io::ErrorKind::PermissionDenied),
         // As in sd_booted(3), systemd is the init system if this directory exists.
@@ -42,7 +43,7 @@ fn disk(path: PathBuf) -> Disk {
     Disk { free_bytes: usage.map(|usage| usage.f_bavail.saturating_mul(usage.f_frsize)), path }
 }
 
-/// The standard output of a program that succeeds in time.
+/// Runs a program and returns its standard output. `None` if the program fails or times out.
 #[expect(clippy::disallowed_methods, reason = "this module is the adapter for these programs")]
 async fn output(program: &str, args: &[&str]) -> Option<String> {
     let mut command = tokio::process::Command::new(program);

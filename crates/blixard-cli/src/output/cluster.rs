@@ -17,9 +17,9 @@ use super::{one_line, or_nothing};
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Initialized {
-    /// SHA-256 of the CA certificate, 64 hex digits.
+    /// The SHA-256 fingerprint of the cluster's CA certificate, as 64 hex digits.
     pub(crate) authority: String,
-    /// The address at which other nodes reach this one.
+    /// The address at which other nodes reach this node.
     pub(crate) address: String,
 }
 
@@ -78,9 +78,9 @@ pub(crate) struct Member {
 /// The JSON output of `blixard events`, `watch`.
 #[derive(Debug, Serialize)]
 pub(crate) struct EventLine {
-    /// The value of `--after` that resumes after this event.
+    /// The value to pass to `--after` to resume the event stream after this event.
     pub(crate) after: String,
-    /// The cluster incarnation of the revision. It grows with each recovery.
+    /// The cluster incarnation that the revision belongs to. It increases with each disaster recovery.
     pub(crate) incarnation: u64,
     #[serde(flatten)]
     pub(crate) event: Event,
@@ -99,7 +99,7 @@ pub(crate) struct Event {
     pub(crate) epoch: Option<u64>,
     pub(crate) generation: Option<u64>,
     pub(crate) detail: Option<String>,
-    /// The principal that caused the event.
+    /// The user or node whose request caused the event.
     pub(crate) by: Option<String>,
 }
 
@@ -125,7 +125,8 @@ impl From<v1::StatusResponse> for Cluster {
         let most = status.members.iter().filter_map(applied).max().unwrap_or_default();
         let leader = status.leader;
         let mut members: Vec<_> = status.members.into_iter().map(|one| member(one, leader, most)).collect();
-        // The Raft membership has no name for the bootstrap node until a second server joins.
+        // Fill in the responding node's own name. The Raft membership has no name for the cluster's first node until a
+        // second server joins.
         for own in members.iter_mut().filter(|member| member.node_id == status.node && member.node.is_empty())
         {
             own.node.clone_from(&status.node_name);
@@ -247,7 +248,7 @@ pub(crate) fn event(out: &mut Out<'_>, after: &str, event: &Event) -> io::Result
     writeln!(out)
 }
 
-/// Writes an event for a context that has already named its VM.
+/// Writes an event without the name of its VM, for output that has already named the VM.
 pub(crate) fn event_of_vm(out: &mut Out<'_>, event: &Event) -> io::Result<()> {
     write!(out, "{}", event.event)?;
     details(out, event)?;
@@ -266,7 +267,7 @@ fn details(out: &mut Out<'_>, event: &Event) -> io::Result<()> {
     for (name, number) in numbers.into_iter().filter_map(|(name, number)| Some((name, number?))) {
         write!(out, " {name} {number}")?;
     }
-    // The detail of a registration only repeats the node's name.
+    // Omit the event's detail if it only repeats the node's name, as it does for a node registration.
     if let Some(detail) = event.detail.as_ref().filter(|detail| event.node.as_ref() != Some(*detail)) {
         write!(out, ": {}", one_line(detail))?;
     }

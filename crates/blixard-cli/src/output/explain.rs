@@ -11,7 +11,7 @@ use super::json::some;
 use super::table::Table;
 use super::{one_line, or_nothing, vm_status};
 
-/// Status of a task VM that has finished, which is not scheduled again.
+/// The status of a VM that has run to completion successfully. Such a VM is not scheduled again.
 const DONE: &str = "succeeded";
 
 /// The JSON output of `blixard vm explain`.
@@ -23,13 +23,13 @@ pub(crate) struct Explanation {
     node: Option<String>,
     /// Why the VM is pending.
     waiting_on: Option<String>,
-    /// The node that the scheduler would choose now.
+    /// The node that the scheduler would choose for the VM now.
     best: Option<String>,
     /// The scheduler's result for each node: eligible nodes first, by descending score.
     nodes: Vec<Verdict>,
-    /// The last change to the VM that a user requested.
+    /// The event of the last change to the VM that a user requested.
     last_change: Option<Event>,
-    /// Older name of `lastChange`.
+    /// The same value as `lastChange`, under the older JSON key that existing scripts may read.
     asked: Option<Event>,
 }
 
@@ -39,30 +39,31 @@ pub(crate) struct Explanation {
 struct Verdict {
     node: String,
     node_id: u64,
-    /// Why the node is not eligible; null if it is.
+    /// Why the VM cannot be placed on this node; null if it can.
     refusal: Option<String>,
     /// The node's scheduling score for the VM; null if the node is not eligible.
     score: Option<Score>,
-    /// Older name of `score`.
+    /// The same value as `score`, under the older JSON key that existing scripts may read.
     merit: Option<Score>,
 }
 
-/// A node's score: `points` is the sum of the next four fields.
+/// The scheduler's rating of a node for a VM. `points` is the sum of the next four fields.
 #[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Score {
     points: i32,
-    /// Points for host labels that the VM prefers.
+    /// The part of the node's scheduling score that comes from host labels that the VM prefers.
     preference: i32,
-    /// Points for the VM's affinities that the node satisfies.
+    /// The part of the node's scheduling score that comes from the VM's affinity rules that the node satisfies.
     affinity: i32,
-    /// Points for the VM's anti-affinities to VMs on the node.
+    /// The part of the node's scheduling score that comes from VMs on the node that this VM should avoid.
     anti_affinity: i32,
-    /// Points for the outcome of the VM's last run on the node.
+    /// The part of the node's scheduling score that comes from the outcome of the VM's last run on the node.
     history: i32,
     /// The node's free memory in MiB, not counting the VM that is being explained.
     free_memory_mib: u64,
-    /// The node has the VM's closure, so it wins over nodes with only a slightly higher score.
+    /// Whether the node already has the VM's Nix closure. Such a node is preferred to nodes with only a slightly higher
+    /// score.
     has_closure: bool,
 }
 
@@ -87,7 +88,7 @@ impl From<v1::NodeVerdict> for Verdict {
         let (refusal, score) = match verdict.verdict {
             Some(node_verdict::Verdict::Refusal(refusal)) => (Some(refusal), None),
             Some(node_verdict::Verdict::Merit(merit)) => (None, Some(Score::from(merit))),
-            // A newer daemon sent an unknown verdict.
+            // A newer daemon sent a kind of scheduling result that this version does not know.
             None => (None, None),
         };
         Self { node, node_id, refusal, score, merit: score }

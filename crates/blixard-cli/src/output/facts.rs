@@ -12,10 +12,11 @@ pub(crate) struct NodeFacts {
     pub(crate) memory_mib: u64,
     /// The node's disk space for volumes, in MiB; null if unknown.
     pub(crate) disk_mib: Option<u64>,
-    /// Nix system, such as x86_64-linux.
+    /// The node's Nix system type, such as `x86_64-linux`.
     pub(crate) system: String,
     pub(crate) kvm: bool,
-    /// Installed hypervisors. A runner includes its own.
+    /// The hypervisors installed on the node. VMs do not depend on them, because each VM's Nix package includes its
+    /// own.
     pub(crate) hypervisors: Vec<String>,
     pub(crate) kernel: String,
     /// The node's Nix version; null if Nix is not installed.
@@ -24,7 +25,7 @@ pub(crate) struct NodeFacts {
     pub(crate) version: String,
     /// Which VMs the host accepts; null if an older daemon does not report it.
     pub(crate) policy: Option<HostPolicy>,
-    /// Older name of `policy`.
+    /// The same value as `policy`, under the older JSON key that existing scripts may read.
     pub(crate) terms: Option<HostPolicy>,
 }
 
@@ -34,11 +35,12 @@ pub(crate) struct NodeFacts {
 pub(crate) struct HostPolicy {
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) cpu_overcommit: u32,
-    /// Allowed tenants; all if empty.
+    /// The tenants whose VMs may run on the host; all tenants if empty.
     pub(crate) tenants: Vec<String>,
-    /// Allowed hypervisors; all if empty.
+    /// The hypervisors that VMs on the host may use; all hypervisors if empty.
     pub(crate) hypervisors: Vec<String>,
-    /// Directories that VMs may share, and whether they may write to them. The Nix store is always allowed.
+    /// The host directories that may be shared with guests, each with whether guests may write to it. The Nix store is
+    /// always allowed.
     pub(crate) shared_directories: BTreeMap<String, bool>,
     /// Whether the host can serve directories with virtiofs.
     pub(crate) virtiofs: bool,

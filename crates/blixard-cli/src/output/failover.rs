@@ -13,11 +13,13 @@ pub(crate) struct Failover {
     paused_by_operator: bool,
     /// The servers that paused failover when they shut down.
     paused_for: Vec<String>,
-    /// The hosts that have not confirmed the pause.
+    /// The hosts that have not yet confirmed that failover is paused, so their leases may still expire.
     unconfirmed: Vec<String>,
-    /// The hosts that have not confirmed a lease deadline since the last pause.
+    /// The hosts that have not confirmed a new lease deadline since failover was resumed. Their VMs do not fail over
+    /// automatically.
     disarmed: Vec<String>,
-    /// The hosts that may hold the extended lease of a stopped daemon.
+    /// The hosts that may hold the longer lease that a daemon obtains before it is stopped on purpose. Their VMs do not
+    /// fail over until it expires.
     extended: Vec<String>,
 }
 
@@ -30,7 +32,7 @@ impl From<FailoverStatus> for Failover {
 }
 
 impl Failover {
-    /// `on`, or why failover is paused.
+    /// The failover state as text: `on`, or why failover is paused.
     pub(crate) fn summary(&self) -> String {
         let servers = list(&self.paused_for, ", ");
         match (self.paused_by_operator, self.paused_for.len()) {
@@ -41,7 +43,7 @@ impl Failover {
         }
     }
 
-    /// The hosts for which the summary does not hold, with one sentence for each cause.
+    /// Describes the hosts that are exceptions to the cluster-wide failover state, with one sentence for each cause.
     pub(crate) fn exceptions(&self) -> Vec<String> {
         let extended = if self.paused { &[] } else { self.extended.as_slice() };
         let causes = [

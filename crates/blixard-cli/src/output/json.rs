@@ -24,7 +24,7 @@ pub(crate) fn write(out: &mut dyn Write, value: &impl Serialize) -> Result<(), F
     Ok(writeln!(out)?)
 }
 
-/// Writes one value as one line, for streams.
+/// Writes one JSON value on a single line, for commands that stream their output.
 pub(crate) fn write_line(out: &mut dyn Write, value: &impl Serialize) -> Result<(), Failure> {
     serde_json::to_writer(&mut *out, value)?;
     Ok(writeln!(out)?)
@@ -34,9 +34,9 @@ pub(crate) fn write_line(out: &mut dyn Write, value: &impl Serialize) -> Result<
 #[derive(Debug, Serialize)]
 pub(crate) struct ReadAt {
     revision: u64,
-    /// The cluster incarnation of the revision. It grows with each recovery.
+    /// The cluster incarnation that the revision belongs to. It increases with each disaster recovery.
     incarnation: u64,
-    /// The incarnation and the revision, in the form that `--after` accepts.
+    /// This position in the cluster's event history, in the form that `--after` accepts.
     after: String,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Vms {
     pub(crate) read: ReadAt,
 }
 
-/// `vm show`, `vm start`, `vm stop`, and each entry of `vm list`.
+/// The JSON output of `vm show`, `vm start` and `vm stop`, and of each entry of `vm list`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Vm {
@@ -66,7 +66,7 @@ pub(crate) struct Vm {
     pub(crate) desired: &'static str,
     /// The node that the VM is on, or the last one that it ran on.
     pub(crate) node: Option<String>,
-    /// How often the VM has been placed on a host.
+    /// The VM's placement number, which increases each time the VM is placed on a host.
     pub(crate) epoch: u64,
     /// The number of the generation (deployed version) that the VM should run.
     pub(crate) generation: u64,
@@ -75,27 +75,28 @@ pub(crate) struct Vm {
     pub(crate) reason: Option<String>,
     /// ID of the flake that defines the VM.
     pub(crate) source: String,
-    /// When the running generation started, in milliseconds since the Unix epoch; null if unknown.
+    /// When the VM's running generation (deployed version) started, in milliseconds since the Unix epoch; null if
+    /// unknown.
     pub(crate) started_at_ms: Option<u64>,
     /// Whether the VM has succeeded or failed, and will not be retried.
     pub(crate) finished: bool,
     /// Exit status of the last run; null if it is unknown, or if a signal ended the run.
     pub(crate) exit_status: Option<i32>,
-    /// Consecutive failed starts.
+    /// Number of consecutive failed starts of the VM.
     pub(crate) failures: u32,
     /// Number of start and stop requests for the VM.
     pub(crate) desired_state_requests: u64,
-    /// Older name of `desiredStateRequests`.
+    /// The same value as `desiredStateRequests`, under the older JSON key that existing scripts may read.
     pub(crate) wishes: u64,
     /// The nodes that have the Nix closure of the VM's target generation, the VM's own host first.
     pub(crate) closure_on: Vec<String>,
-    /// Why fewer than two nodes have the VM's closure.
+    /// Why no second node has a standby copy of the VM's Nix closure for a fast failover.
     pub(crate) no_standby_reason: Option<String>,
-    /// Older name of `noStandbyReason`.
+    /// The same value as `noStandbyReason`, under the older JSON key that existing scripts may read.
     pub(crate) closure_alone: Option<String>,
-    /// The VM's retained generations, oldest first.
+    /// The VM's retained generations (deployed versions), oldest first.
     pub(crate) generations: Vec<Generation>,
-    /// The VM's spec. See docs/reference/spec-v1.schema.json.
+    /// The VM's settings (its spec). See docs/reference/spec-v1.schema.json.
     pub(crate) spec: Value,
 }
 
@@ -124,13 +125,13 @@ pub(crate) struct Generation {
     pub(crate) deployment: String,
     /// When the generation was deployed, in milliseconds since the Unix epoch.
     pub(crate) at_ms: u64,
-    /// The principal that deployed this generation of the VM.
+    /// The user or node that deployed this generation of the VM.
     pub(crate) by: Option<String>,
     pub(crate) drv: String,
     pub(crate) closure: Option<Closure>,
 }
 
-/// `vm history`: generations, newest first.
+/// The JSON output of `vm history`: a VM's generations (deployed versions), newest first.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct History {
@@ -166,12 +167,12 @@ impl From<Vm> for History {
 pub(crate) struct Closure {
     /// Store path of the runner, the package that starts the VM.
     pub(crate) root: String,
-    /// NAR hash of the closure's root path, as `sha256-<base64>`.
+    /// The Nix content hash (NAR hash) of the package that starts the VM, as `sha256-<base64>`.
     pub(crate) nar_hash: Option<String>,
-    /// Digest of the whole closure, as `sha256-<base64>`.
+    /// The hash of the VM's whole Nix closure, as `sha256-<base64>`.
     pub(crate) closure_digest: Option<String>,
     pub(crate) path_count: u64,
-    /// Total NAR size of the closure's store paths, in bytes.
+    /// Total size in bytes of the store paths in the VM's Nix closure, as NAR archives.
     pub(crate) nar_size: u64,
 }
 
@@ -182,13 +183,13 @@ pub(crate) struct Deleted {
     pub(crate) vm: String,
     /// Whether the VM's deletion is complete; false while it is still stopping.
     pub(crate) gone: bool,
-    /// The node that keeps the VM's files; null if they are deleted too, or if the VM has never run.
+    /// The node that keeps the deleted VM's files; null if they are deleted too, or if the VM has never run.
     pub(crate) kept_on: Option<String>,
     /// The volumes that remain after the VM is deleted.
     pub(crate) kept_volumes: Vec<String>,
-    /// The VM's state directory on `kept_on`; null if that node did not report it.
+    /// The directory with the deleted VM's remaining files, on the node `kept_on`; null if that node did not report it.
     pub(crate) kept_directory: Option<String>,
-    /// The location of each of `kept_volumes`.
+    /// The disk image of each volume that remains after the VM is deleted.
     pub(crate) kept_volume_files: Vec<VolumeFile>,
 }
 
@@ -210,7 +211,7 @@ pub(crate) struct WouldDelete<'a> {
     vm: &'a str,
     /// The host on which the VM would be stopped; null if it is not running.
     stops_on: Option<&'a str>,
-    /// The generations that would be deleted, with their GC roots.
+    /// The VM's generations (deployed versions) that would be deleted, with their GC roots.
     generations: Vec<u64>,
     /// Whether the VM's volumes and files would be deleted.
     volumes: bool,
@@ -225,14 +226,14 @@ impl<'a> WouldDelete<'a> {
     }
 }
 
-/// Each line of `vm logs`.
+/// One console line in the JSON output of `vm logs`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct LogLine<'a> {
     /// When the console line was logged, in milliseconds since the Unix epoch.
     pub(crate) at_ms: u64,
     pub(crate) text: &'a str,
-    /// The host that stored the line; null with an older daemon.
+    /// The host that stored the console line; null if the daemon is too old to report it.
     pub(crate) node: Option<String>,
     /// ID of the VM's run, which changes at every start; null if unknown, or if the line is not the hypervisor's
     /// output.
@@ -247,7 +248,7 @@ pub(crate) struct Nodes {
     pub(crate) read: ReadAt,
 }
 
-/// Each entry of `node list`.
+/// One node in the JSON output of `node list`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Node {
@@ -296,7 +297,7 @@ pub(crate) struct Status {
     /// The cluster's ID, as 32 hex digits.
     pub(crate) cluster_id: String,
     pub(crate) incarnation: u64,
-    /// The node that responded.
+    /// The name of the node that answered the status request.
     pub(crate) node: String,
     pub(crate) node_id: u64,
     /// Why this status may be out of date; null if a quorum confirmed it.
@@ -319,7 +320,7 @@ pub(crate) struct Status {
     pub(crate) vms_healthy: u64,
     pub(crate) nodes_by_state: BTreeMap<&'static str, u64>,
     pub(crate) vms_by_status: BTreeMap<&'static str, u64>,
-    /// Null if the server is too old to pause failover.
+    /// Whether failover is on or paused; null if the server's version cannot pause failover.
     pub(crate) failover: Option<super::failover::Failover>,
 }
 
@@ -328,10 +329,10 @@ pub(crate) struct Status {
 pub(crate) struct Deployment {
     /// The deployment's ID, as 32 hex digits.
     pub(crate) deployment: String,
-    /// Whether every VM reached its desired state.
+    /// Whether every VM of the deployment reached its desired state.
     pub(crate) good: bool,
     pub(crate) vms: Vec<DeployedVm>,
-    /// VMs that were removed from the flake.
+    /// The deployed VMs that the flake no longer defines.
     pub(crate) unlisted: Vec<Unlisted>,
 }
 
@@ -349,7 +350,7 @@ pub(crate) struct DeployedVm {
     pub(crate) detail: Option<String>,
 }
 
-/// Maps proto's empty string to `None`.
+/// Converts an empty string, which is how protobuf encodes an absent value, to `None`.
 pub(crate) fn some(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
@@ -371,7 +372,7 @@ impl From<v1::Vm> for Vm {
             reason: some(vm.reason),
             source: vm.source,
             started_at_ms: (vm.started_at_ms > 0).then_some(vm.started_at_ms),
-            // An older daemon does not set `finished`.
+            // Derive `finished` from the status too, because an older daemon does not set the field.
             finished: vm.finished || vm.status == i32::from(v1::VmStatus::Succeeded),
             exit_status: vm.exit_status,
             failures: vm.failures,

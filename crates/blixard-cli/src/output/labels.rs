@@ -7,10 +7,10 @@ use blixard_proto::v1::{Desired, NodeState, Role, Stage, VmChange, VmStatus};
 
 const UNKNOWN: &str = "unknown";
 
-/// Placeholder for an absent value.
+/// The text that a table shows for an absent value.
 pub(crate) const NOTHING: &str = "-";
 
-/// The values of [`vm_status`].
+/// All VM status names that [`vm_status`] returns.
 pub(crate) const VM_STATUSES: [&str; 11] = [
     "pending",
     "fetching",
@@ -106,7 +106,7 @@ pub(crate) fn label_list(labels: &BTreeMap<String, String>) -> String {
     list(&pairs, ",")
 }
 
-/// Joins and sanitizes untrusted names.
+/// Joins names with `separator`, and removes terminal control sequences from them.
 pub(crate) fn list(names: &[String], separator: &str) -> String {
     if names.is_empty() { NOTHING.to_owned() } else { super::one_line(&names.join(separator)) }
 }

@@ -35,7 +35,7 @@ pub(crate) struct Lost {
     node: String,
     /// Whether the node was declared lost; false in a dry run.
     declared: bool,
-    /// Number of VMs to be rescheduled.
+    /// Number of VMs on the lost node that will be placed on other hosts.
     vms: u64,
     /// Risks of declaring the node lost.
     warnings: Vec<String>,
@@ -64,13 +64,13 @@ impl Lost {
     }
 }
 
-/// One VM of `node drain --dry-run`.
+/// One VM and its destination in the output of `node drain --dry-run`.
 #[derive(Debug, Serialize)]
 pub(crate) struct PlannedMove {
     pub(crate) vm: String,
     /// The host that the scheduler would move the VM to now; null if the VM cannot move.
     pub(crate) to: Option<String>,
-    /// Why the VM cannot move.
+    /// Why the VM cannot move off the draining node.
     pub(crate) reason: Option<String>,
 }
 

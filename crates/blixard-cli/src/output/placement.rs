@@ -19,7 +19,7 @@ pub(crate) struct Rebalance {
     hosts: Vec<Host>,
     /// Number of VM moves that have not started, or whose VM is not healthy yet.
     unfinished: u64,
-    /// VMs that an earlier rebalance is still moving, or has yet to move.
+    /// Number of VMs that an earlier rebalance is still moving, or has yet to move.
     under_way: u64,
 }
 
@@ -29,7 +29,7 @@ struct Move {
     from: String,
     to: String,
     reason: String,
-    /// Older name of `reason`.
+    /// The same value as `reason`, under the older JSON key that existing scripts may read.
     because: String,
 }
 

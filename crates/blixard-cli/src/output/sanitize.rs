@@ -9,7 +9,8 @@ use anstyle_parse::{DefaultCharAccumulator, Params, Parser, Perform};
 
 const RESET: &str = "\u{1b}[0m";
 
-/// Sanitizes one line. If `keep_colours` is set, colours are kept and reset at the end of the line.
+/// Removes terminal control sequences from one line. If `keep_colours` is set, colours are kept and reset at the end of
+/// the line.
 pub(crate) fn line(text: &str, keep_colours: bool) -> String {
     let mut filter = Filter { text: String::with_capacity(text.len()), keep_colours, needs_reset: false };
     let mut parser = Parser::<DefaultCharAccumulator>::new();
@@ -31,7 +32,8 @@ struct Filter {
 impl Perform for Filter {
     fn print(&mut self, char: char) {
         match char {
-            // Unicode's Bidi_Control property and its line separators. The escape is also valid in a JSON string.
+            // Escape the Unicode characters that change the text direction (`Bidi_Control`) or separate lines. The
+            // escape sequence is also valid in a JSON string.
             '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
                 self.text.push_str(&format!("\\u{:04x}", u32::from(char)));
             }
@@ -57,7 +59,7 @@ impl Perform for Filter {
     }
 }
 
-/// Sanitizes everything that is written to a terminal, line by line.
+/// A writer that removes unsafe control sequences from everything that is written to a terminal, line by line.
 pub(crate) struct Screen<W: Write> {
     to: W,
     /// The start of a line whose end has not been written yet.

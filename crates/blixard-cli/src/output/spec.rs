@@ -65,7 +65,7 @@ pub(super) fn volumes(spec: &Value) -> Option<String> {
     })
 }
 
-/// The conditions under which the VM counts as healthy.
+/// Summarises the health checks in a VM's spec as one line.
 pub(super) fn health(spec: &Value) -> Option<String> {
     let health = spec.get("health")?;
     let up = number(health, "activeForMs")

@@ -7,7 +7,7 @@ use super::json::{Node, NodeDetails, Status};
 use super::table::Table;
 use super::{Out, label_list, list, one_line, or_nothing, text};
 
-/// `status`. The Raft figures are shown only with `-o wide`.
+/// Writes the text output of `blixard status`. The Raft figures are shown only with `-o wide`.
 pub(crate) fn status(out: &mut Out<'_>, status: &Status) -> io::Result<()> {
     out.field("Nodes", counts(out, status.nodes, &status.nodes_by_state))?;
     out.field("VMs", counts(out, status.vms, &status.vms_by_status))?;
@@ -87,7 +87,7 @@ pub(crate) fn nodes(out: &mut Out<'_>, nodes: &[Node]) -> io::Result<()> {
     table.write(out)
 }
 
-/// Used and total vCPUs, memory and disk space.
+/// Formats a node's used and total vCPUs, memory and disk space.
 fn usage(node: &Node) -> [String; 3] {
     let facts = node.facts.as_ref();
     [

@@ -48,7 +48,7 @@ impl Out<'_> {
         self.terminal.filter(|_| !self.wide).map(|terminal| (terminal.columns)())
     }
 
-    /// Colours a status by its first word.
+    /// Colours a status text, such as that of a VM or node, according to its first word.
     pub(crate) fn status(&self, text: &str) -> String {
         let colour = match text.split([' ', ',', ':']).next().unwrap_or_default() {
             "healthy" | "ready" | "succeeded" | "created" | "ok" => AnsiColor::Green,
@@ -60,7 +60,7 @@ impl Out<'_> {
         paint(has_colour(self.terminal), colour.on_default(), text)
     }
 
-    /// Writes one line of a `show` command.
+    /// Writes one line with a field's name and value, in the output of a command such as `vm show`.
     pub(crate) fn field(&mut self, name: &str, value: impl Display) -> io::Result<()> {
         writeln!(self, "{:<FIELD_WIDTH$}{value}", format!("{name}:"))
     }

@@ -11,11 +11,12 @@ const GAP: usize = 3;
 const NARROW_GAP: usize = 2;
 /// Columns are not truncated below this width.
 const WIDTH_MIN: usize = 10;
-/// If fewer characters than this are left for a table's free-text column, its long cells move to their own lines.
+/// Minimum width of a table's last, free-text column. If less room is left, long cells are printed on their own lines.
 const LAST_WIDTH_MIN: usize = 30;
-/// Headings of a table's last column, if its cells make sense without their heading.
+/// The headings of free-text columns, whose cells can be printed on their own line because they make sense without the
+/// heading.
 const FREE_TEXT_COLUMNS: [&str; 5] = ["REASON", "NOTE", "STATE", "RUNNER", "IMAGE"];
-/// Columns whose cells are coloured.
+/// The headings of the table columns whose cells are coloured by status.
 const STATUS_COLUMNS: [&str; 2] = ["STATUS", "STATE"];
 
 pub(crate) struct Table<const N: usize> {
@@ -58,7 +59,7 @@ impl<const N: usize> Table<N> {
         writeln!(out, "{text}")
     }
 
-    /// Writes the rows whose index is selected, aligned as if all rows were written.
+    /// Writes only the selected rows of the table, with the column widths that all rows need.
     pub(crate) fn write_rows(
         &self,
         out: &mut Out<'_>,
@@ -103,8 +104,8 @@ fn total_width(columns: &[Column]) -> usize {
     visible.enumerate().map(|(index, column)| column.width + if index > 0 { column.gap } else { 0 }).sum()
 }
 
-/// Narrows the gaps first, then free text, and then the widest columns. The first column holds names that users copy,
-/// so it never shrinks.
+/// Shrinks a table to `max_width`. Narrows the gaps between columns first, then free text, and then the widest columns.
+/// The first column holds names that users copy, so it never shrinks.
 fn shrink(columns: &mut [Column], max_width: usize) {
     for column in columns.iter_mut() {
         column.gap = NARROW_GAP;

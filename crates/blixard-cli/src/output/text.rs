@@ -9,7 +9,7 @@ use super::units::utc;
 use super::volume::Volume;
 use super::{NOTHING, Out, cell, count, indent_below, label_list, one_line, or_nothing, spec};
 
-/// `vm list`. Scripts read the piped table by position, so its columns are fixed.
+/// Builds the table of `vm list`. Scripts read the piped table by column position, so its columns are fixed.
 pub(crate) fn vm_table(out: &Out<'_>, vms: &[Vm]) -> Table<10> {
     let mut table = Table::new([
         "NAME",
@@ -43,12 +43,13 @@ pub(crate) fn vm_table(out: &Out<'_>, vms: &[Vm]) -> Table<10> {
     table
 }
 
-/// When the VM's target generation was deployed.
+/// When the generation that the VM should run was deployed, in milliseconds since the Unix epoch.
 fn deployed_at(vm: &Vm) -> Option<u64> {
     vm.generations.iter().find(|generation| generation.number == vm.generation).map(|target| target.at_ms)
 }
 
-/// Formats the VM's target generation, preceded by the running one if they differ.
+/// Formats the number of the generation that the VM should run, preceded by that of the running generation if they
+/// differ.
 fn generation(vm: &Vm) -> String {
     match vm.running_generation.filter(|running| *running != vm.generation) {
         Some(running) => format!("{running} -> {}", vm.generation),
@@ -95,7 +96,7 @@ pub(crate) fn vm(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
     Ok(())
 }
 
-/// The nodes that have the VM's closure. An older daemon does not report them.
+/// Formats the list of nodes that have the VM's Nix closure. An older daemon does not report them.
 fn closure(vm: &Vm) -> Option<String> {
     let on = vm.closure_on.join(", ");
     match (&vm.no_standby_reason, vm.closure_on.is_empty()) {

@@ -11,7 +11,7 @@ pub(crate) fn utc(at_ms: u64) -> String {
     humantime::format_rfc3339_seconds(time).to_string()
 }
 
-/// Formats a duration as flags accept it, such as `1m 30s`.
+/// Formats a duration in the form that command-line flags accept, such as `1m 30s`.
 pub(crate) fn duration(time: Duration) -> String {
     humantime::format_duration(time).to_string()
 }

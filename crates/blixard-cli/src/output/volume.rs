@@ -19,7 +19,7 @@ pub(crate) struct Volumes {
     pub(crate) read: ReadAt,
 }
 
-/// A local volume.
+/// A VM volume on a host's local disk, in the JSON output.
 #[expect(clippy::struct_field_names, reason = "field names are JSON keys")]
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -28,11 +28,13 @@ pub(crate) struct Volume {
     pub(crate) node: String,
     /// The volume's status: `reserved`, `created`, `deleting` or `abandoned`.
     pub(crate) status: &'static str,
-    /// Older names of `status`: `promised`, `made`, `deleting` or `given-up`.
+    /// The volume's status under the older JSON key and with the older values: `promised`, `made`, `deleting` or
+    /// `given-up`.
     pub(crate) state: &'static str,
-    /// Distinguishes volumes of the same name, for `volume delete --instance`.
+    /// The number that distinguishes this volume from earlier or later volumes of the same name.
+    /// `volume delete --instance` takes it.
     pub(crate) instance: u64,
-    /// Older name of `instance`.
+    /// The same value as `instance`, under the older JSON key that existing scripts may read.
     pub(crate) life: u64,
     pub(crate) size_mib: u64,
     /// Path of the disk image, relative to the VM's directory on the volume's host.
@@ -73,7 +75,7 @@ impl From<v1::Volume> for Volume {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Deletion {
-    /// The volume before the deletion.
+    /// The volume as it was before it was deleted.
     #[serde(flatten)]
     pub(crate) volume: Volume,
     pub(crate) gone: bool,
@@ -109,9 +111,9 @@ struct ForgottenVolume {
     node: String,
     /// Disk space that the image uses until it is deleted; 0 for a shared volume.
     size_mib: u64,
-    /// The number for `volume delete --instance`; 0 for a shared volume.
+    /// The number to pass to `volume delete --instance` to delete the forgotten volume's image; 0 for a shared volume.
     instance: u64,
-    /// Older name of `instance`.
+    /// The same value as `instance`, under the older JSON key that existing scripts may read.
     life: u64,
 }
 

@@ -1,4 +1,5 @@
-//! The file of an import: checks that it is a raw disk that no VM uses, and reads its data without the holes.
+//! The source file of `volume import`: checks that it is a raw disk that no VM uses, and reads its data without the
+//! holes.
 
 use std::fs::{File, Metadata};
 use std::io::{self, Seek as _, SeekFrom};
@@ -102,7 +103,7 @@ impl From<DiskError> for Failure {
 pub(super) struct Disk {
     path: PathBuf,
     file: File,
-    /// The metadata when the file was opened, to detect a writer.
+    /// The disk file's metadata when it was opened, used to detect that another process wrote to it.
     opened: Metadata,
     size: u64,
     /// The byte offset in the disk file at which `buffer` starts.
@@ -161,7 +162,8 @@ impl Disk {
         }
     }
 
-    /// Removes the leading blocks from the buffer that are all zeros, or those that are not.
+    /// Removes and returns the buffer's leading blocks: the all-zero ones if `zeros` is true, and otherwise the ones
+    /// with data.
     fn take_run(&mut self, zeros: bool) -> Bytes {
         let is_zero = |block: &[u8]| [0; BLOCK].starts_with(block);
         let run = self.buffer.chunks(BLOCK).take_while(|block| is_zero(block) == zeros);
@@ -170,12 +172,13 @@ impl Disk {
         self.buffer.split_to(length)
     }
 
-    /// Skips a hole and reads the next chunk. Returns false at the end of the data.
+    /// Reads the next chunk of the disk file into the buffer, skipping any hole (unallocated range). Returns false at
+    /// the end of the data.
     fn refill(&mut self) -> Result<bool, Problem> {
         self.position = match rustix::fs::seek(&self.file, rustix::fs::SeekFrom::Data(self.position)) {
             Ok(position) => position.min(self.size),
             Err(Errno::NXIO) => self.size,
-            // Block devices do not report holes.
+            // Block devices do not report holes (unallocated ranges), so continue reading at the current position.
             Err(Errno::INVAL) => self.position,
             Err(error) => return Err(Problem::Io(error.into())),
         };
@@ -198,7 +201,8 @@ fn format_of(head: &[u8]) -> Option<Format> {
     SIGNATURES.iter().find(|(offset, magic, _)| has(*offset, magic)).map(|(.., format)| *format)
 }
 
-/// QEMU locks its disks, and an idle guest may not write during the whole import. See `proc_locks(5)`.
+/// Whether another process holds a lock on the disk file, according to `proc_locks(5)`. QEMU locks its disks, so this
+/// detects a running guest even if it writes nothing during the import.
 fn is_locked(file: &Metadata) -> bool {
     let (major, minor) = (rustix::fs::major(file.dev()), rustix::fs::minor(file.dev()));
     let id = format!("{major:02x}:{minor:02x}:{}", file.ino());

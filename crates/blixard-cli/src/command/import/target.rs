@@ -1,4 +1,4 @@
-//! Decides from the cluster's state whether a volume can be imported, and on which host. Pure.
+//! Decides from the cluster's state whether a volume can be imported, and on which host. It performs no I/O.
 //!
 //! An imported disk waits on one host, and the scheduler does not know about it. So the import is accepted only if the
 //! VM cannot start anywhere else: on another host it would get an empty volume.
@@ -32,7 +32,7 @@ pub(super) fn find(cluster: &Cluster, id: &VolumeId, replace: bool) -> Result<Ta
     if let Some(vm) = &cluster.vm {
         check_stopped(vm, replace)?;
     }
-    // All volumes of a spec are on one host, so any existing one determines the host for the import.
+    // All volumes of a VM are on one host, so any existing volume determines the host for the import.
     let mut pinning = vec![id.to_string()];
     let local = spec.iter().flat_map(|spec| spec.volumes_of(VolumeKind::Local));
     pinning.extend(local.map(|(name, _)| VolumeId { vm: id.vm.clone(), name }.to_string()));
@@ -73,8 +73,8 @@ fn check_stopped(vm: &Vm, replace: bool) -> Result<(), Failure> {
     let name = &vm.vm;
     match vm.status() {
         VmStatus::Stopped | VmStatus::Succeeded | VmStatus::Pending | VmStatus::Failed => Ok(()),
-        // A VM that fails for lack of its disk passes through this status at every retry. Without `--replace` the host
-        // refuses the import if the start has created the volume.
+        // Allow the import for a starting VM that has not run yet: a VM that fails for lack of its disk is `starting`
+        // at every retry. Without `--replace`, the host refuses the import if that start has created the volume.
         VmStatus::Starting if !replace && vm.running_generation.is_none() => Ok(()),
         VmStatus::Deleting => Err(refused(format!("{name} is being deleted"), "retry when it is gone")),
         _ => Err(refused(
@@ -84,7 +84,8 @@ fn check_stopped(vm: &Vm, replace: bool) -> Result<(), Failure> {
     }
 }
 
-/// The one host on which a VM without volumes can be placed.
+/// Returns the only host that accepts new VMs, where a VM without existing volumes must be placed. Fails if there is
+/// no such host, or several.
 fn only_host(nodes: &[Node], id: &VolumeId) -> Result<String, Failure> {
     let is_open = |node: &&Node| {
         node.roles().any(|role| role == Role::Host)
