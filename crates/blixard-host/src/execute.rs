@@ -221,7 +221,7 @@ impl Failure {
 
     /// The host's policy does not allow something that the VM requests.
     fn of_policy(error: &dyn Display) -> Self {
-        Self::host_failed(format!("this host {error}"))
+        Self::host_failed(error.to_string())
     }
 
     /// The host failed before any of the VM's code ran.

@@ -230,7 +230,7 @@ async fn vm_gets_only_devices_that_host_allows() {
     };
     let done = start(host.clone(), vm.clone(), with_disk(1)).await;
     let Done::Ended { ended, .. } = done else { panic!("{done:?}") };
-    assert!(ended.reason.starts_with("this host does not offer 0000:01:00.0 to VMs"), "{}", ended.reason);
+    assert!(ended.reason.starts_with("the host does not offer device 0000:01:00.0"), "{}", ended.reason);
     host.hello.facts.policy.devices = [DISK.to_owned()].into();
     let done = start(host, vm, with_disk(2)).await;
     assert!(matches!(done, Done::Started { .. }), "{done:?}");

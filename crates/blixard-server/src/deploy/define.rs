@@ -142,7 +142,7 @@ async fn root(builder: &Builder, roots: impl Iterator<Item = (RootName, StorePat
 async fn check_runners(builder: &Builder, vms: &[&ValidatedVm]) -> Result<(), Status> {
     for ValidatedVm { vm, out, .. } in vms {
         if let Err(error) = builder.store.check_program(out.clone(), RUN_PROGRAM).await {
-            let text = format!("VM {vm}: {out}/{RUN_PROGRAM} {error}");
+            let text = format!("VM {vm}: {out}/{RUN_PROGRAM}: {error}");
             let hint = "a runner must be a derivation that provides bin/microvm-run, like the runners of \
                  microvm.nix";
             return Err(with_hint(Status::invalid_argument(text), hint));

@@ -35,10 +35,13 @@ fn unit_results_map_to_exits_and_limits() {
     assert_eq!(describe_result("exit-code", 1), "Exited(1)");
     assert_eq!(describe_result("signal", 6), "Killed(6)");
     assert_eq!(describe_result("core-dump", 11), "Killed(11)");
-    assert_eq!(describe_result("timeout", 9), "the sandboxed program was stopped: it took longer than 60 s");
+    assert_eq!(
+        describe_result("timeout", 9),
+        "the sandboxed program was stopped: the program ran longer than 60 s"
+    );
     assert_eq!(
         describe_result("oom-kill", 9),
-        "the sandboxed program was stopped: it needed more than 512 MiB of memory"
+        "the sandboxed program was stopped: the program needed more than 512 MiB of memory"
     );
     assert_eq!(
         describe_result("exit-code", 203),

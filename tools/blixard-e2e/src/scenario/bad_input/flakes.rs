@@ -90,7 +90,7 @@ const CASES: &[Case] = &[
     case(
         "no runner",
         "{ microvms.web = vm \"mkdir $out\" { }; }",
-        &["VM default/web: ", "/bin/microvm-run does not exist"],
+        &["VM default/web: ", "/bin/microvm-run: the program does not exist"],
         RUNNER_HINT,
     ),
     case(
@@ -114,7 +114,7 @@ const CASES: &[Case] = &[
     case(
         "a runner that is a dangling link",
         "{ microvms.web = vm \"mkdir -p $out/bin; ln -s nothing $out/bin/microvm-run\" { }; }",
-        &["bin/microvm-run does not exist"],
+        &["bin/microvm-run: the program does not exist"],
         RUNNER_HINT,
     ),
     case(

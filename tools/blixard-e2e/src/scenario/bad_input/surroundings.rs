@@ -63,7 +63,7 @@ fn invalid_config_is_reported(host: &Host, text: &str, mentions: &[&str]) -> any
     let wrong = |what: &str| output.unexpected(what);
     ensure!(output.status.code() == Some(BAD_CONFIG), wrong("exited with the wrong code"));
     ensure!(
-        output.stderr.starts_with(&format!("blixardd: error: {file}: ")),
+        output.stderr.starts_with(&format!("blixardd: error: invalid configuration {file}: ")),
         wrong("does not name the file")
     );
     for words in mentions {

@@ -41,7 +41,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         let printed = alone.unexpected("accepted corrupt data");
         ensure!(!alone.status.success(), "{lie}: {printed}");
         ensure!(
-            alone.stdout.contains("node 1: sent invalid data"),
+            alone.stdout.contains("node 1: the peer sent invalid data"),
             "{lie}: the peer is not named: {printed}"
         );
         ensure!(alone.stdout.contains(word), "{lie}: wrong reason: {printed}");

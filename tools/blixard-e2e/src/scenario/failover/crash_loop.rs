@@ -95,7 +95,8 @@ fn shows_retry_and_console_tail(guest: Guest<'_>) -> anyhow::Result<()> {
 fn await_final_failure(guest: Guest<'_>) -> anyhow::Result<u64> {
     wait::until("the VM's retries to be exhausted", LIMIT, || {
         let shown = guest.shown()?;
-        let over = "(failed 5 times in a row; to retry, run `blixard vm start` or deploy a new generation)";
+        let over =
+            "(the VM failed 5 times in a row; to retry, run `blixard vm start` or deploy a new generation)";
         let epoch = field(&shown, "epoch").as_u64().unwrap_or_default();
         let words = format!("panic: no disk at epoch {epoch}");
         let done = reason(&shown).contains(over) && reason(&shown).contains(&words);

@@ -165,7 +165,7 @@ fn unplaceable_vm_stays_until_deadline(trio: &Trio, queried: &Host) -> anyhow::R
     let printed = queried.run_ok(&["blixard", "node", "drain", "--no-wait", &from])?;
     let others: Vec<&Host> = trio.hosts.iter().filter(|other| other.name() != from).collect();
     for other in &others {
-        ensure!(printed.contains(&format!("{}: accepts no new VMs", other.name())), "{printed}");
+        ensure!(printed.contains(&format!("{}: the host accepts no new VMs", other.name())), "{printed}");
     }
     ensure!(printed.contains(&format!("default/{} stays", guest.name)), "{printed}");
     let after = guest.await_status("healthy")?;

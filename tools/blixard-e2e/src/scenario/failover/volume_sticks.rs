@@ -193,7 +193,8 @@ fn becomes_fenced(host: &Host, queried: &Host, before: &Found) -> anyhow::Result
 /// Kills the VM's host, and checks that the VM waits with a reason and a hint instead of running elsewhere.
 fn await_waiting(trio: &Trio, (host, queried): (&Host, &Host)) -> anyhow::Result<()> {
     host.kill()?;
-    let reason = format!("its volumes data, files are on {}, which is lost", host.name());
+    let reason =
+        format!("volumes data, files are on {}, which is not eligible: the host is lost", host.name());
     wait::until("the VM to wait for its host", LIMIT, || {
         let shown = json(queried, &["vm", "show", VM])?;
         let waits = shown.get("status").and_then(Value::as_str) == Some("pending")
