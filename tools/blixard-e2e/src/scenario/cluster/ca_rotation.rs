@@ -3,7 +3,9 @@
 use anyhow::{Context as _, ensure};
 use blixard_types::lease_watchdog::WATCHDOG_STATUS;
 
-use super::{Kind, LIMIT, await_voters, bootstrap_config, cluster_status, join, text, token};
+use super::{
+    Kind, LIMIT, await_voters, bootstrap_config, cluster_status, join, leadership_after, text, token,
+};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::guest::Guest;
@@ -12,12 +14,17 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "ca_rotation",
-    shows: "a CA rotation waits for a stopped server, keeps leases and VMs, and locks out a removed server",
+    shows: "a CA rotation survives stopped servers and killed leaders, keeps VMs, and locks out a removed server",
     needs: Needs::Blixard,
     run,
 };
 
 const CA_CERTIFICATE: &str = "/var/lib/blixard/pki/ca.crt";
+
+/// Shell conditions for when to kill the leader. Right after the start of a rotation, only the leader has the new CA key.
+const AFTER_START: &str = "true";
+/// In step 2 of a rotation, some nodes have a certificate from the new CA and others do not.
+const AFTER_NEW_CERTIFICATE: &str = r#"[ "$(cksum node.pem)" != "$old" ]"#;
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
@@ -61,11 +68,40 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     removed.shell("systemctl stop blixardd; mv /var/lib/blixard /var/lib/blixard.was")?;
     join(removed, &binaries, second, Kind::Witness)?;
     await_voters(first, 3)?;
+    let servers = [first.clone(), second.clone(), removed.clone()];
+    for moment in [AFTER_START, AFTER_NEW_CERTIFICATE] {
+        rotation_survives_killed_leader(&servers, moment)?;
+    }
     for node in [second, host] {
         node.run_ok(&["systemctl", "restart", "blixardd"])?;
         await_voters(node, 3)?;
     }
     ensure!(vm_and_lease(host)? == before, "the VM was restarted or its lease expired: {before:?}");
+    Ok(())
+}
+
+/// Starts a rotation on the leader, and kills its daemon once the shell condition `moment` holds. systemd restarts the
+/// daemon, and the rotation must finish without another command.
+fn rotation_survives_killed_leader(servers: &[Host], moment: &str) -> anyhow::Result<()> {
+    let (leader, term) = leadership_after(servers, 0)?;
+    let old_authority = authority(leader)?;
+    // The directory `rotation` exists only while this node's part in a rotation is unfinished.
+    leader.shell(&format!(
+        "cd /var/lib/blixard/pki; old=$(cksum node.pem)
+         pid=$(systemctl show --value --property=MainPID blixardd); [ $pid -gt 0 ]
+         blixard cluster rotate-ca --no-wait
+         for _ in $(seq 3000); do if {moment}; then break; fi; sleep 0.01; done
+         {moment}; kill -KILL $pid; test -d rotation"
+    ))?;
+    let (successor, _) = leadership_after(servers, term)?;
+    await_new_authority(successor, &old_authority)?;
+    await_voters(leader, 3)?;
+    let stored = |server: &Host| server.shell("cd /var/lib/blixard/pki && echo * && sha256sum ca.crt ca.key");
+    let expected = stored(leader)?;
+    ensure!(expected.starts_with("ca.crt ca.key node.pem\n"), "{expected}");
+    for server in servers {
+        ensure!(stored(server)? == expected, "{} has other CA files than {}", server.name(), leader.name());
+    }
     Ok(())
 }
 
