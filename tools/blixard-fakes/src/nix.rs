@@ -78,6 +78,7 @@ pub struct FakeNix {
 #[derive(Debug, Default)]
 struct State {
     flakes: BTreeMap<StorePath, FakeFlake>,
+    inputs: BTreeMap<StorePath, Vec<StorePath>>,
     store: Store,
     evaluations: usize,
     builds: Vec<StorePath>,
@@ -106,6 +107,11 @@ impl FakeNix {
             lock: None,
             git: None,
         }
+    }
+
+    /// Adds a locked input to a flake, without fetching it into the store.
+    pub fn add_input(&self, source: &LockedSource, input: &StorePath) {
+        self.state().inputs.entry(source.path.clone()).or_default().push(input.clone());
     }
 
     /// Puts a path into the store, as if it had been copied there.
@@ -239,9 +245,8 @@ impl FlakeEvaluator for FakeNix {
         ready(self.state().evaluate(&source.path, selection))
     }
 
-    /// A fake flake has no inputs.
-    fn input_paths(&self, _source: &LockedSource) -> Vec<StorePath> {
-        Vec::new()
+    fn input_paths(&self, source: &LockedSource) -> Vec<StorePath> {
+        self.state().inputs.get(&source.path).cloned().unwrap_or_default()
     }
 
     fn fingerprint(&self) -> Sha256Hash {

@@ -240,11 +240,60 @@ mod tests {
     use std::sync::Arc;
 
     use blixard_core::ports::nix::{EvaluatedVm, FlakeEvaluator as _, Selection};
-    use blixard_fakes::nix::{FakeFlake, FakeNix, FakeVm};
-    use blixard_types::Spec;
+    use blixard_core::ports::signer::Signer;
+    use blixard_core::state_machine::signature::NodeKey;
+    use blixard_fakes::nix::{FakeFlake, FakeNix, FakeVm, fake_store_path};
+    use blixard_proto::v1::DeployEvent;
+    use blixard_types::{RequestId, Spec};
+    use futures_util::FutureExt as _;
     use tokio::sync::mpsc;
 
     use super::*;
+    use crate::deploy::{Effect, Unlisted, run};
+    use crate::leader::leases::tests::bench::Bench;
+
+    struct UnusedSigner;
+
+    impl Signer for UnusedSigner {
+        fn key(&self) -> NodeKey {
+            NodeKey([0; 32])
+        }
+
+        fn sign(&self, _: &[u8]) -> [u8; 64] {
+            [0; 64]
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn fetched_input_survives_gc_before_evaluation() {
+        let (bench, nix, input) = (Bench::elected(None), Arc::new(FakeNix::new()), fake_store_path("input"));
+        let source = nix.add_flake("flake", FakeFlake::NoMicrovms);
+        nix.add_input(&source, &input);
+        let signer = Arc::new(UnusedSigner);
+        let builder = Builder { spool: nix.clone(), evaluator: nix.clone(), store: nix.clone(), signer };
+        let server = Server { builder: Some(builder), ..bench.server.clone() };
+        let order = DeployOrder {
+            request: RequestId([1; 16]),
+            by: None,
+            id: "path:/infra".parse().unwrap(),
+            source,
+            selection: Selection::All,
+            take_over: TakeOver::Refuse,
+            effect: Effect::DryRun,
+            unlisted: Unlisted::Keep,
+            show_trace: false,
+        };
+        // A full event queue pauses the deployment just before it evaluates the flake.
+        let (events, _receiver) = mpsc::channel(1);
+        events.try_send(DeployEvent::default()).unwrap();
+        let builds = BuildsInFlight::default();
+        let mut deployment = Box::pin(run(&server, &builds, order, &events));
+        assert!(deployment.as_mut().now_or_never().is_none());
+        assert_eq!(nix.evaluations(), 0);
+
+        nix.add_path(&input, &[], &[]);
+        assert!(!nix.collect_garbage().contains(&input));
+    }
 
     #[tokio::test]
     async fn existing_runners_survive_gc_during_build() {
