@@ -370,5 +370,5 @@ fn version_4_log_matches_golden_digests() {
     let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V4 };
     let log = [members(), vec![announce(1), announce(2)], instances(), troubles()].concat();
     let digests = made_of(log);
-    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"V4DIGEST");
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-o20A3pnU83z74MC89x1H/vG51e/X7/+mDMRKI4ifR9s=");
 }
