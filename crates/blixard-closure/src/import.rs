@@ -3,11 +3,12 @@
 //! ```text
 //!  peers ──▶ daemon: gRPC, NAR parser ── frames ──▶ importer: names, hashes, /nix/store, nix-store
 //!                      ▲                               │
-//!                      └────────── lines ──────────────┘
+//!                      └───── replies, one per line ───┘
 //! ```
-//! The importer runs as root, without a network, in its own mount namespace. It does not trust the daemon: it checks
-//! the records against the closure digest, and verifies every name and hash. It parses only the format of [`frame`]. A
-//! frame carries a stream ID, which identifies the peer stream that it belongs to.
+//! The importer runs as root, without a network, in its own mount namespace. It does not trust the daemon's parsing. It
+//! is given each path's metadata (name, hash and references) and the closure digest from the cluster state, which is a
+//! hash of all that metadata. It checks the metadata against the digest, and every file tree against its metadata. It
+//! parses only the format of [`frame`]. A frame's stream ID identifies the peer stream that the frame belongs to.
 
 pub(crate) mod client;
 pub(crate) mod frame;

@@ -1,8 +1,8 @@
-//! Objections to declaring a host lost.
+//! Warnings and refusals for `blixard node lost`, with which an operator declares that a host is powered off.
 //!
-//! Declaring a host lost ends the placements of `keep` VMs immediately, and all others once the host's lease must have
-//! expired. If the host is still running, VMs may run twice. Without another host, they run nowhere. Out of scope: how
-//! the caller probes the host.
+//! The command reschedules the host's fenced VMs once its lease must have expired. VMs that keep running in a partition
+//! have no lease to wait for, so they are rescheduled immediately, and run twice if the host is in fact still up. If
+//! there is no other host, the VMs run nowhere. Out of scope: how the caller probes the host.
 
 use blixard_types::{NodeId, VmId};
 

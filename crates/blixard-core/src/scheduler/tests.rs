@@ -317,7 +317,7 @@ fn failure_timestamp_in_future_causes_no_backoff() {
     cluster.ok(report(1, "web", 2, failed(1, "boom")));
     assert_eq!(shown(&cluster.state, 1000), "default/web -> 1 at 3\n");
     // A small difference between servers' clocks is tolerated.
-    assert!(shown(&cluster.state, year - 8000).contains("will retry"));
+    assert!(shown(&cluster.state, year - 8000).contains("will be retried"));
 }
 
 #[test]
