@@ -325,8 +325,7 @@ impl Agent {
                 let preparation = Preparation { epoch, generation, outcome: None };
                 self.memories.entry(vm.clone()).or_default().preparation = Some(preparation);
                 self.rooted.insert((vm.clone(), generation));
-                let purpose = fetch::Purpose::of(&vm, self.gate.assignments());
-                let task = self.work.spawn(fetch::prepare(host, vm.clone(), *wanted, fetch, purpose));
+                let task = self.work.spawn(fetch::prepare(host, vm.clone(), *wanted, fetch));
                 self.preparations.insert(vm, task);
             }
             Action::CancelFetch => {

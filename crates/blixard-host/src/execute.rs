@@ -471,4 +471,4 @@ pub(crate) struct Leftovers {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

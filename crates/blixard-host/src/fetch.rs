@@ -3,29 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use blixard_core::fencing::assignment::{AssignmentSet, RunIntent, WantedClosure};
+use blixard_core::fencing::assignment::{RunIntent, WantedClosure};
 use blixard_core::host::reconcile::Ended;
 use blixard_core::ports::closure::FetchProgress;
 use blixard_types::{Epoch, VmId, chain};
 
+use crate::Host;
 use crate::execute::{Done, Rooted, keep};
-use crate::{Host, closure_check};
-
-/// Why a host prefetches a closure.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    /// The VM runs on this host, and is about to switch to this closure.
-    NextGeneration,
-    /// The VM runs on another host. This host keeps the closure for failover, and serves it to other nodes.
-    Standby,
-}
-
-impl Purpose {
-    pub(crate) fn of(vm: &VmId, granted: Option<&AssignmentSet>) -> Self {
-        let is_assigned = granted.is_some_and(|granted| granted.assignments.contains_key(vm));
-        if is_assigned { Self::NextGeneration } else { Self::Standby }
-    }
-}
 
 /// Fetches the missing paths of a generation's closure. The fetch may be cancelled at any point without cleanup, so
 /// after a failure the agent, not this task, ends the VM's placement.
@@ -43,24 +27,12 @@ pub(crate) async fn fetch(host: Host, vm: VmId, epoch: Epoch, run: RunIntent) ->
 
 /// Adds the GC root for a VM's next generation or standby copy, and fetches the closure first if `fetches` is set. Does
 /// not affect the running VM.
-pub(crate) async fn prepare(
-    host: Host,
-    vm: VmId,
-    wanted: WantedClosure,
-    fetches: bool,
-    purpose: Purpose,
-) -> Done {
+pub(crate) async fn prepare(host: Host, vm: VmId, wanted: WantedClosure, fetches: bool) -> Done {
     let (generation, root) = (wanted.generation, &wanted.closure.root);
-    let mut outcome = match keep(&host, &vm, generation, &wanted.closure).await {
+    let outcome = match keep(&host, &vm, generation, &wanted.closure).await {
         Ok(Rooted::NotThere) if fetches => try_fetch(&host, &vm, &wanted).await.map(|()| Rooted::Yes),
         rooted => rooted,
     };
-    if purpose == Purpose::Standby && outcome == Ok(Rooted::Yes) {
-        // Other nodes cannot fetch a copy that differs from the builder's, so the cluster must not count it. Its GC
-        // root stays, because the VM can still fail over to this host.
-        let compared = closure_check::require_identical(host.store.as_ref(), &wanted.closure).await;
-        outcome = compared.map(|()| Rooted::Yes);
-    }
     if let Ok(Rooted::Yes) = outcome {
         tracing::info!(%vm, %generation, %root, "prefetched closure");
     }
