@@ -471,4 +471,4 @@ pub(crate) struct Leftovers {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
