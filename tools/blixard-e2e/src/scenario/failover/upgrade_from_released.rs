@@ -138,7 +138,7 @@ fn new_rules_wait_for_host(
     old_host: &Host,
     binaries: &Binaries,
 ) -> anyhow::Result<()> {
-    const VM: &str = "on-old-host";
+    const VM: &str = "straggler";
     let deploy = |script| {
         runners::deploy_on(
             first,
