@@ -7,6 +7,7 @@ pub(crate) mod cluster;
 mod duration;
 pub(crate) mod events;
 pub(crate) mod failover;
+pub(crate) mod guest;
 pub(crate) mod node;
 pub(crate) mod rotate_ca;
 pub(crate) mod selector;
@@ -85,13 +86,13 @@ pub(crate) enum Command {
     /// Locks the flake as the calling user, uploads it to the daemon, and waits until each VM is healthy or has failed.
     /// Once the cluster has accepted the deployment, it continues even if this command is interrupted.
     Deploy(DeployArgs),
-    /// Inspect, start, stop, restart and delete VMs.
+    /// Inspect, access, start, stop, restart and delete VMs.
     #[command(subcommand)]
     Vm(VmCommand),
     /// List VMs. Same as `vm list`.
     #[command(visible_alias = "ls", after_help = "Example:\n  blixard ps -o wide")]
     Ps(ListArgs),
-    /// Print a guest's console. Same as `vm logs`.
+    /// Print a guest's console or journal. Same as `vm logs`.
     #[command(after_help = "Example:\n  blixard logs -f hello")]
     Logs(LogsArgs),
     /// List, import, delete and abandon volumes.

@@ -12,8 +12,10 @@ mod events;
 mod explain;
 mod failover;
 mod gc;
+mod guest;
 mod import;
 mod join;
+mod journal;
 mod logs;
 mod node;
 mod packaging;
@@ -41,7 +43,7 @@ use crate::connect::connect;
 use crate::error::{ErrorKind, Failure};
 use crate::output::sanitize::Screen;
 use crate::output::{Format, Out, OutputFormat};
-use crate::run::Environment;
+use crate::run::{Environment, SUCCESS};
 use change::Action;
 pub(crate) use deploy::Unlisted;
 use progress::Reporter;
@@ -60,7 +62,16 @@ struct Session<'a, 'out> {
     reporter: Reporter<'a>,
 }
 
-pub(crate) async fn run(cli: Cli, environment: &mut Environment<'_>) -> Result<(), Failure> {
+/// Runs a command and returns its exit code, which is not zero only if it comes from a program in a guest.
+pub(crate) async fn run(cli: Cli, environment: &mut Environment<'_>) -> Result<u8, Failure> {
+    match &cli.command {
+        Command::Vm(VmCommand::Guest(command)) => guest::run(&cli, command, environment).await,
+        _ => run_formatted(cli, environment).await.map(|()| SUCCESS),
+    }
+}
+
+/// Runs a command that formats its own output, unlike the commands that pass on the bytes of a guest.
+async fn run_formatted(cli: Cli, environment: &mut Environment<'_>) -> Result<(), Failure> {
     let (output, quiet) = (cli.output(), cli.quiet);
     let format = Format::from(output);
     let is_raw = matches!(&cli.command, Command::Logs(args) | Command::Vm(VmCommand::Logs(args)) if args.raw);
@@ -128,7 +139,7 @@ async fn dispatch(session: &mut Session<'_, '_>, command: Command) -> Result<(),
         Command::Watch(filter) => events::watch(session, &filter).await,
         Command::Gc(args) => gc::run(session, &args).await,
         Command::Status => status::run(session).await,
-        // These commands never get here, because `run` handles them itself.
+        // These commands never get here, because `run_formatted` handles them itself.
         Command::Deploy(_)
         | Command::Doctor { .. }
         | Command::Version
@@ -159,7 +170,7 @@ async fn cluster_command(session: &mut Session<'_, '_>, command: ClusterCommand)
         }
         ClusterCommand::Token(TokenCommand::List) => token::list(session).await,
         ClusterCommand::Token(TokenCommand::Revoke { token }) => token::revoke(session, &token).await,
-        // `cluster join` never gets here, because `run` handles it itself.
+        // `cluster join` never gets here, because `run_formatted` handles it itself.
         ClusterCommand::Join { .. } => Ok(()),
         ClusterCommand::Failover(command) => failover::run(session, command).await,
         ClusterCommand::Backup(args) => backup::run(session, args).await,
@@ -183,11 +194,14 @@ async fn vm_command(session: &mut Session<'_, '_>, command: VmCommand) -> Result
         VmCommand::Restart(args) => change::run(session, &args, Action::Restart).await,
         VmCommand::History { vm } => vm::history(session, &vm.vm).await,
         VmCommand::Delete(args) => delete::run(session, &args).await,
+        VmCommand::Logs(args) if args.unit.is_some() => journal::run(session, &args).await,
         VmCommand::Logs(args) => logs::run(session, &args).await,
         VmCommand::Console { vm } => logs::console(session, vm).await,
+        // These commands never get here, because `run` handles them itself.
+        VmCommand::Guest(_) => Ok(()),
     };
     match (result, named) {
-        (Err(failure), Some(vm)) => Err(vm::with_similar_names(session, &vm, failure).await),
+        (Err(failure), Some(vm)) => Err(vm::with_similar_names(session.vms(), &vm, failure).await),
         (result, _) => result,
     }
 }

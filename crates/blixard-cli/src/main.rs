@@ -45,6 +45,7 @@ fn main() -> ExitCode {
     });
     let environment = Environment {
         input: Box::new(io::stdin()),
+        input_is_terminal: io::stdin().is_terminal(),
         out: &mut out,
         err: &mut err,
         out_terminal: terminal(&io::stdout(), || columns(io::stdout())),

@@ -15,14 +15,15 @@ use crate::output::Format;
 use crate::output::style::{Terminal, has_colour};
 use crate::{command, usage};
 
-const SUCCESS: u8 = 0;
+pub(crate) const SUCCESS: u8 = 0;
 
 /// Inspects this machine for `blixard doctor`, given the daemon's state directory.
 pub(crate) type Probe = fn(PathBuf) -> Pin<Box<dyn Future<Output = Machine>>>;
 
 /// The parts of the process that a command uses, such as its streams and clock. Tests replace them.
 pub(crate) struct Environment<'a> {
-    pub(crate) input: Box<dyn Read>,
+    pub(crate) input: Box<dyn Read + Send>,
+    pub(crate) input_is_terminal: bool,
     /// Standard output, for results.
     pub(crate) out: &'a mut dyn Write,
     /// Standard error, for progress, warnings and errors.
@@ -53,7 +54,7 @@ pub(crate) async fn run(args: impl IntoIterator<Item = OsString>, mut environmen
     };
     let format = cli.output().into();
     match command::run(cli, environment).await {
-        Ok(()) => SUCCESS,
+        Ok(code) => code,
         // The program that reads standard output closed the pipe early, which is not an error, as in
         // `blixard vm logs web | head`.
         Err(failure) if failure.is_closed_pipe() => SUCCESS,
@@ -61,7 +62,8 @@ pub(crate) async fn run(args: impl IntoIterator<Item = OsString>, mut environmen
     }
 }
 
-fn report(failure: &Failure, format: Format, environment: &mut Environment<'_>) -> u8 {
+/// Prints a failure and returns its exit code.
+pub(crate) fn report(failure: &Failure, format: Format, environment: &mut Environment<'_>) -> u8 {
     // If standard error is broken, only the exit code is left to report the failure.
     let _ = match format {
         Format::Table => failure.write_text(environment.err, has_colour(environment.err_terminal)),

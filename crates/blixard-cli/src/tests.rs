@@ -13,6 +13,7 @@ mod explain;
 mod failover;
 mod filters;
 mod gc;
+mod guest;
 mod help;
 mod join;
 mod lock;
@@ -64,6 +65,7 @@ const NOW_MS: u64 = 1_763_942_400_000;
 fn environment<'a>(out: &'a mut dyn Write, err: &'a mut dyn Write) -> Environment<'a> {
     Environment {
         input: Box::new(std::io::empty()),
+        input_is_terminal: false,
         out,
         err,
         out_terminal: None,

@@ -1,10 +1,12 @@
 //! Arguments of `blixard vm`.
 
 use blixard_types::{TenantName, VmId};
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 
 use super::StaleArg;
 use super::events::{Since, since};
+use super::guest::{CopyArgs, ExecArgs, ForwardArgs, SshArgs};
 use super::selector::{Selector, SelectorArg};
 use crate::output::VM_STATUSES;
 
@@ -65,11 +67,13 @@ pub(crate) enum VmCommand {
         after_help = "Example:\n  blixard vm delete hello --volumes --confirm"
     )]
     Delete(DeleteArgs),
-    /// Print a guest's console.
+    /// Print a guest's console, or the journal of one of its units.
     ///
     /// The output includes the lines that the VM's earlier hosts still have. A marker line shows each restart and each
     /// move to another host.
-    #[command(after_help = "Example:\n  blixard vm logs -n 50 -f hello")]
+    #[command(
+        after_help = "Examples:\n  blixard vm logs -n 50 -f hello\n  blixard vm logs web --unit nginx --since 1h"
+    )]
     Logs(LogsArgs),
     /// Follow a guest's console (read-only) until interrupted.
     #[command(after_help = "Example:\n  blixard vm console hello")]
@@ -77,6 +81,49 @@ pub(crate) enum VmCommand {
         #[command(flatten)]
         vm: VmArg,
     },
+    #[command(flatten)]
+    Guest(GuestCommand),
+}
+
+// The commands that need the guest agent. A doc comment here would replace the help text of `vm`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum GuestCommand {
+    /// Run a command or a shell in a guest, as root.
+    ///
+    /// The exit code is that of the command. Without a command, the shell gets a terminal if standard input and output
+    /// are terminals. Otherwise, escape sequences other than colours are removed from output that goes to a terminal.
+    #[command(
+        after_help = "Examples:\n  blixard vm exec web\n  blixard vm exec web -- systemctl status nginx"
+    )]
+    Exec(ExecArgs),
+    /// Copy a file or a directory to or from a guest.
+    ///
+    /// Exactly one of SOURCE and TARGET is in a guest.
+    #[command(
+        after_help = "Examples:\n  blixard vm cp site web:/srv\n  blixard vm cp shop/db:/var/backup/dump.sql ."
+    )]
+    Cp(CopyArgs),
+    /// Forward a local TCP port to a port in a guest, until interrupted.
+    ///
+    /// Listens on 127.0.0.1 and prints the address. Every user of this machine can connect to it.
+    #[command(after_help = "Example:\n  blixard vm forward web 8080:80")]
+    Forward(ForwardArgs),
+    /// Connect to a guest's SSH server through its agent.
+    ///
+    /// Runs `ssh`, as root unless SSH_ARGS name another user. The guest needs an SSH server, but no network.
+    #[command(after_help = "Examples:\n  blixard vm ssh web\n  blixard vm ssh web -- -l alice uptime")]
+    Ssh(SshArgs),
+}
+
+impl GuestCommand {
+    pub(crate) const fn vm(&self) -> Option<&VmId> {
+        match self {
+            Self::Exec(ExecArgs { vm, .. })
+            | Self::Forward(ForwardArgs { vm, .. })
+            | Self::Ssh(SshArgs { vm, .. }) => Some(&vm.vm),
+            Self::Cp(args) => args.vm(),
+        }
+    }
 }
 
 impl VmCommand {
@@ -91,6 +138,7 @@ impl VmCommand {
             Self::Start(args) | Self::Stop { change: args, .. } | Self::Restart(args) => args.single(),
             Self::Delete(args) => args.change.single(),
             Self::Logs(args) => Some(&args.vm.vm),
+            Self::Guest(command) => command.vm(),
         }
     }
 }
@@ -164,6 +212,9 @@ pub(crate) struct DeleteArgs {
 pub(crate) struct LogsArgs {
     #[command(flatten)]
     pub(crate) vm: VmArg,
+    /// Print the guest's journal for this systemd unit, instead of the console. Requires the guest agent.
+    #[arg(short, long, value_name = "UNIT", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) unit: Option<String>,
     /// Follow new output until interrupted or a task ends, even if the VM moves to another host.
     #[arg(short, long)]
     pub(crate) follow: bool,

@@ -2,6 +2,7 @@
 
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::deploy_service_client::DeployServiceClient;
+use blixard_proto::v1::guest_service_client::GuestServiceClient;
 use blixard_proto::v1::local_service_client::LocalServiceClient;
 use blixard_proto::v1::placement_service_client::PlacementServiceClient;
 use blixard_proto::v1::store_service_client::StoreServiceClient;
@@ -23,6 +24,10 @@ impl Session<'_, '_> {
 
     pub(super) fn deployments(&self) -> DeployServiceClient<Channel> {
         DeployServiceClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_MAX)
+    }
+
+    pub(super) fn guests(&self) -> GuestServiceClient<Channel> {
+        GuestServiceClient::new(self.channel.clone())
     }
 
     pub(super) fn imports(&self) -> VolumeImportServiceClient<Channel> {

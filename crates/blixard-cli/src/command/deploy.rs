@@ -20,7 +20,7 @@ use blixard_proto::v1::deploy_event::Event;
 use blixard_proto::v1::{DeployEvent, DeployRequest};
 use tonic::{Code, Status};
 
-use super::{Session, request_id};
+use super::{Session, journal, request_id};
 use crate::args::DeployArgs;
 use crate::error::{ErrorKind, Failure};
 use crate::flake::{Input, LockOptions, LockedFlake, Nix, local_tree, missing_file_hint, position_text};
@@ -92,10 +92,10 @@ pub(super) async fn run(
     if let Some(planned) = progress.planned() {
         return plan::write(session, planned, progress.unlisted());
     }
-    match good {
-        Some(good) => finish(session, progress.end(good)),
-        None => Err(interrupted(&progress)),
-    }
+    let Some(good) = good else { return Err(interrupted(&progress)) };
+    let mut outcome = progress.end(good);
+    journal::append_excerpts(session, &outcome.deployment.vms, &mut outcome.unhealthy).await;
+    finish(session, outcome)
 }
 
 fn interrupted(progress: &Progress) -> Failure {

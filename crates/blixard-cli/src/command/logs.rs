@@ -107,7 +107,15 @@ pub(super) async fn console(session: &mut Session<'_, '_>, vm: VmArg) -> Result<
     session.reporter.line(format_args!("console of {} (read-only); press Ctrl-C to exit", vm.vm));
     run(
         session,
-        &LogsArgs { vm, follow: true, lines: Some(SCREEN), since: None, timestamps: false, raw: false },
+        &LogsArgs {
+            vm,
+            unit: None,
+            follow: true,
+            lines: Some(SCREEN),
+            since: None,
+            timestamps: false,
+            raw: false,
+        },
     )
     .await
 }

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::io::Write as _;
 
+use blixard_proto::v1::vm_service_client::VmServiceClient;
 use blixard_proto::v1::{GetVmRequest, ListVmsRequest};
 use blixard_types::{TenantName, VmId};
+use tonic::transport::Channel;
 
 use super::{Session, call, node, write_names};
 use crate::args::selector::Selector;
@@ -115,11 +117,15 @@ pub(super) async fn history(session: &mut Session<'_, '_>, vm: &VmId) -> Result<
 }
 
 /// Adds a hint to a "not found" error if another tenant has a VM of the same name.
-pub(super) async fn with_similar_names(session: &Session<'_, '_>, vm: &VmId, failure: Failure) -> Failure {
+pub(super) async fn with_similar_names(
+    mut vms: VmServiceClient<Channel>,
+    vm: &VmId,
+    failure: Failure,
+) -> Failure {
     if failure.kind != ErrorKind::NotFound {
         return failure;
     }
-    let Ok(answer) = session.vms().list(call(ListVmsRequest::default())).await else { return failure };
+    let Ok(answer) = vms.list(call(ListVmsRequest::default())).await else { return failure };
     let has_same_name = |other: &String| other.rsplit('/').next() == Some(vm.name().as_str());
     let others = answer.into_inner().vms.into_iter().map(|other| other.vm).filter(has_same_name);
     let others: Vec<String> = others.collect();

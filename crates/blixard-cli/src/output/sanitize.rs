@@ -90,7 +90,10 @@ impl<W: Write> Write for Screen<W> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let partial = std::mem::take(&mut self.partial);
+        // Keep the start of a character whose other bytes have not been written yet.
+        let incomplete = self.partial.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
+        let rest = self.partial.split_off(self.partial.len() - incomplete);
+        let partial = std::mem::replace(&mut self.partial, rest);
         self.pass(&partial)?;
         self.to.flush()
     }

@@ -51,7 +51,7 @@ async fn errors_are_json_on_standard_error() {
 #[tokio::test]
 async fn only_typos_get_suggestions() {
     let daemon = Daemon::start(shop());
-    for words in ["gc --force", "rm", "vm exec", "vm show hello --all"] {
+    for words in ["gc --force", "rm", "vm exec", "vm shell", "vm show hello --all"] {
         let ran = daemon.blixard(words).await;
         assert!(ran.code == 2 && !ran.err.contains("tip"), "{ran}");
     }

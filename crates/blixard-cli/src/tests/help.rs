@@ -18,9 +18,9 @@ async fn help_lists_commands_and_exit_codes() {
 
     Commands:
       deploy       Evaluate a flake, then build and run its VMs
-      vm           Inspect, start, stop, restart and delete VMs
+      vm           Inspect, access, start, stop, restart and delete VMs
       ps           List VMs. Same as `vm list` [alias: ls]
-      logs         Print a guest's console. Same as `vm logs`
+      logs         Print a guest's console or journal. Same as `vm logs`
       volume       List, import, delete and abandon volumes
       node         Inspect, cordon, drain and remove nodes
       cluster      Set up the cluster and inspect its servers
@@ -158,8 +158,8 @@ async fn commands_have_examples_in_help() {
     --- exit 0
     ");
     let vm = ["list", "show", "start", "stop", "restart", "history", "delete", "logs", "console"];
-    let vm = vm.map(|verb| format!("vm {verb}"));
-    for command in vm.into_iter().chain(["node list", "status"].map(str::to_owned)) {
+    let vm = vm.into_iter().chain(["exec", "cp", "forward", "ssh"]).map(|verb| format!("vm {verb}"));
+    for command in vm.chain(["node list", "status"].map(str::to_owned)) {
         let help = output(&format!("{command} --help")).await;
         assert!(help.contains(&format!(":\n  blixard {command}")), "{help}");
         assert!(help.ends_with("--- exit 0"), "{help}");

@@ -21,7 +21,7 @@ fn daemon() -> Daemon {
     Daemon::start(script)
 }
 
-async fn join_with_input(daemon: &Daemon, input: impl Read + 'static) -> Run {
+async fn join_with_input(daemon: &Daemon, input: impl Read + Send + 'static) -> Run {
     blixard_with(&daemon.socket(), "cluster join -", |environment| environment.input = Box::new(input)).await
 }
 

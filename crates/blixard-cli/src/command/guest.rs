@@ -1,0 +1,141 @@
+//! The commands that use the guest agent. Each operation is one `Session` call.
+//!
+//! ```text
+//! open → data … eof        (to the guest)
+//!        data … exit       (from the guest)
+//! ```
+
+mod copy;
+mod exec;
+mod forward;
+mod ssh;
+mod streams;
+
+use std::io;
+use std::pin::Pin;
+
+use blixard_proto::hint::{hint_of, with_hint};
+use blixard_proto::v1::guest_input::Input;
+use blixard_proto::v1::guest_open::Operation;
+use blixard_proto::v1::guest_output::Output;
+use blixard_proto::v1::guest_service_client::GuestServiceClient;
+use blixard_proto::v1::vm_service_client::VmServiceClient;
+use blixard_proto::v1::{GuestEof, GuestInput, GuestOpen, GuestOutput};
+use blixard_types::VmId;
+use bytes::Bytes;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Code, Status, Streaming};
+
+use crate::args::Cli;
+use crate::args::vm::GuestCommand;
+use crate::connect::connect;
+use crate::error::{ErrorKind, Failure};
+use crate::run::{Environment, SUCCESS};
+
+/// Maximum size in bytes of the `data` of one message, as `guest.proto` defines it.
+const CHUNK_MAX: usize = 64 << 10;
+const INPUTS_QUEUED: usize = 4;
+
+/// Runs the command and returns its exit code.
+pub(super) async fn run(
+    cli: &Cli,
+    command: &GuestCommand,
+    environment: &mut Environment<'_>,
+) -> Result<u8, Failure> {
+    let channel = connect(&cli.socket).await?;
+    let vms = VmServiceClient::new(channel.clone());
+    let result = match command {
+        GuestCommand::Exec(args) => exec::run(channel, args, environment).await,
+        GuestCommand::Cp(args) => copy::run(channel, args, environment).await.map(|()| SUCCESS),
+        GuestCommand::Forward(args) if args.stdio => {
+            forward::stdio(channel, args, environment).await.map(|()| SUCCESS)
+        }
+        GuestCommand::Forward(args) => {
+            forward::listen(channel, cli, args, environment).await.map(|()| SUCCESS)
+        }
+        GuestCommand::Ssh(args) => Err(ssh::exec(&cli.socket, args)),
+    };
+    match (result, command.vm()) {
+        (Err(failure), Some(vm)) => Err(super::vm::with_similar_names(vms, vm, failure).await),
+        (result, _) => result,
+    }
+}
+
+/// Starts an operation in a guest. Dropping both halves cancels it.
+async fn open(channel: Channel, vm: &VmId, operation: Operation) -> Result<(Inputs, Outputs), Status> {
+    let (sender, queue) = mpsc::channel(INPUTS_QUEUED);
+    let inputs = Inputs(sender);
+    inputs.send(Input::Open(GuestOpen { vm: vm.to_string(), operation: Some(operation) })).await;
+    let response = GuestServiceClient::new(channel).session(ReceiverStream::new(queue)).await;
+    Ok((inputs, Outputs(response.map_err(explain_unimplemented)?.into_inner())))
+}
+
+/// The sending half of a session.
+struct Inputs(mpsc::Sender<GuestInput>);
+
+impl Inputs {
+    /// Sends a message. If the call has ended, this never completes, and [`Outputs::next`] returns the reason.
+    async fn send(&self, input: Input) {
+        if self.0.send(GuestInput { input: Some(input) }).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    async fn data(&self, bytes: Bytes) {
+        self.send(Input::Data(bytes)).await;
+    }
+
+    async fn eof(&self) {
+        self.send(Input::Eof(GuestEof {})).await;
+    }
+}
+
+/// The receiving half of a session.
+struct Outputs(Streaming<GuestOutput>);
+
+impl Outputs {
+    /// The next message. The last one is `Exit`, so the end of the stream is an error.
+    async fn next(&mut self) -> Result<Output, Status> {
+        while let Some(message) = self.0.message().await.map_err(explain_unimplemented)? {
+            if let Some(output) = message.output {
+                return Ok(output);
+            }
+        }
+        Err(Status::unavailable("lost the connection to the guest before the operation finished"))
+    }
+}
+
+/// Replaces the error of a daemon that predates `GuestService`.
+pub(super) fn explain_unimplemented(status: Status) -> Status {
+    if status.code() != Code::Unimplemented || hint_of(&status).is_some() {
+        return status;
+    }
+    let status = Status::failed_precondition("blixardd is too old to reach guest agents");
+    with_hint(status, "upgrade this node, the servers and the VM's host; see `blixard version`")
+}
+
+/// Completes on Ctrl-C, `SIGTERM` or `SIGHUP`, so that the caller can clean up before the process exits.
+async fn interrupted(interrupt: Pin<&mut dyn Future<Output = ()>>) -> Failure {
+    let received = async |kind| match signal(kind) {
+        Ok(mut signals) => signals.recv().await.unwrap_or_default(),
+        Err(_) => std::future::pending().await,
+    };
+    tokio::select! {
+        () = interrupt => {}
+        () = received(SignalKind::terminate()) => {}
+        () = received(SignalKind::hangup()) => {}
+    }
+    Failure::new(ErrorKind::Interrupted, "interrupted")
+}
+
+/// A failed operation on this machine.
+fn io_failure(message: String, error: io::Error) -> Failure {
+    let kind = match error.kind() {
+        io::ErrorKind::PermissionDenied => ErrorKind::Permission,
+        _ => ErrorKind::Refused,
+    };
+    Failure::new(kind, error).context(message)
+}

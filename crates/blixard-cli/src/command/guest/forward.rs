@@ -1,0 +1,132 @@
+//! `blixard vm forward`.
+
+use std::io;
+use std::net::Ipv4Addr;
+
+use blixard_proto::v1::GetVmRequest;
+use blixard_proto::v1::guest_open::Operation;
+use blixard_proto::v1::guest_output::Output;
+use blixard_proto::v1::vm_service_client::VmServiceClient;
+use blixard_types::VmId;
+use bytes::Bytes;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tonic::Status;
+use tonic::transport::Channel;
+
+use super::super::call;
+use super::{CHUNK_MAX, Inputs, Outputs, io_failure, open, streams};
+use crate::args::Cli;
+use crate::args::guest::ForwardArgs;
+use crate::connect::connect;
+use crate::error::Failure;
+use crate::output::{Format, json};
+use crate::run::{Environment, report};
+
+fn dial(args: &ForwardArgs) -> Operation {
+    Operation::Dial(args.ports.guest.get().into())
+}
+
+/// Connects the standard streams to the port, until the guest closes it.
+pub(super) async fn stdio(
+    channel: Channel,
+    args: &ForwardArgs,
+    environment: &mut Environment<'_>,
+) -> Result<(), Failure> {
+    let (inputs, mut outputs) = open(channel, &args.vm.vm, dial(args)).await?;
+    let input = std::mem::replace(&mut environment.input, Box::new(io::empty()));
+    let mut out = streams::filtered(&mut *environment.out, environment.out_terminal.is_some());
+    let mut err = io::sink();
+    tokio::select! {
+        failure = streams::send(input, &inputs) => Err(failure),
+        code = streams::receive(&mut outputs, &mut out, &mut err) => code.map(drop),
+    }
+}
+
+/// Forwards connections until the process is killed. A failed connection is reported, and does not affect the others.
+pub(super) async fn listen(
+    channel: Channel,
+    cli: &Cli,
+    args: &ForwardArgs,
+    environment: &mut Environment<'_>,
+) -> Result<(), Failure> {
+    let (vm, port, format) = (&args.vm.vm, args.ports.local, Format::from(cli.output()));
+    // Report an unknown VM now instead of at the first connection.
+    VmServiceClient::new(channel).get(call(GetVmRequest { vm: vm.to_string(), stale: false })).await?;
+    let cannot_listen = |error| {
+        io_failure(format!("cannot listen on 127.0.0.1:{port}"), error)
+            .hint(format!("let the system pick a local port: `0:{}`", args.ports.guest))
+    };
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(cannot_listen)?;
+    let address = listener.local_addr().map_err(cannot_listen)?;
+    match format {
+        Format::Json => {
+            json::write_line(environment.out, &serde_json::json!({ "address": address.to_string() }))?;
+        }
+        Format::Table => writeln!(environment.out, "{address}")?,
+    }
+    environment.out.flush()?;
+    if !cli.quiet {
+        let _ = writeln!(
+            environment.err,
+            "forwarding to port {} of {vm}; press Ctrl-C to exit",
+            args.ports.guest
+        );
+    }
+    let mut connections = JoinSet::new();
+    loop {
+        let failure = tokio::select! {
+            accepted = listener.accept() => match accepted {
+                // Each connection has its own channel, so that forwarding survives a restart of the daemon.
+                Ok((stream, _)) => connect(&cli.socket).await.map(|channel| {
+                    connections.spawn(relay(channel, vm.clone(), dial(args), stream));
+                }).err(),
+                Err(error) => {
+                    // The usual cause is a lack of file descriptors, which an immediate retry does not fix.
+                    tokio::time::sleep(environment.poll_interval).await;
+                    Some(io_failure("cannot accept a connection".to_owned(), error))
+                }
+            },
+            Some(ended) = connections.join_next() => ended.ok().and_then(Result::err).map(Failure::from),
+        };
+        if let Some(failure) = failure {
+            report(&failure, format, environment);
+        }
+    }
+}
+
+/// Relays one connection. An error of the local socket ends it silently, because its client has gone.
+async fn relay(channel: Channel, vm: VmId, dial: Operation, mut stream: TcpStream) -> Result<(), Status> {
+    let _ = stream.set_nodelay(true);
+    let (inputs, mut outputs) = open(channel, &vm, dial).await?;
+    let (reader, writer) = stream.split();
+    tokio::select! {
+        Err(_) = send(reader, &inputs) => Ok(()),
+        received = receive(&mut outputs, writer) => received,
+    }
+}
+
+async fn send(mut reader: ReadHalf<'_>, inputs: &Inputs) -> io::Result<()> {
+    let mut buffer = vec![0; CHUNK_MAX];
+    while let length @ 1.. = reader.read(&mut buffer).await? {
+        inputs.data(Bytes::copy_from_slice(buffer.split_at(length).0)).await;
+    }
+    inputs.eof().await;
+    Ok(())
+}
+
+async fn receive(outputs: &mut Outputs, mut writer: WriteHalf<'_>) -> Result<(), Status> {
+    loop {
+        let written = match outputs.next().await? {
+            Output::Data(bytes) => writer.write_all(&bytes).await,
+            Output::Eof(_) => writer.shutdown().await,
+            Output::Stderr(_) => Ok(()),
+            Output::Exit(_) => return Ok(()),
+        };
+        if written.is_err() {
+            return Ok(());
+        }
+    }
+}

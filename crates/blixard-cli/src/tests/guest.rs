@@ -1,0 +1,140 @@
+//! The commands that use the guest agent.
+
+use blixard_proto::v1::deploy_event::Event;
+use blixard_proto::v1::guest_input::Input;
+use blixard_proto::v1::guest_output::Output;
+use blixard_proto::v1::guest_service_server::GuestService;
+use blixard_proto::v1::{GuestInput, GuestJournalEntry, GuestJournalRequest, GuestOutput, Stage};
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, BoxStream};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::daemon::{Daemon, Script};
+use super::deploy::one_failed;
+use super::nix::FakeNix;
+use super::{Run, blixard, blixard_with};
+use crate::output::style::Terminal;
+use crate::run::Environment;
+
+const TITLE: &str = "a\u{1b}]0;title\u{7}b";
+
+/// A guest that echoes its input, and sends these outputs after the end of the input.
+#[derive(Clone)]
+pub(super) struct Echo(Vec<Output>);
+
+#[tonic::async_trait]
+impl GuestService for Echo {
+    type SessionStream = BoxStream<'static, Result<GuestOutput, Status>>;
+    type JournalStream = BoxStream<'static, Result<GuestJournalEntry, Status>>;
+
+    async fn session(
+        &self,
+        request: Request<Streaming<GuestInput>>,
+    ) -> Result<Response<Self::SessionStream>, Status> {
+        let echoed = stream::unfold(request.into_inner().skip(1), |mut inputs| async {
+            let Input::Data(bytes) = inputs.next().await?.ok()?.input? else { return None };
+            Some((Output::Data(bytes), inputs))
+        });
+        let outputs = echoed.chain(stream::iter(self.0.clone()));
+        Ok(Response::new(outputs.map(|output| Ok(GuestOutput { output: Some(output) })).boxed()))
+    }
+
+    async fn journal(
+        &self,
+        request: Request<GuestJournalRequest>,
+    ) -> Result<Response<Self::JournalStream>, Status> {
+        let entry = GuestJournalEntry {
+            at_ms: 1000,
+            unit: request.into_inner().unit,
+            identifier: "nginx".to_owned(),
+            text: format!("{TITLE}\nnext"),
+            generation: 2,
+        };
+        Ok(Response::new(stream::iter([Ok(entry)]).boxed()))
+    }
+}
+
+async fn run(outputs: Vec<Output>, words: &str, adjust: impl FnOnce(&mut Environment<'_>)) -> Run {
+    let daemon = Daemon::start(Script { guest: Some(Echo(outputs)), ..Script::default() });
+    blixard_with(&daemon.socket(), words, adjust).await
+}
+
+fn with_input(environment: &mut Environment<'_>) {
+    environment.input = Box::new(TITLE.as_bytes());
+}
+
+#[tokio::test]
+async fn exec_passes_bytes_and_exit_code() {
+    let outputs = vec![Output::Stderr(Bytes::from(TITLE)), Output::Exit(42)];
+    let ran = run(outputs, "vm exec web -- cat", with_input).await;
+    assert_eq!((ran.code, ran.out.as_str(), ran.err.as_str()), (42, TITLE, TITLE));
+}
+
+#[tokio::test]
+async fn exec_skips_input_on_request() {
+    let ran = run(vec![Output::Exit(0)], "vm exec -n web -- cat", with_input).await;
+    assert_eq!(ran.to_string(), "--- exit 0");
+}
+
+#[tokio::test]
+async fn exec_sanitizes_output_to_terminal() {
+    let split_character = [b"\xc3", b"\xa9"].map(|byte| Output::Data(Bytes::from_static(byte)));
+    let outputs = [split_character, [Output::Stderr(Bytes::from(TITLE)), Output::Exit(0)]].concat();
+    let ran = run(outputs, "vm exec web -- cat", |environment| {
+        with_input(environment);
+        let terminal = Some(Terminal::new(|| 80, None, None));
+        (environment.out_terminal, environment.err_terminal) = (terminal, terminal);
+    });
+    assert_eq!(ran.await.to_string(), "abé--- stderr\nab--- exit 0");
+}
+
+#[tokio::test]
+async fn session_without_exit_is_an_error() {
+    let ran = run(Vec::new(), "vm exec web -- true", |_| {}).await;
+    assert!(ran.code == 3 && ran.err.contains("lost the connection to the guest"), "{ran}");
+}
+
+#[tokio::test]
+async fn copy_needs_exactly_one_guest_path() {
+    for words in ["vm cp a b", "vm cp web:/a db:/b"] {
+        assert_eq!(run(Vec::new(), words, |_| {}).await.code, 2, "{words}");
+    }
+}
+
+#[tokio::test]
+async fn journal_is_sanitized_in_both_formats() {
+    assert_eq!(run(Vec::new(), "vm logs web --unit web", |_| {}).await.out, "nginx: ab\n  next\n");
+    assert_eq!(
+        run(Vec::new(), "logs web -u web --json", |_| {}).await.json(),
+        serde_json::json!({ "atMs": 1000, "unit": "web", "identifier": "nginx", "text": "ab\nnext", "generation": 2 })
+    );
+}
+
+#[tokio::test]
+async fn older_daemon_gets_upgrade_hint() {
+    let daemon = Daemon::start(Script::default());
+    for words in ["vm exec web -- true", "vm logs web --unit nginx"] {
+        let ran = daemon.blixard(words).await;
+        assert!(ran.code == 6 && ran.err.contains("hint: upgrade"), "{ran}");
+    }
+}
+
+#[tokio::test]
+async fn failed_deployment_prints_journal_of_failed_unit() {
+    let mut events = one_failed();
+    for event in events.iter_mut().flatten() {
+        if let Some(Event::Stage(reached)) = &mut event.event
+            && reached.stage() == Stage::Failed
+        {
+            reached.detail = "unit nginx.service is failed".to_owned();
+        }
+    }
+    let daemon = Daemon::start(Script { events, guest: Some(Echo(Vec::new())), ..Script::default() });
+    let ran = blixard(&daemon.socket(), &FakeNix::new().nix(), "deploy -q").await;
+    let excerpt = "is failed\n    journal of nginx.service:\n      nginx: ab\n        next\n";
+    assert!(ran.code == 8 && ran.err.contains(excerpt), "{ran}");
+    let ran = blixard(&daemon.socket(), &FakeNix::new().nix(), "deploy -q --json").await;
+    assert_eq!(ran.json()["good"], false);
+    assert!(serde_json::from_str::<serde_json::Value>(&ran.err).is_ok(), "{ran}");
+}
