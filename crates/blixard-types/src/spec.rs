@@ -5,8 +5,10 @@
 //! Unknown keys are rejected, so that a typo never silently selects a default.
 
 mod account;
+mod agent;
 mod claim;
 mod device;
+pub mod failed_units;
 mod health;
 mod parse;
 mod partition;
@@ -20,6 +22,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use account::{Account, NoAccount, OwnNumber};
+pub use agent::{Agent, AgentTransport, ENV_AGENT};
 pub use claim::Claim;
 pub use device::{FileSystem, Interface, InterfaceKind, Volume, VolumeKind, is_pci_address};
 pub use health::{Check, Health};
@@ -103,6 +106,9 @@ pub struct Spec {
     /// Labels of the VM. The affinity and anti-affinity rules of VMs match on them.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
+    /// The channel to the agent in the guest, if the guest runs one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent: Option<Agent>,
 }
 
 const fn default_stop_timeout() -> u64 {
@@ -263,6 +269,7 @@ impl Spec {
             devices: Vec::new(),
             credentials: BTreeMap::new(),
             labels: BTreeMap::new(),
+            agent: None,
         }
     }
 

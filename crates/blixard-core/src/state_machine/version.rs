@@ -61,7 +61,8 @@ impl StateMachineVersion {
     /// extensions, `onPartition = "replace"`, prompt rollback and the rotation of the certificate authority.
     pub const V3: Self = Self(3);
 
-    /// Rolls back a generation that its host cannot start after two attempts instead of five.
+    /// Rolls back a generation that its host cannot start after two attempts instead of five, and adds the spec keys
+    /// of the guest agent.
     pub const V4: Self = Self(4);
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]

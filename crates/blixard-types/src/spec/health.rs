@@ -20,15 +20,30 @@ pub struct Health {
     pub deadline_ms: u64,
     /// Additional TCP or HTTP checks that must pass before the VM counts as healthy.
     pub checks: Vec<Check>,
+    /// systemd units in the guest that must be active, such as `nginx.service`. If there are units or checks, other
+    /// units may fail. Needs the guest agent.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub units: Vec<String>,
+    /// Restart a VM that was healthy once it has been unhealthy for this long, in milliseconds. By default an unhealthy
+    /// VM keeps running.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "units::optional_milliseconds")]
+    #[schemars(with = "Option<units::RestartAfter>")]
+    pub restart_after_ms: Option<u64>,
 }
 
 impl Default for Health {
     fn default() -> Self {
-        Self { active_for_ms: 3000, deadline_ms: 120_000, checks: Vec::new() }
+        Self {
+            active_for_ms: 3000,
+            deadline_ms: 120_000,
+            checks: Vec::new(),
+            units: Vec::new(),
+            restart_after_ms: None,
+        }
     }
 }
 
-/// A health check, which runs on the VM's host.
+/// A health check. `tcp` and `http` run on the VM's host, and `command` in the guest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields, tag = "kind")]
 pub enum Check {
@@ -43,5 +58,10 @@ pub enum Check {
         address: String,
         /// The request path, starting with `/`.
         path: String,
+    },
+    /// Passes if a command in the guest exits with status 0 within 5 s. Needs the guest agent.
+    Command {
+        /// The program and its arguments. It runs as root, without a shell.
+        argv: Vec<String>,
     },
 }

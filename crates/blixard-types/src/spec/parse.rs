@@ -84,6 +84,7 @@ impl Spec {
     pub fn validate(&self) -> Result<(), SpecError> {
         self.check_numbers()?;
         self.check_health()?;
+        self.check_agent()?;
         self.check_account()?;
         self.check_interfaces()?;
         self.check_volumes()?;
@@ -103,6 +104,7 @@ impl Spec {
         range("stopTimeoutMs", self.stop_timeout_ms, 0..=HOUR)?;
         range("health.activeForMs", self.health.active_for_ms, 0..=HOUR)?;
         range("health.deadlineMs", self.health.deadline_ms, 1000..=DAY)?;
+        range("health.restartAfterMs", self.health.restart_after_ms.unwrap_or(0), 0..=DAY)?;
         range("restart.delayMs", self.restart.delay_ms, 1000..=HOUR)?;
         range("restart.burst", u64::from(self.restart.burst), 1..=1000)?;
         range("restart.withinMs", self.restart.within_ms, 1000..=DAY)?;
@@ -115,7 +117,7 @@ impl Spec {
             return rule_broken("health.checks".to_owned(), &"task", rule);
         }
         for (at, check) in self.health.checks.iter().enumerate() {
-            let (Check::Tcp { address } | Check::Http { address, .. }) = check;
+            let (Check::Tcp { address } | Check::Http { address, .. }) = check else { continue };
             if address.parse::<std::net::SocketAddr>().is_err() {
                 let rule = "expected address:port, as in 10.0.0.2:80 or [fd00::2]:80";
                 return rule_broken(format!("health.checks[{at}].address"), address, rule);

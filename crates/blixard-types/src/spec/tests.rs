@@ -83,7 +83,7 @@ fn invalid_value_is_reported_with_key_and_rule() {
     schema = "1"
         schema: schema "1" is not supported, this version reads schema 1
     memory = 1
-        memory: unknown field `memory`, expected one of `schema`, `tenant`, `kind`, `resources`, `hypervisor`, `kvm`, `notify`, `canShutdown`, `stopTimeoutMs`, `health`, `restart`, `placement`, `update`, `account`, `interfaces`, `volumes`, `shares`, `vsockCid`, `devices`, `credentials`, `labels`
+        memory: unknown field `memory`, expected one of `schema`, `tenant`, `kind`, `resources`, `hypervisor`, `kvm`, `notify`, `canShutdown`, `stopTimeoutMs`, `health`, `restart`, `placement`, `update`, `account`, `interfaces`, `volumes`, `shares`, `vsockCid`, `devices`, `credentials`, `labels`, `agent`
     resources = {"vcpus":1}
         resources: missing field `memoryMib`
     resources.vcpus = 0
@@ -113,7 +113,7 @@ fn invalid_value_is_reported_with_key_and_rule() {
     health = {"checks":[{"address":"10.0.0.1:80","kind":"http","path":"/a b"}]}
         health.checks[0].path: "/a b" is not allowed: expected a path that begins with `/` and has no spaces or control characters
     health = {"checks":[{"kind":"ping"}]}
-        health.checks[0].kind: unknown variant `ping`, expected `tcp` or `http`
+        health.checks[0].kind: unknown variant `ping`, expected one of `tcp`, `http`, `command`
     hypervisor = "xen"
         hypervisor: unknown variant `xen`, expected one of `qemu`, `cloud-hypervisor`, `firecracker`, `crosvm`, `kvmtool`, `stratovirt`, `alioth`
     kind = "once"

@@ -103,6 +103,21 @@ pub(super) fn milliseconds<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D:
     from.deserialize_any(DURATION)
 }
 
+/// The type of `health.restartAfterMs`, which may also be null.
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(transparent)]
+#[schemars(inline, description = "")]
+pub(super) struct RestartAfter(
+    #[serde(deserialize_with = "milliseconds")]
+    #[schemars(range(max = 86_400_000), transform = or_duration)]
+    u64,
+);
+
+pub(super) fn optional_milliseconds<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    let duration: Option<RestartAfter> = serde::Deserialize::deserialize(from)?;
+    Ok(duration.map(|duration| duration.0))
+}
+
 pub(super) fn mebibytes<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     from.deserialize_any(SIZE)
 }
@@ -191,6 +206,10 @@ mod tests {
         let objects = root["$defs"].as_object().unwrap().values().chain([&root]);
         let properties = objects.filter_map(|object| object["properties"].as_object()).flatten();
         let quantities = properties.filter(|(key, _)| key.ends_with("Ms") || key.ends_with("Mib"));
+        // An optional key is a choice between the quantity and null.
+        let quantities = quantities.map(|(key, schema)| {
+            (key, if schema["anyOf"][1]["type"] == "null" { &schema["anyOf"][0] } else { schema })
+        });
         let types: Vec<_> = quantities.map(|(key, schema)| (key, &schema["anyOf"][1]["type"])).collect();
         assert!(types.len() >= 8 && types.iter().all(|(_, kind)| *kind == "string"), "{types:?}");
     }
