@@ -32,6 +32,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("blixard-proto", Layer::Adapter),
     ("blixard-pki", Layer::Adapter),
     ("blixard-peer", Layer::Adapter),
+    ("blixard-guest", Layer::Adapter),
     ("blixard-server", Layer::Service),
     ("blixard-host", Layer::Service),
     ("blixardd", Layer::App),

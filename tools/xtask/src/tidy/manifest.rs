@@ -37,8 +37,15 @@ fn parse_one(text: &Text) -> anyhow::Result<Manifest> {
         file: text.path.clone(),
         name: name.to_owned(),
         needs,
-        inherits_lints: lints.and_then(toml::Value::as_bool) == Some(true),
+        inherits_lints: lints.and_then(toml::Value::as_bool) == Some(true) || has_workspace_lints(&table),
     })
+}
+
+/// Whether a manifest spells out the workspace's lints. `blixard-guest` does, because it also builds alone.
+fn has_workspace_lints(table: &toml::Table) -> bool {
+    let root = include_str!("../../../../Cargo.toml").parse::<toml::Table>().ok();
+    let lints = root.as_ref().and_then(|root| root.get("workspace")?.get("lints"));
+    lints.is_some() && lints == table.get("lints")
 }
 
 fn needs_of(table: &toml::Table) -> BTreeSet<String> {
