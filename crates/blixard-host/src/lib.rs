@@ -18,6 +18,7 @@ mod epoch_tombstone;
 mod execute;
 mod fetch;
 mod files;
+pub mod guest;
 pub mod import;
 mod memory;
 pub mod probe;
@@ -74,6 +75,8 @@ pub struct Host {
     /// The source of console output.
     pub journal: Arc<dyn Journal>,
     pub probe: Arc<dyn HealthProbe>,
+    /// The connections to the agents in the guests.
+    pub guests: guest::Guests,
     pub clock: Arc<dyn Clock>,
     pub offload: Offload,
 }

@@ -5,6 +5,7 @@ mod cluster;
 pub(crate) mod console;
 mod deploy;
 pub(crate) mod failover;
+mod guest;
 mod host;
 mod join;
 mod peer;
@@ -22,6 +23,7 @@ use blixard_core::ports::nix::{GarbageCollector, NixStore};
 use blixard_core::state_machine::state::ClusterState;
 use blixard_proto::v1::cluster_service_server::ClusterServiceServer;
 use blixard_proto::v1::deploy_service_server::DeployServiceServer;
+use blixard_proto::v1::guest_service_server::GuestServiceServer;
 use blixard_proto::v1::host_service_server::HostServiceServer;
 use blixard_proto::v1::join_service_server::JoinServiceServer;
 use blixard_proto::v1::peer_service_server::PeerServiceServer;
@@ -53,6 +55,7 @@ type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 pub struct Services {
     pub cluster: Bounded<ClusterServiceServer<cluster::ClusterApi>>,
     pub deploy: Bounded<DeployServiceServer<deploy::DeployApi>>,
+    pub guest: Bounded<GuestServiceServer<guest::GuestApi>>,
     /// The gRPC service that host agents call.
     pub host: HostServiceServer<host::HostApi>,
     /// The gRPC service that machines call to join the cluster.
@@ -85,6 +88,10 @@ pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn Conso
             server: server.clone(),
             builds,
             builders: deploy::BuildersElsewhere::default(),
+        })),
+        guest: Bounded(GuestServiceServer::new(guest::GuestApi {
+            server: server.clone(),
+            hosts: Arc::clone(&consoles),
         })),
         host: HostServiceServer::new(host::HostApi { server: server.clone() }),
         join: JoinServiceServer::new(join::JoinApi { server: server.clone() }),

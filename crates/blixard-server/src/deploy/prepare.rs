@@ -118,6 +118,10 @@ pub(super) async fn admitted(
         // evaluated ones.
         memory = None;
     }
+    if let Some(one) = found.vms.iter().find(|vm| vm.spec.has_agent_keys()) {
+        let feature = format!("VM {}: the guest agent (`agent.enable`) or `health.restartAfterMs`", one.vm);
+        server.replica.read(|state| version::require(state, StateMachineVersion::V4, &feature))?;
+    }
     if let Some(one) = found.vms.iter().find(|vm| vm.spec.placement.on_partition == OnPartition::Replace) {
         let feature = format!("VM {}: `placement.onPartition = \"replace\"`", one.vm);
         server.replica.read(|state| version::require(state, StateMachineVersion::V3, &feature))?;

@@ -1,6 +1,7 @@
-//! Access to the console service of a node.
+//! Access to the console and guest services of a node.
 
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
+use blixard_proto::v1::host_guest_service_client::HostGuestServiceClient;
 use blixard_types::NodeId;
 use futures_util::future::BoxFuture;
 use tonic::Status;
@@ -10,4 +11,9 @@ use tonic::transport::Channel;
 pub trait ConsoleAccess: Send + Sync + 'static {
     /// Returns a client for `node`.
     fn of(&self, node: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>>;
+
+    /// Returns a client for the guest agents on `node`. By default there is none.
+    fn guests_of(&self, _node: NodeId) -> BoxFuture<'_, Result<HostGuestServiceClient<Channel>, Status>> {
+        Box::pin(std::future::ready(Err(Status::unimplemented("guest agents are not reachable"))))
+    }
 }

@@ -6,6 +6,7 @@ use blixard_closure::Fetcher;
 use blixard_core::host::unit::HostLayout;
 use blixard_core::ports::{Clock, Entropy as _};
 use blixard_core::state_machine::state::NodeFacts;
+use blixard_host::guest::Guests;
 use blixard_host::probe::NetworkProbe;
 use blixard_host::{Host, Offload, ServerAccess};
 use blixard_linux::pci::VfioDevices;
@@ -60,6 +61,7 @@ pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> 
         closures,
         journal: Arc::new(Journalctl::new("journalctl")),
         probe: Arc::new(NetworkProbe),
+        guests: Guests::new(&config.host.state_dir),
         clock,
         offload: Offload::Threads,
     })

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use blixard_closure::ClosureServer;
+use blixard_host::guest::{self, Guests};
 use blixard_host::{Host, console, import};
 use blixard_proto::v1::backup_service_server::BackupServiceServer;
 use blixard_proto::v1::host_service_server::HostServiceServer;
@@ -47,15 +48,18 @@ pub(super) async fn local(
     let SocketServices { services, stores, backups, local_api, agent, state_dir } = served;
     let host: InterceptedService<HostServiceServer<_>, _> =
         InterceptedService::new(services.host, admit_root as fn(_) -> _);
+    let guests = guest::service(agent.as_ref().map(|host| host.guests.clone()).unwrap_or_default());
     tonic::transport::Server::builder()
         .layer(InterceptorLayer::new(move |request| access.admit(request)))
         .add_service(services.vm)
+        .add_service(services.guest)
         .add_service(services.volume)
         .add_service(services.placement)
         .add_service(services.deploy)
         .add_service(services.cluster)
         .add_service(stores)
         .add_service(host)
+        .add_service(InterceptedService::new(guests, admit_root))
         .add_service(BackupServiceServer::new(backups))
         .add_service(LocalServiceServer::from_arc(local_api))
         .add_service(import::service(agent))
@@ -69,13 +73,14 @@ pub(super) async fn local(
 pub(super) struct Apis {
     pub(super) services: Services,
     pub(super) stores: StoreService,
+    pub(super) guests: Guests,
     pub(super) state_dir: PathBuf,
 }
 
 /// Serves the gRPC API to other nodes, once this node has a TLS certificate.
 pub(super) async fn cluster(
     server: Server,
-    Apis { services, stores, state_dir }: Apis,
+    Apis { services, stores, guests, state_dir }: Apis,
     closures: ClosureServer,
     raft: RaftNode,
     listen: Option<NodeAddress>,
@@ -98,6 +103,7 @@ pub(super) async fn cluster(
     let members = blixard_peer::configure_server(tonic::transport::Server::builder())
         .layer(InterceptorLayer::new(calling_node))
         .add_service(services.vm)
+        .add_service(services.guest)
         .add_service(services.volume)
         .add_service(services.placement)
         .add_service(services.deploy)
@@ -107,6 +113,10 @@ pub(super) async fn cluster(
         .add_service(closures.service())
         .add_service(stores)
         .add_service(consensus)
+        .add_service(InterceptedService::new(
+            guest::service(guests),
+            servers_only(Arc::clone(&server.replica)),
+        ))
         .add_service(console::service(Arc::new(Journalctl::new("journalctl")), &state_dir))
         .serve_with_incoming(members);
     let unauthenticated = for_unauthenticated(services.join).serve_with_incoming(unauthenticated);

@@ -5,23 +5,27 @@ use std::sync::Arc;
 
 use blixard_closure::{ClosureServer, FileSigner};
 use blixard_core::ports::Clock;
+use blixard_host::guest::{self, Guests};
 use blixard_host::{Host, console, import};
 use blixard_nix::NixCli;
 use blixard_pki::KeyFiles;
 use blixard_proto::v1::cluster_service_server::ClusterServiceServer;
 use blixard_proto::v1::deploy_service_server::DeployServiceServer;
+use blixard_proto::v1::guest_service_server::GuestServiceServer;
 use blixard_proto::v1::local_service_server::LocalServiceServer;
 use blixard_proto::v1::placement_service_server::PlacementServiceServer;
 use blixard_proto::v1::store_service_server::StoreServiceServer;
 use blixard_proto::v1::vm_service_server::VmServiceServer;
 use blixard_proto::v1::volume_service_server::VolumeServiceServer;
-use blixard_server::{HostStoreApi, Keyring, host_store_service};
+use blixard_server::{CallingNode, HostStoreApi, Keyring, host_store_service};
 use blixard_systemd::{Journalctl, Systemd};
 use blixard_types::NodeAddress;
 use futures_util::StreamExt as _;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::service::InterceptorLayer;
+use tonic::service::interceptor::InterceptedService;
+use tonic::{Request, Status};
 
 use super::agent::{AgentDeps, agent};
 use super::live_join::LocalApi;
@@ -78,7 +82,7 @@ async fn serve(config: &Config, member: NodeFile, shutdown: &Shutdown) -> Result
     let mut parts: JoinSet<Result<(), RunError>> = JoinSet::new();
     let (listener, socket_access) = listen(&config.api.socket, &config.api.group)?;
     let services = PeerServices::of(config, &nix, &clock, &node_directory);
-    parts.spawn(peers(Arc::clone(&keyring), node_directory, services, config.cluster.listen.clone(), tls));
+    let serving_keyring = Arc::clone(&keyring);
     let name = node_name(config.node.name.clone())?;
     let here = Here { name: name.clone(), address: config.cluster.address().cloned() };
     parts.spawn(background(servers.clone().follow(here)));
@@ -89,6 +93,8 @@ async fn serve(config: &Config, member: NodeFile, shutdown: &Shutdown) -> Result
     }
     let access = Arc::new(servers.clone());
     let host = agent(config, AgentDeps { node, servers: access, mesh, systemd, nix, clock })?;
+    let address = config.cluster.listen.clone();
+    parts.spawn(peers(serving_keyring, node_directory, services, host.guests.clone(), address, tls));
     parts.spawn(local(servers, LocalApi::new(config, None), host.clone(), listener, socket_access));
     parts.spawn(shutdown.clone().run_agent(host));
     notify::ready();
@@ -111,6 +117,7 @@ async fn local(
     tonic::transport::Server::builder()
         .layer(InterceptorLayer::new(move |request| socket_access.admit(request)))
         .add_service(Forwarded::<VmServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<GuestServiceServer<()>>::to(servers))
         .add_service(Forwarded::<VolumeServiceServer<()>>::to(servers))
         .add_service(Forwarded::<PlacementServiceServer<()>>::to(servers))
         .add_service(Forwarded::<DeployServiceServer<()>>::to(servers))
@@ -153,6 +160,7 @@ async fn peers(
     keyring: Arc<Keyring>,
     node_directory: NodeDirectoryCache,
     services: PeerServices,
+    guests: Guests,
     listen: Option<NodeAddress>,
     tls: Tls,
 ) -> Result<(), RunError> {
@@ -167,10 +175,15 @@ async fn peers(
     let listener = cluster::listen(&address).await?;
     tracing::info!(%address, "listening for other nodes");
     let (Incoming { members, unauthenticated }, accept) = cluster::incoming(listener, made.clone(), gate);
+    let servers_only = move |request: Request<()>| match request.extensions().get() {
+        Some(&CallingNode(node)) if node_directory.is_server(node) => Ok(request),
+        _ => Err(Status::permission_denied("only servers may call this service")),
+    };
     let members = blixard_peer::configure_server(tonic::transport::Server::builder())
         .layer(InterceptorLayer::new(calling_node))
         .add_service(services.closures.service())
         .add_service(services.store)
+        .add_service(InterceptedService::new(guest::service(guests), servers_only))
         .add_service(console::service(Arc::new(Journalctl::new("journalctl")), &services.state_dir))
         .serve_with_incoming(members);
     // Only servers accept join requests.

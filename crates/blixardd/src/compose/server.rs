@@ -122,10 +122,11 @@ async fn serve(
     parts.spawn(api::local(served, listener, socket_access));
     let serve = config.transfer.serve();
     let closures = ClosureServer::new(nix.clone(), Arc::clone(&server.clock), serve, cluster::caller);
+    let guests = host.as_ref().map(|host| host.guests.clone()).unwrap_or_default();
     let listen_on = config.cluster.listen.clone();
     parts.spawn(api::cluster(
         server.clone(),
-        api::Apis { services: made, stores, state_dir: config.host.state_dir.clone() },
+        api::Apis { services: made, stores, guests, state_dir: config.host.state_dir.clone() },
         closures,
         raft.clone(),
         listen_on,

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use blixard_core::ports::BoxFuture;
 use blixard_host::{AccessError, ServerAccess};
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
+use blixard_proto::v1::host_guest_service_client::HostGuestServiceClient;
 use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_server::ConsoleAccess;
 use blixard_types::NodeId;
@@ -51,6 +52,13 @@ impl ConsoleAccess for LocalNode {
             }
             let channel = self.channel().await.map_err(|error| Status::unavailable(error.to_string()))?;
             Ok(ConsoleServiceClient::new(channel))
+        })
+    }
+
+    fn guests_of(&self, _node: NodeId) -> BoxFuture<'_, Result<HostGuestServiceClient<Channel>, Status>> {
+        Box::pin(async {
+            let channel = self.channel().await.map_err(|error| Status::unavailable(error.to_string()))?;
+            Ok(HostGuestServiceClient::new(channel))
         })
     }
 }

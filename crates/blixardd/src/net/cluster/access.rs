@@ -9,6 +9,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::consensus::SharedConsensus;
 use blixard_host::{AccessError, ServerAccess};
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
+use blixard_proto::v1::host_guest_service_client::HostGuestServiceClient;
 use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_server::{ConsoleAccess, leader_other_than, succession};
 use blixard_types::NodeId;
@@ -59,6 +60,13 @@ impl ConsoleAccess for ClusterAccess {
         }
         let client = ConsoleServiceClient::new(self.mesh.dial_bulk(node));
         Box::pin(std::future::ready(Ok(client)))
+    }
+
+    fn guests_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostGuestServiceClient<Channel>, Status>> {
+        if node == self.local.node {
+            return self.local.guests_of(node);
+        }
+        Box::pin(std::future::ready(Ok(HostGuestServiceClient::new(self.mesh.dial_bulk(node)))))
     }
 }
 

@@ -1,0 +1,152 @@
+//! The connections to the agents in this host's guests. See docs/design/guest-agent.md.
+//!
+//! Guests are untrusted. Each has its own task, and the host agent never waits for one.
+
+mod journal;
+mod link;
+mod service;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use blixard_core::host::unit::ENV_STATE_DIR;
+use blixard_core::ports::units::ObservedUnit;
+use blixard_guest::handshake::{Client, STREAMS_MAX};
+use blixard_guest::stream;
+use blixard_guest::wire::{COMMAND_TIMEOUT_S, Control, Frame, HealthQuery, HealthReport, Request};
+use blixard_types::VmId;
+use blixard_types::spec::{ENV_AGENT, failed_units};
+use blixard_types::text::one_line;
+use journal::Journals;
+use link::Link;
+pub use service::{GuestApi, service};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
+
+const HEALTH_TIMEOUT_S: u64 = 5;
+/// Maximum number of users' sessions per guest. The remaining streams are for health checks and the journal.
+const SESSIONS_MAX: usize = STREAMS_MAX as usize - 8;
+/// Maximum number of characters that are kept of an error or a state that a guest sends.
+const GUEST_TEXT_MAX: usize = 300;
+
+/// Why an operation in a guest failed.
+#[derive(Debug, thiserror::Error)]
+pub enum LinkError {
+    #[error("the guest agent has not connected")]
+    NotConnected,
+    #[error("the guest agent did not respond within {0} s")]
+    Timeout(u64),
+    #[error("the connection to the guest agent failed: {0}")]
+    Broken(io::Error),
+    /// The agent returned an error. Its text is not kept, because the reason for a VM's health is replicated.
+    #[error("the guest agent cannot query the guest's systemd; check that D-Bus runs in the guest")]
+    Failed,
+}
+
+/// The running guests that have an agent. The default value stores no journals.
+#[derive(Clone, Default)]
+pub struct Guests {
+    running: Arc<Mutex<BTreeMap<VmId, Guest>>>,
+    journals: Arc<Journals>,
+}
+
+/// One run of a VM's hypervisor.
+struct Guest {
+    main_pid: Option<u32>,
+    handle: Handle,
+    /// Dropping this ends the connection.
+    _link: JoinSet<()>,
+}
+
+#[derive(Clone)]
+struct Handle {
+    /// `None` while the agent is not connected.
+    client: watch::Receiver<Option<Client>>,
+    sessions: Arc<Semaphore>,
+}
+
+impl Guests {
+    /// `state_dir` is the setting `host.state_dir`, below which the guests' journals are stored.
+    pub fn new(state_dir: &Path) -> Self {
+        Self { running: Arc::default(), journals: Arc::new(Journals::new(state_dir.join("journals"))) }
+    }
+
+    /// Connects to the agent of every running unit that has one, and disconnects from all others.
+    pub fn sync(&self, units: &BTreeMap<VmId, ObservedUnit>) {
+        let mut running = self.running();
+        running.retain(|vm, guest| units.get(vm).is_some_and(|unit| unit.main_pid == guest.main_pid));
+        for (vm, unit) in units.iter().filter(|(_, unit)| unit.main_pid.is_some()) {
+            if !running.contains_key(vm)
+                && let Some(link) = self.link_to(unit)
+            {
+                let (publish, client) = watch::channel(None);
+                let mut task = JoinSet::new();
+                task.spawn(link.maintain(publish));
+                let handle = Handle { client, sessions: Arc::new(Semaphore::new(SESSIONS_MAX)) };
+                running.insert(vm.clone(), Guest { main_pid: unit.main_pid, handle, _link: task });
+            }
+        }
+    }
+
+    /// Asks a guest's agent which of the query's conditions do not hold.
+    pub async fn health(&self, vm: &VmId, query: HealthQuery) -> Result<HealthReport, LinkError> {
+        let client = self.handle(vm).and_then(|handle| handle.client.borrow().clone());
+        let client = client.ok_or(LinkError::NotConnected)?;
+        let commands = query.commands.len();
+        let seconds = HEALTH_TIMEOUT_S + COMMAND_TIMEOUT_S * commands as u64;
+        let answer = tokio::time::timeout(Duration::from_secs(seconds), async {
+            let (_sender, mut receiver) = stream::open(client, Request::Health(query)).await?;
+            receiver.receive().await
+        });
+        match answer.await.map_err(|_| LinkError::Timeout(seconds))?.map_err(LinkError::Broken)? {
+            Frame::Control(Control::Health(report)) => Ok(sanitized(report, commands)),
+            _ => Err(LinkError::Failed),
+        }
+    }
+
+    fn link_to(&self, unit: &ObservedUnit) -> Option<Link> {
+        Some(Link {
+            vm: unit.vm.clone(),
+            generation: unit.generation?.0,
+            agent: unit.environment.get(ENV_AGENT)?.parse().ok()?,
+            directory: PathBuf::from(unit.environment.get(ENV_STATE_DIR)?),
+            journals: Arc::clone(&self.journals),
+        })
+    }
+
+    fn handle(&self, vm: &VmId) -> Option<Handle> {
+        self.running().get(vm).map(|guest| guest.handle.clone())
+    }
+
+    fn running(&self) -> MutexGuard<'_, BTreeMap<VmId, Guest>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Shortens text from a guest, and escapes its control characters.
+fn guest_text(text: &str) -> String {
+    one_line(&text.chars().take(GUEST_TEXT_MAX).collect::<String>())
+}
+
+/// Bounds a report. A problem with invalid details remains a problem.
+fn sanitized(mut report: HealthReport, commands: usize) -> HealthReport {
+    report.units.truncate(64);
+    for unit in &mut report.units {
+        if !failed_units::is_unit_name(&unit.name) {
+            "(invalid name)".clone_into(&mut unit.name);
+        }
+        unit.state = unit.state.chars().filter(char::is_ascii_lowercase).take(16).collect();
+    }
+    report.commands.truncate(commands);
+    for command in &mut report.commands {
+        command.index = command.index.min(commands - 1);
+        command.outcome = guest_text(&command.outcome);
+    }
+    report
+}
+
+#[cfg(test)]
+mod tests;

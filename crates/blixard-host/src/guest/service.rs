@@ -1,0 +1,192 @@
+//! `HostGuestService`: translates between the API and the protocol of the agents in this host's guests.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use blixard_guest::stream::{self, Receiver, Sender};
+use blixard_guest::wire::{self, Control, Frame};
+use blixard_proto::hint::with_hint;
+use blixard_proto::v1::guest_input::Input;
+use blixard_proto::v1::guest_open::Operation;
+use blixard_proto::v1::guest_output::Output;
+use blixard_proto::v1::host_guest_service_server::{HostGuestService, HostGuestServiceServer};
+use blixard_proto::v1::{
+    GuestEof, GuestInput, GuestJournalEntry, GuestJournalRequest, GuestOutput, TerminalSize,
+};
+use blixard_proto::vm_id;
+use blixard_types::VmId;
+use futures_util::{FutureExt as _, Stream, StreamExt as _};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::journal::Record;
+use super::{Guests, SESSIONS_MAX, guest_text};
+
+/// How long a session waits for an agent that is starting or reconnecting.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+
+type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+/// Creates the gRPC service for access to this host's guests.
+pub fn service(guests: Guests) -> HostGuestServiceServer<GuestApi> {
+    HostGuestServiceServer::new(GuestApi(guests))
+}
+
+pub struct GuestApi(Guests);
+
+#[tonic::async_trait]
+impl HostGuestService for GuestApi {
+    type SessionStream = Answers<GuestOutput>;
+    type JournalStream = Answers<GuestJournalEntry>;
+
+    async fn session(
+        &self,
+        request: Request<Streaming<GuestInput>>,
+    ) -> Result<Response<Self::SessionStream>, Status> {
+        let mut input = request.into_inner();
+        let Some(GuestInput { input: Some(Input::Open(open)) }) = input.message().await? else {
+            return Err(Status::invalid_argument("the first message must be `open`"));
+        };
+        let vm = vm_id(&open.vm)?;
+        let (sender, receiver, permit) = self.open(&vm, request_for(open.operation)?).await?;
+        // Polling the output also forwards the input. The output alone decides when the session ends.
+        let forward = forward_input(input, sender, permit).into_stream().filter_map(|()| async { None });
+        let answers = futures_util::stream::select(output(vm, receiver), forward);
+        Ok(Response::new(Box::pin(futures_util::stream::unfold(Some(Box::pin(answers)), |answers| async {
+            let mut answers = answers?;
+            let answer = answers.next().await?;
+            let is_last = matches!(answer, Err(_) | Ok(GuestOutput { output: Some(Output::Exit(_)) }));
+            Some((answer, (!is_last).then_some(answers)))
+        }))))
+    }
+
+    async fn journal(
+        &self,
+        request: Request<GuestJournalRequest>,
+    ) -> Result<Response<Self::JournalStream>, Status> {
+        let request = request.into_inner();
+        let vm = vm_id(&request.vm)?;
+        // Subscribe before reading, so that no entry falls in between.
+        let appended = request.follow.then(|| self.0.journals.follow(&vm));
+        let stored = self.0.journals.read(&vm).await;
+        let stored = stored
+            .map_err(|error| Status::unavailable(format!("cannot read the journal of {vm}: {error}")))?;
+        let newest = stored.last().map_or(0, |record| record.number);
+        let mut entries: Vec<_> = stored.iter().filter_map(|record| selected(record, &request)).collect();
+        entries.drain(..request.tail.map_or(0, |tail| entries.len().saturating_sub(tail as usize)));
+        let appended =
+            futures_util::stream::iter(appended).flat_map(tokio_stream::wrappers::BroadcastStream::new);
+        let appended = appended.filter_map(move |record| {
+            std::future::ready(match record {
+                Ok(record) => selected(&record, &request).filter(|_| record.number > newest).map(Ok),
+                Err(_) => Some(Err(Status::resource_exhausted(
+                    "the guest logs faster than its journal is being read",
+                ))),
+            })
+        });
+        Ok(Response::new(Box::pin(futures_util::stream::iter(entries).map(Ok).chain(appended))))
+    }
+}
+
+impl GuestApi {
+    async fn open(
+        &self,
+        vm: &VmId,
+        request: wire::Request,
+    ) -> Result<(Sender, Receiver, OwnedSemaphorePermit), Status> {
+        let silent = || {
+            let hint = format!("wait until the guest has booted; `blixard vm logs {vm}` shows its console");
+            with_hint(Status::failed_precondition(format!("the guest agent of {vm} does not respond")), &hint)
+        };
+        let mut handle = self.0.handle(vm).ok_or_else(silent)?;
+        let permit = handle.sessions.try_acquire_owned().map_err(|_| {
+            Status::resource_exhausted(format!("{vm} already has {SESSIONS_MAX} sessions; end some of them"))
+        })?;
+        let opened = timeout(CONNECT_TIMEOUT, async {
+            let client = handle.client.wait_for(Option::is_some).await.ok()?.clone()?;
+            Some(stream::open(client, request).await)
+        });
+        let (sender, receiver) =
+            opened.await.ok().flatten().ok_or_else(silent)?.map_err(|error| lost(vm, &error))?;
+        Ok((sender, receiver, permit))
+    }
+}
+
+fn lost(vm: &VmId, error: &std::io::Error) -> Status {
+    Status::aborted(format!(
+        "lost the connection to the guest agent of {vm}: {}",
+        guest_text(&error.to_string())
+    ))
+}
+
+fn request_for(operation: Option<Operation>) -> Result<wire::Request, Status> {
+    Ok(match operation.ok_or_else(|| Status::invalid_argument("the operation is missing or unknown"))? {
+        Operation::Exec(exec) => {
+            let terminal =
+                exec.terminal.map(|terminal| wire::Terminal { term: exec.term, size: size(terminal) });
+            wire::Request::Exec { argv: exec.argv, terminal }
+        }
+        Operation::Dial(port) => wire::Request::Dial {
+            port: port.try_into().map_err(|_| Status::invalid_argument("the port is above 65535"))?,
+        },
+        Operation::Download(path) => wire::Request::Download { path },
+        Operation::Upload(upload) => wire::Request::Upload { path: upload.path, name: upload.name },
+    })
+}
+
+fn size(size: TerminalSize) -> wire::TerminalSize {
+    let clamp = |number: u32| number.try_into().unwrap_or(u16::MAX);
+    wire::TerminalSize { rows: clamp(size.rows), columns: clamp(size.columns) }
+}
+
+/// Never finishes, so that the session counts against the limit until its output is dropped.
+async fn forward_input(mut input: Streaming<GuestInput>, mut sender: Sender, _permit: OwnedSemaphorePermit) {
+    while let Ok(Some(GuestInput { input: message })) = input.message().await {
+        let frame = match message {
+            Some(Input::Data(bytes)) => Frame::Data(bytes),
+            Some(Input::Eof(_)) => Control::Eof.into(),
+            Some(Input::Resize(terminal)) => Control::Resize(size(terminal)).into(),
+            Some(Input::Open(_)) | None => continue,
+        };
+        // The operation has ended, and its output reports why.
+        if sender.send(frame).await.is_err() {
+            break;
+        }
+    }
+    std::future::pending::<()>().await;
+}
+
+fn output(vm: VmId, receiver: Receiver) -> impl Stream<Item = Result<GuestOutput, Status>> {
+    futures_util::stream::unfold((vm, receiver), |(vm, mut receiver)| async {
+        let output = match receiver.receive().await {
+            Ok(Frame::Data(bytes)) => Ok(Output::Data(bytes)),
+            Ok(Frame::Stderr(bytes)) => Ok(Output::Stderr(bytes)),
+            Ok(Frame::Control(Control::Eof)) => Ok(Output::Eof(GuestEof {})),
+            Ok(Frame::Control(Control::Exit(code))) => Ok(Output::Exit(code.into())),
+            Ok(Frame::Control(Control::Error(text))) => {
+                Err(Status::aborted(format!("{vm}: {}", guest_text(&text))))
+            }
+            Ok(Frame::Control(_)) => Err(lost(&vm, &std::io::Error::other("received an unexpected message"))),
+            Err(error) => Err(lost(&vm, &error)),
+        };
+        Some((output.map(|output| GuestOutput { output: Some(output) }), (vm, receiver)))
+    })
+}
+
+fn selected(
+    Record { generation, entry, .. }: &Record,
+    request: &GuestJournalRequest,
+) -> Option<GuestJournalEntry> {
+    let is_unit = entry.unit == request.unit || entry.unit.strip_suffix(".service") == Some(&request.unit);
+    let is_wanted = is_unit
+        && request.since_ms.is_none_or(|since| entry.at_ms >= since)
+        && request.generation.is_none_or(|wanted| wanted == *generation);
+    is_wanted.then(|| GuestJournalEntry {
+        at_ms: entry.at_ms,
+        unit: entry.unit.clone(),
+        identifier: entry.identifier.clone(),
+        text: entry.text.clone(),
+        generation: *generation,
+    })
+}

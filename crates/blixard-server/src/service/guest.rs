@@ -1,0 +1,127 @@
+//! `GuestService`: relays sessions and journal queries to a VM's host.
+
+use std::sync::Arc;
+
+use blixard_core::state_machine::apply::Rejection;
+use blixard_core::state_machine::state::ClusterState;
+use blixard_proto::hint::with_hint;
+use blixard_proto::v1::guest_input::Input;
+use blixard_proto::v1::guest_open::Operation;
+use blixard_proto::v1::guest_service_server::GuestService;
+use blixard_proto::v1::{GuestInput, GuestJournalEntry, GuestJournalRequest, GuestOutput};
+use blixard_proto::vm_id;
+use blixard_types::{NodeId, VmId};
+use futures_util::{StreamExt as _, stream};
+use tonic::{Code, Request, Response, Status, Streaming};
+
+use super::ResponseStream;
+use super::console::ConsoleAccess;
+use crate::{Server, status};
+
+pub struct GuestApi {
+    pub(super) server: Server,
+    pub(super) hosts: Arc<dyn ConsoleAccess>,
+}
+
+#[tonic::async_trait]
+impl GuestService for GuestApi {
+    type SessionStream = ResponseStream<GuestOutput>;
+    type JournalStream = ResponseStream<GuestJournalEntry>;
+
+    async fn session(
+        &self,
+        request: Request<Streaming<GuestInput>>,
+    ) -> Result<Response<Self::SessionStream>, Status> {
+        let (mut input, by) = self.server.asked(request)?;
+        let Some(GuestInput { input: Some(Input::Open(open)) }) = input.message().await? else {
+            return Err(Status::invalid_argument("the first message must be `open`"));
+        };
+        let vm = vm_id(&open.vm)?;
+        self.server.linearize().await?;
+        let host = self.server.replica.read(|state| running_host(state, &vm))?;
+        // Arguments are not logged, because they may be secret.
+        tracing::info!(%vm, ?by, operation = name_of(open.operation.as_ref()), "opening a session in a guest");
+        let first = GuestInput { input: Some(Input::Open(open)) };
+        let input = stream::iter([first]).chain(input.filter_map(|message| std::future::ready(message.ok())));
+        let failed = self.explain_failure(vm, host);
+        let mut client = self.hosts.guests_of(host).await.map_err(&failed)?;
+        let output = client.session(input).await.map_err(&failed)?.into_inner();
+        Ok(Response::new(Box::pin(output.map(move |message| message.map_err(&failed)))))
+    }
+
+    async fn journal(
+        &self,
+        request: Request<GuestJournalRequest>,
+    ) -> Result<Response<Self::JournalStream>, Status> {
+        let request = request.into_inner();
+        let vm = vm_id(&request.vm)?;
+        self.server.linearize().await?;
+        let host = self.server.replica.read(|state| journal_host(state, &vm))?;
+        let failed = self.explain_failure(vm, host);
+        let mut client = self.hosts.guests_of(host).await.map_err(&failed)?;
+        let entries = client.journal(request).await.map_err(&failed)?.into_inner();
+        Ok(Response::new(Box::pin(entries.map(move |entry| entry.map_err(&failed)))))
+    }
+}
+
+impl GuestApi {
+    /// Passes on the host's own errors, and adds context to transport errors.
+    fn explain_failure(&self, vm: VmId, host: NodeId) -> impl Fn(Status) -> Status + Send + Sync + use<> {
+        let host = self.server.replica.read(|state| state.name_of(host));
+        move |status| {
+            if status.code() == Code::Unimplemented {
+                let old =
+                    Status::failed_precondition(format!("host {host} does not support the guest agent"));
+                return with_hint(old, &format!("upgrade blixardd on {host}"));
+            }
+            if status::is_remote(&status) {
+                return status;
+            }
+            let text = format!("lost the connection to {vm} on host {host}: {}", status::first_line(&status));
+            with_hint(
+                Status::unavailable(text),
+                &format!("run `blixard vm show {vm}` to see the VM's status"),
+            )
+        }
+    }
+}
+
+fn name_of(operation: Option<&Operation>) -> &'static str {
+    match operation {
+        Some(Operation::Exec(_)) => "exec",
+        Some(Operation::Dial(_)) => "dial",
+        Some(Operation::Download(_)) => "download",
+        Some(Operation::Upload(_)) => "upload",
+        None => "unknown",
+    }
+}
+
+fn running_host(state: &ClusterState, id: &VmId) -> Result<NodeId, Status> {
+    let vm = state.vms.get(id).ok_or_else(|| status::rejection(&Rejection::UnknownVm { vm: id.clone() }))?;
+    let generation = vm.generations.get(&vm.run.generation().unwrap_or(vm.target));
+    if generation
+        .and_then(|generation| state.specs.get(&generation.spec))
+        .is_none_or(|spec| spec.agent.is_none())
+    {
+        return Err(no_agent(id));
+    }
+    vm.run.host().ok_or_else(|| {
+        let stopped = Status::failed_precondition(format!("VM {id} is not running"));
+        with_hint(stopped, &format!("run `blixard vm show {id}` to see why"))
+    })
+}
+
+/// A generation that was rolled back may have written the journal, so any retained generation with an agent counts.
+fn journal_host(state: &ClusterState, id: &VmId) -> Result<NodeId, Status> {
+    let vm = state.vms.get(id).ok_or_else(|| status::rejection(&Rejection::UnknownVm { vm: id.clone() }))?;
+    let mut specs = vm.generations.values().filter_map(|generation| state.specs.get(&generation.spec));
+    if !specs.any(|spec| spec.agent.is_some()) {
+        return Err(no_agent(id));
+    }
+    vm.last_host.ok_or_else(|| Status::failed_precondition(format!("VM {id} has never run")))
+}
+
+fn no_agent(vm: &VmId) -> Status {
+    let hint = "import `blixard.nixosModules.guest` in the guest, leave `blixard.vm.agent.enable` on, and deploy again";
+    with_hint(Status::failed_precondition(format!("VM {vm} does not have the guest agent")), hint)
+}
