@@ -8,6 +8,7 @@
 //! A VM is busy from the start of an action until its outcome arrives. If the action changes units, the VM stays busy
 //! until a later observation completes. A plan is therefore never based on a view older than the last action.
 
+mod health;
 mod lease;
 mod messages;
 mod observe;
@@ -24,7 +25,7 @@ use std::time::Duration;
 
 use blixard_core::fencing::assignment::Intent;
 use blixard_core::fencing::grant::GrantGate;
-use blixard_core::host::reconcile::{self, Action, Checks, Preparation, Prepared, Started, StopCause, Work};
+use blixard_core::host::reconcile::{self, Action, Preparation, Prepared, Started, StopCause, Work};
 use blixard_core::ports::units::{ObservedUnit, UnitState};
 use blixard_core::ports::{BootMillis, UnixMillis};
 use blixard_core::state_machine::state::{VmReport, cut_reason};
@@ -40,8 +41,10 @@ use crate::cancel_start::Wanted;
 use crate::execute::shutdown::{ShutdownOrder, shutdown};
 use crate::execute::{self, Done, Leftovers, Rooted, StartOrder};
 use crate::memory::{Memories, prune};
+use crate::probe::round::CheckSet;
 use crate::server_stream::{self, LinkEvent};
 use crate::{Host, clocks, fetch, state_dir};
+use health::Monitors;
 use lease::Lease;
 use observe::Observation;
 pub use restart_lease::{RestartLease, RestartLeaseRequests};
@@ -131,6 +134,7 @@ struct Agent {
     starts: BTreeMap<VmId, watch::Sender<Wanted>>,
     /// Signals a forced stop to each running graceful shutdown.
     shutdowns: BTreeMap<VmId, Arc<Notify>>,
+    monitors: Monitors,
     observation: Observation,
     observing: JoinSet<observe::Seen>,
     again_at: Option<Instant>,
@@ -170,6 +174,7 @@ impl Agent {
             preparations: BTreeMap::new(),
             starts: BTreeMap::new(),
             shutdowns: BTreeMap::new(),
+            monitors: Monitors::default(),
             observation: Observation::due(),
             observing: JoinSet::new(),
             again_at: None,
@@ -206,6 +211,7 @@ impl Agent {
                 Some(reply) = stops.0.recv() => self.on_stopping(reply),
                 Some(done) = self.work.join_next() => self.on_worked(done),
                 Some(seen) = self.observing.join_next() => self.on_observed(seen.ok()),
+                Some(checked) = self.monitors.tasks.join_next_with_id() => due = self.on_checked(checked),
                 change = changes.select_next_some() => {
                     self.observation.note(change);
                     due = false;
@@ -312,6 +318,7 @@ impl Agent {
         let host = self.host.clone();
         if matches!(action, Action::Start { .. } | Action::Stop(_) | Action::Shutdown { .. }) {
             self.observation.act(vm.clone());
+            self.end_checks(&vm);
         }
         match action {
             Action::Fetch { epoch, run } => {
@@ -362,10 +369,7 @@ impl Agent {
                 let force = Arc::clone(self.shutdowns.entry(vm.clone()).or_default());
                 self.work.spawn(shutdown(host, vm, ShutdownOrder { ask: *ask, cause, since, force }));
             }
-            Action::Probe(run) => {
-                self.set_work(&vm, Work::Busy);
-                self.work.spawn(execute::probe(host, vm, *run));
-            }
+            Action::Probe(run) => self.start_checks(vm, CheckSet::of(&run.spec.health)),
             Action::Discard { epoch } => {
                 self.set_work(&vm, Work::Busy);
                 self.work.spawn(execute::discard(host, vm, epoch));
@@ -455,14 +459,6 @@ impl Agent {
                 self.finish(vm);
             }
             Done::Unknown { vm } => self.finish(vm),
-            Done::Probed { vm, outcome } => {
-                let memory = self.memories.entry(vm).or_default();
-                memory.work = Work::Idle;
-                memory.checks = match outcome {
-                    Ok(()) => Checks::Passed,
-                    Err(reason) => Checks::Failed { reason: cut_reason(&reason).to_owned(), at: now },
-                };
-            }
             Done::Discarded { vm, epoch } => {
                 self.state_dirs.remove(&vm);
                 let memory = self.memories.entry(vm).or_default();

@@ -70,11 +70,6 @@ pub(crate) enum Done {
     Unknown {
         vm: VmId,
     },
-    /// The result of the health checks.
-    Probed {
-        vm: VmId,
-        outcome: Result<(), String>,
-    },
     /// The VM's files were removed.
     Discarded {
         vm: VmId,
@@ -367,7 +362,9 @@ pub(crate) async fn stop(host: Host, vm: VmId, cause: StopCause, since: UnixMill
         end_volumes(&host, &vm).await;
     }
     match cause {
-        StopCause::Ended(ended) if ended.was_told() || ended.exit == Exit::Succeeded => {
+        StopCause::Ended(ended)
+            if ended.was_told() || matches!(ended.exit, Exit::Succeeded | Exit::Unhealthy) =>
+        {
             Done::Ended { vm, ended }
         }
         StopCause::Ended(mut ended) => {
@@ -385,18 +382,6 @@ fn describe(cause: &StopCause) -> &str {
         StopCause::Replaced => "replaced by another generation or placement",
         StopCause::Ended(Ended { reason, .. }) => reason,
     }
-}
-
-/// Runs a VM's health checks in order, until one fails.
-pub(crate) async fn probe(host: Host, vm: VmId, run: RunIntent) -> Done {
-    let mut outcome = Ok(());
-    for check in run.spec.health.checks {
-        if let Err(failure) = host.probe.check(check).await {
-            outcome = Err(failure.to_string());
-            break;
-        }
-    }
-    Done::Probed { vm, outcome }
 }
 
 /// Releases devices that an earlier daemon may have left assigned to a deleted VM.

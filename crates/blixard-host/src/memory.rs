@@ -48,8 +48,9 @@ fn track_restarts(memory: &mut VmMemory, unit: &ObservedUnit, now: BootMillis) {
     if is_active && memory.active.is_some_and(same) {
         return;
     }
-    // A healthy guest that restarts gets its full health deadline again.
-    if memory.active.is_some() && was_healthy(memory) {
+    // A guest that restarts after it was healthy gets its full health deadline again.
+    let relapsed = matches!(memory.checks, Checks::Unhealthy { was_healthy: true, .. });
+    if memory.active.is_some() && (relapsed || was_healthy(memory)) {
         memory.running = memory.running.map(|started| Started { at: now, ..started });
     }
     memory.active = is_active.then_some(ActiveSpell { main_pid, restarts, since: now });
@@ -132,6 +133,16 @@ mod tests {
         say(&mut memories, HealthStatus::Pending);
         see(&mut memories, &[unit(2, UnitState::Active)], 600_000);
         assert_eq!(since(&memories), BootMillis(500_000), "it was not healthy in between");
+    }
+
+    #[test]
+    fn rebooted_unhealthy_guest_gets_full_deadline() {
+        let (mut memories, vm): (_, VmId) = (Memories::new(), "web".parse().unwrap());
+        see(&mut memories, &[unit(0, UnitState::Active)], 10);
+        memories.get_mut(&vm).unwrap().checks =
+            Checks::Unhealthy { reason: String::new(), since: BootMillis(20), was_healthy: true };
+        see(&mut memories, &[unit(1, UnitState::Active)], 500_000);
+        assert_eq!(memories[&vm].running.unwrap().at, BootMillis(500_000));
     }
 
     #[test]

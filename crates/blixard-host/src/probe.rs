@@ -1,5 +1,7 @@
 //! Runs a VM's health checks over the host's network.
 
+pub(crate) mod round;
+
 use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
@@ -23,6 +25,7 @@ impl HealthProbe for NetworkProbe {
             let asked = match &check {
                 Check::Tcp { address } => format!("tcp {address}"),
                 Check::Http { address, path } => format!("http GET http://{address}{path}"),
+                Check::Command { .. } => "command".to_owned(),
             };
             let failed = |reason: String| CheckFailure { check: asked.clone(), reason };
             match tokio::time::timeout(CHECK_TIMEOUT, ask(&check)).await {
@@ -40,6 +43,7 @@ async fn ask(check: &Check) -> Result<(), String> {
             let status = get(address, path).await?;
             if (200..400).contains(&status) { Ok(()) } else { Err(format!("status {status}")) }
         }
+        Check::Command { .. } => Err("only the guest agent runs commands".to_owned()),
     }
 }
 

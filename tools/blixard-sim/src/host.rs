@@ -10,6 +10,7 @@ use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_fakes::devices::FakeDevices;
 use blixard_fakes::journal::FakeJournal;
 use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
+use blixard_host::guest::Guests;
 use blixard_host::{AccessError, Host, Offload, ServerAccess};
 use blixard_proto::Hello;
 use blixard_proto::v1::host_service_client::HostServiceClient;
@@ -54,7 +55,8 @@ pub(crate) fn compose(shared: &Shared, server: &Server, machine: &SimMachine) ->
         store: Arc::new(machine.nix()),
         closures: Arc::new(Closures { net, node, sim_machines }),
         journal: Arc::new(FakeJournal::new()),
-        probe: Arc::new(Guests { machine: machine.clone(), rng: shared.rng.fork() }),
+        probe: Arc::new(Probe { machine: machine.clone(), rng: shared.rng.fork() }),
+        guests: Guests::default(),
         clock: machine.clock(),
         offload: Offload::Inline,
     }
@@ -102,16 +104,18 @@ impl ServerAccess for Leader {
 }
 
 /// Health probe for a machine's guests. A running guest responds most of the time.
-struct Guests {
+struct Probe {
     machine: SimMachine,
     rng: SeededRng,
 }
 
-impl HealthProbe for Guests {
+impl HealthProbe for Probe {
     fn check(&self, check: Check) -> BoxFuture<'_, Result<(), CheckFailure>> {
         Box::pin(async move {
             tokio::time::sleep(self.rng.millis(1, 200)).await;
-            let (Check::Tcp { address } | Check::Http { address, .. }) = &check;
+            let (Check::Tcp { address } | Check::Http { address, .. }) = &check else {
+                return Err(CheckFailure { check: "command".to_owned(), reason: "no agent".to_owned() });
+            };
             let runs = self.machine.running().iter().any(|run| address_of(&run.vm) == *address);
             let reason = if runs && !self.rng.chance(100) { return Ok(()) } else { "no answer".to_owned() };
             Err(CheckFailure { check: format!("tcp {address}"), reason })

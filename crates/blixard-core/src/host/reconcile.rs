@@ -7,6 +7,7 @@
 //! signal, a lost report or a daemon restart.
 
 mod health;
+mod monitor;
 mod prepare;
 mod standby;
 mod unreadable;
@@ -24,7 +25,8 @@ use crate::ports::BootMillis;
 use crate::ports::units::{GracefulStop, ObservedUnit, UnitState};
 use crate::state_machine::state::VmReport;
 
-use health::{Health, health};
+use health::{Health, health, restart};
+pub use monitor::{Checks, Monitor, Round};
 pub use prepare::{Preparation, Prepared};
 pub use work::Work;
 
@@ -42,7 +44,7 @@ pub struct VmMemory {
     pub last_exit: Option<(Epoch, ProcessExit)>,
     /// The period since which the VM's hypervisor has run without interruption.
     pub active: Option<ActiveSpell>,
-    /// The latest result of the VM's health checks.
+    /// The verdict of the VM's health checks.
     pub checks: Checks,
     /// The epoch (placement number) in which the VM was killed when the host's lease expired.
     pub fenced: Option<Epoch>,
@@ -96,6 +98,8 @@ pub enum Exit {
     Succeeded,
     /// The guest did not shut down on request, and was killed.
     Killed,
+    /// The host stopped the VM, because it was unhealthy for `health.restartAfterMs`. This counts as a failure.
+    Unhealthy,
 }
 
 impl Ended {
@@ -142,7 +146,9 @@ impl Ended {
             Exit::Killed => VmReport::Failed { generation: TOLD_TO_STOP, reason: self.reason.clone() },
             _ if self.was_told() => VmReport::Stopped,
             Exit::Succeeded => VmReport::Succeeded { generation: self.generation },
-            Exit::Failed => VmReport::Failed { generation: self.generation, reason: self.reason.clone() },
+            Exit::Failed | Exit::Unhealthy => {
+                VmReport::Failed { generation: self.generation, reason: self.reason.clone() }
+            }
             Exit::HostFailed => {
                 VmReport::HostFailed { generation: self.generation, reason: self.reason.clone() }
             }
@@ -158,18 +164,6 @@ pub struct ActiveSpell {
     pub restarts: u32,
     /// When the hypervisor was first seen running since its last restart.
     pub since: BootMillis,
-}
-
-/// The latest result of a VM's health checks.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum Checks {
-    /// The health checks have not run since the hypervisor last started.
-    #[default]
-    NotAsked,
-    /// All health checks passed.
-    Passed,
-    /// At least one health check failed.
-    Failed { reason: String, at: BootMillis },
 }
 
 /// The next action for one VM.
@@ -196,7 +190,7 @@ pub enum Action {
     Stop(StopCause),
     /// Ask the guest to shut down, wait up to its stop timeout, then stop the unit.
     Shutdown { ask: Box<GracefulStop>, cause: StopCause },
-    /// Run the VM's health checks.
+    /// Start the VM's health checks, which repeat until its hypervisor exits. They do not make the VM busy.
     Probe(Box<RunIntent>),
     /// Delete the files of a VM that is being deleted.
     Discard {
@@ -401,8 +395,13 @@ fn present(epoch: Epoch, run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory
     }
     match health(run, unit, memory, now) {
         Health::Known(health, again) => {
-            report(memory, epoch, VmReport::Running { generation, health }, again)
+            // The status is reported first, so a host that cannot reach the servers restarts nothing.
+            match report(memory, epoch, VmReport::Running { generation, health }, again) {
+                Step::Wait(None) => restart(epoch, run, unit, memory, now),
+                step => step,
+            }
         }
+        Health::Unknown => Step::Wait(None),
         Health::RunChecks => Step::Do(Action::Probe(Box::new(run.clone()))),
     }
 }

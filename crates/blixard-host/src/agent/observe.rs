@@ -134,6 +134,8 @@ impl Agent {
                 }
                 self.units.extend(units.into_iter().map(|unit| (unit.vm.clone(), unit)));
                 apply_observation(&mut self.memories, &self.units, self.host.clock.boot());
+                self.end_obsolete_checks();
+                self.host.guests.sync(&self.units);
                 self.observation.made |= !self.observation.invalid;
                 for vm in std::mem::take(&mut self.observation.releasing) {
                     self.set_work(&vm, Work::Idle);

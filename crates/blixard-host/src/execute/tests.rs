@@ -28,6 +28,7 @@ use futures_util::FutureExt;
 use tonic::transport::Channel;
 
 use super::*;
+use crate::guest::Guests;
 use crate::{AccessError, Offload, ServerAccess};
 
 /// A stub for the unused ports, with a fixed clock.
@@ -124,6 +125,7 @@ fn host(dir: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host {
         closures: Arc::new(Stub),
         journal: Arc::new(FakeJournal::new()),
         probe: Arc::new(Stub),
+        guests: Guests::default(),
         clock: Arc::new(Stub),
         offload: Offload::Inline,
     }

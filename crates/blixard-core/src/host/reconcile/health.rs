@@ -1,22 +1,22 @@
 //! Decides whether a running VM is healthy, according to its spec.
 
+use blixard_types::Epoch;
 use blixard_types::spec::VmKind;
 
-use super::{ActiveSpell, Checks, Started, VmMemory};
+use super::{ActiveSpell, Checks, Ended, Exit, Started, Step, StopCause, VmMemory, stop};
 use crate::fencing::assignment::RunIntent;
 use crate::ports::BootMillis;
 use crate::ports::units::{ObservedUnit, UnitState};
-use crate::state_machine::state::HealthStatus;
-
-/// Interval between rounds of health checks while a VM is not healthy yet.
-const PROBE_EVERY_MS: u64 = 1000;
+use crate::state_machine::state::{HealthStatus, VmReport};
 
 /// The result of evaluating a running VM's health.
 pub(super) enum Health {
     /// The VM's health status, and when to evaluate it again.
     Known(HealthStatus, Option<BootMillis>),
-    /// The VM's health is unknown until its health checks have run.
+    /// The VM's health checks must be started.
     RunChecks,
+    /// The first round of checks is in progress.
+    Unknown,
 }
 
 /// Evaluates the health of a VM whose systemd unit is running the expected generation.
@@ -32,7 +32,8 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
             let again = again.map_or(deadline, |at| at.min(deadline));
             return Health::Known(HealthStatus::Pending, Some(again));
         }
-        Health::Known(HealthStatus::Unhealthy { reason: reason.to_owned() }, again)
+        let reason = reported_reason(run, unit, memory).unwrap_or(reason).to_owned();
+        Health::Known(HealthStatus::Unhealthy { reason }, again)
     };
     let same = |spell: &ActiveSpell| spell.main_pid == unit.main_pid && spell.restarts == unit.restarts;
     let spell = memory.active.filter(same).filter(|_| unit.state == UnitState::Active);
@@ -47,13 +48,51 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
     if !run.spec.notify && now < steady {
         return not_yet("did not stay up long enough before the health deadline", Some(steady));
     }
-    if policy.checks.is_empty() {
+    if policy.checks.is_empty() && policy.units.is_empty() && run.spec.agent.is_none() {
         return Health::Known(HealthStatus::Healthy, None);
     }
     match &memory.checks {
         Checks::Passed => Health::Known(HealthStatus::Healthy, None),
         Checks::NotAsked => Health::RunChecks,
-        Checks::Failed { at, .. } if now.since(*at) >= PROBE_EVERY_MS => Health::RunChecks,
-        Checks::Failed { reason, at } => not_yet(reason, Some(BootMillis(at.0 + PROBE_EVERY_MS))),
+        Checks::Started => Health::Unknown,
+        Checks::Failed { reason } => not_yet(reason, None),
+        Checks::Unhealthy { reason, .. } => {
+            Health::Known(HealthStatus::Unhealthy { reason: reason.clone() }, None)
+        }
     }
+}
+
+/// The reason that the servers have recorded, if they know this run as unhealthy. A VM that has missed its deadline
+/// keeps that reason, so that a changing one does not flood the Raft log.
+fn reported_reason<'a>(run: &RunIntent, unit: &ObservedUnit, memory: &'a VmMemory) -> Option<&'a str> {
+    match &memory.acknowledged {
+        Some((epoch, VmReport::Running { generation, health: HealthStatus::Unhealthy { reason } }))
+            if unit.epoch == Some(*epoch) && *generation == run.generation =>
+        {
+            Some(reason)
+        }
+        _ => None,
+    }
+}
+
+/// Ends the run of a VM that was healthy and has been unhealthy for `health.restartAfterMs`.
+pub(super) fn restart(
+    epoch: Epoch,
+    run: &RunIntent,
+    unit: &ObservedUnit,
+    memory: &VmMemory,
+    now: BootMillis,
+) -> Step {
+    let (Some(after_ms), Checks::Unhealthy { reason, since, was_healthy: true }) =
+        (run.spec.health.restart_after_ms, &memory.checks)
+    else {
+        return Step::Wait(None);
+    };
+    let due = BootMillis(since.0.saturating_add(after_ms));
+    if now < due {
+        return Step::Wait(Some(due));
+    }
+    let reason = format!("unhealthy: {reason}");
+    let ended = Ended { epoch, generation: run.generation, exit: Exit::Unhealthy, reason };
+    Step::Do(stop(epoch, Some(unit), StopCause::Ended(ended)))
 }

@@ -129,29 +129,80 @@ fn deadline_ignores_start_of_other_generation() {
     check_at(50_000, assigned(false, false), Some(active(1, 1)), memory, PENDING);
 }
 
+fn failed(reason: &str) -> Checks {
+    Checks::Failed { reason: reason.to_owned() }
+}
+
+fn unhealthy_since(since: u64, was_healthy: bool) -> Checks {
+    Checks::Unhealthy { reason: "refused".to_owned(), since: BootMillis(since), was_healthy }
+}
+
+/// Memory of a VM whose status "unhealthy: refused" the servers have acknowledged.
+fn known_unhealthy(checks: Checks) -> VmMemory {
+    told(VmMemory { checks, ..memory(Some(2000)) }, HealthStatus::Unhealthy { reason: "refused".to_owned() })
+}
+
+fn with_spec(change: impl FnOnce(&mut blixard_types::Spec)) -> Assignment {
+    let Assignment { epoch, intent: Intent::Run(mut run) } = assigned(false, true) else { panic!() };
+    change(&mut run.spec);
+    Assignment { epoch, intent: Intent::Run(run) }
+}
+
 #[test]
-fn checks_repeat_every_second_until_they_pass() {
+fn status_follows_verdict_of_checks() {
     let check = |now, checks, expected: &str| {
         let memory = VmMemory { checks, ..memory(Some(2000)) };
         check_at(now, assigned(false, true), Some(active(1, 1)), memory, expected);
     };
-    let no = |at| Checks::Failed { reason: "refused".to_owned(), at: BootMillis(at) };
     check(4999, Checks::NotAsked, PENDING);
     check(5000, Checks::NotAsked, "probe 1");
-    check(5100, no(5000), PENDING);
-    check(5999, no(5000), PENDING);
-    check(6000, no(5000), "probe 1");
+    check(5050, Checks::Started, "wait");
+    check(5100, failed("refused"), PENDING);
+    check(10_999, failed("refused"), PENDING);
     check(6100, Checks::Passed, HEALTHY);
-    check(11_000, no(10_500), &unhealthy("refused"));
-    check(11_500, no(10_500), "probe 1");
+    check(7000, unhealthy_since(7000, false), &unhealthy("refused"));
+    check(11_000, failed("refused"), &unhealthy("refused"));
     check(12_000, Checks::Passed, HEALTHY);
 }
 
 #[test]
-fn failed_checks_wait_before_next_round() {
-    let failed = Checks::Failed { reason: "refused".to_owned(), at: BootMillis(5000) };
-    let pending = told(VmMemory { checks: failed, ..memory(Some(2000)) }, HealthStatus::Pending);
-    check_at(5100, assigned(false, true), Some(active(1, 1)), pending, "wait until 6000");
+fn failing_checks_wake_plan_at_deadline() {
+    let pending = told(VmMemory { checks: failed("refused"), ..memory(Some(2000)) }, HealthStatus::Pending);
+    check_at(5100, assigned(false, true), Some(active(1, 1)), pending, "wait until 11000");
+}
+
+#[test]
+fn reason_is_frozen_after_deadline() {
+    check_at(
+        12_000,
+        assigned(false, true),
+        Some(active(1, 1)),
+        known_unhealthy(failed("status 503")),
+        "wait",
+    );
+}
+
+#[test]
+fn guest_with_agent_is_checked_by_default() {
+    let run = with_spec(|spec| {
+        spec.health.checks.clear();
+        spec.agent = Some("serial:agent.sock".parse().unwrap());
+    });
+    check_at(5000, run, Some(active(1, 1)), memory(Some(2000)), "probe 1");
+}
+
+#[test]
+fn restart_needs_option_and_earlier_success() {
+    let check = |now, after_ms, memory, expected: &str| {
+        let run = with_spec(|spec| spec.health.restart_after_ms = after_ms);
+        check_at(now, run, Some(active(1, 1)), memory, expected);
+    };
+    let known = |was_healthy| known_unhealthy(unhealthy_since(20_000, was_healthy));
+    check(24_999, Some(5000), known(true), "wait until 25000");
+    check(25_000, Some(5000), known(true), "make sure that 1 at 1 has ended: unhealthy: refused");
+    check(25_000, Some(5000), VmMemory { acknowledged: None, ..known(true) }, &unhealthy("refused"));
+    check(99_000, Some(5000), known(false), "wait");
+    check(99_000, None, known(true), "wait");
 }
 
 #[test]

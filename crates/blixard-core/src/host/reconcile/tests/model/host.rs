@@ -174,7 +174,7 @@ impl Host {
             }
             Action::Probe(_) => {
                 let reason = "refused".to_owned();
-                memory.checks = if good { Checks::Passed } else { Checks::Failed { reason, at } };
+                memory.checks = if good { Checks::Passed } else { Checks::Failed { reason } };
             }
             Action::Discard { epoch } => memory.discarded = Some(epoch).filter(|_| good),
             Action::DeleteVolume { volume, instance } => {

@@ -1,0 +1,130 @@
+//! Health from the systemd of a real guest, observed from a node that does not run the VM.
+
+use anyhow::ensure;
+
+use super::cluster::{self, Kind, LIMIT};
+use super::guest::{Guest, field};
+use super::{Context, Needs, Scenario};
+use crate::fixture::{self, Fixture};
+use crate::host::Host;
+use crate::wait::{self, Seen};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "guest_health",
+    shows: "a guest is unhealthy while nginx is dead, and a generation whose unit fails at boot is rolled back",
+    needs: Needs::Blixard,
+    run,
+};
+
+const FAILURE_LINE: &str = "the database schema is too old";
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    let binaries = context.binaries()?;
+    let hosts = context.test_cluster(2)?.hosts().to_vec();
+    let [client, runner] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };
+    client.install_blixard_with(&binaries, &cluster::bootstrap_config(client, Kind::Builds))?;
+    client.run_ok(&["blixard", "cluster", "init"])?;
+    runner.shell("ip link add br0 type bridge; ip link set br0 up; chmod 666 /dev/net/tun")?;
+    runner.write("/etc/blixard/join", cluster::token(client, &["--role", "host"])?, 0o600)?;
+    let config = format!("{}[host]\nbridge = \"br0\"\n", cluster::config(runner, Kind::Host));
+    runner.install_blixard_with(&binaries, &config)?;
+    await_output(client, &["blixard", "node", "show", runner.name()], "ready")?;
+
+    let flake = fixture::prepare(client, Fixture::RealGuest)?;
+    let guest = Guest { host: client, name: "web" };
+    write_flake(client, &flake, "")?;
+    client.run_ok(&["blixard", "deploy", &flake])?;
+    // No waiting: `deploy` must not return before the guest has booted.
+    let active = exec(client, &["systemctl", "is-active", "nginx"])?;
+    ensure!(active.trim() == "active", "nginx is {active}");
+    ensure!(field(&guest.shown()?, "node") == runner.name(), "{}", guest.shown()?);
+
+    copy_file(client)?;
+    kill_and_start_nginx(guest)?;
+    kill_daemon(guest, runner)?;
+    await_output(client, &["blixard", "vm", "logs", "web", "--unit", "nginx"], "nginx")?;
+    deploy_failing_unit(guest, &flake)
+}
+
+/// Writes a flake whose guest declares no health checks and has these additional units.
+fn write_flake(host: &Host, flake: &str, units: &str) -> anyhow::Result<()> {
+    let text = format!(
+        r#"{{
+  outputs = {{ self }}: {{
+    microvms.web = import ./runner.nix {{
+      name = "web";
+      address = "10.78.0.2";
+      health = {{ deadlineMs = 280000; }};
+      units = {{ {units} }};
+    }};
+  }};
+}}
+"#
+    );
+    host.write(&format!("{flake}/flake.nix"), text, 0o644)
+}
+
+fn exec(host: &Host, command: &[&str]) -> anyhow::Result<String> {
+    host.run_ok(&[&["blixard", "vm", "exec", "web", "--"], command].concat())
+}
+
+/// Repeats a command until it succeeds and prints `words`.
+fn await_output(host: &Host, argv: &[&str], words: &str) -> anyhow::Result<()> {
+    wait::until(&format!("`{}` to print {words:?}", argv.join(" ")), LIMIT, || {
+        Ok(match host.run_ok(argv) {
+            Ok(output) if output.contains(words) => Seen::Done(()),
+            Ok(output) => Seen::Instead(output),
+            Err(error) => Seen::Instead(format!("{error:#}")),
+        })
+    })
+}
+
+fn copy_file(host: &Host) -> anyhow::Result<()> {
+    let sent = host.shell("head -c 2000000 /dev/urandom >/root/payload; sha256sum /root/payload")?;
+    host.run_ok(&["blixard", "vm", "cp", "/root/payload", "web:/root/payload"])?;
+    let received = exec(host, &["sha256sum", "/root/payload"])?;
+    ensure!(sent == received, "sent {sent}, received {received}");
+    Ok(())
+}
+
+fn kill_and_start_nginx(guest: Guest<'_>) -> anyhow::Result<()> {
+    exec(guest.host, &["systemctl", "kill", "--signal=KILL", "nginx"])?;
+    let shown = guest.await_status("unhealthy")?;
+    ensure!(cluster::text(&shown, "reason").contains("nginx.service"), "{shown}");
+    exec(guest.host, &["systemctl", "start", "nginx"])?;
+    let recovered = guest.await_status("healthy")?;
+    ensure!(field(&recovered, "epoch") == field(&shown, "epoch"), "the VM was restarted: {recovered}");
+    Ok(())
+}
+
+/// Kills the daemon of the VM's host, which systemd restarts, and reaches the same boot of the guest again.
+fn kill_daemon(guest: Guest<'_>, runner: &Host) -> anyhow::Result<()> {
+    const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+    let boot = exec(guest.host, &["cat", BOOT_ID])?;
+    runner.run_ok(&["systemctl", "kill", "--signal=KILL", "blixardd"])?;
+    await_output(guest.host, &["blixard", "vm", "exec", "web", "--", "cat", BOOT_ID], &boot)?;
+    guest.await_status("healthy").map(drop)
+}
+
+fn deploy_failing_unit(guest: Guest<'_>, flake: &str) -> anyhow::Result<()> {
+    let unit = format!(
+        r#""migrate.service" = ''
+        [Service]
+        Type=oneshot
+        ExecStart=/bin/sh -c "echo {FAILURE_LINE}; exit 1"
+
+        [Install]
+        WantedBy=multi-user.target
+      '';"#
+    );
+    write_flake(guest.host, flake, &unit)?;
+    let output = guest.host.run(&["blixard", "deploy", flake])?;
+    let printed = format!("{}{}", output.stdout, output.stderr);
+    output.refused()?;
+    for words in ["migrate.service", FAILURE_LINE, "rolled back"] {
+        ensure!(printed.contains(words), "`deploy` did not print {words:?}: {printed}");
+    }
+    let shown = guest.await_status("healthy")?;
+    ensure!(field(&shown, "runningGeneration") == 1, "{shown}");
+    Ok(())
+}
