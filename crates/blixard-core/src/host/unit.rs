@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use blixard_types::lease_watchdog::{ENV_LEASE, LeaseName, StartUnder};
-use blixard_types::spec::{Account, Interface, InterfaceKind, KvmUse, OnPartition, VmKind};
+use blixard_types::spec::{Account, ENV_AGENT, Interface, InterfaceKind, KvmUse, OnPartition, VmKind};
 use blixard_types::unit::{
     DRAIN_UNIT, LEASE_UNIT, RunUnitName, StopUnitName, tenant_keep_slice, tenant_slice,
 };
@@ -173,6 +173,9 @@ fn environment(
     if let Some(Account { user, group }) = &run.spec.account {
         variables.push((ENV_ACCOUNT, format!("{user}:{group}")));
     }
+    if let Some(agent) = &run.spec.agent {
+        variables.push((ENV_AGENT, agent.to_string()));
+    }
     if run.spec.can_shutdown {
         variables.push((ENV_SHUTDOWN, format!("{}/{SHUTDOWN_PROGRAM}", run.closure.root)));
         variables.push((ENV_STOP_TIMEOUT, run.spec.stop_timeout_ms.to_string()));
@@ -339,6 +342,14 @@ mod tests {
         let file = "/etc/blixard/credentials/shop/web/key".to_owned();
         assert_eq!(unit.credentials, [Credential { name: "key".to_owned(), file }]);
         assert_eq!(unit.environment.get(ENV_CREDENTIALS_DIR).unwrap(), "/run/blixard-credentials");
+    }
+
+    #[test]
+    fn unit_records_guest_agent() {
+        let mut spec = Spec::minimal(1, 128);
+        spec.agent = Some("vsock:notify.vsock".parse().unwrap());
+        let unit = run_unit(&"web".parse().unwrap(), Epoch(1), &intent(spec), &HostLayout::default(), None);
+        assert_eq!(unit.environment.get(ENV_AGENT).unwrap(), "vsock:notify.vsock");
     }
 
     #[test]
