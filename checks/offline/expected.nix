@@ -43,6 +43,26 @@ let
     ];
   builderWithKey = builder { hostKey = "builder/ssh"; };
 
+  under =
+    hypervisor: module:
+    (guest [
+      vmProfiles.minimal
+      { blixard.vm = { inherit hypervisor; }; }
+      module
+    ]).config;
+  # The agent's socket, the claimed CID, and whether the host waits for a readiness notification.
+  vsockOf =
+    hypervisor: module:
+    let
+      inherit ((under hypervisor module).blixard.vm) spec;
+    in
+    [
+      spec.agent.socket
+      spec.vsockCid
+      spec.notify
+    ];
+  withCid.blixard.vm.vsockCid = 7;
+
   spectrumOf = directory: (import (directory + "/flake.nix")).inputs.microvm.inputs.spectrum.follows;
   declares =
     options: (lib.evalModules { modules = [ { inherit options; } ]; }).options;
@@ -122,6 +142,38 @@ lib.runTests {
     map (warnsAbout "builder.hostKey") [
       (builder { })
       builderWithKey
+    ]
+  );
+
+  testAgentAloneClaimsNoCidAndNoNotification = is [ "agent.sock" null false ] (vsockOf "cloud-hypervisor" { });
+  testAgentSharesTheNotifySocket = is [ "notify.vsock" 7 true ] (vsockOf "cloud-hypervisor" withCid);
+  testAgentSharesTheUsersVsock = is [ "own.vsock" null true ] (
+    vsockOf "cloud-hypervisor" {
+      microvm.cloud-hypervisor.extraArgs = [
+        "--vsock"
+        "cid=9,socket=own.vsock"
+      ];
+    }
+  );
+  testFirecrackerGetsAVsock = is [ "agent.sock" null false ] (vsockOf "firecracker" { });
+  testFirecrackerKeepsItsVsock = is [ "notify.vsock" 7 false ] (vsockOf "firecracker" withCid);
+  testAgentPortFollowsTheBus = is [ true false ] (
+    map (
+      machine:
+      lib.any (lib.hasPrefix "virtio-serial-pci,")
+        (under "qemu" { microvm.qemu = { inherit machine; }; }).microvm.qemu.extraArgs
+    ) [ "q35" "microvm" ]
+  );
+  testDisabledAgentLeavesNoTrace = is [ false false [ ] [ "activeForMs" "checks" "deadlineMs" ] ] (
+    let
+      config = under "qemu" { blixard.vm.agent.enable = false; };
+      inherit (config.blixard.vm) spec;
+    in
+    [
+      (spec ? agent)
+      (config.systemd.services ? blixard-guest)
+      config.microvm.qemu.extraArgs
+      (lib.attrNames spec.health)
     ]
   );
 

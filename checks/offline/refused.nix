@@ -214,6 +214,34 @@ in
       }
     ];
   } "blixard.vm.health.checks: a task cannot have health checks";
+  agent-for-another-hypervisor = ofGuest {
+    hypervisor = "crosvm";
+    agent.enable = true;
+  } "blixard.vm.agent.enable: the agent has no channel under crosvm";
+  agent-socket-elsewhere = of (guest [
+    {
+      blixard.vm.memory = 512;
+      blixard.vm.hypervisor = "firecracker";
+      microvm.firecracker.extraConfig.vsock.uds_path = "/run/web.vsock";
+    }
+  ]) "blixard.vm.agent.enable: the vsock socket /run/web.vsock is not in";
+  units-without-agent = ofGuest {
+    agent.enable = false;
+    health.units = [ "nginx.service" ];
+  } "blixard.vm.health.units: only the guest agent";
+  command-without-agent = ofGuest {
+    agent.enable = false;
+    health.checks = [
+      {
+        kind = "command";
+        argv = [ "true" ];
+      }
+    ];
+  } "blixard.vm.health.checks: only the guest agent";
+  task-with-units = ofGuest {
+    task = true;
+    health.units = [ "nginx.service" ];
+  } "blixard.vm.health.units: a task cannot have health checks";
   task-without-result = ofGuest {
     task = true;
     hypervisor = "firecracker";

@@ -30,6 +30,9 @@ in
     (check (cfg.kind == "task" -> cfg.health.checks == [ ])
       "blixard.vm.health.checks: a task cannot have health checks; remove the checks, or `blixard.vm.task`."
     )
+    (check (cfg.kind == "task" -> cfg.health.units == [ ])
+      "blixard.vm.health.units: a task cannot have health checks; remove the units, or `blixard.vm.task`."
+    )
     (check (lib.all ({ kind, ... }: kind != "macvtap") cfg.interfaces)
       "blixard.vm.interfaces: macvtap is not supported yet; use `kind = \"tap\"` and a bridge (`services.blixard.bridge` on the host)."
     )

@@ -56,6 +56,11 @@ let
         removeAttrs cfg.placement [ "onPartition" ]
       else
         cfg.placement;
+    # Unused keys are omitted, so that they change no runner and older builders accept the spec.
+    health = removeAttrs cfg.health (
+      lib.optional (cfg.health.units == [ ]) "units"
+      ++ lib.optional (cfg.health.restartAfterMs == null) "restartAfterMs"
+    );
     notify = plain.supportsNotifySocket or false;
     canShutdown = plain.canShutdown or false;
     interfaces = map (
@@ -80,6 +85,7 @@ let
       // lib.optionalAttrs (share.protocol == "virtiofs") { socket = socketOf share.tag; }
     ) cfg.shares;
   }
+  // lib.optionalAttrs cfg.agent.enable { agent = import ./agent-channel.nix { inherit config lib; }; }
   // only [
     "tenant"
     "kind"
@@ -87,7 +93,6 @@ let
     "hypervisor"
     "kvm"
     "stopTimeoutMs"
-    "health"
     "restart"
     "update"
     "account"
@@ -100,6 +105,7 @@ in
 {
   imports = [
     ./options.nix
+    ./agent.nix
     ./assertions.nix
     ./task.nix
   ];

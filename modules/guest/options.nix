@@ -42,6 +42,8 @@ in
       "schema"
       "notify"
       "canShutdown"
+      # agent.nix declares the options from which this key is derived.
+      "agent"
     ]
     // {
       resources = schema.options.resources // {

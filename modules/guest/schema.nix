@@ -92,6 +92,16 @@ let
 
   isSection = schema: (schema.type or null) == "object" && schema ? properties;
 
+  # A key that a spec omits while it is null or empty has no default in the schema.
+  defaultOf =
+    schema:
+    if schema ? default then
+      { inherit (schema) default; }
+    else if (typeOf schema).name == "nullOr" then
+      { default = null; }
+    else
+      lib.optionalAttrs ((schema.type or null) == "array") { default = [ ]; };
+
   # The options of an object. A nested object that cannot be null becomes a group of options.
   optionsOf =
     schema:
@@ -109,7 +119,7 @@ let
             type = typeOf unresolved;
             description = property.description or "";
           }
-          // lib.optionalAttrs (!required && property ? default) { inherit (property) default; }
+          // lib.optionalAttrs (!required) (defaultOf property)
         )
     ) schema.properties;
 in

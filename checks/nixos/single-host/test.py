@@ -26,6 +26,10 @@ with subtest("a flake is deployed and its guest is healthy"):
 with subtest("the guest answers over the bridge"):
     machine.succeed("curl --fail http://10.79.0.2/healthz | grep healthy")
 
+with subtest("vm exec passes input, output and the exit status"):
+    assert machine.succeed("echo hello | blixard vm exec web -- tr a-z A-Z") == "HELLO\n"
+    assert machine.execute("blixard vm exec web -- sh -c 'exit 42' </dev/null")[0] == 42
+
 with subtest("durations and sizes with units are stored as numbers"):
     spec = query("vm show web")["spec"]
     assert (spec["stopTimeoutMs"], spec["resources"]["overheadMib"]) == (90000, 1536), spec

@@ -7,6 +7,20 @@
   ...
 }:
 let
+  agent = config.systemd.services.blixard-guest.serviceConfig.ExecStart or null;
+
+  # The agent starts last. Without systemd, it reports a healthy guest as soon as it runs.
+  startAgent = lib.optionalString (agent != null) ''
+    mkdir -p /dev/pts /etc /root /tmp
+    mount -t devpts devpts /dev/pts
+    echo root:x:0:0::/root:/bin/sh > /etc/passwd
+    while true; do PATH=/bin ${agent}; sleep 1; done > /tmp/agent.log 2>&1 &
+  '';
+  copyAgent = lib.optionalString (agent != null) ''
+    set -- ${agent}
+    for file in $1 $(ldd $1 | grep -o '/[^ ]*'); do install -D $file root$file; done
+  '';
+
   init = pkgs.writeText "init" ''
     #!/bin/busybox sh
     /bin/busybox --install -s /bin
@@ -18,6 +32,7 @@ let
     echo 0 > /proc/sys/kernel/ctrl-alt-del
     trap 'echo "blixard-guest ${config.networking.hostName} down"; sleep 1; poweroff -f' INT
     ${config.standin.init}
+    ${startAgent}
     echo
     echo "<<< Welcome to a stand-in for NixOS >>>"
     echo "blixard-guest ${config.networking.hostName} generation 0 boot $(cat /proc/sys/kernel/random/boot_id)"
@@ -33,6 +48,7 @@ let
     mkdir -p root/bin root/proc root/sys root/dev root/modules $out
     cp /bin/busybox root/bin/
     cp ${./boot}/*.ko root/modules/
+    ${copyAgent}
     cp ${init} root/init
     chmod 755 root/init
     (cd root && find . | sort | cpio --quiet -o -H newc -R 0:0) | gzip -1n > $out/initrd

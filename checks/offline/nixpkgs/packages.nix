@@ -231,10 +231,16 @@ lib.fix (
           inherit src;
           NIX_MAIN_PROGRAM = meta.mainProgram;
         };
+        # A guest cannot follow a link to its host's files.
+        install =
+          if pname == "blixard-guest" then
+            "cp /usr/local/bin/blixard-guest $out/bin/"
+          else
+            "ln -s /usr/local/bin/blixard /usr/local/bin/blixardd $out/bin/";
       in
       shell pname environment ''
         mkdir -p $out/bin
-        ln -s /usr/local/bin/blixard /usr/local/bin/blixardd $out/bin/
+        ${install}
       ''
       // {
         inherit pname version meta;

@@ -12,11 +12,23 @@ mod guest_options {
     use serde_json::{Map, Value, json};
 
     /// Spec keys that are derived from the runner, and so are not options.
-    const DERIVED: [&str; 5] =
-        ["schema", "notify", "canShutdown", "interfaces[].multiQueue", "shares[].socket"];
+    const DERIVED: [&str; 7] = [
+        "schema",
+        "notify",
+        "canShutdown",
+        "interfaces[].multiQueue",
+        "shares[].socket",
+        "agent.transport",
+        "agent.socket",
+    ];
+
+    /// The spec key that may be null while its options are a group. `agent.enable = false` stands for null.
+    const ENABLED_BY_OPTION: &str = "agent";
 
     /// Options that are shorthands for others, or that have no spec key.
-    const OF_THE_MODULE: [&str; 10] = [
+    const OF_THE_MODULE: [&str; 12] = [
+        "agent.enable",
+        "agent.package",
         "memory",
         "memory/0",
         "memory/1",
@@ -117,15 +129,23 @@ mod guest_options {
             let property = resolve(root, property);
             let mut description = described(root, &property);
             let is_section = description.get("properties").is_some() && description.get("nullable").is_none();
-            if let Some(default) = property.get("default")
+            if let Some(default) = property.get("default").cloned().or_else(|| empty_value(&description))
                 && !is_section
                 && !required(name)
             {
-                description["default"] = default.clone();
+                description["default"] = default;
             }
             properties.insert(name.clone(), description);
         }
         properties
+    }
+
+    /// The default of a key that a spec omits while it is empty. The schema has no default for such a key.
+    fn empty_value(description: &Value) -> Option<Value> {
+        if description["nullable"] == true {
+            return Some(Value::Null);
+        }
+        (description["type"] == "array").then(|| json!([]))
     }
 
     /// Flattens the description of a value and its children into `shapes`.
@@ -159,6 +179,7 @@ mod guest_options {
             match options.get(path) {
                 None if DERIVED.contains(&path.as_str()) => {}
                 None => wrong.push(format!("{path} is not an option")),
+                Some(option) if path == ENABLED_BY_OPTION && option["type"] == shape["type"] => {}
                 Some(option) if option != shape => {
                     wrong.push(format!("{path} is {option} as an option and {shape} in a spec"));
                 }
