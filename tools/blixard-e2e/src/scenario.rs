@@ -15,6 +15,8 @@ mod garbage;
 mod gc;
 mod gc_all_nodes;
 mod guest;
+mod guest_access;
+mod guest_health;
 mod hostile_evaluation;
 mod installation;
 mod local_flake_upload;
@@ -80,6 +82,8 @@ const UNGROUPED: &[Scenario] = &[
     vm_lifecycle::SCENARIO,
     real_guest::SCENARIO,
     real_guest::UNITS,
+    guest_access::SCENARIO,
+    guest_health::SCENARIO,
     no_capacity::SCENARIO,
     orphan_cleanup::SCENARIO,
     hostile_evaluation::SCENARIO,

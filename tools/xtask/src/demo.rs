@@ -1,4 +1,4 @@
-//! `demo`: deploys a web server in a VM on a test host, and fetches its page.
+//! `demo`: deploys a web server in a VM on a test host, runs a command in it, and fetches its page.
 
 use std::process::ExitCode;
 
@@ -38,6 +38,7 @@ fn show(host: &Host, binaries: &Binaries) -> anyhow::Result<()> {
     );
     type_in(host, &["blixard", "deploy", &flake])?;
     type_in(host, &["blixard", "vm", "list"])?;
+    type_in(host, &["blixard", "vm", "exec", "web", "--", "systemctl", "is-active", "nginx"])?;
     type_in(host, &web_guest::FETCH_PAGE)
 }
 

@@ -60,8 +60,9 @@ pub(crate) fn build_release(workspace: &Workspace) -> anyhow::Result<()> {
     cargo(workspace, &[INSTALLED.as_slice(), &["--release"]].concat(), &[])
 }
 
-/// Cargo arguments that build the installed programs.
-const INSTALLED: [&str; 7] = ["build", "-p", "blixardd", "-p", "blixard-cli", "-p", "blixard-lease"];
+/// Cargo arguments that build the programs of a host and the guest agent.
+const INSTALLED: [&str; 9] =
+    ["build", "-p", "blixardd", "-p", "blixard-cli", "-p", "blixard-lease", "-p", "blixard-guest"];
 
 /// Builds the programs that are installed on a machine.
 pub(crate) fn build_blixard(workspace: &Workspace) -> anyhow::Result<()> {
@@ -72,7 +73,8 @@ pub(crate) fn build_blixard(workspace: &Workspace) -> anyhow::Result<()> {
 ///
 /// Building with `--workspace` gives libraries the same features as in all other tests, so they are not compiled twice.
 pub(crate) fn build_for_scenarios(workspace: &Workspace) -> anyhow::Result<()> {
-    let programs = ["blixardd", "blixard", "blixard-lease", "blixard-bench", "blixard-closure-lab"];
+    let programs =
+        ["blixardd", "blixard", "blixard-lease", "blixard-guest", "blixard-bench", "blixard-closure-lab"];
     let mut words = vec!["build", "--workspace", "--test", "real_systemd", "--test", "real_nix"];
     words.extend(programs.into_iter().flat_map(|program| ["--bin", program]));
     cargo(workspace, &words, &[])

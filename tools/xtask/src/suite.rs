@@ -32,6 +32,8 @@ const LONG: &[&str] = &[
     "garbage",
     "gc_all_nodes",
     "gc_during_fetch",
+    "guest_access",
+    "guest_health",
     "host_only_node",
     "host_partitioned",
     "host_reboot",

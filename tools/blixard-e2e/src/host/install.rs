@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 
 use super::Host;
-use crate::Workspace;
+use crate::{Workspace, process};
 
 /// Paths of the built programs.
 #[derive(Debug, Clone)]
@@ -16,6 +16,8 @@ pub struct Binaries {
     pub blixard: PathBuf,
     /// The lease watchdog.
     pub lease: PathBuf,
+    /// The guest agent, which fixtures copy into their guests.
+    pub guest: PathBuf,
     /// `blixard-bench`, which generates write load for scenarios. May not be built.
     pub writers: PathBuf,
     /// `blixard-closure-lab`. May not be built.
@@ -23,7 +25,7 @@ pub struct Binaries {
 }
 
 impl Binaries {
-    /// The debug build of `cargo build -p blixardd -p blixard-cli -p blixard-lease`.
+    /// The debug build of `cargo build -p blixardd -p blixard-cli -p blixard-lease -p blixard-guest`.
     pub fn built(workspace: &Workspace) -> anyhow::Result<Self> {
         Self::of(workspace, "debug")
     }
@@ -38,8 +40,8 @@ impl Binaries {
             let path = workspace.target().join(profile).join(name);
             anyhow::ensure!(
                 path.exists(),
-                "{} is not built; run `cargo build -p blixardd -p blixard-cli -p blixard-lease` (with \
-                 `--release` for benchmarks)",
+                "{} is not built; run `cargo build -p blixardd -p blixard-cli -p blixard-lease \
+                 -p blixard-guest` (with `--release` for benchmarks)",
                 path.display()
             );
             Ok(path)
@@ -49,6 +51,7 @@ impl Binaries {
             blixardd: built("blixardd")?,
             blixard: built("blixard")?,
             lease: built("blixard-lease")?,
+            guest: built("blixard-guest")?,
             writers: dir.join("blixard-bench"),
             closure_lab: dir.join("blixard-closure-lab"),
         })
@@ -96,12 +99,21 @@ impl Host {
         self.copy_in(&binaries.blixardd, "/usr/local/bin/blixardd", 0o755)?;
         self.copy_in(&binaries.blixard, "/usr/local/bin/blixard", 0o755)?;
         self.copy_in(&binaries.lease, "/usr/local/bin/blixard-lease", 0o755)?;
+        self.place_guest_agent(binaries)?;
         for (name, unit) in UNITS {
             self.write(&format!("/etc/systemd/system/{name}"), unit, 0o644)?;
         }
         self.write("/etc/blixard/blixardd.toml", config, 0o644)?;
         self.write("/etc/systemd/system/blixardd.service", with_programs_of_debian(UNIT), 0o644)?;
         self.run_ok(&["systemctl", "daemon-reload"]).map(drop)
+    }
+
+    /// Installs the guest agent for fixtures to copy. It is stripped, because emulated guests load it slowly.
+    pub fn place_guest_agent(&self, binaries: &Binaries) -> anyhow::Result<()> {
+        let installed = "/usr/local/bin/blixard-guest";
+        let (from, to) = (binaries.guest.display().to_string(), self.see(installed)?.display().to_string());
+        process::run(&["strip", "-o", &to, &from])?;
+        self.run_ok(&["chmod", "755", installed]).map(drop)
     }
 }
 

@@ -89,6 +89,7 @@ fn stand_in(host: &Host, machine: &str, test: &Test, binaries: &Binaries) -> any
     };
     // The module checks its configuration with this program.
     host.copy_in(&binaries.blixardd, "/usr/local/bin/blixardd", 0o755)?;
+    host.place_guest_agent(binaries)?;
     let etc = build("etc")?;
     host.run_ok(&["ln", "-s", &build("system")?, "/run/current-system"])?;
     // Build the closures on every machine, so that they survive the loss of another.
