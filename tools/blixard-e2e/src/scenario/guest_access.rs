@@ -48,6 +48,13 @@ const FLAKE: &str = r#"{
         socat -t 30 TCP-LISTEN:7001,bind=127.0.0.1,reuseaddr,fork PIPE &
         exec /usr/local/bin/blixard-guest --socket agent.sock --no-systemd
       '' { agent.transport = "serial"; };
+      microvms.checked = runner "checked" ''
+        touch /tmp/ok
+        exec /usr/local/bin/blixard-guest --socket agent.sock --no-systemd
+      '' {
+        agent.transport = "serial";
+        health = { activeForMs = 0; restartAfterMs = "2s"; checks = [ { kind = "command"; argv = [ "test" "-e" "/tmp/ok" ]; } ]; };
+      };
       microvms.bare = runner "bare" "exec sleep infinity" { };
     };
 }
@@ -71,7 +78,15 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     forward_reaches_guest_port(caller)?;
     let error = caller.run(&["blixard", "vm", "exec", "bare", "--", "true"])?.refused()?;
     ensure!(error.contains("agent") && error.contains("hint:"), "{error}");
+    failing_command_check_restarts_vm(caller)?;
     killed_daemon_leaves_no_partial_copy(caller, host, dir)
+}
+
+/// The runner creates the file that the check looks for, so only a restart brings it back.
+fn failing_command_check_restarts_vm(caller: &Host) -> anyhow::Result<()> {
+    caller.shell("blixard vm exec -n checked -- rm /tmp/ok")?;
+    await_success(caller, "blixard events --after 0 | grep 'command test failed: exited with status 1'")?;
+    await_success(caller, "blixard vm exec -n checked -- test -e /tmp/ok").map(drop)
 }
 
 fn expect_output(host: &Host, script: &str, expected: &str) -> anyhow::Result<()> {
