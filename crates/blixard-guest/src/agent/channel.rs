@@ -66,7 +66,10 @@ fn find_serial_port() -> Option<PathBuf> {
     Some(Path::new("/dev").join(port.file_name())).filter(|device| device.exists())
 }
 
-#[allow(deprecated, reason = "the replacement is unsafe, and this use is sound because the descriptor is owned")]
+#[allow(
+    deprecated,
+    reason = "the replacement is unsafe, and this use is sound because the descriptor is owned"
+)]
 async fn vsock(systemd: &Arc<Systemd>) -> io::Result<Infallible> {
     let listener = Socket::new(Domain::VSOCK, Type::STREAM, None)?;
     listener.bind(&SockAddr::vsock(VSOCK_ANY, VSOCK_PORT))?;

@@ -12,7 +12,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 pub(super) struct Descriptor(AsyncFd<File>);
 
 impl Descriptor {
-    #[allow(deprecated, reason = "the replacement is unsafe, and this use is sound because the descriptor is owned")]
+    #[allow(
+        deprecated,
+        reason = "the replacement is unsafe, and this use is sound because the descriptor is owned"
+    )]
     pub(super) fn new(descriptor: impl Into<OwnedFd>) -> io::Result<Self> {
         let file = File::from(descriptor.into());
         rustix::io::ioctl_fionbio(&file, true)?;
