@@ -138,7 +138,13 @@ pub fn read_archive(reader: impl Read, target: &Path, name: &str) -> io::Result<
     io::copy(&mut archive.into_inner(), &mut io::sink())?;
     let item = staging.path().join(ROOT);
     item.symlink_metadata().map_err(|_| io::Error::other("the archive is empty"))?;
-    std::fs::rename(item, &destination)?;
+    std::fs::rename(item, &destination).map_err(|error| {
+        if !destination.is_dir() {
+            return error;
+        }
+        let path = destination.display();
+        io::Error::other(format!("the directory {path} already exists; remove it, or choose another target"))
+    })?;
     Ok(destination)
 }
 
@@ -270,6 +276,15 @@ mod tests {
             assert!(read_archive(crafted(entries).as_slice(), dir.path(), "copy").is_err(), "{entries:?}");
             assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "{entries:?}");
         }
+    }
+
+    #[test]
+    fn existing_directory_is_kept_and_named() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(dir.path().join("copy/kept")).unwrap();
+        let error = read_archive(crafted(&[("item", None)]).as_slice(), dir.path(), "copy").unwrap_err();
+        assert!(error.to_string().contains("/copy already exists; remove it"), "{error}");
+        assert!(dir.path().join("copy/kept").is_dir());
     }
 
     #[test]
