@@ -13,7 +13,7 @@ const SUITE: &str = "trixie";
 /// Selects another Debian release. `sid` has a Nix and a systemd about as new as those of NixOS.
 const SUITE_VARIABLE: &str = "BLIXARD_TESTHOST_SUITE";
 
-const PACKAGES: [&str; 25] = [
+const PACKAGES: [&str; 33] = [
     "systemd",
     "systemd-sysv",
     "dbus",
@@ -45,6 +45,17 @@ const PACKAGES: [&str; 25] = [
     "erofs-utils",
     // Shares host directories with guests.
     "virtiofsd",
+    // For `vm ssh`, and the peer in benchmarks.
+    "openssh-client",
+    "openssh-server",
+    // The kernel of the development machines has no WireGuard.
+    "wireguard-go",
+    "wireguard-tools",
+    // Used to inspect and measure guest networks.
+    "conntrack",
+    "tcpdump",
+    "iperf3",
+    "bind9-dnsutils",
 ];
 
 /// Files added on top of the packages.
@@ -87,7 +98,19 @@ const LINKS: [(&str, &str); 5] = [
 ];
 
 /// Commands run on the image's root (`$1`) after the packages are installed.
-const HOOKS: [&str; 2] = ["chroot \"$1\" groupadd --system blixard", UNPACK_KERNEL];
+const HOOKS: [&str; 4] =
+    ["chroot \"$1\" groupadd --system blixard", UNPACK_KERNEL, DISABLE_SERVICES, MASK_SSH_GENERATOR];
+
+/// Debian enables the services that it installs. A scenario that needs one of these starts it.
+const DISABLE_SERVICES: &str = r#"cd "$1"
+for name in ssh iperf3 nftables; do
+  rm -f etc/systemd/system/*.wants/$name.service etc/systemd/system/*.wants/$name.socket
+done"#;
+
+/// Wherever `sshd` is installed, this generator makes systemd listen for SSH on vsock and Unix sockets.
+const MASK_SSH_GENERATOR: &str = r#"cd "$1"
+mkdir -p etc/systemd/system-generators
+ln -sf /dev/null etc/systemd/system-generators/systemd-ssh-generator"#;
 
 /// Decompresses the kernel in advance, because that takes an emulated guest as long as booting. The numbers are the
 /// offsets of `setup_sects`, `payload_offset` and `payload_length` in the kernel's Documentation/arch/x86/boot.rst. The
@@ -103,12 +126,14 @@ chmod 644 /usr/lib/vmlinux'"#;
 /// from it.
 pub(super) const GUEST_ROOT: &str = "usr/lib/testhost/guest-root.tar";
 
-const GUEST_PACKAGES: &str = "systemd,systemd-sysv,udev,dbus,nginx-light,iproute2";
+const GUEST_PACKAGES: &str = "systemd,systemd-sysv,udev,dbus,nginx-light,iproute2,openssh-server";
 
-/// Masks the units that only slow an emulated boot down, and removes files that no guest reads.
+/// Masks the units that only slow an emulated boot down, and removes files that no guest reads. A fixture that needs
+/// `sshd` brings its own unit.
 const TRIM_GUEST: &str = r#"cd "$1"
 for unit in getty.target getty@.service serial-getty@.service ldconfig.service systemd-hwdb-update.service \
-  systemd-journal-catalog-update.service systemd-firstboot.service systemd-sysusers.service dpkg-db-backup.timer; do
+  systemd-journal-catalog-update.service systemd-firstboot.service systemd-sysusers.service dpkg-db-backup.timer \
+  ssh.service ssh.socket sshd-keygen.service; do
   ln -sf /dev/null "etc/systemd/system/$unit"
 done
 rm -rf etc/hostname etc/resolv.conf usr/share/doc usr/share/info usr/share/locale usr/share/man"#;
@@ -120,6 +145,7 @@ pub(super) fn mmdebstrap_guest() -> Vec<String> {
         "--variant=essential".to_owned(),
         format!("--include={GUEST_PACKAGES}"),
         format!("--customize-hook={TRIM_GUEST}"),
+        format!("--customize-hook={MASK_SSH_GENERATOR}"),
         SUITE.to_owned(),
     ]
 }
