@@ -32,7 +32,12 @@ pub(super) struct Guest<'a> {
 impl Guest<'_> {
     /// The name of the run unit.
     pub(super) fn unit(self) -> String {
-        format!("blixard-vm-default-{}-run.service", self.name)
+        format!("blixard-vm-default-{}-run.service", self.escaped_name())
+    }
+
+    /// The name as it appears in unit names, where a hyphen separates the tenant from the VM.
+    fn escaped_name(self) -> String {
+        self.name.replace('-', r"\x2d")
     }
 
     /// Returns a property of the run unit.
@@ -138,7 +143,7 @@ impl Guest<'_> {
 
     /// Waits until none of the VM's units is loaded.
     pub(super) fn await_no_unit(self) -> anyhow::Result<()> {
-        let pattern = format!("blixard-vm-default-{}-*", self.name);
+        let pattern = format!("blixard-vm-default-{}-*", self.escaped_name());
         wait::until(&format!("the units of {} to be unloaded", self.name), LIMIT, || {
             let list = ["systemctl", "list-units", "--all", "--plain", "--no-legend", &pattern];
             let units = self.host.run_ok(&list)?;
