@@ -9,6 +9,7 @@
 //! | [`test_cluster`] | hosts on one bridge, in namespaces that end with the test |
 //! | [`host`] | operations on a host: run commands, write files, read the journal, crash it, install Blixard |
 //! | [`fixture`] | flakes whose VMs need neither nixpkgs nor a network |
+//! | [`runners`] | generated flakes whose VMs are shell scripts |
 //! | [`checkouts`] | third-party repositories on a host, and a stand-in for nixpkgs |
 //! | [`package`] | the Debian package |
 //! | [`scenario`] | the end-to-end scenarios and their runner |
@@ -22,6 +23,7 @@ pub mod image;
 pub mod package;
 mod process;
 pub mod release;
+pub mod runners;
 pub mod scenario;
 pub mod test_cluster;
 pub mod wait;

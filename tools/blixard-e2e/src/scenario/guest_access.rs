@@ -1,75 +1,58 @@
 //! `vm exec`, `vm cp` and `vm forward`, from a node that is not the VM's host.
 //!
-//! The VM is a runner that only runs the agent, so nothing boots. `guest_health` covers a real guest.
+//! The VMs are runners that only run the agent, so nothing boots. `guest_health` covers a real guest.
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
+use blixard_types::lease_watchdog::{WATCHDOG_STATUS, WatchdogStatus};
 
-use super::cluster::{Kind, LIMIT, bootstrap_config, join};
+use super::cluster::{Kind, LIMIT, bootstrap_config, join, text};
+use super::guest::Guest;
 use super::{Context, Needs, Scenario};
 use crate::host::Host;
+use crate::runners::{self, Runner};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "guest_access",
-    shows: "exec, cp and forward work from another node; a copy that loses its daemon leaves no partial file",
+    shows: "exec, cp and forward work from another node; a lost daemon leaves no partial copy; a hung agent harms no other VM",
     needs: Needs::Blixard,
     run,
 };
 
-/// `box` runs the agent and an echo server on port 7001. `bare` has no agent.
-const FLAKE: &str = r#"{
-  outputs = { self }:
-    let
-      runner = name: script: spec:
-        let
-          blixard = {
-            schema = 1;
-            resources = { vcpus = 1; memoryMib = 128; overheadMib = 16; };
-            health.activeForMs = 0;
-          } // spec;
-        in
-        derivation {
-          name = "microvm-${name}";
-          system = "x86_64-linux";
-          builder = "/bin/sh";
-          args = [ "-euc" ''
-            export PATH=/usr/bin:/bin
-            mkdir -p $out/bin $out/share/blixard
-            printf '#!/bin/sh\nexport PATH=/usr/bin:/bin\n%s\n' "$script" > $out/bin/microvm-run
-            chmod 755 $out/bin/microvm-run
-            printf '%s\n' "$spec" > $out/share/blixard/spec.json
-          '' ];
-          inherit script;
-          spec = builtins.toJSON blixard;
-        } // { inherit blixard; };
-    in {
-      microvms.box = runner "box" ''
+/// Runs the agent and an echo server on port 7001.
+const BOX: Runner<'_> = Runner {
+    script: "
         pwd > /tmp/state-dir
         socat -t 30 TCP-LISTEN:7001,bind=127.0.0.1,reuseaddr,fork PIPE &
-        exec /usr/local/bin/blixard-guest --socket agent.sock --no-systemd
-      '' { agent.transport = "serial"; };
-      microvms.checked = runner "checked" ''
-        touch /tmp/ok
-        exec /usr/local/bin/blixard-guest --socket agent.sock --no-systemd
-      '' {
+        exec /usr/local/bin/blixard-guest --socket agent.sock --no-systemd",
+    ..Runner::agent("box")
+};
+
+/// Is restarted when `/tmp/ok` is missing.
+const CHECKED: Runner<'_> = Runner {
+    script: "touch /tmp/ok; exec /usr/local/bin/blixard-guest --socket agent.sock --no-systemd",
+    spec: r#"
         agent.transport = "serial";
-        health = { activeForMs = 0; restartAfterMs = "2s"; checks = [ { kind = "command"; argv = [ "test" "-e" "/tmp/ok" ]; } ]; };
-      };
-      microvms.bare = runner "bare" "exec sleep infinity" { };
-    };
-}
-"#;
+        health = {
+          activeForMs = 0;
+          restartAfterMs = "2s";
+          checks = [ { kind = "command"; argv = [ "test" "-e" "/tmp/ok" ]; } ];
+        };"#,
+    ..Runner::agent("checked")
+};
+
+const HUNG: &str = "hung-agent";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [caller, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
+    let [caller, host, spare] = context.test_cluster(3)?.hosts() else {
+        anyhow::bail!("expected three hosts")
+    };
     caller.install_blixard_with(&binaries, &bootstrap_config(caller, Kind::Builds))?;
     caller.run_ok(&["blixard", "cluster", "init"])?;
     join(host, &binaries, caller, Kind::Host)?;
-    caller.write("/root/access/flake.nix", FLAKE, 0o644)?;
-    caller.run_ok(&["blixard", "deploy", "/root/access"])?;
-    // A new host listens for other nodes only after it has received the node directory.
-    let dir = await_success(caller, "blixard vm exec box -- cat /tmp/state-dir")?;
+    runners::deploy(caller, &[BOX, CHECKED, Runner::agent(HUNG), Runner::sleeper("bare")])?;
+    let dir = caller.shell("blixard vm exec box -- cat /tmp/state-dir")?;
     let dir = dir.trim();
 
     exec_passes_streams_and_exit_code(caller)?;
@@ -79,7 +62,63 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let error = caller.run(&["blixard", "vm", "exec", "bare", "--", "true"])?.refused()?;
     ensure!(error.contains("agent") && error.contains("hint:"), "{error}");
     failing_command_check_restarts_vm(caller)?;
-    killed_daemon_leaves_no_partial_copy(caller, host, dir)
+    killed_daemon_leaves_no_partial_copy(Guest { host: caller, name: BOX.name }, host, dir)?;
+    // A cluster's only host holds no lease that could expire.
+    join(spare, &binaries, caller, Kind::Host)?;
+    hung_agent_affects_only_its_vm(caller, host)
+}
+
+fn hung_agent_affects_only_its_vm(caller: &Host, host: &Host) -> anyhow::Result<()> {
+    let names = [HUNG, BOX.name, CHECKED.name];
+    let [hung, others @ ..] = names.map(|name| Guest { host: caller, name });
+    let main_pids = || -> anyhow::Result<Vec<u32>> {
+        let main_pid =
+            |name| Guest { host, name }.main_pid()?.with_context(|| format!("{name} does not run"));
+        names.into_iter().map(main_pid).collect()
+    };
+    let lease = || -> anyhow::Result<WatchdogStatus> {
+        Ok(await_success(host, &format!("grep ' until ' {WATCHDOG_STATUS}"))?.parse()?)
+    };
+    let lease_before = lease()?;
+    for name in names {
+        Guest { host: caller, name }.await_status("healthy")?;
+    }
+    let pids_before = main_pids()?;
+
+    // These VMs share the host's process IDs, and the agent is the parent of its commands.
+    let agent = caller.shell(&format!("blixard vm exec {HUNG} -- sh -c 'echo $PPID'"))?;
+    let agent = agent.trim();
+    expect_output(host, &format!("cat /proc/{agent}/comm"), "blixard-guest\n")?;
+    host.run_ok(&["kill", "-STOP", agent])?;
+    let shown = wait::until(&format!("{HUNG} to be unhealthy"), LIMIT, || {
+        expect_output(caller, "blixard vm exec box -- echo alive", "alive\n")?;
+        for other in others {
+            let shown = other.shown()?;
+            ensure!(text(&shown, "status") == "healthy", "the hung agent affects another VM: {shown}");
+        }
+        let shown = hung.shown()?;
+        Ok(if text(&shown, "status") == "unhealthy" {
+            Seen::Done(shown)
+        } else {
+            Seen::Instead(shown.to_string())
+        })
+    })?;
+    ensure!(text(&shown, "reason").contains("guest agent"), "{shown}");
+    let lease_after = lease()?;
+    ensure!(
+        lease_after.lease == lease_before.lease && lease_after.until != lease_before.until,
+        "the lease was not renewed: {lease_before}, then {lease_after}"
+    );
+
+    host.run_ok(&["kill", "-CONT", agent])?;
+    hung.await_status("healthy")?;
+    caller.run_ok(&["blixard", "vm", "exec", HUNG, "--", "true"])?;
+    let pids_after = main_pids()?;
+    ensure!(
+        pids_after == pids_before,
+        "one of {names:?} was restarted: {pids_before:?}, then {pids_after:?}"
+    );
+    Ok(())
 }
 
 /// The runner creates the file that the check looks for, so only a restart brings it back.
@@ -172,22 +211,33 @@ fn forward_reaches_guest_port(caller: &Host) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn killed_daemon_leaves_no_partial_copy(caller: &Host, host: &Host, dir: &str) -> anyhow::Result<()> {
+/// Kills the daemon of `host` during a copy in each direction. `dir` is a writable directory in the guest.
+pub(super) fn killed_daemon_leaves_no_partial_copy(
+    guest: Guest<'_>,
+    host: &Host,
+    dir: &str,
+) -> anyhow::Result<()> {
+    let Guest { host: caller, name } = guest;
     // The sources are sparse, and too large to be copied before the daemon is killed.
     let prepare = |dir: &str| format!("mkdir {dir}/target && truncate -s 8G {dir}/huge");
     caller.shell(&prepare("/root"))?;
-    caller.run_ok(&["blixard", "vm", "exec", "box", "--", "sh", "-c", &prepare(dir)])?;
+    caller.run_ok(&["blixard", "vm", "exec", name, "--", "sh", "-c", &prepare(dir)])?;
     let upload =
-        (format!("/root/huge box:{dir}/target"), format!("blixard vm exec box -- ls -A {dir}/target"));
-    let download = (format!("box:{dir}/huge /root/target"), "ls -A /root/target".to_owned());
+        (format!("/root/huge {name}:{dir}/target"), format!("blixard vm exec {name} -- ls -A {dir}/target"));
+    let download = (format!("{name}:{dir}/huge /root/target"), "ls -A /root/target".to_owned());
     for (paths, list_target) in [upload, download] {
         caller.shell(&format!(
-            "rm -f /root/code; systemd-run sh -c 'blixard vm cp {paths} || echo failed > /root/code'"
+            "rm -f /root/code; systemd-run sh -c 'blixard vm cp {paths} 2> /root/error || echo failed > /root/code'"
         ))?;
         await_success(caller, &format!("entries=$({list_target}); test -n \"$entries\""))?;
         host.run_ok(&["systemctl", "kill", "--signal=KILL", "--kill-whom=main", "blixardd"])?;
         await_success(caller, "grep failed /root/code")?;
-        await_success(caller, "blixard vm exec box -- true")?;
+        let error = caller.run_ok(&["cat", "/root/error"])?;
+        ensure!(
+            error.contains("lost the connection") && error.contains(name),
+            "`vm cp {paths}` printed: {error}"
+        );
+        await_success(caller, &format!("blixard vm exec {name} -- true"))?;
         await_success(caller, &format!("entries=$({list_target}); test -z \"$entries\""))?;
     }
     Ok(())

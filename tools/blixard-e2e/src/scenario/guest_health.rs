@@ -1,13 +1,15 @@
-//! Health from the systemd of a real guest, observed from a node that does not run the VM.
+//! Health from the systemd of real guests, and access to them over virtio-serial, observed from a node that does not run the VM.
 
 use anyhow::ensure;
 
 use super::cluster::{self, Kind, LIMIT};
 use super::guest::{Guest, field};
+use super::guest_access::killed_daemon_leaves_no_partial_copy;
 use super::{Context, Needs, Scenario};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
+use crate::web_guest;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "guest_health",
@@ -41,12 +43,17 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     copy_file(client)?;
     kill_and_start_nginx(guest)?;
+    only_listed_units_count(Guest { host: client, name: "listed" })?;
+    log_in_with_ssh(client)?;
+    killed_daemon_leaves_no_partial_copy(guest, runner, "/tmp")?;
     kill_daemon(guest, runner)?;
     await_output(client, &["blixard", "vm", "logs", "web", "--unit", "nginx"], "nginx")?;
     deploy_failing_unit(guest, &flake)
 }
 
-/// Writes a flake whose guest declares no health checks and has these additional units.
+/// Writes a flake in which `web` declares no health checks and has these additional units.
+///
+/// `listed` has `health.units`. It is a second guest, and not a generation of `web`, so that both boot at the same time.
 fn write_flake(host: &Host, flake: &str, units: &str) -> anyhow::Result<()> {
     let text = format!(
         r#"{{
@@ -56,6 +63,19 @@ fn write_flake(host: &Host, flake: &str, units: &str) -> anyhow::Result<()> {
       address = "10.78.0.2";
       health = {{ deadlineMs = 280000; }};
       units = {{ {units} }};
+    }};
+    microvms.listed = import ./runner.nix {{
+      name = "listed";
+      address = "10.78.0.3";
+      mac = "02:00:00:00:78:03";
+      health = {{ deadlineMs = 280000; units = [ "nginx.service" ]; }};
+      units."optional.service" = ''
+        [Service]
+        ExecStart=/bin/false
+
+        [Install]
+        WantedBy=multi-user.target
+      '';
     }};
   }};
 }}
@@ -94,6 +114,30 @@ fn kill_and_start_nginx(guest: Guest<'_>) -> anyhow::Result<()> {
     exec(guest.host, &["systemctl", "start", "nginx"])?;
     let recovered = guest.await_status("healthy")?;
     ensure!(field(&recovered, "epoch") == field(&shown, "epoch"), "the VM was restarted: {recovered}");
+    Ok(())
+}
+
+/// A listed unit must be active, even if it stopped without failing. A failed unit that is not listed is tolerated.
+fn only_listed_units_count(guest: Guest<'_>) -> anyhow::Result<()> {
+    let systemctl = |verb, unit| ["blixard", "vm", "exec", guest.name, "--", "systemctl", verb, unit];
+    await_output(guest.host, &systemctl("is-failed", "optional"), "failed")?;
+    guest.host.run_ok(&systemctl("stop", "nginx"))?;
+    let shown = guest.await_status("unhealthy")?;
+    let reason = cluster::text(&shown, "reason");
+    ensure!(reason.contains("unit nginx.service is inactive") && !reason.contains("optional"), "{shown}");
+    guest.host.run_ok(&systemctl("start", "nginx"))?;
+    guest.await_status("healthy").map(drop)
+}
+
+/// The client has no route to the guest, so the login can only pass through the agent.
+fn log_in_with_ssh(client: &Host) -> anyhow::Result<()> {
+    web_guest::start_sshd(client)?;
+    let command = r#"echo "$USER@$HOSTNAME"; exit 7"#;
+    let login = client.run(&["blixard", "vm", "ssh", "web", "--", "-oBatchMode=yes", command])?;
+    ensure!(
+        (login.status.code(), login.stdout.as_str()) == (Some(7), "root@web\n"),
+        login.unexpected("did not run the command as root in the guest")
+    );
     Ok(())
 }
 
