@@ -5,7 +5,9 @@
 mod closure;
 mod deploy_overhead;
 mod failover;
+mod guest_access;
 mod idle_cost;
+mod on_host;
 mod outcome;
 mod raft_bytes;
 mod raft_vs_etcd;
@@ -38,6 +40,7 @@ const ALL: &[Bench] = &[
     failover::BENCH,
     failover::FENCE,
     idle_cost::BENCH,
+    guest_access::BENCH,
 ];
 
 /// Runs a benchmark, and exits with a failure if it misses a required value.

@@ -8,7 +8,6 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
 use blixard_e2e::Workspace;
 use blixard_e2e::fixture::{self, Fixture};
 use blixard_e2e::host::{Binaries, Host};
@@ -16,6 +15,7 @@ use blixard_e2e::image::Image;
 use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 use blixard_e2e::wait::{self, Seen};
 
+use super::on_host::{self, timed};
 use super::outcome::{Better, Limit, Rounds};
 use super::{Bench, Outcome};
 use crate::step;
@@ -29,11 +29,6 @@ pub(super) const BENCH: Bench = Bench {
 const VMS: u32 = 20;
 const ROUNDS: u32 = 5;
 const SETTLE_LIMIT: Duration = Duration::from_mins(3);
-
-/// Prints a command's duration in microseconds.
-const TIMED: &str = r#"begun=$EPOCHREALTIME
-"$@" >/tmp/timed.log 2>&1 || { cat /tmp/timed.log >&2; exit 1; }
-echo $(( ${EPOCHREALTIME/./} - ${begun/./} ))"#;
 
 const SCRIPT: &str = r#"#!/bin/bash
 # What a person would write: build all, start each, be sure that it is up.
@@ -138,13 +133,6 @@ fn round(host: &Host, flake: &str, number: u32) -> anyhow::Result<Round> {
     Ok(Round { first: (of_ours.0, of_peer.0), again: (of_ours.1, of_peer.1) })
 }
 
-fn timed(host: &Host, argv: &[&str]) -> anyhow::Result<f64> {
-    let whole = [&["bash", "-euo", "pipefail", "-c", TIMED, "timed"], argv].concat();
-    let micros: u32 =
-        host.run_ok(&whole)?.trim().parse().context("the output is not a number of microseconds")?;
-    Ok(f64::from(micros) / 1e6)
-}
-
 fn ours(host: &Host, flake: &str) -> anyhow::Result<f64> {
     timed(host, &["blixard", "deploy", flake])
 }
@@ -172,8 +160,5 @@ fn delete_ours(host: &Host) -> anyhow::Result<()> {
 fn resident_megabytes(host: &Host) -> anyhow::Result<f64> {
     let pid = host.run_ok(&["systemctl", "show", "--value", "--property=MainPID", "blixardd"])?;
     let status = host.run_ok(&["cat", &format!("/proc/{}/status", pid.trim())])?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
-    let (kib, unit) = line.trim().split_once(' ').context("VmRSS without a unit")?;
-    ensure!(unit == "kB", "VmRSS is in {unit}");
-    Ok(f64::from(kib.parse::<u32>()?) * 1024.0 / 1e6)
+    on_host::resident_megabytes(&status)
 }
