@@ -63,6 +63,19 @@ let
     ];
   withCid.blixard.vm.vsockCid = 7;
 
+  withSecrets = {
+    blixard.vm.credentials.key = "web/key";
+    blixard.vm.volumes = [ data ];
+    microvm.storeOnDisk = true;
+  };
+  # The hypervisor's disks, the spec's volumes, the credentials in fw_cfg, and whether the guest passes its assertions.
+  disksOf = config: [
+    (lib.catAttrs "image" config.microvm.volumes)
+    (lib.catAttrs "image" config.blixard.vm.spec.volumes)
+    (lib.attrNames config.microvm.credentialFiles)
+    (lib.isString (config.system.build.toplevel.drvPath + config.blixard.vm.runner.drvPath))
+  ];
+
   spectrumOf = directory: (import (directory + "/flake.nix")).inputs.microvm.inputs.spectrum.follows;
   declares =
     options: (lib.evalModules { modules = [ { inherit options; } ]; }).options;
@@ -176,6 +189,26 @@ lib.runTests {
       (lib.attrNames spec.health)
     ]
   );
+
+  testIdentityDiskIsLastAndNoVolume =
+    is
+      (map (inFirmware: [ [ "data.img" ".identity.tar" ] [ "data.img" ] inFirmware true ]) [ [ "key" ] [ ] [ ] ])
+      (map (hypervisor: disksOf (under hypervisor withSecrets)) [ "qemu" "cloud-hypervisor" "firecracker" ]);
+  testScriptedInitrdKeepsFirmwareCredentials = is [ [ "data.img" ] [ "data.img" ] [ "key" "own" ] true ] (
+    disksOf (under "qemu" {
+      imports = [ withSecrets ];
+      boot.initrd.systemd.enable = false;
+      microvm.credentialFiles.own = "/run/own";
+    })
+  );
+  testOtherHypervisorsGetNoIdentityDisk = is false ((under "kvmtool" { }).blixard.vm.spec ? identity);
+  testIdentityRepeatsTheGuestsOwnValues =
+    is
+      {
+        hostName = "web";
+        machineId = "a67472e5570e5c8ab18cae3c77701050";
+      }
+      (under "qemu" { microvm.machineId = "A67472E5-570e-5c8a-b18c-ae3c77701050"; }).blixard.vm.spec.identity;
 
   testOptionsThatNixosLacksAreFound = is [ "a.gone" "units.afterr" ] (
     import (blixard + "/checks/missing-options.nix") { inherit lib; }

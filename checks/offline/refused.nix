@@ -328,6 +328,7 @@ in
     ofGuest
       {
         hypervisor = "cloud-hypervisor";
+        identity.enable = false;
         credentials.key = "web/key";
       }
       "blixard.vm.credentials: cloud-hypervisor cannot pass secrets to its guest; set blixard.vm.hypervisor";
@@ -335,8 +336,20 @@ in
     credentials.key = "/etc/shadow";
   } "blixard.vm.credentials: a secret is a path relative to";
   secret-with-a-long-name = ofGuest {
+    identity.enable = false;
     credentials.a-name-of-more-than-28-letters = "web/key";
   } "blixard.vm.credentials: QEMU accepts names of at most 28 characters";
+  identity-under-another-hypervisor = ofGuest {
+    hypervisor = "kvmtool";
+    identity.enable = true;
+  } "blixard.vm.identity.enable: the identity disk is not supported under kvmtool";
+  identity-in-a-scripted-initrd = of (guest [
+    {
+      blixard.vm.memory = 512;
+      blixard.vm.identity.enable = true;
+      boot.initrd.systemd.enable = false;
+    }
+  ]) "blixard.vm.identity.enable: only the systemd initrd unpacks the identity disk";
   builder-without-keys = of (guest [
     blixard.vmProfiles.builder
   ]) "blixard.profiles.builder.authorizedKeys";

@@ -1,11 +1,14 @@
 # Makes a guest of the nixpkgs stand-in boot real systemd instead of busybox, and run the `blixard-*` services that our
-# guest module and profiles define. The runner is still the one that microvm.nix generates.
+# guest module and profiles define. The initrd is still busybox, and runs the commands of the initrd's services. The
+# runner is the one that microvm.nix generates.
 { config, lib, ... }:
 let
   unitText = import ./unit-text.nix { inherit lib; };
   ours = lib.filterAttrs (name: _: lib.hasPrefix "blixard-" name) config.systemd.services;
   system = import ../fixtures/real-guest/system.nix {
     name = config.networking.hostName;
+    initrdPaths = config.boot.initrd.systemd.storePaths;
+    inherit (config.standin) initrdCommands;
     units = lib.mapAttrs' (name: service: lib.nameValuePair "${name}.service" (unitText service)) ours;
   };
 in

@@ -25,7 +25,7 @@ in
 {
   assertions = [
     (declared "interfaces" "id" (interface: interface.type != "user"))
-    (declared "volumes" "image" (_: true))
+    (declared "volumes" "image" ({ image, ... }: !(cfg.identity.enable && image == ".identity.tar")))
     (declared "shares" "tag" (share: share.proto != "9p" || share.source != builtins.storeDir))
     (check (cfg.kind == "task" -> cfg.health.checks == [ ])
       "blixard.vm.health.checks: a task cannot have health checks; remove the checks, or `blixard.vm.task`."
@@ -76,14 +76,14 @@ in
     (check (lib.all ({ path, ... }: lib.elem path cfg.devices) config.microvm.devices)
       "microvm.devices: only the PCI devices in blixard.vm.devices are passed through; for a USB device, pass through its controller."
     )
-    (check (cfg.credentials == { } || cfg.hypervisor == "qemu")
-      "blixard.vm.credentials: ${cfg.hypervisor} cannot pass secrets to its guest; set blixard.vm.hypervisor = \"qemu\", or have the guest fetch them."
+    (check (cfg.credentials == { } || cfg.identity.enable || cfg.hypervisor == "qemu")
+      "blixard.vm.credentials: ${cfg.hypervisor} cannot pass secrets to its guest; set blixard.vm.hypervisor = \"qemu\", or blixard.vm.identity.enable = true under cloud-hypervisor or firecracker."
     )
     (check (lib.all isBelow (lib.attrValues cfg.credentials)) "blixard.vm.credentials: a secret is a path relative to the tenant's credentials directory on the host, such as \"web/key\"; it must not be absolute, contain `..` or end in `.cred`.")
-    (check (lib.all (name: lib.stringLength name <= 28) names)
+    (check (cfg.identity.enable || lib.all (name: lib.stringLength name <= 28) names)
       "blixard.vm.credentials: QEMU accepts names of at most 28 characters; shorten ${
         toString (lib.filter (name: lib.stringLength name > 28) names)
-      }."
+      }, or set blixard.vm.identity.enable = true."
     )
   ];
 }

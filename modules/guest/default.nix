@@ -17,8 +17,18 @@ let
     && machineOpts != null
     && machineOpts.accel or "" == "tcg";
 
-  # Only QEMU can pass credentials to its guest.
-  withCredentials = cfg.hypervisor == "qemu";
+  # QEMU also passes credentials through fw_cfg, which needs no identity disk and reaches the initrd. Longer names do not
+  # fit there.
+  firmwareCredentials = lib.optionalAttrs (cfg.hypervisor == "qemu") (
+    lib.filterAttrs (name: _: lib.stringLength name <= 28) cfg.credentials
+  );
+
+  # The guest's own host name and machine ID. The host chooses a value that the guest leaves unset.
+  identity =
+    lib.optionalAttrs (config.networking.hostName != "") { inherit (config.networking) hostName; }
+    // lib.optionalAttrs (config.microvm.machineId or null != null) {
+      machineId = lib.toLower (lib.replaceStrings [ "-" ] [ "" ] config.microvm.machineId);
+    };
 
   # The socket of the virtiofsd that serves a share.
   socketOf = tag: "virtiofs-${tag}.sock";
@@ -86,6 +96,7 @@ let
     ) cfg.shares;
   }
   // lib.optionalAttrs cfg.agent.enable { agent = import ./agent-channel.nix { inherit config lib; }; }
+  // lib.optionalAttrs cfg.identity.enable { inherit identity; }
   // only [
     "tenant"
     "kind"
@@ -107,6 +118,7 @@ in
     ./options.nix
     ./agent.nix
     ./assertions.nix
+    ./identity.nix
     ./task.nix
   ];
 
@@ -164,7 +176,7 @@ in
     );
 
     # The initrd's PID 1 reads credentials once, and can load only the modules in the initrd.
-    boot.initrd.kernelModules = lib.mkIf (withCredentials && cfg.credentials != { }) [ "qemu_fw_cfg" ];
+    boot.initrd.kernelModules = lib.mkIf (firmwareCredentials != { }) [ "qemu_fw_cfg" ];
 
     # Each would put the whole source of nixpkgs on the disk of every guest.
     nixpkgs.flake = {
@@ -226,9 +238,7 @@ in
         }
       ) cfg.shares;
       # This path is private to each VM's unit and the same for all VMs, so a runner can refer to it.
-      credentialFiles = lib.mkIf withCredentials (
-        lib.mapAttrs (name: _: "/run/blixard-credentials/${name}") cfg.credentials
-      );
+      credentialFiles = lib.mapAttrs (name: _: "/run/blixard-credentials/${name}") firmwareCredentials;
       devices = map (path: {
         bus = "pci";
         inherit path;

@@ -42,8 +42,9 @@ in
       "schema"
       "notify"
       "canShutdown"
-      # agent.nix declares the options from which this key is derived.
+      # agent.nix and identity.nix declare the options from which these keys are derived.
       "agent"
+      "identity"
     ]
     // {
       resources = schema.options.resources // {

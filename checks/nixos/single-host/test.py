@@ -30,6 +30,12 @@ with subtest("vm exec passes input, output and the exit status"):
     assert machine.succeed("echo hello | blixard vm exec web -- tr a-z A-Z") == "HELLO\n"
     assert machine.execute("blixard vm exec web -- sh -c 'exit 42' </dev/null")[0] == 42
 
+with subtest("the identity disk carries the host name and the machine ID"):
+    identity = query("vm show web")["spec"]["identity"]
+    read = "blixard vm exec -n web -- cat /run/credentials/@system/system."
+    assert machine.succeed(read + "hostname") == "web"
+    assert machine.succeed(read + "machine_id") == identity["machineId"], identity
+
 with subtest("durations and sizes with units are stored as numbers"):
     spec = query("vm show web")["spec"]
     assert (spec["stopTimeoutMs"], spec["resources"]["overheadMib"]) == (90000, 1536), spec

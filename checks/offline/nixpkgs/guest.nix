@@ -21,6 +21,12 @@ let
     for file in $1 $(ldd $1 | grep -o '/[^ ]*'); do install -D $file root$file; done
   '';
 
+  # Runs the initrd's services, and imports their credentials as systemd does.
+  runInitrd = lib.optionalString (config.standin.initrdCommands != "") ''
+    ${config.standin.initrdCommands}
+    mv /run/credentials/@initrd /run/credentials/@system
+  '';
+
   init = pkgs.writeText "init" ''
     #!/bin/busybox sh
     /bin/busybox --install -s /bin
@@ -31,6 +37,7 @@ let
     # Send Ctrl-Alt-Del to init, as systemd does.
     echo 0 > /proc/sys/kernel/ctrl-alt-del
     trap 'echo "blixard-guest ${config.networking.hostName} down"; sleep 1; poweroff -f' INT
+    ${runInitrd}
     ${config.standin.init}
     ${startAgent}
     echo
@@ -49,6 +56,7 @@ let
     cp /bin/busybox root/bin/
     cp ${./boot}/*.ko root/modules/
     ${copyAgent}
+    for path in ${toString config.boot.initrd.systemd.storePaths}; do install -D $path root$path; done
     cp ${init} root/init
     chmod 755 root/init
     (cd root && find . | sort | cpio --quiet -o -H newc -R 0:0) | gzip -1n > $out/initrd
@@ -105,8 +113,18 @@ in
     default = "";
     description = "A busybox shell script that the guest runs at boot. The guest keeps running afterwards.";
   };
+  options.standin.initrdCommands = lib.mkOption {
+    type = lib.types.lines;
+    readOnly = true;
+    default = lib.concatMapStringsSep "\n" (service: service.serviceConfig.ExecStart) (
+      lib.attrValues config.boot.initrd.systemd.services
+    );
+    description = "The commands of the initrd's services.";
+  };
 
   config = {
+    # The default of microvm.nix, which `optimize.enable = false` removes.
+    boot.initrd.systemd.enable = lib.mkIf (options ? microvm) (lib.mkOverride 1100 true);
     # A microvm.nix guest is emulated, and has no disks that need nixpkgs to build.
     ${if options ? microvm then "microvm" else null} = {
       cpu = lib.mkOverride 900 "max";

@@ -52,6 +52,8 @@ in
         availableKernelModules = strings;
         kernelModules = strings;
         systemd.enable = flag false;
+        systemd.services = named (unit // { serviceConfig = freeform; });
+        systemd.storePaths = strings;
         systemd.tpm2.enable = bool;
       };
       kernel.sysctl = freeform;

@@ -346,6 +346,7 @@ lib.fix (
     busybox = linked "busybox" [ "/bin/busybox" ];
     coreutils = linked "coreutils" [
       "/usr/bin/rm"
+      "/usr/bin/ln"
       "/usr/bin/dd"
       "/usr/bin/sync"
       "/usr/bin/touch"

@@ -5,7 +5,8 @@ let
   perform = lib.concatMapStrings (line: line + "\n");
   nginx = config.services.nginx.virtualHosts.default or { };
   # Whether the root of nginx is the guest's only volume.
-  servesVolume = map (volume: volume.mountPoint) config.microvm.volumes or [ ] == [ nginx.root or "" ];
+  servesVolume = mountPoints == [ nginx.root or "" ];
+  mountPoints = lib.remove null (lib.catAttrs "mountPoint" config.microvm.volumes or [ ]);
 in
 {
   standin.init = lib.mkBefore ''

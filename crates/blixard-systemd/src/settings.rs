@@ -4,8 +4,9 @@
 
 use std::collections::BTreeMap;
 
+use blixard_core::host::unit::IDENTITY_DIR;
 use blixard_core::ports::units::{GracefulStop, Readiness, RestartPolicy, TransientUnit};
-use blixard_types::spec::Account;
+use blixard_types::spec::{Account, ENV_IDENTITY};
 use zbus::zvariant::Value;
 
 /// One property of a systemd unit: its name and its value.
@@ -53,6 +54,7 @@ pub(crate) enum BadUnit {
 pub(crate) fn settings(unit: &TransientUnit) -> Result<Vec<Setting>, BadUnit> {
     let mut all = program(unit)?;
     all.extend(directories(unit)?);
+    all.extend(identity_mount(unit));
     all.extend(order(unit));
     all.extend(lifecycle(unit));
     all.extend(restart(unit.restart));
@@ -138,6 +140,13 @@ fn directories(unit: &TransientUnit) -> Result<Vec<Setting>, BadUnit> {
         ("RuntimeDirectoryMode", 0o700_u32.into()),
         ("ReadWritePaths", writable.into()),
     ])
+}
+
+/// Mounts the runtime directory of a VM with an identity disk at the path that is built into its runner.
+fn identity_mount(unit: &TransientUnit) -> Option<Setting> {
+    // The source, the target, whether the source may be missing, and the mount flags.
+    let mount = (unit.runtime_directory.clone(), IDENTITY_DIR.to_owned(), false, 0_u64);
+    unit.environment.contains_key(ENV_IDENTITY).then(|| ("BindPaths", vec![mount].into()))
 }
 
 /// The part of a directory's path after `/run/`.

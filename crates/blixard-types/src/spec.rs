@@ -10,6 +10,7 @@ mod claim;
 mod device;
 pub mod failed_units;
 mod health;
+mod identity;
 mod parse;
 mod partition;
 mod placement;
@@ -26,6 +27,7 @@ pub use agent::{Agent, AgentTransport, ENV_AGENT};
 pub use claim::Claim;
 pub use device::{FileSystem, Interface, InterfaceKind, Volume, VolumeKind, is_pci_address};
 pub use health::{Check, Health};
+pub use identity::{ENV_IDENTITY, IDENTITY_DISK, Identity};
 pub use parse::{SpecError, SpecProblem};
 pub use placement::{Constraint, ConstraintOperator, LABEL_NODE, LABEL_VM, OnPartition, Placement, Strategy};
 pub use share::{Share, ShareProtocol, is_plain_directory};
@@ -109,6 +111,10 @@ pub struct Spec {
     /// The channel to the agent in the guest, if the guest runs one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<Agent>,
+    /// If set, the host writes an identity disk to `/run/blixard-vm/identity.tar` before each start. The disk is a tar
+    /// archive with the VM's host name, machine ID and credentials.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<Identity>,
 }
 
 const fn default_stop_timeout() -> u64 {
@@ -270,6 +276,7 @@ impl Spec {
             credentials: BTreeMap::new(),
             labels: BTreeMap::new(),
             agent: None,
+            identity: None,
         }
     }
 

@@ -12,7 +12,7 @@ mod guest_options {
     use serde_json::{Map, Value, json};
 
     /// Spec keys that are derived from the runner, and so are not options.
-    const DERIVED: [&str; 7] = [
+    const DERIVED: [&str; 9] = [
         "schema",
         "notify",
         "canShutdown",
@@ -20,15 +20,18 @@ mod guest_options {
         "shares[].socket",
         "agent.transport",
         "agent.socket",
+        "identity.hostName",
+        "identity.machineId",
     ];
 
-    /// The spec key that may be null while its options are a group. `agent.enable = false` stands for null.
-    const ENABLED_BY_OPTION: &str = "agent";
+    /// The spec keys that may be null while their options are a group. `enable = false` stands for null.
+    const ENABLED_BY_OPTION: [&str; 2] = ["agent", "identity"];
 
     /// Options that are shorthands for others, or that have no spec key.
-    const OF_THE_MODULE: [&str; 12] = [
+    const OF_THE_MODULE: [&str; 13] = [
         "agent.enable",
         "agent.package",
+        "identity.enable",
         "memory",
         "memory/0",
         "memory/1",
@@ -179,7 +182,8 @@ mod guest_options {
             match options.get(path) {
                 None if DERIVED.contains(&path.as_str()) => {}
                 None => wrong.push(format!("{path} is not an option")),
-                Some(option) if path == ENABLED_BY_OPTION && option["type"] == shape["type"] => {}
+                Some(option)
+                    if ENABLED_BY_OPTION.contains(&path.as_str()) && option["type"] == shape["type"] => {}
                 Some(option) if option != shape => {
                     wrong.push(format!("{path} is {option} as an option and {shape} in a spec"));
                 }

@@ -43,7 +43,8 @@ pub enum Fixture {
     Profiles,
     /// `web`, a guest with real systemd and nginx. [`crate::web_guest`] prepares a host for it.
     RealGuest,
-    /// Tasks that run the worker profile's unit under real systemd. Requires [`crate::checkouts`].
+    /// Guests that run the units of the guest module and the worker profile under real systemd.
+    /// Requires [`crate::checkouts`].
     GuestUnits,
     /// A flake without VMs.
     Empty,

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use blixard_types::lease_watchdog::{ENV_LEASE, LeaseName, StartUnder};
-use blixard_types::spec::{Account, ENV_AGENT, Interface, InterfaceKind, KvmUse, OnPartition, VmKind};
+use blixard_types::spec::{
+    Account, ENV_AGENT, ENV_IDENTITY, Identity, Interface, InterfaceKind, KvmUse, OnPartition, VmKind,
+};
 use blixard_types::unit::{
     DRAIN_UNIT, LEASE_UNIT, RunUnitName, StopUnitName, tenant_keep_slice, tenant_slice,
 };
@@ -32,6 +34,10 @@ pub const ENV_CREDENTIALS_DIR: &str = "BLIXARD_CREDENTIALS_DIR";
 /// Where a VM's start script finds its credentials (secret files). Each VM sees its own at this same path, so the path
 /// can be fixed at build time.
 pub const CREDENTIALS_DIR: &str = "/run/blixard-credentials";
+
+/// Where a VM with an identity disk finds its runtime directory, which contains the disk. Like [`CREDENTIALS_DIR`], the
+/// path is the same for all VMs.
+pub const IDENTITY_DIR: &str = "/run/blixard-vm";
 
 /// Environment variable: the program that asks the guest to shut down. Unset if there is none.
 pub const ENV_SHUTDOWN: &str = "BLIXARD_SHUTDOWN";
@@ -176,11 +182,21 @@ fn environment(
     if let Some(agent) = &run.spec.agent {
         variables.push((ENV_AGENT, agent.to_string()));
     }
+    if let Some(identity) = &run.spec.identity {
+        variables.push((ENV_IDENTITY, identity_values(vm, identity)));
+    }
     if run.spec.can_shutdown {
         variables.push((ENV_SHUTDOWN, format!("{}/{SHUTDOWN_PROGRAM}", run.closure.root)));
         variables.push((ENV_STOP_TIMEOUT, run.spec.stop_timeout_ms.to_string()));
     }
     variables.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// The non-secret credentials on a VM's identity disk. Values must not contain whitespace.
+fn identity_values(vm: &VmId, identity: &Identity) -> String {
+    let values =
+        [("system.hostname", identity.host_name_of(vm)), ("system.machine_id", identity.machine_id_of(vm))];
+    values.map(|(name, value)| format!("{name}={value}")).join(" ")
 }
 
 /// How to shut down a unit's guest gracefully. `None` if nothing runs or the unit does not support it.
@@ -350,6 +366,15 @@ mod tests {
         spec.agent = Some("vsock:notify.vsock".parse().unwrap());
         let unit = run_unit(&"web".parse().unwrap(), Epoch(1), &intent(spec), &HostLayout::default(), None);
         assert_eq!(unit.environment.get(ENV_AGENT).unwrap(), "vsock:notify.vsock");
+    }
+
+    #[test]
+    fn unit_records_identity_values() {
+        let spec = Spec { identity: Some(Identity::default()), ..Spec::minimal(1, 128) };
+        let vm = "shop/web".parse().unwrap();
+        let unit = run_unit(&vm, Epoch(1), &intent(spec), &HostLayout::default(), None);
+        let expected = "system.hostname=web system.machine_id=9a74b79870f34406ab4a4aaaa2145d64";
+        assert_eq!(unit.environment.get(ENV_IDENTITY).unwrap(), expected);
     }
 
     #[test]

@@ -119,7 +119,10 @@ pub(super) async fn admitted(
         memory = None;
     }
     if let Some(one) = found.vms.iter().find(|vm| vm.spec.has_agent_keys()) {
-        let feature = format!("VM {}: the guest agent (`agent.enable`) or `health.restartAfterMs`", one.vm);
+        let feature = format!(
+            "VM {}: the guest agent (`agent.enable`), the identity disk (`identity.enable`) or `health.restartAfterMs`",
+            one.vm
+        );
         server.replica.read(|state| version::require(state, StateMachineVersion::V4, &feature))?;
     }
     if let Some(one) = found.vms.iter().find(|vm| vm.spec.placement.on_partition == OnPartition::Replace) {

@@ -102,6 +102,16 @@ fn stop_unit_has_hypervisor_sandbox() {
 }
 
 #[test]
+fn identity_disk_mounts_runtime_directory() {
+    let environment = [(ENV_IDENTITY.to_owned(), "system.hostname=web".to_owned())].into();
+    let all = text(&settings(&TransientUnit { environment, ..unit() }).unwrap());
+    assert!(
+        all.contains(r#"BindPaths = [("/run/blixard/vms/acme/web-1", "/run/blixard-vm", false"#),
+        "{all}"
+    );
+}
+
+#[test]
 fn notify_unit_accepts_all_processes() {
     let notified = TransientUnit { readiness: Readiness::Notified, ..unit() };
     let all = text(&settings(&notified).unwrap());

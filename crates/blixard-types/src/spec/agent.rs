@@ -72,7 +72,7 @@ impl Spec {
     /// Whether the spec has a key that was added together with the guest agent, and that older nodes reject.
     #[must_use]
     pub fn has_agent_keys(&self) -> bool {
-        self.agent.is_some() || self.health.restart_after_ms.is_some()
+        self.agent.is_some() || self.identity.is_some() || self.health.restart_after_ms.is_some()
     }
 
     pub(super) fn check_agent(&self) -> Result<(), SpecError> {

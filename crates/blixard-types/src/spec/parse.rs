@@ -85,6 +85,7 @@ impl Spec {
         self.check_numbers()?;
         self.check_health()?;
         self.check_agent()?;
+        self.check_identity()?;
         self.check_account()?;
         self.check_interfaces()?;
         self.check_volumes()?;

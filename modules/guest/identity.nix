@@ -1,0 +1,99 @@
+# The identity disk: a tar archive of systemd credentials that the host writes at each start, and the initrd service
+# that unpacks it.
+{
+  config,
+  lib,
+  pkgs,
+  ...
+}:
+let
+  cfg = config.blixard.vm;
+  isSupported = lib.elem cfg.hypervisor [
+    "qemu"
+    "cloud-hypervisor"
+    "firecracker"
+  ];
+  hasSystemdInitrd = config.boot.initrd.systemd.enable;
+
+  # A symlink in the runner's working directory. The name of a volume's image cannot start with a dot.
+  image = ".identity.tar";
+
+  # The disk of a runner that is started without Blixard.
+  emptyDisk = pkgs.runCommand "empty-identity.tar" { } ''
+    mkdir -m 700 @initrd
+    tar --create --file $out --owner=0 --group=0 --numeric-owner --mtime=@0 @initrd
+    truncate --size=64K $out
+  '';
+
+  busybox = "${pkgs.busybox}/bin/busybox";
+  # Device names depend on the machine type and Firecracker has no serial numbers, so the disk is found by its first
+  # entry. Writable disks are skipped, because their content comes from the guest.
+  unpack = pkgs.writeText "blixard-identity" ''
+    for disk in /sys/block/vd*; do
+      device=/dev/''${disk##*/}
+      if [ "$(${busybox} cat $disk/ro)" = 1 ] && [ "$(${busybox} head -c 8 $device)" = @initrd/ ]; then
+        ${busybox} mkdir -p /run/credentials
+        exec ${busybox} tar -x -f $device -C /run/credentials
+      fi
+    done
+    echo "no identity disk among" /sys/block/vd* >&2
+    exit 1
+  '';
+in
+{
+  options.blixard.vm.identity.enable = lib.mkOption {
+    type = lib.types.bool;
+    default = isSupported && hasSystemdInitrd;
+    defaultText = lib.literalMD "true for qemu, cloud-hypervisor and firecracker, if `boot.initrd.systemd.enable` is true";
+    description = "Whether the guest gets an identity disk, which carries its host name, its machine ID and `credentials`. Without the disk, only QEMU can pass credentials.";
+  };
+
+  config = lib.mkIf cfg.identity.enable {
+    assertions = [
+      {
+        assertion = isSupported;
+        message = "blixard.vm.identity.enable: the identity disk is not supported under ${cfg.hypervisor}; use qemu, cloud-hypervisor or firecracker, or disable the disk.";
+      }
+      {
+        assertion = hasSystemdInitrd;
+        message = "blixard.vm.identity.enable: only the systemd initrd unpacks the identity disk; set boot.initrd.systemd.enable = true.";
+      }
+    ];
+
+    # After the initrd, systemd imports the credentials in /run/credentials/@initrd.
+    boot.initrd.systemd = {
+      storePaths = [
+        busybox
+        "${unpack}"
+      ];
+      services.blixard-identity = {
+        description = "Unpack the Blixard identity disk";
+        wantedBy = [ "initrd.target" ];
+        before = [ "initrd.target" ];
+        after = [ "systemd-modules-load.service" ];
+        serviceConfig = {
+          Type = "oneshot";
+          RemainAfterExit = true;
+          ExecStart = "${busybox} sh -e ${unpack}";
+        };
+      };
+    };
+
+    microvm = {
+      # Last, so that the other disks keep their letters.
+      volumes = lib.mkAfter [
+        {
+          inherit image;
+          readOnly = true;
+          autoCreate = false;
+          mountPoint = null;
+          size = 1;
+        }
+      ];
+      preStart = ''
+        if [ -n "''${BLIXARD_IDENTITY-}" ]; then identity=/run/blixard-vm/identity.tar; else identity=${emptyDisk}; fi
+        ${lib.getExe' pkgs.coreutils "ln"} -sfT "$identity" ${image}
+      '';
+    };
+  };
+}
