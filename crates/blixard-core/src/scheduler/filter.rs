@@ -43,6 +43,9 @@ pub(super) fn meets(node: &Node, requirement: &Requirement) -> Result<(), Refusa
     if requirement.kvm == Kvm::Needed && !facts.kvm {
         return Err(RefusalReason::Kvm);
     }
+    if facts.machine_version < requirement.host_version {
+        return Err(RefusalReason::Outdated);
+    }
     let policy = &facts.policy;
     if !policy.hypervisors.is_empty() && !policy.hypervisors.contains(&requirement.hypervisor) {
         return Err(RefusalReason::Hypervisor { hypervisor: requirement.hypervisor.name().to_owned() });

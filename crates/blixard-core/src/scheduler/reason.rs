@@ -159,6 +159,9 @@ pub enum RefusalReason {
     /// The VM's volume is being deleted.
     #[error("the VM's volume {volume} is still being deleted")]
     VolumeGoing { volume: VolumeName },
+    /// The host's daemon cannot read keys of the VM's spec. Only from state machine version 4.
+    #[error("the host's version of Blixard is too old for the VM's settings: upgrade the host")]
+    Outdated,
 }
 
 impl WaitingOn {

@@ -6,6 +6,7 @@ use blixard_types::spec::{Constraint, Hypervisor, KvmUse, LABEL_VM, Strategy, Vo
 use blixard_types::{Spec, TenantName, VmId, VolumeName};
 
 use crate::state_machine::state::{Generation, ShareRequirement, Usage};
+use crate::state_machine::version::StateMachineVersion;
 
 /// What a VM generation requires of a host. Generations with equal requirements share one cached ranking of hosts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,6 +20,8 @@ pub(super) struct Requirement {
     pub(super) shared: BTreeSet<VolumeName>,
     pub(super) shares: BTreeSet<ShareRequirement>,
     pub(super) devices: BTreeSet<String>,
+    /// The state machine version that the host's daemon must support to read the spec.
+    pub(super) host_version: StateMachineVersion,
 }
 
 impl Requirement {
@@ -34,8 +37,13 @@ impl Requirement {
             shared: spec.volumes_of(VolumeKind::Shared).map(|(name, _)| name).collect(),
             shares: ShareRequirement::of(spec),
             devices: spec.devices.iter().cloned().collect(),
+            host_version: host_version(spec),
         }
     }
+}
+
+fn host_version(spec: &Spec) -> StateMachineVersion {
+    if spec.has_agent_keys() { StateMachineVersion::V4 } else { StateMachineVersion::UNNUMBERED }
 }
 
 /// The VMs that an affinity rule selects.

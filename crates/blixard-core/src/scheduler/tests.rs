@@ -61,6 +61,23 @@ fn each_ineligible_host_has_reason() {
 }
 
 #[test]
+fn old_host_gets_only_specs_that_it_can_read() {
+    let mut cluster = Cluster::with_hosts(&[]);
+    cluster.ok(register(1, &[Role::Host]));
+    let mut old = facts(1000);
+    old.machine_version = crate::state_machine::version::StateMachineVersion::V3;
+    cluster.ok(session(1, 1, old));
+    let mut new = spec(1);
+    new.health.restart_after_ms = Some(5000);
+    cluster.deploy("new", "a", new);
+    cluster.deploy("plain", "a", spec(1));
+    insta::assert_snapshot!(shown(&cluster.state, 0), @"
+    default/plain -> 1 at 1
+    default/new: no eligible node: n1: the host's version of Blixard is too old for the VM's settings: upgrade the host
+    ");
+}
+
+#[test]
 fn unfenced_host_reason_includes_hint() {
     let mut cluster = Cluster::with_hosts(&[(1, 100)]);
     cluster.ok(register(2, &[Role::Host]));
