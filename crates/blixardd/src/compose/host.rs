@@ -85,7 +85,12 @@ async fn serve(config: &Config, member: NodeFile, shutdown: &Shutdown) -> Result
     let serving_keyring = Arc::clone(&keyring);
     let name = node_name(config.node.name.clone())?;
     let here = Here { name: name.clone(), address: config.cluster.address().cloned() };
-    parts.spawn(background(servers.clone().follow(here)));
+    let (follower, mut has_tls) = (servers.clone(), tls.subscribe());
+    parts.spawn(background(async move {
+        // A first attempt without TLS would fail, and a new node admits no peer until it has the list of nodes.
+        let _ = has_tls.wait_for(Option::is_some).await;
+        follower.follow(here).await;
+    }));
     parts.spawn(background(servers.clone().renew(keyring, Arc::clone(&clock))));
     let signer = Arc::new(FileSigner::open(data_dir, &KernelEntropy)?);
     if let Some(cache) = BinaryCache::of(config, name.as_str(), nix.clone(), signer) {
