@@ -201,6 +201,26 @@ lib.runTests {
       microvm.credentialFiles.own = "/run/own";
     })
   );
+  testIdentityDiskRenamesNoInterface =
+    let
+      networked = {
+        blixard.vm.interfaces = [
+          {
+            id = "vm-web";
+            mac = "02:00:00:00:00:01";
+          }
+        ];
+      };
+      hasDisk = hypervisor: more: (under hypervisor { imports = [ networked more ]; }).blixard.vm.identity.enable;
+    in
+    is
+      [ true false false true ]
+      [
+        (hasDisk "qemu" { microvm.qemu.machine = lib.mkForce "microvm"; })
+        (hasDisk "qemu" { microvm.qemu.machine = lib.mkForce "q35"; })
+        (hasDisk "cloud-hypervisor" { })
+        (hasDisk "cloud-hypervisor" withSecrets)
+      ];
   testOtherHypervisorsGetNoIdentityDisk = is false ((under "kvmtool" { }).blixard.vm.spec ? identity);
   testIdentityRepeatsTheGuestsOwnValues =
     is

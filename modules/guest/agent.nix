@@ -19,12 +19,7 @@ let
   runsOn = hypervisor: cfg.agent.enable && cfg.hypervisor == hypervisor;
   usesVsock = runsOn "cloud-hypervisor" || runsOn "firecracker";
 
-  # The rule of `requirePci` in microvm.nix's QEMU runner.
-  hasPci =
-    microvm.graphics.enable
-    || !lib.hasPrefix "microvm" microvm.qemu.machine
-    || microvm.shares != [ ]
-    || lib.any ({ bus, ... }: bus == "pci") microvm.devices;
+  hasPci = import ./has-pci.nix { inherit microvm lib; };
 
   # The vsock device of a guest that has no other. It ends in a Unix socket, so its CID need not be unique on the host.
   ownCid = 3;

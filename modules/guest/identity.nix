@@ -15,6 +15,15 @@ let
   ];
   hasSystemdInitrd = config.boot.initrd.systemd.enable;
 
+  # The disk moves later PCI devices by one slot, which would rename an existing interface such as enp0s4.
+  isQemu = cfg.hypervisor == "qemu";
+  hasPci = import ./has-pci.nix {
+    inherit (config) microvm;
+    inherit lib;
+  };
+  renamesInterface = config.microvm.interfaces != [ ] && (hasPci || !isQemu);
+  isNeeded = !isQemu && cfg.credentials != { };
+
   # A symlink in the runner's working directory. The name of a volume's image cannot start with a dot.
   image = ".identity.tar";
 
@@ -43,8 +52,8 @@ in
 {
   options.blixard.vm.identity.enable = lib.mkOption {
     type = lib.types.bool;
-    default = isSupported && hasSystemdInitrd;
-    defaultText = lib.literalMD "true for qemu, cloud-hypervisor and firecracker, if `boot.initrd.systemd.enable` is true";
+    default = isSupported && hasSystemdInitrd && (isNeeded || !renamesInterface);
+    defaultText = lib.literalMD "true for qemu, cloud-hypervisor and firecracker, if `boot.initrd.systemd.enable` is true, unless the disk would move a network interface to another PCI slot and no credential needs it";
     description = "Whether the guest gets an identity disk, which carries its host name, its machine ID and `credentials`. Without the disk, only QEMU can pass credentials.";
   };
 

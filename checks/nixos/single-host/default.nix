@@ -14,6 +14,7 @@ let
     blixard.vm.stopTimeoutMs = "1m30s";
     blixard.vm.resources.overheadMib = "1.5GiB";
     blixard.vm.labels.app = "web";
+    blixard.vm.identity.enable = true;
   };
   # A second VM for the commands that take several. No node matches its constraint, so it never boots.
   spare = {
@@ -42,6 +43,7 @@ in
           blixard.vm.stopTimeoutMs = "1m30s";
           blixard.vm.resources.overheadMib = "1.5GiB";
           blixard.vm.labels.app = "web";
+          blixard.vm.identity.enable = true;
         };
         spare = {
           imports = [ blixard.vmProfiles.minimal ];
