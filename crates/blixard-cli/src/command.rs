@@ -64,6 +64,14 @@ struct Session<'a, 'out> {
 
 /// Runs a command and returns its exit code, which is not zero only if it comes from a program in a guest.
 pub(crate) async fn run(cli: Cli, environment: &mut Environment<'_>) -> Result<u8, Failure> {
+    if let Command::Vm(VmCommand::Console { vm, read_only: false }) = &cli.command
+        && environment.input_is_terminal
+        && environment.out_terminal.is_some()
+        && Format::from(cli.output()) != Format::Json
+        && Box::pin(guest::console::run(&cli.socket, &vm.vm, environment)).await?
+    {
+        return Ok(SUCCESS);
+    }
     match &cli.command {
         Command::Vm(VmCommand::Guest(command)) => guest::run(&cli, command, environment).await,
         _ => run_formatted(cli, environment).await.map(|()| SUCCESS),
@@ -196,7 +204,7 @@ async fn vm_command(session: &mut Session<'_, '_>, command: VmCommand) -> Result
         VmCommand::Delete(args) => delete::run(session, &args).await,
         VmCommand::Logs(args) if args.unit.is_some() => journal::run(session, &args).await,
         VmCommand::Logs(args) => logs::run(session, &args).await,
-        VmCommand::Console { vm } => logs::console(session, vm).await,
+        VmCommand::Console { vm, .. } => logs::console(session, vm).await,
         // These commands never get here, because `run` handles them itself.
         VmCommand::Guest(_) => Ok(()),
     };

@@ -1,7 +1,8 @@
-//! The connections to the agents in this host's guests. See docs/design/guest-agent.md.
+//! The connections to the agents and consoles of this host's guests. See docs/design/guest-agent.md.
 //!
 //! Guests are untrusted. Each has its own task, and the host agent never waits for one.
 
+mod console;
 mod journal;
 mod link;
 mod service;
@@ -12,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use blixard_core::host::unit::ENV_STATE_DIR;
+use blixard_core::host::unit::{ENV_RUNTIME_DIR, ENV_STATE_DIR};
 use blixard_core::ports::units::ObservedUnit;
 use blixard_guest::handshake::{Client, STREAMS_MAX};
 use blixard_guest::stream;
@@ -46,10 +47,13 @@ pub enum LinkError {
     Failed,
 }
 
-/// The running guests that have an agent. The default value stores no journals.
+/// The running guests. The default value stores no journals.
 #[derive(Clone, Default)]
 pub struct Guests {
+    /// The guests that have an agent.
     running: Arc<Mutex<BTreeMap<VmId, Guest>>>,
+    /// The directory of each running VM's console socket.
+    runtime_directories: Arc<Mutex<BTreeMap<VmId, PathBuf>>>,
     journals: Arc<Journals>,
 }
 
@@ -71,11 +75,16 @@ struct Handle {
 impl Guests {
     /// `state_dir` is the setting `host.state_dir`, below which the guests' journals are stored.
     pub fn new(state_dir: &Path) -> Self {
-        Self { running: Arc::default(), journals: Arc::new(Journals::new(state_dir.join("journals"))) }
+        Self { journals: Arc::new(Journals::new(state_dir.join("journals"))), ..Self::default() }
     }
 
     /// Connects to the agent of every running unit that has one, and disconnects from all others.
     pub fn sync(&self, units: &BTreeMap<VmId, ObservedUnit>) {
+        *self.runtime_directories.lock().unwrap_or_else(PoisonError::into_inner) = units
+            .iter()
+            .filter(|(_, unit)| unit.main_pid.is_some())
+            .filter_map(|(vm, unit)| Some((vm.clone(), unit.environment.get(ENV_RUNTIME_DIR)?.into())))
+            .collect();
         let mut running = self.running();
         running.retain(|vm, guest| units.get(vm).is_some_and(|unit| unit.main_pid == guest.main_pid));
         for (vm, unit) in units.iter().filter(|(_, unit)| unit.main_pid.is_some()) {
@@ -115,6 +124,10 @@ impl Guests {
             directory: PathBuf::from(unit.environment.get(ENV_STATE_DIR)?),
             journals: Arc::clone(&self.journals),
         })
+    }
+
+    fn runtime_directory(&self, vm: &VmId) -> Option<PathBuf> {
+        self.runtime_directories.lock().unwrap_or_else(PoisonError::into_inner).get(vm).cloned()
     }
 
     fn handle(&self, vm: &VmId) -> Option<Handle> {

@@ -2,19 +2,21 @@
 //!
 //! A start may execute long after it was decided, for example if the daemon or PID 1 was stopped in between. By then
 //! the lease may have expired and the VM may belong elsewhere, or the next daemon may have ended the epoch and reported
-//! that. So the process that becomes the hypervisor checks both itself:
+//! that. So the process that starts the hypervisor checks both itself:
 //!
 //! - If it checks after the fence, it sees that its lease has expired. If it checks before, the fence kills it.
 //! - If it checks after the tombstone is written, it sees the tombstone. If it checks before, the daemon sees its unit
 //!   and stops it before reporting.
 
-use std::convert::Infallible;
 use std::ffi::{CString, NulError};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
 use blixard_types::lease_watchdog::{EPOCHS_LEASED, LeaseName, StartUnder, WatchdogStatus, epoch_over};
 
+use crate::console::{ENV_RUNTIME_DIR, Relay};
+use crate::identity::{self, IdentityError};
 use crate::watchdog::now_ms;
 
 /// Why `blixard-lease run` did not execute a VM's program.
@@ -45,6 +47,8 @@ pub(crate) enum GuardError {
     /// An argument contains a NUL byte.
     #[error(transparent)]
     Argument(#[from] NulError),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
     #[error("cannot execute {program}: {cause}")]
     Execute { program: String, cause: nix::errno::Errno },
 }
@@ -102,19 +106,29 @@ fn alone(leased: &Path) -> Result<(), GuardError> {
     }
 }
 
-/// Executes the VM's program if the VM may still start.
+/// Runs the VM's program if the VM may still start, and ends as the program did.
 pub(crate) fn run(
     status: &Path,
     start: &Start<'_>,
     program: &str,
     rest: &[&str],
-) -> Result<Infallible, GuardError> {
+) -> Result<ExitCode, GuardError> {
     let path = CString::new(program)?;
     let rest = rest.iter().map(|argument| CString::new(*argument));
     let arguments = std::iter::once(Ok(path.clone())).chain(rest).collect::<Result<Vec<_>, _>>()?;
     may_start(status, start)?;
-    nix::unistd::execv(&path, &arguments)
-        .map_err(|cause| GuardError::Execute { program: program.to_owned(), cause })
+    identity::write_disk()?;
+    let failed = |cause| GuardError::Execute { program: program.to_owned(), cause };
+    match std::env::var_os(ENV_RUNTIME_DIR).map(|directory| Relay::new(Path::new(&directory))) {
+        Some(Ok(relay)) => {
+            let runner = relay.spawn(&path, &arguments).map_err(failed)?;
+            return Ok(relay.run(runner));
+        }
+        Some(Err(error)) => crate::log(&format_args!("starting without an interactive console: {error}")),
+        None => {}
+    }
+    let Err(cause) = nix::unistd::execv(&path, &arguments);
+    Err(failed(cause))
 }
 
 #[cfg(test)]

@@ -8,16 +8,18 @@
 //! blixard-lease hold          wait for the first deadline, then enforce the lease (blixard-lease.service)
 //! blixard-lease fence         kill all fenced VMs now (blixard-fence.service)
 //! blixard-lease run U M E P A…
-//!                             execute the VM's program P unless tombstone M covers epoch E. U must hold too:
-//!                             `lease=NAME`, `kept` (needs no lease) or `alone` (no lease was held yet)
+//!                             run the VM's program P and relay its console, unless tombstone M covers epoch E. U must
+//!                             hold too: `lease=NAME`, `kept` (needs no lease) or `alone` (no lease was held yet)
 //! blixard-lease serve V S…    serve shares to a guest with the virtiofsd V (blixard-vm-*-fs.service)
 //! blixard-lease confine P A…  execute P so that it cannot create setuid or setgid files (used by `serve`)
 //! blixard-lease check         check that the lease named in the environment is held
 //! blixard-lease tell DEADLINE send a deadline to the watchdog, as the daemon does
 //! ```
 
+mod console;
 mod fence;
 mod guard;
+mod identity;
 mod notify;
 #[cfg(target_arch = "x86_64")]
 mod setgid;
@@ -67,8 +69,8 @@ fn main() -> ExitCode {
                 (_, Err(error)) => return fail(&error, ExitCode::from(USAGE)),
             };
             let start = guard::Start { under, mark: Path::new(mark), epoch };
-            let Err(error) = guard::run(Path::new(WATCHDOG_STATUS), &start, program, rest);
-            fail(&error, ExitCode::from(NOT_HELD))
+            guard::run(Path::new(WATCHDOG_STATUS), &start, program, rest)
+                .unwrap_or_else(|error| fail(&error, ExitCode::from(NOT_HELD)))
         }
         ["serve", program, shares @ ..] => {
             let Err(error) = virtiofs::serve(program, shares);
@@ -105,8 +107,12 @@ fn tell(order: Until) -> ExitCode {
     }
 }
 
-#[expect(clippy::print_stderr, reason = "standard error is the journal of the unit")]
 fn fail(what: &dyn std::fmt::Display, code: ExitCode) -> ExitCode {
-    eprintln!("blixard-lease: {what}");
+    log(what);
     code
+}
+
+#[expect(clippy::print_stderr, reason = "standard error is the journal of the unit")]
+fn log(what: &dyn std::fmt::Display) {
+    eprintln!("blixard-lease: {what}");
 }

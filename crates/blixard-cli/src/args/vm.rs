@@ -75,11 +75,17 @@ pub(crate) enum VmCommand {
         after_help = "Examples:\n  blixard vm logs -n 50 -f hello\n  blixard vm logs web --unit nginx --since 1h"
     )]
     Logs(LogsArgs),
-    /// Follow a guest's console (read-only) until interrupted.
+    /// Attach to a guest's serial console. Press Ctrl-] to detach.
+    ///
+    /// The guest needs no agent. Without a terminal, with `-o json`, or if the VM is not running, the command follows
+    /// the console read-only until interrupted.
     #[command(after_help = "Example:\n  blixard vm console hello")]
     Console {
         #[command(flatten)]
         vm: VmArg,
+        /// Follow the console without sending input.
+        #[arg(long)]
+        read_only: bool,
     },
     #[command(flatten)]
     Guest(GuestCommand),
@@ -134,7 +140,7 @@ impl VmCommand {
             Self::Show { vm, .. }
             | Self::Explain { vm, .. }
             | Self::History { vm }
-            | Self::Console { vm } => Some(&vm.vm),
+            | Self::Console { vm, .. } => Some(&vm.vm),
             Self::Start(args) | Self::Stop { change: args, .. } | Self::Restart(args) => args.single(),
             Self::Delete(args) => args.change.single(),
             Self::Logs(args) => Some(&args.vm.vm),

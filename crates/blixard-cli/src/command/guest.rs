@@ -1,10 +1,11 @@
-//! The commands that use the guest agent. Each operation is one `Session` call.
+//! The commands that use the guest agent, and the interactive console. Each operation is one `Session` call.
 //!
 //! ```text
 //! open → data … eof        (to the guest)
 //!        data … exit       (from the guest)
 //! ```
 
+pub(super) mod console;
 mod copy;
 mod exec;
 mod forward;

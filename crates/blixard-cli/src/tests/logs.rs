@@ -8,6 +8,7 @@ use tonic::Status;
 
 use super::daemon::{Daemon, Script};
 
+use crate::output::style::Terminal;
 use crate::run::run;
 
 fn lines() -> Vec<Result<LogLine, Status>> {
@@ -46,6 +47,21 @@ async fn console_follows_last_screen_read_only() {
     assert!(ran.out.ends_with("hello login: \n"), "{ran}");
     assert_eq!(ran.err, "console of default/hello (read-only); press Ctrl-C to exit\n");
     assert_eq!(daemon.calls(), "logs default/hello tail Some(24) follow true");
+}
+
+#[tokio::test]
+async fn console_is_read_only_behind_an_old_daemon() {
+    let daemon = Daemon::start(Script { log: lines(), ..Script::default() });
+    let ran = super::blixard_with(&daemon.socket(), "vm console hello", |environment| {
+        environment.input_is_terminal = true;
+        environment.out_terminal = Some(Terminal { columns: || 80, colour: false, can_redraw: false });
+    })
+    .await;
+    assert!(ran.out.ends_with("hello login: \n"), "{ran}");
+    insta::assert_snapshot!(ran.err, @"
+    note: cannot attach: a node's version of Blixard has no interactive console; see `blixard version`
+    console of default/hello (read-only); press Ctrl-C to exit
+    ");
 }
 
 #[tokio::test]

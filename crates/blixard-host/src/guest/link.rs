@@ -79,18 +79,8 @@ impl Link {
         }
     }
 
-    /// The hypervisor owns the socket's directory. A symbolic link there could point at another VM's agent, so the
-    /// socket is opened without following links, and then connected through its descriptor.
     async fn open_socket(&self) -> io::Result<UnixStream> {
-        let path = self.directory.join(&self.agent.socket);
-        let open = move || -> io::Result<_> {
-            let socket =
-                rustix::fs::open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
-            let is_socket = FileType::from_raw_mode(rustix::fs::fstat(&socket)?.st_mode) == FileType::Socket;
-            if is_socket { Ok(socket) } else { Err(io::Error::other("the agent's path is not a socket")) }
-        };
-        let socket = tokio::task::spawn_blocking(open).await??;
-        let mut stream = UnixStream::connect(format!("/proc/self/fd/{}", socket.as_raw_fd())).await?;
+        let mut stream = connect_nofollow(self.directory.join(&self.agent.socket)).await?;
         if self.agent.transport == AgentTransport::Vsock {
             // The hypervisor replies with one line, `OK PORT`, or closes the socket if nothing listens in the guest.
             stream.write_all(format!("CONNECT {VSOCK_PORT}\n").as_bytes()).await?;
@@ -111,4 +101,21 @@ impl Link {
         }
         Ok(())
     }
+}
+
+/// Connects to a socket in a directory that the hypervisor owns. A symbolic link there could point at another VM's
+/// socket, so the socket is opened without following links, and then connected through its descriptor.
+pub(super) async fn connect_nofollow(path: PathBuf) -> io::Result<UnixStream> {
+    let open = move || -> io::Result<_> {
+        let socket =
+            rustix::fs::open(&path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
+        let is_socket = FileType::from_raw_mode(rustix::fs::fstat(&socket)?.st_mode) == FileType::Socket;
+        if is_socket {
+            Ok(socket)
+        } else {
+            Err(io::Error::other(format!("{} is not a socket", path.display())))
+        }
+    };
+    let socket = tokio::task::spawn_blocking(open).await??;
+    UnixStream::connect(format!("/proc/self/fd/{}", socket.as_raw_fd())).await
 }

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::journal::Record;
-use super::{Guests, SESSIONS_MAX, guest_text};
+use super::{Guests, SESSIONS_MAX, console, guest_text};
 
 /// How long a session waits for an agent that is starting or reconnecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -49,16 +49,13 @@ impl HostGuestService for GuestApi {
             return Err(Status::invalid_argument("the first message must be `open`"));
         };
         let vm = vm_id(&open.vm)?;
+        if let Some(Operation::Console(_)) = open.operation {
+            return Ok(Response::new(until_exit(console::attach(&self.0, vm, input).await?)));
+        }
         let (sender, receiver, permit) = self.open(&vm, request_for(open.operation)?).await?;
         // Polling the output also forwards the input. The output alone decides when the session ends.
         let forward = forward_input(input, sender, permit).into_stream().filter_map(|()| async { None });
-        let answers = futures_util::stream::select(output(vm, receiver), forward);
-        Ok(Response::new(Box::pin(futures_util::stream::unfold(Some(Box::pin(answers)), |answers| async {
-            let mut answers = answers?;
-            let answer = answers.next().await?;
-            let is_last = matches!(answer, Err(_) | Ok(GuestOutput { output: Some(Output::Exit(_)) }));
-            Some((answer, (!is_last).then_some(answers)))
-        }))))
+        Ok(Response::new(until_exit(futures_util::stream::select(output(vm, receiver), forward))))
     }
 
     async fn journal(
@@ -113,6 +110,19 @@ impl GuestApi {
     }
 }
 
+/// Ends and drops a session's output after its first error or `exit`.
+fn until_exit(
+    answers: impl Stream<Item = Result<GuestOutput, Status>> + Send + 'static,
+) -> Answers<GuestOutput> {
+    let answers: Answers<GuestOutput> = Box::pin(answers);
+    Box::pin(futures_util::stream::unfold(Some(answers), |answers| async {
+        let mut answers = answers?;
+        let answer = answers.next().await?;
+        let is_last = matches!(answer, Err(_) | Ok(GuestOutput { output: Some(Output::Exit(_)) }));
+        Some((answer, (!is_last).then_some(answers)))
+    }))
+}
+
 fn lost(vm: &VmId, error: &std::io::Error) -> Status {
     Status::aborted(format!(
         "lost the connection to the guest agent of {vm}: {}",
@@ -132,6 +142,7 @@ fn request_for(operation: Option<Operation>) -> Result<wire::Request, Status> {
         },
         Operation::Download(path) => wire::Request::Download { path },
         Operation::Upload(upload) => wire::Request::Upload { path: upload.path, name: upload.name },
+        Operation::Console(_) => return Err(Status::internal("the console does not use the agent")),
     })
 }
 

@@ -38,7 +38,8 @@ impl GuestService for GuestApi {
         };
         let vm = vm_id(&open.vm)?;
         self.server.linearize().await?;
-        let host = self.server.replica.read(|state| running_host(state, &vm))?;
+        let needs_agent = !matches!(open.operation, Some(Operation::Console(_)));
+        let host = self.server.replica.read(|state| running_host(state, &vm, needs_agent))?;
         // Arguments are not logged, because they may be secret.
         tracing::info!(%vm, ?by, operation = name_of(open.operation.as_ref()), "opening a session in a guest");
         let first = GuestInput { input: Some(Input::Open(open)) };
@@ -92,16 +93,18 @@ fn name_of(operation: Option<&Operation>) -> &'static str {
         Some(Operation::Dial(_)) => "dial",
         Some(Operation::Download(_)) => "download",
         Some(Operation::Upload(_)) => "upload",
+        Some(Operation::Console(_)) => "console",
         None => "unknown",
     }
 }
 
-fn running_host(state: &ClusterState, id: &VmId) -> Result<NodeId, Status> {
+fn running_host(state: &ClusterState, id: &VmId, needs_agent: bool) -> Result<NodeId, Status> {
     let vm = state.vms.get(id).ok_or_else(|| status::rejection(&Rejection::UnknownVm { vm: id.clone() }))?;
     let generation = vm.generations.get(&vm.run.generation().unwrap_or(vm.target));
-    if generation
-        .and_then(|generation| state.specs.get(&generation.spec))
-        .is_none_or(|spec| spec.agent.is_none())
+    if needs_agent
+        && generation
+            .and_then(|generation| state.specs.get(&generation.spec))
+            .is_none_or(|spec| spec.agent.is_none())
     {
         return Err(no_agent(id));
     }

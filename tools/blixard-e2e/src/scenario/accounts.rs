@@ -54,7 +54,11 @@ fn as_user<'a>(user: &'a str, command: [&'a str; 3]) -> Vec<&'a str> {
 /// Returns the hypervisor's UID.
 fn user_of(guest: Guest<'_>) -> anyhow::Result<String> {
     let pid = guest.property("MainPID")?;
-    Ok(guest.host.run_ok(&["ps", "-o", "uid=", "-p", &pid])?.trim().to_owned())
+    // The main process is the console relay, and the hypervisor is its child.
+    let uid = |selection| guest.host.run_ok(&["ps", "-o", "uid=", selection, &pid]);
+    let (relay, hypervisor) = (uid("-p")?, uid("--ppid")?);
+    ensure!(relay == hypervisor, "the relay has the UID {relay}, and the hypervisor {hypervisor}");
+    Ok(hypervisor.trim().to_owned())
 }
 
 /// Checks that a VM does not start while its account is unresolvable, reports why, and starts once it resolves.

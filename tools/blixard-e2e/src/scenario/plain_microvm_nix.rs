@@ -111,8 +111,10 @@ fn runner_environment_is_correct(web: Guest<'_>) -> anyhow::Result<()> {
         "the unit has the wrong account"
     );
     let pid = web.main_pid()?.context("the VM has no process")?.to_string();
-    let user = host.run_ok(&["ps", "-o", "user=", "-p", &pid])?;
-    ensure!(user.trim() == "microvm", "the hypervisor runs as {user}");
+    for (process, selection) in [("console relay", "-p"), ("hypervisor", "--ppid")] {
+        let user = host.run_ok(&["ps", "-o", "user=", selection, &pid])?;
+        ensure!(user.trim() == "microvm", "the {process} runs as {user}");
+    }
     let link = host.run_ok(&["ip", "-details", "link", "show", "dev", "vm-web"])?;
     for words in ["master br0", "multi_queue", "user microvm", "alias blixard:default/web"] {
         ensure!(link.contains(words), "the tap lacks `{words}`: {link}");

@@ -52,7 +52,7 @@ async fn receive(outputs: &mut Outputs, unpacking: &Unpacking) -> Result<(), Sta
                 }
             }
             Output::Exit(code) => return check_exit(code),
-            Output::Stderr(_) | Output::Eof(_) => {}
+            Output::Stderr(_) | Output::Eof(_) | Output::Attached(_) => {}
         }
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 use blixard_proto::v1::guest_input::Input;
 use blixard_proto::v1::guest_open::Operation;
 use blixard_proto::v1::{GuestExec, TerminalSize};
-use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+use rustix::termios::{OptionalActions, OutputModes, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tonic::transport::Channel;
 
@@ -72,15 +72,25 @@ fn terminal_size() -> TerminalSize {
 }
 
 /// Keeps the terminal on standard input in raw mode until it is dropped.
-struct RawMode {
+pub(super) struct RawMode {
     original: Termios,
 }
 
 impl RawMode {
     fn enter() -> io::Result<Self> {
+        Self::enter_with(OutputModes::empty())
+    }
+
+    /// For output that mixes in lines without a carriage return, such as a hypervisor's own messages.
+    pub(super) fn enter_with_newline_translation() -> io::Result<Self> {
+        Self::enter_with(OutputModes::OPOST | OutputModes::ONLCR)
+    }
+
+    fn enter_with(output_modes: OutputModes) -> io::Result<Self> {
         let original = tcgetattr(io::stdin())?;
         let mut raw = original.clone();
         raw.make_raw();
+        raw.output_modes |= output_modes;
         tcsetattr(io::stdin(), OptionalActions::Drain, &raw)?;
         Ok(Self { original })
     }

@@ -122,7 +122,7 @@ async fn receive(outputs: &mut Outputs, mut writer: WriteHalf<'_>) -> Result<(),
         let written = match outputs.next().await? {
             Output::Data(bytes) => writer.write_all(&bytes).await,
             Output::Eof(_) => writer.shutdown().await,
-            Output::Stderr(_) => Ok(()),
+            Output::Stderr(_) | Output::Attached(_) => Ok(()),
             Output::Exit(_) => return Ok(()),
         };
         if written.is_err() {

@@ -18,11 +18,10 @@ const READ_RETRY: Duration = Duration::from_millis(10);
 /// Sends `input` and then its end. Completes only if reading fails.
 pub(super) async fn send(input: Box<dyn Read + Send>, inputs: &Inputs) -> Failure {
     let failure = |error| io_failure("cannot read standard input".to_owned(), error);
-    let (sender, mut chunks) = mpsc::channel(1);
-    // The thread is detached: a blocked read cannot be cancelled, and the runtime would wait for a blocking task.
-    if let Err(error) = std::thread::Builder::new().spawn(move || read_chunks(input, &sender)) {
-        return failure(error);
-    }
+    let mut chunks = match read_in_background(input) {
+        Ok(chunks) => chunks,
+        Err(error) => return failure(error),
+    };
     while let Some(chunk) = chunks.recv().await {
         match chunk {
             Ok(chunk) => inputs.data(chunk).await,
@@ -31,6 +30,15 @@ pub(super) async fn send(input: Box<dyn Read + Send>, inputs: &Inputs) -> Failur
     }
     inputs.eof().await;
     std::future::pending().await
+}
+
+pub(super) fn read_in_background(
+    input: Box<dyn Read + Send>,
+) -> io::Result<mpsc::Receiver<io::Result<Bytes>>> {
+    let (sender, chunks) = mpsc::channel(1);
+    // The thread is detached: a blocked read cannot be cancelled, and the runtime would wait for a blocking task.
+    std::thread::Builder::new().spawn(move || read_chunks(input, &sender))?;
+    Ok(chunks)
 }
 
 fn read_chunks(mut input: impl Read, chunks: &mpsc::Sender<io::Result<Bytes>>) {
@@ -67,6 +75,7 @@ pub(super) async fn receive(
             // A port has closed. Only the exit of this process passes that on to the reader of standard output.
             Output::Eof(_) => return Ok(SUCCESS),
             Output::Exit(code) => return Ok(u8::try_from(code).unwrap_or(u8::MAX)),
+            Output::Attached(_) => {}
         }
     }
 }
