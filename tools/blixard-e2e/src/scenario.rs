@@ -16,7 +16,9 @@ mod gc;
 mod gc_all_nodes;
 mod guest;
 mod guest_access;
+mod guest_console;
 mod guest_health;
+mod guest_identity;
 mod hostile_evaluation;
 mod installation;
 mod local_flake_upload;
@@ -83,7 +85,9 @@ const UNGROUPED: &[Scenario] = &[
     real_guest::SCENARIO,
     real_guest::UNITS,
     guest_access::SCENARIO,
+    guest_console::SCENARIO,
     guest_health::SCENARIO,
+    guest_identity::SCENARIO,
     no_capacity::SCENARIO,
     orphan_cleanup::SCENARIO,
     hostile_evaluation::SCENARIO,
