@@ -75,7 +75,8 @@ fn run_parallel(workspace: &Workspace, scenarios: Vec<&Scenario>, lanes: usize) 
 }
 
 fn run_in_child(workspace: &Workspace, scenario: &Scenario) -> anyhow::Result<Verdict> {
-    let program = std::env::current_exe().context("cannot find the current executable")?;
+    // The path from `current_exe` is gone if a build has replaced this program meanwhile.
+    let program = "/proc/self/exe";
     let dir = workspace.target().join("e2e");
     fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let path = dir.join(format!("{}.log", scenario.name));
