@@ -34,7 +34,9 @@ in
   config = {
     blixard.vm.task = true;
     # microvm.nix does not wait for the network, but the script may need it.
-    systemd.network.wait-online.enable = lib.mkOverride 900 (config.blixard.vm.interfaces != [ ]);
+    systemd.network.wait-online.enable = lib.mkOverride 900 (
+      config.blixard.vm.interfaces != [ ] || config.blixard.vm.network.mode == "lan"
+    );
     systemd.services.blixard-worker = {
       description = "Blixard task";
       wantedBy = [ "multi-user.target" ];

@@ -76,6 +76,33 @@ let
     (lib.isString (config.system.build.toplevel.drvPath + config.blixard.vm.runner.drvPath))
   ];
 
+  # The spec's network mode, the hypervisor's interfaces, and whether the guest has the network unit.
+  networkOf = config: [
+    (config.blixard.vm.spec.network.mode or null)
+    (lib.catAttrs "id" config.microvm.interfaces)
+    (config.systemd.services ? blixard-network)
+  ];
+  networkScript =
+    module: (under "qemu" module).systemd.services.blixard-network.serviceConfig.ExecStart.text;
+  userInterface = {
+    type = "user";
+    id = "own";
+    mac = "02:00:00:00:00:01";
+  };
+  clustered = {
+    openFirewall = true;
+    settings.cluster.listen = "10.0.0.1:7440";
+  };
+  natBridge.bridge = {
+    enable = true;
+    addresses = [ "10.79.0.1/24" ];
+  };
+  stackOf = config: [
+    config.networking.useNetworkd
+    config.services.resolved.enable
+    config.systemd.network.wait-online.enable
+  ];
+
   spectrumOf = directory: (import (directory + "/flake.nix")).inputs.microvm.inputs.spectrum.follows;
   declares =
     options: (lib.evalModules { modules = [ { inherit options; } ]; }).options;
@@ -229,6 +256,74 @@ lib.runTests {
         machineId = "a67472e5570e5c8ab18cae3c77701050";
       }
       (under "qemu" { microvm.machineId = "A67472E5-570e-5c8a-b18c-ae3c77701050"; }).blixard.vm.spec.identity;
+
+  testGuestJoinsTheClusterNetworkByDefault = is (lib.replicate 3 [ "cluster" [ "guest0" ] true ]) (
+    map (hypervisor: networkOf (under hypervisor { })) [ "qemu" "cloud-hypervisor" "firecracker" ]
+  );
+  testGuestWithoutInterfacesOrDiskGetsNoNetwork = is (lib.replicate 5 [ null [ ] false ]) (
+    map networkOf [
+      (under "qemu" { blixard.vm.interfaces = [ ]; })
+      (under "qemu" { microvm.interfaces = [ ]; })
+      (under "qemu" { microvm.interfaces = lib.mkForce [ ]; })
+      (under "qemu" { blixard.vm.identity.enable = false; })
+      (under "kvmtool" { })
+    ]
+  );
+  testOwnInterfacesAreKept = is [ null [ "own" ] false ] (
+    networkOf (under "qemu" { microvm.interfaces = [ userInterface ]; })
+  );
+  testOnlyModeNoneHasNoTap = is [ [ "lan" [ "guest0" ] true ] [ "none" [ ] false ] ] (
+    map (mode: networkOf (under "qemu" { blixard.vm.network = { inherit mode; }; })) [ "lan" "none" ]
+  );
+  testPortsAndChecksOpenTheGuestFirewall = is [ [ 80 81 ] [ 53 ] ] (
+    let
+      config = under "qemu" {
+        blixard.vm.ports = {
+          http.port = 80;
+          dns.port = 53;
+          dns.protocol = "udp";
+        };
+        blixard.vm.health.checks = [
+          {
+            kind = "tcp";
+            port = 81;
+          }
+        ];
+      };
+    in
+    with config.networking.firewall;
+    [
+      allowedTCPPorts
+      allowedUDPPorts
+    ]
+  );
+  testGuestConfiguresItsResolver = is [ true true ] [
+    (lib.hasInfix "resolved.conf.d" (networkScript { services.resolved.enable = true; }))
+    (lib.hasInfix "resolvconf -a guest0" (networkScript { networking.resolvconf.enable = true; }))
+  ];
+
+  testTunnelPortFollowsOpenFirewall = is [ [ ] [ 7441 ] [ 51820 ] ] (
+    map (config: config.networking.firewall.allowedUDPPorts) [
+      (nodeWith { } { })
+      (nodeWith clustered { })
+      (nodeWith clustered { services.blixard.settings.network.port = 51820; })
+    ]
+  );
+  testNftablesBackendGetsItsOwnRules = is [ { } true true ] (
+    with (nodeWith { } { networking.nftables.enable = true; }).networking.firewall;
+    [
+      interfaces
+      (lib.hasInfix "dport 7453 accept" extraInputRules)
+      (lib.hasInfix ''oifname "blixard-wg" accept'' extraForwardRules)
+    ]
+  );
+  testBridgeWithoutUplinksKeepsTheNetworkStack = is [ false false false ] (stackOf (nodeWith natBridge { }));
+  testBridgeKeepsTheResolverOfNetworkdUsers = is [ [ true true true ] [ false true true ] ] (
+    map (module: stackOf (nodeWith natBridge module)) [
+      { networking.useNetworkd = true; }
+      { systemd.network.networks."10-lan".matchConfig.Name = "eno1"; }
+    ]
+  );
 
   testOptionsThatNixosLacksAreFound = is [ "a.gone" "units.afterr" ] (
     import (blixard + "/checks/missing-options.nix") { inherit lib; }

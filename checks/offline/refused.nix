@@ -117,6 +117,7 @@ in
       {
         services.blixard.enable = true;
         services.blixard.bridge.enable = true;
+        services.blixard.bridge.uplinks = [ "eno1" ];
         networking.useNetworkd = false;
         fileSystems."/" = { };
         boot.loader.grub.enable = false;
@@ -350,6 +351,38 @@ in
       boot.initrd.systemd.enable = false;
     }
   ]) "blixard.vm.identity.enable: only the systemd initrd unpacks the identity disk";
+  network-without-identity = ofGuest {
+    identity.enable = false;
+    network.mode = "cluster";
+  } "blixard.vm.network.mode: \"cluster\" needs the identity disk";
+  network-with-interfaces = ofGuest {
+    interfaces = [ tap ];
+    network.mode = "lan";
+  } "blixard.vm.network.mode: \"lan\" cannot be combined with other interfaces";
+  ports-without-network = ofGuest {
+    interfaces = [ ];
+    ports.http.port = 80;
+  } "blixard.vm.ports: ports need the cluster network";
+  allow-from-on-the-lan = ofGuest {
+    network.mode = "lan";
+    network.allowFrom = [ "shop" ];
+  } "blixard.vm.network.allowFrom: tenants are isolated only on the cluster network";
+  port-check-without-network = ofGuest {
+    network.mode = "none";
+    health.checks = [
+      {
+        kind = "tcp";
+        port = 80;
+      }
+    ];
+  } "blixard.vm.health.checks: a check with `port` needs the cluster network";
+  check-without-target = ofGuest {
+    health.checks = [ { kind = "tcp"; } ];
+  } "blixard.vm.health.checks: a TCP or HTTP check needs either `port` or `address`";
+  replaced-on-the-lan = ofGuest {
+    network.mode = "lan";
+    placement.onPartition = "replace";
+  } "on the LAN twice";
   builder-without-keys = of (guest [
     blixard.vmProfiles.builder
   ]) "blixard.profiles.builder.authorizedKeys";

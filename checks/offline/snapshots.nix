@@ -224,6 +224,32 @@ lib.mapAttrs (_: plain) {
       };
     }
   ]);
+  "network.spec.json" = text (spec [
+    {
+      blixard.vm = {
+        memory = 512;
+        vcpus = 2;
+        network.allowFrom = [ "shop" ];
+        ports.http = {
+          port = 80;
+          publish = 8080;
+        };
+        ports.dns = {
+          port = 53;
+          protocol = "udp";
+        };
+        health.checks = [
+          {
+            kind = "tcp";
+            port = 80;
+          }
+        ];
+      };
+    }
+  ]);
+  "blixard-network.service" =
+    unit
+      (guest [ blixard.vmProfiles.minimal ]).config.systemd.services.blixard-network;
   "whole.spec.json" = text (spec [
     {
       blixard.vm = {

@@ -5,10 +5,19 @@
 let
   unitText = import ./unit-text.nix { inherit lib; };
   ours = lib.filterAttrs (name: _: lib.hasPrefix "blixard-" name) config.systemd.services;
+  linkFile =
+    name: link:
+    lib.nameValuePair "/etc/systemd/network/${name}.link" (
+      lib.generators.toINI { } {
+        Match = link.matchConfig;
+        Link = link.linkConfig;
+      }
+    );
   system = import ../fixtures/real-guest/system.nix {
     name = config.networking.hostName;
     initrdPaths = config.boot.initrd.systemd.storePaths;
     inherit (config.standin) initrdCommands;
+    files = lib.mapAttrs' linkFile config.systemd.network.links;
     units = lib.mapAttrs' (name: service: lib.nameValuePair "${name}.service" (unitText service)) ours;
   };
 in

@@ -58,10 +58,10 @@ in
         "services.blixard.bridge.nat: with uplinks, VMs are on the host's network, which has its own DHCP server; remove `nat` or `uplinks`."
       )
       (check (cfg.bridge.nat -> lib.any (lib.hasInfix ".") cfg.bridge.addresses)
-        "services.blixard.bridge.nat: NAT requires an IPv4 address on the bridge; set services.blixard.bridge.addresses, for example to [ \"10.0.0.1/24\" ]."
+        "services.blixard.bridge.nat: NAT requires an IPv4 address on the bridge; set services.blixard.bridge.addresses, for example to [ \"10.79.0.1/24\" ]."
       )
-      (check (!cfg.bridge.enable || config.networking.useNetworkd)
-        "services.blixard.bridge.enable: the bridge requires systemd-networkd; set networking.useNetworkd = true, or create your own bridge and name it in services.blixard.settings.host.bridge."
+      (check (cfg.bridge.enable && cfg.bridge.uplinks != [ ] -> config.networking.useNetworkd)
+        "services.blixard.bridge.enable: the bridge requires systemd-networkd for its uplinks; set networking.useNetworkd = true, or create your own bridge and name it in services.blixard.settings.host.bridge."
       )
       (check (!lib.any (hidden: lib.hasPrefix hidden (toString cfg.join.tokenFile)) hiddenDirectories)
         "services.blixard.join.tokenFile: the daemon cannot read files under /home, /root or /tmp; put the file under /run or /var/lib, such as \"/run/secrets/…\"."

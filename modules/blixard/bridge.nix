@@ -10,12 +10,26 @@ let
   half = lib.foldl' (product: _: product * 2) 1 (lib.range 1 bits);
 
   # Whether the bridge is the only interface that networkd manages.
-  isOnlyInterface = config.networking.networkmanager.enable && bridge.uplinks == [ ];
+  isOnlyInterface =
+    bridge.uplinks == [ ] && (config.networking.networkmanager.enable || runsForBridgeOnly);
+  # Whether networkd would not run without the bridge. network.nix defines "10-blixard".
+  runsForBridgeOnly =
+    !config.networking.useNetworkd
+    && removeAttrs config.systemd.network.networks [
+      "10-blixard"
+      "30-${bridge.name}"
+    ] == { };
 in
 {
   config = lib.mkIf (cfg.enable && bridge.enable) {
-    # The scripted backend would compete with networkd for interfaces, including this bridge.
-    networking.useNetworkd = lib.mkDefault true;
+    # The scripted backend would compete with networkd for the uplinks. Without uplinks, the machine keeps its backend.
+    networking.useNetworkd = lib.mkIf (bridge.uplinks != [ ]) (lib.mkDefault true);
+    # networkd enables systemd-resolved with `mkDefault`, which would replace the machine's resolver.
+    services.resolved.enable = lib.mkIf runsForBridgeOnly (lib.mkOverride 900 false);
+    # networkd's DHCP server reads the DNS servers for guests from this file of systemd-resolved.
+    systemd.tmpfiles.settings."10-blixard-bridge" =
+      lib.mkIf (bridge.nat && !config.services.resolved.enable)
+        { "/run/systemd/resolve/resolv.conf".L.argument = "/etc/resolv.conf"; };
     services.blixard.settings.host.bridge = lib.mkDefault bridge.name;
 
     networking.nat = lib.mkIf bridge.nat {
@@ -25,7 +39,8 @@ in
     # DHCP requests from guests.
     networking.firewall.interfaces = lib.mkIf bridge.nat { ${bridge.name}.allowedUDPPorts = [ 67 ]; };
 
-    # Keep NetworkManager away from these interfaces.
+    # Keep dhcpcd and NetworkManager away from these interfaces. dhcpcd ignores taps by default.
+    networking.dhcpcd.denyInterfaces = [ bridge.name ];
     networking.networkmanager.unmanaged = map (name: "interface-name:${name}") (
       [ bridge.name ] ++ bridge.uplinks
     );

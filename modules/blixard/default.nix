@@ -49,6 +49,7 @@ in
     ./bridge.nix
     ./drain.nix
     ./fencing.nix
+    ./network.nix
   ];
 
   config = lib.mkIf cfg.enable {

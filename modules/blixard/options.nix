@@ -253,6 +253,10 @@ in
               description = "Path of `ip`, which creates tap interfaces.";
             };
           };
+          network = table {
+            port = key (types.ints.between 1 65535) "UDP port of the WireGuard tunnel between hosts. 7441 if null.";
+            lan = key (types.strMatching "[^/: ]{1,15}") "Host interface for VMs with `network.mode = \"lan\"`, such as `eno1`. If null, this host cannot run them.";
+          };
           nix = table {
             command = mkOption {
               type = types.str;
@@ -327,7 +331,7 @@ in
     openFirewall = mkOption {
       type = types.bool;
       default = false;
-      description = "Whether to open the ports of `settings.cluster.listen` and `settings.cache.listen` in the firewall.";
+      description = "Whether to open the ports of `settings.cluster.listen` and `settings.cache.listen` in the firewall. A host that listens for other nodes also opens the UDP port `settings.network.port`.";
     };
 
     bridge = {
@@ -340,8 +344,8 @@ in
       addresses = mkOption {
         type = types.listOf (types.strMatching "[0-9a-fA-F.:]+/[0-9]+");
         default = [ ];
-        example = [ "10.0.0.1/24" ];
-        description = "The host's addresses on the bridge. If empty, a bridge with uplinks uses DHCP.";
+        example = [ "10.79.0.1/24" ];
+        description = "The host's addresses on the bridge. Without uplinks, use a network that the host is not already on. If empty, a bridge with uplinks uses DHCP.";
       };
       gateway = mkOption {
         type = types.nullOr types.str;

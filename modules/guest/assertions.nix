@@ -24,7 +24,9 @@ let
 in
 {
   assertions = [
-    (declared "interfaces" "id" (interface: interface.type != "user"))
+    (declared "interfaces" "id" (
+      { type, id, ... }: type != "user" && !(cfg.network.mode != null && id == "guest0")
+    ))
     (declared "volumes" "image" ({ image, ... }: !(cfg.identity.enable && image == ".identity.tar")))
     (declared "shares" "tag" (share: share.proto != "9p" || share.source != builtins.storeDir))
     (check (cfg.kind == "task" -> cfg.health.checks == [ ])

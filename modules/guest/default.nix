@@ -58,6 +58,16 @@ let
   # Selects the spec's keys from a set of options.
   only = names: set: lib.getAttrs names set;
 
+  # A TCP or HTTP check has either an address or a port.
+  withoutUnusedTarget = lib.filterAttrs (
+    key: value: value != null || (key != "address" && key != "port")
+  );
+
+  network = {
+    inherit (cfg.network) mode allowFrom;
+    multiQueue = cfg.network.mode != "none" && (plain.tapMultiQueue or false);
+  };
+
   spec = {
     schema = 1;
     # `auto` is the default. Older builders do not know that value, but accept a missing key.
@@ -67,7 +77,7 @@ let
       else
         cfg.placement;
     # Unused keys are omitted, so that they change no runner and older builders accept the spec.
-    health = removeAttrs cfg.health (
+    health = removeAttrs (cfg.health // { checks = map withoutUnusedTarget cfg.health.checks; }) (
       lib.optional (cfg.health.units == [ ]) "units"
       ++ lib.optional (cfg.health.restartAfterMs == null) "restartAfterMs"
     );
@@ -97,6 +107,8 @@ let
   }
   // lib.optionalAttrs cfg.agent.enable { agent = import ./agent-channel.nix { inherit config lib; }; }
   // lib.optionalAttrs cfg.identity.enable { inherit identity; }
+  // lib.optionalAttrs (cfg.network.mode != null) { inherit network; }
+  // lib.optionalAttrs (cfg.ports != { }) { inherit (cfg) ports; }
   // only [
     "tenant"
     "kind"
@@ -119,6 +131,7 @@ in
     ./agent.nix
     ./assertions.nix
     ./identity.nix
+    ./network.nix
     ./task.nix
   ];
 

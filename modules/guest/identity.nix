@@ -3,6 +3,7 @@
 {
   config,
   lib,
+  options,
   pkgs,
   ...
 }:
@@ -21,7 +22,8 @@ let
     inherit (config) microvm;
     inherit lib;
   };
-  renamesInterface = config.microvm.interfaces != [ ] && (hasPci || !isQemu);
+  # The definitions do not include the tap of network.nix, whose name does not depend on its slot.
+  renamesInterface = lib.concatLists options.microvm.interfaces.definitions != [ ] && (hasPci || !isQemu);
   isNeeded = !isQemu && cfg.credentials != { };
 
   # A symlink in the runner's working directory. The name of a volume's image cannot start with a dot.

@@ -42,9 +42,10 @@ in
       "schema"
       "notify"
       "canShutdown"
-      # agent.nix and identity.nix declare the options from which these keys are derived.
+      # agent.nix, identity.nix and network.nix declare the options from which these keys are derived.
       "agent"
       "identity"
+      "network"
     ]
     // {
       resources = schema.options.resources // {

@@ -99,6 +99,8 @@ let
       { inherit (schema) default; }
     else if (typeOf schema).name == "nullOr" then
       { default = null; }
+    else if lib.isAttrs (schema.additionalProperties or null) then
+      { default = { }; }
     else
       lib.optionalAttrs ((schema.type or null) == "array") { default = [ ]; };
 
@@ -128,4 +130,6 @@ in
   # The options of a whole spec, and those of the sets in one of its lists.
   options = optionsOf root;
   itemOptions = key: optionsOf (resolve root.properties.${key}.items);
+  # The options of an object in `$defs`.
+  sectionOptions = name: optionsOf root."$defs".${name};
 }

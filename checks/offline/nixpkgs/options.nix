@@ -94,7 +94,13 @@ in
     };
 
     networking = {
+      dhcpcd = {
+        denyInterfaces = strings;
+        wait = string;
+      };
       firewall = ports // {
+        extraForwardRules = optional types.lines;
+        extraInputRules = optional types.lines;
         interfaces = named ports;
       };
       hostId = string;
@@ -107,7 +113,15 @@ in
         enable = flag false;
         unmanaged = strings;
       };
+      nftables = {
+        enable = flag false;
+        flushRuleset = flag false;
+      };
       proxy.envVars = freeform;
+      resolvconf = {
+        enable = flag false;
+        package = withDefault types.package pkgs.openresolv;
+      };
       useDHCP = flag true;
       useNetworkd = flag false;
     };
@@ -164,6 +178,7 @@ in
         enableTCPIP = bool;
         package = optional types.package;
       };
+      resolved.enable = flag false;
       timesyncd.enable = flag true;
     };
 
@@ -197,6 +212,10 @@ in
       );
       network = {
         enable = flag false;
+        links = named {
+          linkConfig = section { Name = string; };
+          matchConfig = section { PermanentMACAddress = string; };
+        };
         netdevs = named {
           netdevConfig = section {
             Kind = string;
@@ -207,7 +226,10 @@ in
           address = strings;
           dhcpServerConfig = section { PoolOffset = int; };
           gateway = strings;
-          linkConfig = section { RequiredForOnline = string; };
+          linkConfig = section {
+            RequiredForOnline = string;
+            Unmanaged = bool;
+          };
           matchConfig = section {
             Kind = string;
             Name = string;
@@ -242,6 +264,7 @@ in
       # Keyed by file, path and entry type.
       tmpfiles.settings = withDefault (types.attrsOf (
         types.attrsOf (named {
+          argument = string;
           group = string;
           mode = string;
           user = string;
@@ -266,4 +289,6 @@ in
 
   # As in NixOS: a second default of this priority is a conflict.
   config.services.postgresql.package = lib.mkDefault pkgs.postgresql_17;
+  # As in NixOS: networkd brings its resolver.
+  config.services.resolved.enable = lib.mkIf config.systemd.network.enable (lib.mkDefault true);
 }

@@ -395,8 +395,10 @@ lib.fix (
     "libguestfs-appliance"
     "libusb1"
     "netcat"
+    "nftables"
     "nixfmt"
     "nixfmt-tree"
+    "openresolv"
     "parted"
     "postgresql_17"
     "python3"
@@ -407,5 +409,7 @@ lib.fix (
     "stratovirt"
     "time"
     "virtiofsd"
+    "wireguard-go"
+    "wireguard-tools"
   ] nothing
 )

@@ -12,11 +12,12 @@ mod guest_options {
     use serde_json::{Map, Value, json};
 
     /// Spec keys that are derived from the runner, and so are not options.
-    const DERIVED: [&str; 9] = [
+    const DERIVED: [&str; 10] = [
         "schema",
         "notify",
         "canShutdown",
         "interfaces[].multiQueue",
+        "network.multiQueue",
         "shares[].socket",
         "agent.transport",
         "agent.socket",
@@ -24,8 +25,9 @@ mod guest_options {
         "identity.machineId",
     ];
 
-    /// The spec keys that may be null while their options are a group. `enable = false` stands for null.
-    const ENABLED_BY_OPTION: [&str; 2] = ["agent", "identity"];
+    /// The spec keys that may be null while their options are a group. `enable = false` or `mode = null` stands for
+    /// null.
+    const ENABLED_BY_OPTION: [&str; 3] = ["agent", "identity", "network"];
 
     /// Options that are shorthands for others, or that have no spec key.
     const OF_THE_MODULE: [&str; 13] = [
@@ -148,6 +150,9 @@ mod guest_options {
         if description["nullable"] == true {
             return Some(Value::Null);
         }
+        if description.get("values").is_some() {
+            return Some(json!({}));
+        }
         (description["type"] == "array").then(|| json!([]))
     }
 
@@ -177,6 +182,8 @@ mod guest_options {
         flatten_into("", &described(&root, &root), &mut schema);
         flatten_into("", described_options, &mut options);
         assert!(schema.len() > 60, "{schema:#?}");
+        // The option is null where the spec has no `network`.
+        schema.get_mut("network.mode").unwrap()["nullable"] = json!(true);
         let mut wrong = Vec::new();
         for (path, shape) in &schema {
             match options.get(path) {

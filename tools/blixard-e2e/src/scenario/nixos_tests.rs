@@ -33,6 +33,9 @@ const TESTS: [Test; 5] = [
     Test { name: "cluster", machines: &["alpha", "beta", "gamma"] },
 ];
 
+/// Tests that need real NixOS in the guest. `nix_evaluates` only evaluates them.
+const EVALUATED_ONLY: [&str; 1] = ["network"];
+
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
     let microvm = context.beside("BLIXARD_MICROVM_NIX", "microvm-nix/microvm.nix")?;
@@ -56,11 +59,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks that `TESTS` lists every test, because none of them runs anywhere else.
+/// Checks that `TESTS` or `EVALUATED_ONLY` lists every test, because none of them runs anywhere else.
 fn check_all_listed() -> anyhow::Result<()> {
     for entry in std::fs::read_dir(Workspace::here()?.root().join("checks/nixos"))? {
         let entry = entry?;
-        let known = TESTS.iter().any(|test| entry.file_name() == test.name);
+        let known =
+            TESTS.iter().map(|test| test.name).chain(EVALUATED_ONLY).any(|name| entry.file_name() == name);
         ensure!(known || entry.file_type()?.is_file(), "{} is missing from TESTS", entry.path().display());
     }
     Ok(())

@@ -58,6 +58,14 @@ fn generated_units(context: &mut Context) -> anyhow::Result<()> {
     passes.await_status("succeeded")?;
     let runs = passes.console_count("PID 1 is systemd, in 0::/system.slice/blixard-worker.service")?;
     ensure!(runs == 1, "the script ran {runs} times as a unit: {}", passes.console()?);
+    for line in [
+        "inet 10.213.0.",
+        "/32 scope global guest0",
+        "route: default via 10.213.0.1 dev guest0 onlink",
+        "mtu: 1420",
+    ] {
+        ensure!(passes.console_count(line)? == 1, "the console lacks {line:?}: {}", passes.console()?);
+    }
 
     let fails = Guest { host, name: "fails" };
     host.run_ok(&["blixard", "deploy", &format!("{flake}#fails")])?;

@@ -1,0 +1,41 @@
+# Deploys a guest that has no address in its configuration, and reaches it through a published port.
+{
+  blixard,
+  infra,
+  lib,
+  ...
+}:
+let
+  web = {
+    imports = [ blixard.vmProfiles.web ];
+    blixard.vm.ports.http = {
+      port = 80;
+      publish = 8080;
+    };
+    blixard.vm.health.checks = [
+      {
+        kind = "tcp";
+        port = 80;
+      }
+    ];
+  };
+in
+{
+  nodes.machine = {
+    imports = [
+      ../host.nix
+      blixard.nixosModules.blixard
+    ];
+    services.blixard.bridge.enable = lib.mkForce false;
+    virtualisation.additionalPaths = infra.sources ++ infra.runners { inherit web; };
+    environment.etc."infra/flake.nix".source = "${infra.flake ''
+      {
+        web = {
+          imports = [ blixard.vmProfiles.web ];
+          blixard.vm.ports.http = { port = 80; publish = 8080; };
+          blixard.vm.health.checks = [ { kind = "tcp"; port = 80; } ];
+        };
+      }
+    ''}/flake.nix";
+  };
+}

@@ -1,0 +1,72 @@
+# The system settings that the cluster network needs on a host. The daemon creates the links, routes and nftables rules.
+{
+  config,
+  lib,
+  pkgs,
+  ...
+}:
+let
+  cfg = config.services.blixard;
+  inherit (config.networking) nftables;
+
+  # One veth per VM, and the tunnel to the other hosts.
+  links = [
+    "bx*"
+    "blixard-wg"
+  ];
+  # DNS queries to the gateway are redirected to this port.
+  dnsPort = 7453;
+  tunnelPort = lib.defaultTo 7441 cfg.settings.network.port;
+
+  programs = [
+    pkgs.nftables
+    pkgs.wireguard-tools
+    pkgs.wireguard-go
+  ];
+in
+{
+  config = lib.mkIf (cfg.enable && lib.elem "host" cfg.roles) {
+    warnings =
+      lib.optional (nftables.enable && nftables.flushRuleset)
+        "networking.nftables.flushRuleset: reloading the firewall deletes Blixard's table, which isolates VMs and publishes their ports; set this option to false.";
+
+    # Transient units find their programs in the system's PATH.
+    environment.systemPackages = programs ++ [ pkgs.iproute2 ];
+    systemd.services.blixardd.path = programs;
+
+    # The daemon turns forwarding on, but a switch would restore the default of NixOS, which is set with `mkDefault`.
+    boot.kernel.sysctl."net.ipv4.conf.all.forwarding" = lib.mkOverride 900 true;
+
+    # The reverse-path filter needs no exception: each VM's address is routed through the link that its packets arrive on.
+    networking.firewall = lib.mkMerge [
+      (lib.mkIf (cfg.openFirewall && cfg.settings.cluster.listen != null) {
+        allowedUDPPorts = [ tunnelPort ];
+      })
+      # The iptables backend does not filter forwarded packets.
+      (lib.mkIf (!nftables.enable) {
+        interfaces."bx+" = {
+          allowedTCPPorts = [ dnsPort ];
+          allowedUDPPorts = [ dnsPort ];
+        };
+      })
+      # Blixard's own table filters what these rules accept. NixOS already forwards connections to published ports.
+      (lib.mkIf nftables.enable {
+        extraInputRules = ''
+          iifname "bx*" meta l4proto { tcp, udp } th dport ${toString dnsPort} accept
+        '';
+        extraForwardRules = lib.concatMapStrings (link: ''
+          iifname "${link}" accept
+          oifname "${link}" accept
+        '') links;
+      })
+    ];
+
+    networking.dhcpcd.denyInterfaces = links;
+    networking.networkmanager.unmanaged = map (link: "interface-name:${link}") links;
+    # Has no effect unless systemd-networkd runs.
+    systemd.network.networks."10-blixard" = {
+      matchConfig.Name = toString links;
+      linkConfig.Unmanaged = true;
+    };
+  };
+}

@@ -1,0 +1,181 @@
+# The guest's interface on the cluster network or the host's LAN, and the service that configures it from the
+# credentials on the identity disk.
+{
+  config,
+  lib,
+  options,
+  pkgs,
+  ...
+}:
+let
+  cfg = config.blixard.vm;
+  inherit (cfg.network) mode;
+  schema = import ./schema.nix { inherit lib; };
+  generated = schema.sectionOptions "Network";
+  check = assertion: message: { inherit assertion message; };
+
+  isCluster = mode == "cluster";
+  hasTap = isCluster || mode == "lan";
+
+  # The tap is in a network namespace of its own, so every VM has the same name and MAC address.
+  name = "guest0";
+  mac = "02:62:6c:78:00:01";
+  device = "sys-subsystem-net-devices-${name}.device";
+
+  # The definitions do not include the tap, which `apply` adds. default.nix always contributes one definition.
+  interfaces = options.microvm.interfaces;
+  definesInterfaces =
+    options.blixard.vm.interfaces.highestPrio < (lib.mkOptionDefault null).priority
+    || interfaces.highestPrio < lib.modules.defaultOverridePriority
+    || interfaces.definitions != [ [ ] ];
+  # Merging fills in the defaults of microvm.nix.
+  tap = lib.modules.mergeDefinitions interfaces.loc interfaces.type [
+    {
+      file = toString ./network.nix;
+      value = [
+        {
+          type = "tap";
+          id = name;
+          inherit mac;
+        }
+      ];
+    }
+  ];
+
+  checkedPorts = lib.remove null (lib.catAttrs "port" cfg.health.checks);
+  portsOf =
+    protocol:
+    lib.catAttrs "port" (lib.filter (port: port.protocol == protocol) (lib.attrValues cfg.ports));
+  hasOneTarget =
+    one: one ? port -> (one.port == null) != (one.address == null);
+
+  ip = lib.getExe' pkgs.iproute2 "ip";
+  usesResolvconf = config.networking.resolvconf.enable;
+  # The credentials are absent while the cluster's network is off.
+  configure = {
+    cluster = ''
+      [ -e blixard.address ] || exit 0
+      ${ip} link set ${name} mtu "$(<blixard.mtu)" up
+      ${ip} address replace "$(<blixard.address)/32" dev ${name}
+      ${ip} route replace default via "$(<blixard.gateway)" dev ${name} onlink
+    ''
+    # systemd-resolved imports the same credentials, but ignores them if its configuration has a `DNS=` or `Domains=`
+    # line, even an empty one.
+    + lib.optionalString config.services.resolved.enable ''
+      mkdir -p /run/systemd/resolved.conf.d
+      printf '[Resolve]\nDNS=%s\nDomains=%s\n' "$(<network.dns)" "$(<network.search_domains)" \
+        >/run/systemd/resolved.conf.d/blixard.conf
+    ''
+    + lib.optionalString usesResolvconf ''
+      printf 'nameserver %s\nsearch %s\n' "$(<network.dns)" "$(<network.search_domains)" |
+        ${lib.getExe' config.networking.resolvconf.package "resolvconf"} -a ${name}
+    '';
+    lan = ''
+      [ -e blixard.mac ] || exit 0
+      ${ip} link set ${name} address "$(<blixard.mac)"
+    '';
+  };
+in
+{
+  options = {
+    blixard.vm.network = {
+      inherit (generated) allowFrom;
+      mode = lib.mkOption {
+        type = lib.types.nullOr generated.mode.type;
+        default = if !definesInterfaces && cfg.identity.enable then "cluster" else null;
+        defaultText = lib.literalMD "cluster, or null if the guest has no identity disk or defines `blixard.vm.interfaces` or `microvm.interfaces`, even as an empty list";
+        description = "The VM's network. `cluster` gives it an address and a DNS name that follow it between hosts. `lan` puts it on the host's LAN with a stable MAC address. `none` gives it no network. If null, it has only its `interfaces`.";
+      };
+    };
+    # A definition cannot depend on the other definitions of its option, but `apply` can.
+    microvm.interfaces = lib.mkOption { apply = own: own ++ lib.optionals hasTap tap.mergedValue; };
+  };
+
+  config = lib.mkMerge [
+    {
+      assertions = [
+        (check (hasTap -> cfg.identity.enable)
+          "blixard.vm.network.mode: \"${toString mode}\" needs the identity disk, which carries the guest's address; set blixard.vm.identity.enable = true."
+        )
+        (check (mode != null -> lib.concatLists interfaces.definitions == [ ])
+          "blixard.vm.network.mode: \"${toString mode}\" cannot be combined with other interfaces; remove the mode, or blixard.vm.interfaces and microvm.interfaces."
+        )
+        (check (cfg.ports != { } -> isCluster)
+          "blixard.vm.ports: ports need the cluster network; set blixard.vm.network.mode = \"cluster\", or remove the ports."
+        )
+        (check (cfg.network.allowFrom != [ ] -> isCluster)
+          "blixard.vm.network.allowFrom: tenants are isolated only on the cluster network; set blixard.vm.network.mode = \"cluster\", or remove allowFrom."
+        )
+        (check (checkedPorts != [ ] -> isCluster)
+          "blixard.vm.health.checks: a check with `port` needs the cluster network; set blixard.vm.network.mode = \"cluster\", or use `address`."
+        )
+        (check (lib.all hasOneTarget cfg.health.checks) "blixard.vm.health.checks: a TCP or HTTP check needs either `port` or `address`; set exactly one.")
+        (check (mode == "lan" -> cfg.placement.onPartition != "replace")
+          "blixard.vm.placement.onPartition: \"replace\" may put the MAC address of blixard.vm.network.mode = \"lan\" on the LAN twice; use \"auto\"."
+        )
+      ];
+    }
+
+    (lib.mkIf hasTap {
+      # udev applies this file with every network stack.
+      systemd.network.links."10-blixard" = {
+        matchConfig.PermanentMACAddress = mac;
+        linkConfig.Name = name;
+      };
+      systemd.services.blixard-network = {
+        description = "Configure the Blixard network interface";
+        wantedBy = [ "multi-user.target" ];
+        wants = [
+          device
+          "network-pre.target"
+        ];
+        after = [ device ] ++ lib.optional usesResolvconf "resolvconf.service";
+        unitConfig = {
+          # systemd-resolved starts before sysinit.target.
+          DefaultDependencies = false;
+          Before = toString (
+            [
+              "network-pre.target"
+              "network.target"
+              "network-online.target"
+              "dhcpcd.service"
+            ]
+            ++ lib.optional (!usesResolvconf) "systemd-resolved.service"
+          );
+        };
+        serviceConfig = {
+          Type = "oneshot";
+          RemainAfterExit = true;
+          ImportCredential = [
+            "blixard.*"
+            "network.dns"
+            "network.search_domains"
+          ];
+          ExecStart = pkgs.writeShellScript "blixard-network" ''
+            set -o errexit -o pipefail
+            [ -d "''${CREDENTIALS_DIRECTORY-}" ] || exit 0
+            cd "$CREDENTIALS_DIRECTORY"
+            ${configure.${mode}}
+          '';
+        };
+      };
+    })
+
+    (lib.mkIf isCluster {
+      networking.firewall = {
+        allowedTCPPorts = portsOf "tcp" ++ checkedPorts;
+        allowedUDPPorts = portsOf "udp";
+      };
+
+      # The cluster network has no DHCP server, so no network manager may configure the interface or wait for it.
+      systemd.network.networks."10-blixard" = {
+        matchConfig.Name = name;
+        linkConfig.Unmanaged = true;
+      };
+      systemd.network.wait-online.enable = lib.mkDefault false;
+      networking.dhcpcd.denyInterfaces = [ name ];
+      networking.dhcpcd.wait = lib.mkDefault "background";
+      networking.networkmanager.unmanaged = [ "interface-name:${name}" ];
+    })
+  ];
+}
