@@ -8,6 +8,7 @@ mod duration;
 pub(crate) mod events;
 pub(crate) mod failover;
 pub(crate) mod guest;
+pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod rotate_ca;
 pub(crate) mod selector;
@@ -20,6 +21,7 @@ use clap::{Args, Parser, Subcommand};
 
 use self::cluster::{ClusterCommand, RebalanceArgs};
 use self::events::{EventFilter, EventsArgs};
+use self::network::NetworkCommand;
 use self::node::NodeCommand;
 use self::vm::{ListArgs, LogsArgs, VmCommand};
 use self::volume::VolumeCommand;
@@ -104,6 +106,9 @@ pub(crate) enum Command {
     /// Set up the cluster and inspect its servers.
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Test the network between hosts.
+    #[command(subcommand)]
+    Network(NetworkCommand),
     /// Rebalance VMs across nodes with as few moves as possible.
     ///
     /// Moves VMs whose host no longer matches their constraints, VMs whose affinities prefer another host, and VMs on

@@ -17,6 +17,7 @@ mod import;
 mod join;
 mod journal;
 mod logs;
+mod network;
 mod node;
 mod packaging;
 mod placement;
@@ -35,6 +36,7 @@ use std::time::Duration;
 use tonic::transport::Channel;
 
 use crate::args::cluster::{ClusterCommand, TokenCommand};
+use crate::args::network::NetworkCommand;
 use crate::args::node::NodeCommand;
 use crate::args::vm::VmCommand;
 use crate::args::volume::VolumeCommand;
@@ -142,6 +144,7 @@ async fn dispatch(session: &mut Session<'_, '_>, command: Command) -> Result<(),
         Command::Volume(VolumeCommand::Forget(args)) => volume::forget(session, &args).await,
         Command::Node(command) => node_command(session, command).await,
         Command::Cluster(command) => cluster_command(session, command).await,
+        Command::Network(NetworkCommand::Check) => network::check(session).await,
         Command::Rebalance(args) => placement::rebalance(session, &args).await,
         Command::Events(args) => events::list(session, &args).await,
         Command::Watch(filter) => events::watch(session, &filter).await,
@@ -181,6 +184,7 @@ async fn cluster_command(session: &mut Session<'_, '_>, command: ClusterCommand)
         // `cluster join` never gets here, because `run_formatted` handles it itself.
         ClusterCommand::Join { .. } => Ok(()),
         ClusterCommand::Failover(command) => failover::run(session, command).await,
+        ClusterCommand::Network(command) => network::run(session, command).await,
         ClusterCommand::Backup(args) => backup::run(session, args).await,
         ClusterCommand::RotateCa(args) => rotate_ca::run(session, args).await,
         ClusterCommand::Status { digest } => cluster::status(session, digest).await,

@@ -6,6 +6,7 @@ mod facts;
 pub(crate) mod failover;
 pub(crate) mod json;
 mod labels;
+pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod placement;
 pub(crate) mod sanitize;

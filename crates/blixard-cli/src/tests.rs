@@ -18,6 +18,7 @@ mod help;
 mod join;
 mod lock;
 mod logs;
+mod network;
 pub(crate) mod nix;
 mod node;
 mod packaging;

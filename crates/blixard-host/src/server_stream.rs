@@ -186,6 +186,9 @@ fn describe(status: &tonic::Status) -> String {
 mod tests {
     use blixard_core::ports::BoxFuture;
     use blixard_proto::v1::host_service_server::{HostService, HostServiceServer};
+    use blixard_proto::v1::{
+        AnnounceTunnelRequest, AnnounceTunnelResponse, NetworkMapChange, WatchNetworkRequest,
+    };
     use blixard_proto::v1::{AssignmentSet, Grant, Retained, grant};
     use futures_util::stream::BoxStream;
     use tokio::net::TcpListener;
@@ -203,6 +206,7 @@ mod tests {
     #[tonic::async_trait]
     impl HostService for Granting {
         type AttendStream = BoxStream<'static, Result<ServerMessage, Status>>;
+        type WatchNetworkStream = BoxStream<'static, Result<NetworkMapChange, Status>>;
 
         async fn attend(
             &self,
@@ -211,6 +215,20 @@ mod tests {
             let message = server_message::Message::Grant(self.0.clone());
             let granted = tokio_stream::once(Ok(ServerMessage { message: Some(message) }));
             Ok(Response::new(Box::pin(granted.chain(tokio_stream::pending()))))
+        }
+
+        async fn watch_network(
+            &self,
+            _: Request<WatchNetworkRequest>,
+        ) -> Result<Response<Self::WatchNetworkStream>, Status> {
+            Err(Status::unimplemented("no network"))
+        }
+
+        async fn announce_tunnel(
+            &self,
+            _: Request<AnnounceTunnelRequest>,
+        ) -> Result<Response<AnnounceTunnelResponse>, Status> {
+            Err(Status::unimplemented("no network"))
         }
     }
 

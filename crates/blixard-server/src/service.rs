@@ -8,6 +8,7 @@ pub(crate) mod failover;
 mod guest;
 mod host;
 mod join;
+mod network;
 mod peer;
 mod placement;
 mod store;
@@ -26,6 +27,7 @@ use blixard_proto::v1::deploy_service_server::DeployServiceServer;
 use blixard_proto::v1::guest_service_server::GuestServiceServer;
 use blixard_proto::v1::host_service_server::HostServiceServer;
 use blixard_proto::v1::join_service_server::JoinServiceServer;
+use blixard_proto::v1::network_service_server::NetworkServiceServer;
 use blixard_proto::v1::peer_service_server::PeerServiceServer;
 use blixard_proto::v1::placement_service_server::PlacementServiceServer;
 use blixard_proto::v1::store_service_server::StoreServiceServer;
@@ -60,6 +62,7 @@ pub struct Services {
     pub host: HostServiceServer<host::HostApi>,
     /// The gRPC service that machines call to join the cluster.
     pub join: JoinServiceServer<join::JoinApi>,
+    pub network: Bounded<NetworkServiceServer<network::NetworkApi>>,
     /// The gRPC service that other nodes call.
     pub peer: Bounded<PeerServiceServer<peer::PeerApi>>,
     /// The gRPC service for the placement of running VMs.
@@ -93,8 +96,15 @@ pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn Conso
             server: server.clone(),
             hosts: Arc::clone(&consoles),
         })),
-        host: HostServiceServer::new(host::HostApi { server: server.clone() }),
+        host: HostServiceServer::new(host::HostApi {
+            server: server.clone(),
+            network: network::feed::MapFeed::default(),
+        }),
         join: JoinServiceServer::new(join::JoinApi { server: server.clone() }),
+        network: Bounded(NetworkServiceServer::new(network::NetworkApi {
+            server: server.clone(),
+            hosts: Arc::clone(&consoles),
+        })),
         peer: Bounded(PeerServiceServer::new(peer::PeerApi { server: server.clone() })),
         placement: Bounded(PlacementServiceServer::new(placement::PlacementApi { server: server.clone() })),
         volume: Bounded(VolumeServiceServer::new(volume::VolumeApi { server: server.clone() })),

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use super::backup::BackupArgs;
 use super::duration::duration;
 use super::failover::FailoverCommand;
+use super::network::ClusterNetworkCommand;
 use super::rotate_ca::RotateCaArgs;
 
 #[derive(Debug, Subcommand)]
@@ -37,6 +38,8 @@ pub(crate) enum ClusterCommand {
     Token(TokenCommand),
     #[command(subcommand)]
     Failover(FailoverCommand),
+    #[command(subcommand)]
+    Network(ClusterNetworkCommand),
     Backup(BackupArgs),
     RotateCa(RotateCaArgs),
     /// Show or set whether VMs may preempt VMs of lower priority.

@@ -4,6 +4,7 @@ use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::deploy_service_client::DeployServiceClient;
 use blixard_proto::v1::guest_service_client::GuestServiceClient;
 use blixard_proto::v1::local_service_client::LocalServiceClient;
+use blixard_proto::v1::network_service_client::NetworkServiceClient;
 use blixard_proto::v1::placement_service_client::PlacementServiceClient;
 use blixard_proto::v1::store_service_client::StoreServiceClient;
 use blixard_proto::v1::vm_service_client::VmServiceClient;
@@ -36,6 +37,10 @@ impl Session<'_, '_> {
 
     pub(super) fn local(&self) -> LocalServiceClient<Channel> {
         LocalServiceClient::new(self.channel.clone())
+    }
+
+    pub(super) fn network(&self) -> NetworkServiceClient<Channel> {
+        NetworkServiceClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_MAX)
     }
 
     pub(super) fn placement(&self) -> PlacementServiceClient<Channel> {

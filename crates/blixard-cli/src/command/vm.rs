@@ -54,7 +54,9 @@ pub(super) async fn list(session: &mut Session<'_, '_>, args: &ListArgs) -> Resu
             session.reporter.line("no VMs");
             Ok(())
         }
-        Format::Table => Ok(text::vm_table(session.out, &list.vms).write(session.out)?),
+        Format::Table => {
+            Ok(text::vm_table(session.out, &list.vms, text::has_addresses(&list.vms)).write(session.out)?)
+        }
     }
 }
 
@@ -63,12 +65,14 @@ pub(super) async fn list(session: &mut Session<'_, '_>, args: &ListArgs) -> Resu
 /// This polls, because a pending VM's reason changes without an event.
 pub(super) async fn watch(session: &mut Session<'_, '_>, args: &ListArgs) -> Result<(), Failure> {
     let mut vms = read_filtered(session, args).await?.vms;
+    // The heading is printed once, so the columns must not change afterwards.
+    let with_addresses = text::has_addresses(&vms);
     if session.format == Format::Table && !session.quiet {
-        text::vm_table(session.out, &vms).write_heading(session.out)?;
+        text::vm_table(session.out, &vms, with_addresses).write_heading(session.out)?;
     }
     let mut previous = BTreeMap::new();
     loop {
-        write_changes(session, &vms, &previous)?;
+        write_changes(session, &vms, &previous, with_addresses)?;
         previous = vms.into_iter().filter(|vm| vm.status != GONE).map(|vm| (vm.vm.clone(), vm)).collect();
         tokio::time::sleep(session.poll_interval).await;
         vms = read_filtered(session, args).await?.vms;
@@ -86,6 +90,7 @@ fn write_changes(
     session: &mut Session<'_, '_>,
     vms: &[Vm],
     previous: &BTreeMap<String, Vm>,
+    with_addresses: bool,
 ) -> Result<(), Failure> {
     let is_changed = |vm: &&Vm| previous.get(&vm.vm) != Some(*vm);
     let mut changed = vms.iter().filter(is_changed);
@@ -93,7 +98,7 @@ fn write_changes(
         Format::Json => changed.try_for_each(|vm| json::write_line(session.out, vm))?,
         Format::Table if session.quiet => write_names(session.out, changed.map(|vm| &vm.vm))?,
         Format::Table => {
-            let table = text::vm_table(session.out, vms);
+            let table = text::vm_table(session.out, vms, with_addresses);
             table.write_rows(session.out, |index| vms.get(index).is_some_and(|vm| is_changed(&vm)))?;
         }
     }

@@ -13,6 +13,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::facts::NodeFacts;
+use super::network::Port;
 use super::volume::Volume;
 use super::{desired, node_state, role, vm_status};
 use crate::args::events::After;
@@ -66,6 +67,12 @@ pub(crate) struct Vm {
     pub(crate) desired: &'static str,
     /// The node that the VM is on, or the last one that it ran on.
     pub(crate) node: Option<String>,
+    /// The VM's IPv4 address in the cluster network.
+    pub(crate) address: Option<String>,
+    /// The name that other guests resolve while the VM is healthy.
+    pub(crate) dns_name: Option<String>,
+    /// The ports of the generation that the VM should run.
+    pub(crate) ports: Vec<Port>,
     /// The VM's placement number, which increases each time the VM is placed on a host.
     pub(crate) epoch: u64,
     /// The number of the generation (deployed version) that the VM should run.
@@ -366,6 +373,9 @@ impl From<v1::Vm> for Vm {
             status: vm_status(vm.status),
             desired: desired(vm.desired),
             node: some(vm.node),
+            address: some(vm.address),
+            dns_name: some(vm.dns_name),
+            ports: vm.ports.into_iter().map(Port::from).collect(),
             epoch: vm.epoch,
             generation: vm.generation,
             running_generation: vm.running_generation,

@@ -71,7 +71,8 @@ pub(super) fn health(spec: &Value) -> Option<String> {
     let up = number(health, "activeForMs")
         .map(|ms| format!("must stay up for {}", super::units::duration(Duration::from_millis(ms))));
     let checks = each(health, "checks", |check| {
-        format!("{} {}{}", text(check, "kind"), text(check, "address"), text(check, "path"))
+        let port = number(check, "port").map(|port| format!(":{port}")).unwrap_or_default();
+        format!("{} {}{port}{}", text(check, "kind"), text(check, "address"), text(check, "path"))
     });
     let conditions: Vec<String> = up.into_iter().chain(checks).collect();
     (!conditions.is_empty()).then(|| conditions.join(", then "))

@@ -129,5 +129,5 @@ pub(crate) fn node(out: &mut Out<'_>, details: &NodeDetails) -> io::Result<()> {
         return Ok(());
     }
     writeln!(out)?;
-    text::vm_table(out, &details.placed_vms).write(out)
+    text::vm_table(out, &details.placed_vms, text::has_addresses(&details.placed_vms)).write(out)
 }

@@ -11,6 +11,8 @@ const GAP: usize = 3;
 const NARROW_GAP: usize = 2;
 /// Columns are not truncated below this width.
 const WIDTH_MIN: usize = 10;
+/// The length of the longest IPv4 address, which is useless if truncated.
+const ADDRESS_WIDTH_MIN: usize = 15;
 /// Minimum width of a table's last, free-text column. If less room is left, long cells are printed on their own lines.
 const LAST_WIDTH_MIN: usize = 30;
 /// The headings of free-text columns, whose cells can be printed on their own line because they make sense without the
@@ -115,7 +117,10 @@ fn shrink(columns: &mut [Column], max_width: usize) {
         last.width = last.width.checked_sub(excess).filter(|width| *width >= last.heading.len()).unwrap_or(0);
     }
     while total_width(columns) > max_width {
-        let can_shrink = |column: &&mut Column| column.width > WIDTH_MIN.max(column.heading.len());
+        let can_shrink = |column: &&mut Column| {
+            let minimum = if column.heading == "ADDRESS" { ADDRESS_WIDTH_MIN } else { WIDTH_MIN };
+            column.width > minimum.max(column.heading.len())
+        };
         let widest = columns.iter_mut().skip(1).filter(can_shrink).max_by_key(|column| column.width);
         let Some(widest) = widest else { break };
         widest.width -= 1;

@@ -9,9 +9,19 @@ use super::units::utc;
 use super::volume::Volume;
 use super::{NOTHING, Out, cell, count, indent_below, label_list, one_line, or_nothing, spec};
 
-/// Builds the table of `vm list`. Scripts read the piped table by column position, so its columns are fixed.
-pub(crate) fn vm_table(out: &Out<'_>, vms: &[Vm]) -> Table<10> {
-    let mut table = Table::new([
+/// On a terminal narrower than this, the address and ports of `vm list` replace the resources.
+const NARROW_TERMINAL: usize = 100;
+
+/// Whether `vm list` shows the columns ADDRESS and PORTS.
+pub(crate) fn has_addresses(vms: &[Vm]) -> bool {
+    vms.iter().any(|vm| vm.address.is_some())
+}
+
+/// Builds the table of `vm list`. Scripts read the piped table by column position, so new columns go at its end. On a
+/// terminal, the reason stays last, where it can be truncated.
+pub(crate) fn vm_table(out: &Out<'_>, vms: &[Vm], with_addresses: bool) -> Table<12> {
+    let is_piped = out.terminal.is_none();
+    let mut heading = [
         "NAME",
         "STATUS",
         "NODE",
@@ -22,9 +32,17 @@ pub(crate) fn vm_table(out: &Out<'_>, vms: &[Vm]) -> Table<10> {
         "AGE",
         "LABELS",
         "REASON",
-    ]);
+        "ADDRESS",
+        "PORTS",
+    ];
+    if !is_piped {
+        move_reason_last(&mut heading);
+    }
+    let mut table = Table::new(heading);
+    let no_reason = if is_piped && with_addresses { NOTHING } else { "" };
     for vm in vms {
-        table.row([
+        let ports: Vec<String> = vm.ports.iter().map(ToString::to_string).collect();
+        let mut row = [
             vm.vm.clone(),
             vm.status.to_owned(),
             or_nothing(vm.node.as_ref()),
@@ -34,13 +52,28 @@ pub(crate) fn vm_table(out: &Out<'_>, vms: &[Vm]) -> Table<10> {
             or_nothing(vm.started_at_ms.map(|at_ms| out.age(at_ms))),
             or_nothing(deployed_at(vm).map(|at_ms| out.age(at_ms))),
             label_list(&spec::labels(&vm.spec)),
-            vm.reason.as_deref().map(cell).unwrap_or_default(),
-        ]);
+            cell(vm.reason.as_deref().unwrap_or(no_reason)),
+            or_nothing(vm.address.as_ref()),
+            or_nothing((!ports.is_empty()).then(|| ports.join(","))),
+        ];
+        if !is_piped {
+            move_reason_last(&mut row);
+        }
+        table.row(row);
+    }
+    if !with_addresses {
+        table.hide(&["ADDRESS", "PORTS"]);
+    } else if out.max_width().is_some_and(|width| width < NARROW_TERMINAL) {
+        table.hide(&["VCPUS", "MEMORY"]);
     }
     if !out.wide {
-        table.hide(if out.terminal.is_some() { &["AGE", "LABELS"] } else { &["UPTIME", "AGE", "LABELS"] });
+        table.hide(if is_piped { &["UPTIME", "AGE", "LABELS"] } else { &["AGE", "LABELS"] });
     }
     table
+}
+
+fn move_reason_last<T>(row: &mut [T; 12]) {
+    row[9..].rotate_left(1);
 }
 
 /// When the generation that the VM should run was deployed, in milliseconds since the Unix epoch.
@@ -72,6 +105,17 @@ pub(crate) fn vm(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
     }
     out.field("Desired", vm.desired)?;
     out.field("Node", or_nothing(vm.node.as_ref()))?;
+    if let Some(address) = &vm.address {
+        out.field("Address", address)?;
+    }
+    if let Some(name) = &vm.dns_name {
+        out.field("DNS name", name)?;
+    }
+    if !vm.ports.is_empty() {
+        let ports: Vec<String> =
+            vm.ports.iter().map(|port| format!("{} {port}", one_line(&port.name))).collect();
+        out.field("Ports", ports.join(", "))?;
+    }
     out.field("Generation", generation(vm))?;
     if let Some(at_ms) = deployed_at(vm) {
         out.field("Deployed", out.time_ago(at_ms))?;

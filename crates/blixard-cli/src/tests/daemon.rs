@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use blixard_proto::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use blixard_proto::v1::deploy_service_server::{DeployService, DeployServiceServer};
 use blixard_proto::v1::guest_service_server::GuestServiceServer;
+use blixard_proto::v1::network_service_server::NetworkServiceServer;
 use blixard_proto::v1::placement_service_server::{PlacementService, PlacementServiceServer};
 use blixard_proto::v1::store_service_server::{StoreService, StoreServiceServer};
 use blixard_proto::v1::vm_service_server::{VmService, VmServiceServer};
@@ -75,6 +76,8 @@ pub(super) struct Script {
     pub(super) hang: bool,
     /// Without a guest, the daemon predates `GuestService`.
     pub(super) guest: Option<super::guest::Echo>,
+    /// Without a network, the daemon predates `NetworkService`.
+    pub(super) network: Option<super::network::Network>,
 }
 
 pub(super) struct Daemon {
@@ -93,6 +96,7 @@ impl Daemon {
         let router = tonic::transport::Server::builder()
             .add_service(VmServiceServer::new(services.clone()))
             .add_optional_service(services.script.guest.clone().map(GuestServiceServer::new))
+            .add_optional_service(services.script.network.map(NetworkServiceServer::new))
             .add_service(VolumeServiceServer::new(services.clone()))
             .add_service(PlacementServiceServer::new(services.clone()))
             .add_service(ClusterServiceServer::new(services.clone()))

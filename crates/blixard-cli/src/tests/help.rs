@@ -24,6 +24,7 @@ async fn help_lists_commands_and_exit_codes() {
       volume       List, import, delete and abandon volumes
       node         Inspect, cordon, drain and remove nodes
       cluster      Set up the cluster and inspect its servers
+      network      Test the network between hosts
       rebalance    Rebalance VMs across nodes with as few moves as possible
       events       Show cluster events, oldest first
       watch        Stream new cluster events until interrupted

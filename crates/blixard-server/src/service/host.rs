@@ -1,5 +1,5 @@
 //! `HostService`: receives heartbeats and reports from hosts, and replies with lease renewals and VM assignments
-//! (grants).
+//! (grants). It also streams the network map ([`super::network::feed`]).
 //!
 //! The lease manager ([`crate::leader::leases`]) decides what is granted. This module handles one host's stream: it
 //! timestamps heartbeats, and omits assignments that the host already has.
@@ -15,6 +15,9 @@ use blixard_core::state_machine::command::Command;
 use blixard_core::state_machine::state::{ClusterState, Session};
 use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_proto::v1::host_service_server::HostService;
+use blixard_proto::v1::{
+    AnnounceTunnelRequest, AnnounceTunnelResponse, NetworkMapChange, WatchNetworkRequest,
+};
 use blixard_proto::v1::{HostMessage, News, ReportAnswer, ServerMessage, host_message, server_message};
 use blixard_proto::{Hello, HostReport, SESSION_TAKEN};
 use blixard_proto::{decode_heartbeat, decode_hello, decode_host_report, encode_grant};
@@ -24,6 +27,8 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::network::announce_tunnel;
+use super::network::feed::MapFeed;
 use super::peer::CallingNode;
 use super::{ResponseStream, answers};
 use crate::leader::leases::{Granting, NotGranted};
@@ -36,11 +41,13 @@ const MESSAGES_QUEUED: usize = 256;
 #[derive(Clone)]
 pub struct HostApi {
     pub(super) server: Server,
+    pub(super) network: MapFeed,
 }
 
 #[tonic::async_trait]
 impl HostService for HostApi {
     type AttendStream = ResponseStream<ServerMessage>;
+    type WatchNetworkStream = ResponseStream<NetworkMapChange>;
 
     async fn attend(
         &self,
@@ -55,6 +62,26 @@ impl HostService for HostApi {
         let incoming = request.into_inner();
         let stream = answers(MESSAGES_QUEUED, move |outgoing| attend(server, caller, incoming, outgoing));
         Ok(Response::new(stream))
+    }
+
+    async fn watch_network(
+        &self,
+        _: Request<WatchNetworkRequest>,
+    ) -> Result<Response<Self::WatchNetworkStream>, Status> {
+        // This fails on a follower. A new leader first applies all committed entries, so that a host does not return to
+        // the map from before the election.
+        self.server.log.linearize().await.map_err(|error| status::linearize(&error))?;
+        Ok(Response::new(self.network.watch(&self.server)))
+    }
+
+    async fn announce_tunnel(
+        &self,
+        request: Request<AnnounceTunnelRequest>,
+    ) -> Result<Response<AnnounceTunnelResponse>, Status> {
+        // A request without a node certificate comes from this node's own host agent on the local socket.
+        let node = request.extensions().get().map_or(self.server.node, |&CallingNode(node)| node);
+        announce_tunnel(&self.server, node, request.into_inner()).await?;
+        Ok(Response::new(AnnounceTunnelResponse {}))
     }
 }
 

@@ -1,0 +1,179 @@
+//! The network commands, and addresses and ports in `vm list` and `vm show`.
+
+use blixard_proto::v1::network_service_server::NetworkService;
+use blixard_proto::v1::{self, PortProtocol, VmStatus};
+use serde_json::json;
+use tonic::{Request, Response, Status};
+
+use super::blixard_with;
+use super::daemon::{Daemon, Script};
+use super::vm::vm;
+use crate::output::style::Terminal;
+
+const RANGE: &str = "10.213.0.0/16";
+
+/// The network service of a cluster with the hosts n1 and n2.
+#[derive(Clone, Copy)]
+pub(super) enum Network {
+    Off,
+    Working,
+    PortClosed,
+}
+
+#[tonic::async_trait]
+impl NetworkService for Network {
+    async fn enable(
+        &self,
+        request: Request<v1::EnableNetworkRequest>,
+    ) -> Result<Response<v1::EnableNetworkResponse>, Status> {
+        let (range, unchecked_hosts) = (request.into_inner().range, vec!["n2".to_owned()]);
+        Ok(Response::new(v1::EnableNetworkResponse { range, changed: true, unchecked_hosts }))
+    }
+
+    async fn status(
+        &self,
+        _: Request<v1::NetworkStatusRequest>,
+    ) -> Result<Response<v1::NetworkStatusResponse>, Status> {
+        if matches!(self, Self::Off) {
+            return Ok(Response::new(v1::NetworkStatusResponse::default()));
+        }
+        let (address, public_key) = ("10.213.0.3".to_owned(), "a2V5".to_owned());
+        let announced = v1::NetworkHost { node: "n1".to_owned(), address, port: 7441, public_key, vms: 1 };
+        Ok(Response::new(v1::NetworkStatusResponse {
+            range: RANGE.to_owned(),
+            gateway: "10.213.0.1".to_owned(),
+            addresses_used: 2,
+            addresses_total: 65_533,
+            hosts: vec![announced, v1::NetworkHost { node: "n2".to_owned(), ..v1::NetworkHost::default() }],
+        }))
+    }
+
+    async fn check(
+        &self,
+        _: Request<v1::CheckNetworkRequest>,
+    ) -> Result<Response<v1::CheckNetworkResponse>, Status> {
+        let problem = match self {
+            Self::Off => return Ok(Response::new(v1::CheckNetworkResponse::default())),
+            Self::Working => "",
+            Self::PortClosed => "UDP port 7441 is closed.",
+        };
+        let host = |node: &str, peer: &str, problem: &str| {
+            let (peer, problem) = (peer.to_owned(), problem.to_owned());
+            let peers = vec![v1::PeerProbe { node: peer, problem, round_trip_us: 1050, mtu: 1420 }];
+            let result = v1::InspectNetworkResponse { peers, active: true, ..Default::default() };
+            v1::HostNetworkCheck { node: node.to_owned(), result: Some(result) }
+        };
+        let hosts = vec![host("n1", "n2", problem), host("n2", "n1", "")];
+        Ok(Response::new(v1::CheckNetworkResponse { range: RANGE.to_owned(), hosts }))
+    }
+}
+
+fn daemon(network: Network) -> Daemon {
+    Daemon::start(Script { network: Some(network), ..Script::default() })
+}
+
+#[tokio::test]
+async fn enable_warns_about_unchecked_hosts() {
+    insta::assert_snapshot!(daemon(Network::Off).blixard("cluster network enable --range 10.99.0.0/16").await, @"
+    network enabled with range 10.99.0.0/16
+    --- stderr
+    warning: cannot read the routes of n2, so the range may overlap them; run `blixard network check`
+    running VMs get an address at their next `blixard vm restart`
+    --- exit 0
+    ");
+}
+
+#[tokio::test]
+async fn invalid_range_is_usage_error() {
+    assert_eq!(daemon(Network::Off).blixard("cluster network enable --range 127.0.0.0/8").await.code, 2);
+}
+
+#[tokio::test]
+async fn status_lists_tunnels() {
+    insta::assert_snapshot!(daemon(Network::Working).blixard("cluster network status").await, @"
+    Range:        10.213.0.0/16
+    Gateway:      10.213.0.1
+    Addresses:    2 of 65533 used
+
+    NODE   VMS   ADDRESS      UDP PORT   PUBLIC KEY
+    n1     1     10.213.0.3   7441       a2V5
+    n2     0     -            -          -
+    --- exit 0
+    ");
+    assert_eq!(daemon(Network::Off).blixard("cluster network status --json").await.json()["enabled"], false);
+}
+
+#[tokio::test]
+async fn check_fails_on_problem() {
+    insta::assert_snapshot!(daemon(Network::PortClosed).blixard("network check").await, @"
+    ok      n1: ready
+    failed  n1 -> n2: UDP port 7441 is closed.
+    ok      n2: ready
+    ok      n2 -> n1: round trip 1.05 ms, MTU 1420
+    --- stderr
+    error: found 1 problem
+    --- exit 8
+    ");
+    let ran = daemon(Network::Working).blixard("network check --json").await;
+    assert_eq!((ran.code, &ran.json()["ok"]), (0, &json!(true)));
+}
+
+#[tokio::test]
+async fn missing_network_is_refused_with_fix() {
+    let off = daemon(Network::Off).blixard("network check").await;
+    assert!(off.code == 6 && off.err.contains("blixard cluster network enable"), "{off}");
+    let old = Daemon::start(Script::default()).blixard("cluster network status").await;
+    assert!(old.code == 6 && old.err.contains("upgrade blixardd"), "{old}");
+}
+
+fn with_addresses() -> Daemon {
+    let port = |name: &str, port, publish, protocol: PortProtocol| v1::VmPort {
+        name: name.to_owned(),
+        port,
+        publish,
+        protocol: protocol.into(),
+    };
+    let web = v1::Vm {
+        address: "10.213.100.200".to_owned(),
+        dns_name: "web.shop.internal".to_owned(),
+        ports: vec![
+            port("dns", 53, None, PortProtocol::Udp),
+            port("http", 80, Some(8080), PortProtocol::Tcp),
+        ],
+        ..vm("shop/web", VmStatus::Healthy)
+    };
+    let db = v1::Vm { reason: "no room".to_owned(), ..vm("shop/db", VmStatus::Pending) };
+    Daemon::start(Script { vms: vec![web, db], ..Script::default() })
+}
+
+#[tokio::test]
+async fn piped_list_appends_address_and_ports() {
+    insta::assert_snapshot!(with_addresses().blixard("vm list").await, @"
+    NAME       STATUS    NODE   GENERATION   VCPUS   MEMORY    REASON    ADDRESS          PORTS
+    shop/web   healthy   a      2            1       256 MiB   -         10.213.100.200   53/udp,8080->80
+    shop/db    pending   a      2            1       256 MiB   no room   -                -
+    --- exit 0
+    ");
+}
+
+#[tokio::test]
+async fn narrow_terminal_shows_whole_address() {
+    let terminal = Some(Terminal::new(|| 80, None, Some("1".as_ref())));
+    let daemon = with_addresses();
+    let ran =
+        blixard_with(&daemon.socket(), "vm list", |environment| environment.out_terminal = terminal).await;
+    assert!(ran.out.contains("10.213.100.200") && ran.out.contains("no room"), "{ran}");
+    assert!(ran.out.lines().all(|line| line.chars().count() <= 80), "{ran}");
+}
+
+#[tokio::test]
+async fn vm_show_has_address_name_and_ports() {
+    let daemon = with_addresses();
+    let text = daemon.blixard("vm show shop/web").await.out;
+    for expected in ["10.213.100.200", "web.shop.internal", "dns 53/udp, http 8080->80"] {
+        assert!(text.contains(expected), "{text}");
+    }
+    let vm = daemon.blixard("vm show shop/web --json").await.json();
+    assert_eq!((&vm["address"], &vm["dnsName"]), (&json!("10.213.100.200"), &json!("web.shop.internal")));
+    assert_eq!(vm["ports"][1], json!({ "name": "http", "port": 80, "publish": 8080, "protocol": "tcp" }));
+}

@@ -1,0 +1,233 @@
+//! Converts changes of the network map, and the ports of a VM.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blixard_core::network::map::{MapChange, MapNode, MapVm, Published, Tunnel};
+use blixard_types::network::AddressRange;
+use blixard_types::spec::Protocol;
+use blixard_types::{NodeId, Spec, TenantName, VmId};
+
+use super::{ConvertError, node_address, node_name, vm_id};
+use crate::v1::{self, network_map_change as wire};
+
+/// Encodes a change of the network map.
+#[must_use]
+pub fn encode_map_change(change: &MapChange) -> v1::NetworkMapChange {
+    let tenants: BTreeSet<&TenantName> =
+        change.vms.values().flatten().flat_map(|vm| &vm.allow_from).collect();
+    let mut message = v1::NetworkMapChange {
+        whole: change.whole,
+        range: change.range.map(|range| range.to_string()).unwrap_or_default(),
+        tenants: tenants.iter().map(ToString::to_string).collect(),
+        ..v1::NetworkMapChange::default()
+    };
+    let indices: BTreeMap<&TenantName, u32> = tenants.into_iter().zip(0..).collect();
+    for (id, node) in &change.nodes {
+        match node {
+            Some(node) => message.nodes.push(node_to(*id, node)),
+            None => message.removed_nodes.push(id.0),
+        }
+    }
+    for (id, vm) in &change.vms {
+        match vm {
+            Some(vm) => message.vms.push(vm_to(id, vm, &indices)),
+            None => message.removed_vms.push(id.to_string()),
+        }
+    }
+    message
+}
+
+/// Decodes a change of the network map.
+pub fn decode_map_change(message: v1::NetworkMapChange) -> Result<MapChange, ConvertError> {
+    let tenant = |name: &String| name.parse().map_err(|error| ConvertError::of("tenants", &error));
+    let tenants: Vec<TenantName> = message.tenants.iter().map(tenant).collect::<Result<_, _>>()?;
+    let mut change =
+        MapChange { whole: message.whole, range: address_range(&message.range)?, ..MapChange::default() };
+    change.nodes.extend(message.removed_nodes.into_iter().map(|id| (NodeId(id), None)));
+    for node in message.nodes {
+        change.nodes.insert(NodeId(node.node), Some(node_from(node)?));
+    }
+    for id in &message.removed_vms {
+        change.vms.insert(vm_id(id)?, None);
+    }
+    for vm in &message.vms {
+        change.vms.insert(vm_id(&vm.vm)?, Some(vm_from(vm, &tenants)?));
+    }
+    Ok(change)
+}
+
+/// Parses an address range. Empty text means that there is none.
+pub fn address_range(text: &str) -> Result<Option<AddressRange>, ConvertError> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    text.parse().map(Some).map_err(|error| ConvertError::of("range", &error))
+}
+
+/// Checks that a number fits a TCP or UDP port.
+pub fn port_number(number: u32) -> Result<u16, ConvertError> {
+    u16::try_from(number).map_err(|_| ConvertError::of("port", &format!("{number} is above 65535")))
+}
+
+pub(super) fn port_views(spec: &Spec) -> Vec<v1::VmPort> {
+    let ports = spec.ports.iter().map(|(name, port)| v1::VmPort {
+        name: name.clone(),
+        port: port.port.into(),
+        publish: port.publish.map(u32::from),
+        protocol: protocol_to(port.protocol).into(),
+    });
+    ports.collect()
+}
+
+fn node_to(id: NodeId, node: &MapNode) -> wire::Node {
+    wire::Node {
+        node: id.0,
+        name: node.name.to_string(),
+        endpoint: node.endpoint.as_ref().map(ToString::to_string).unwrap_or_default(),
+        tunnel: node.tunnel.as_ref().map(|tunnel| wire::Tunnel {
+            address: tunnel.address.into(),
+            key: tunnel.key.clone(),
+            port: tunnel.port.into(),
+        }),
+    }
+}
+
+fn node_from(node: wire::Node) -> Result<MapNode, ConvertError> {
+    let tunnel = |wire::Tunnel { address, key, port }| {
+        port_number(port).map(|port| Tunnel { address: address.into(), key, port })
+    };
+    Ok(MapNode {
+        name: node_name(&node.name)?,
+        endpoint: (!node.endpoint.is_empty()).then(|| node_address(&node.endpoint)).transpose()?,
+        tunnel: node.tunnel.map(tunnel).transpose()?,
+    })
+}
+
+fn vm_to(id: &VmId, vm: &MapVm, tenants: &BTreeMap<&TenantName, u32>) -> wire::Vm {
+    let published = vm.published.iter().map(|published| wire::Published {
+        protocol: protocol_to(published.protocol).into(),
+        publish: published.publish.into(),
+        port: published.port.into(),
+    });
+    wire::Vm {
+        vm: id.to_string(),
+        address: vm.address.into(),
+        node: vm.node.map(|node| node.0),
+        healthy: vm.healthy,
+        allow_from: vm.allow_from.iter().filter_map(|tenant| tenants.get(tenant).copied()).collect(),
+        published: published.collect(),
+    }
+}
+
+fn vm_from(vm: &wire::Vm, tenants: &[TenantName]) -> Result<MapVm, ConvertError> {
+    let tenant = |&index: &u32| {
+        let tenant = tenants.get(index as usize).cloned();
+        tenant.ok_or_else(|| ConvertError::of("allow_from", &format!("unknown tenant index {index}")))
+    };
+    let published = |published: &wire::Published| -> Result<Published, ConvertError> {
+        Ok(Published {
+            protocol: protocol_from(published.protocol)?,
+            publish: port_number(published.publish)?,
+            port: port_number(published.port)?,
+        })
+    };
+    Ok(MapVm {
+        address: vm.address.into(),
+        node: vm.node.map(NodeId),
+        healthy: vm.healthy,
+        allow_from: vm.allow_from.iter().map(tenant).collect::<Result<_, _>>()?,
+        published: vm.published.iter().map(published).collect::<Result<_, _>>()?,
+    })
+}
+
+fn protocol_to(protocol: Protocol) -> v1::PortProtocol {
+    match protocol {
+        Protocol::Tcp => v1::PortProtocol::Tcp,
+        Protocol::Udp => v1::PortProtocol::Udp,
+    }
+}
+
+fn protocol_from(number: i32) -> Result<Protocol, ConvertError> {
+    match v1::PortProtocol::try_from(number) {
+        Ok(v1::PortProtocol::Tcp) => Ok(Protocol::Tcp),
+        Ok(v1::PortProtocol::Udp) => Ok(Protocol::Udp),
+        Ok(v1::PortProtocol::Unspecified) | Err(_) => {
+            Err(ConvertError::of("protocol", &format!("unknown protocol {number}")))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use prost::Message as _;
+
+    use super::*;
+
+    fn node() -> MapNode {
+        let tunnel = Tunnel { address: Ipv4Addr::new(10, 213, 0, 9), key: "k".repeat(44), port: 7441 };
+        let endpoint = Some("192.0.2.1:7440".parse().unwrap());
+        MapNode { name: "n1".parse().unwrap(), endpoint, tunnel: Some(tunnel) }
+    }
+
+    fn vm(allow_from: &[&str]) -> MapVm {
+        let published = |protocol| Published { protocol, publish: 8080, port: 80 };
+        MapVm {
+            address: Ipv4Addr::new(10, 213, 0, 2),
+            node: Some(NodeId(u64::MAX)),
+            healthy: true,
+            allow_from: allow_from.iter().map(|tenant| tenant.parse().unwrap()).collect(),
+            published: vec![published(Protocol::Tcp), published(Protocol::Udp)],
+        }
+    }
+
+    fn change() -> MapChange {
+        let bare = MapNode { endpoint: None, tunnel: None, ..node() };
+        let vms = [
+            ("shop/web", Some(vm(&["ops", "blog"]))),
+            ("shop/db", Some(MapVm { node: None, healthy: false, ..vm(&["ops"]) })),
+            ("shop/old", None),
+        ];
+        MapChange {
+            whole: false,
+            range: Some(AddressRange::DEFAULT),
+            nodes: [(NodeId(1), Some(node())), (NodeId(2), Some(bare)), (NodeId(3), None)].into(),
+            vms: vms.into_iter().map(|(id, vm)| (id.parse().unwrap(), vm)).collect(),
+        }
+    }
+
+    #[test]
+    fn map_change_survives_round_trip() {
+        for change in [change(), MapChange { whole: true, ..MapChange::default() }] {
+            assert_eq!(decode_map_change(encode_map_change(&change)), Ok(change));
+        }
+    }
+
+    #[test]
+    fn invalid_map_change_names_field() {
+        let invalid_field = |damage: fn(&mut v1::NetworkMapChange)| {
+            let mut message = encode_map_change(&change());
+            damage(&mut message);
+            decode_map_change(message).unwrap_err().field
+        };
+        assert_eq!(invalid_field(|message| message.range = "10.0.0.1/16".to_owned()), "range");
+        assert_eq!(invalid_field(|message| message.tenants.clear()), "allow_from");
+        assert_eq!(invalid_field(|message| message.vms[0].published[0].port = 65_536), "port");
+        assert_eq!(invalid_field(|message| message.vms[0].published[0].protocol = 0), "protocol");
+    }
+
+    #[test]
+    fn largest_map_fits_grpc_message_limit() {
+        let tenants: Vec<String> = (0..32).map(|number| format!("{number:063}")).collect();
+        let vm = vm(&tenants.iter().map(String::as_str).collect::<Vec<_>>());
+        let id = |number: u32| format!("{number:063}/{number:063}").parse().unwrap();
+        let whole = MapChange {
+            whole: true,
+            range: Some(AddressRange::DEFAULT),
+            nodes: (0..1000).map(|number| (NodeId(number), Some(node()))).collect(),
+            vms: (0..10_000).map(|number| (id(number), Some(vm.clone()))).collect(),
+        };
+        assert!(encode_map_change(&whole).encoded_len() < 4 << 20);
+    }
+}

@@ -1,0 +1,208 @@
+//! `NetworkService`: enables the cluster network, reports its status, and collects the hosts' checks.
+
+pub(super) mod feed;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use blixard_core::network::map::NetworkMap;
+use blixard_core::state_machine::command::{Command, NetworkCommand, Outcome};
+use blixard_core::state_machine::state::{ClusterState, Role};
+use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_proto::hint::with_hint;
+use blixard_proto::v1::network_service_server::NetworkService;
+use blixard_proto::v1::{
+    AnnounceTunnelRequest, CheckNetworkRequest, CheckNetworkResponse, EnableNetworkRequest,
+    EnableNetworkResponse, HostNetworkCheck, InspectNetworkRequest, InspectNetworkResponse, NetworkHost,
+    NetworkStatusRequest, NetworkStatusResponse,
+};
+use blixard_proto::{address_range, port_number, random_id};
+use blixard_types::network::AddressRange;
+use blixard_types::{NodeId, RequestId};
+use futures_util::future::join_all;
+use ipnet::Ipv4Net;
+use tonic::{Code, Request, Response, Status};
+
+use super::console::ConsoleAccess;
+use super::version;
+use crate::{Server, status};
+
+/// How long a host has to list its routes.
+const ROUTES_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a host has to probe the other hosts. The probes themselves take at most 8 s.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(12);
+/// Shorter prefixes are parts of a default route, such as the `0.0.0.0/1` of a VPN, and conflict with no range.
+const ROUTE_PREFIX_MIN: u8 = 8;
+/// The length of a WireGuard key in base64.
+const KEY_LENGTH: usize = 44;
+
+#[derive(Clone)]
+pub struct NetworkApi {
+    pub(super) server: Server,
+    pub(super) hosts: Arc<dyn ConsoleAccess>,
+}
+
+/// One host's response to `Inspect`.
+struct Inspection {
+    host: String,
+    result: Result<InspectNetworkResponse, Status>,
+}
+
+impl NetworkApi {
+    /// Calls `Inspect` on all hosts concurrently.
+    async fn inspect_hosts(&self, probe: bool) -> Vec<Inspection> {
+        let hosts: Vec<(NodeId, String)> = self.server.replica.read(|state| {
+            let hosts = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Host));
+            hosts.map(|(id, node)| (*id, node.name.to_string())).collect()
+        });
+        let inspect =
+            |(node, host)| async move { Inspection { host, result: self.inspect(node, probe).await } };
+        let mut inspections = join_all(hosts.into_iter().map(inspect)).await;
+        inspections.sort_by(|one, other| one.host.cmp(&other.host));
+        inspections
+    }
+
+    async fn inspect(&self, node: NodeId, probe: bool) -> Result<InspectNetworkResponse, Status> {
+        let limit = if probe { PROBE_TIMEOUT } else { ROUTES_TIMEOUT };
+        let call =
+            async { self.hosts.network_of(node).await?.inspect(InspectNetworkRequest { probe }).await };
+        let timed_out = |_| Status::deadline_exceeded(format!("no response within {} s", limit.as_secs()));
+        tokio::time::timeout(limit, call).await.map_err(timed_out)?.map(Response::into_inner)
+    }
+}
+
+#[tonic::async_trait]
+impl NetworkService for NetworkApi {
+    async fn enable(
+        &self,
+        request: Request<EnableNetworkRequest>,
+    ) -> Result<Response<EnableNetworkResponse>, Status> {
+        let (request, by) = self.server.asked(request)?;
+        let id = RequestId(random_id("request_id", &request.request_id)?);
+        let requested = address_range(&request.range)?;
+        self.server.linearize().await?;
+        let current =
+            self.server.replica.read(|state| require_version(state).map(|()| state.network.range))?;
+        let range = requested.or(current).unwrap_or(AddressRange::DEFAULT);
+        let inspections = self.inspect_hosts(false).await;
+        check_overlap(range, &inspections)?;
+        let outcome = self.server.ask_for(id, by, Command::Network(NetworkCommand::Enable { range })).await?;
+        let unchecked = inspections.into_iter().filter(|inspection| inspection.result.is_err());
+        Ok(Response::new(EnableNetworkResponse {
+            range: range.to_string(),
+            changed: !matches!(outcome, Outcome::Unchanged),
+            unchecked_hosts: unchecked.map(|inspection| inspection.host).collect(),
+        }))
+    }
+
+    async fn status(
+        &self,
+        request: Request<NetworkStatusRequest>,
+    ) -> Result<Response<NetworkStatusResponse>, Status> {
+        if !request.into_inner().stale {
+            self.server.linearize().await?;
+        }
+        Ok(Response::new(status_view(&self.server.replica.read(NetworkMap::of))))
+    }
+
+    async fn check(&self, _: Request<CheckNetworkRequest>) -> Result<Response<CheckNetworkResponse>, Status> {
+        // Use the local state, because a diagnosis must also work without a quorum.
+        let Some(range) = self.server.replica.read(|state| state.network.range) else {
+            return Ok(Response::new(CheckNetworkResponse::default()));
+        };
+        let hosts = self.inspect_hosts(true).await.into_iter().map(check_view).collect();
+        Ok(Response::new(CheckNetworkResponse { range: range.to_string(), hosts }))
+    }
+}
+
+/// Records the public key and the port of a node's tunnel.
+pub(super) async fn announce_tunnel(
+    server: &Server,
+    node: NodeId,
+    AnnounceTunnelRequest { key, port }: AnnounceTunnelRequest,
+) -> Result<(), Status> {
+    // The state machine checks the key too. This check keeps arbitrary amounts of text out of the log.
+    if key.len() != KEY_LENGTH {
+        return Err(Status::invalid_argument(format!("key: expected {KEY_LENGTH} bytes, got {}", key.len())));
+    }
+    let command = Command::Network(NetworkCommand::AnnounceTunnel { node, key, port: port_number(port)? });
+    server.replica.read(require_version)?;
+    let proposer = server.proposer();
+    let proposed = proposer.propose_with_retry(proposer.fresh_request(), command).await;
+    proposed.map(drop).map_err(|failure| status::propose(&failure))
+}
+
+fn require_version(state: &ClusterState) -> Result<(), Status> {
+    version::require(state, StateMachineVersion::V5, "the cluster network")
+}
+
+/// Fails if `range` overlaps a route of a host that responded.
+fn check_overlap(range: AddressRange, inspections: &[Inspection]) -> Result<(), Status> {
+    let mut routes: Vec<(&str, Ipv4Net)> = Vec::new();
+    for Inspection { host, result } in inspections {
+        let listed = result.iter().flat_map(|response| &response.routes);
+        let parsed = listed.filter_map(|route| route.parse::<Ipv4Net>().ok());
+        let specific = parsed.filter(|route| route.prefix_len() >= ROUTE_PREFIX_MIN);
+        routes.extend(specific.map(|route| (host.as_str(), route)));
+    }
+    let conflict = |range: AddressRange| routes.iter().find(|(_, route)| range.overlaps(*route));
+    let Some((host, route)) = conflict(range) else { return Ok(()) };
+    let hint = match suggested_ranges().find(|range| conflict(*range).is_none()) {
+        Some(free) => format!("run `blixard cluster network enable --range {free}`, which no host uses"),
+        None => "pass `--range` with a range that `ip route` shows on no host".to_owned(),
+    };
+    let text = format!("the range {range} overlaps the route {route} of host {host}");
+    Err(with_hint(Status::failed_precondition(text), &hint))
+}
+
+/// The /16 ranges of RFC 1918 and RFC 6598, starting with the default range.
+fn suggested_ranges() -> impl Iterator<Item = AddressRange> {
+    let blocks = [(10, 213..=255), (10, 0..=212), (172, 16..=31), (100, 64..=127), (192, 168..=168)];
+    blocks.into_iter().flat_map(|(first, seconds)| {
+        seconds.filter_map(move |second| format!("{first}.{second}.0.0/16").parse().ok())
+    })
+}
+
+fn status_view(map: &NetworkMap) -> NetworkStatusResponse {
+    let Some(range) = map.range else { return NetworkStatusResponse::default() };
+    let mut vms_on: BTreeMap<NodeId, u64> = BTreeMap::new();
+    for node in map.vms.values().filter_map(|vm| vm.node) {
+        *vms_on.entry(node).or_default() += 1;
+    }
+    let hosts = map.nodes.iter().map(|(id, node)| {
+        let tunnel = node.tunnel.as_ref();
+        NetworkHost {
+            node: node.name.to_string(),
+            address: tunnel.map(|tunnel| tunnel.address.to_string()).unwrap_or_default(),
+            port: tunnel.map_or(0, |tunnel| tunnel.port.into()),
+            public_key: tunnel.map(|tunnel| tunnel.key.clone()).unwrap_or_default(),
+            vms: vms_on.get(id).copied().unwrap_or_default(),
+        }
+    });
+    let mut hosts: Vec<NetworkHost> = hosts.collect();
+    hosts.sort_by(|one, other| one.node.cmp(&other.node));
+    let tunnels = map.nodes.values().filter(|node| node.tunnel.is_some()).count();
+    NetworkStatusResponse {
+        range: range.to_string(),
+        gateway: range.gateway().to_string(),
+        addresses_used: (map.vms.len() + tunnels) as u64,
+        addresses_total: range.capacity().into(),
+        hosts,
+    }
+}
+
+fn check_view(Inspection { host, result }: Inspection) -> HostNetworkCheck {
+    let result = result.unwrap_or_else(|status| {
+        let problem = if status.code() == Code::Unimplemented {
+            format!("The daemon does not support the cluster network. Upgrade blixardd on {host}.")
+        } else {
+            format!("The daemon did not respond ({}). Run `blixard doctor` on {host}.", status.message())
+        };
+        InspectNetworkResponse { problems: vec![problem], ..InspectNetworkResponse::default() }
+    });
+    HostNetworkCheck { node: host, result: Some(result) }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,145 @@
+//! Streams the network map to hosts: first the whole map, then its changes.
+//!
+//! One task follows the cluster state for all streams, so the time spent under the replica's lock does not grow with the
+//! number of hosts. The streams own that task, and it stops when the last one is dropped.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use blixard_core::network::map::MapTracker;
+use blixard_proto::encode_map_change;
+use blixard_proto::v1::NetworkMapChange;
+use futures_util::{StreamExt as _, stream};
+use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::task::JoinSet;
+use tonic::Status;
+
+use crate::service::ResponseStream;
+use crate::{Changes, Replica, Server};
+
+/// State changes within this time are sent as one change of the map.
+const COALESCE: Duration = Duration::from_millis(20);
+/// A stream that is more than this many changes behind gets the whole map again.
+pub(super) const CHANGES_QUEUED: usize = 256;
+
+type Message = Arc<NetworkMapChange>;
+
+/// Hands out streams of the network map.
+#[derive(Clone, Default)]
+pub(in crate::service) struct MapFeed(Arc<Mutex<Weak<Publisher>>>);
+
+/// The shared map, and the task that updates it.
+struct Publisher {
+    map: Arc<Mutex<SharedMap>>,
+    _task: JoinSet<()>,
+}
+
+struct SharedMap {
+    tracker: MapTracker,
+    /// The encoded map, cached because all hosts request it at once after an election.
+    whole: Option<Message>,
+    /// `None` once this server no longer leads.
+    changes: Option<broadcast::Sender<Message>>,
+}
+
+/// The state of one stream.
+struct Subscriber {
+    publisher: Arc<Publisher>,
+    /// `None` until the whole map has been sent.
+    changes: Option<broadcast::Receiver<Message>>,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl MapFeed {
+    /// Opens a stream, which ends with an error when this server no longer leads.
+    pub(in crate::service) fn watch(&self, server: &Server) -> ResponseStream<NetworkMapChange> {
+        let subscriber = Subscriber { publisher: self.publisher(server), changes: None };
+        let changes = stream::unfold(subscriber, |mut subscriber| async move {
+            let message = subscriber.next().await?;
+            Some((Ok(Arc::unwrap_or_clone(message)), subscriber))
+        });
+        let deposed = Status::unavailable("this server is no longer the leader");
+        Box::pin(changes.chain(stream::iter([Err(deposed)])))
+    }
+
+    fn publisher(&self, server: &Server) -> Arc<Publisher> {
+        let mut current = locked(&self.0);
+        let running = current.upgrade().filter(|publisher| locked(&publisher.map).changes.is_some());
+        let publisher = running.unwrap_or_else(|| Arc::new(Publisher::start(server)));
+        *current = Arc::downgrade(&publisher);
+        publisher
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_running(&self) -> bool {
+        locked(&self.0).strong_count() > 0
+    }
+}
+
+impl Publisher {
+    fn start(server: &Server) -> Self {
+        let state_changes = server.replica.changes();
+        let changes = Some(broadcast::Sender::new(CHANGES_QUEUED));
+        let mut map = SharedMap { tracker: MapTracker::default(), whole: None, changes };
+        map.update(&server.replica);
+        let map = Arc::new(Mutex::new(map));
+        let mut task = JoinSet::new();
+        task.spawn(publish(server.clone(), state_changes, Arc::clone(&map)));
+        Self { map, _task: task }
+    }
+}
+
+/// Updates the map while this server leads, and then ends all streams.
+async fn publish(server: Server, mut state_changes: Changes, map: Arc<Mutex<SharedMap>>) {
+    let follow = async {
+        while state_changes.changed().await.is_ok() && server.log.raft_status().leads() {
+            tokio::time::sleep(COALESCE).await;
+            state_changes.mark_unchanged();
+            locked(&map).update(&server.replica);
+        }
+    };
+    let deposed = server.log.raft_statuses().any(|status| std::future::ready(!status.leads()));
+    tokio::select! {
+        biased;
+        _ = deposed => {}
+        () = follow => {}
+    }
+    locked(&map).changes = None;
+}
+
+impl SharedMap {
+    fn update(&mut self, replica: &Replica) {
+        let Some(change) = replica.read(|state| self.tracker.follow(state)) else { return };
+        self.whole = None;
+        if let Some(changes) = self.changes.as_ref().filter(|changes| changes.receiver_count() > 0) {
+            // Sending fails only if the last stream has just been dropped.
+            let _ = changes.send(Arc::new(encode_map_change(&change)));
+        }
+    }
+
+    /// Returns the whole map, and a receiver of exactly the changes after it.
+    fn subscribe(&mut self) -> Option<(Message, broadcast::Receiver<Message>)> {
+        let changes = self.changes.as_ref()?.subscribe();
+        let whole =
+            self.whole.get_or_insert_with(|| Arc::new(encode_map_change(&self.tracker.map().whole())));
+        Some((Arc::clone(whole), changes))
+    }
+}
+
+impl Subscriber {
+    async fn next(&mut self) -> Option<Message> {
+        if let Some(changes) = &mut self.changes {
+            match changes.recv().await {
+                Ok(change) => return Some(change),
+                Err(RecvError::Closed) => return None,
+                Err(RecvError::Lagged(_)) => {}
+            }
+        }
+        let (whole, changes) = locked(&self.publisher.map).subscribe()?;
+        self.changes = Some(changes);
+        Some(whole)
+    }
+}
