@@ -9,6 +9,7 @@
 //! | [`scheduler`] | placement, preemption, draining, rebalancing and standby copies |
 //! | [`fencing`] | leases, heartbeats, grants and each host's assignments |
 //! | [`host`] | a host's reconcile plan, and its systemd units, shares and images |
+//! | [`network`] | the network map, and each host's links, routes, rules and DNS names |
 //! | [`store`] | closure transfers, GC roots and the disk reserve of the Nix store |
 //! | [`cluster`] | Raft membership, the node directory and recovery |
 //! | [`ports`] | the traits through which other crates provide effects |
@@ -21,6 +22,7 @@ pub mod fencing;
 #[cfg(test)]
 mod fixture;
 pub mod host;
+pub mod network;
 pub mod ports;
 pub mod scheduler;
 pub mod state_machine;

@@ -8,7 +8,7 @@ use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, NixCommandError, Restriction, RootError,
 };
 use blixard_core::ports::sources::TakeError;
-use blixard_core::state_machine::apply::{MembershipRejection, Rejection, VolumeRejection};
+use blixard_core::state_machine::apply::{MembershipRejection, NetworkRejection, Rejection, VolumeRejection};
 use blixard_proto::hint::with_hint;
 use blixard_proto::missing_input::with_missing_input;
 use blixard_proto::position::with_position;
@@ -39,6 +39,7 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
             with_hint(Status::failed_precondition(text), "start it with `blixard vm start`")
         }
         Rejection::Membership(rejection) => membership(rejection),
+        Rejection::Network(rejection) => network(rejection),
         Rejection::Volume(rejection) => volume(rejection),
         Rejection::StaleSession { .. }
         | Rejection::Overtaken { .. }
@@ -129,6 +130,28 @@ fn membership(rejection: &MembershipRejection) -> Status {
         | MembershipRejection::TokenKnown
         | MembershipRejection::Leaving { .. }
         | MembershipRejection::NotLeaving { .. } => Status::failed_precondition(text),
+    }
+}
+
+fn network(rejection: &NetworkRejection) -> Status {
+    let text = rejection.to_string();
+    let precondition = |hint| with_hint(Status::failed_precondition(rejection.to_string()), hint);
+    match rejection {
+        NetworkRejection::Unsupported => precondition("upgrade every server first"),
+        NetworkRejection::Disabled | NetworkRejection::NeedsAddress { .. } => {
+            precondition("run `blixard cluster network enable`")
+        }
+        NetworkRejection::RangeFull { .. } => with_hint(
+            Status::resource_exhausted(text),
+            "delete unused VMs, or stop the VMs that have an address and choose a larger range with \
+             `blixard cluster network enable --range CIDR`",
+        ),
+        NetworkRejection::RangeInUse { .. } => {
+            precondition("run `blixard vm stop` for every VM that has an address in `blixard vm list`")
+        }
+        NetworkRejection::ReservedPort { .. } => precondition("choose another number for `publish`"),
+        NetworkRejection::InvalidTunnel { .. } => Status::invalid_argument(text),
+        NetworkRejection::KeyTaken { .. } => Status::already_exists(text),
     }
 }
 

@@ -11,6 +11,7 @@ mod hash;
 mod ids;
 pub mod lease_watchdog;
 mod name;
+pub mod network;
 mod nix;
 pub mod spec;
 mod store_path;

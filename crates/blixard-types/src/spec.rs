@@ -11,6 +11,7 @@ mod device;
 pub mod failed_units;
 mod health;
 mod identity;
+mod network;
 mod parse;
 mod partition;
 mod placement;
@@ -28,6 +29,7 @@ pub use claim::Claim;
 pub use device::{FileSystem, Interface, InterfaceKind, Volume, VolumeKind, is_pci_address};
 pub use health::{Check, Health};
 pub use identity::{ENV_IDENTITY, IDENTITY_DISK, Identity};
+pub use network::{Network, NetworkMode, Port, Protocol};
 pub use parse::{SpecError, SpecProblem};
 pub use placement::{Constraint, ConstraintOperator, LABEL_NODE, LABEL_VM, OnPartition, Placement, Strategy};
 pub use share::{Share, ShareProtocol, is_plain_directory};
@@ -115,6 +117,12 @@ pub struct Spec {
     /// archive with the VM's host name, machine ID and credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
+    /// The network that Blixard gives the VM. Without it, the VM has only its `interfaces`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<Network>,
+    /// The ports on which the guest listens, by name. They need the network mode `cluster`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ports: BTreeMap<String, Port>,
 }
 
 const fn default_stop_timeout() -> u64 {
@@ -277,6 +285,8 @@ impl Spec {
             labels: BTreeMap::new(),
             agent: None,
             identity: None,
+            network: None,
+            ports: BTreeMap::new(),
         }
     }
 

@@ -7,9 +7,11 @@ mod index;
 mod standby;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
-use blixard_types::spec::Account;
-use blixard_types::{ClosureRef, Epoch, GenerationNumber, NodeId, Spec, VmId, VolumeName};
+use blixard_types::network::AddressRange;
+use blixard_types::spec::{Account, NetworkMode};
+use blixard_types::{ClosureRef, Epoch, GenerationNumber, NodeId, Sha256Hash, Spec, VmId, VolumeName};
 
 use crate::state_machine::state::{ClusterState, Creation, Presence, Run, Vm, Volume, VolumeDisposition};
 
@@ -85,6 +87,42 @@ pub struct RunIntent {
     pub sources: Vec<NodeId>,
     /// The VM's local volumes. Each is on this host already, or must be created there.
     pub volumes: BTreeMap<VolumeName, VolumeInstance>,
+    pub network: Attachment,
+}
+
+/// How a host connects a VM to a network. Within an epoch, it changes only together with the generation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Attachment {
+    /// The VM has no `network` key or the mode `none`, or it was placed while the cluster network was disabled.
+    #[default]
+    None,
+    /// The VM has this address in the cluster network.
+    Cluster { address: Ipv4Addr, range: AddressRange },
+    /// The VM is on the host's LAN, with this MAC address.
+    Lan { mac: [u8; 6] },
+}
+
+impl Attachment {
+    /// The attachment of a VM that runs `spec`.
+    #[must_use]
+    pub fn of(state: &ClusterState, id: &VmId, spec: &Spec) -> Self {
+        let attachment = match spec.network_mode() {
+            Some(NetworkMode::Cluster) => {
+                let allocated = state.network.addresses.get(id).zip(state.network.range);
+                allocated.map(|(&address, range)| Self::Cluster { address, range })
+            }
+            Some(NetworkMode::Lan) => state.identity.map(|identity| {
+                // DHCP reservations depend on this address, so its derivation must never change.
+                let seed =
+                    [&b"blixard lan mac "[..], &identity.cluster.0[..], id.to_string().as_bytes()].concat();
+                let Sha256Hash([first, second, third, fourth, fifth, sixth, ..]) = Sha256Hash::of(&seed);
+                // The two low bits of the first byte mark a locally administered unicast address.
+                Self::Lan { mac: [(first & 0xfc) | 0x02, second, third, fourth, fifth, sixth] }
+            }),
+            Some(NetworkMode::None) | None => None,
+        };
+        attachment.unwrap_or_default()
+    }
 }
 
 impl RunIntent {
@@ -160,9 +198,10 @@ impl Index {
             let (generation, closure) = (vm.target, generation.closure.clone());
             let sources = self.sources(state, &closure, host);
             let volumes = volumes(state, id, spec);
+            let network = Attachment::of(state, id, spec);
             let mut spec = spec.clone();
             spec.placement.on_partition = vm.in_partition.for_host(&spec);
-            Intent::Run(Box::new(RunIntent { generation, closure, spec, sources, volumes }))
+            Intent::Run(Box::new(RunIntent { generation, closure, spec, sources, volumes, network }))
         })
     }
 

@@ -73,7 +73,14 @@ mod tests {
         let instance = VolumeInstance { epoch: Epoch(3), made: Creation::Created };
         let generation = blixard_types::GenerationNumber(1);
         let volumes = [("data".parse().unwrap(), instance)].into();
-        RunIntent { generation, closure: closure("a"), spec, sources: vec![], volumes }
+        RunIntent {
+            generation,
+            closure: closure("a"),
+            spec,
+            sources: vec![],
+            volumes,
+            network: crate::fencing::assignment::Attachment::None,
+        }
     }
 
     #[test]

@@ -68,7 +68,14 @@ mod tests {
         let (vm, mut spec) = (vm("web"), spec(100));
         spec.shares = shares;
         let (closure, volumes) = (closure("a"), [].into());
-        let run = RunIntent { generation: GenerationNumber(1), closure, spec, sources: vec![], volumes };
+        let run = RunIntent {
+            generation: GenerationNumber(1),
+            closure,
+            spec,
+            sources: vec![],
+            volumes,
+            network: crate::fencing::assignment::Attachment::None,
+        };
         with_shares(run_unit(&vm, Epoch(7), &run, layout, None), &vm, &run, layout)
     }
 

@@ -43,7 +43,13 @@ impl Requirement {
 }
 
 fn host_version(spec: &Spec) -> StateMachineVersion {
-    if spec.has_agent_keys() { StateMachineVersion::V4 } else { StateMachineVersion::UNNUMBERED }
+    if spec.has_network_keys() {
+        StateMachineVersion::V5
+    } else if spec.has_agent_keys() {
+        StateMachineVersion::V4
+    } else {
+        StateMachineVersion::UNNUMBERED
+    }
 }
 
 /// The VMs that an affinity rule selects.

@@ -11,6 +11,7 @@ mod failover;
 mod fence;
 mod lifecycle;
 mod membership;
+mod network;
 mod node;
 mod placement;
 mod rejection;
@@ -24,7 +25,7 @@ mod volume;
 
 use blixard_types::{DaemonId, LogPosition, NodeId, Revision};
 
-pub use rejection::{MembershipRejection, Rejection, VolumeRejection};
+pub use rejection::{MembershipRejection, NetworkRejection, Rejection, VolumeRejection};
 pub use volume::KeptSize;
 
 use crate::ports::UnixMillis;
@@ -99,6 +100,7 @@ impl ClusterState {
             Command::Placement(command) => self.change_placement(command, context),
             Command::Fence(command) => self.fence(command, context),
             Command::Membership(command) => self.change_membership(command, context),
+            Command::Network(command) => self.change_network(command, context),
             Command::AnnounceVersion { node, newest } => self.announce_version(*node, *newest, context),
             // Each server compares the hash of its state outside `apply`, so this command changes nothing here.
             Command::CheckDigest { .. } => Ok(Outcome::Unchanged),

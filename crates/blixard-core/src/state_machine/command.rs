@@ -5,6 +5,7 @@
 
 mod fence;
 mod membership;
+mod network;
 mod placement;
 mod volume;
 
@@ -24,6 +25,7 @@ use crate::state_machine::state::{
 };
 use crate::state_machine::version::StateMachineVersion;
 pub use fence::FenceCommand;
+pub use network::NetworkCommand;
 pub use placement::PlacementCommand;
 pub use volume::VolumeCommand;
 
@@ -127,6 +129,8 @@ pub enum Command {
     Fence(FenceCommand),
     /// A command that changes the cluster's nodes, join tokens or certificates.
     Membership(MembershipCommand),
+    /// A command that changes the cluster network.
+    Network(NetworkCommand),
     /// Carries the hash of the replicated state at an earlier log entry. A server whose own hash differs stops.
     CheckDigest {
         /// The earlier log entry after which the servers compare the hashes of their replicated state.
@@ -168,6 +172,7 @@ impl Command {
                 | PlacementCommand::SetStandby { .. },
             )
             | Self::Fence(_)
+            | Self::Network(NetworkCommand::AnnounceTunnel { .. })
             | Self::CheckDigest { .. }
             | Self::AnnounceVersion { .. } => Caller::Cluster,
             Self::InitCluster { .. }
@@ -182,6 +187,7 @@ impl Command {
             | Self::CacheEvaluation(_)
             | Self::Volume(_)
             | Self::Placement(_)
+            | Self::Network(NetworkCommand::Enable { .. })
             | Self::Membership(_) => Caller::Caller,
         }
     }

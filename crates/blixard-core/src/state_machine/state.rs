@@ -8,6 +8,7 @@ mod evaluation;
 mod event;
 mod failover;
 mod fencing;
+mod network;
 mod node;
 mod registry;
 mod request;
@@ -37,6 +38,7 @@ pub(crate) use event::Subject;
 pub use event::{Compacted, EVENTS_KEPT, Event, EventKind, EventLog};
 pub use failover::{LeaseExtension, Pause};
 pub use fencing::{Deadlines, Eligibility, Fence, Fencing, LeaderStamp, Presence, Quarantine};
+pub use network::ClusterNetwork;
 pub use node::{
     CPU_OVERCOMMIT, Capacity, DAEMONS_REMEMBERED, Departure, Node, NodeFacts, Resource, Role, Roles, Session,
 };
@@ -94,6 +96,9 @@ pub struct ClusterState {
     /// Whether a higher-priority VM may stop lower-priority VMs to get their capacity.
     #[serde(default, skip_serializing_if = "Preemption::is_off")]
     pub preemption: Preemption,
+    /// The range and the addresses of the cluster network. Set only from state machine version 5.
+    #[serde(default, skip_serializing_if = "ClusterNetwork::is_default")]
+    pub network: ClusterNetwork,
     /// The VM specs that generations and cached evaluations refer to, keyed by their hash.
     pub specs: BTreeMap<Sha256Hash, Spec>,
     /// Cached results of recent flake evaluations.
@@ -210,7 +215,7 @@ impl ClusterState {
     }
 
     /// The spec of the VM generation that its host last reported.
-    fn spec_that_runs(&self, vm: &Vm) -> Option<&Spec> {
+    pub(crate) fn spec_that_runs(&self, vm: &Vm) -> Option<&Spec> {
         self.specs.get(&vm.generations.get(&vm.run.generation()?)?.spec)
     }
 

@@ -22,7 +22,7 @@ pub struct StateMachineVersion(pub u32);
 /// Increment `newest` for every change to how `apply` handles an entry that could already be in a log, and guard the
 /// change with [`ClusterState::machine_version`]. Raise `oldest` when the code for old versions is removed.
 pub const SUPPORTED_VERSIONS: SupportedVersions =
-    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V4 };
+    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V5 };
 
 /// An inclusive range of state machine versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +64,9 @@ impl StateMachineVersion {
     /// Rolls back a generation that its host cannot start after two attempts instead of five, and adds the spec keys
     /// of the guest agent.
     pub const V4: Self = Self(4);
+
+    /// Adds the cluster network: its commands, its addresses, and the spec keys `network` and `ports`.
+    pub const V5: Self = Self(5);
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
     pub(crate) fn is_unnumbered(&self) -> bool {

@@ -126,6 +126,7 @@ fn host(dir: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host {
         journal: Arc::new(FakeJournal::new()),
         probe: Arc::new(Stub),
         guests: Guests::default(),
+        network: crate::network::ClusterNetwork::default(),
         clock: Arc::new(Stub),
         offload: Offload::Inline,
     }
@@ -146,7 +147,14 @@ fn order(epoch: u64, instance: u64) -> StartOrder {
     let spec = Spec { volumes: vec![data], ..Spec::minimal(1, 128) };
     let reserved = VolumeInstance { epoch: Epoch(instance), made: Creation::Reserved };
     let volumes = [("data".parse().unwrap(), reserved)].into();
-    let run = RunIntent { generation: GenerationNumber(1), closure, spec, sources: Vec::new(), volumes };
+    let run = RunIntent {
+        generation: GenerationNumber(1),
+        closure,
+        spec,
+        sources: Vec::new(),
+        volumes,
+        network: blixard_core::fencing::assignment::Attachment::None,
+    };
     StartOrder { epoch: Epoch(epoch), run, lease: None, wanted: watch::channel(Wanted::Yes).1 }
 }
 

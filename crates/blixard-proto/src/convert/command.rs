@@ -2,7 +2,7 @@
 
 use blixard_core::ports::UnixMillis;
 use blixard_core::state_machine::command::{
-    CacheEvaluation, Command, Deploy, Envelope, TakeOver, VmDefinition,
+    CacheEvaluation, Command, Deploy, Envelope, NetworkCommand, TakeOver, VmDefinition,
 };
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::signature::{BuilderSignature, NodeKey};
@@ -147,6 +147,7 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
         Command::Placement(command) => To::Placement(placement_to(command)),
         Command::Fence(command) => To::Fence(fence_to(command)),
         Command::Membership(command) => To::Membership(membership_to(command)),
+        Command::Network(command) => network_to(command),
         Command::CheckDigest { revision, digest, machine_version } => To::Audit(envelope::Audit {
             revision: revision.0,
             digest: hash_bytes(*digest),
@@ -214,6 +215,8 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
         From::Placement(command) => Command::Placement(placement_from(command)?),
         From::Fence(command) => Command::Fence(fence_from(command)?),
         From::Membership(change) => Command::Membership(membership_from(change)?),
+        From::EnableNetwork(enable) => enable_from(&enable)?,
+        From::AnnounceTunnel(tunnel) => tunnel_from(tunnel)?,
         From::Audit(audit) => Command::CheckDigest {
             revision: Revision(audit.revision),
             digest: hash("digest", &audit.digest)?,
@@ -223,6 +226,28 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
             Command::AnnounceVersion { node: NodeId(know.node), newest: StateMachineVersion(know.newest) }
         }
     })
+}
+
+fn network_to(command: &NetworkCommand) -> envelope::Command {
+    match command {
+        NetworkCommand::Enable { range } => {
+            envelope::Command::EnableNetwork(envelope::EnableNetwork { range: range.to_string() })
+        }
+        NetworkCommand::AnnounceTunnel { node, key, port } => {
+            let (node, key, port) = (node.0, key.clone(), u32::from(*port));
+            envelope::Command::AnnounceTunnel(envelope::AnnounceTunnel { node, key, port })
+        }
+    }
+}
+
+fn enable_from(enable: &envelope::EnableNetwork) -> Result<Command, ConvertError> {
+    let range = enable.range.parse().map_err(|error| ConvertError::of("range", &error))?;
+    Ok(Command::Network(NetworkCommand::Enable { range }))
+}
+
+fn tunnel_from(tunnel: envelope::AnnounceTunnel) -> Result<Command, ConvertError> {
+    let port = u16::try_from(tunnel.port).map_err(|error| ConvertError::of("port", &error))?;
+    Ok(Command::Network(NetworkCommand::AnnounceTunnel { node: NodeId(tunnel.node), key: tunnel.key, port }))
 }
 
 fn deploy_to(deploy: &Deploy) -> Result<envelope::Deploy, ConvertError> {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::fencing::assignment::{
-    Assignment, AssignmentSet, Intent, RunIntent, StandbyCopy, Unreadable,
+    Assignment, AssignmentSet, Attachment, Intent, RunIntent, StandbyCopy, Unreadable,
 };
 use blixard_core::fencing::assignment::{VolumeInstance, WantedClosure};
 use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat, HostTimings, RunningVm};
@@ -193,6 +193,7 @@ fn assignment_to((vm, assignment): (&VmId, &Assignment)) -> Result<v1::Assignmen
             spec: spec_to(&run.spec)?,
             sources: run.sources.iter().map(|node| node.0).collect(),
             volumes: run.volumes.iter().map(held_to).collect(),
+            network: attachment_to(run.network),
         })),
         Intent::Stop => Some(assignment::Intent::Stop(assignment::Stop { force: false })),
         Intent::Kill => Some(assignment::Intent::Stop(assignment::Stop { force: true })),
@@ -294,6 +295,31 @@ fn run_from(run: assignment::Run) -> Result<RunIntent, ConvertError> {
         spec: spec_from(&run.spec)?,
         sources: run.sources.into_iter().map(NodeId).collect(),
         volumes: run.volumes.iter().map(held_from).collect::<Result<_, _>>()?,
+        network: run.network.map(attachment_from).transpose()?.unwrap_or_default(),
+    })
+}
+
+fn attachment_to(attachment: Attachment) -> Option<assignment::run::Network> {
+    use assignment::run::Network;
+    match attachment {
+        Attachment::None => None,
+        Attachment::Cluster { address, range } => Some(Network::Cluster(assignment::ClusterAddress {
+            address: address.into(),
+            range: range.to_string(),
+        })),
+        Attachment::Lan { mac } => Some(Network::LanMac(bytes::Bytes::copy_from_slice(&mac))),
+    }
+}
+
+fn attachment_from(network: assignment::run::Network) -> Result<Attachment, ConvertError> {
+    Ok(match network {
+        assignment::run::Network::Cluster(cluster) => Attachment::Cluster {
+            address: cluster.address.into(),
+            range: cluster.range.parse().map_err(|error| ConvertError::of("range", &error))?,
+        },
+        assignment::run::Network::LanMac(mac) => Attachment::Lan {
+            mac: mac.as_ref().try_into().map_err(|_| ConvertError::of("lan_mac", "expected 6 bytes"))?,
+        },
     })
 }
 

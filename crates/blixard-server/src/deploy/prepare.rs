@@ -118,19 +118,30 @@ pub(super) async fn admitted(
         // evaluated ones.
         memory = None;
     }
-    if let Some(one) = found.vms.iter().find(|vm| vm.spec.has_agent_keys()) {
+    server.replica.read(|state| check_version(state, &found.vms))?;
+    size::check(order, &found.vms)?;
+    Ok((found, memory))
+}
+
+/// Rejects spec keys that some server cannot read yet.
+fn check_version(state: &ClusterState, vms: &[ValidatedVm]) -> Result<(), Status> {
+    if let Some(one) = vms.iter().find(|vm| vm.spec.has_network_keys()) {
+        let feature =
+            format!("VM {}: `network` or `ports` (a guest with explicit `interfaces` has neither)", one.vm);
+        version::require(state, StateMachineVersion::V5, &feature)?;
+    }
+    if let Some(one) = vms.iter().find(|vm| vm.spec.has_agent_keys()) {
         let feature = format!(
             "VM {}: the guest agent (`agent.enable`), the identity disk (`identity.enable`) or `health.restartAfterMs`",
             one.vm
         );
-        server.replica.read(|state| version::require(state, StateMachineVersion::V4, &feature))?;
+        version::require(state, StateMachineVersion::V4, &feature)?;
     }
-    if let Some(one) = found.vms.iter().find(|vm| vm.spec.placement.on_partition == OnPartition::Replace) {
+    if let Some(one) = vms.iter().find(|vm| vm.spec.placement.on_partition == OnPartition::Replace) {
         let feature = format!("VM {}: `placement.onPartition = \"replace\"`", one.vm);
-        server.replica.read(|state| version::require(state, StateMachineVersion::V3, &feature))?;
+        version::require(state, StateMachineVersion::V3, &feature)?;
     }
-    size::check(order, &found.vms)?;
-    Ok((found, memory))
+    Ok(())
 }
 
 /// Rejects VMs that were last deployed from the same local flake path on another node, where it may be a different
@@ -325,5 +336,19 @@ mod tests {
         assert_eq!(built, BTreeSet::from([new.out.clone(), gone.out.clone()]));
         nix.collect_garbage();
         assert!(nix.missing(vec![new.out, there.out, gone.out]).await.unwrap().is_empty());
+    }
+
+    #[test]
+    fn network_keys_need_version_5() {
+        let out: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-web".parse().unwrap();
+        let spec = Spec { network: Some(blixard_types::spec::Network::default()), ..Spec::minimal(1, 64) };
+        let vms =
+            [ValidatedVm { vm: "web".parse().unwrap(), drv: out.clone(), out, system: String::new(), spec }];
+        let at = |machine_version| {
+            check_version(&ClusterState { machine_version, ..ClusterState::default() }, &vms)
+        };
+        let refused = at(StateMachineVersion::V4).unwrap_err();
+        assert!(refused.message().contains("`network` or `ports`"), "{refused}");
+        at(StateMachineVersion::V5).unwrap();
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::{InterfaceKind, Spec};
+use super::{InterfaceKind, Protocol, Spec};
 
 /// A resource that only one VM may have at a time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -14,6 +14,8 @@ pub enum Claim {
     Mac(String),
     /// A vsock context ID.
     VsockCid(u32),
+    /// A port that is published on every host.
+    Port(Protocol, u16),
 }
 
 impl fmt::Display for Claim {
@@ -22,6 +24,7 @@ impl fmt::Display for Claim {
             Self::Interface(id) => write!(out, "the interface {id}"),
             Self::Mac(mac) => write!(out, "the MAC address {mac}"),
             Self::VsockCid(cid) => write!(out, "the vsock context id {cid}"),
+            Self::Port(protocol, port) => write!(out, "the published port {port}/{protocol}"),
         }
     }
 }
@@ -33,7 +36,7 @@ impl Claim {
     pub fn stored_text(&self) -> String {
         match self {
             Self::Mac(mac) => format!("the hardware address {mac}"),
-            Self::Interface(_) | Self::VsockCid(_) => self.to_string(),
+            Self::Interface(_) | Self::VsockCid(_) | Self::Port(..) => self.to_string(),
         }
     }
 }
@@ -46,6 +49,7 @@ impl Spec {
         let outside = self.interfaces.iter().filter(|interface| interface.kind != InterfaceKind::User);
         let of_interface = outside
             .flat_map(|one| [Claim::Interface(one.id.clone()), Claim::Mac(one.mac.to_ascii_lowercase())]);
-        of_interface.chain(self.vsock_cid.map(Claim::VsockCid)).collect()
+        let ports = self.ports.values().filter_map(|port| Some(Claim::Port(port.protocol, port.publish?)));
+        of_interface.chain(self.vsock_cid.map(Claim::VsockCid)).chain(ports).collect()
     }
 }

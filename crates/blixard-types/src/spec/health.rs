@@ -1,6 +1,9 @@
 //! When a VM counts as healthy.
 
-use schemars::JsonSchema;
+use std::borrow::Cow;
+use std::net::Ipv4Addr;
+
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
 use super::units;
@@ -44,12 +47,13 @@ impl Default for Health {
 }
 
 /// A health check. `tcp` and `http` run on the VM's host, and `command` in the guest.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields, tag = "kind")]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", tag = "kind", try_from = "WrittenCheck")]
 pub enum Check {
     /// Passes if a TCP connection is accepted.
     Tcp {
-        /// The guest's IP address and port, such as `10.0.0.2:80` or `[fd00::2]:80`.
+        /// The guest's IP address and port, such as `10.0.0.2:80` or `[fd00::2]:80`. `:80` is a port at the VM's
+        /// address in the cluster network.
         address: String,
     },
     /// Passes if a plain HTTP GET returns a status from 200 to 399.
@@ -64,4 +68,85 @@ pub enum Check {
         /// The program and its arguments. It runs as root, without a shell.
         argv: Vec<String>,
     },
+}
+
+impl Check {
+    /// The port of a check that has no IP address, and so applies to the VM's address in the cluster network.
+    #[must_use]
+    pub fn own_port(&self) -> Option<u16> {
+        let (Self::Tcp { address } | Self::Http { address, .. }) = self else { return None };
+        address.strip_prefix(':')?.parse().ok().filter(|port| *port != 0)
+    }
+
+    /// This check for a VM whose address in the cluster network is `own`.
+    #[must_use]
+    pub fn at(&self, own: Ipv4Addr) -> Self {
+        let mut check = self.clone();
+        if let (Self::Tcp { address } | Self::Http { address, .. }, Some(port)) =
+            (&mut check, self.own_port())
+        {
+            *address = format!("{own}:{port}");
+        }
+        check
+    }
+}
+
+// The JSON form of `Check`, which accepts `port` in place of `address`. Its doc comments go into the schema.
+/// A health check. `tcp` and `http` run on the VM's host, and `command` in the guest.
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields, tag = "kind")]
+enum WrittenCheck {
+    /// Passes if a TCP connection is accepted.
+    Tcp {
+        /// The guest's IP address and port, such as `10.0.0.2:80` or `[fd00::2]:80`.
+        address: Option<String>,
+        /// A port at the VM's address in the cluster network, in place of `address`.
+        #[schemars(range(min = 1))]
+        port: Option<u16>,
+    },
+    /// Passes if a plain HTTP GET returns a status from 200 to 399.
+    Http {
+        /// The guest's IP address and port, as for `tcp`.
+        address: Option<String>,
+        /// A port at the VM's address in the cluster network, in place of `address`.
+        #[schemars(range(min = 1))]
+        port: Option<u16>,
+        /// The request path, starting with `/`.
+        path: String,
+    },
+    /// Passes if a command in the guest exits with status 0 within 5 s. Needs the guest agent.
+    Command {
+        /// The program and its arguments. It runs as root, without a shell.
+        argv: Vec<String>,
+    },
+}
+
+impl TryFrom<WrittenCheck> for Check {
+    type Error = &'static str;
+
+    fn try_from(written: WrittenCheck) -> Result<Self, Self::Error> {
+        let target = |address: Option<String>, port: Option<u16>| match (address, port) {
+            (Some(address), None) => Ok(address),
+            (None, Some(0)) => Err("`port` must be 1 to 65535"),
+            (None, Some(port)) => Ok(format!(":{port}")),
+            (Some(_), Some(_)) | (None, None) => Err("expected exactly one of `address` and `port`"),
+        };
+        Ok(match written {
+            WrittenCheck::Tcp { address, port } => Self::Tcp { address: target(address, port)? },
+            WrittenCheck::Http { address, port, path } => {
+                Self::Http { address: target(address, port)?, path }
+            }
+            WrittenCheck::Command { argv } => Self::Command { argv },
+        })
+    }
+}
+
+impl JsonSchema for Check {
+    fn schema_name() -> Cow<'static, str> {
+        "Check".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        WrittenCheck::json_schema(generator)
+    }
 }

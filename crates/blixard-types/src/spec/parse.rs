@@ -86,6 +86,7 @@ impl Spec {
         self.check_health()?;
         self.check_agent()?;
         self.check_identity()?;
+        self.check_network()?;
         self.check_account()?;
         self.check_interfaces()?;
         self.check_volumes()?;
@@ -119,7 +120,7 @@ impl Spec {
         }
         for (at, check) in self.health.checks.iter().enumerate() {
             let (Check::Tcp { address } | Check::Http { address, .. }) = check else { continue };
-            if address.parse::<std::net::SocketAddr>().is_err() {
+            if check.own_port().is_none() && address.parse::<std::net::SocketAddr>().is_err() {
                 let rule = "expected address:port, as in 10.0.0.2:80 or [fd00::2]:80";
                 return rule_broken(format!("health.checks[{at}].address"), address, rule);
             }
@@ -326,7 +327,7 @@ fn is_mac(text: &str) -> bool {
     all_bytes && unicast && text.len() == 17 && !text.contains('+')
 }
 
-fn range(key: &str, value: u64, allowed: RangeInclusive<u64>) -> Result<(), SpecError> {
+pub(super) fn range(key: &str, value: u64, allowed: RangeInclusive<u64>) -> Result<(), SpecError> {
     if allowed.contains(&value) {
         return Ok(());
     }

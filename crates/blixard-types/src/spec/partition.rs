@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{InterfaceKind, OnPartition, Spec, SpecError, SpecProblem, VmKind, VolumeKind};
+use super::{InterfaceKind, NetworkMode, OnPartition, Spec, SpecError, SpecProblem, VmKind, VolumeKind};
 
 impl Spec {
     fn has_volume(&self, kind: VolumeKind) -> bool {
@@ -30,6 +30,8 @@ impl Spec {
             "two instances cannot use one local or shared volume; make the volume `ephemeral`, or use `auto`"
         } else if self.interfaces.iter().any(|interface| interface.kind != InterfaceKind::User) {
             "two instances would have the same MAC address; use an interface of kind `user`, or use `stop`"
+        } else if self.network_mode() == Some(NetworkMode::Lan) {
+            "two instances would have the same MAC address on the LAN; use the network mode `cluster`, or use `stop`"
         } else {
             return Ok(());
         };

@@ -11,6 +11,7 @@ fn run(generation: u64, runner: &str, memory_mib: u64) -> Intent {
         spec: spec(memory_mib),
         sources: vec![],
         volumes: [].into(),
+        network: Attachment::None,
     }))
 }
 

@@ -122,6 +122,7 @@ fn failures_are_deferred_while_lease_is_expired() {
         spec: spec(100),
         sources: Vec::new(),
         volumes: [].into(),
+        network: crate::fencing::assignment::Attachment::None,
     };
     let start = Action::Start { epoch: Epoch(1), run: Box::new(run()) };
     let failed = Action::Stop(StopCause::Ended(ended(1)));
@@ -144,6 +145,7 @@ fn keep_vm_needs_grant_but_no_watchdog() {
         spec,
         sources: Vec::new(),
         volumes: [].into(),
+        network: crate::fencing::assignment::Attachment::None,
     };
     let start = Action::Start { epoch: Epoch(1), run: Box::new(run) };
     assert!(!host.allows(&start, BootMillis(0)));

@@ -18,7 +18,14 @@ use crate::state_machine::state::HealthStatus;
 /// An assignment to run this generation.
 fn run(epoch: u64, generation: u64) -> Assignment {
     let (generation, sources) = (GenerationNumber(generation), vec![]);
-    let run = RunIntent { generation, closure: closure("a"), spec: spec(100), sources, volumes: [].into() };
+    let run = RunIntent {
+        generation,
+        closure: closure("a"),
+        spec: spec(100),
+        sources,
+        volumes: [].into(),
+        network: crate::fencing::assignment::Attachment::None,
+    };
     Assignment { epoch: Epoch(epoch), intent: Intent::Run(Box::new(run)) }
 }
 

@@ -22,6 +22,7 @@ impl ClusterState {
         let defined = deploy.vms.iter().map(|one| (&one.vm, &one.spec)).collect();
         self.check_pinned_growth(&defined)?;
         self.check_claims(&defined)?;
+        self.check_network(deploy)?;
         let digests = deploy.vms.iter().map(spec_digest).collect::<Result<Vec<_>, _>>()?;
         let leaving = self.leaving(deploy, &defined);
         if !leaving.is_empty() {
@@ -30,6 +31,7 @@ impl ClusterState {
             then.check_places(&leaving, context)?;
         }
         let vms = self.define_all(deploy, &digests, context);
+        self.address_deployed(&vms);
         self.leave_hosts(&leaving, context);
         self.drop_unused_specs();
         Ok(Outcome::Deployed { revision: context.revision, vms })

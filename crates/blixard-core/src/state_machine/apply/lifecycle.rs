@@ -55,6 +55,7 @@ impl ClusterState {
         vm.preempted_by = None;
         vm.last_report_sequence = 0;
         self.reserve_volumes(id, node, epoch);
+        self.allocate_addresses([id]);
         self.note(context, EventKind::Placed { vm: id.clone(), node, epoch });
         Ok(context.changed())
     }
@@ -409,6 +410,7 @@ impl ClusterState {
 
     pub(super) fn forget(&mut self, id: &VmId, context: ApplyContext) {
         if let Some(vm) = self.vms.remove(id) {
+            self.network.addresses.remove(id);
             self.retired_epoch = self.retired_epoch.max(vm.last_epoch);
             if vm.files == Files::Discard {
                 self.discard_volumes(id, context);

@@ -1,5 +1,6 @@
 //! The cluster's identity, its nodes and their sessions.
 
+use blixard_types::network::AddressRange;
 use blixard_types::{ClusterId, DaemonId, Incarnation, NodeId, NodeName};
 
 use super::{ApplyContext, Rejection};
@@ -23,6 +24,9 @@ impl ClusterState {
         }
         self.identity = Some(Identity { cluster, incarnation: Incarnation(1) });
         self.machine_version = machine_version;
+        if machine_version >= StateMachineVersion::V5 {
+            self.network.range = Some(AddressRange::DEFAULT);
+        }
         Ok(context.changed())
     }
 

@@ -249,6 +249,9 @@ fn commands() -> Vec<Command> {
         .map(Command::Placement),
     );
     all.extend(membership());
+    let enable = NetworkCommand::Enable { range: "172.20.0.0/24".parse().unwrap() };
+    let tunnel = NetworkCommand::AnnounceTunnel { node: NodeId(2), key: "key".to_owned(), port: u16::MAX };
+    all.extend([enable, tunnel].map(Command::Network));
     all
 }
 
@@ -272,6 +275,8 @@ fn kind(command: &Command) -> usize {
         Command::CacheEvaluation(_) => 8,
         Command::RestartVm { .. } => 9,
         Command::KillVm { .. } => 500,
+        Command::Network(NetworkCommand::Enable { .. }) => 700,
+        Command::Network(NetworkCommand::AnnounceTunnel { .. }) => 701,
         Command::Fence(_) => 18,
         Command::MoveVm { .. } => 19,
         Command::Volume(_) => 240,
@@ -297,7 +302,7 @@ fn kind(command: &Command) -> usize {
 fn every_command_round_trips() {
     let commands = commands();
     let kinds: std::collections::BTreeSet<_> = commands.iter().map(kind).collect();
-    assert_eq!(kinds.len(), 29);
+    assert_eq!(kinds.len(), 31);
     for command in commands {
         let envelope = envelope(command);
         let bytes = encode_envelope(&envelope).unwrap();

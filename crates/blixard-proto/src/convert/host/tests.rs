@@ -49,6 +49,7 @@ fn run(epoch: u64) -> Assignment {
         spec: Spec::minimal(2, 512),
         sources: vec![NodeId(3)],
         volumes: [volume("data", 2, Creation::Reserved), volume("more", 1, Creation::Created)].into(),
+        network: Attachment::None,
     };
     Assignment { epoch: Epoch(epoch), intent: Intent::Run(Box::new(run)) }
 }
@@ -227,4 +228,13 @@ fn unreadable_standby_copy_is_retained_but_not_prefetched() {
     }
     let GrantContent::Whole(read) = decode_grant(message).unwrap().content else { panic!() };
     assert_eq!(read.copies[&vm("wanted")], copy(None));
+}
+
+#[test]
+fn network_attachment_round_trips() {
+    let range = "10.213.0.0/16".parse().unwrap();
+    let cluster = Attachment::Cluster { address: "10.213.1.2".parse().unwrap(), range };
+    for attachment in [cluster, Attachment::Lan { mac: [2, 1, 2, 3, 4, 5] }] {
+        assert_eq!(attachment_from(attachment_to(attachment).unwrap()), Ok(attachment));
+    }
 }

@@ -9,15 +9,15 @@ use std::fmt::Write as _;
 
 use blixard_core::fencing::Profile;
 use blixard_core::state_machine::command::{
-    AdmitNode, CacheEvaluation, Deploy, FenceCommand, MembershipCommand, PlacementCommand, TakeOver,
-    VmDefinition, VolumeCommand,
+    AdmitNode, CacheEvaluation, Deploy, FenceCommand, MembershipCommand, NetworkCommand, PlacementCommand,
+    TakeOver, VmDefinition, VolumeCommand,
 };
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state::{
     CachedVm, Desired, Eligibility, EvaluationKey, HealthStatus, HostPolicy, LeaderStamp, NodeFacts,
     Preemption, Role, VmReport,
 };
-use blixard_types::spec::{OnPartition, VmKind, Volume, VolumeKind};
+use blixard_types::spec::{Identity, Network, OnPartition, Port, Protocol, VmKind, Volume, VolumeKind};
 use blixard_types::{
     ClosureRef, DaemonId, DeploymentId, Epoch, GenerationNumber, Incarnation, NodeId, Sha256Hash, Spec,
     StorePath,
@@ -371,4 +371,35 @@ fn version_4_log_matches_golden_digests() {
     let log = [members(), vec![announce(1), announce(2)], instances(), troubles()].concat();
     let digests = made_of(log);
     insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-o20A3pnU83z74MC89x1H/vG51e/X7/+mDMRKI4ifR9s=");
+}
+
+#[test]
+fn version_5_log_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V5 };
+    let enable = |range: &str| Command::Network(NetworkCommand::Enable { range: range.parse().unwrap() });
+    let networked = |vm: &str, publish| {
+        deploy(vm, vm, |spec| {
+            (spec.identity, spec.network) = (Some(Identity::default()), Some(Network::default()));
+            spec.ports.insert("http".to_owned(), Port { port: 80, publish, protocol: Protocol::Tcp });
+        })
+    };
+    let (node, key) = (NodeId(1), format!("{}=", "A".repeat(43)));
+    let facts = Box::new(NodeFacts { machine_version: StateMachineVersion::V5, ..facts() });
+    let network = vec![
+        announce(1),
+        announce(2),
+        Command::OpenSession { node, daemon: daemon(1), boot: "boot".to_owned(), facts },
+        networked("early", None),
+        networked("site", Some(8080)),
+        enable("10.213.0.0/16"),
+        Command::Network(NetworkCommand::AnnounceTunnel { node, key, port: 7441 }),
+        networked("site", Some(8080)),
+        networked("twin", Some(8080)),
+        networked("shell", Some(22)),
+        enable("172.20.0.0/24"),
+        place("early", 1, 1),
+        enable("10.213.0.0/16"),
+    ];
+    let digests = made_of([members(), network, instances(), troubles()].concat());
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-CX/+PPDQ9sdDRGxRku5xlG7tBnG7XCBS5XBHABFAOwQ=");
 }

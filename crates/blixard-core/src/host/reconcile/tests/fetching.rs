@@ -22,7 +22,14 @@ fn granted(epoch: u64, intent: Intent) -> AssignmentSet {
 
 fn wanted(epoch: u64, generation: u64) -> AssignmentSet {
     let (generation, sources) = (GenerationNumber(generation), vec![]);
-    let run = RunIntent { generation, closure: closure("a"), spec: spec(100), sources, volumes: [].into() };
+    let run = RunIntent {
+        generation,
+        closure: closure("a"),
+        spec: spec(100),
+        sources,
+        volumes: [].into(),
+        network: crate::fencing::assignment::Attachment::None,
+    };
     granted(epoch, Intent::Run(Box::new(run)))
 }
 

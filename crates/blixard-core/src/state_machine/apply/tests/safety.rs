@@ -232,6 +232,7 @@ impl Oracle {
             | Command::Volume(_)
             | Command::Placement(_)
             | Command::CheckDigest { .. }
+            | Command::Network(_)
             | Command::AnnounceVersion { .. }
             | Command::RegisterNode { .. }
             | Command::SetDesired { .. }

@@ -8,7 +8,8 @@ use blixard_host::ServerAccess as _;
 use blixard_proto::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
 use blixard_proto::v1::host_service_server::{HostService, HostServiceServer};
 use blixard_proto::v1::{
-    HostMessage, LogLine, LogsRequest, ServerMessage, StateDirRequest, StateDirResponse,
+    AnnounceTunnelRequest, AnnounceTunnelResponse, HostMessage, LogLine, LogsRequest, NetworkMapChange,
+    ServerMessage, StateDirRequest, StateDirResponse, WatchNetworkRequest,
 };
 use blixard_server::ConsoleAccess as _;
 use blixard_types::{LogPosition, NodeAddress};
@@ -64,6 +65,22 @@ impl HostService for Leader {
     ) -> Result<Response<Self::AttendStream>, Status> {
         let granted = stream::iter([Ok(ServerMessage::default())]);
         Ok(Response::new(Box::pin(granted.chain(stream::pending()))))
+    }
+
+    type WatchNetworkStream = BoxStream<'static, Result<NetworkMapChange, Status>>;
+
+    async fn watch_network(
+        &self,
+        _: Request<WatchNetworkRequest>,
+    ) -> Result<Response<Self::WatchNetworkStream>, Status> {
+        Err(Status::unimplemented("not used by this test"))
+    }
+
+    async fn announce_tunnel(
+        &self,
+        _: Request<AnnounceTunnelRequest>,
+    ) -> Result<Response<AnnounceTunnelResponse>, Status> {
+        Err(Status::unimplemented("not used by this test"))
     }
 }
 

@@ -1,0 +1,252 @@
+//! The network map: the part of the cluster state that every host needs for routes, rules and DNS.
+//!
+//! A host receives the whole map once, and then only changes. [`MapTracker`] computes them from the state's events.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use blixard_types::network::AddressRange;
+use blixard_types::spec::{Port, Protocol};
+use blixard_types::{NodeAddress, NodeId, NodeName, Revision, Spec, TenantName, VmId};
+use serde::{Deserialize, Serialize};
+
+use crate::state_machine::state::{
+    ClusterState, Deletion, EventKind, HealthStatus, Identity, Phase, Presence, Role, Run, Subject,
+};
+
+/// The hosts and VMs of the cluster network.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NetworkMap {
+    /// `None` while the network is disabled.
+    pub range: Option<AddressRange>,
+    /// The nodes with the host role.
+    pub nodes: BTreeMap<NodeId, MapNode>,
+    /// The VMs that have an address.
+    pub vms: BTreeMap<VmId, MapVm>,
+}
+
+/// A host in the network map.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MapNode {
+    pub name: NodeName,
+    /// The node's cluster address. The tunnel uses its host part.
+    pub endpoint: Option<NodeAddress>,
+    /// `None` until the host has announced its tunnel.
+    pub tunnel: Option<Tunnel>,
+}
+
+/// A host's end of the encrypted tunnel.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tunnel {
+    /// The host's own address in the cluster's range.
+    pub address: Ipv4Addr,
+    /// The public key, in base64.
+    pub key: String,
+    /// The UDP port on which the host listens.
+    pub port: u16,
+}
+
+/// A VM in the network map. Its settings are those of the running generation, or else of the target generation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MapVm {
+    pub address: Ipv4Addr,
+    /// The VM's host, if it is placed.
+    pub node: Option<NodeId>,
+    /// Whether DNS lists the VM and its published ports are open.
+    pub healthy: bool,
+    /// The other tenants that may connect to the VM.
+    pub allow_from: BTreeSet<TenantName>,
+    pub published: Vec<Published>,
+}
+
+/// A port that every host forwards to a VM.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Published {
+    pub protocol: Protocol,
+    /// The port on the hosts.
+    pub publish: u16,
+    /// The port in the guest.
+    pub port: u16,
+}
+
+/// A change of the network map. An entry that is `None` is removed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MapChange {
+    /// Whether the change replaces the map.
+    pub whole: bool,
+    /// The range after the change, even if it is the same as before.
+    pub range: Option<AddressRange>,
+    pub nodes: BTreeMap<NodeId, Option<MapNode>>,
+    pub vms: BTreeMap<VmId, Option<MapVm>>,
+}
+
+impl NetworkMap {
+    /// Computes the map from the cluster state.
+    #[must_use]
+    pub fn of(state: &ClusterState) -> Self {
+        let nodes = state.nodes.keys().filter_map(|&id| Some((id, MapNode::of(state, id)?)));
+        let vms = state.network.addresses.keys().filter_map(|id| Some((id.clone(), MapVm::of(state, id)?)));
+        Self { range: state.network.range, nodes: nodes.collect(), vms: vms.collect() }
+    }
+
+    /// The change that replaces any map with this one.
+    #[must_use]
+    pub fn whole(&self) -> MapChange {
+        MapChange {
+            whole: true,
+            range: self.range,
+            nodes: self.nodes.iter().map(|(&id, node)| (id, Some(node.clone()))).collect(),
+            vms: self.vms.iter().map(|(id, vm)| (id.clone(), Some(vm.clone()))).collect(),
+        }
+    }
+
+    /// Applies a change to the map.
+    pub fn apply(&mut self, change: &MapChange) {
+        if change.whole {
+            *self = Self::default();
+        }
+        self.range = change.range;
+        update(&mut self.nodes, &change.nodes);
+        update(&mut self.vms, &change.vms);
+    }
+}
+
+fn update<K: Ord + Clone, V: Clone>(entries: &mut BTreeMap<K, V>, changes: &BTreeMap<K, Option<V>>) {
+    for (key, value) in changes {
+        match value {
+            Some(value) => entries.insert(key.clone(), value.clone()),
+            None => entries.remove(key),
+        };
+    }
+}
+
+impl MapNode {
+    fn of(state: &ClusterState, id: NodeId) -> Option<Self> {
+        let node = state.nodes.get(&id).filter(|node| node.roles.contains(&Role::Host))?;
+        let tunnel = state.network.tunnels.get(&id).cloned();
+        Some(Self { name: node.name.clone(), endpoint: node.address.clone(), tunnel })
+    }
+}
+
+impl MapVm {
+    /// The map entry of a VM, if the VM has an address.
+    #[must_use]
+    pub fn of(state: &ClusterState, id: &VmId) -> Option<Self> {
+        let (&address, vm) = (state.network.addresses.get(id)?, state.vms.get(id)?);
+        let (node, running) = (vm.run.host(), state.spec_that_runs(vm));
+        let host = node.and_then(|node| state.nodes.get(&node));
+        let healthy =
+            matches!(vm.run, Run::Placed { phase: Phase::Running { health: HealthStatus::Healthy, .. }, .. })
+                && running.is_some_and(Spec::uses_cluster_network)
+                && vm.wanted_there()
+                && host.is_some_and(|host| host.presence == Presence::Present);
+        // A deleted VM that has stopped holds no claims, so another VM may already publish its ports.
+        let has_claims = vm.deletion == Deletion::Keep || node.is_some();
+        let spec = running.or_else(|| state.target_spec(vm)).filter(|_| has_claims);
+        let network = spec.and_then(|spec| spec.network.as_ref());
+        let allow_from = network.map(|network| network.allow_from.clone()).unwrap_or_default();
+        let published = spec
+            .into_iter()
+            .flat_map(|spec| spec.ports.values().copied())
+            .filter_map(Published::of)
+            .collect();
+        Some(Self { address, node, healthy, allow_from, published })
+    }
+}
+
+impl Published {
+    fn of(port: Port) -> Option<Self> {
+        Some(Self { protocol: port.protocol, publish: port.publish?, port: port.port })
+    }
+}
+
+/// Keeps a network map equal to [`NetworkMap::of`] without a scan of all VMs for each change.
+#[derive(Debug, Default)]
+pub struct MapTracker {
+    map: NetworkMap,
+    identity: Option<Identity>,
+    /// The newest revision of the cluster state that the map includes.
+    seen: Revision,
+}
+
+/// The map entries that may be outdated.
+#[derive(Default)]
+struct Outdated {
+    nodes: BTreeSet<NodeId>,
+    vms: BTreeSet<VmId>,
+}
+
+impl MapTracker {
+    /// The map at the last call of [`Self::follow`].
+    #[must_use]
+    pub const fn map(&self) -> &NetworkMap {
+        &self.map
+    }
+
+    /// Updates the map from the cluster state, and returns the change, if any.
+    pub fn follow(&mut self, state: &ClusterState) -> Option<MapChange> {
+        let outdated = self.named_by_events(state).unwrap_or_else(|| Outdated {
+            nodes: self.map.nodes.keys().chain(state.nodes.keys()).copied().collect(),
+            vms: self.map.vms.keys().chain(state.network.addresses.keys()).cloned().collect(),
+        });
+        (self.identity, self.seen) = (state.identity, state.applied.revision());
+        let change = MapChange {
+            whole: false,
+            range: state.network.range,
+            nodes: changed(&self.map.nodes, outdated.nodes, |&id| MapNode::of(state, id)),
+            vms: changed(&self.map.vms, outdated.vms, |id| MapVm::of(state, id)),
+        };
+        if change.range == self.map.range && change.nodes.is_empty() && change.vms.is_empty() {
+            return None;
+        }
+        self.map.apply(&change);
+        Some(change)
+    }
+
+    /// The entries that may have changed since the last update, or `None` if all of them must be compared.
+    fn named_by_events(&self, state: &ClusterState) -> Option<Outdated> {
+        let is_same_log = self.identity == state.identity && self.seen <= state.applied.revision();
+        if !is_same_log || state.network.range_revision > self.seen {
+            return None;
+        }
+        let mut outdated = Outdated::default();
+        if state.network.tunnel_revision > self.seen {
+            outdated.nodes.extend(state.network.tunnels.keys());
+        }
+        let mut presence_changed = BTreeSet::new();
+        for event in state.events_after(self.seen).ok()? {
+            if let EventKind::NodeLost { node }
+            | EventKind::NodeDeclaredLost { node }
+            | EventKind::NodeBack { node } = &event.kind
+            {
+                presence_changed.insert(*node);
+            }
+            match event.kind.subject() {
+                Subject::Vm(id) => drop(outdated.vms.insert(id.clone())),
+                Subject::Node(node) => drop(outdated.nodes.insert(node)),
+                Subject::Everything => return None,
+                Subject::Nothing => {}
+            }
+        }
+        if !presence_changed.is_empty() {
+            let is_affected = |vm: &MapVm| vm.node.is_some_and(|node| presence_changed.contains(&node));
+            outdated
+                .vms
+                .extend(self.map.vms.iter().filter(|(_, vm)| is_affected(vm)).map(|(id, _)| id.clone()));
+        }
+        Some(outdated)
+    }
+}
+
+/// The entries among `keys` whose current value differs from the one in `before`.
+fn changed<K: Ord, V: PartialEq>(
+    before: &BTreeMap<K, V>,
+    keys: BTreeSet<K>,
+    current: impl Fn(&K) -> Option<V>,
+) -> BTreeMap<K, Option<V>> {
+    let entry = |key: K| {
+        let value = current(&key);
+        (value.as_ref() != before.get(&key)).then_some((key, value))
+    };
+    keys.into_iter().filter_map(entry).collect()
+}

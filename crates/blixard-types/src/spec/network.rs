@@ -1,0 +1,237 @@
+//! The spec keys `network` and `ports`.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::parse::{duplicate, is_file_name, range, rule_broken};
+use super::{Check, InterfaceKind, Spec, SpecError};
+use crate::TenantName;
+
+/// The network that Blixard gives a VM.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Network {
+    /// The network that the VM is connected to.
+    #[serde(default)]
+    pub mode: NetworkMode,
+    /// The other tenants whose VMs may connect to this VM.
+    #[serde(default)]
+    pub allow_from: BTreeSet<TenantName>,
+    /// Whether the VM's runner opens its tap with multiple queues.
+    #[serde(default)]
+    pub multi_queue: bool,
+}
+
+/// The network that a VM is connected to.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum NetworkMode {
+    /// The VM gets an address and a DNS name from the cluster, and keeps them on every host.
+    #[default]
+    Cluster,
+    /// The VM is on its host's physical LAN, with a stable MAC address.
+    Lan,
+    /// The VM has no network.
+    None,
+}
+
+/// A port on which a guest listens.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Port {
+    /// The port in the guest.
+    #[schemars(range(min = 1))]
+    pub port: u16,
+    /// The port on every host that forwards to the guest while the VM is healthy.
+    #[serde(default)]
+    #[schemars(range(min = 1))]
+    pub publish: Option<u16>,
+    /// The transport protocol of the port.
+    #[serde(default)]
+    pub protocol: Protocol,
+}
+
+/// A transport protocol.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum Protocol {
+    /// The Transmission Control Protocol.
+    #[default]
+    Tcp,
+    /// The User Datagram Protocol.
+    Udp,
+}
+
+impl fmt::Display for Protocol {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Self::Tcp => "tcp",
+            Self::Udp => "udp",
+        })
+    }
+}
+
+const NEEDS_CLUSTER: &str = "this needs `network.mode = \"cluster\"`";
+
+impl Spec {
+    /// The VM's network mode, or `None` if the spec has no `network` key.
+    #[must_use]
+    pub fn network_mode(&self) -> Option<NetworkMode> {
+        self.network.as_ref().map(|network| network.mode)
+    }
+
+    /// Whether the VM gets an address while the cluster network is enabled.
+    #[must_use]
+    pub fn uses_cluster_network(&self) -> bool {
+        self.network_mode() == Some(NetworkMode::Cluster)
+    }
+
+    /// Whether the spec has a key that was added together with the cluster network, and that older nodes reject.
+    #[must_use]
+    pub fn has_network_keys(&self) -> bool {
+        self.network.is_some() || !self.ports.is_empty()
+    }
+
+    /// Whether the VM has a published port or a health check that cannot work without an address from the cluster.
+    #[must_use]
+    pub fn needs_address(&self) -> bool {
+        self.ports.values().any(|port| port.publish.is_some())
+            || self.health.checks.iter().any(|check| check.own_port().is_some())
+    }
+
+    pub(super) fn check_network(&self) -> Result<(), SpecError> {
+        self.check_network_mode()?;
+        self.check_ports()?;
+        let mut ports = self.health.checks.iter().map(Check::own_port).enumerate();
+        match ports.find_map(|(at, port)| Some((at, port?))) {
+            Some((at, port)) if !self.uses_cluster_network() => {
+                rule_broken(format!("health.checks[{at}].port"), &port, NEEDS_CLUSTER)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_network_mode(&self) -> Result<(), SpecError> {
+        let Some(network) = &self.network else { return Ok(()) };
+        if let Some(tenant) = network.allow_from.first().filter(|_| !self.uses_cluster_network()) {
+            return rule_broken("network.allowFrom".to_owned(), tenant, NEEDS_CLUSTER);
+        }
+        let mode = match network.mode {
+            NetworkMode::Cluster => "cluster",
+            NetworkMode::Lan => "lan",
+            NetworkMode::None => return Ok(()),
+        };
+        let rule = if self.identity.is_none() {
+            "this needs the identity disk: set `blixard.vm.identity.enable = true`"
+        } else if self.interfaces.iter().any(|interface| interface.kind != InterfaceKind::User) {
+            // The runner has a network namespace of its own, in which the host's taps do not exist.
+            "a VM cannot also have tap, bridge or macvtap interfaces; remove `interfaces` or `network`"
+        } else {
+            return Ok(());
+        };
+        rule_broken("network.mode".to_owned(), &mode, rule)
+    }
+
+    fn check_ports(&self) -> Result<(), SpecError> {
+        let mut published = BTreeSet::new();
+        for (name, port) in &self.ports {
+            if !is_file_name(name) {
+                let rule = "a port's name has letters, digits, `-`, `_` or `.`";
+                return rule_broken("ports".to_owned(), name, rule);
+            }
+            if !self.uses_cluster_network() {
+                return rule_broken("ports".to_owned(), name, NEEDS_CLUSTER);
+            }
+            range(&format!("ports.{name}.port"), port.port.into(), 1..=65_535)?;
+            let Some(publish) = port.publish else { continue };
+            let key = format!("ports.{name}.publish");
+            range(&key, publish.into(), 1..=65_535)?;
+            if !published.insert((port.protocol, publish)) {
+                return duplicate(key, &format!("{publish}/{}", port.protocol));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn parse(extra: &Value) -> Result<Spec, SpecError> {
+        let resources = json!({ "vcpus": 1, "memoryMib": 64 });
+        let mut spec = json!({ "schema": 1, "resources": resources, "identity": {}, "network": {} });
+        spec.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
+        Spec::from_json(&spec)
+    }
+
+    fn checked(check: &Value) -> Value {
+        json!({ "health": { "checks": [check] } })
+    }
+
+    #[test]
+    fn unset_network_keys_are_omitted() {
+        let json = Spec::minimal(1, 64).to_canonical_json().unwrap();
+        assert!(!json.contains("network") && !json.contains("ports"), "{json}");
+    }
+
+    #[test]
+    fn port_check_survives_canonical_json() {
+        let spec = parse(&checked(&json!({ "kind": "http", "port": 80, "path": "/" }))).unwrap();
+        assert!(spec.needs_address());
+        let canonical = serde_json::from_str(&spec.to_canonical_json().unwrap()).unwrap();
+        assert_eq!(Spec::from_json(&canonical).unwrap(), spec);
+    }
+
+    #[test]
+    fn only_port_check_takes_own_address() {
+        let tcp = |address: &str| Check::Tcp { address: address.to_owned() };
+        let own = "10.213.0.2".parse().unwrap();
+        assert_eq!(tcp(":80").at(own), tcp("10.213.0.2:80"));
+        assert_eq!(tcp("[::1]:80").at(own), tcp("[::1]:80"));
+    }
+
+    #[test]
+    fn mode_none_needs_no_identity() {
+        parse(&json!({ "identity": null, "network": { "mode": "none" } })).unwrap();
+    }
+
+    #[test]
+    fn one_number_is_published_for_both_protocols() {
+        let port = |protocol| json!({ "port": 53, "publish": 53, "protocol": protocol });
+        let spec = parse(&json!({ "ports": { "a": port("tcp"), "b": port("udp") } })).unwrap();
+        assert_eq!(spec.claims().len(), 2);
+    }
+
+    #[test]
+    fn invalid_network_setting_names_its_key() {
+        let (web, lan) = (json!({ "port": 80, "publish": 8080 }), json!({ "mode": "lan" }));
+        let tap = json!({ "kind": "tap", "id": "vm-a", "mac": "02:00:00:00:00:01" });
+        let port_check = json!({ "checks": [{ "kind": "tcp", "port": 80 }] });
+        for (extra, key) in [
+            (json!({ "identity": null }), "network.mode"),
+            (json!({ "interfaces": [tap] }), "network.mode"),
+            (json!({ "network": { "mode": "lan", "allowFrom": ["shop"] } }), "network.allowFrom"),
+            (json!({ "network": lan, "placement": { "onPartition": "replace" } }), "placement.onPartition"),
+            (json!({ "network": lan, "ports": { "web": web } }), "ports"),
+            (json!({ "network": null, "ports": { "web": web } }), "ports"),
+            (json!({ "ports": { "a b": web } }), "ports"),
+            (json!({ "ports": { "a": web, "b": web } }), "ports.b.publish"),
+            (json!({ "ports": { "a": { "port": 0 } } }), "ports.a.port"),
+            (json!({ "ports": { "a": { "port": 1, "publish": 0 } } }), "ports.a.publish"),
+            (json!({ "network": lan, "health": port_check }), "health.checks[0].port"),
+            (checked(&json!({ "kind": "tcp" })), "health.checks[0]"),
+            (checked(&json!({ "kind": "tcp", "port": 0 })), "health.checks[0]"),
+            (checked(&json!({ "kind": "tcp", "port": 80, "address": "10.0.0.2:80" })), "health.checks[0]"),
+        ] {
+            assert_eq!(parse(&extra).unwrap_err().key, key, "{extra}");
+        }
+    }
+}
