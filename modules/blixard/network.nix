@@ -20,6 +20,8 @@ let
 
   programs = [
     pkgs.nftables
+    # For `sysctl`.
+    pkgs.procps
     pkgs.wireguard-tools
     pkgs.wireguard-go
   ];

@@ -401,6 +401,7 @@ lib.fix (
     "openresolv"
     "parted"
     "postgresql_17"
+    "procps"
     "python3"
     "rustc"
     "rustfmt"
