@@ -11,6 +11,7 @@ pub mod closure;
 pub mod consensus;
 pub mod devices;
 pub mod health;
+pub mod host_network;
 pub mod journal;
 pub mod lease_watchdog;
 pub mod members;

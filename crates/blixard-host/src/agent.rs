@@ -369,7 +369,7 @@ impl Agent {
                 let force = Arc::clone(self.shutdowns.entry(vm.clone()).or_default());
                 self.work.spawn(shutdown(host, vm, ShutdownOrder { ask: *ask, cause, since, force }));
             }
-            Action::Probe(run) => self.start_checks(vm, CheckSet::of(&run.spec.health)),
+            Action::Probe(run) => self.start_checks(vm, CheckSet::of(&run.spec.health).at(run.network)),
             Action::Discard { epoch } => {
                 self.set_work(&vm, Work::Busy);
                 self.work.spawn(execute::discard(host, vm, epoch));

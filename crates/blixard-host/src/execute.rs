@@ -11,6 +11,7 @@ use blixard_core::host::images::images;
 use blixard_core::host::reconcile::{Ended, Exit, StopCause};
 use blixard_core::host::shares::with_shares;
 use blixard_core::host::unit::{UnitLease, run_unit, taps};
+use blixard_core::network::attach;
 use blixard_core::ports::UnixMillis;
 use blixard_core::ports::nix::{RootName, Sharing};
 use blixard_core::ports::units::{TransientUnit, UnitError};
@@ -261,7 +262,11 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
     }
     let run = &account::given(host, vm, run).await.map_err(|error| Failure::of_host(&error))?;
     let tap_removals = make_taps(host, vm, run).await?;
-    let unit = TransientUnit { tap_removals, ..run_unit(vm, *epoch, run, &host.layout, lease.as_ref()) };
+    let namespace = attach::namespace(vm, &run.spec, run.network, host.network.lan());
+    let namespace = namespace.map_err(|error| Failure::of_policy(&error))?;
+    host.network.await_rules(vm, run.network).await.map_err(|error| Failure::of_host(&error))?;
+    let unit =
+        TransientUnit { tap_removals, namespace, ..run_unit(vm, *epoch, run, &host.layout, lease.as_ref()) };
     let mut unit = with_shares(unit, vm, run, &host.layout).map_err(|error| Failure::of_policy(&error))?;
     unit.devices.extend(devices(host, vm, run).await?);
     let images = images(*epoch, run, &host.layout).map_err(|error| Failure::of_host(&error))?;
@@ -278,7 +283,7 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
 /// Creates a VM's tap devices, and returns the command that removes each.
 async fn make_taps(host: &Host, vm: &VmId, run: &RunIntent) -> Result<Vec<Vec<String>>, Failure> {
     let taps = taps(&run.spec, host.layout.bridge.as_deref());
-    if !taps.is_empty() {
+    if !taps.is_empty() || attach::has_tap(&run.spec) {
         // Wait for the systemd units of the VM's previous run, which may still remove tap devices with these names.
         host.units.stop(RunUnitName::of(vm)).await.map_err(|error| Failure::of_host(&error))?;
     }

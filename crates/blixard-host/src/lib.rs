@@ -21,6 +21,7 @@ mod files;
 pub mod guest;
 pub mod import;
 mod memory;
+pub mod network;
 pub mod probe;
 mod server_stream;
 mod state_dir;
@@ -77,6 +78,7 @@ pub struct Host {
     pub probe: Arc<dyn HealthProbe>,
     /// The connections to the agents in the guests.
     pub guests: guest::Guests,
+    pub network: network::ClusterNetwork,
     pub clock: Arc<dyn Clock>,
     pub offload: Offload,
 }

@@ -93,5 +93,6 @@ async fn unit(number: u32, program: &[String], accounts: &UserRecords) -> anyhow
         before: "blixard-drain.service",
         files: None,
         tap_removals: Vec::new(),
+        namespace: None,
     })
 }

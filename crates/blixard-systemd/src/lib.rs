@@ -15,6 +15,7 @@ mod journal;
 mod lease_watchdog;
 mod logind;
 mod manager;
+mod network_services;
 mod observed;
 mod sandbox;
 mod settings;

@@ -69,10 +69,12 @@ pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitErr
     if let Err(error) = stop::stop(&link, name).await {
         tracing::warn!(unit = name, %error, "cannot stop the unit after a failed start");
     }
-    // If the job's result is `dependency`, the virtiofsd unit failed and the VM's own unit never started.
+    // If the job's result is `dependency`, an auxiliary unit failed and the VM's own unit never started.
+    let files = unit.files.iter().map(|files| files.name.to_string());
+    let others: Vec<_> = files.chain(unit.namespace.iter().map(|_| unit.name.net_unit())).collect();
     let failed =
-        unit.files.as_ref().filter(|_| result == DEPENDENCY).map_or(name, |files| files.name.as_str());
-    Err(UnitError::Job { action: ACTION, unit: failed.to_owned(), result })
+        if result == DEPENDENCY && !others.is_empty() { others.join(" or ") } else { name.to_owned() };
+    Err(UnitError::Job { action: ACTION, unit: failed, result })
 }
 
 /// Returns the auxiliary systemd units that the VM needs: one for virtiofsd and one for its tap interfaces.
@@ -103,7 +105,7 @@ async fn has_ended(link: &Link, name: &str) -> Result<bool, CallError> {
 }
 
 /// Creates the systemd job that starts the unit, and waits for its result.
-async fn run_job(
+pub(crate) async fn run_job(
     link: &Link,
     name: &str,
     settings: &[Setting],

@@ -7,6 +7,7 @@ mod excerpt;
 mod fencing;
 mod limits;
 mod log_filter;
+mod network;
 mod transfer;
 mod units;
 
@@ -41,6 +42,7 @@ pub(crate) struct Config {
     pub(crate) builder: Builder,
     pub(crate) transfer: Transfer,
     pub(crate) cache: Cache,
+    pub(crate) network: network::Network,
     pub(crate) log: Log,
 }
 
@@ -305,7 +307,7 @@ impl Config {
         }
         let limits = self.sources.problem().or_else(|| self.evaluation.problem());
         let limits = limits.or_else(|| self.builder.problem()).or_else(|| self.transfer.problem());
-        if let Some(problem) = limits.or_else(|| self.cache.problem()) {
+        if let Some(problem) = limits.or_else(|| self.cache.problem()).or_else(|| self.network.problem()) {
             return Some(problem);
         }
         if let Some(problem) = self.cluster.problem().or_else(|| self.fencing.problem()) {

@@ -54,6 +54,12 @@ enum Part {
     /// Shut down all guests on this host (run by `blixard-drain.service`)
     #[command(hide = true)]
     Drain(drain::DrainArguments),
+    /// Answer the DNS queries of this host's guests (run by `blixard-dns.service`)
+    #[command(hide = true)]
+    Dns {
+        /// The address to listen on
+        gateway: std::net::Ipv4Addr,
+    },
     /// Make this server the only member of its cluster
     ///
     /// Use this when the other servers are permanently lost, or with --from to restore a backup. Stop the daemon
@@ -69,6 +75,7 @@ fn main() -> ExitCode {
     match &arguments.part {
         Some(Part::Import(arguments)) => return importer::main(arguments),
         Some(Part::Drain(arguments)) => return drain::main(arguments),
+        Some(Part::Dns { gateway }) => return serve_dns(*gateway),
         Some(Part::Recover(_)) | None => {}
     }
     let config = match Config::load(&arguments.config) {
@@ -102,6 +109,12 @@ fn main() -> ExitCode {
         }
         Err(error) => fail(&error, if error.is_final() { EXIT_CONFIG } else { 1 }),
     }
+}
+
+fn serve_dns(gateway: std::net::Ipv4Addr) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let served = runtime.and_then(|runtime| runtime.block_on(blixard_network::dns::serve(gateway)));
+    served.map_or_else(|error| fail(&error, 1), |()| ExitCode::SUCCESS)
 }
 
 /// Replaces this process with a new daemon, which keeps the PID that systemd tracks. Returns only on failure.

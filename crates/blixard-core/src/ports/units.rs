@@ -79,6 +79,18 @@ pub struct TransientUnit {
     /// The commands that remove the VM's tap interfaces, from [`super::networks::Networks::removal`]. If there are any,
     /// a companion unit runs them once this unit has ended permanently, for any reason.
     pub tap_removals: Vec<Vec<String>>,
+    /// The VM's own network namespace, which the same companion unit creates and removes.
+    pub namespace: Option<GuestNamespace>,
+}
+
+/// The network namespace of a VM. Programs are looked up in the system's `PATH`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GuestNamespace {
+    pub path: String,
+    /// The commands that create the namespace and its links.
+    pub setup: Vec<Vec<String>>,
+    /// The commands that remove them. They may fail if there is nothing to remove.
+    pub removal: Vec<Vec<String>>,
 }
 
 /// A systemd unit that serves virtiofs shares to a VM's hypervisor unit (the run unit). It runs as root without network

@@ -1,5 +1,6 @@
 //! One round of a VM's health checks: a query to its guest agent, and then the checks over the network.
 
+use blixard_core::fencing::assignment::Attachment;
 use blixard_core::host::reconcile::Round;
 use blixard_guest::wire::{HealthQuery, HealthReport};
 use blixard_types::VmId;
@@ -29,6 +30,14 @@ impl CheckSet {
         }
         let system = health.checks.is_empty() && health.units.is_empty();
         Self { system, units: health.units.clone(), commands, network }
+    }
+
+    /// Gives the checks that name only a port the VM's own address.
+    pub(crate) fn at(mut self, attachment: Attachment) -> Self {
+        if let Attachment::Cluster { address, .. } = attachment {
+            self.network = self.network.iter().map(|check| check.at(address)).collect();
+        }
+        self
     }
 
     /// Runs the checks until one fails.

@@ -36,6 +36,7 @@ fn unit() -> TransientUnit {
         before: "blixard-drain.service",
         files: None,
         tap_removals: Vec::new(),
+        namespace: None,
     }
 }
 

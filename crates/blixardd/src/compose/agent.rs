@@ -7,11 +7,13 @@ use blixard_core::host::unit::HostLayout;
 use blixard_core::ports::{Clock, Entropy as _};
 use blixard_core::state_machine::state::NodeFacts;
 use blixard_host::guest::Guests;
+use blixard_host::network::ClusterNetwork;
 use blixard_host::probe::NetworkProbe;
 use blixard_host::{Host, Offload, ServerAccess};
 use blixard_linux::pci::VfioDevices;
 use blixard_linux::tap::IpNetworks;
 use blixard_linux::volume::DiskVolumes;
+use blixard_network::{LinuxNetwork, NetworkSettings};
 use blixard_nix::NixCli;
 use blixard_proto::Hello;
 use blixard_systemd::{Journalctl, Logind, Systemd, SystemdWatchdog, UserRecords};
@@ -43,6 +45,7 @@ pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> 
     let daemon = DaemonId(KernelEntropy.id());
     let facts = facts::facts(config);
     let layout = layout(config, &facts)?;
+    let network = network(config, node, systemd.clone())?;
     Ok(Host {
         hello: Hello { node, daemon, boot: facts::boot_id()?, facts },
         name: node_name(config.node.name.clone())?.to_string(),
@@ -62,9 +65,21 @@ pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> 
         journal: Arc::new(Journalctl::new("journalctl")),
         probe: Arc::new(NetworkProbe),
         guests: Guests::new(&config.host.state_dir),
+        network,
         clock,
         offload: Offload::Threads,
     })
+}
+
+fn network(config: &Config, node: NodeId, systemd: Arc<Systemd>) -> std::io::Result<ClusterNetwork> {
+    let settings = NetworkSettings {
+        node,
+        port: config.network.port,
+        key_file: config.storage.data_dir.join("wireguard.key"),
+        peers: config.cluster.peers.clone(),
+        program: std::env::current_exe()?,
+    };
+    Ok(ClusterNetwork::new(node, config.network.lan.clone(), Arc::new(LinuxNetwork::new(settings, systemd))))
 }
 
 /// The paths and devices that this host uses for VMs.

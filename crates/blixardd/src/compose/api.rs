@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use blixard_closure::ClosureServer;
-use blixard_host::guest::{self, Guests};
+use blixard_host::guest;
 use blixard_host::{Host, console, import};
 use blixard_proto::v1::backup_service_server::BackupServiceServer;
 use blixard_proto::v1::host_service_server::HostServiceServer;
@@ -49,10 +49,12 @@ pub(super) async fn local(
     let host: InterceptedService<HostServiceServer<_>, _> =
         InterceptedService::new(services.host, admit_root as fn(_) -> _);
     let guests = guest::service(agent.as_ref().map(|host| host.guests.clone()).unwrap_or_default());
+    let network = agent.as_ref().map(|host| host.network.clone()).unwrap_or_default();
     tonic::transport::Server::builder()
         .layer(InterceptorLayer::new(move |request| access.admit(request)))
         .add_service(services.vm)
         .add_service(services.guest)
+        .add_service(services.network)
         .add_service(services.volume)
         .add_service(services.placement)
         .add_service(services.deploy)
@@ -60,6 +62,7 @@ pub(super) async fn local(
         .add_service(stores)
         .add_service(host)
         .add_service(InterceptedService::new(guests, admit_root))
+        .add_service(InterceptedService::new(network.service(), admit_root))
         .add_service(BackupServiceServer::new(backups))
         .add_service(LocalServiceServer::from_arc(local_api))
         .add_service(import::service(agent))
@@ -73,14 +76,14 @@ pub(super) async fn local(
 pub(super) struct Apis {
     pub(super) services: Services,
     pub(super) stores: StoreService,
-    pub(super) guests: Guests,
+    pub(super) agent: Option<Host>,
     pub(super) state_dir: PathBuf,
 }
 
 /// Serves the gRPC API to other nodes, once this node has a TLS certificate.
 pub(super) async fn cluster(
     server: Server,
-    Apis { services, stores, guests, state_dir }: Apis,
+    Apis { services, stores, agent, state_dir }: Apis,
     closures: ClosureServer,
     raft: RaftNode,
     listen: Option<NodeAddress>,
@@ -96,6 +99,7 @@ pub(super) async fn cluster(
     let listener = cluster::listen(&address).await?;
     tracing::info!(%address, "listening for other nodes");
     let (Incoming { members, unauthenticated }, accept) = cluster::incoming(listener, made.clone(), gate);
+    let (guests, network) = agent.map(|host| (host.guests, host.network)).unwrap_or_default();
     let consensus = InterceptedService::new(
         blixard_peer::service(Arc::new(raft)),
         servers_only(Arc::clone(&server.replica)),
@@ -104,6 +108,7 @@ pub(super) async fn cluster(
         .layer(InterceptorLayer::new(calling_node))
         .add_service(services.vm)
         .add_service(services.guest)
+        .add_service(services.network)
         .add_service(services.volume)
         .add_service(services.placement)
         .add_service(services.deploy)
@@ -113,6 +118,7 @@ pub(super) async fn cluster(
         .add_service(closures.service())
         .add_service(stores)
         .add_service(consensus)
+        .add_service(InterceptedService::new(network.service(), servers_only(Arc::clone(&server.replica))))
         .add_service(InterceptedService::new(
             guest::service(guests),
             servers_only(Arc::clone(&server.replica)),

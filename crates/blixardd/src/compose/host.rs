@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use blixard_closure::{ClosureServer, FileSigner};
 use blixard_core::ports::Clock;
-use blixard_host::guest::{self, Guests};
+use blixard_host::guest;
 use blixard_host::{Host, console, import};
 use blixard_nix::NixCli;
 use blixard_pki::KeyFiles;
@@ -13,6 +13,7 @@ use blixard_proto::v1::cluster_service_server::ClusterServiceServer;
 use blixard_proto::v1::deploy_service_server::DeployServiceServer;
 use blixard_proto::v1::guest_service_server::GuestServiceServer;
 use blixard_proto::v1::local_service_server::LocalServiceServer;
+use blixard_proto::v1::network_service_server::NetworkServiceServer;
 use blixard_proto::v1::placement_service_server::PlacementServiceServer;
 use blixard_proto::v1::store_service_server::StoreServiceServer;
 use blixard_proto::v1::vm_service_server::VmServiceServer;
@@ -99,8 +100,9 @@ async fn serve(config: &Config, member: NodeFile, shutdown: &Shutdown) -> Result
     let access = Arc::new(servers.clone());
     let host = agent(config, AgentDeps { node, servers: access, mesh, systemd, nix, clock })?;
     let address = config.cluster.listen.clone();
-    parts.spawn(peers(serving_keyring, node_directory, services, host.guests.clone(), address, tls));
+    parts.spawn(peers(serving_keyring, node_directory, services, host.clone(), address, tls));
     parts.spawn(local(servers, LocalApi::new(config, None), host.clone(), listener, socket_access));
+    parts.spawn(background(host.network.clone().run(Arc::clone(&host.servers))));
     parts.spawn(shutdown.clone().run_agent(host));
     notify::ready();
     tracing::info!(socket = %config.api.socket.display(), "blixardd is ready (host without the server role)");
@@ -123,6 +125,7 @@ async fn local(
         .layer(InterceptorLayer::new(move |request| socket_access.admit(request)))
         .add_service(Forwarded::<VmServiceServer<()>>::to(servers))
         .add_service(Forwarded::<GuestServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<NetworkServiceServer<()>>::to(servers))
         .add_service(Forwarded::<VolumeServiceServer<()>>::to(servers))
         .add_service(Forwarded::<PlacementServiceServer<()>>::to(servers))
         .add_service(Forwarded::<DeployServiceServer<()>>::to(servers))
@@ -165,7 +168,7 @@ async fn peers(
     keyring: Arc<Keyring>,
     node_directory: NodeDirectoryCache,
     services: PeerServices,
-    guests: Guests,
+    host: Host,
     listen: Option<NodeAddress>,
     tls: Tls,
 ) -> Result<(), RunError> {
@@ -188,7 +191,8 @@ async fn peers(
         .layer(InterceptorLayer::new(calling_node))
         .add_service(services.closures.service())
         .add_service(services.store)
-        .add_service(InterceptedService::new(guest::service(guests), servers_only))
+        .add_service(InterceptedService::new(host.network.service(), servers_only.clone()))
+        .add_service(InterceptedService::new(guest::service(host.guests), servers_only))
         .add_service(console::service(Arc::new(Journalctl::new("journalctl")), &services.state_dir))
         .serve_with_incoming(members);
     // Only servers accept join requests.

@@ -122,11 +122,10 @@ async fn serve(
     parts.spawn(api::local(served, listener, socket_access));
     let serve = config.transfer.serve();
     let closures = ClosureServer::new(nix.clone(), Arc::clone(&server.clock), serve, cluster::caller);
-    let guests = host.as_ref().map(|host| host.guests.clone()).unwrap_or_default();
     let listen_on = config.cluster.listen.clone();
     parts.spawn(api::cluster(
         server.clone(),
-        api::Apis { services: made, stores, guests, state_dir: config.host.state_dir.clone() },
+        api::Apis { services: made, stores, agent: host.clone(), state_dir: config.host.state_dir.clone() },
         closures,
         raft.clone(),
         listen_on,
@@ -136,6 +135,7 @@ async fn serve(
         parts.spawn(background(cache.serve()));
     }
     if let Some(host) = host {
+        parts.spawn(background(host.network.clone().run(Arc::clone(&host.servers))));
         parts.spawn(shutdown.clone().run_agent(host));
     }
     parts.spawn(shutdown.clone().guard_quorum(server.clone()));

@@ -25,6 +25,7 @@ fn reference_file_shows_every_key_and_default() {
     let text: String = documented.lines().map(uncomment).collect();
     let mut expected = Config::default();
     expected.node.name = Some("alpha".parse().unwrap());
+    expected.network.lan = Some("eno1".to_owned());
     expected.cluster.listen = Some("0.0.0.0:7440".parse().unwrap());
     expected.cluster.advertise = Some("alpha.example.org:7440".parse().unwrap());
     expected.cluster.peers = [("beta".parse().unwrap(), "10.0.0.12:7440".parse().unwrap())].into();
@@ -133,7 +134,7 @@ fn errors_name_file_key_and_reason() {
         => invalid configuration blixardd.toml: node.naem: unknown field `naem`, expected one of `name`, `roles`, `labels`
     [nodes]
     name = "a"
-        => invalid configuration blixardd.toml: nodes: unknown field `nodes`, expected one of `node`, `storage`, `api`, `cluster`, `fencing`, `host`, `nix`, `sources`, `evaluation`, `builder`, `transfer`, `cache`, `log`
+        => invalid configuration blixardd.toml: nodes: unknown field `nodes`, expected one of `node`, `storage`, `api`, `cluster`, `fencing`, `host`, `nix`, `sources`, `evaluation`, `builder`, `transfer`, `cache`, `network`, `log`
     [node]
     name = "A/b"
         => invalid configuration blixardd.toml: node.name: the node name "A/b" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit

@@ -7,6 +7,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_host::{AccessError, ServerAccess};
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_proto::v1::host_guest_service_client::HostGuestServiceClient;
+use blixard_proto::v1::host_network_service_client::HostNetworkServiceClient;
 use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_server::ConsoleAccess;
 use blixard_types::NodeId;
@@ -59,6 +60,13 @@ impl ConsoleAccess for LocalNode {
         Box::pin(async {
             let channel = self.channel().await.map_err(|error| Status::unavailable(error.to_string()))?;
             Ok(HostGuestServiceClient::new(channel))
+        })
+    }
+
+    fn network_of(&self, _node: NodeId) -> BoxFuture<'_, Result<HostNetworkServiceClient<Channel>, Status>> {
+        Box::pin(async {
+            let channel = self.channel().await.map_err(|error| Status::unavailable(error.to_string()))?;
+            Ok(HostNetworkServiceClient::new(channel))
         })
     }
 }

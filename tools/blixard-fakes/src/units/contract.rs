@@ -67,6 +67,7 @@ impl Fixture {
             before: "blixard-drain.service",
             files: None,
             tap_removals: Vec::new(),
+            namespace: None,
         }
     }
 }

@@ -26,6 +26,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("blixard-core", Layer::Core),
     ("blixard-raft", Layer::Adapter),
     ("blixard-linux", Layer::Adapter),
+    ("blixard-network", Layer::Adapter),
     ("blixard-nix", Layer::Adapter),
     ("blixard-closure", Layer::Adapter),
     ("blixard-systemd", Layer::Adapter),

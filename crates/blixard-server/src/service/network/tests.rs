@@ -24,7 +24,9 @@ async fn next(stream: &mut ResponseStream<NetworkMapChange>) -> MapChange {
 }
 
 async fn wait_for_publication() {
-    tokio::time::sleep(Duration::from_millis(30)).await;
+    for _ in 0..30 {
+        tokio::time::advance(Duration::from_millis(1)).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

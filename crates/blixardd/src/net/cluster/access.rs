@@ -10,6 +10,7 @@ use blixard_core::ports::consensus::SharedConsensus;
 use blixard_host::{AccessError, ServerAccess};
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_proto::v1::host_guest_service_client::HostGuestServiceClient;
+use blixard_proto::v1::host_network_service_client::HostNetworkServiceClient;
 use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_server::{ConsoleAccess, leader_other_than, succession};
 use blixard_types::NodeId;
@@ -67,6 +68,13 @@ impl ConsoleAccess for ClusterAccess {
             return self.local.guests_of(node);
         }
         Box::pin(std::future::ready(Ok(HostGuestServiceClient::new(self.mesh.dial_bulk(node)))))
+    }
+
+    fn network_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostNetworkServiceClient<Channel>, Status>> {
+        if node == self.local.node {
+            return self.local.network_of(node);
+        }
+        Box::pin(std::future::ready(Ok(HostNetworkServiceClient::new(self.mesh.dial_bulk(node)))))
     }
 }
 

@@ -1,0 +1,220 @@
+//! The units that specs result in.
+
+use blixard_types::{GenerationNumber, Manifest, PathRecord, Sha256Hash, StorePath};
+
+use super::*;
+use crate::ports::units::Credential;
+
+fn intent(spec: Spec) -> RunIntent {
+    let root: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-runner".parse().unwrap();
+    let nar_hash = Sha256Hash::of(b"runner");
+    let record = PathRecord { path: root.clone(), nar_hash, nar_size: 1, references: [].into() };
+    let closure = Manifest::new(root, vec![record]).unwrap().closure_ref().unwrap();
+    RunIntent {
+        generation: GenerationNumber(3),
+        closure,
+        spec,
+        sources: vec![],
+        volumes: [].into(),
+        network: Attachment::None,
+    }
+}
+
+#[test]
+fn unit_uses_tenant_slice_and_records_placement() {
+    let unit = run_unit(
+        &"a-b/web".parse().unwrap(),
+        Epoch(2),
+        &intent(Spec::minimal(1, 128)),
+        &HostLayout::default(),
+        None,
+    );
+    insta::assert_debug_snapshot!(unit, @r#"
+    TransientUnit {
+        name: RunUnitName(
+            "blixard-vm-a\\x2db-web-run.service",
+        ),
+        description: "Blixard VM a-b/web, generation 3",
+        slice: "blixard-a\\x2db.slice",
+        account: None,
+        argv: [
+            "/usr/local/bin/blixard-lease",
+            "run",
+            "alone",
+            "/run/blixard-epochs/blixard-vm-a\\x2db-web-run.service",
+            "2",
+            "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-runner/bin/microvm-run",
+        ],
+        environment: {
+            "BLIXARD_EPOCH": "2",
+            "BLIXARD_GENERATION": "3",
+            "BLIXARD_RUNTIME_DIR": "/run/blixard-vms/a-b/web",
+            "BLIXARD_STATE_DIR": "/var/lib/blixard/vms/a-b/web",
+            "BLIXARD_VM": "a-b/web",
+        },
+        working_directory: "/var/lib/blixard/vms/a-b/web",
+        runtime_directory: "/run/blixard-vms/a-b/web",
+        readiness: Executed,
+        start_timeout_ms: 90000,
+        stop_timeout_ms: 20000,
+        restart: Always {
+            delay_ms: 1000,
+            burst: 5,
+            within_ms: 120000,
+        },
+        memory_max: 402653184,
+        tasks_max: 1024,
+        cpu_quota: 2000000,
+        cpu_weight: 100,
+        devices: [
+            "/dev/kvm",
+        ],
+        writable: [],
+        credentials: [],
+        bound_to: None,
+        before: "blixard-drain.service",
+        files: None,
+        tap_removals: [],
+        namespace: None,
+    }
+    "#);
+}
+
+#[test]
+fn credentials_come_from_tenant_directory() {
+    let mut spec = Spec::minimal(1, 128);
+    spec.credentials = [("key".to_owned(), "web/key".to_owned())].into();
+    let unit = run_unit(&"shop/web".parse().unwrap(), Epoch(1), &intent(spec), &HostLayout::default(), None);
+    let file = "/etc/blixard/credentials/shop/web/key".to_owned();
+    assert_eq!(unit.credentials, [Credential { name: "key".to_owned(), file }]);
+    assert_eq!(unit.environment.get(ENV_CREDENTIALS_DIR).unwrap(), "/run/blixard-credentials");
+}
+
+#[test]
+fn unit_records_guest_agent() {
+    let mut spec = Spec::minimal(1, 128);
+    spec.agent = Some("vsock:notify.vsock".parse().unwrap());
+    let unit = run_unit(&"web".parse().unwrap(), Epoch(1), &intent(spec), &HostLayout::default(), None);
+    assert_eq!(unit.environment.get(ENV_AGENT).unwrap(), "vsock:notify.vsock");
+}
+
+#[test]
+fn unit_records_identity_values() {
+    let spec = Spec { identity: Some(Identity::default()), ..Spec::minimal(1, 128) };
+    let vm = "shop/web".parse().unwrap();
+    let unit = run_unit(&vm, Epoch(1), &intent(spec), &HostLayout::default(), None);
+    let expected = "system.hostname=web system.machine_id=9a74b79870f34406ab4a4aaaa2145d64";
+    assert_eq!(unit.environment.get(ENV_IDENTITY).unwrap(), expected);
+}
+
+#[test]
+fn only_fenced_vm_is_bound_to_lease() {
+    let (vm, layout): (VmId, _) = ("web".parse().unwrap(), HostLayout::default());
+    let lease = UnitLease { name: LeaseName("7-1".to_owned()), grace_ms: 1000 };
+    let mut spec = Spec::minimal(1, 128);
+    let unit = run_unit(&vm, Epoch(1), &intent(spec.clone()), &layout, Some(&lease));
+    let runner = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-runner/bin/microvm-run";
+    let mark = "/run/blixard-epochs/blixard-vm-default-web-run.service";
+    let guard = "/usr/local/bin/blixard-lease";
+    assert_eq!(unit.argv, [guard, "run", "lease=7-1", mark, "1", runner]);
+    assert_eq!(unit.environment.get(ENV_LEASE).unwrap(), "7-1");
+    assert_eq!((unit.bound_to, unit.stop_timeout_ms), (Some("blixard-lease.service"), 1000));
+    spec.placement.on_partition = OnPartition::Keep;
+    let kept = run_unit(&vm, Epoch(1), &intent(spec), &layout, Some(&lease));
+    assert_eq!(kept.argv, [guard, "run", "kept", mark, "1", runner]);
+    assert_eq!(kept.bound_to, None);
+    assert!(kept.environment.contains_key(ENV_KEPT) && !kept.environment.contains_key(ENV_LEASE));
+}
+
+#[test]
+fn unit_environment_describes_graceful_stop() {
+    let mut spec = Spec::minimal(1, 128);
+    (spec.can_shutdown, spec.stop_timeout_ms) = (true, 7000);
+    let (vm, layout): (VmId, _) = ("a-b/web".parse().unwrap(), HostLayout::default());
+    let unit = run_unit(&vm, Epoch(2), &intent(spec.clone()), &layout, None);
+    let observed = |unit: TransientUnit| ObservedUnit {
+        vm: vm.clone(),
+        epoch: Some(Epoch(2)),
+        generation: Some(GenerationNumber(3)),
+        state: UnitState::Active,
+        last_exit: None,
+        restarts: 0,
+        main_pid: Some(41),
+        environment: unit.environment,
+    };
+    let ask = graceful_stop(&observed(unit.clone())).unwrap();
+    assert_eq!(ask.program, "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-runner/bin/microvm-shutdown");
+    assert_eq!((ask.run, ask.name.as_str()), (unit.name, r"blixard-vm-a\x2db-web-stop.service"));
+    assert_eq!((ask.slice, ask.timeout_ms, ask.main_pid), (unit.slice, 7000, 41));
+    assert_eq!(ask.working_directory, unit.working_directory);
+    assert_eq!(ask.runtime_directory, unit.runtime_directory);
+    let mut expected = unit.environment;
+    expected.insert("MAINPID".to_owned(), "41".to_owned());
+    assert_eq!(ask.environment, expected);
+    spec.can_shutdown = false;
+    assert_eq!(graceful_stop(&observed(run_unit(&vm, Epoch(2), &intent(spec), &layout, None))), None);
+}
+
+#[test]
+fn graceful_stop_uses_recorded_account() {
+    let mut spec = Spec::minimal(1, 128);
+    let account = Account { user: "microvm".to_owned(), group: "kvm".to_owned() };
+    (spec.can_shutdown, spec.account) = (true, Some(account.clone()));
+    let vm: VmId = "web".parse().unwrap();
+    let unit = run_unit(&vm, Epoch(2), &intent(spec), &HostLayout::default(), None);
+    assert_eq!(unit.account, Some(account.clone()));
+    let mut observed = ObservedUnit {
+        vm,
+        epoch: Some(Epoch(2)),
+        generation: Some(GenerationNumber(3)),
+        state: UnitState::Active,
+        last_exit: None,
+        restarts: 0,
+        main_pid: Some(41),
+        environment: unit.environment,
+    };
+    assert_eq!(graceful_stop(&observed).unwrap().account, Some(account));
+    // Skipping the graceful stop is better than running it as root.
+    observed.environment.insert(ENV_ACCOUNT.to_owned(), "nonsense".to_owned());
+    assert_eq!(graceful_stop(&observed), None);
+}
+
+#[test]
+fn taps_use_own_or_default_bridge_and_account() {
+    let mut spec = Spec::minimal(2, 128);
+    spec.account = Some(Account { user: "microvm".to_owned(), group: "kvm".to_owned() });
+    let interface = |kind, id: &str, bridge: Option<&str>| Interface {
+        kind,
+        id: id.to_owned(),
+        mac: "02:00:00:00:00:01".to_owned(),
+        bridge: bridge.map(str::to_owned),
+        multi_queue: true,
+    };
+    spec.interfaces = vec![
+        interface(InterfaceKind::Tap, "vm-a", None),
+        interface(InterfaceKind::User, "qemu", None),
+        interface(InterfaceKind::Tap, "vm-b", Some("br1")),
+    ];
+    let tap = |id: &str, bridge: Option<&str>| Tap {
+        id: id.to_owned(),
+        account: spec.account.clone(),
+        multi_queue: true,
+        bridge: bridge.map(str::to_owned),
+    };
+    assert_eq!(taps(&spec, Some("br0")), [tap("vm-a", Some("br0")), tap("vm-b", Some("br1"))]);
+    assert_eq!(taps(&spec, None), [tap("vm-a", None), tap("vm-b", Some("br1"))]);
+}
+
+#[test]
+fn keep_vm_runs_outside_fenced_slice() {
+    let mut spec = Spec::minimal(1, 128);
+    spec.placement.on_partition = OnPartition::Keep;
+    let unit = run_unit(&"web".parse().unwrap(), Epoch(1), &intent(spec), &HostLayout::default(), None);
+    assert_eq!(unit.slice, "blixardkeep-default.slice");
+}
+
+#[test]
+fn vm_runtime_directory_is_outside_daemon_directory() {
+    let layout = HostLayout::default();
+    assert!(!layout.vm_runtime_dir(&"web".parse().unwrap()).starts_with("/run/blixard/"));
+}

@@ -1,0 +1,117 @@
+//! What the network map means for one host: whether it takes part, and its WireGuard peers.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use blixard_types::NodeId;
+use blixard_types::network::AddressRange;
+
+use super::map::{NetworkMap, Tunnel};
+
+/// The name of the WireGuard link.
+pub const TUNNEL_LINK: &str = "blixard-wg";
+
+/// The addresses at which the other hosts are reached outside the tunnel.
+pub type Underlay = BTreeMap<NodeId, IpAddr>;
+
+impl NetworkMap {
+    /// The cluster's range, if a VM has an address. Until then hosts leave their network alone.
+    #[must_use]
+    pub fn active_range(&self) -> Option<AddressRange> {
+        self.range.filter(|_| !self.vms.is_empty())
+    }
+
+    /// Whether the hosts need a tunnel.
+    #[must_use]
+    pub fn needs_tunnel(&self) -> bool {
+        self.active_range().is_some() && self.nodes.len() > 1
+    }
+
+    /// The tunnel settings that a host has announced.
+    #[must_use]
+    pub fn tunnel_of(&self, node: NodeId) -> Option<&Tunnel> {
+        self.nodes.get(&node)?.tunnel.as_ref()
+    }
+
+    /// The `[Peer]` sections of wg(8) for a host. WireGuard accepts a VM's packets only from the VM's current host.
+    #[must_use]
+    pub fn peers(&self, own: NodeId, underlay: &Underlay) -> String {
+        let mut placed: BTreeMap<NodeId, Vec<Ipv4Addr>> = BTreeMap::new();
+        for vm in self.vms.values() {
+            if let Some(node) = vm.node {
+                placed.entry(node).or_default().push(vm.address);
+            }
+        }
+        // Other hosts cannot connect to a host without an address, so it keeps the tunnel open itself.
+        let is_hidden = self.nodes.get(&own).is_some_and(|node| node.endpoint.is_none());
+        let mut text = String::new();
+        for (id, node) in self.nodes.iter().filter(|(id, _)| **id != own) {
+            let Some(Tunnel { address, key, port }) = &node.tunnel else { continue };
+            text += &format!("[Peer]\nPublicKey = {key}\n");
+            for address in std::iter::once(address).chain(placed.get(id).into_iter().flatten()) {
+                text += &format!("AllowedIPs = {address}/32\n");
+            }
+            if let Some(&host) = underlay.get(id) {
+                text += &format!("Endpoint = {}\n", SocketAddr::new(host, *port));
+            }
+            if is_hidden {
+                text += "PersistentKeepalive = 25\n";
+            }
+        }
+        text
+    }
+}
+
+/// Two hosts. `shop/web` runs on the first; `shop/db`, which admits the tenant `ops`, and `ops/probe` on the second.
+#[cfg(test)]
+pub(super) fn example() -> NetworkMap {
+    use blixard_types::spec::Protocol;
+
+    use super::map::{MapNode, MapVm, Published};
+
+    let address = |last| Ipv4Addr::new(10, 213, 0, last);
+    let node = |id: u8| MapNode {
+        name: format!("n{id}").parse().unwrap(),
+        endpoint: Some(format!("192.0.2.{id}:7440").parse().unwrap()),
+        tunnel: Some(Tunnel { address: address(100 + id), key: format!("key{id}"), port: 7441 }),
+    };
+    let vm = |last, node| MapVm {
+        address: address(last),
+        node: Some(NodeId(node)),
+        healthy: true,
+        allow_from: [].into(),
+        published: Vec::new(),
+    };
+    let published = vec![Published { protocol: Protocol::Tcp, publish: 8080, port: 80 }];
+    let vms = [
+        ("shop/web", MapVm { published, ..vm(2, 1) }),
+        ("shop/db", MapVm { allow_from: ["ops".parse().unwrap()].into(), ..vm(3, 2) }),
+        ("ops/probe", vm(4, 2)),
+    ];
+    NetworkMap {
+        range: Some(AddressRange::DEFAULT),
+        nodes: [(NodeId(1), node(1)), (NodeId(2), node(2))].into(),
+        vms: vms.map(|(id, vm)| (id.parse().unwrap(), vm)).into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peer_may_send_only_from_its_own_vms() {
+        let underlay = [(NodeId(1), "192.0.2.1".parse().unwrap())].into();
+        assert_eq!(
+            example().peers(NodeId(2), &underlay),
+            "[Peer]\nPublicKey = key1\nAllowedIPs = 10.213.0.101/32\nAllowedIPs = 10.213.0.2/32\n\
+             Endpoint = 192.0.2.1:7441\n"
+        );
+    }
+
+    #[test]
+    fn network_is_idle_without_addresses() {
+        let idle = NetworkMap { vms: BTreeMap::new(), ..example() };
+        assert!(example().needs_tunnel() && !idle.needs_tunnel() && idle.active_range().is_none());
+    }
+}

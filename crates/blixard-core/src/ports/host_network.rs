@@ -1,0 +1,76 @@
+//! A host's part of the cluster network, and the services that keep it working while the daemon is down.
+
+use blixard_types::NodeName;
+
+use super::BoxFuture;
+use super::units::UnitError;
+use crate::network::map::NetworkMap;
+
+/// Why a host's network cannot be configured. The text includes the fix, if one is known.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct HostNetworkError(pub String);
+
+/// The result of testing the tunnel to another host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerProbe {
+    pub node: NodeName,
+    /// The round-trip time in microseconds, or the problem.
+    pub outcome: Result<u64, String>,
+}
+
+/// What a host knows about its network.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Inspection {
+    /// The host's own IPv4 routes in CIDR notation, without default routes.
+    pub routes: Vec<String>,
+    pub problems: Vec<String>,
+    pub peers: Vec<PeerProbe>,
+}
+
+/// Configures the firewall, the tunnel and DNS of a host.
+pub trait HostNetwork: Send + Sync + 'static {
+    /// The map that an earlier daemon applied since the host booted.
+    fn stored_map(&self) -> BoxFuture<'_, Option<NetworkMap>>;
+
+    /// The host's public WireGuard key and its port. Creates the key if there is none.
+    fn tunnel_identity(&self) -> BoxFuture<'_, Result<(String, u16), HostNetworkError>>;
+
+    /// Makes the host match `map`, and repairs what was removed since the last call. Fails if local VMs would not be
+    /// isolated. Other problems are retried by the next call, and reported by [`Self::inspect`].
+    fn apply<'a>(&'a self, map: &'a NetworkMap) -> BoxFuture<'a, Result<(), HostNetworkError>>;
+
+    /// Looks for problems. With `probe`, also tests the tunnel to every other host.
+    fn inspect<'a>(&'a self, map: &'a NetworkMap, probe: bool) -> BoxFuture<'a, Inspection>;
+}
+
+/// What a network service may do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServiceKind {
+    /// Runs indefinitely as a temporary user without privileges.
+    Unprivileged,
+    /// Runs indefinitely, and may configure links.
+    Tunnel,
+    /// Runs once, and may change the kernel's network settings.
+    Settings,
+}
+
+/// A transient systemd service that outlives the daemon.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NetworkService {
+    pub name: &'static str,
+    /// A running service with another description is replaced.
+    pub description: String,
+    /// The program, as a path or a name in the system's `PATH`, and its arguments.
+    pub argv: Vec<String>,
+    pub kind: ServiceKind,
+}
+
+/// Starts and stops network services.
+pub trait NetworkServices: Send + Sync + 'static {
+    /// Starts the service unless it runs already.
+    fn ensure(&self, service: NetworkService) -> BoxFuture<'_, Result<(), UnitError>>;
+
+    /// Stops the service. Succeeds if it does not run.
+    fn remove(&self, name: &'static str) -> BoxFuture<'_, Result<(), UnitError>>;
+}

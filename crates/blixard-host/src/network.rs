@@ -1,0 +1,188 @@
+//! Keeps the host's network in line with the leader's network map.
+//!
+//! The map has its own stream and task, so that neither its size nor a slow `nft` delays a lease. Without a leader, the
+//! last map stays in force.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use blixard_core::fencing::assignment::Attachment;
+use blixard_core::network::map::NetworkMap;
+use blixard_core::ports::host_network::{HostNetwork, HostNetworkError};
+use blixard_proto::decode_map_change;
+use blixard_proto::v1::host_network_service_server::{HostNetworkService, HostNetworkServiceServer};
+use blixard_proto::v1::{
+    AnnounceTunnelRequest, InspectNetworkRequest, InspectNetworkResponse, PeerProbe, WatchNetworkRequest,
+};
+use blixard_types::network::GUEST_MTU;
+use blixard_types::{NodeId, VmId};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Request, Response, Status};
+
+use crate::ServerAccess;
+
+/// How often a failed step is retried, and removed rules or links are restored.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
+const RECONNECT_DELAY: Duration = Duration::from_millis(250);
+/// How often a leader without the cluster network is asked again.
+const OLD_LEADER_DELAY: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a VM's start waits for the rules that cover it.
+const READY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The newest map that the host tried to apply, and the result.
+#[derive(Default, Clone)]
+struct Applied {
+    map: Arc<NetworkMap>,
+    error: Option<HostNetworkError>,
+}
+
+/// The host's part of the cluster network. The default has none, and lets every VM start.
+#[derive(Clone, Default)]
+pub struct ClusterNetwork(Option<Arc<Shared>>);
+
+struct Shared {
+    node: NodeId,
+    lan: Option<String>,
+    kernel: Arc<dyn HostNetwork>,
+    applied: watch::Sender<Applied>,
+}
+
+impl ClusterNetwork {
+    /// `lan` is the interface for guests on the LAN.
+    #[must_use]
+    pub fn new(node: NodeId, lan: Option<String>, kernel: Arc<dyn HostNetwork>) -> Self {
+        Self(Some(Arc::new(Shared { node, lan, kernel, applied: watch::Sender::default() })))
+    }
+
+    /// Follows the leader's map and applies it. Never returns, unless this is the default value.
+    pub async fn run(self, servers: Arc<dyn ServerAccess>) {
+        let Some(shared) = self.0 else { return };
+        let wanted = watch::Sender::new(shared.kernel.stored_map().await);
+        let servers = servers.as_ref();
+        tokio::join!(follow(servers, &wanted), shared.apply(wanted.subscribe()), shared.announce(servers));
+    }
+
+    #[must_use]
+    pub fn service(&self) -> HostNetworkServiceServer<Self> {
+        HostNetworkServiceServer::new(self.clone())
+    }
+
+    pub(crate) fn lan(&self) -> Option<&str> {
+        self.0.as_ref()?.lan.as_deref()
+    }
+
+    /// Waits until the host's rules cover a VM, so that its guest never runs without isolation.
+    pub(crate) async fn await_rules(
+        &self,
+        vm: &VmId,
+        attachment: Attachment,
+    ) -> Result<(), HostNetworkError> {
+        let (Some(shared), Attachment::Cluster { address, .. }) = (&self.0, attachment) else {
+            return Ok(());
+        };
+        let covers = |applied: &Applied| {
+            applied.map.vms.get(vm).is_some_and(|vm| vm.address == address && vm.node == Some(shared.node))
+        };
+        let mut applied = shared.applied.subscribe();
+        match timeout(READY_TIMEOUT, applied.wait_for(covers)).await {
+            Ok(Ok(applied)) => applied.error.clone().map_or(Ok(()), Err),
+            _ => Err(HostNetworkError("the leader has not sent a network map with this VM".to_owned())),
+        }
+    }
+}
+
+impl Shared {
+    async fn apply(&self, mut wanted: watch::Receiver<Option<NetworkMap>>) {
+        loop {
+            let map = wanted.borrow_and_update().clone();
+            if let Some(map) = map {
+                let error = self.kernel.apply(&map).await.err();
+                let before = self.applied.send_replace(Applied { map: Arc::new(map), error: error.clone() });
+                if let Some(error) = error.filter(|error| before.error.as_ref() != Some(error)) {
+                    tracing::error!(%error, "cannot configure the cluster network; retrying");
+                }
+            }
+            let _ = timeout(REPAIR_INTERVAL, wanted.changed()).await;
+        }
+    }
+
+    /// Sends the host's key to the leader whenever a tunnel is needed and the map has another key or none.
+    async fn announce(&self, servers: &dyn ServerAccess) {
+        let mut applied = self.applied.subscribe();
+        while applied.changed().await.is_ok() {
+            let map = Arc::clone(&applied.borrow_and_update().map);
+            if !map.needs_tunnel() {
+                continue;
+            }
+            // `apply` reports a missing `wg`.
+            let Ok((key, port)) = self.kernel.tunnel_identity().await else { continue };
+            if map.tunnel_of(self.node).is_some_and(|known| known.key == key && known.port == port) {
+                continue;
+            }
+            let call = async {
+                let mut leader =
+                    servers.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
+                leader.announce_tunnel(AnnounceTunnelRequest { key, port: port.into() }).await
+            };
+            if let Ok(Err(status)) = timeout(CALL_TIMEOUT, call).await {
+                tracing::warn!(
+                    reason = status.message(),
+                    "cannot announce this host's WireGuard key; retrying"
+                );
+            }
+        }
+    }
+}
+
+async fn follow(servers: &dyn ServerAccess, wanted: &watch::Sender<Option<NetworkMap>>) {
+    loop {
+        let ended = tokio::select! {
+            ended = receive(servers, wanted) => ended,
+            () = servers.moved() => Ok(()),
+        };
+        tracing::debug!(?ended, "the stream of the network map has ended");
+        let is_old = ended.is_err_and(|status| status.code() == Code::Unimplemented);
+        sleep(if is_old { OLD_LEADER_DELAY } else { RECONNECT_DELAY }).await;
+    }
+}
+
+async fn receive(
+    servers: &dyn ServerAccess,
+    wanted: &watch::Sender<Option<NetworkMap>>,
+) -> Result<(), Status> {
+    let mut leader = servers.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    let opened = timeout(CALL_TIMEOUT, leader.watch_network(WatchNetworkRequest {})).await;
+    let mut changes =
+        opened.map_err(|_| Status::deadline_exceeded("the leader does not respond"))??.into_inner();
+    while let Some(change) = changes.message().await? {
+        let change = decode_map_change(change)?;
+        wanted.send_modify(|map| map.get_or_insert_default().apply(&change));
+    }
+    Ok(())
+}
+
+#[tonic::async_trait]
+impl HostNetworkService for ClusterNetwork {
+    async fn inspect(
+        &self,
+        request: Request<InspectNetworkRequest>,
+    ) -> Result<Response<InspectNetworkResponse>, Status> {
+        let shared = self.0.as_ref().ok_or_else(|| Status::failed_precondition("this node is not a host"))?;
+        let Applied { map, error } = shared.applied.borrow().clone();
+        let found = shared.kernel.inspect(&map, request.get_ref().probe).await;
+        let peers = found.peers.into_iter().map(|peer| PeerProbe {
+            node: peer.node.to_string(),
+            round_trip_us: *peer.outcome.as_ref().unwrap_or(&0),
+            mtu: if peer.outcome.is_ok() { GUEST_MTU } else { 0 },
+            problem: peer.outcome.err().unwrap_or_default(),
+        });
+        Ok(Response::new(InspectNetworkResponse {
+            routes: found.routes,
+            problems: error.map(|error| error.0).into_iter().chain(found.problems).collect(),
+            peers: peers.collect(),
+            active: map.active_range().is_some(),
+        }))
+    }
+}

@@ -1,0 +1,52 @@
+//! Runs `ip`, `nft` and `wg`.
+
+use std::io::ErrorKind;
+use std::process::Stdio;
+use std::time::Duration;
+
+use blixard_core::ports::host_network::HostNetworkError;
+use tokio::io::AsyncWriteExt as _;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Runs a command whose arguments contain no spaces, and returns its output.
+#[allow(clippy::disallowed_methods, reason = "this is the adapter's one wrapper around processes")]
+pub(crate) async fn run(line: &str, input: &str) -> Result<String, HostNetworkError> {
+    let mut words = line.split(' ');
+    let program = words.next().unwrap_or_default();
+    let mut command = tokio::process::Command::new(program);
+    command
+        .args(words)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true);
+    let failed = |reason: &dyn std::fmt::Display| HostNetworkError(format!("`{line}` failed: {reason}"));
+    let mut child = command.spawn().map_err(|cause| match cause.kind() {
+        ErrorKind::NotFound => {
+            HostNetworkError(format!("the cluster network needs `{program}`: install {}", package(program)))
+        }
+        _ => failed(&cause),
+    })?;
+    let stdin = child.stdin.take();
+    let feed = async {
+        if let Some(mut stdin) = stdin {
+            // If the program stops reading, its exit status has the cause.
+            let _ = stdin.write_all(input.as_bytes()).await;
+        }
+    };
+    let finished = tokio::time::timeout(TIMEOUT, async { tokio::join!(feed, child.wait_with_output()).1 });
+    let output = finished.await.map_err(|cause| failed(&cause))?.map_err(|cause| failed(&cause))?;
+    if !output.status.success() {
+        return Err(failed(&String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or("no message")));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+fn package(program: &str) -> &'static str {
+    match program {
+        "nft" => "nftables",
+        "wg" => "wireguard-tools",
+        _ => "iproute2",
+    }
+}

@@ -1,0 +1,219 @@
+//! Implements [`HostNetwork`]: applies a network map, and repairs what has been removed since.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+use std::net::IpAddr;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use atomic_write_file::AtomicWriteFile;
+use blixard_core::network::map::NetworkMap;
+use blixard_core::network::plan::Underlay;
+use blixard_core::network::rules::{self, HostView};
+use blixard_core::ports::BoxFuture;
+use blixard_core::ports::host_network::{
+    HostNetwork, HostNetworkError, Inspection, NetworkService, NetworkServices, ServiceKind,
+};
+use blixard_types::network::AddressRange;
+use blixard_types::{NodeAddress, NodeId, NodeName, chain};
+use tokio::sync::Mutex;
+
+use crate::command::run;
+use crate::tunnel::Tunnel;
+use crate::{MAP_FILE, inspect};
+
+const DNS_UNIT: &str = "blixard-dns.service";
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The configuration of a host's network.
+#[derive(Debug, Clone)]
+pub struct NetworkSettings {
+    pub node: NodeId,
+    /// The UDP port of the tunnel.
+    pub port: u16,
+    /// The file with the host's private WireGuard key.
+    pub key_file: PathBuf,
+    /// Addresses that replace those which other nodes advertise.
+    pub peers: BTreeMap<NodeName, NodeAddress>,
+    /// The daemon's program, whose subcommand `dns` is the DNS server.
+    pub program: PathBuf,
+}
+
+/// Configures a host's network with `ip`, `nft` and `wg`.
+pub struct LinuxNetwork {
+    settings: NetworkSettings,
+    services: Arc<dyn NetworkServices>,
+    applied: Mutex<Applied>,
+}
+
+/// What this daemon has applied, so that an unchanged part is skipped.
+#[derive(Default)]
+struct Applied {
+    map: Option<NetworkMap>,
+    rules: String,
+    tunnel: Tunnel,
+    resolved: BTreeMap<String, IpAddr>,
+    problems: Vec<String>,
+}
+
+impl LinuxNetwork {
+    #[must_use]
+    pub fn new(settings: NetworkSettings, services: Arc<dyn NetworkServices>) -> Self {
+        Self { settings, services, applied: Mutex::default() }
+    }
+
+    async fn activate(
+        &self,
+        applied: &mut Applied,
+        map: &NetworkMap,
+        range: AddressRange,
+    ) -> Result<(), HostNetworkError> {
+        let before = match &applied.map {
+            Some(map) => map.range,
+            None => read_map().await.and_then(|map| map.range),
+        };
+        if before != Some(range) {
+            self.deactivate(applied).await?;
+            inspect::check_range(range).await?;
+        }
+        // The file comes first, because it also records that there is something to remove.
+        if applied.map.as_ref() != Some(map) {
+            let text = serde_json::to_vec(map).unwrap_or_default();
+            write_file(Path::new(MAP_FILE), &text, 0o644)?;
+            applied.map = Some(map.clone());
+        }
+        let underlay = self.underlay(map, &mut applied.resolved).await;
+        let listening = inspect::listening(map).await;
+        let host = HostView { node: self.settings.node, range, underlay: &underlay, listening: &listening };
+        let rules = rules::table(map, &host);
+        if applied.rules != rules || run("nft list chain ip blixard redirect_own", "").await.is_err() {
+            run("nft -f -", &rules).await?;
+            applied.rules = rules;
+        }
+        if !tokio::fs::read("/proc/sys/net/ipv4/ip_forward").await.is_ok_and(|value| value.starts_with(b"1"))
+        {
+            set_kernel_parameter(self.services.as_ref(), "net.ipv4.ip_forward=1").await?;
+        }
+        let tunnel = applied.tunnel.apply(&self.settings, self.services.as_ref(), map, &underlay).await;
+        let dns = self.services.ensure(self.dns_service(range)).await;
+        let problems = [tunnel.err().map(|error| error.0), dns.err().map(|error| chain(&error))];
+        let problems: Vec<_> = problems.into_iter().flatten().collect();
+        for problem in problems.iter().filter(|problem| !applied.problems.contains(problem)) {
+            tracing::warn!(problem, "the cluster network is incomplete on this host; retrying");
+        }
+        applied.problems = problems;
+        Ok(())
+    }
+
+    async fn deactivate(&self, applied: &mut Applied) -> Result<(), HostNetworkError> {
+        if tokio::fs::try_exists(MAP_FILE).await.unwrap_or(false) {
+            self.services.remove(DNS_UNIT).await.map_err(|error| HostNetworkError(chain(&error)))?;
+            applied.tunnel.remove(self.services.as_ref()).await?;
+            run("nft -f -", rules::REMOVE).await?;
+            let _ = tokio::fs::remove_file(MAP_FILE).await;
+        }
+        *applied = Applied::default();
+        Ok(())
+    }
+
+    fn dns_service(&self, range: AddressRange) -> NetworkService {
+        let (program, gateway) = (&self.settings.program, range.gateway().to_string());
+        // An upgrade replaces the program's file. The new inode changes the description, which restarts the server.
+        let inode = std::fs::metadata(program).map_or(0, |file| file.ino());
+        NetworkService {
+            name: DNS_UNIT,
+            description: format!("Blixard DNS server on {gateway} (program inode {inode})"),
+            argv: vec![program.display().to_string(), "dns".to_owned(), gateway],
+            kind: ServiceKind::Unprivileged,
+        }
+    }
+
+    /// Resolves the other hosts' addresses. A name is looked up until that succeeds once.
+    async fn underlay(&self, map: &NetworkMap, resolved: &mut BTreeMap<String, IpAddr>) -> Underlay {
+        let others = map.nodes.iter().filter(|(id, _)| **id != self.settings.node);
+        let addresses: Vec<(NodeId, &str)> = others
+            .filter_map(|(id, node)| {
+                Some((*id, self.settings.peers.get(&node.name).or(node.endpoint.as_ref())?.as_str()))
+            })
+            .collect();
+        let unknown = addresses.iter().filter(|(_, address)| !resolved.contains_key(*address));
+        let lookups: Vec<_> = unknown.map(|(_, address)| look_up((*address).to_owned())).collect();
+        resolved.extend(futures_util::future::join_all(lookups).await.into_iter().flatten());
+        addresses.into_iter().filter_map(|(id, address)| Some((id, *resolved.get(address)?))).collect()
+    }
+}
+
+/// Prefers IPv4, because the rules that keep guests away from other hosts match IPv4 addresses.
+async fn look_up(address: String) -> Option<(String, IpAddr)> {
+    let found =
+        tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(address.clone())).await.ok()?.ok()?;
+    Some((address, found.map(|socket| socket.ip()).min_by_key(IpAddr::is_ipv6)?))
+}
+
+impl HostNetwork for LinuxNetwork {
+    fn stored_map(&self) -> BoxFuture<'_, Option<NetworkMap>> {
+        Box::pin(read_map())
+    }
+
+    fn tunnel_identity(&self) -> BoxFuture<'_, Result<(String, u16), HostNetworkError>> {
+        Box::pin(async {
+            let key = self.applied.lock().await.tunnel.public_key(&self.settings).await?;
+            Ok((key, self.settings.port))
+        })
+    }
+
+    fn apply<'a>(&'a self, map: &'a NetworkMap) -> BoxFuture<'a, Result<(), HostNetworkError>> {
+        Box::pin(async move {
+            let mut applied = self.applied.lock().await;
+            match map.active_range() {
+                Some(range) => self.activate(&mut applied, map, range).await,
+                None => self.deactivate(&mut applied).await,
+            }
+        })
+    }
+
+    fn inspect<'a>(&'a self, map: &'a NetworkMap, probe: bool) -> BoxFuture<'a, Inspection> {
+        Box::pin(async move {
+            let routes = inspect::routes().await.unwrap_or_default();
+            let routes = routes.iter().map(ToString::to_string).collect();
+            let mut found = Inspection { routes, ..Inspection::default() };
+            if probe && map.active_range().is_some() {
+                found.problems.clone_from(&self.applied.lock().await.problems);
+                found.problems.extend(inspect::problems(map).await);
+                found.peers = inspect::peers(map, self.settings.node).await;
+            }
+            found
+        })
+    }
+}
+
+pub(crate) async fn read_map() -> Option<NetworkMap> {
+    serde_json::from_slice(&tokio::fs::read(MAP_FILE).await.ok()?).ok()
+}
+
+pub(crate) fn write_file(path: &Path, bytes: &[u8], mode: u32) -> Result<(), HostNetworkError> {
+    let write = || -> io::Result<()> {
+        let mut file = AtomicWriteFile::open(path)?;
+        file.as_file().set_permissions(std::fs::Permissions::from_mode(mode))?;
+        file.write_all(bytes)?;
+        file.commit()
+    };
+    write().map_err(|cause| HostNetworkError(format!("cannot write {}: {cause}", path.display())))
+}
+
+/// The daemon's sandbox makes `/proc/sys` read-only, so a unit does this.
+pub(crate) async fn set_kernel_parameter(
+    services: &dyn NetworkServices,
+    assignment: &str,
+) -> Result<(), HostNetworkError> {
+    let service = NetworkService {
+        name: "blixard-sysctl.service",
+        description: format!("Set {assignment} for the Blixard cluster network"),
+        argv: ["sysctl", "-q", "-w", assignment].map(str::to_owned).into(),
+        kind: ServiceKind::Settings,
+    };
+    let failed = |error| HostNetworkError(format!("cannot set {assignment}: {}", chain(&error)));
+    services.ensure(service).await.map_err(failed)
+}

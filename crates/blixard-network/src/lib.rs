@@ -1,0 +1,15 @@
+//! A host's part of the cluster network: the nftables table, the WireGuard tunnel and the DNS server for guests.
+//!
+//! Out of scope: deciding the rules, which `blixard_core::network` does, and each VM's own links, which a systemd unit
+//! of the VM creates. See docs/design/network.md.
+
+mod command;
+pub mod dns;
+mod host;
+mod inspect;
+mod tunnel;
+
+pub use host::{LinuxNetwork, NetworkSettings};
+
+/// The current network map as JSON. The DNS server reads it, and so does a daemon that restarts without a quorum.
+const MAP_FILE: &str = "/run/blixard/network.json";

@@ -1,0 +1,131 @@
+//! The WireGuard link between hosts. It is the kernel's if possible, and otherwise `wireguard-go` in a unit.
+
+use std::io::ErrorKind;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use blixard_core::network::map::NetworkMap;
+use blixard_core::network::plan::{TUNNEL_LINK, Underlay};
+use blixard_core::ports::host_network::{HostNetworkError, NetworkService, NetworkServices, ServiceKind};
+use blixard_types::chain;
+use blixard_types::network::GUEST_MTU;
+
+use crate::command::run;
+use crate::host::{NetworkSettings, set_kernel_parameter, write_file};
+
+const UNIT: &str = "blixard-wireguard.service";
+const START_POLLS: u32 = 60;
+const START_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What has been applied to the link.
+#[derive(Default)]
+pub(crate) struct Tunnel {
+    public_key: Option<String>,
+    /// The link's index and address. A link that was created again has another index.
+    link: Option<(String, Ipv4Addr)>,
+    peers: Option<String>,
+}
+
+impl Tunnel {
+    pub(crate) async fn public_key(
+        &mut self,
+        settings: &NetworkSettings,
+    ) -> Result<String, HostNetworkError> {
+        if let Some(key) = &self.public_key {
+            return Ok(key.clone());
+        }
+        let key = run("wg pubkey", &private_key(settings).await?).await?;
+        Ok(self.public_key.insert(key.trim().to_owned()).clone())
+    }
+
+    pub(crate) async fn apply(
+        &mut self,
+        settings: &NetworkSettings,
+        services: &dyn NetworkServices,
+        map: &NetworkMap,
+        underlay: &Underlay,
+    ) -> Result<(), HostNetworkError> {
+        let Some(range) = map.range.filter(|_| map.needs_tunnel()) else {
+            return self.remove(services).await;
+        };
+        self.public_key(settings).await?;
+        // The cluster allocates the host's address once the host has announced its key.
+        let Some(own) = map.tunnel_of(settings.node) else { return Ok(()) };
+        let index = match link_index().await {
+            Some(index) => index,
+            None => create(services).await?,
+        };
+        let link = Some((index, own.address));
+        let peers = map.peers(settings.node, underlay);
+        if self.link != link || self.peers.as_ref() != Some(&peers) {
+            let (key, port) = (private_key(settings).await?, settings.port);
+            let text = format!("[Interface]\nPrivateKey = {key}\nListenPort = {port}\n{peers}");
+            run(&format!("wg syncconf {TUNNEL_LINK} /dev/stdin"), &text).await?;
+            self.peers = Some(peers);
+        }
+        if self.link != link {
+            let address = own.address;
+            let commands = format!(
+                "address replace {address}/32 dev {TUNNEL_LINK}\nlink set {TUNNEL_LINK} mtu {GUEST_MTU} up\n\
+                 route replace {range} dev {TUNNEL_LINK} src {address}\n"
+            );
+            run("ip -batch -", &commands).await?;
+            // Lets a published port on 127.0.0.1 reach a VM on another host.
+            set_kernel_parameter(services, &format!("net.ipv4.conf.{TUNNEL_LINK}.route_localnet=1")).await?;
+            self.link = link;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn remove(&mut self, services: &dyn NetworkServices) -> Result<(), HostNetworkError> {
+        if link_index().await.is_some() {
+            services.remove(UNIT).await.map_err(|error| HostNetworkError(chain(&error)))?;
+        }
+        if link_index().await.is_some() {
+            run(&format!("ip link delete {TUNNEL_LINK}"), "").await?;
+        }
+        (self.link, self.peers) = (None, None);
+        Ok(())
+    }
+}
+
+async fn link_index() -> Option<String> {
+    tokio::fs::read_to_string(format!("/sys/class/net/{TUNNEL_LINK}/ifindex")).await.ok()
+}
+
+/// Creates the link, and returns its index.
+async fn create(services: &dyn NetworkServices) -> Result<String, HostNetworkError> {
+    if run(&format!("ip link add {TUNNEL_LINK} type wireguard"), "").await.is_err() {
+        let service = NetworkService {
+            name: UNIT,
+            description: "WireGuard for the Blixard cluster network".to_owned(),
+            argv: ["wireguard-go", "--foreground", TUNNEL_LINK].map(str::to_owned).into(),
+            kind: ServiceKind::Tunnel,
+        };
+        services.ensure(service).await.map_err(|error| HostNetworkError(chain(&error)))?;
+    }
+    for _ in 0..START_POLLS {
+        if let Some(index) = link_index().await
+            && run(&format!("wg show {TUNNEL_LINK} listen-port"), "").await.is_ok()
+        {
+            return Ok(index);
+        }
+        tokio::time::sleep(START_POLL_INTERVAL).await;
+    }
+    Err(HostNetworkError(format!(
+        "the kernel has no WireGuard, and wireguard-go did not start: install it, or see `journalctl -u {UNIT}`"
+    )))
+}
+
+async fn private_key(settings: &NetworkSettings) -> Result<String, HostNetworkError> {
+    let file = &settings.key_file;
+    match tokio::fs::read_to_string(file).await {
+        Ok(key) => Ok(key.trim().to_owned()),
+        Err(cause) if cause.kind() == ErrorKind::NotFound => {
+            let key = run("wg genkey", "").await?;
+            write_file(file, key.as_bytes(), 0o600)?;
+            Ok(key.trim().to_owned())
+        }
+        Err(cause) => Err(HostNetworkError(format!("cannot read {}: {cause}", file.display()))),
+    }
+}

@@ -1,0 +1,79 @@
+//! Implements [`NetworkServices`] with transient units.
+
+use blixard_core::ports::BoxFuture;
+use blixard_core::ports::host_network::{NetworkService, NetworkServices, ServiceKind};
+use blixard_core::ports::units::{UnitError, UnitState};
+
+use crate::manager::Systemd;
+use crate::settings::{PATH, Setting};
+use crate::tap_unit::{ENV, NET_ADMIN};
+use crate::{start, stop};
+
+const ACTION: &str = "start";
+/// The variable in which a service records its description.
+const ENV_DESCRIPTION: &str = "BLIXARD_SERVICE";
+const MEMORY_MAX: u64 = 256 << 20;
+
+impl NetworkServices for Systemd {
+    fn ensure(&self, service: NetworkService) -> BoxFuture<'_, Result<(), UnitError>> {
+        Box::pin(async move {
+            let (link, name) = (self.bus().link()?, service.name);
+            if let Some(unit) = link.unit(name).await.map_err(|error| error.during(ACTION, name))? {
+                let recorded = link.service_property::<Vec<String>>(name, "Environment").await;
+                let is_current =
+                    recorded.map_err(|error| error.during(ACTION, name))?.contains(&marker(&service));
+                if is_current && !matches!(unit.state(), UnitState::Ended { .. }) {
+                    return Ok(());
+                }
+                stop::stop(&link, name).await?;
+            }
+            let result = start::run_job(&link, name, &settings(&service), &[]).await;
+            match result.map_err(|error| error.during(ACTION, name))? {
+                result if result == start::DONE => Ok(()),
+                result => Err(UnitError::Job { action: ACTION, unit: name.to_owned(), result }),
+            }
+        })
+    }
+
+    fn remove(&self, name: &'static str) -> BoxFuture<'_, Result<(), UnitError>> {
+        Box::pin(async move { stop::stop(&self.bus().link()?, name).await })
+    }
+}
+
+fn marker(service: &NetworkService) -> String {
+    format!("{ENV_DESCRIPTION}={}", service.description)
+}
+
+fn settings(service: &NetworkService) -> Vec<Setting> {
+    let argv: Vec<String> = std::iter::once(ENV.to_owned()).chain(service.argv.iter().cloned()).collect();
+    let mut all: Vec<Setting> = vec![
+        ("Description", service.description.clone().into()),
+        ("SyslogIdentifier", service.name.into()),
+        ("ExecStartEx", vec![(ENV, argv, vec!["no-env-expand"])].into()),
+        ("Environment", vec![format!("PATH={PATH}"), marker(service)].into()),
+        ("CollectMode", "inactive-or-failed".into()),
+        ("NoNewPrivileges", true.into()),
+        ("ProtectHome", "yes".into()),
+        ("ProtectSystem", "strict".into()),
+    ];
+    let restart: [Setting; 2] = [("Restart", "always".into()), ("Type", "exec".into())];
+    match service.kind {
+        ServiceKind::Unprivileged => all.extend(restart.into_iter().chain([
+            ("DynamicUser", true.into()),
+            ("CapabilityBoundingSet", 0_u64.into()),
+            ("PrivateDevices", true.into()),
+            ("MemoryMax", MEMORY_MAX.into()),
+            ("RestrictAddressFamilies", (true, vec!["AF_INET", "AF_INET6", "AF_UNIX"]).into()),
+        ])),
+        ServiceKind::Tunnel => all.extend(restart.into_iter().chain([
+            ("CapabilityBoundingSet", NET_ADMIN.into()),
+            // Other WireGuard links keep their control sockets in the same directory.
+            ("RuntimeDirectory", vec!["wireguard"].into()),
+            ("RuntimeDirectoryPreserve", "yes".into()),
+        ])),
+        ServiceKind::Settings => {
+            all.extend([("Type", "oneshot".into()), ("CapabilityBoundingSet", NET_ADMIN.into())]);
+        }
+    }
+    all
+}
