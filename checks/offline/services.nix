@@ -14,8 +14,8 @@ in
   # busybox needs far less memory than the services that the profile is sized for.
   blixard.vm.memory = 192;
   blixard.vm.vcpus = 1;
-  # busybox does not run the unit that configures the cluster network.
-  blixard.vm.interfaces = lib.mkDefault [ ];
+  # Only guests with ports need the cluster network.
+  blixard.vm.interfaces = lib.mkIf (config.blixard.vm.ports == { }) (lib.mkDefault [ ]);
   microvm.shares = [
     {
       tag = "ro-store";

@@ -9,4 +9,4 @@ with subtest("the published port answers on the host"):
     machine.wait_until_succeeds("curl --fail localhost:8080 | grep -i 'it works'", timeout=60)
 
 with subtest("the guest resolves its own name"):
-    machine.wait_until_succeeds("blixard vm exec web -- getent hosts web.default.internal", timeout=60)
+    machine.wait_until_succeeds("blixard vm exec web -- ping -c 1 web.default.internal", timeout=60)

@@ -16,6 +16,16 @@ in
     ${perform (
       map (address: "ip link set eth0 up; ip address add ${address} dev eth0") wired.address or [ ]
     )}
+    ${lib.optionalString (config.systemd.services ? blixard-network) ''
+      value() { cat /run/credentials/@system/$1; }
+      ip link set lo up
+      ip link set eth0 mtu $(value blixard.mtu) up
+      ip address add $(value blixard.address)/32 dev eth0
+      ip route add $(value blixard.gateway) dev eth0
+      ip route add default via $(value blixard.gateway)
+      mkdir -p /etc
+      echo "nameserver $(value network.dns)" > /etc/resolv.conf
+    ''}
     ${lib.optionalString config.services.nginx.enable ''
       mkdir /www
       echo "it works" > /www/index.html

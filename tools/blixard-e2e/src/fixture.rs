@@ -46,6 +46,8 @@ pub enum Fixture {
     /// Guests that run the units of the guest module and the worker profile under real systemd.
     /// Requires [`crate::checkouts`].
     GuestUnits,
+    /// Three real guests of two tenants on the cluster network.
+    Network,
     /// A flake without VMs.
     Empty,
 }
@@ -68,6 +70,7 @@ impl Fixture {
             Self::Profiles => "profiles",
             Self::RealGuest => "real-guest",
             Self::GuestUnits => "guest-units",
+            Self::Network => "network",
             Self::Empty => "empty",
         }
     }
@@ -93,6 +96,12 @@ pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
         Fixture::Credentials => {
             copy_guest_nix(host, &there)?;
             module(host, &there, "qemu_fw_cfg")?;
+        }
+        Fixture::Network => {
+            copy_guest_nix(host, &there)?;
+            for name in ["failover", "net_failover", "virtio_net", "virtio_blk"] {
+                module(host, &there, name)?;
+            }
         }
         Fixture::Sleepers(count) => host.write(&format!("{there}/count.nix"), format!("{count}\n"), 0o644)?,
         Fixture::Guests

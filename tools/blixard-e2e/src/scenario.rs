@@ -7,6 +7,7 @@ mod accounts;
 mod bad_input;
 mod closures;
 mod cluster;
+mod cluster_network;
 mod daemon_restart_adopts;
 pub mod failover;
 mod flake_app_deploys;
@@ -88,6 +89,7 @@ const UNGROUPED: &[Scenario] = &[
     guest_console::SCENARIO,
     guest_health::SCENARIO,
     guest_identity::SCENARIO,
+    cluster_network::SCENARIO,
     no_capacity::SCENARIO,
     orphan_cleanup::SCENARIO,
     hostile_evaluation::SCENARIO,

@@ -20,6 +20,7 @@ const LONG: &[&str] = &[
     "backup_restore",
     "builder_killed",
     "ca_rotation",
+    "cluster_network",
     "corrupt_peer",
     "crash_loop",
     "credentials",

@@ -25,16 +25,14 @@ struct Test {
     machines: &'static [&'static str],
 }
 
-const TESTS: [Test; 5] = [
+const TESTS: [Test; 6] = [
+    Test { name: "network", machines: &["machine"] },
     Test { name: "single-host", machines: &["machine"] },
     Test { name: "plain-microvm-nix", machines: &["machine"] },
     Test { name: "upgrade", machines: &["machine"] },
     Test { name: "profiles", machines: &["machine"] },
     Test { name: "cluster", machines: &["alpha", "beta", "gamma"] },
 ];
-
-/// Tests that need real NixOS in the guest. `nix_evaluates` only evaluates them.
-const EVALUATED_ONLY: [&str; 1] = ["network"];
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
@@ -59,12 +57,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks that `TESTS` or `EVALUATED_ONLY` lists every test, because none of them runs anywhere else.
+/// Checks that `TESTS` lists every test, because none of them runs anywhere else.
 fn check_all_listed() -> anyhow::Result<()> {
     for entry in std::fs::read_dir(Workspace::here()?.root().join("checks/nixos"))? {
         let entry = entry?;
-        let known =
-            TESTS.iter().map(|test| test.name).chain(EVALUATED_ONLY).any(|name| entry.file_name() == name);
+        let known = TESTS.iter().any(|test| entry.file_name() == test.name);
         ensure!(known || entry.file_type()?.is_file(), "{} is missing from TESTS", entry.path().display());
     }
     Ok(())
