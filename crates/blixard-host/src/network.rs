@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Request, Response, Status};
 
 use crate::ServerAccess;
+use crate::server_stream::MESSAGE_BYTES_MAX;
 
 /// How often a failed step is retried, and removed rules or links are restored.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
@@ -152,7 +153,9 @@ async fn receive(
     servers: &dyn ServerAccess,
     wanted: &watch::Sender<Option<NetworkMap>>,
 ) -> Result<(), Status> {
-    let mut leader = servers.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    let leader = servers.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    // The whole map is one message, which exceeds tonic's default limit in a large cluster.
+    let mut leader = leader.max_decoding_message_size(MESSAGE_BYTES_MAX);
     let opened = timeout(CALL_TIMEOUT, leader.watch_network(WatchNetworkRequest {})).await;
     let mut changes =
         opened.map_err(|_| Status::deadline_exceeded("the leader does not respond"))??.into_inner();
@@ -186,3 +189,6 @@ impl HostNetworkService for ClusterNetwork {
         }))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -21,7 +21,7 @@ const MESSAGES_QUEUED: usize = 256;
 
 /// Maximum size of an incoming message. A heartbeat reply holds the specs of all of a host's VMs, up to 32 KiB each.
 /// With tonic's default of 4 MiB, a large host could not renew its lease, and its VMs would be killed.
-const MESSAGE_BYTES_MAX: usize = 64 << 20;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 const FAST_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Number of attempts to reconnect to the leader at the short delay, two seconds in total. A growing backoff could
