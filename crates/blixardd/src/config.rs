@@ -345,7 +345,8 @@ impl Config {
 /// Replaces Rust type names in a serde error with descriptions.
 fn describe_types(refusal: &str) -> String {
     let names = [
-        ("expected u16", "expected a whole number from 0 to 65535"),
+        // Every 16-bit setting is a port.
+        ("expected u16", "expected a port number from 1 to 65535"),
         ("expected u32", "expected a whole number from 0 to 4294967295"),
         ("expected u64", "expected a whole number, 0 or more"),
     ];

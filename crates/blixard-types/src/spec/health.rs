@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
+use super::network::PortNumber;
 use super::units;
 
 /// When a VM counts as healthy. Within `deadlineMs` of its start, it must send READY (if its runner notifies) or stay
@@ -101,16 +102,16 @@ enum WrittenCheck {
         /// The guest's IP address and port, such as `10.0.0.2:80` or `[fd00::2]:80`.
         address: Option<String>,
         /// A port at the VM's address in the cluster network, in place of `address`.
-        #[schemars(range(min = 1))]
-        port: Option<u16>,
+        #[schemars(with = "Option<u16>", range(min = 1))]
+        port: Option<PortNumber>,
     },
     /// Passes if a plain HTTP GET returns a status from 200 to 399.
     Http {
         /// The guest's IP address and port, as for `tcp`.
         address: Option<String>,
         /// A port at the VM's address in the cluster network, in place of `address`.
-        #[schemars(range(min = 1))]
-        port: Option<u16>,
+        #[schemars(with = "Option<u16>", range(min = 1))]
+        port: Option<PortNumber>,
         /// The request path, starting with `/`.
         path: String,
     },
@@ -125,10 +126,9 @@ impl TryFrom<WrittenCheck> for Check {
     type Error = &'static str;
 
     fn try_from(written: WrittenCheck) -> Result<Self, Self::Error> {
-        let target = |address: Option<String>, port: Option<u16>| match (address, port) {
+        let target = |address: Option<String>, port: Option<PortNumber>| match (address, port) {
             (Some(address), None) => Ok(address),
-            (None, Some(0)) => Err("`port` must be 1 to 65535"),
-            (None, Some(port)) => Ok(format!(":{port}")),
+            (None, Some(PortNumber(port))) => Ok(format!(":{port}")),
             (Some(_), Some(_)) | (None, None) => Err("expected exactly one of `address` and `port`"),
         };
         Ok(match written {

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::de::{Error, Unexpected, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::parse::{duplicate, is_file_name, range, rule_broken};
 use super::{Check, InterfaceKind, Spec, SpecError};
@@ -43,15 +44,48 @@ pub enum NetworkMode {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Port {
     /// The port in the guest.
+    #[serde(deserialize_with = "port_number")]
     #[schemars(range(min = 1))]
     pub port: u16,
     /// The port on every host that forwards to the guest while the VM is healthy.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "optional_port_number")]
     #[schemars(range(min = 1))]
     pub publish: Option<u16>,
     /// The transport protocol of the port.
     #[serde(default)]
     pub protocol: Protocol,
+}
+
+/// A port number as written in a spec. Its error names the valid range instead of a Rust type.
+#[derive(Deserialize)]
+pub(super) struct PortNumber(#[serde(deserialize_with = "port_number")] pub(super) u16);
+
+struct PortVisitor;
+
+impl Visitor<'_> for PortVisitor {
+    type Value = u16;
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("a port number from 1 to 65535")
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<u16, E> {
+        let port = u16::try_from(number).ok().filter(|port| *port != 0);
+        port.ok_or_else(|| E::invalid_value(Unexpected::Unsigned(number), &self))
+    }
+
+    fn visit_i64<E: Error>(self, number: i64) -> Result<u16, E> {
+        let number = number.try_into().map_err(|_| E::invalid_value(Unexpected::Signed(number), &self))?;
+        self.visit_u64(number)
+    }
+}
+
+fn port_number<'de, D: Deserializer<'de>>(from: D) -> Result<u16, D::Error> {
+    from.deserialize_u16(PortVisitor)
+}
+
+fn optional_port_number<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u16>, D::Error> {
+    Ok(Option::<PortNumber>::deserialize(from)?.map(|port| port.0))
 }
 
 /// A transport protocol.
@@ -208,6 +242,22 @@ mod tests {
         let port = |protocol| json!({ "port": 53, "publish": 53, "protocol": protocol });
         let spec = parse(&json!({ "ports": { "a": port("tcp"), "b": port("udp") } })).unwrap();
         assert_eq!(spec.claims().len(), 2);
+    }
+
+    #[test]
+    fn invalid_port_number_names_valid_range() {
+        for number in [json!(70_000), json!(0), json!(-1), json!(80.5), json!("80")] {
+            for extra in [
+                json!({ "ports": { "http": { "port": number } } }),
+                json!({ "ports": { "http": { "port": 80, "publish": number } } }),
+                checked(&json!({ "kind": "tcp", "port": number })),
+                checked(&json!({ "kind": "http", "port": number, "path": "/" })),
+            ] {
+                let error = parse(&extra).unwrap_err().to_string();
+                assert!(error.contains("expected a port number from 1 to 65535"), "{extra}: {error}");
+            }
+        }
+        parse(&json!({ "ports": { "http": { "port": 65_535, "publish": null } } })).unwrap();
     }
 
     #[test]
