@@ -39,7 +39,7 @@ pub use convert::host::{Hello, HostReport, SESSION_TAKEN};
 pub use convert::host::{decode_grant, decode_heartbeat, decode_host_report, encode_grant, encode_heartbeat};
 pub use convert::host::{decode_hello, encode_hello, encode_host_report};
 pub use convert::membership::roles_to;
-pub use convert::network::{address_range, decode_map_change, encode_map_change, port_number};
+pub use convert::network::{address_range, address_view, decode_map_change, encode_map_change, port_number};
 pub use convert::outcome::{OutcomeError, decode_outcome, encode_outcome};
 pub use convert::placement::{preemption, rebalance_view};
 pub use convert::vm::{desired, explanation_view, vm_view, vm_view_at};

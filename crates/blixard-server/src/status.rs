@@ -146,9 +146,9 @@ fn network(rejection: &NetworkRejection) -> Status {
             "delete unused VMs, or stop the VMs that have an address and choose a larger range with \
              `blixard cluster network enable --range CIDR`",
         ),
-        NetworkRejection::RangeInUse { .. } => {
-            precondition("run `blixard vm stop` for every VM that has an address in `blixard vm list`")
-        }
+        NetworkRejection::RangeInUse { .. } => precondition(
+            "run `blixard vm stop` for this VM and for every VM that has an address in `blixard vm list`",
+        ),
         NetworkRejection::ReservedPort { .. } => precondition("choose another number for `publish`"),
         NetworkRejection::InvalidTunnel { .. } => Status::invalid_argument(text),
         NetworkRejection::KeyTaken { .. } => Status::already_exists(text),

@@ -24,6 +24,7 @@ use super::{Session, journal, request_id};
 use crate::args::DeployArgs;
 use crate::error::{ErrorKind, Failure};
 use crate::flake::{Input, LockOptions, LockedFlake, Nix, local_tree, missing_file_hint, position_text};
+use crate::output::network::address_line;
 use crate::output::{Format, count, json, lines, one_line};
 use progress::{Outcome, Progress};
 use selection::Selected;
@@ -209,6 +210,7 @@ fn finish(session: &mut Session<'_, '_>, outcome: Outcome) -> Result<(), Failure
     if deployment.good {
         let vms = count(total, "VM");
         session.reporter.line(format_args!("deployed {vms} ({})", deployment.deployment));
+        deployment.vms.iter().filter_map(address_line).for_each(|line| session.reporter.line(line));
         if !left.is_empty() {
             return Err(Failure::new(ErrorKind::Unfinished, DeployError::NotRemoved(left)));
         }

@@ -345,6 +345,7 @@ pub(crate) struct Deployment {
 
 /// The result of a deployment for one VM.
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct DeployedVm {
     pub(crate) vm: String,
     pub(crate) generation: u64,
@@ -355,6 +356,11 @@ pub(crate) struct DeployedVm {
     pub(crate) node: Option<String>,
     /// Why the VM's rollout failed.
     pub(crate) detail: Option<String>,
+    /// The VM's IPv4 address in the cluster network.
+    pub(crate) address: Option<String>,
+    pub(crate) dns_name: Option<String>,
+    /// The ports of a VM that has an address.
+    pub(crate) ports: Vec<Port>,
 }
 
 /// Converts an empty string, which is how protobuf encodes an absent value, to `None`.

@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use blixard_proto::v1;
 use serde::Serialize;
 
-use super::json::some;
+use super::json::{DeployedVm, some};
 use super::table::Table;
 use super::{Out, count, one_line, or_nothing};
 
@@ -44,6 +44,18 @@ impl fmt::Display for Port {
             protocol => write!(to, "{}/{protocol}", self.port),
         }
     }
+}
+
+/// The line with a deployed VM's DNS name, address and published ports, if the VM has an address.
+pub(crate) fn address_line(vm: &DeployedVm) -> Option<String> {
+    let (name, address) = (vm.dns_name.as_ref()?, vm.address.as_ref()?);
+    let mut line = format!("{}: {name} ({address})", vm.vm);
+    let published: Vec<String> =
+        vm.ports.iter().filter(|port| port.publish.is_some()).map(ToString::to_string).collect();
+    if !published.is_empty() {
+        line.push_str(&format!(", published on every host: {}", published.join(", ")));
+    }
+    Some(one_line(&line))
 }
 
 /// The JSON output of `cluster network enable`.

@@ -5,9 +5,12 @@ use std::rc::Rc;
 
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::deploy_event::{
-    Accepted, BuildLog, BuildStarted, Building, Evaluating, Event, Finished, Message, Planned, StageReached,
+    Accepted, Addresses, BuildLog, BuildStarted, Building, Evaluating, Event, Finished, Message, Planned,
+    StageReached,
 };
-use blixard_proto::v1::{DeployEvent, DeployedVm, Fate, PlannedVm, Stage, VmChange};
+use blixard_proto::v1::{
+    DeployEvent, DeployedVm, Fate, PlannedVm, PortProtocol, Stage, VmAddress, VmChange, VmPort,
+};
 use tokio::sync::Notify;
 use tonic::Status;
 
@@ -125,6 +128,38 @@ async fn deploy_prints_one_line_per_change() {
     ");
 }
 
+#[tokio::test]
+async fn deploy_ends_with_addresses_and_published_ports() {
+    let port = |name: &str, port, publish| VmPort {
+        name: name.to_owned(),
+        port,
+        publish,
+        protocol: PortProtocol::Tcp.into(),
+    };
+    let at = |vm: &str, address: &str, dns_name: &str, ports| VmAddress {
+        vm: vm.to_owned(),
+        address: address.to_owned(),
+        dns_name: dns_name.to_owned(),
+        ports,
+    };
+    let ports = vec![port("http", 80, Some(8080)), port("metrics", 9100, None)];
+    let vms = vec![
+        at("default/hello", "10.213.0.2", "hello.default.internal", Vec::new()),
+        at("shop/web", "10.213.0.3", "web.shop.internal", ports),
+    ];
+    let mut events = all_well();
+    events.insert(events.len() - 1, event(Event::Addresses(Addresses { vms })));
+    let text = deploy(events.clone(), &FakeNix::new(), "").await.to_string();
+    let end = "default/hello: hello.default.internal (10.213.0.2)\n\
+               shop/web: web.shop.internal (10.213.0.3), published on every host: 8080->80\n--- exit 0";
+    assert!(text.trim_end().ends_with(end), "{text}");
+    let json = deploy(events, &FakeNix::new(), "--json").await.json();
+    let web = &json["vms"][1];
+    assert_eq!(web["address"], "10.213.0.3");
+    assert_eq!(web["dnsName"], "web.shop.internal");
+    assert_eq!(web["ports"][0]["publish"], 8080);
+}
+
 fn planned() -> Events {
     let vm = |vm: &str, change: VmChange, before, generation, fate: Fate| PlannedVm {
         vm: vm.to_owned(),
@@ -181,7 +216,10 @@ async fn deploy_result_is_available_as_json() {
           "change": "added",
           "stage": "healthy",
           "node": "a",
-          "detail": null
+          "detail": null,
+          "address": null,
+          "dnsName": null,
+          "ports": []
         },
         {
           "vm": "shop/web",
@@ -189,7 +227,10 @@ async fn deploy_result_is_available_as_json() {
           "change": "changed",
           "stage": "healthy",
           "node": "b",
-          "detail": null
+          "detail": null,
+          "address": null,
+          "dnsName": null,
+          "ports": []
         },
         {
           "vm": "shop/idle",
@@ -197,7 +238,10 @@ async fn deploy_result_is_available_as_json() {
           "change": "unchanged",
           "stage": "stopped",
           "node": null,
-          "detail": null
+          "detail": null,
+          "address": null,
+          "dnsName": null,
+          "ports": []
         }
       ],
       "unlisted": []
@@ -216,7 +260,10 @@ async fn deploy_result_is_available_as_json() {
           "change": "added",
           "stage": "healthy",
           "node": "a",
-          "detail": null
+          "detail": null,
+          "address": null,
+          "dnsName": null,
+          "ports": []
         },
         {
           "vm": "shop/web",
@@ -224,7 +271,10 @@ async fn deploy_result_is_available_as_json() {
           "change": "changed",
           "stage": "failed",
           "node": null,
-          "detail": "no host has 8192 MiB"
+          "detail": "no host has 8192 MiB",
+          "address": null,
+          "dnsName": null,
+          "ports": []
         },
         {
           "vm": "shop/idle",
@@ -232,7 +282,10 @@ async fn deploy_result_is_available_as_json() {
           "change": "unchanged",
           "stage": "stopped",
           "node": null,
-          "detail": null
+          "detail": null,
+          "address": null,
+          "dnsName": null,
+          "ports": []
         }
       ],
       "unlisted": []

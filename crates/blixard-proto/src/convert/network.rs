@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::network::map::{MapChange, MapNode, MapVm, Published, Tunnel};
+use blixard_core::state_machine::state::ClusterState;
 use blixard_types::network::AddressRange;
 use blixard_types::spec::Protocol;
 use blixard_types::{NodeId, Spec, TenantName, VmId};
@@ -67,6 +68,22 @@ pub fn address_range(text: &str) -> Result<Option<AddressRange>, ConvertError> {
 /// Checks that a number fits a TCP or UDP port.
 pub fn port_number(number: u32) -> Result<u16, ConvertError> {
     u16::try_from(number).map_err(|_| ConvertError::of("port", &format!("{number} is above 65535")))
+}
+
+/// A VM's address, DNS name and ports, or `None` if it does not use an address.
+#[must_use]
+pub fn address_view(state: &ClusterState, id: &VmId) -> Option<v1::VmAddress> {
+    let (address, spec) = (state.address_in_use(id)?, state.target_spec(state.vms.get(id)?)?);
+    Some(v1::VmAddress {
+        vm: id.to_string(),
+        address: address.to_string(),
+        dns_name: dns_name(id),
+        ports: port_views(spec),
+    })
+}
+
+pub(super) fn dns_name(id: &VmId) -> String {
+    format!("{}.{}.internal", id.name(), id.tenant())
 }
 
 pub(super) fn port_views(spec: &Spec) -> Vec<v1::VmPort> {

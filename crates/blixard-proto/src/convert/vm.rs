@@ -12,7 +12,7 @@ use blixard_core::state_machine::state::{
 use blixard_types::{GenerationNumber, NodeId, VmId};
 
 use super::event::event_view;
-use super::network::port_views;
+use super::network::{dns_name, port_views};
 use super::{ConvertError, closure_to, spec_to};
 use crate::v1::{self, VmStatus};
 
@@ -65,7 +65,7 @@ pub fn vm_view_at(
     let node = vm.run.host().or(vm.last_host).and_then(|id| state.nodes.get(&id));
     let closure_locations = closure_locations(state, id, vm);
     let name = |node: &NodeId| state.nodes.get(node).map(|node| node.name.to_string());
-    let address = state.network.addresses.get(id);
+    let address = state.address_in_use(id);
     Ok(v1::Vm {
         vm: id.to_string(),
         status: status.into(),
@@ -90,8 +90,8 @@ pub fn vm_view_at(
         started_at_ms: running_generation(vm).and(vm.started).map_or(0, |at| at.0),
         finished: vm.is_done() || matches!(waiting, Some(WaitingOn::Operator { .. })),
         exit_status: vm.exit_status(),
-        address: address.map(ToString::to_string).unwrap_or_default(),
-        dns_name: address.map(|_| format!("{}.{}.internal", id.name(), id.tenant())).unwrap_or_default(),
+        address: address.as_ref().map(ToString::to_string).unwrap_or_default(),
+        dns_name: address.map(|_| dns_name(id)).unwrap_or_default(),
         ports: state.target_spec(vm).map(port_views).unwrap_or_default(),
     })
 }

@@ -9,7 +9,7 @@ use blixard_core::scheduler;
 use blixard_core::state_machine::command::DeployedVm;
 use blixard_core::state_machine::state::Vm;
 use blixard_proto::v1::DeployEvent;
-use blixard_proto::v1::deploy_event::{Event, Finished, Message};
+use blixard_proto::v1::deploy_event::{Addresses, Event, Finished, Message};
 use blixard_types::VmId;
 use tonic::Status;
 
@@ -46,6 +46,15 @@ pub(super) async fn follow(server: &Server, vms: &[DeployedVm], events: &Events)
     }
 }
 
+async fn emit_addresses(server: &Server, vms: &[DeployedVm], events: &Events) {
+    let vms: Vec<_> = server
+        .replica
+        .read(|state| vms.iter().filter_map(|one| blixard_proto::address_view(state, &one.vm)).collect());
+    if !vms.is_empty() {
+        emit(events, Event::Addresses(Addresses { vms })).await;
+    }
+}
+
 async fn until_final(
     server: &Server,
     vms: &[DeployedVm],
@@ -71,6 +80,7 @@ async fn until_final(
         }
         if stages.iter().all(|(_, stage, _)| stage.is_final()) {
             let good = stages.iter().all(|(_, stage, _)| stage.is_good());
+            emit_addresses(server, vms, events).await;
             emit(events, Event::Finished(Finished { good })).await;
             return Ok(());
         }
@@ -167,7 +177,8 @@ mod tests {
     use blixard_core::state_machine::command::{Command, MembershipCommand, VmChange};
     use blixard_core::state_machine::state::Desired;
     use blixard_proto::v1;
-    use blixard_types::{GenerationNumber, NodeId};
+    use blixard_types::spec::{Identity, Network, Port, Protocol};
+    use blixard_types::{GenerationNumber, NodeId, Spec};
     use tokio::sync::mpsc;
 
     use super::*;
@@ -177,6 +188,29 @@ mod tests {
     fn placed(bench: &Bench) -> DeployedVm {
         let vm = bench.deployed_on(OPEN);
         DeployedVm { vm, generation: GenerationNumber(1), change: VmChange::Added }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn addresses_are_sent_before_the_result() {
+        let bench = Bench::elected(None);
+        let spec = Spec {
+            identity: Some(Identity::default()),
+            network: Some(Network::default()),
+            ports: [("http".to_owned(), Port { port: 80, publish: Some(8080), protocol: Protocol::Tcp })]
+                .into(),
+            ..Spec::minimal(1, 64)
+        };
+        let vms = [bench.deployed_with("shop/web", spec), bench.deployed("plain", 64)].map(|vm| {
+            bench.log.append(Command::SetDesired { vm: vm.clone(), desired: Desired::Stopped });
+            DeployedVm { vm, generation: GenerationNumber(1), change: VmChange::Added }
+        });
+        let (events, mut received) = mpsc::channel(8);
+        follow(&bench.server, &vms, &events).await.unwrap();
+        let sent: Vec<_> = std::iter::from_fn(|| received.try_recv().ok()?.event).collect();
+        let [.., Event::Addresses(addresses), Event::Finished(_)] = &sent[..] else { panic!("{sent:?}") };
+        let [web] = &addresses.vms[..] else { panic!("{addresses:?}") };
+        assert_eq!((web.address.as_str(), web.dns_name.as_str()), ("10.213.0.2", "web.shop.internal"));
+        assert_eq!(web.ports[0].publish, Some(8080));
     }
 
     #[tokio::test(start_paused = true)]

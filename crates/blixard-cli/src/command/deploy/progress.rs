@@ -5,11 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_proto::v1::deploy_event::{Accepted, BuildLog, Building, Event, Planned, StageReached};
-use blixard_proto::v1::{DeployedVm, Stage, VmChange};
+use blixard_proto::v1::{DeployedVm, Stage, VmAddress, VmChange};
 use blixard_types::derivation_name;
 
 use super::super::progress::{Reporter, bar};
 use super::unlisted::Unlisted;
+use crate::output::network::Port;
 use crate::output::{change, count, indent_below, json, lines, one_line, stage};
 
 pub(super) struct Progress {
@@ -21,6 +22,7 @@ pub(super) struct Progress {
     pending: BTreeSet<String>,
     planned: Option<Planned>,
     unlisted: Vec<Unlisted>,
+    addresses: BTreeMap<String, VmAddress>,
     last_line: String,
     builds: Building,
     /// The derivation whose build started last.
@@ -46,6 +48,7 @@ impl Progress {
             pending: BTreeSet::new(),
             planned: None,
             unlisted: Vec::new(),
+            addresses: BTreeMap::new(),
             last_line: String::new(),
             builds: Building::default(),
             current: String::new(),
@@ -106,6 +109,9 @@ impl Progress {
                 if self.is_accepted() {
                     self.unlisted.iter().for_each(|vm| reporter.line(format_args!("VM {}", vm.line())));
                 }
+            }
+            Event::Addresses(addresses) => {
+                self.addresses = addresses.vms.into_iter().map(|one| (one.vm.clone(), one)).collect();
             }
             Event::Stage(reached) => self.stage(reporter, reached),
             Event::BuildLog(_) | Event::Finished(_) => {}
@@ -172,7 +178,8 @@ impl Progress {
                 let line = reached.as_ref().map(|reached| stage_line(reached, &self.pending));
                 unhealthy.push(line.unwrap_or_else(|| format!("{}: no status was reported", vm.vm)));
             }
-            vms.push(deployed(vm, reached));
+            let address = self.addresses.remove(&vm.vm).unwrap_or_default();
+            vms.push(deployed(vm, reached, address));
         }
         let (deployment, unlisted) = (accepted.deployment_id, self.unlisted);
         Outcome {
@@ -183,12 +190,22 @@ impl Progress {
     }
 }
 
-fn deployed(vm: DeployedVm, reached: Option<StageReached>) -> json::DeployedVm {
+fn deployed(vm: DeployedVm, reached: Option<StageReached>, address: VmAddress) -> json::DeployedVm {
     let (stage, node, detail) = match reached {
         Some(reached) => (Some(stage(reached.stage)), json::some(reached.node), json::some(reached.detail)),
         None => (None, None, None),
     };
-    json::DeployedVm { vm: vm.vm, generation: vm.generation, change: change(vm.change), stage, node, detail }
+    json::DeployedVm {
+        vm: vm.vm,
+        generation: vm.generation,
+        change: change(vm.change),
+        stage,
+        node,
+        detail,
+        address: json::some(address.address),
+        dns_name: json::some(address.dns_name),
+        ports: address.ports.into_iter().map(Port::from).collect(),
+    }
 }
 
 fn is_final(reached: &StageReached) -> bool {

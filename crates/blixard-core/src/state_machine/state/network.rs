@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use blixard_types::network::AddressRange;
-use blixard_types::{NodeId, Revision, VmId};
+use blixard_types::{NodeId, Revision, Spec, VmId};
 use serde::{Deserialize, Serialize};
 
+use super::ClusterState;
 use crate::network::map::Tunnel;
 
 /// The range of the cluster network, and the addresses that VMs and hosts have in it.
@@ -45,5 +46,16 @@ impl ClusterNetwork {
             self.cursor = last.to_bits() - first + 1;
         }
         free
+    }
+}
+
+impl ClusterState {
+    /// The VM's address, if its running or target generation uses it. A VM that has left the cluster network keeps its
+    /// address for a rollback.
+    #[must_use]
+    pub fn address_in_use(&self, id: &VmId) -> Option<Ipv4Addr> {
+        let (&address, vm) = (self.network.addresses.get(id)?, self.vms.get(id)?);
+        let mut specs = self.target_spec(vm).into_iter().chain(self.spec_that_runs(vm));
+        specs.any(Spec::uses_cluster_network).then_some(address)
     }
 }

@@ -132,6 +132,18 @@ const fn attached(last: u8) -> Attachment {
 }
 
 #[test]
+fn address_is_not_in_use_after_leaving_cluster_network() {
+    let mut net = Tracked::new();
+    net.ok(add("web", networked()));
+    net.start("web", 1, 1);
+    let network = Some(Network { mode: NetworkMode::Lan, ..Network::default() });
+    net.ok(add("web", Spec { network, ..networked() }));
+    assert_eq!(net.cluster.state.address_in_use(&vm("web")), Some(ip(2)), "the old generation still runs");
+    net.ok(report(1, "web", 1, running(2, HealthStatus::Healthy)));
+    assert_eq!((net.cluster.state.address_in_use(&vm("web")), net.address("web")), (None, Some(ip(2))));
+}
+
+#[test]
 fn vms_and_hosts_share_one_pool() {
     let mut net = Tracked::new();
     net.ok(add("web", networked()));

@@ -107,11 +107,16 @@ impl Bench {
 
     /// Deploys a VM without placing it.
     pub(crate) fn deployed(&self, name: &str, memory_mib: u64) -> VmId {
+        self.deployed_with(name, Spec::minimal(1, memory_mib))
+    }
+
+    /// Deploys a VM with this spec without placing it.
+    pub(crate) fn deployed_with(&self, name: &str, spec: Spec) -> VmId {
         let vm: VmId = name.parse().unwrap();
         let root: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-web".parse().unwrap();
         let (nar_hash, closure_digest) = (Sha256Hash([0; 32]), Sha256Hash([0; 32]));
         let closure = ClosureRef { root: root.clone(), nar_hash, closure_digest, path_count: 1, nar_size: 1 };
-        let (system, spec) = ("x86_64-linux".to_owned(), Spec::minimal(1, memory_mib));
+        let system = "x86_64-linux".to_owned();
         self.log.append(Command::Deploy(Deploy {
             deployment: DeploymentId([7; 16]),
             source: "path:/infra".parse().unwrap(),
