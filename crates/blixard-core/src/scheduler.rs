@@ -32,7 +32,7 @@ use crate::state_machine::state::{ClusterState, Node, Run, Unplaced, Vm};
 
 pub use planner::{Planner, StandbyChange, StandbyPlan};
 pub use reason::{HostRefusal, REFUSALS_SHOWN, RefusalReason, WaitingOn};
-use requirements::Requirement;
+use requirements::{Requirement, Rules};
 pub use score::Points;
 
 /// Delay before a failed service VM is placed again. It doubles with each consecutive failure. A task's spec sets its
@@ -90,7 +90,7 @@ pub(crate) fn meets(state: &ClusterState, vm: &Vm, node: &Node) -> Result<(), Re
 
 /// Checks that a host meets the requirements of a spec, except capacity.
 pub(crate) fn suits(node: &Node, system: &str, spec: &Spec) -> Result<(), RefusalReason> {
-    filter::meets(node, &Requirement::of(system, spec))
+    filter::meets(node, &Requirement::of(system, spec, Rules::Replicated))
 }
 
 /// How a failed VM is retried.

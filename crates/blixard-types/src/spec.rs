@@ -31,7 +31,9 @@ pub use health::{Check, Health};
 pub use identity::{ENV_IDENTITY, IDENTITY_DISK, Identity};
 pub use network::{Network, NetworkMode, Port, Protocol};
 pub use parse::{SpecError, SpecProblem};
-pub use placement::{Constraint, ConstraintOperator, LABEL_NODE, LABEL_VM, OnPartition, Placement, Strategy};
+pub use placement::{
+    Constraint, ConstraintOperator, LABEL_LAN, LABEL_NODE, LABEL_VM, OnPartition, Placement, Strategy,
+};
 pub use share::{Share, ShareProtocol, is_plain_directory};
 pub use units::Unit;
 

@@ -15,7 +15,7 @@ use blixard_core::state_machine::state::{HostPolicy, NodeFacts, Sharing};
 use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_core::store::disk_reserve::Space;
 use blixard_host::DiskGauge;
-use blixard_types::spec::Hypervisor;
+use blixard_types::spec::{Hypervisor, LABEL_LAN};
 
 use crate::config::{Config, uses};
 
@@ -50,8 +50,9 @@ pub(crate) fn facts(config: &Config) -> NodeFacts {
 }
 
 fn policy(config: &Config) -> HostPolicy {
+    let lan = config.network.lan.clone().map(|interface| (LABEL_LAN.to_owned(), interface));
     HostPolicy {
-        labels: config.node.labels.clone(),
+        labels: config.node.labels.clone().into_iter().chain(lan).collect(),
         cpu_overcommit: config.host.cpu_overcommit,
         tenants: config.host.tenants.clone(),
         hypervisors: config.host.hypervisors.clone(),
@@ -158,6 +159,14 @@ mod tests {
     fn memory_is_parsed_in_mib_or_zero() {
         assert_eq!(total_memory_mib("MemTotal:       24689764 kB\nMemFree: 1 kB\n"), 24111);
         assert_eq!(total_memory_mib("nothing"), 0);
+    }
+
+    #[test]
+    fn lan_interface_is_advertised_as_label() {
+        let mut config = Config::default();
+        assert_eq!(policy(&config).labels.get(LABEL_LAN), None);
+        config.network.lan = Some("eno1".to_owned());
+        assert_eq!(policy(&config).labels[LABEL_LAN], "eno1");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! [`crate::state_machine::state::Capacity`] checks capacity.
 
 use blixard_types::NodeId;
+use blixard_types::spec::LABEL_LAN;
 
 use super::reason::RefusalReason;
 use super::requirements::{Kvm, Requirement};
@@ -55,6 +56,9 @@ pub(super) fn meets(node: &Node, requirement: &Requirement) -> Result<(), Refusa
     }
     if let Some(volume) = requirement.shared.iter().find(|name| !facts.shared.contains_key(*name)) {
         return Err(RefusalReason::NotShared { volume: volume.clone() });
+    }
+    if requirement.lan && node.label(LABEL_LAN).is_none() {
+        return Err(RefusalReason::NoLan);
     }
     policy.sharing.grants(&requirement.shares).map_err(RefusalReason::Share)?;
     offers(&policy.devices, &requirement.devices).map_err(RefusalReason::Device)?;

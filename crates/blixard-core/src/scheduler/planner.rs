@@ -3,6 +3,7 @@
 //! The view is derived from the state, so that a decision does not scan every host and VM. It is updated from events,
 //! and rebuilt if they have expired. A property test compares a followed planner with a rebuilt one.
 
+mod addresses;
 mod devices;
 mod ranking;
 mod standby;
@@ -21,7 +22,7 @@ use super::choose::{FreeCapacity, Rank};
 use super::explain::HostScore;
 use super::filter::{self, Gate};
 use super::reason::{HostRefusal, REFUSALS_SHOWN, RefusalReason, WaitingOn};
-use super::requirements::{Requirement, VmRequirements};
+use super::requirements::{Requirement, Rules, VmRequirements};
 use super::volumes::{Tie, name};
 use super::{PlacementDecision, SchedulePlan, backoff, score};
 use crate::ports::UnixMillis;
@@ -32,6 +33,7 @@ pub use standby::{StandbyChange, StandbyPlan};
 /// Plans VM placements from a cached view of the cluster state.
 #[derive(Debug, Default)]
 pub struct Planner {
+    rules: Rules,
     /// The newest revision of the cluster state that the planner has processed.
     seen: Revision,
     hosts: BTreeMap<NodeId, Host>,
@@ -90,6 +92,13 @@ impl Planner {
     #[must_use]
     pub fn of(state: &ClusterState) -> Self {
         let mut planner = Self::default();
+        planner.rebuild(state);
+        planner
+    }
+
+    /// Builds the planner that `apply` uses. Its decisions change only with a state machine version.
+    pub(crate) fn for_apply(state: &ClusterState) -> Self {
+        let mut planner = Self { rules: Rules::Replicated, ..Self::default() };
         planner.rebuild(state);
         planner
     }
@@ -165,6 +174,9 @@ impl Planner {
         id: &VmId,
         vm: &Vm,
     ) -> Option<(NodeId, Usage)> {
+        if self.exhausted_range(state, id).is_some() {
+            return None;
+        }
         let requirements = Arc::clone(&self.vms.get(id)?.requirements);
         let tie = Tie::of(state, id, vm);
         if let Some(pin) = &tie.pin {
@@ -279,6 +291,9 @@ impl Planner {
     }
 
     fn host_refusals(&self, state: &ClusterState, id: &VmId, victims: &[Victim<'_>]) -> Option<WaitingOn> {
+        if let Some(range) = self.exhausted_range(state, id) {
+            return Some(WaitingOn::Address { range });
+        }
         if !victims.is_empty() {
             return Some(WaitingOn::FreeCapacity {
                 vms: victims.iter().map(|&(vm, _)| vm.clone()).collect(),

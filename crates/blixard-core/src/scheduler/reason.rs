@@ -3,6 +3,7 @@
 //! These types are stored in the state as part of a `Rejection`. Their messages are not stored, but their `String`
 //! fields are.
 
+use blixard_types::network::AddressRange;
 use blixard_types::{VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
@@ -50,6 +51,12 @@ pub enum WaitingOn {
         /// The reason why the VM is still pending.
         then: Box<WaitingOn>,
     },
+    /// The VM needs an address in the cluster network, and none is free. `apply` never returns this.
+    #[error(
+        "the range {range} has no free address for the VM; delete an unused VM, or choose a larger range with \
+         `blixard cluster network enable --range CIDR`"
+    )]
+    Address { range: AddressRange },
     /// The VM failed recently.
     #[error("the VM failed {} and will be retried", blixard_types::text::count(.failures, "time"))]
     Backoff {
@@ -162,6 +169,9 @@ pub enum RefusalReason {
     /// The host's daemon cannot read keys of the VM's spec. Only from state machine version 4.
     #[error("the host's version of Blixard is too old for the VM's settings: upgrade the host")]
     Outdated,
+    /// The host has no interface for guests on the LAN. `apply` never returns this.
+    #[error("the host has no interface for `network.mode = \"lan\"`: set `network.lan` in its blixardd.toml")]
+    NoLan,
 }
 
 impl WaitingOn {
@@ -170,7 +180,10 @@ impl WaitingOn {
         match self {
             Self::Host { .. } | Self::Volume { .. } => true,
             Self::Preempted { then, .. } => then.is_for_a_host(),
-            Self::FreeCapacity { .. } | Self::Backoff { .. } | Self::Operator { .. } => false,
+            Self::FreeCapacity { .. }
+            | Self::Address { .. }
+            | Self::Backoff { .. }
+            | Self::Operator { .. } => false,
         }
     }
 }

@@ -2,11 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::spec::{Constraint, Hypervisor, KvmUse, LABEL_VM, Strategy, VolumeKind};
+use blixard_types::spec::{Constraint, Hypervisor, KvmUse, LABEL_VM, NetworkMode, Strategy, VolumeKind};
 use blixard_types::{Spec, TenantName, VmId, VolumeName};
 
 use crate::state_machine::state::{Generation, ShareRequirement, Usage};
 use crate::state_machine::version::StateMachineVersion;
+
+/// The rules by which hosts are chosen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Rules {
+    /// The rules for the leader's decisions.
+    #[default]
+    All,
+    /// The rules that `apply` checks, which change only with a state machine version. They ignore a host's LAN
+    /// interface and a full address range.
+    Replicated,
+}
 
 /// What a VM generation requires of a host. Generations with equal requirements share one cached ranking of hosts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,12 +31,14 @@ pub(super) struct Requirement {
     pub(super) shared: BTreeSet<VolumeName>,
     pub(super) shares: BTreeSet<ShareRequirement>,
     pub(super) devices: BTreeSet<String>,
+    /// Whether the host must set `network.lan`.
+    pub(super) lan: bool,
     /// The state machine version that the host's daemon must support to read the spec.
     pub(super) host_version: StateMachineVersion,
 }
 
 impl Requirement {
-    pub(super) fn of(system: &str, spec: &Spec) -> Self {
+    pub(super) fn of(system: &str, spec: &Spec, rules: Rules) -> Self {
         let placement = &spec.placement;
         Self {
             system: system.to_owned(),
@@ -37,6 +50,7 @@ impl Requirement {
             shared: spec.volumes_of(VolumeKind::Shared).map(|(name, _)| name).collect(),
             shares: ShareRequirement::of(spec),
             devices: spec.devices.iter().cloned().collect(),
+            lan: rules == Rules::All && spec.network_mode() == Some(NetworkMode::Lan),
             host_version: host_version(spec),
         }
     }
@@ -89,10 +103,10 @@ pub(super) struct VmRequirements {
 }
 
 impl VmRequirements {
-    pub(super) fn of(generation: &Generation, spec: &Spec) -> Self {
+    pub(super) fn of(generation: &Generation, spec: &Spec, rules: Rules) -> Self {
         let placement = &spec.placement;
         Self {
-            requirement: Requirement::of(&generation.system, spec),
+            requirement: Requirement::of(&generation.system, spec, rules),
             takes: Usage::of(spec),
             priority: placement.priority,
             preferences: placement.preferences.clone(),

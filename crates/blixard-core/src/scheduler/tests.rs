@@ -1,5 +1,6 @@
 //! Ineligibility reasons, ordering and backoff, and that `apply` accepts every plan.
 
+mod network;
 mod planner;
 mod scores;
 mod standby;

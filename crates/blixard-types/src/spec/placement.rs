@@ -59,6 +59,8 @@ pub enum Strategy {
 pub const LABEL_VM: &str = "blixard/vm";
 /// The implicit label of every host, for use in constraints. Its value is the node name.
 pub const LABEL_NODE: &str = "blixard/node";
+/// The implicit label of a host that sets `network.lan`. Its value is the interface.
+pub const LABEL_LAN: &str = "blixard/lan";
 
 /// What a host does with a VM when it loses contact with the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]

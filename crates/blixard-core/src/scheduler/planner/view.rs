@@ -41,7 +41,7 @@ impl Planner {
     }
 
     pub(super) fn rebuild(&mut self, state: &ClusterState) {
-        *self = Self { seen: state.applied.revision(), ..Self::default() };
+        *self = Self { rules: self.rules, seen: state.applied.revision(), ..Self::default() };
         for &id in state.nodes.keys() {
             self.refresh_node(state, id);
         }
@@ -127,7 +127,8 @@ impl Planner {
         if let Some(requirements) = known {
             return Some(Arc::clone(requirements));
         }
-        let requirements = Arc::new(VmRequirements::of(generation, state.specs.get(&generation.spec)?));
+        let requirements =
+            Arc::new(VmRequirements::of(generation, state.specs.get(&generation.spec)?, self.rules));
         let shapes = self.shapes.entry(generation.spec).or_default();
         shapes.insert(generation.system.clone(), Arc::clone(&requirements));
         Some(requirements)

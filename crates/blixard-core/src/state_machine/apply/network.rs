@@ -147,7 +147,7 @@ impl ClusterState {
         }
     }
 
-    fn lacks_address(&self, id: &VmId, vm: &Vm) -> bool {
+    pub(crate) fn lacks_address(&self, id: &VmId, vm: &Vm) -> bool {
         !self.network.addresses.contains_key(id)
             && self.target_spec(vm).is_some_and(Spec::uses_cluster_network)
     }

@@ -46,7 +46,7 @@ impl ClusterState {
 
     /// Checks that each VM that must leave its host finds another, counting the moves before it.
     pub(super) fn check_places(&self, leaving: &[VmId], context: ApplyContext) -> Result<(), Rejection> {
-        let mut planner = Planner::of(self);
+        let mut planner = Planner::for_apply(self);
         planner.placements(self, context.at);
         for id in leaving {
             if planner.move_away(self, id).is_some() {
