@@ -110,7 +110,7 @@ impl Tree {
         if groups.is_empty() {
             return Ok(Vec::new());
         }
-        let owner = account.map_or(Ok((0, 0)), numbers)?;
+        let owner = account.map_or(Ok((0, 0)), crate::account::numbers)?;
         groups.iter().try_for_each(|(group, device)| self.mark(vm, group, device))?;
         devices.iter().try_for_each(|device| self.bind(device))?;
         let mut opened = vec![self.node("vfio").display().to_string()];
@@ -223,14 +223,6 @@ impl Tree {
 /// Returns the file name of a sysfs symlink's target.
 fn link_target(link: &Path) -> Option<String> {
     Some(fs::read_link(link).ok()?.file_name()?.to_str()?.to_owned())
-}
-
-/// Returns an account's UID and GID.
-fn numbers(account: &Account) -> Result<(u32, u32), DeviceError> {
-    // An unreadable /etc/passwd or /etc/group is treated as empty.
-    let [users, groups] =
-        ["/etc/passwd", "/etc/group"].map(|file| fs::read_to_string(file).unwrap_or_default());
-    Ok(account.numbers(&users, &groups)?)
 }
 
 fn refused(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DeviceError {

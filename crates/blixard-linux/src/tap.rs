@@ -123,6 +123,11 @@ fn check(links: &[Link], vm: &VmId, taps: &[Tap]) -> Result<(), NetworkError> {
         {
             return Err(NetworkError::NoBridge { bridge: bridge.clone() });
         }
+        if let Some((macvtap, _)) = &tap.macvtap
+            && find(&macvtap.link).is_none_or(|link| link.vm().is_some())
+        {
+            return Err(NetworkError::NoLink { id, link: macvtap.link.clone() });
+        }
     }
     Ok(())
 }

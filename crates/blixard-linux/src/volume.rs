@@ -281,9 +281,6 @@ impl Work {
 
 /// Returns an account's UID and GID.
 fn ids(account: &Account) -> Result<Owner, VolumeError> {
-    // An unreadable /etc/passwd or /etc/group is treated as empty.
-    let [users, groups] =
-        ["/etc/passwd", "/etc/group"].map(|file| std::fs::read_to_string(file).unwrap_or_default());
-    let (user, group) = account.numbers(&users, &groups)?;
+    let (user, group) = crate::account::numbers(account)?;
     Ok(Owner { user, group, own: OwnNumber::of(account) })
 }

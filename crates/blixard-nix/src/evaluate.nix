@@ -135,13 +135,15 @@ let
           type,
           id,
           mac,
+          macvtap ? { },
           ...
         }:
         {
           kind = type;
           inherit id mac;
           multiQueue = type == "tap" && (runner.tapMultiQueue or false);
-        };
+        }
+        // (if type == "macvtap" then { macvtap = { inherit (macvtap) link mode; }; } else { });
 
       # The last part of a path, as a name of the schema: lower-case letters, digits and `-`.
       nameOf =

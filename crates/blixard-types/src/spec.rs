@@ -26,7 +26,9 @@ use serde::{Deserialize, Serialize};
 pub use account::{Account, NoAccount, OwnNumber};
 pub use agent::{Agent, AgentTransport, ENV_AGENT};
 pub use claim::Claim;
-pub use device::{FileSystem, Interface, InterfaceKind, Volume, VolumeKind, is_pci_address};
+pub use device::{
+    FileSystem, Interface, InterfaceKind, Macvtap, MacvtapMode, Volume, VolumeKind, is_pci_address,
+};
 pub use health::{Check, Health};
 pub use identity::{ENV_IDENTITY, IDENTITY_DISK, Identity};
 pub use network::{Network, NetworkMode, Port, Protocol};

@@ -39,7 +39,7 @@ pub(crate) fn describe(key: &str, problem: &str) -> String {
             "credentialFiles".to_owned(),
             "; import blixard.nixosModules.guest and use its `credentials` option",
         ),
-        ("interfaces", "") => (key.to_owned(), "; use the type \"tap\" or \"user\""),
+        ("interfaces", "") => (key.to_owned(), "; set `macvtap.link` to a physical interface of the host"),
         ("interfaces", "kind") => (of_item("type"), ""),
         ("volumes", "name") => (of_item("image"), "; the volume is named after the file, so rename the file"),
         ("volumes", "sizeMib") => (of_item("size"), ""),

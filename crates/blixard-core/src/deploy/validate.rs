@@ -10,6 +10,8 @@ use blixard_types::{NameError, Spec, SpecError, StorePath, VmId, VmName};
 use serde_json::Value;
 
 use crate::deploy::microvm_nix;
+use crate::network::attach::LINK_PREFIX;
+use crate::network::plan::TUNNEL_LINK;
 use crate::ports::nix::{EvaluatedVm, FlakeOutput};
 
 /// Maximum size of a spec's JSON. A host receives the specs of all its VMs in one message, and at this size 2,000 specs
@@ -258,9 +260,20 @@ fn too_large(json: &Value) -> Option<ValidationProblem> {
 
 /// The settings of a spec that this version does not implement.
 fn unsupported(spec: &Spec) -> Vec<ValidationProblem> {
-    let macvtap = |interface: &Interface| interface.kind == InterfaceKind::Macvtap;
+    let has_no_link =
+        |interface: &Interface| interface.kind == InterfaceKind::Macvtap && interface.macvtap.is_none();
+    // Such a macvtap would bypass the isolation of the cluster network.
+    let is_on_own_link = |interface: &Interface| {
+        let link = interface.macvtap.as_ref().map_or("", |macvtap| &macvtap.link);
+        link.starts_with(LINK_PREFIX) || link == TUNNEL_LINK
+    };
     let asked = [
-        (spec.interfaces.iter().any(macvtap), "interfaces", "macvtap interfaces"),
+        (spec.interfaces.iter().any(has_no_link), "interfaces", "macvtap interfaces without `macvtap.link`"),
+        (
+            spec.interfaces.iter().any(is_on_own_link),
+            "interfaces",
+            "macvtap interfaces on `bx*` or `blixard-wg`",
+        ),
         (!is_supported(spec.hypervisor), "hypervisor", "guests under crosvm"),
         (
             spec.shares.iter().any(is_hidden),

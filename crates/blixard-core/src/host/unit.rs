@@ -234,16 +234,22 @@ fn account(text: String) -> Result<Account, String> {
     }
 }
 
-/// The tap interfaces that a VM with this spec opens. They use the host's default bridge unless they name another.
+/// The taps and macvtaps that a VM with this spec opens. Taps use the host's default bridge unless they name another.
 #[must_use]
 pub fn taps(spec: &Spec, bridge: Option<&str>) -> Vec<Tap> {
     let tap = |interface: &Interface| Tap {
         id: interface.id.clone(),
         account: spec.account.clone(),
         multi_queue: interface.multi_queue,
-        bridge: interface.bridge.clone().or_else(|| bridge.map(str::to_owned)),
+        bridge: interface
+            .bridge
+            .as_deref()
+            .or(bridge)
+            .filter(|_| interface.macvtap.is_none())
+            .map(str::to_owned),
+        macvtap: interface.macvtap.clone().map(|macvtap| (macvtap, interface.mac.clone())),
     };
-    spec.interfaces.iter().filter(|interface| interface.kind == InterfaceKind::Tap).map(tap).collect()
+    spec.interfaces.iter().filter(|interface| interface.kind != InterfaceKind::User).map(tap).collect()
 }
 
 /// Minimum delay before systemd restarts a VM that depends on the host's lease. A VM that was killed at lease expiry
@@ -273,6 +279,8 @@ fn devices(spec: &Spec) -> Vec<String> {
         (spec.kvm != KvmUse::Unused, "/dev/kvm"),
         (networked, "/dev/net/tun"),
         (networked, "/dev/vhost-net"),
+        // A macvtap's device number is not known in advance. The file's owner keeps other accounts out.
+        (spec.has_macvtap(), "char-macvtap"),
         (spec.vsock_cid.is_some(), "/dev/vhost-vsock"),
     ];
     wanted.iter().filter(|(needed, _)| *needed).map(|(_, device)| (*device).to_owned()).collect()

@@ -9,10 +9,11 @@
 use std::net::Ipv4Addr;
 
 use blixard_types::network::{AddressRange, GUEST_MTU, GUEST_TAP};
-use blixard_types::spec::{NetworkMode, OwnNumber};
+use blixard_types::spec::NetworkMode;
 use blixard_types::{Spec, VmId};
 
 use crate::fencing::assignment::Attachment;
+use crate::ports::networks::add_tap_arguments;
 use crate::ports::units::GuestNamespace;
 
 /// The host's end of each VM's veth has this prefix, followed by the VM's address in hexadecimal.
@@ -74,15 +75,9 @@ pub fn namespace(
 }
 
 fn add_tap(namespace: &str, spec: &Spec) -> Vec<String> {
-    let mut command = words(&format!("ip -n {namespace} tuntap add dev {GUEST_TAP} mode tap vnet_hdr"));
-    if let Some(account) = &spec.account {
-        let own = OwnNumber::of(account).map(|own| own.uid().to_string());
-        command.extend(["user".to_owned(), own.unwrap_or_else(|| account.user.clone())]);
-    }
-    if spec.network.as_ref().is_some_and(|network| network.multi_queue) {
-        command.push("multi_queue".to_owned());
-    }
-    command
+    let multi_queue = spec.network.as_ref().is_some_and(|network| network.multi_queue);
+    [words(&format!("ip -n {namespace}")), add_tap_arguments(GUEST_TAP, spec.account.as_ref(), multi_queue)]
+        .concat()
 }
 
 fn routed(namespace: &str, address: Ipv4Addr, range: AddressRange) -> Vec<Vec<String>> {

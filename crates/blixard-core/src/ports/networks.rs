@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use blixard_types::VmId;
-use blixard_types::spec::Account;
+use blixard_types::spec::{Account, Macvtap, OwnNumber};
 
 use super::BoxFuture;
 
@@ -18,6 +18,26 @@ pub struct Tap {
     pub multi_queue: bool,
     /// The bridge to attach the tap interface to, if any.
     pub bridge: Option<String>,
+    /// Set if the interface is a macvtap, with its MAC address.
+    pub macvtap: Option<(Macvtap, String)>,
+}
+
+/// The arguments of `ip` that create a tap interface as microvm.nix's `tap-up` does: with virtio-net headers, and owned
+/// by the user that opens it. No group is set, because the kernel would then require both the user and the group to
+/// match.
+#[must_use]
+pub fn add_tap_arguments(name: &str, account: Option<&Account>, multi_queue: bool) -> Vec<String> {
+    let mut add = ["tuntap", "add", "dev", name, "mode", "tap"].map(str::to_owned).to_vec();
+    if let Some(account) = account {
+        // Pass a per-VM account by its numeric UID, so that `ip` need not look up the user name.
+        let own = OwnNumber::of(account).map(|own| own.uid().to_string());
+        add.extend(["user".to_owned(), own.unwrap_or_else(|| account.user.clone())]);
+    }
+    add.push("vnet_hdr".to_owned());
+    if multi_queue {
+        add.push("multi_queue".to_owned());
+    }
+    add
 }
 
 /// Why a network interface could not be set up.
@@ -32,6 +52,11 @@ pub enum NetworkError {
     /// The network bridge does not exist on this host.
     #[error("bridge {bridge} does not exist on this host")]
     NoBridge { bridge: String },
+    /// The link of a macvtap does not exist on this host, or belongs to a VM.
+    #[error(
+        "this host has no interface {link} of its own for the macvtap {id}; correct `macvtap.link`, or pin the VM to a host that has it"
+    )]
+    NoLink { id: String, link: String },
     /// An operation on the interface failed.
     #[error("cannot {action} the interface {id}: {reason}")]
     Refused { action: &'static str, id: String, reason: String },

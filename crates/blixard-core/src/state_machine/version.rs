@@ -22,7 +22,7 @@ pub struct StateMachineVersion(pub u32);
 /// Increment `newest` for every change to how `apply` handles an entry that could already be in a log, and guard the
 /// change with [`ClusterState::machine_version`]. Raise `oldest` when the code for old versions is removed.
 pub const SUPPORTED_VERSIONS: SupportedVersions =
-    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V5 };
+    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V6 };
 
 /// An inclusive range of state machine versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,6 +67,9 @@ impl StateMachineVersion {
 
     /// Adds the cluster network: its commands, its addresses, and the spec keys `network` and `ports`.
     pub const V5: Self = Self(5);
+
+    /// Adds the spec key `interfaces.*.macvtap`.
+    pub const V6: Self = Self(6);
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
     pub(crate) fn is_unnumbered(&self) -> bool {

@@ -5,8 +5,8 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use blixard_core::ports::networks::{NetworkError, Tap};
-use blixard_types::spec::OwnNumber;
+use blixard_core::ports::networks::{NetworkError, Tap, add_tap_arguments};
+use blixard_types::spec::Macvtap;
 use blixard_types::{STORE_DIR, VmId};
 
 use crate::tap::UNMARKED;
@@ -47,6 +47,11 @@ impl Ip {
         let mut up = vec!["link", "set", "dev", tap.id.as_str()];
         if let Some(bridge) = &tap.bridge {
             up.extend(["master", bridge]);
+        }
+        if tap.macvtap.is_some() {
+            give_device(tap).map_err(Failure::Other).map_err(refused("hand over"))?;
+            // The host must not answer with the guest's MAC address, and the guest needs multicast for IPv6.
+            up.extend(["addrgenmode", "none", "allmulticast", "on"]);
         }
         up.push("up");
         self.run(&up).await.map_err(refused("start")).map(drop)
@@ -110,18 +115,34 @@ fn refusal(action: &'static str, id: &str, failure: &Failure) -> NetworkError {
     NetworkError::Refused { action, id: id.to_owned(), reason: failure.to_string() }
 }
 
-/// The `ip` arguments that create a tap interface as microvm.nix's `tap-up` does: with virtio-net headers, and owned by
-/// the user that opens it. No group is set, because the kernel would then require both the user and the group to match.
+/// The `ip` arguments that create a tap or a macvtap under its temporary name.
 fn add(tap: &Tap) -> Vec<String> {
-    let mut add = ["tuntap", "add", "dev", UNMARKED, "mode", "tap"].map(str::to_owned).to_vec();
-    if let Some(account) = &tap.account {
-        // Pass a per-VM account by its numeric UID, so that `ip` need not look up the user name.
-        let own = OwnNumber::of(account).map(|own| own.uid().to_string());
-        add.extend(["user".to_owned(), own.unwrap_or_else(|| account.user.clone())]);
-    }
-    add.push("vnet_hdr".to_owned());
-    if tap.multi_queue {
-        add.push("multi_queue".to_owned());
-    }
-    add
+    let Some((Macvtap { link, mode }, mac)) = &tap.macvtap else {
+        return add_tap_arguments(UNMARKED, tap.account.as_ref(), tap.multi_queue);
+    };
+    let add = [
+        "link",
+        "add",
+        "link",
+        link,
+        "name",
+        UNMARKED,
+        "address",
+        mac,
+        "type",
+        "macvtap",
+        "mode",
+        mode.name(),
+    ];
+    add.map(str::to_owned).into()
+}
+
+/// Gives the VM's account the macvtap's device file, which the runner opens.
+fn give_device(tap: &Tap) -> Result<(), String> {
+    let Some(account) = &tap.account else { return Ok(()) };
+    let (user, group) = crate::account::numbers(account).map_err(|error| error.to_string())?;
+    let index = format!("/sys/class/net/{}/ifindex", tap.id);
+    let index = std::fs::read_to_string(&index).map_err(|cause| format!("{index}: {cause}"))?;
+    let device = format!("/dev/tap{}", index.trim());
+    std::os::unix::fs::chown(&device, Some(user), Some(group)).map_err(|cause| format!("{device}: {cause}"))
 }

@@ -77,7 +77,7 @@ async fn removal_command_spares_foreign_interface() {
     use blixard_core::ports::networks::{Networks as _, Tap};
     let dir = tempfile::tempdir().unwrap();
     let Some(namespace) = Namespace::new(dir.path()) else { return };
-    let tap = Tap { id: "vm-web".to_owned(), account: None, multi_queue: false, bridge: None };
+    let tap = Tap { id: "vm-web".to_owned(), account: None, multi_queue: false, bridge: None, macvtap: None };
     let networks = IpNetworks::new(&namespace.ip);
     let removal = networks.removal(&tap);
     let (program, arguments) = removal.split_first().unwrap();
@@ -102,6 +102,7 @@ async fn tap_has_settings_that_runner_expects() {
         account: Some(account),
         multi_queue: true,
         bridge: Some("br-test".to_owned()),
+        macvtap: None,
     };
     IpNetworks::new(&namespace.ip).prepare("web".parse().unwrap(), vec![tap]).await.unwrap();
     let shown = namespace.ip("-details link show dev vm-multi");
@@ -111,7 +112,13 @@ async fn tap_has_settings_that_runner_expects() {
         assert!(shown.contains(words), "no {words}: {shown}");
     }
     let own = blixard_types::spec::OwnNumber::after(6);
-    let tap = Tap { id: "vm-own".to_owned(), account: Some(own.account()), multi_queue: false, bridge: None };
+    let tap = Tap {
+        id: "vm-own".to_owned(),
+        account: Some(own.account()),
+        multi_queue: false,
+        bridge: None,
+        macvtap: None,
+    };
     IpNetworks::new(&namespace.ip).prepare("db".parse().unwrap(), vec![tap]).await.unwrap();
     let shown = namespace.ip("-details link show dev vm-own");
     assert!(shown.contains(&format!("user {}", own.uid())), "the UID should need no lookup: {shown}");
@@ -144,7 +151,7 @@ async fn missing_ip_only_affects_taps() {
     networks.prepare(vm.clone(), Vec::new()).await.unwrap();
     networks.remove(vm.clone()).await.unwrap();
     assert!(networks.vms().await.unwrap().is_empty());
-    let tap = Tap { id: "vm-a".to_owned(), account: None, multi_queue: false, bridge: None };
+    let tap = Tap { id: "vm-a".to_owned(), account: None, multi_queue: false, bridge: None, macvtap: None };
     let error = networks.prepare(vm, vec![tap]).await.unwrap_err().to_string();
     assert!(error.starts_with("cannot create the interface vm-a: cannot start /nowhere/ip: "), "{error}");
 }

@@ -26,6 +26,54 @@ pub struct Interface {
     /// vCPU.
     #[serde(default)]
     pub multi_queue: bool,
+    /// The host's interface and the mode of a macvtap. Only for the kind `macvtap`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub macvtap: Option<Macvtap>,
+}
+
+/// How a macvtap is attached to an interface of the host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Macvtap {
+    /// The host's interface, such as `eno1`.
+    #[schemars(length(min = 1, max = 15))]
+    pub link: String,
+    /// Which other macvtaps on that interface the guest can reach.
+    pub mode: MacvtapMode,
+}
+
+/// The mode of a macvtap. See ip-link(8).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "each is the kernel's name of a mode")]
+pub enum MacvtapMode {
+    Private,
+    Vepa,
+    Bridge,
+    Passthru,
+    Source,
+}
+
+impl MacvtapMode {
+    /// The name that `ip` and the spec use.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Private => "private",
+            Self::Vepa => "vepa",
+            Self::Bridge => "bridge",
+            Self::Passthru => "passthru",
+            Self::Source => "source",
+        }
+    }
+}
+
+impl super::Spec {
+    /// Whether the spec has the key `interfaces.*.macvtap`, which older releases cannot read.
+    #[must_use]
+    pub fn has_macvtap(&self) -> bool {
+        self.interfaces.iter().any(|interface| interface.macvtap.is_some())
+    }
 }
 
 /// How an interface is attached to the host.
@@ -34,7 +82,7 @@ pub struct Interface {
 pub enum InterfaceKind {
     /// A tap interface that the host creates.
     Tap,
-    /// A macvtap on a host interface. Not supported yet.
+    /// A macvtap on an interface of the host, for plain microvm.nix guests.
     Macvtap,
     /// User-mode networking inside the hypervisor. It needs no setup on the host.
     User,

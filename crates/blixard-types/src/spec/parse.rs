@@ -171,6 +171,19 @@ impl Spec {
             {
                 return rule_broken(format!("interfaces[{at}].bridge"), bridge, INTERFACE_RULE);
             }
+            if let Some(macvtap) = &interface.macvtap {
+                let key = format!("interfaces[{at}].macvtap.link");
+                if interface.kind != InterfaceKind::Macvtap {
+                    return rule_broken(
+                        key,
+                        &macvtap.link,
+                        "only an interface of the kind `macvtap` has a link",
+                    );
+                }
+                if !is_interface_name(&macvtap.link) {
+                    return rule_broken(key, &macvtap.link, INTERFACE_RULE);
+                }
+            }
         }
         Ok(())
     }

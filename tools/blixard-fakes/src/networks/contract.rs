@@ -13,7 +13,13 @@ pub struct Fixture {
 }
 
 fn tap(id: &str, bridge: Option<&str>) -> Tap {
-    Tap { id: id.to_owned(), account: None, multi_queue: false, bridge: bridge.map(str::to_owned) }
+    Tap {
+        id: id.to_owned(),
+        account: None,
+        multi_queue: false,
+        bridge: bridge.map(str::to_owned),
+        macvtap: None,
+    }
 }
 
 /// Runs the contract and returns the first violation.

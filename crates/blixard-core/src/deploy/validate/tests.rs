@@ -135,7 +135,7 @@ fn unsupported_features_are_rejected_by_name() {
             .map(|keys| refused("web", keys))
             .collect();
     insta::assert_snapshot!(words.join("\n"), @"
-    microvms.web: blixard.interfaces: macvtap interfaces are not supported by this version
+    microvms.web: blixard.interfaces: macvtap interfaces without `macvtap.link` are not supported by this version
     microvms.web: blixard.hypervisor: guests under crosvm are not supported by this version
     microvms.web: blixard.shares: 9p shares under /home, /root, /run/user, /tmp or /var/tmp (virtiofs can share these) are not supported by this version
     ");
@@ -235,7 +235,10 @@ fn converted_guest_is_refused_by_its_microvm_option() {
         json!({ "resources": { "vcpus": 1, "memoryMib": 8 } }),
         json!({ "hypervisor": "crosvm" }),
         json!({ "vsockCid": 2 }),
-        json!({ "interfaces": [{ "kind": "macvtap", "id": "vm-a", "mac": "02:00:00:00:00:01" }] }),
+        json!({ "interfaces": [{
+            "kind": "macvtap", "id": "vm-a", "mac": "02:00:00:00:00:01",
+            "macvtap": { "link": "bx0ad50002", "mode": "bridge" },
+        }] }),
         json!({ "interfaces": [{ "kind": "tap", "id": "vm-a", "mac": "01:00:00:00:00:01" }] }),
         volume("a+b", 1),
         volume("a", 0),
@@ -251,7 +254,7 @@ fn converted_guest_is_refused_by_its_microvm_option() {
     nixosConfigurations.web: microvm.mem: 8 is out of range, expected 16 to 16777216
     nixosConfigurations.web: microvm.hypervisor: guests under crosvm are not supported by this version; use another one, such as "qemu" or "cloud-hypervisor"
     nixosConfigurations.web: microvm.vsock.cid: 2 is out of range, expected 3 to 4294967294
-    nixosConfigurations.web: microvm.interfaces: macvtap interfaces are not supported by this version; use the type "tap" or "user"
+    nixosConfigurations.web: microvm.interfaces: macvtap interfaces on `bx*` or `blixard-wg` are not supported by this version; set `macvtap.link` to a physical interface of the host
     nixosConfigurations.web: microvm.interfaces[0].mac: "01:00:00:00:00:01" is not allowed: expected a unicast address as in 02:00:00:00:00:01
     nixosConfigurations.web: microvm.volumes[0].image: "a+b" is not allowed: expected lower-case letters, digits and `-`; the volume is named after the file, so rename the file
     nixosConfigurations.web: microvm.volumes[0].size: 0 is out of range, expected 1 to 1073741824

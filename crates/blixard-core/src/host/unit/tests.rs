@@ -189,6 +189,7 @@ fn taps_use_own_or_default_bridge_and_account() {
         mac: "02:00:00:00:00:01".to_owned(),
         bridge: bridge.map(str::to_owned),
         multi_queue: true,
+        macvtap: None,
     };
     spec.interfaces = vec![
         interface(InterfaceKind::Tap, "vm-a", None),
@@ -200,6 +201,7 @@ fn taps_use_own_or_default_bridge_and_account() {
         account: spec.account.clone(),
         multi_queue: true,
         bridge: bridge.map(str::to_owned),
+        macvtap: None,
     };
     assert_eq!(taps(&spec, Some("br0")), [tap("vm-a", Some("br0")), tap("vm-b", Some("br1"))]);
     assert_eq!(taps(&spec, None), [tap("vm-a", None), tap("vm-b", Some("br1"))]);

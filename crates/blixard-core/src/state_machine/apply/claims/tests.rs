@@ -11,7 +11,14 @@ use crate::state_machine::state::{Desired, GENERATIONS_KEPT, HealthStatus, VmRep
 fn with_tap(id: &str, mac: &str) -> Spec {
     let mut spec = spec(10);
     let (id, mac) = (id.to_owned(), mac.to_owned());
-    spec.interfaces = vec![Interface { kind: InterfaceKind::Tap, id, mac, bridge: None, multi_queue: false }];
+    spec.interfaces = vec![Interface {
+        kind: InterfaceKind::Tap,
+        id,
+        mac,
+        bridge: None,
+        multi_queue: false,
+        macvtap: None,
+    }];
     spec
 }
 

@@ -180,7 +180,14 @@ fn first_generation_cannot_roll_back() {
 fn tap() -> Spec {
     let (id, mac) = ("vm-web".to_owned(), "02:00:00:00:00:01".to_owned());
     let mut spec = spec(100);
-    spec.interfaces = vec![Interface { kind: InterfaceKind::Tap, id, mac, bridge: None, multi_queue: false }];
+    spec.interfaces = vec![Interface {
+        kind: InterfaceKind::Tap,
+        id,
+        mac,
+        bridge: None,
+        multi_queue: false,
+        macvtap: None,
+    }];
     spec
 }
 
