@@ -19,6 +19,7 @@ use blixard_core::ports::host_network::{
 use blixard_types::network::AddressRange;
 use blixard_types::{NodeAddress, NodeId, NodeName, chain};
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use crate::command::run;
 use crate::tunnel::Tunnel;
@@ -26,6 +27,8 @@ use crate::{MAP_FILE, inspect};
 
 const DNS_UNIT: &str = "blixard-dns.service";
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often the names of other hosts are looked up again.
+const LOOKUP_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The configuration of a host's network.
 #[derive(Debug, Clone)]
@@ -54,7 +57,7 @@ struct Applied {
     map: Option<NetworkMap>,
     rules: String,
     tunnel: Tunnel,
-    resolved: BTreeMap<String, IpAddr>,
+    resolved: BTreeMap<String, (IpAddr, Instant)>,
     problems: Vec<String>,
 }
 
@@ -130,18 +133,30 @@ impl LinuxNetwork {
         }
     }
 
-    /// Resolves the other hosts' addresses. A name is looked up until that succeeds once.
-    async fn underlay(&self, map: &NetworkMap, resolved: &mut BTreeMap<String, IpAddr>) -> Underlay {
+    /// Resolves the other hosts' addresses. After a failed lookup, a name keeps its last address.
+    async fn underlay(
+        &self,
+        map: &NetworkMap,
+        resolved: &mut BTreeMap<String, (IpAddr, Instant)>,
+    ) -> Underlay {
         let others = map.nodes.iter().filter(|(id, _)| **id != self.settings.node);
         let addresses: Vec<(NodeId, &str)> = others
             .filter_map(|(id, node)| {
                 Some((*id, self.settings.peers.get(&node.name).or(node.endpoint.as_ref())?.as_str()))
             })
             .collect();
-        let unknown = addresses.iter().filter(|(_, address)| !resolved.contains_key(*address));
-        let lookups: Vec<_> = unknown.map(|(_, address)| look_up((*address).to_owned())).collect();
-        resolved.extend(futures_util::future::join_all(lookups).await.into_iter().flatten());
-        addresses.into_iter().filter_map(|(id, address)| Some((id, *resolved.get(address)?))).collect()
+        let (now, mut lookups) = (Instant::now(), Vec::new());
+        for (_, address) in &addresses {
+            match resolved.get_mut(*address) {
+                Some((_, asked)) if now - *asked < LOOKUP_INTERVAL => continue,
+                Some((_, asked)) => *asked = now,
+                None => {}
+            }
+            lookups.push(look_up((*address).to_owned()));
+        }
+        let found = futures_util::future::join_all(lookups).await.into_iter().flatten();
+        resolved.extend(found.map(|(address, ip)| (address, (ip, now))));
+        addresses.into_iter().filter_map(|(id, address)| Some((id, resolved.get(address)?.0))).collect()
     }
 }
 

@@ -127,7 +127,10 @@ async fn probe(node: &MapNode, has_tunnel: bool) -> PeerProbe {
             Err(format!("{name} has not announced a WireGuard key: is it running, with wireguard-tools?"))
         }
         Some(tunnel) => match echo(tunnel.address, 1).await {
-            None => Err(format!("no reply through the tunnel: is UDP port {} open on {name}?", tunnel.port)),
+            None => Err(format!(
+                "no reply through the tunnel: is {name} up, and is its UDP port {} open?",
+                tunnel.port
+            )),
             Some(_) if echo(tunnel.address, FULL_PAYLOAD).await.is_none() => Err(format!(
                 "small packets arrive, but those of {GUEST_MTU} bytes do not: the path needs an MTU of {}, or must \
                  pass fragments",

@@ -74,17 +74,41 @@ fn tenants(map: &NetworkMap, node: NodeId) -> String {
 }
 
 fn ports(map: &NetworkMap, host: &HostView<'_>) -> String {
-    let (mut here, mut elsewhere) = (String::new(), String::new());
-    for vm in map.vms.values().filter(|vm| vm.healthy) {
+    let (mut here, mut elsewhere, mut closed) = (String::new(), String::new(), String::new());
+    for vm in map.vms.values() {
         for port in
             vm.published.iter().filter(|port| !host.listening.contains(&(port.protocol, port.publish)))
         {
             let matched = format!("{} dport {}", port.protocol, port.publish);
-            here += &format!("{matched} dnat to {}:{}\n", vm.address, port.port);
-            elsewhere += &format!("{matched} accept\n");
+            if vm.healthy {
+                here += &format!(
+                    "{matched} dnat to {}:{}
+",
+                    vm.address, port.port
+                );
+                elsewhere += &format!(
+                    "{matched} accept
+"
+                );
+            } else if port.protocol == Protocol::Udp {
+                // Otherwise the kernel would track the flow, and not translate it when the port opens again.
+                closed += &format!(
+                    "{matched} ct state new reject
+"
+                );
+            }
         }
     }
-    format!("chain published {{\n{here}}}\nchain to_other_host {{\n{elsewhere}reject\n}}\n")
+    format!(
+        "chain published {{
+{here}}}
+chain to_other_host {{
+{elsewhere}reject
+}}
+chain closed {{
+{closed}}}
+"
+    )
 }
 
 fn chains(range: AddressRange) -> String {
@@ -126,6 +150,11 @@ type filter hook input priority -10;
 iifname {guest} goto guest_to_host
 iifname {tunnel} goto tunnel_to_host
 iifname != "lo" ip daddr {range} drop
+jump closed
+}}
+chain from_host {{
+type filter hook output priority -10;
+meta l4proto udp fib daddr type local jump closed
 }}
 chain to_guest {{
 ct status dnat accept
