@@ -79,6 +79,14 @@ impl Host {
         self.run_ok(&["bash", "-euo", "pipefail", "-c", script])
     }
 
+    /// Runs a shell script repeatedly until it succeeds, for at most two minutes, and returns its output.
+    pub fn await_success(&self, script: &str) -> anyhow::Result<String> {
+        let what = format!("`{script}` to succeed on {}", self.name());
+        crate::wait::until(&what, Duration::from_mins(2), || {
+            Ok(self.shell(script).map_or_else(|error| Seen::Instead(format!("{error:#}")), Seen::Done))
+        })
+    }
+
     /// Runs a command with the given standard input. On timeout it is killed, with exit status 124.
     pub fn run_within(&self, limit: Duration, argv: &[&str], input: &[u8]) -> anyhow::Result<Output> {
         let limit = format!("{:.3}", limit.as_secs_f64());

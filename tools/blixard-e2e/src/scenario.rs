@@ -90,6 +90,7 @@ const UNGROUPED: &[Scenario] = &[
     guest_health::SCENARIO,
     guest_identity::SCENARIO,
     cluster_network::SCENARIO,
+    cluster_network::lan::SCENARIO,
     no_capacity::SCENARIO,
     orphan_cleanup::SCENARIO,
     hostile_evaluation::SCENARIO,

@@ -21,6 +21,7 @@ const LONG: &[&str] = &[
     "builder_killed",
     "ca_rotation",
     "cluster_network",
+    "lan_guest",
     "corrupt_peer",
     "crash_loop",
     "credentials",

@@ -2,7 +2,10 @@
 //!
 //! The bridge's namespace routes between the subnets. Every server that a guest calls is a mock on a test host.
 
-use anyhow::{Context as _, ensure};
+pub(super) mod lan;
+mod services;
+
+use anyhow::ensure;
 
 use super::cluster::{Kind, LIMIT, bootstrap_config, config, text, token};
 use super::guest::Guest;
@@ -55,12 +58,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         n1.run(&["blixard", "cluster", "network", "enable", "--range", "10.81.0.0/16"])?.refused()?;
     ensure!(refusal.contains("10.81.") && refusal.contains("--range"), "{refusal}");
     n1.run_ok(&["blixard", "deploy", &fixture::prepare(n1, Fixture::Network)?])?;
-    await_success(n1, "blixard network check")?;
+    n1.await_success("blixard network check")?;
     let (web, db, probe) = (Shell::of(n1, WEB)?, Shell::of(n1, DB)?, Shell::of(n1, PROBE)?);
     ensure!(n1.run_ok(&["blixard", "vm", "list"])?.contains(&db.address), "`vm list` lacks the address");
 
     for host in [n1, n2, n3] {
-        await_success(host, "curl -sS --max-time 2 localhost:8080 | grep 'page of web'")?;
+        host.await_success("curl -sS --max-time 2 localhost:8080 | grep 'page of web'")?;
     }
     n3.shell("curl -sS --max-time 5 10.81.2.2:8080 | grep 'page of web'")?;
     ensure!(web.fetches("db")? && db.fetches("web.shop.internal")?, "guests do not find each other");
@@ -69,26 +72,30 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     forged_source_is_dropped(n3, &probe, &db, &web.address)?;
     guest_reaches_outside_but_no_host(test_cluster, &web)?;
     underlay_has_no_plaintext(n3, &web)?;
+    services::other_names_go_to_the_hosts_resolver(n1, &web)?;
+    services::check_names_each_cause(n1, n3)?;
     // Not the host that is killed below: a clean stop extends its lease, which would delay the failover.
     traffic_survives_daemon_restarts([n2, n1], &web)?;
+    traffic_needs_no_quorum(n2, n1, &web)?;
     n2.shell("nft flush ruleset")?;
-    await_success(n2, "curl -sS --max-time 2 localhost:8080")?;
+    n2.await_success("curl -sS --max-time 2 localhost:8080")?;
 
     n3.kill()?;
-    await_success(n1, &format!("blixard vm list | grep -w db | grep -w healthy | grep -vw {}", n3.name()))?;
+    n1.await_success(&format!("blixard vm list | grep -w db | grep -w healthy | grep -vw {}", n3.name()))?;
     ensure!(Shell::of(n1, DB)?.address == db.address, "the failover changed the address");
     wait::until("db by its name", LIMIT, || Ok(seen(web.fetches("db")?, "no page")))?;
 
     web.run("rm /www/healthz")?;
-    await_success(n2, "! curl -sS --max-time 2 localhost:8080")?;
+    n2.await_success("! curl -sS --max-time 2 localhost:8080")?;
     wait::until("web to leave DNS", LIMIT, || Ok(seen(!db.fetches("web")?, "its page")))?;
     ensure!(db.fetches(&web.address)?, "an unhealthy VM is not reachable by its address");
+    services::udp_flow_reaches_recovered_vm(n2, &web)?;
 
     n1.run_ok(&["blixard", "vm", "delete", "--yes", WEB, DB, PROBE])?;
     for host in [n1, n2] {
         let all =
             "ip link; ip netns; ip route; nft list ruleset; systemctl list-units --plain 'blixard-dns*'";
-        await_success(host, &format!(r"! ({all}) | grep -E 'bx0a|blixard|10\.213\.'"))?;
+        host.await_success(&format!(r"! ({all}) | grep -E 'bx0a|blixard|10\.213\.'"))?;
     }
     Ok(())
 }
@@ -120,7 +127,7 @@ fn install(test_cluster: &TestCluster, binaries: &Binaries) -> anyhow::Result<()
             host.run_ok(&["blixard", "cluster", "init"])?;
         }
     }
-    await_success(first, "[ $(blixard node list | grep -cw ready) = 3 ]")
+    first.await_success("[ $(blixard node list | grep -cw ready) = 3 ]").map(drop)
 }
 
 /// `probe` may reach `db`, but not under the address of `web`.
@@ -149,7 +156,7 @@ fn guest_reaches_outside_but_no_host(test_cluster: &TestCluster, web: &Shell<'_>
     for host in [own, other] {
         host.shell("mkdir /run/mock; echo page of host > /run/mock/index.html")?;
         host.shell("systemd-run --quiet busybox httpd -f -p 8000 -h /run/mock")?;
-        await_success(host, "curl -sS localhost:8000")?;
+        host.await_success("curl -sS localhost:8000")?;
     }
     // The other host's first address is unknown to the cluster, so it stands in for a machine outside.
     ensure!(web.fetches(&format!("{}:8000", other.address()))?, "the guest has no outbound access");
@@ -180,7 +187,7 @@ fn capture(
     let tcpdump = format!("exec tcpdump -Z root -nlA --immediate-mode {arguments} > /run/capture 2>&1");
     host.run_ok(&["rm", "-f", "/run/capture"])?;
     host.run_ok(&["systemd-run", "--quiet", "--collect", "--unit=capture", "sh", "-fc", &tcpdump])?;
-    await_success(host, "grep -q 'listening on' /run/capture")?;
+    host.await_success("grep -q 'listening on' /run/capture")?;
     work()?;
     host.shell("systemctl stop capture; cat /run/capture")
 }
@@ -190,21 +197,23 @@ fn traffic_survives_daemon_restarts(hosts: [&Host; 2], web: &Shell<'_>) -> anyho
     web.run(&format!("({requests}) > /requests 2>&1 < /dev/null &"))?;
     for host in hosts {
         host.run_ok(&["systemctl", "restart", "blixardd"])?;
-        await_success(host, "blixard network check")?;
+        host.await_success("blixard network check")?;
     }
     let log = web.run("touch /done; cat /requests")?;
     ensure!(log.matches("page of db").count() > 1 && !log.contains("failed"), "{log}");
     Ok(())
 }
 
-fn seen(is_done: bool, instead: &str) -> Seen<()> {
-    if is_done { Seen::Done(()) } else { Seen::Instead(instead.to_owned()) }
+/// Stops the first server. With two servers, no quorum exists without it.
+fn traffic_needs_no_quorum(other: &Host, stopped: &Host, web: &Shell<'_>) -> anyhow::Result<()> {
+    stopped.run_ok(&["systemctl", "stop", "blixardd"])?;
+    ensure!(web.fetches("db")?, "a guest lost its peer without a quorum");
+    other.shell("curl -sS --max-time 5 localhost:8080 | grep 'page of web'")?;
+    other.shell("! timeout 1 blixard vm list")?;
+    stopped.run_ok(&["systemctl", "start", "blixardd"])?;
+    other.await_success("blixard network check").map(drop)
 }
 
-fn await_success(host: &Host, script: &str) -> anyhow::Result<()> {
-    wait::until(script, LIMIT, || {
-        let output = host.run(&["sh", "-c", script])?;
-        Ok(seen(output.status.success(), &(output.stdout + &output.stderr)))
-    })
-    .with_context(|| format!("on {}", host.name()))
+fn seen(is_done: bool, instead: &str) -> Seen<()> {
+    if is_done { Seen::Done(()) } else { Seen::Instead(instead.to_owned()) }
 }

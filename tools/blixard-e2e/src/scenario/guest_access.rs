@@ -77,7 +77,7 @@ fn hung_agent_affects_only_its_vm(caller: &Host, host: &Host) -> anyhow::Result<
         names.into_iter().map(main_pid).collect()
     };
     let lease = || -> anyhow::Result<WatchdogStatus> {
-        Ok(await_success(host, &format!("grep ' until ' {WATCHDOG_STATUS}"))?.parse()?)
+        Ok(host.await_success(&format!("grep ' until ' {WATCHDOG_STATUS}"))?.parse()?)
     };
     let lease_before = lease()?;
     for name in names {
@@ -124,20 +124,14 @@ fn hung_agent_affects_only_its_vm(caller: &Host, host: &Host) -> anyhow::Result<
 /// The runner creates the file that the check looks for, so only a restart brings it back.
 fn failing_command_check_restarts_vm(caller: &Host) -> anyhow::Result<()> {
     caller.shell("blixard vm exec -n checked -- rm /tmp/ok")?;
-    await_success(caller, "blixard events --after 0 | grep 'command test failed: exited with status 1'")?;
-    await_success(caller, "blixard vm exec -n checked -- test -e /tmp/ok").map(drop)
+    caller.await_success("blixard events --after 0 | grep 'command test failed: exited with status 1'")?;
+    caller.await_success("blixard vm exec -n checked -- test -e /tmp/ok").map(drop)
 }
 
 fn expect_output(host: &Host, script: &str, expected: &str) -> anyhow::Result<()> {
     let output = host.shell(script)?;
     ensure!(output == expected, "`{script}` printed {output:?} instead of {expected:?}");
     Ok(())
-}
-
-fn await_success(host: &Host, script: &str) -> anyhow::Result<String> {
-    wait::until(&format!("`{script}` to succeed"), LIMIT, || {
-        Ok(host.shell(script).map_or_else(|error| Seen::Instead(format!("{error:#}")), Seen::Done))
-    })
 }
 
 fn exec_passes_streams_and_exit_code(caller: &Host) -> anyhow::Result<()> {
@@ -201,7 +195,7 @@ fn copies_keep_content(caller: &Host, dir: &str) -> anyhow::Result<()> {
 fn forward_reaches_guest_port(caller: &Host) -> anyhow::Result<()> {
     expect_output(caller, "echo ping | blixard vm forward box 7001 --stdio", "ping\n")?;
     caller.shell("systemd-run -p StandardOutput=file:/root/address blixard vm forward box 0:7001")?;
-    let address = await_success(caller, "grep '^127.0.0.1:' /root/address")?;
+    let address = caller.await_success("grep '^127.0.0.1:' /root/address")?;
     for word in ["first", "second"] {
         let script = format!("echo {word} | socat -t 30 - TCP:{}", address.trim());
         expect_output(caller, &script, &format!("{word}\n"))?;
@@ -229,16 +223,16 @@ pub(super) fn killed_daemon_leaves_no_partial_copy(
         caller.shell(&format!(
             "rm -f /root/code; systemd-run sh -c 'blixard vm cp {paths} 2> /root/error || echo failed > /root/code'"
         ))?;
-        await_success(caller, &format!("entries=$({list_target}); test -n \"$entries\""))?;
+        caller.await_success(&format!("entries=$({list_target}); test -n \"$entries\""))?;
         host.run_ok(&["systemctl", "kill", "--signal=KILL", "--kill-whom=main", "blixardd"])?;
-        await_success(caller, "grep failed /root/code")?;
+        caller.await_success("grep failed /root/code")?;
         let error = caller.run_ok(&["cat", "/root/error"])?;
         ensure!(
             error.contains("lost the connection") && error.contains(name),
             "`vm cp {paths}` printed: {error}"
         );
-        await_success(caller, &format!("blixard vm exec {name} -- true"))?;
-        await_success(caller, &format!("entries=$({list_target}); test -z \"$entries\""))?;
+        caller.await_success(&format!("blixard vm exec {name} -- true"))?;
+        caller.await_success(&format!("entries=$({list_target}); test -z \"$entries\""))?;
     }
     Ok(())
 }

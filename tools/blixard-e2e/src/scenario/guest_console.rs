@@ -66,7 +66,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     fixture::write_guests(caller, "/root/console", FLAKE)?;
     caller.run_ok(&["blixard", "deploy", "/root/console"])?;
     // A new host listens for other nodes only after it has received the node directory.
-    await_success(caller, "blixard vm logs echo | grep booted")?;
+    caller.await_success("blixard vm logs echo | grep booted")?;
 
     session_survives_daemon_restarts(caller, host)?;
     read_only_forms_follow_the_journal(caller)?;
@@ -74,12 +74,6 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     real_guest_runs_command(caller)?;
     vm_without_socket_is_read_only(caller, host)?;
     session_follows_restart_until_stop(caller)
-}
-
-fn await_success(host: &Host, script: &str) -> anyhow::Result<()> {
-    wait::until(&format!("`{script}` to succeed"), LIMIT, || {
-        Ok(host.shell(script).map_or_else(|error| Seen::Instead(format!("{error:#}")), |_| Seen::Done(())))
-    })
 }
 
 /// A command on a pseudo-terminal. It is not a child of a daemon or of the scenario's shell.
@@ -149,7 +143,7 @@ fn session_survives_daemon_restarts(caller: &Host, host: &Host) -> anyhow::Resul
     let screen = terminal.await_text("-- detached from default/echo --\r\nrestored, exit code 0")?;
     ensure!(screen.matches("booted").count() == 1, "output was repeated: {screen:?}");
     ensure!(guest.main_pid()? == before, "the VM was restarted");
-    await_success(caller, "blixard vm logs echo | grep 'got last'")
+    caller.await_success("blixard vm logs echo | grep 'got last'").map(drop)
 }
 
 fn read_only_forms_follow_the_journal(caller: &Host) -> anyhow::Result<()> {
@@ -175,7 +169,7 @@ fn stuck_client_does_not_stall_vm(caller: &Host, host: &Host) -> anyhow::Result<
     host.write("/root/flood", "flood\n", 0o644)?;
     let address = format!("UNIX-CONNECT:{SOCKET}");
     host.run_ok(&["systemd-run", "--quiet", "socat", "-u", "OPEN:/root/flood,ignoreeof", &address])?;
-    await_success(caller, "blixard vm logs -n 1 echo | grep 'got flood'")
+    caller.await_success("blixard vm logs -n 1 echo | grep 'got flood'").map(drop)
 }
 
 fn real_guest_runs_command(caller: &Host) -> anyhow::Result<()> {

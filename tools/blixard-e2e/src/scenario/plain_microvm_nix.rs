@@ -13,8 +13,8 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "plain_microvm_nix",
-    shows: "unmodified microvm.nix guests deploy with their spec, taps, bridge, virtiofs, account, shutdown \
-         and claims",
+    shows: "unmodified microvm.nix guests deploy with their spec, taps, macvtaps, bridge, virtiofs, account, \
+         shutdown and claims",
     needs: Needs::Blixard,
     run,
 };
@@ -64,6 +64,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.run_ok(&["blixard", "vm", "start", "web"])?;
     web.await_boot_after(1)?;
     await_answer(host)?;
+    macvtap_reaches_the_lan(host)?;
     for vm in ["web", "listed"] {
         host.run_ok(&["blixard", "vm", "delete", vm])?;
     }
@@ -126,6 +127,24 @@ fn runner_environment_is_correct(web: Guest<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn macvtap_reaches_the_lan(host: &Host) -> anyhow::Result<()> {
+    super::cluster_network::lan::add_lan(host)?;
+    // A test host has no devtmpfs, so the kernel creates no device files in it. The machine's only macvtap has minor 1.
+    host.shell(
+        "major=$(awk '$2 == \"macvtap\" { print $1 }' /proc/devices); \
+         for index in $(seq 64); do mknod -m 600 /dev/tap$index c $major 1; done",
+    )?;
+    host.run_ok(&["blixard", "deploy", &format!("{FLAKE}#nixosConfigurations.direct")])?;
+    host.await_success("ip netns exec lan curl -sS --max-time 2 10.82.0.2 | grep 'hello from direct'")?;
+    let link = host.run_ok(&["ip", "-details", "link", "show", "dev", "vm-direct"])?;
+    for words in ["vm-direct@lan0", "macvtap mode bridge", "02:00:00:00:77:05"] {
+        ensure!(link.contains(words), "the macvtap lacks `{words}`: {link}");
+    }
+    host.run_ok(&["blixard", "vm", "delete", "direct"])?;
+    host.await_success("! ip link show dev vm-direct && ! test -e /var/lib/blixard/vms/default/direct")
+        .map(drop)
+}
+
 fn has_tap(host: &Host) -> anyhow::Result<bool> {
     Ok(host.run(&["test", "-e", "/sys/class/net/vm-web"])?.status.success())
 }
@@ -151,6 +170,7 @@ fn invalid_configurations_are_rejected(host: &Host) -> anyhow::Result<()> {
         ),
         ("alpha", 7, "nixosConfigurations.alpha: not a microvm.nix guest", ""),
         ("bridged", 7, "vm-bridged has the type \"bridge\"", ""),
+        ("unlinked", 7, "macvtap.link' was accessed but has no value", ""),
         ("missing", 7, "no output `nixosConfigurations.missing`", "nix flake show"),
     ];
     for (name, code, words, hint) in cases {
