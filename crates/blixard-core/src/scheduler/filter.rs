@@ -9,6 +9,7 @@ use super::requirements::{Kvm, Requirement};
 use crate::state_machine::state::{
     ClusterState, Departure, Eligibility, Node, Presence, Quarantine, Role, Vm, offers,
 };
+use crate::state_machine::version::StateMachineVersion;
 
 /// Checks that a host's state allows placing new VMs on it.
 pub(super) fn admits(node: &Node) -> Result<(), RefusalReason> {
@@ -57,7 +58,9 @@ pub(super) fn meets(node: &Node, requirement: &Requirement) -> Result<(), Refusa
     if let Some(volume) = requirement.shared.iter().find(|name| !facts.shared.contains_key(*name)) {
         return Err(RefusalReason::NotShared { volume: volume.clone() });
     }
-    if requirement.lan && node.label(LABEL_LAN).is_none() {
+    // An older daemon does not report its LAN interface, so it may have one.
+    let reports_lan = facts.machine_version >= StateMachineVersion::V6;
+    if requirement.lan && reports_lan && node.label(LABEL_LAN).is_none() {
         return Err(RefusalReason::NoLan);
     }
     policy.sharing.grants(&requirement.shares).map_err(RefusalReason::Share)?;

@@ -57,7 +57,9 @@ impl Requirement {
 }
 
 fn host_version(spec: &Spec) -> StateMachineVersion {
-    if spec.has_network_keys() {
+    if spec.has_macvtap() {
+        StateMachineVersion::V6
+    } else if spec.has_network_keys() {
         StateMachineVersion::V5
     } else if spec.has_agent_keys() {
         StateMachineVersion::V4

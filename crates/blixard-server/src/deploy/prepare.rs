@@ -125,6 +125,9 @@ pub(super) async fn admitted(
 
 /// Rejects spec keys that some server cannot read yet.
 fn check_version(state: &ClusterState, vms: &[ValidatedVm]) -> Result<(), Status> {
+    if let Some(one) = vms.iter().find(|vm| vm.spec.has_macvtap()) {
+        version::require(state, StateMachineVersion::V6, &format!("VM {}: a macvtap interface", one.vm))?;
+    }
     if let Some(one) = vms.iter().find(|vm| vm.spec.has_network_keys()) {
         let feature =
             format!("VM {}: `network` or `ports` (a guest with explicit `interfaces` has neither)", one.vm);

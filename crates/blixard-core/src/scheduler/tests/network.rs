@@ -48,6 +48,16 @@ fn lan_vm_waits_for_host_with_lan_interface() {
 }
 
 #[test]
+fn host_too_old_to_report_lan_interface_stays_eligible() {
+    let mut cluster = upgraded(&[1000]);
+    let mut old = facts(1000);
+    old.machine_version = StateMachineVersion::V5;
+    cluster.ok(session(1, 2, old));
+    cluster.deploy("web", "a", in_mode(NetworkMode::Lan, 100));
+    assert_eq!(shown(&cluster.state, 0), "default/web -> 1 at 1\n");
+}
+
+#[test]
 fn apply_ignores_lan_interface() {
     let mut cluster = upgraded(&[100, 1000]);
     cluster.deploy("web", "a", in_mode(NetworkMode::Lan, 100));
