@@ -8,6 +8,10 @@
 }:
 let
   cfg = config.blixard.profiles.database;
+  # A task cannot have health checks.
+  servesCluster = config.blixard.vm.network.mode == "cluster" && config.blixard.vm.kind != "task";
+  isChecked = cfg.address != null || (servesCluster && config.services.postgresql.enableTCPIP);
+  target = if cfg.address == null then { port = 5432; } else { address = "${cfg.address}:5432"; };
 in
 {
   imports = [ ./minimal.nix ];
@@ -21,12 +25,14 @@ in
     address = lib.mkOption {
       type = lib.types.nullOr lib.types.str;
       default = null;
-      example = "10.0.0.3";
-      description = "The guest's static IPv4 address on the host's bridge, which the health check connects to. If null, there is no health check.";
+      description = "A static IPv4 address for a guest that has its own `blixard.vm.interfaces`. The health check connects to it. Leave it null on the cluster network. A guest with neither has no network check.";
     };
   };
 
   config = {
+    warnings =
+      lib.optional (cfg.address != null && config.blixard.vm.network.mode == "cluster")
+        "blixard.profiles.database.address: ${config.networking.hostName} gets its address from the cluster network, so the health check cannot reach ${cfg.address}; remove the option, or set blixard.vm.interfaces.";
     blixard.vm = {
       memory = lib.mkDefault 1024;
       # Leave time for the final checkpoint.
@@ -38,10 +44,7 @@ in
           mountPoint = "/var/lib/postgresql";
         }
       ];
-      health.checks = lib.optional (cfg.address != null) {
-        kind = "tcp";
-        address = "${cfg.address}:5432";
-      };
+      health.checks = lib.optional isChecked (target // { kind = "tcp"; });
     };
     # NixOS gives the user postgres a fixed uid.
     blixard.profiles.minimal.volumesWithFixedOwners = [ "postgresql" ];
@@ -50,8 +53,9 @@ in
       # The data belongs to one major version, so a nixpkgs update must not change it; use `pg_upgrade`. nixpkgs sets
       # its own default with `mkDefault`.
       package = lib.mkOverride 900 pkgs.postgresql_17;
-      enableTCPIP = lib.mkDefault (cfg.address != null);
+      enableTCPIP = lib.mkDefault (cfg.address != null || servesCluster);
     };
+    # On the cluster network, the guest module opens the port of the check.
     networking.firewall.allowedTCPPorts = lib.mkIf (cfg.address != null) [ 5432 ];
     # In addition to the DHCP address, which comes with the gateway and the DNS servers.
     systemd.network.networks."20-wired".address = lib.mkIf (cfg.address != null) [

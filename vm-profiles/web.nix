@@ -1,8 +1,7 @@
-# A web server: nginx on port 80, with an HTTP health check. Set the address to check:
+# A web server: nginx on port 80, with an HTTP health check. To reach it on port 8080 of every host:
 #
 #   imports = [ blixard.vmProfiles.web ];
-#   blixard.profiles.web.address = "10.0.0.2";
-#   blixard.vm.interfaces = [ { kind = "tap"; id = "vm-web"; mac = "02:00:00:00:00:02"; } ];
+#   blixard.vm.ports.http = { port = 80; publish = 8080; };
 {
   config,
   lib,
@@ -11,6 +10,9 @@
 }:
 let
   cfg = config.blixard.profiles.web;
+  # A task cannot have health checks.
+  servesCluster = config.blixard.vm.network.mode == "cluster" && config.blixard.vm.kind != "task";
+  target = if cfg.address == null then { port = 80; } else { address = "${cfg.address}:80"; };
 in
 {
   imports = [ ./minimal.nix ];
@@ -19,8 +21,7 @@ in
     address = lib.mkOption {
       type = lib.types.nullOr lib.types.str;
       default = null;
-      example = "10.0.0.2";
-      description = "The guest's static IPv4 address on the host's bridge, which the health check connects to. If null, there is no health check.";
+      description = "A static IPv4 address for a guest that has its own `blixard.vm.interfaces`. The health check connects to it. Leave it null on the cluster network. A guest with neither has no network check.";
     };
     root = lib.mkOption {
       type = lib.types.path;
@@ -31,11 +32,16 @@ in
   };
 
   config = {
-    blixard.vm.health.checks = lib.optional (cfg.address != null) {
-      kind = "http";
-      address = "${cfg.address}:80";
-      path = "/healthz";
-    };
+    warnings =
+      lib.optional (cfg.address != null && config.blixard.vm.network.mode == "cluster")
+        "blixard.profiles.web.address: ${config.networking.hostName} gets its address from the cluster network, so the health check cannot reach ${cfg.address}; remove the option, or set blixard.vm.interfaces.";
+    blixard.vm.health.checks = lib.optional (cfg.address != null || servesCluster) (
+      target
+      // {
+        kind = "http";
+        path = "/healthz";
+      }
+    );
     services.nginx = {
       enable = true;
       virtualHosts.default = {

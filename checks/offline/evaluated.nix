@@ -24,7 +24,7 @@ let
   };
   profiles = {
     minimal = { };
-    web.blixard.profiles.web.address = "10.0.0.2";
+    web = { };
     database = { };
     worker.blixard.profiles.worker.script = "true";
     builder.blixard.profiles.builder.authorizedKeys = [ "ssh-ed25519 AAAA" ];
@@ -59,11 +59,22 @@ let
 in
 {
   any-configuration =
-    assert says "README.md" "{ services.nginx.enable = true; blixard.vm.memory = 512; }";
+    assert says "README.md" (
+      lib.concatStringsSep "\n      " [
+        "site = {"
+        "services.nginx.enable = true;"
+        "blixard.vm.memory = 512;"
+        "blixard.vm.ports.http = { port = 80; publish = 8080; };\n    };"
+      ]
+    );
     (guest [
       {
         services.nginx.enable = true;
         blixard.vm.memory = 512;
+        blixard.vm.ports.http = {
+          port = 80;
+          publish = 8080;
+        };
       }
     ]).config.blixard.vm.runner.drvPath;
   # The template reads the token from the path that the manual names.
@@ -75,6 +86,21 @@ in
     # Only QEMU reports a task's exit status.
     lib.genAttrs (if name == "worker" then [ "qemu" ] else hypervisors) (profile name settings)
   ) profiles;
+  profiles-on-a-bridge = lib.genAttrs [ "web" "database" ] (
+    name:
+    lib.genAttrs hypervisors (
+      profile name {
+        blixard.profiles.${name}.address = "10.0.0.2";
+        blixard.vm.interfaces = [
+          {
+            kind = "tap";
+            id = "vm-${name}";
+            mac = "02:00:00:00:00:02";
+          }
+        ];
+      }
+    )
+  );
   # A machine may import the module both directly and through a shared module.
   imported-twice =
     (lib.nixosSystem {

@@ -89,6 +89,21 @@ let
     id = "own";
     mac = "02:00:00:00:00:01";
   };
+  ownTap.blixard.vm.interfaces = [
+    {
+      kind = "tap";
+      id = "vm-web";
+      mac = "02:00:00:00:00:01";
+    }
+  ];
+  # The health checks of the profiles `web` and `database`, each with this module.
+  checksWith =
+    module:
+    lib.concatMap (profile: (guest [ profile module ]).config.blixard.vm.spec.health.checks) [
+      vmProfiles.web
+      vmProfiles.database
+    ];
+  templateOutputs = import (blixard + "/checks/template.nix") { inherit (inputs) nixpkgs microvm blixard; };
   clustered = {
     openFirewall = true;
     settings.cluster.listen = "10.0.0.1:7440";
@@ -269,6 +284,9 @@ lib.runTests {
       (under "kvmtool" { })
     ]
   );
+  testNullModeOmitsTheNetworkKey = is false (
+    (under "qemu" { blixard.vm.network.mode = null; }).blixard.vm.spec ? network
+  );
   testOwnInterfacesAreKept = is [ null [ "own" ] false ] (
     networkOf (under "qemu" { microvm.interfaces = [ userInterface ]; })
   );
@@ -301,6 +319,47 @@ lib.runTests {
     (lib.hasInfix "resolved.conf.d" (networkScript { services.resolved.enable = true; }))
     (lib.hasInfix "resolvconf -a guest0" (networkScript { networking.resolvconf.enable = true; }))
   ];
+
+  testProfilesCheckTheirPorts = is [ 80 5432 ] (lib.catAttrs "port" (checksWith { }));
+  testProfilesWithoutAnAddressHaveNoCheck = is [ ] (
+    lib.concatMap checksWith [
+      ownTap
+      { blixard.vm.interfaces = [ ]; }
+      { blixard.vm.network.mode = "lan"; }
+      { blixard.vm.task = true; }
+    ]
+  );
+  testDatabaseListensOnlyWhereItIsChecked = is [ [ true [ 5432 ] ] [ false [ ] ] [ false [ ] ] ] (
+    map (
+      module:
+      with (guest [ vmProfiles.database module ]).config;
+      [
+        services.postgresql.enableTCPIP
+        networking.firewall.allowedTCPPorts
+      ]
+    ) [ { } ownTap { services.postgresql.enableTCPIP = false; } ]
+  );
+  testStaticAddressWarnsOnTheClusterNetwork = is [ true false true false ] (
+    lib.concatMap (
+      name:
+      map (
+        module:
+        warnsAbout "${name}.address" (guest [
+          vmProfiles.${name}
+          { blixard.profiles.${name}.address = "10.0.0.2"; }
+          module
+        ])
+      ) [ { } ownTap ]
+    ) [ "web" "database" ]
+  );
+  testTemplatesNeedNoBridge = is (lib.replicate 4 false) (
+    map (machine: machine.config.services.blixard.bridge.enable) (
+      lib.concatMap (name: lib.attrValues (templateOutputs name).nixosConfigurations) [ "default" "fleet" ]
+    )
+  );
+  testTemplatesPublishTheirWebServer = is [ 8080 8080 ] (
+    map (name: (templateOutputs name).microvms.web.blixard.ports.http.publish) [ "default" "fleet" ]
+  );
 
   testTunnelPortFollowsOpenFirewall = is [ [ ] [ 7441 ] [ 51820 ] ] (
     map (config: config.networking.firewall.allowedUDPPorts) [

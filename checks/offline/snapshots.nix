@@ -101,6 +101,21 @@ let
       blixard.vmProfiles.${name}
       (lib.optionalAttrs (settings != { }) { blixard.profiles = settings; })
     ];
+  profileOnBridge =
+    name: address:
+    spec [
+      blixard.vmProfiles.${name}
+      {
+        blixard.profiles.${name} = { inherit address; };
+        blixard.vm.interfaces = [
+          {
+            kind = "tap";
+            id = "vm-${name}";
+            mac = "02:00:00:00:00:02";
+          }
+        ];
+      }
+    ];
 in
 lib.mapAttrs (_: plain) {
   "blixardd.toml" = toml { };
@@ -186,8 +201,10 @@ lib.mapAttrs (_: plain) {
   "guest-options.json" = text (import ./describe.nix { inherit lib; } (guest [ ]).options.blixard.vm);
 
   "minimal.spec.json" = text (profile "minimal" { });
-  "web.spec.json" = text (profile "web" { web.address = "10.0.0.2"; });
-  "database.spec.json" = text (profile "database" { database.address = "10.0.0.3"; });
+  "web.spec.json" = text (profile "web" { });
+  "web-bridge.spec.json" = text (profileOnBridge "web" "10.0.0.2");
+  "database.spec.json" = text (profile "database" { });
+  "database-bridge.spec.json" = text (profileOnBridge "database" "10.0.0.3");
   "worker.spec.json" = text (profile "worker" { worker.script = "true"; });
   "builder.spec.json" = text (profile "builder" { builder.authorizedKeys = [ "ssh-ed25519 AAAA" ]; });
   # A Rust test compares these results with those of its own parser.

@@ -17,20 +17,17 @@
       blixard,
     }:
     {
-      # `nix run .#deploy` on a machine with Blixard, then `blixard vm list`.
+      # `nix run .#deploy` on a machine with Blixard, then `blixard vm list` and `curl localhost:8080`.
       microvms = blixard.lib.mkMicrovms { inherit nixpkgs; } {
         web = {
           imports = [ blixard.vmProfiles.web ];
-          blixard.profiles.web.address = "10.0.0.2";
           blixard.vm = {
             memory = 768;
-            interfaces = [
-              {
-                kind = "tap";
-                id = "vm-web";
-                mac = "02:00:00:00:00:02";
-              }
-            ];
+            # Port 8080 opens on every address of the machine, including public ones.
+            ports.http = {
+              port = 80;
+              publish = 8080;
+            };
           };
         };
       };

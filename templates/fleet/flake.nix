@@ -36,28 +36,21 @@
             }
           ];
         };
-
-      # VMs are on the machines' network. Put its first three octets here, and use addresses outside the router's DHCP
-      # pool.
-      network = "192.168.1";
-      tap = last: name: {
-        kind = "tap";
-        id = "vm-${name}";
-        mac = "02:00:00:00:00:${toString last}";
-      };
     in
     {
       microvms = blixard.lib.mkMicrovms { inherit nixpkgs; } {
         web = {
           imports = [ blixard.vmProfiles.web ];
-          blixard.profiles.web.address = "${network}.52";
-          blixard.vm.interfaces = [ (tap 52 "web") ];
+          # Port 8080 opens on every address of every host, including public ones.
+          blixard.vm.ports.http = {
+            port = 80;
+            publish = 8080;
+          };
           blixard.vm.labels.app = "web";
         };
+        # `web` reaches this VM by the name `db`, from any host.
         db = {
           imports = [ blixard.vmProfiles.database ];
-          blixard.profiles.database.address = "${network}.53";
-          blixard.vm.interfaces = [ (tap 53 "db") ];
           # The NixOS release at the first deployment. Do not change it later: it describes the data on the volume.
           system.stateVersion = "26.05";
         };

@@ -2,6 +2,8 @@
   networking.hostName = "web";
   microvm = {
     mem = 768;
+    # A plain guest keeps its own interfaces, and its taps join the host's `services.blixard.bridge`. The cluster
+    # network needs Blixard's guest module.
     interfaces = [
       {
         type = "tap";

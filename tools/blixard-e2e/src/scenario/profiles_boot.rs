@@ -35,9 +35,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     check_all_covered(host)?;
 
     minimal(Guest { host, name: "minimal" })?;
-    web(Guest { host, name: "web" })?;
+    web(Guest { host, name: "web" }, &["--retry", "5", "--retry-connrefused", "localhost:8080/healthz"])?;
+    web(Guest { host, name: "bridged-web" }, &["http://10.78.0.2/healthz"])?;
     // A database's volume survives a restart, while a builder's store is recreated.
     with_a_volume(Guest { host, name: "database" }, "/var/lib/postgresql", 2)?;
+    with_a_volume(Guest { host, name: "bridged-database" }, "/var/lib/postgresql", 2)?;
     with_a_volume(Guest { host, name: "builder" }, "/nix/.rw-store", 1)?;
     worker(Guest { host, name: "worker" })?;
     failing_worker(Guest { host, name: "broken" })
@@ -47,7 +49,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 fn check_all_covered(host: &Host) -> anyhow::Result<()> {
     let names = |output: &str| {
         let output = format!("{FLAKE}#{output}");
-        let names = "all: builtins.attrNames (removeAttrs all [ \"broken\" ])";
+        let names =
+            r#"all: builtins.attrNames (removeAttrs all [ "broken" "bridged-web" "bridged-database" ])"#;
         host.run_ok(&["nix", "eval", "--json", &output, "--apply", names])
     };
     let (here, there) = (names("microvms")?, names("vmProfiles")?);
@@ -73,10 +76,10 @@ fn minimal(guest: Guest<'_>) -> anyhow::Result<()> {
     remove(guest)
 }
 
-fn web(guest: Guest<'_>) -> anyhow::Result<()> {
+fn web(guest: Guest<'_>, request: &[&str]) -> anyhow::Result<()> {
     deploy(guest)?;
     guest.healthy()?;
-    let printed = guest.host.run_ok(&["curl", "--silent", "--max-time", "60", "http://10.78.0.2/healthz"])?;
+    let printed = guest.host.run_ok(&[&["curl", "--silent", "--max-time", "60"], request].concat())?;
     ensure!(printed.trim() == "healthy", "unexpected response {printed}");
     remove(guest)
 }
