@@ -249,7 +249,7 @@ in
   } "blixard.vm.task: firecracker on x86_64-linux cannot report the result of a guest";
   macvtap = ofGuest {
     interfaces = [ (tap // { kind = "macvtap"; }) ];
-  } "blixard.vm.interfaces: macvtap is not supported yet";
+  } "blixard.vm.interfaces: the guest module does not support macvtap; to put the VM on the host's LAN, remove the interface and set blixard.vm.network.mode = \"lan\"";
   replaced-with-mac-address = ofGuest {
     interfaces = [ tap ];
     placement.onPartition = "replace";

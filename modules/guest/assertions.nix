@@ -36,7 +36,7 @@ in
       "blixard.vm.health.units: a task cannot have health checks; remove the units, or `blixard.vm.task`."
     )
     (check (lib.all ({ kind, ... }: kind != "macvtap") cfg.interfaces)
-      "blixard.vm.interfaces: macvtap is not supported yet; use `kind = \"tap\"` and a bridge (`services.blixard.bridge` on the host)."
+      "blixard.vm.interfaces: the guest module does not support macvtap; to put the VM on the host's LAN, remove the interface and set blixard.vm.network.mode = \"lan\"."
     )
     (check (count (map ({ id, ... }: id) cfg.interfaces))
       "blixard.vm.interfaces: two interfaces have the same `id`; it names the interface on the host, so each needs its own."
