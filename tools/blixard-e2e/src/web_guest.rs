@@ -3,20 +3,33 @@
 use crate::fixture::{self, Fixture};
 use crate::host::{Binaries, Host};
 
-/// The guest's address on the host's bridge.
+/// The address of a guest on the bridge of [`prepare_with_bridge`].
 pub const ADDRESS: &str = "10.78.0.2";
 
 /// The command that prints the response headers and the page of the guest's nginx.
-pub const FETCH_PAGE: [&str; 5] = ["curl", "-fsSi", "--max-time", "60", "http://10.78.0.2/"];
+///
+/// It retries, because the host opens the published port only after the guest has become healthy.
+pub const FETCH_PAGE: [&str; 8] =
+    ["curl", "-fsSi", "--max-time", "60", "--retry", "3", "--retry-connrefused", "localhost:8080"];
 
-/// Installs Blixard with a bridge for the guest, and returns the path of a git repository that holds its flake.
+/// Installs Blixard, and returns the path of a git repository that holds the guest's flake.
 pub fn prepare(host: &Host, binaries: &Binaries) -> anyhow::Result<String> {
+    host.install_blixard(binaries)?;
+    create_repository(host)
+}
+
+/// Like [`prepare`], with a bridge for a guest that has [`ADDRESS`].
+pub fn prepare_with_bridge(host: &Host, binaries: &Binaries) -> anyhow::Result<String> {
     host.shell(
         "ip link add br0 type bridge; ip address add 10.78.0.1/24 dev br0; ip link set br0 up; \
          chmod 666 /dev/net/tun",
     )?;
     let config = format!("[node]\nname = \"{}\"\n[host]\nbridge = \"br0\"\n", host.name());
     host.install_blixard_with(binaries, &config)?;
+    create_repository(host)
+}
+
+fn create_repository(host: &Host) -> anyhow::Result<String> {
     let flake = fixture::prepare(host, Fixture::RealGuest)?;
     host.run_ok(&["git", "init", "--quiet", "--initial-branch=main", &flake])?;
     commit(host, &flake)?;

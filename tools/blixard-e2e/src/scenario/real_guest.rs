@@ -2,6 +2,7 @@
 
 use anyhow::ensure;
 
+use super::cluster::text;
 use super::guest::{Guest, field};
 use super::{Context, Needs, Scenario};
 use crate::fixture::{self, Fixture};
@@ -26,20 +27,29 @@ fn web_server(context: &mut Context) -> anyhow::Result<()> {
     let flake = web_guest::prepare(host, &context.binaries()?)?;
     let guest = Guest { host, name: "web" };
 
-    // No waiting after `deploy`: it must not return before the health check passes.
     host.run_ok(&["blixard", "deploy", &flake])?;
-    let page = host.run_ok(&web_guest::FETCH_PAGE)?;
+    let page = fetch_page(guest)?;
     ensure!(page.contains("Server: nginx") && page.contains("Hello from nginx in a microVM"), "{page}");
 
     host.write(&format!("{flake}/index.html"), "The second generation\n", 0o644)?;
     web_guest::commit(host, &flake)?;
     host.run_ok(&["blixard", "deploy", &flake])?;
-    let page = host.run_ok(&web_guest::FETCH_PAGE)?;
+    let page = fetch_page(guest)?;
     ensure!(page.contains("The second generation"), "{page}");
     ensure!(field(&guest.shown()?, "runningGeneration") == 2, "{}", guest.shown()?);
     let stops = guest.console_count("reboot: Restarting system")?;
     ensure!(stops == 1, "systemd did not shut the first generation down: {}", guest.console()?);
     Ok(())
+}
+
+/// Fetches the page from the guest's address, and checks that the published port serves the same one.
+fn fetch_page(guest: Guest<'_>) -> anyhow::Result<String> {
+    // No retry: `deploy` must not return before the health check passes.
+    let page = guest.host.run_ok(&["curl", "-fsSi", "--max-time", "60", text(&guest.shown()?, "address")])?;
+    let published = guest.host.run_ok(&web_guest::FETCH_PAGE)?;
+    let same = page.split_once("\r\n\r\n").is_some_and(|(_, body)| published.ends_with(body));
+    ensure!(same, "the guest serves {page}, but the published port {published}");
+    Ok(page)
 }
 
 fn generated_units(context: &mut Context) -> anyhow::Result<()> {

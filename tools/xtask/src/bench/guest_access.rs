@@ -91,7 +91,7 @@ fn compare_with_openssh(
 }
 
 fn boot(host: &Host, binaries: &Binaries) -> anyhow::Result<()> {
-    let flake = web_guest::prepare(host, binaries)?;
+    let flake = web_guest::prepare_with_bridge(host, binaries)?;
     host.write(&format!("{flake}/flake.nix"), FLAKE, 0o644)?;
     host.run_ok(&["blixard", "deploy", &flake])?;
     web_guest::start_sshd(host)?;
