@@ -12,11 +12,14 @@ mod guest_options {
     use serde_json::{Map, Value, json};
 
     /// Spec keys that are derived from the runner, and so are not options.
-    const DERIVED: [&str; 10] = [
+    const DERIVED: [&str; 13] = [
         "schema",
         "notify",
         "canShutdown",
         "interfaces[].multiQueue",
+        "interfaces[].macvtap",
+        "interfaces[].macvtap.link",
+        "interfaces[].macvtap.mode",
         "network.multiQueue",
         "shares[].socket",
         "agent.transport",
@@ -182,8 +185,9 @@ mod guest_options {
         flatten_into("", &described(&root, &root), &mut schema);
         flatten_into("", described_options, &mut options);
         assert!(schema.len() > 60, "{schema:#?}");
-        // The option is null where the spec has no `network`.
-        schema.get_mut("network.mode").unwrap()["nullable"] = json!(true);
+        // The option is null where the spec has no `network`. The spec's own key must not be nullable.
+        let mode = schema.get_mut("network.mode").unwrap().as_object_mut().unwrap();
+        assert_eq!(mode.insert("nullable".to_owned(), json!(true)), None);
         let mut wrong = Vec::new();
         for (path, shape) in &schema {
             match options.get(path) {
@@ -236,6 +240,9 @@ mod guest_options {
             ("/properties/vsockCid/nullable", json!(false), "vsockCid"),
             ("/properties/vsockCid/minimum", json!(0), "vsockCid"),
             ("/properties/tenant/pattern", json!(".*"), "tenant"),
+            ("/properties/network/properties/mode/nullable", json!(false), "network.mode"),
+            ("/properties/network/properties/mode/enum", json!(["cluster", "lan"]), "network.mode"),
+            ("/properties/network/properties/mode/default", Value::Null, "network.mode"),
         ] {
             let mut options = read("guest-options.json");
             *options.pointer_mut(pointer).unwrap() = other;
