@@ -8,8 +8,11 @@
 }:
 let
   cfg = config.blixard.profiles.database;
-  # A task cannot have health checks.
-  servesCluster = config.blixard.vm.network.mode == "cluster" && config.blixard.vm.kind != "task";
+  # A check by port is refused while a cluster's network is off, so only a guest that declares the port gets one. A
+  # task cannot have health checks.
+  servesCluster =
+    lib.any (one: one.port == 5432) (lib.attrValues config.blixard.vm.ports)
+    && config.blixard.vm.kind != "task";
   isChecked = cfg.address != null || (servesCluster && config.services.postgresql.enableTCPIP);
   target = if cfg.address == null then { port = 5432; } else { address = "${cfg.address}:5432"; };
 in

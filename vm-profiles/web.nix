@@ -10,8 +10,11 @@
 }:
 let
   cfg = config.blixard.profiles.web;
-  # A task cannot have health checks.
-  servesCluster = config.blixard.vm.network.mode == "cluster" && config.blixard.vm.kind != "task";
+  # A check by port is refused while a cluster's network is off, so only a guest that declares the port gets one. A
+  # task cannot have health checks.
+  servesCluster =
+    lib.any (one: one.port == 80) (lib.attrValues config.blixard.vm.ports)
+    && config.blixard.vm.kind != "task";
   target = if cfg.address == null then { port = 80; } else { address = "${cfg.address}:80"; };
 in
 {

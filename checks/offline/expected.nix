@@ -96,6 +96,10 @@ let
       mac = "02:00:00:00:00:01";
     }
   ];
+  ownPorts.blixard.vm.ports = {
+    http.port = 80;
+    sql.port = 5432;
+  };
   # The health checks of the profiles `web` and `database`, each with this module.
   checksWith =
     module:
@@ -320,13 +324,14 @@ lib.runTests {
     (lib.hasInfix "resolvconf -a guest0" (networkScript { networking.resolvconf.enable = true; }))
   ];
 
-  testProfilesCheckTheirPorts = is [ 80 5432 ] (lib.catAttrs "port" (checksWith { }));
+  testProfilesCheckTheirPorts = is [ 80 5432 ] (lib.catAttrs "port" (checksWith ownPorts));
   testProfilesWithoutAnAddressHaveNoCheck = is [ ] (
     lib.concatMap checksWith [
+      { }
       ownTap
       { blixard.vm.interfaces = [ ]; }
       { blixard.vm.network.mode = "lan"; }
-      { blixard.vm.task = true; }
+      (lib.recursiveUpdate ownPorts { blixard.vm.task = true; })
     ]
   );
   testDatabaseListensOnlyWhereItIsChecked = is [ [ true [ 5432 ] ] [ false [ ] ] [ false [ ] ] ] (
@@ -335,9 +340,9 @@ lib.runTests {
       with (guest [ vmProfiles.database module ]).config;
       [
         services.postgresql.enableTCPIP
-        networking.firewall.allowedTCPPorts
+        (lib.unique networking.firewall.allowedTCPPorts)
       ]
-    ) [ { } ownTap { services.postgresql.enableTCPIP = false; } ]
+    ) [ { blixard.vm.ports.sql.port = 5432; } ownTap { } ]
   );
   testStaticAddressWarnsOnTheClusterNetwork = is [ true false true false ] (
     lib.concatMap (

@@ -201,9 +201,9 @@ lib.mapAttrs (_: plain) {
   "guest-options.json" = text (import ./describe.nix { inherit lib; } (guest [ ]).options.blixard.vm);
 
   "minimal.spec.json" = text (profile "minimal" { });
-  "web.spec.json" = text (profile "web" { });
+  "web.spec.json" = text (spec [ blixard.vmProfiles.web { blixard.vm.ports.http.port = 80; } ]);
   "web-bridge.spec.json" = text (profileOnBridge "web" "10.0.0.2");
-  "database.spec.json" = text (profile "database" { });
+  "database.spec.json" = text (spec [ blixard.vmProfiles.database { blixard.vm.ports.sql.port = 5432; } ]);
   "database-bridge.spec.json" = text (profileOnBridge "database" "10.0.0.3");
   "worker.spec.json" = text (profile "worker" { worker.script = "true"; });
   "builder.spec.json" = text (profile "builder" { builder.authorizedKeys = [ "ssh-ed25519 AAAA" ]; });

@@ -51,6 +51,7 @@
         # `web` reaches this VM by the name `db`, from any host.
         db = {
           imports = [ blixard.vmProfiles.database ];
+          blixard.vm.ports.sql.port = 5432;
           # The NixOS release at the first deployment. Do not change it later: it describes the data on the volume.
           system.stateVersion = "26.05";
         };
