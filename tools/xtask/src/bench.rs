@@ -5,8 +5,10 @@
 mod closure;
 mod deploy_overhead;
 mod failover;
+mod grants;
 mod guest_access;
 mod idle_cost;
+mod network;
 mod on_host;
 mod outcome;
 mod raft_bytes;
@@ -41,6 +43,7 @@ const ALL: &[Bench] = &[
     failover::FENCE,
     idle_cost::BENCH,
     guest_access::BENCH,
+    network::BENCH,
 ];
 
 /// Runs a benchmark, and exits with a failure if it misses a required value.

@@ -10,6 +10,7 @@ use anyhow::Context as _;
 use blixard_e2e::Workspace;
 use serde::Deserialize;
 
+use super::grants::{HostResults, Waits};
 use super::outcome::{Better, Limit};
 use super::{Bench, Outcome};
 use crate::step;
@@ -40,32 +41,6 @@ struct LeaderResults {
     memory_mib: f64,
     entries: u64,
     placing: (u64, u64),
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct HostResults {
-    whole: usize,
-    /// When each heartbeat was sent, in milliseconds, and the wait for its grant, in microseconds.
-    waits: Vec<(u64, u64)>,
-}
-
-/// Grant latencies in milliseconds, sorted in ascending order.
-struct Waits(Vec<f64>);
-
-impl Waits {
-    fn of(hosts: &HostResults, counts: impl Fn(u64) -> bool) -> anyhow::Result<Self> {
-        let waits = hosts.waits.iter().filter(|(at, _)| counts(*at));
-        let in_ms = waits.map(|(_, micros)| Ok(f64::from(u32::try_from(*micros)?) / 1000.0));
-        let mut waits = in_ms.collect::<anyhow::Result<Vec<_>>>()?;
-        waits.sort_by(f64::total_cmp);
-        Ok(Self(waits))
-    }
-
-    fn at(&self, percent: usize) -> f64 {
-        let last = self.0.len().saturating_sub(1);
-        self.0.get((self.0.len() * percent / 100).min(last)).copied().unwrap_or(f64::NAN)
-    }
 }
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {

@@ -1,4 +1,4 @@
-//! Simulated hosts that only send heartbeats and receive grants.
+//! Simulated hosts that send heartbeats and receive grants.
 //!
 //! Each has a stream like a host agent's. Nothing is started: every granted VM is reported as running.
 
@@ -8,11 +8,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::Context as _;
 use blixard_core::fencing::assignment::{AssignmentSet, Intent};
 use blixard_core::fencing::grant::{GrantContent, Heartbeat, RunningVm};
-use blixard_core::state_machine::state::{HostPolicy, NodeFacts};
+use blixard_core::state_machine::state::{HealthStatus, HostPolicy, NodeFacts, VmReport};
 use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_proto::v1::{HostMessage, host_message, server_message};
-use blixard_proto::{Hello, decode_grant, encode_heartbeat, encode_hello};
+use blixard_proto::{Hello, HostReport, decode_grant, encode_heartbeat, encode_hello, encode_host_report};
 use blixard_types::{DaemonId, NodeId};
 use clap::Args;
 use futures_util::future::join_all;
@@ -35,6 +35,9 @@ pub(crate) struct Arguments {
     /// Number of hosts
     #[arg(long)]
     hosts: u32,
+    /// Also report each assigned VM as healthy or stopped
+    #[arg(long)]
+    report: bool,
 }
 
 /// Results for all hosts together.
@@ -90,7 +93,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
             let (node, hosts_of_all) = (NodeId(FIRST_HOST + u64::from(number)), arguments.hosts);
             // Spread the heartbeats over the interval.
             let phase = HEARTBEAT * number / hosts_of_all;
-            hosts.push(tokio::spawn(async move { host(channel, node, phase).await }));
+            hosts.push(tokio::spawn(host(channel, node, phase, arguments.report)));
         }
     }
     let (mut waits, mut whole) = (Vec::new(), 0);
@@ -123,7 +126,7 @@ fn hello(node: NodeId) -> Hello {
     Hello { node, daemon, boot: "11111111-2222-3333-4444-555555555555".to_owned(), facts }
 }
 
-async fn host(channel: Channel, node: NodeId, phase: Duration) -> anyhow::Result<Seen> {
+async fn host(channel: Channel, node: NodeId, phase: Duration, sends_reports: bool) -> anyhow::Result<Seen> {
     let hello = hello(node);
     let (messages, outgoing) = mpsc::channel(16);
     let say = |message| HostMessage { message: Some(message) };
@@ -136,45 +139,64 @@ async fn host(channel: Channel, node: NodeId, phase: Duration) -> anyhow::Result
     let mut answers = HostServiceClient::new(channel).attend(request).await?.into_inner();
     tokio::time::sleep(phase).await;
     let mut pace = tokio::time::interval(HEARTBEAT);
-    let (mut n, mut seen) = (0, Seen::default());
+    let (mut n, mut sequence, mut seen) = (0, 0, Seen::default());
     let (mut held, mut holds) = (AssignmentSet::default(), None);
     loop {
         tokio::select! {
-                   _ = pace.tick() => {
-                       n += 1;
-                       seen.sent(n);
-                       let heartbeat = Heartbeat {
-                           node,
-                           boot: hello.boot.clone(),
-                           daemon: hello.daemon,
-                           n,
-                           running: running(&held),
-                           holds,
-                           fenced_by: holds.map(|(_, revision)| revision),
-        stopping: false,
-                       };
-                       let message = say(host_message::Message::Heartbeat(encode_heartbeat(&heartbeat)));
-                       if messages.send(message).await.is_err() {
-                           return Ok(seen.ended());
-                       }
-                   }
-                   answer = answers.message() => match answer {
-                       Ok(Some(message)) => {
-                           if let Some(server_message::Message::Grant(grant)) = message.message {
-                               let grant = decode_grant(grant)?;
-                               seen.answered(grant.n);
-                               holds = Some((grant.incarnation, grant.revision));
-                               if let GrantContent::Whole(set) = grant.content {
-                                   seen.whole += 1;
-                                   held = set;
-                               }
-                           }
-                       }
-                       // The leader has finished measuring.
-                       Ok(None) | Err(_) => return Ok(seen.ended()),
-                   }
-               }
+            _ = pace.tick() => {
+                n += 1;
+                seen.sent(n);
+                let heartbeat = Heartbeat {
+                    node,
+                    boot: hello.boot.clone(),
+                    daemon: hello.daemon,
+                    n,
+                    running: running(&held),
+                    holds,
+                    fenced_by: holds.map(|(_, revision)| revision),
+                    stopping: false,
+                };
+                let message = say(host_message::Message::Heartbeat(encode_heartbeat(&heartbeat)));
+                if messages.send(message).await.is_err() {
+                    return Ok(seen.ended());
+                }
+            }
+            answer = answers.message() => {
+                // The stream ends when the leader has finished measuring.
+                let Ok(Some(message)) = answer else { return Ok(seen.ended()) };
+                let Some(server_message::Message::Grant(grant)) = message.message else { continue };
+                let grant = decode_grant(grant)?;
+                seen.answered(grant.n);
+                holds = Some((grant.incarnation, grant.revision));
+                let GrantContent::Whole(set) = grant.content else { continue };
+                seen.whole += 1;
+                if sends_reports {
+                    for report in reports(&held, &set, &mut sequence) {
+                        messages.send(say(host_message::Message::Report(encode_host_report(&report)))).await?;
+                    }
+                }
+                held = set;
+            }
+        }
     }
+}
+
+/// The reports of a host that carries out each new assignment at once.
+fn reports(held: &AssignmentSet, new: &AssignmentSet, sequence: &mut u64) -> Vec<HostReport> {
+    let changed =
+        new.assignments.iter().filter(|(vm, assignment)| held.assignments.get(*vm) != Some(*assignment));
+    let mut reports = Vec::new();
+    for (vm, assignment) in changed {
+        let report = match &assignment.intent {
+            Intent::Run(run) => {
+                VmReport::Running { generation: run.generation, health: HealthStatus::Healthy }
+            }
+            _ => VmReport::Stopped,
+        };
+        *sequence += 1;
+        reports.push(HostReport { sequence: *sequence, vm: vm.clone(), epoch: assignment.epoch, report });
+    }
+    reports
 }
 
 fn running(held: &AssignmentSet) -> Vec<RunningVm> {

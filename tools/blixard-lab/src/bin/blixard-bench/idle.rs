@@ -45,8 +45,9 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// Time for the work from the last placement to finish.
 const SETTLED_AFTER: Duration = Duration::from_secs(5);
 
+/// The simulated cluster.
 #[derive(Args)]
-pub(crate) struct Arguments {
+pub(crate) struct Cluster {
     /// Directory for the log
     #[arg(long)]
     dir: PathBuf,
@@ -55,10 +56,16 @@ pub(crate) struct Arguments {
     listen: SocketAddr,
     /// Number of hosts
     #[arg(long)]
-    hosts: u64,
+    pub(crate) hosts: u64,
     /// Number of VMs
     #[arg(long)]
-    vms: u64,
+    pub(crate) vms: u64,
+}
+
+#[derive(Args)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    cluster: Cluster,
     /// Measurement duration, in seconds
     #[arg(long, default_value_t = 20)]
     seconds: u32,
@@ -80,9 +87,19 @@ struct Figures {
 }
 
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
-    let listener = TcpListener::bind(arguments.listen).await.context("cannot listen for hosts")?;
+    let figures = lead(&arguments.cluster, async |server| measure(server, &arguments).await).await?;
+    println!("{}", serde_json::to_string(&figures)?);
+    Ok(())
+}
+
+/// Runs the leader until `work` has finished.
+pub(crate) async fn lead<T>(
+    cluster: &Cluster,
+    work: impl AsyncFnOnce(&Server) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let listener = TcpListener::bind(cluster.listen).await.context("cannot listen for hosts")?;
     let replica = Arc::new(Replica::default());
-    let mut options = RaftOptions::new(HERE, &arguments.dir);
+    let mut options = RaftOptions::new(HERE, &cluster.dir);
     options.place = Place::OwnThread;
     let node = RaftNode::open(options, replica.clone()).await?;
     node.initialize_single().await?;
@@ -90,8 +107,8 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
         tokio::time::sleep(PAUSE).await;
     }
     let (lease_manager, lease_requests) = LeaseManagerHandle::new();
-    let server = server(&node, replica, lease_manager, &arguments.dir)?;
-    prepare(&server, arguments.hosts).await?;
+    let server = server(&node, replica, lease_manager, &cluster.dir)?;
+    prepare(&server, cluster.hosts).await?;
     let made = services(&server, BuildsInFlight::default(), Arc::new(Outside));
     let host = tonic::service::interceptor::InterceptedService::new(made.host, named);
     let serving = tonic::transport::Server::builder()
@@ -101,14 +118,13 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let mut duties = tokio::task::JoinSet::new();
     duties.spawn(leader::leases::run(server.clone(), lease_requests, None));
     duties.spawn(leader::run(server.clone()));
-    let measured = measure(&server, &arguments);
     tokio::select! {
-        served = serving => served.context("the server stopped"),
-        _ = duties.join_next() => anyhow::bail!("a leader task stopped"),
-        figures = measured => {
-            println!("{}", serde_json::to_string(&figures?)?);
-            Ok(())
+        served = serving => {
+            served.context("the server failed")?;
+            anyhow::bail!("the server stopped")
         }
+        _ = duties.join_next() => anyhow::bail!("a leader task stopped"),
+        result = work(&server) => result,
     }
 }
 
@@ -160,30 +176,41 @@ async fn prepare(server: &Server, hosts: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn propose(server: &Server, command: Command) -> anyhow::Result<()> {
+pub(crate) async fn propose(server: &Server, command: Command) -> anyhow::Result<()> {
     let proposer = server.proposer();
     proposer.propose(proposer.fresh_request(), command).await.map(drop).context("a command was rejected")
 }
 
-async fn measure(server: &Server, arguments: &Arguments) -> anyhow::Result<Figures> {
-    let hosts = arguments.hosts;
+/// Waits until all hosts have a session and a lease.
+pub(crate) async fn await_hosts(server: &Server, hosts: u64) {
     let attend = |state: &ClusterState| {
         let attending = state.nodes.values().filter(|node| node.session.is_some()).count() as u64;
         attending == hosts && state.unfenced().next().is_none()
     };
     until(server, attend).await;
-    let (cpu_ms_without_vms, _) = measure_idle(server, arguments.seconds).await?;
-    let base_revision = server.clock.wall().0;
-    for first in (0..arguments.vms).step_by(usize::try_from(PER_COMMAND)?) {
-        let last = (first + PER_COMMAND).min(arguments.vms);
-        let vms = (first..last).map(definition).collect::<anyhow::Result<_>>()?;
+}
+
+/// Deploys `count` VMs, and waits until they are placed.
+pub(crate) async fn deploy(server: &Server, count: u64, spec: &Spec) -> anyhow::Result<()> {
+    for first in (0..count).step_by(usize::try_from(PER_COMMAND)?) {
+        let last = (first + PER_COMMAND).min(count);
+        let vms =
+            (first..last).map(|number| definition(number, spec.clone())).collect::<anyhow::Result<_>>()?;
         let (deployment, source) = (DeploymentId([7; 16]), "git+https://example.org/machines".parse()?);
         let take_over = TakeOver::Refuse;
         let deploy = Deploy { deployment, source, take_over, vms, builder: None, base_revision: None };
         propose(server, Command::Deploy(deploy)).await?;
     }
     until(server, |state| state.vms.values().all(|vm| vm.run.host().is_some())).await;
-    let placing = (base_revision, server.clock.wall().0);
+    Ok(())
+}
+
+async fn measure(server: &Server, arguments: &Arguments) -> anyhow::Result<Figures> {
+    await_hosts(server, arguments.cluster.hosts).await;
+    let (cpu_ms_without_vms, _) = measure_idle(server, arguments.seconds).await?;
+    let begun = server.clock.wall().0;
+    deploy(server, arguments.cluster.vms, &Spec::minimal(1, 256)).await?;
+    let placing = (begun, server.clock.wall().0);
     let (cpu_ms, entries) = measure_idle(server, arguments.seconds).await?;
     Ok(Figures { cpu_ms, cpu_ms_without_vms, memory_mib: memory_mib()?, entries, placing })
 }
@@ -197,18 +224,18 @@ async fn measure_idle(server: &Server, seconds: u32) -> anyhow::Result<(f64, u64
     Ok(((cpu_ms()? - before) / f64::from(seconds), last() - entries))
 }
 
-async fn until(server: &Server, holds: impl Fn(&ClusterState) -> bool) {
+pub(crate) async fn until(server: &Server, holds: impl Fn(&ClusterState) -> bool) {
     while !server.replica.read(&holds) {
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-fn definition(number: u64) -> anyhow::Result<VmDefinition> {
+fn definition(number: u64, spec: Spec) -> anyhow::Result<VmDefinition> {
     let root: StorePath = format!("/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-app-{number}").parse()?;
     let hash = Sha256Hash::of(root.to_string().as_bytes());
     let closure =
         ClosureRef { root: root.clone(), nar_hash: hash, closure_digest: hash, path_count: 1, nar_size: 1 };
-    let (vm, spec) = (format!("app-{number}").parse()?, Spec::minimal(1, 256));
+    let vm = format!("app-{number}").parse()?;
     Ok(VmDefinition { vm, drv: root, system: "x86_64-linux".to_owned(), closure, spec })
 }
 

@@ -15,6 +15,8 @@ mod failover;
 mod idle;
 mod load;
 mod logged;
+mod network_leader;
+mod network_watch;
 mod node;
 mod table;
 mod writers;
@@ -64,6 +66,10 @@ enum Command {
     Attended(idle::Arguments),
     /// Run simulated hosts against that leader, and print their grant latencies as JSON
     Attend(attend::Arguments),
+    /// Run a leader whose VMs use the cluster network, and move one VM for each line on standard input
+    NetworkLeader(idle::Cluster),
+    /// Follow that leader's network map for each host, and print the received changes for each line on standard input
+    NetworkWatch(network_watch::Arguments),
     /// Print the Blixard node's counters as JSON
     Counters { endpoint: String },
 }
@@ -87,6 +93,13 @@ async fn run(command: Command) -> anyhow::Result<()> {
         Command::Log { file } => logged::print(&file),
         Command::Attended(arguments) => Box::pin(idle::run(arguments)).await,
         Command::Attend(arguments) => attend::run(arguments).await,
+        Command::NetworkLeader(cluster) => Box::pin(network_leader::run(cluster)).await,
+        Command::NetworkWatch(arguments) => network_watch::run(arguments).await,
         Command::Counters { endpoint } => node::counters(endpoint).await,
     }
+}
+
+/// Reads a line from standard input. Returns false at its end.
+async fn next_request() -> anyhow::Result<bool> {
+    Ok(tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new())).await?? > 0)
 }
