@@ -3,6 +3,7 @@
 //! One task follows the cluster state for all streams, so the time spent under the replica's lock does not grow with the
 //! number of hosts. The streams own that task, and it stops when the last one is dropped.
 
+use std::cell::LazyCell;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -21,6 +22,9 @@ use crate::{Changes, Replica, Server};
 const COALESCE: Duration = Duration::from_millis(20);
 /// A stream that is more than this many changes behind gets the whole map again.
 pub(super) const CHANGES_QUEUED: usize = 256;
+/// A change goes to this many streams at a time. Waking all of them at once would delay lease grants.
+const GROUP_SIZE: usize = 32;
+const GROUP_PAUSE: Duration = Duration::from_millis(2);
 
 type Message = Arc<NetworkMapChange>;
 
@@ -38,8 +42,8 @@ struct SharedMap {
     tracker: MapTracker,
     /// The encoded map, cached because all hosts request it at once after an election.
     whole: Option<Message>,
-    /// `None` once this server no longer leads.
-    changes: Option<broadcast::Sender<Message>>,
+    /// One channel for each group of streams. `None` once this server no longer leads.
+    changes: Option<Vec<broadcast::Sender<Message>>>,
 }
 
 /// The state of one stream.
@@ -82,8 +86,7 @@ impl MapFeed {
 impl Publisher {
     fn start(server: &Server) -> Self {
         let state_changes = server.replica.changes();
-        let changes = Some(broadcast::Sender::new(CHANGES_QUEUED));
-        let mut map = SharedMap { tracker: MapTracker::default(), whole: None, changes };
+        let mut map = SharedMap { tracker: MapTracker::default(), whole: None, changes: Some(Vec::new()) };
         map.update(&server.replica);
         let map = Arc::new(Mutex::new(map));
         let mut task = JoinSet::new();
@@ -98,7 +101,14 @@ async fn publish(server: Server, mut state_changes: Changes, map: Arc<Mutex<Shar
         while state_changes.changed().await.is_ok() && server.log.raft_status().leads() {
             tokio::time::sleep(COALESCE).await;
             state_changes.mark_unchanged();
-            locked(&map).update(&server.replica);
+            let sends = locked(&map).update(&server.replica);
+            for (at, (group, change)) in sends.into_iter().enumerate() {
+                if at > 0 {
+                    tokio::time::sleep(GROUP_PAUSE).await;
+                }
+                // Sending fails only if the group's last stream has just been dropped.
+                let _ = group.send(change);
+            }
         }
     };
     let deposed = server.log.raft_statuses().any(|status| std::future::ready(!status.leads()));
@@ -111,18 +121,26 @@ async fn publish(server: Server, mut state_changes: Changes, map: Arc<Mutex<Shar
 }
 
 impl SharedMap {
-    fn update(&mut self, replica: &Replica) {
-        let Some(change) = replica.read(|state| self.tracker.follow(state)) else { return };
+    /// Updates the map, and returns the change for each group that has streams.
+    fn update(&mut self, replica: &Replica) -> Vec<(broadcast::Sender<Message>, Message)> {
+        let Some(change) = replica.read(|state| self.tracker.follow(state)) else { return Vec::new() };
         self.whole = None;
-        if let Some(changes) = self.changes.as_ref().filter(|changes| changes.receiver_count() > 0) {
-            // Sending fails only if the last stream has just been dropped.
-            let _ = changes.send(Arc::new(encode_map_change(&change)));
-        }
+        let groups = self.changes.iter().flatten().filter(|group| group.receiver_count() > 0);
+        let message = LazyCell::new(|| Arc::new(encode_map_change(&change)));
+        groups.map(|group| (group.clone(), Arc::clone(&message))).collect()
     }
 
-    /// Returns the whole map, and a receiver of exactly the changes after it.
+    /// Returns the whole map, and a receiver of the changes after it. The receiver may first get the change that is
+    /// being sent. The map includes that change, so applying it again has no effect.
     fn subscribe(&mut self) -> Option<(Message, broadcast::Receiver<Message>)> {
-        let changes = self.changes.as_ref()?.subscribe();
+        let groups = self.changes.as_mut()?;
+        let changes = if let Some(group) = groups.iter().find(|group| group.receiver_count() < GROUP_SIZE) {
+            group.subscribe()
+        } else {
+            let (group, changes) = broadcast::channel(CHANGES_QUEUED);
+            groups.push(group);
+            changes
+        };
         let whole =
             self.whole.get_or_insert_with(|| Arc::new(encode_map_change(&self.tracker.map().whole())));
         Some((Arc::clone(whole), changes))
