@@ -4,6 +4,8 @@
 # socat copies frames between that tap and the guest's own, as a hypervisor does. Both taps offload checksums and TCP
 # segmentation, like virtio-net. Without that, the copying would be so slow that it would hide the cost of the network.
 #
+# socat and iperf3 run on one CPU. Otherwise their placement changes the rate by more than the network does.
+#
 # Usage: guest.sh NAME TAP_NAMESPACE TAP ADDRESS GATEWAY MTU. TAP_NAMESPACE is the path of a network namespace.
 set -euo pipefail
 name=$1 outside=$2 tap=$3 address=$4 gateway=$5 mtu=$6
@@ -20,7 +22,7 @@ tap_address() {
 
 ip netns add "$guest"
 systemd-run --quiet --unit="$guest" --property=NetworkNamespacePath="$outside" \
-    socat -b 70000 "$(tap_address "$tap")" "$(tap_address eth0)"
+    taskset -c 0 socat -b 70000 "$(tap_address "$tap")" "$(tap_address eth0)"
 # socat keeps the guest's tap open when the tap moves to another namespace.
 timeout 10 sh -c "until nsenter --net=$outside ip link set eth0 netns $guest 2>/dev/null; do sleep 0.02; done"
 ip -n "$guest" -batch - <<END

@@ -2,15 +2,10 @@
 //!
 //! The baselines have their own hosts, so that Blixard's rules and connection tracking do not slow them down.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, anyhow};
 use blixard_e2e::host::{Binaries, Host};
 use blixard_e2e::runners::{self, Runner};
-use blixard_e2e::wait::{self, Seen};
 use serde_json::Value;
-
-const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The gateway of the default address range.
 pub(super) const GATEWAY: &str = "10.213.0.1";
@@ -133,7 +128,7 @@ fn form_cluster(hosts: [&Host; 2], binaries: &Binaries) -> anyhow::Result<()> {
         binaries,
         &(config(second, r#""host""#) + "join_file = \"/etc/blixard/join\"\n"),
     )?;
-    await_success(first, "[ $(blixard node list | grep -cw ready) = 2 ]")
+    first.await_success("[ $(blixard node list | grep -cw ready) = 2 ]").map(drop)
 }
 
 fn spec(host: &Host) -> String {
@@ -144,7 +139,7 @@ fn spec(host: &Host) -> String {
 /// Waits until Blixard has created a VM's links, and connects a guest to its tap.
 fn attach<'a>(host: &'a Host, name: &str) -> anyhow::Result<Guest<'a>> {
     let namespace = format!("blixard-default.{name}");
-    await_success(host, &format!("ip -n {namespace} link show outer | grep -q LOWER_UP"))?;
+    host.await_success(&format!("ip -n {namespace} link show outer | grep -q LOWER_UP"))?;
     let shown: Value = serde_json::from_str(&host.run_ok(&["blixard", "vm", "show", "-o", "json", name])?)?;
     let address =
         shown.get("address").and_then(Value::as_str).with_context(|| format!("{name} has no address"))?;
@@ -184,7 +179,7 @@ pub(super) fn without_blixard(hosts: [&Host; 2]) -> anyhow::Result<Plain<'_>> {
 fn tunneled<'a>(host: &'a Host, subnet: u8, peer: &Host, peer_key: &str) -> anyhow::Result<Guest<'a>> {
     // Like Blixard, prefer the kernel's WireGuard.
     host.shell("ip link add wg0 type wireguard || systemd-run --quiet wireguard-go --foreground wg0")?;
-    await_success(host, "wg show wg0")?;
+    host.await_success("wg show wg0")?;
     let (gateway, endpoint) = (format!("10.91.{subnet}.1"), peer.address());
     host.shell(&format!(
         "wg set wg0 private-key /root/key listen-port 7441 peer {peer_key} allowed-ips 10.91.0.0/16 endpoint {endpoint}:7441
@@ -218,15 +213,4 @@ fn connect<'a>(
     host.run_ok(&[GUEST_SCRIPT, name, tap.namespace, tap.name, cidr, gateway, tap.mtu])?;
     let (address, _) = cidr.split_once('/').with_context(|| format!("{cidr} has no prefix length"))?;
     Ok(Guest { host, name: name.to_owned(), address: address.to_owned() })
-}
-
-pub(super) fn await_success(host: &Host, script: &str) -> anyhow::Result<()> {
-    wait::until(&format!("`{script}` to succeed on {}", host.name()), TIMEOUT, || {
-        let output = host.run(&["sh", "-c", script])?;
-        Ok(if output.status.success() {
-            Seen::Done(())
-        } else {
-            Seen::Instead(output.stdout + &output.stderr)
-        })
-    })
 }

@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use blixard_e2e::host::Host;
 use serde_json::Value;
 
-use super::setup::{Guest, Ours, Plain, TUNNEL_END, await_success};
+use super::setup::{Guest, Ours, Plain, TUNNEL_END};
 use crate::bench::Outcome;
 use crate::bench::outcome::{Better, Rounds};
 use crate::step;
@@ -26,13 +26,13 @@ struct Path<'a> {
 
 impl<'a> Path<'a> {
     fn between(sender: &'a Guest<'_>, receiver: &'a Guest<'_>) -> anyhow::Result<Self> {
-        receiver.spawn("iperf3 --server")?;
+        receiver.spawn("taskset -c 0 iperf3 --server")?;
         Ok(Self { host: sender.host, namespace: Some(sender.namespace()), to: &receiver.address })
     }
 
     fn command(&self) -> String {
         let enter = self.namespace.as_ref().map(|name| format!("ip netns exec {name} ")).unwrap_or_default();
-        format!("{enter}iperf3 --connect-timeout 2000 --time {SECONDS} --client {}", self.to)
+        format!("{enter}taskset -c 0 iperf3 --connect-timeout 2000 --time {SECONDS} --client {}", self.to)
     }
 
     /// Returns the rate at the receiver, in Gbit/s.
@@ -52,7 +52,7 @@ pub(super) fn measure(
     outcome: &mut Outcome,
 ) -> anyhow::Result<()> {
     let Plain { bridged: [bridged_from, bridged_to], tunneled: [tunneled_from, tunneled_to] } = plain;
-    tunneled_to.host.shell("systemd-run --quiet iperf3 --server")?;
+    tunneled_to.host.shell("systemd-run --quiet taskset -c 0 iperf3 --server")?;
     let paths = [
         Path::between(&ours.sender, &ours.near)?,
         Path::between(bridged_from, bridged_to)?,
@@ -61,7 +61,7 @@ pub(super) fn measure(
         Path { host: tunneled_from.host, namespace: None, to: TUNNEL_END },
     ];
     // The first transfer waits for the server and the handshake, and makes `wireguard-go` allocate its buffers.
-    paths.iter().try_for_each(|path| await_success(path.host, &path.command()))?;
+    paths.iter().try_for_each(|path| path.host.await_success(&path.command()).map(drop))?;
 
     let (mut one_host, mut two_hosts, mut without_guests) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..rounds {

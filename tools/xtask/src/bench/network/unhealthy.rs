@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 
-use super::setup::{GATEWAY, Guest, Ours, Service, await_success};
+use super::setup::{GATEWAY, Guest, Ours, Service};
 use crate::bench::Outcome;
 use crate::bench::outcome::{Better, Limit, NO_LIMIT};
 use crate::step;
@@ -64,7 +64,7 @@ fn fail(service: &Service<'_>, observers: [&Guest<'_>; 2]) -> anyhow::Result<Del
     let [dns_first, dns_second, port_first, port_second] = std::thread::scope(|scope| {
         let threads = watches.map(|(observer, kind)| scope.spawn(move || observe(observer, kind)));
         for (observer, kind) in watches {
-            await_success(observer.host, &format!("test -e {}", marker(kind)))?;
+            observer.host.await_success(&format!("test -e {}", marker(kind)))?;
         }
         guest.host.write(&log, "", 0o644)?;
         anyhow::Ok(threads.map(|thread| thread.join().map_err(|_| anyhow!("an observer's thread panicked"))?))
