@@ -32,6 +32,8 @@
         };
       };
       apps = blixard.lib.deployApps self;
+      # With a name of its own, every clone of this flake deploys the same VMs, from any machine or path.
+      # blixard.name = "infra";
 
       # The machine's existing configuration, plus Blixard. Run once on it: `cp /etc/nixos/*.nix .`, then `nixos-rebuild
       # switch --flake .#alpha`.

@@ -57,6 +57,8 @@
         };
       };
       apps = blixard.lib.deployApps self;
+      # With a name of its own, every clone of this flake deploys the same VMs, from any machine or path.
+      # blixard.name = "infra";
 
       nixosConfigurations = lib.mapAttrs machine {
         alpha = [

@@ -124,6 +124,7 @@ fn deploy(cluster: &mut Cluster) {
         cluster.apply(Command::Deploy(Deploy {
             deployment: DeploymentId([7; 16]),
             source: "git+https://example.org/machines".parse().unwrap(),
+            named: None,
             take_over: TakeOver::Refuse,
             vms: vms.to_vec(),
             builder: None,

@@ -2,6 +2,7 @@
 
 pub mod dry_run;
 pub mod microvm_nix;
+pub mod older_commit;
 pub mod partition;
 pub mod rollout;
 pub mod validate;

@@ -87,6 +87,7 @@ pub(crate) fn deploy(vms: Vec<VmDefinition>) -> Command {
     Command::Deploy(Deploy {
         deployment: DeploymentId([7; 16]),
         source: SOURCE.parse().unwrap(),
+        named: None,
         take_over: TakeOver::Refuse,
         vms,
         builder: None,

@@ -335,9 +335,21 @@ let
     (if refusals == [ ] then derived else { }) // { microvmNix = { inherit refusals; }; };
 
   provides = outputs ? microvms || outputs ? blixard.microvmNix || ask != null;
+
+  # The `name` of a package called `blixard` is not the flake's name.
+  flakeName =
+    if (outputs.blixard.type or null) == "derivation" then null else outputs.blixard.name or null;
 in
 {
   inherit provides missing;
+  # Only the type of any other value is returned, because Nix cannot print every value as JSON.
+  flakeName =
+    if flakeName == null then
+      null
+    else if builtins.isString flakeName then
+      { text = builtins.unsafeDiscardStringContext flakeName; }
+    else
+      { type = builtins.typeOf flakeName; };
   # Names of the other configurations, for hints. Listing them is cheap, but can fail with an error that cannot be
   # caught here, so it is skipped when VMs are selected by name.
   configurations =

@@ -16,6 +16,7 @@ use blixard_core::ports::nix::{
     ProgressSink, Selection,
 };
 use blixard_core::ports::sandbox::LimitReached;
+use blixard_core::state_machine::state::FlakeName;
 use tokio::sync::{Notify, OnceCell};
 
 use crate::batches::batches;
@@ -45,6 +46,8 @@ pub(crate) struct Evaluation<'a> {
     /// The names of the flake's `nixosConfigurations`, if the flake can list them. Set by the process that evaluates
     /// all VMs, or else by a separate one.
     configurations: OnceCell<Option<Vec<String>>>,
+    /// The flake output `blixard.name`, which every process that evaluates VMs prints.
+    name: OnceCell<FlakeName>,
 }
 
 /// Whether to pass `--show-trace`, which costs time and memory.
@@ -83,7 +86,7 @@ impl From<EvaluateError> for Stopped {
 
 impl<'a> Evaluation<'a> {
     pub(crate) fn new(nix: &'a Path, cell: &'a SandboxProfile, call: &'a FlakeCall) -> Self {
-        Self { nix, cell, call, configurations: OnceCell::new() }
+        Self { nix, cell, call, configurations: OnceCell::new(), name: OnceCell::new() }
     }
 
     /// Evaluates the selected VMs, and returns them sorted by flake attribute.
@@ -102,7 +105,7 @@ impl<'a> Evaluation<'a> {
         match vms {
             Ok(vms) => {
                 let configurations = if all { self.configurations().await } else { None };
-                Ok(Evaluated { vms, configurations })
+                Ok(Evaluated { vms, configurations, name: self.name.get().cloned() })
             }
             Err(Stopped::Error(error)) => Err(error),
             Err(Stopped::Refused(wanted, nix_log)) => Err(self.diagnose(wanted, &nix_log).await),
@@ -251,7 +254,11 @@ impl<'a> Evaluation<'a> {
     ) -> Result<Vec<EvaluatedVm>, Stopped> {
         match self.print(&describing(wanted), Trace::Short, progress).await {
             Ok(json) => {
-                let Evaluated { vms, configurations } = printed::vms(&json)?;
+                let Evaluated { vms, configurations, name } = printed::vms(&json)?;
+                if let Some(name) = name {
+                    // An earlier batch may have stored the same name.
+                    let _ = self.name.set(name);
+                }
                 if configurations.is_some() {
                     // Ignore the error if the names of the `nixosConfigurations` are already stored, because they are
                     // the same each time.

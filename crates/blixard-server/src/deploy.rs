@@ -12,6 +12,7 @@ mod define;
 mod dry_run;
 mod eval_cache;
 mod follow;
+mod older_commit;
 mod prepare;
 mod prune;
 mod size;
@@ -24,7 +25,7 @@ use blixard_core::state_machine::apply::KeptSize;
 use blixard_core::state_machine::command::{Command, Deploy, DeployedVm, Outcome, TakeOver};
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::signature::{BuilderSignature, statement};
-use blixard_core::state_machine::state::SourceId;
+use blixard_core::state_machine::state::{FlakeIdentity, NamedFlake, SourceId};
 use blixard_proto::v1::{DeployEvent, UnlistedVm, deploy_event};
 use blixard_types::{DeploymentId, RequestId, Revision};
 use tokio::sync::mpsc;
@@ -44,12 +45,20 @@ pub(crate) struct DeployOrder {
     pub(crate) request: RequestId,
     pub(crate) by: Option<Principal>,
     pub(crate) id: SourceId,
+    /// The flake's name and commit. Unknown until the flake has been evaluated.
+    pub(crate) named: Option<NamedFlake>,
     pub(crate) source: LockedSource,
     pub(crate) selection: Selection,
     pub(crate) take_over: TakeOver,
     pub(crate) effect: Effect,
     pub(crate) unlisted: Unlisted,
     pub(crate) show_trace: bool,
+}
+
+impl DeployOrder {
+    fn flake(&self) -> FlakeIdentity<'_> {
+        FlakeIdentity { source: &self.id, named: self.named.as_ref() }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,7 +81,7 @@ pub(crate) type Events = mpsc::Sender<DeployEvent>;
 pub(crate) async fn run(
     server: &Server,
     builds: &BuildsInFlight,
-    order: DeployOrder,
+    mut order: DeployOrder,
     events: &Events,
 ) -> Result<(), Status> {
     let _input_roots = prepare::root_inputs(server, builds, &order).await?;
@@ -84,7 +93,8 @@ pub(crate) async fn run(
     let guard = builds.begin(deployment);
     server.linearize().await?;
     let base_revision = server.replica.read(|state| state.applied.revision());
-    let Prepared { defined, configurations, memory } = prepare(server, deployment, &order, events).await?;
+    let Prepared { defined, configurations, memory } =
+        prepare(server, deployment, &mut order, events).await?;
     let deployed = accept(server.clone(), guard, order, base_revision, Built { defined, configurations });
     // Run the proposal in a background task: the deployment may be committed even if the caller disconnects, so it must
     // not be cancelled.
@@ -124,6 +134,7 @@ async fn accept(
     let command = Command::Deploy(Deploy {
         deployment,
         source,
+        named: order.named.clone(),
         take_over,
         vms,
         builder,

@@ -8,7 +8,9 @@ use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, NixCommandError, Restriction, RootError,
 };
 use blixard_core::ports::sources::TakeError;
-use blixard_core::state_machine::apply::{MembershipRejection, NetworkRejection, Rejection, VolumeRejection};
+use blixard_core::state_machine::apply::{
+    MembershipRejection, NetworkRejection, Rejection, SecretRejection, VolumeRejection,
+};
 use blixard_proto::hint::with_hint;
 use blixard_proto::missing_input::with_missing_input;
 use blixard_proto::position::with_position;
@@ -40,6 +42,7 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         }
         Rejection::Membership(rejection) => membership(rejection),
         Rejection::Network(rejection) => network(rejection),
+        Rejection::Secret(rejection) => secret(rejection),
         Rejection::Volume(rejection) => volume(rejection),
         Rejection::StaleSession { .. }
         | Rejection::Overtaken { .. }
@@ -86,7 +89,8 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         }
         Rejection::OtherSource { .. } => with_hint(
             Status::failed_precondition(text),
-            "run `blixard deploy --take-over` to take the VM over",
+            "run `blixard deploy --take-over` to take the VM over; to deploy one flake from several places, set its \
+             output `blixard.name` and deploy it once from the original place",
         ),
     }
 }
@@ -152,6 +156,25 @@ fn network(rejection: &NetworkRejection) -> Status {
         NetworkRejection::ReservedPort { .. } => precondition("choose another number for `publish`"),
         NetworkRejection::InvalidTunnel { .. } => Status::invalid_argument(text),
         NetworkRejection::KeyTaken { .. } => Status::already_exists(text),
+    }
+}
+
+fn secret(rejection: &SecretRejection) -> Status {
+    let text = rejection.to_string();
+    let precondition = |hint: &str| with_hint(Status::failed_precondition(rejection.to_string()), hint);
+    match rejection {
+        SecretRejection::Unsupported => precondition("upgrade every server first"),
+        SecretRejection::NoKey => Status::unavailable(text),
+        SecretRejection::Unknown { .. } => {
+            with_hint(Status::not_found(text), "run `blixard secret list` to see the secrets")
+        }
+        SecretRejection::Missing { id, .. } => precondition(&format!("run `blixard secret set {id} < FILE`")),
+        SecretRejection::InUse { .. } => {
+            precondition("remove it from `blixard.vm.secrets` and deploy, or delete the VM")
+        }
+        SecretRejection::Full { .. } => {
+            with_hint(Status::resource_exhausted(text), "delete unused secrets with `blixard secret delete`")
+        }
     }
 }
 
@@ -254,6 +277,9 @@ pub(crate) fn evaluate(error: &EvaluateError) -> Status {
         EvaluateError::NoMicrovms => {
             let hint = "define at least one `microvms.<name>` output; the README has an example";
             with_hint(Status::invalid_argument(text), hint)
+        }
+        EvaluateError::InvalidName { .. } => {
+            with_hint(Status::invalid_argument(text), "use a name such as `blixard.name = \"infra\";`")
         }
         EvaluateError::NoSuchVm { .. } => {
             with_hint(Status::invalid_argument(text), "run `nix flake show` to list the flake's outputs")

@@ -182,7 +182,7 @@ impl State {
         for fake in &chosen {
             self.store.instantiate(fake);
         }
-        Ok(Evaluated { vms: chosen.into_iter().map(|fake| fake.vm).collect(), configurations })
+        Ok(Evaluated { vms: chosen.into_iter().map(|fake| fake.vm).collect(), configurations, name: None })
     }
 
     /// Like `--keep-going`: builds as much as possible and returns the first failure.

@@ -16,7 +16,7 @@ use crate::state_machine::command::{
     Command, Deploy, DeployedVm, Envelope, Outcome, TakeOver, VmChange, VmDefinition,
 };
 use crate::state_machine::principal::Principal;
-use crate::state_machine::state::{ClusterState, Deletion, Desired, Phase, Run, SourceId, Vm};
+use crate::state_machine::state::{ClusterState, Deletion, Desired, FlakeIdentity, Phase, Run, Vm};
 
 /// The predicted effect of a deployment on one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,9 +61,9 @@ pub struct DryRunOptions<'a> {
 ///
 /// # Errors
 /// Returns the rejection that the real deployment would get.
-pub fn preview(
+pub fn preview<'a>(
     state: &ClusterState,
-    source: &SourceId,
+    flake: impl Into<FlakeIdentity<'a>>,
     DryRunOptions { take_over, removed }: DryRunOptions<'_>,
     vms: Vec<ValidatedVm>,
     now: UnixMillis,
@@ -72,9 +72,11 @@ pub fn preview(
     // is discarded.
     let (request, deployment) = (RequestId([0xff; 16]), DeploymentId([0xff; 16]));
     let vms = vms.into_iter().map(|vm| definition(state, vm)).collect();
+    let FlakeIdentity { source, named } = flake.into();
     let command = Command::Deploy(Deploy {
         deployment,
         source: source.clone(),
+        named: named.cloned(),
         take_over,
         vms,
         builder: None,
@@ -108,20 +110,20 @@ pub enum Absence {
     Unknown,
 }
 
-/// Returns the VMs of a flake that it no longer lists and that are not already being deleted. For a flake at a local
-/// path, only VMs deployed from the same node count. `configurations` holds the names of its `nixosConfigurations`, if
-/// known.
+/// Returns the VMs of a flake that it no longer lists and that are not already being deleted. For a flake without a
+/// name at a local path, only VMs deployed from the same node count. `configurations` holds the names of its
+/// `nixosConfigurations`, if known.
 #[must_use]
-pub fn unlisted(
+pub fn unlisted<'a>(
     state: &ClusterState,
-    source: &SourceId,
+    flake: impl Into<FlakeIdentity<'a>>,
     by: Option<Principal>,
     listed: &BTreeSet<VmId>,
     configurations: Option<&[String]>,
 ) -> Vec<(VmId, Absence)> {
+    let flake = flake.into();
     let is_left = |(id, vm): &(&VmId, &Vm)| {
-        let own = vm.source == *source && other_machine(state, vm, source, by).is_none();
-        own && vm.deletion == Deletion::Keep && !listed.contains(id)
+        state.belongs_to(vm, flake, by) && vm.deletion == Deletion::Keep && !listed.contains(id)
     };
     let absence = |id: &VmId, vm: &Vm| {
         let host = state.target_spec(vm).and_then(|spec| spec.labels.get(LABEL_DECLARED_IN));
@@ -137,52 +139,41 @@ pub fn unlisted(
 
 /// Returns the VMs that [`unlisted`] skips because another node deployed them from the same path, with that node.
 #[must_use]
-pub fn deployed_elsewhere(
+pub fn deployed_elsewhere<'a>(
     state: &ClusterState,
-    source: &SourceId,
+    flake: impl Into<FlakeIdentity<'a>>,
     by: Option<Principal>,
     listed: &BTreeSet<VmId>,
 ) -> Vec<(VmId, NodeId)> {
+    let flake = flake.into();
     let left = state.vms.iter().filter(|(id, vm)| vm.deletion == Deletion::Keep && !listed.contains(id));
-    left.filter_map(|(id, vm)| Some((id.clone(), other_machine(state, vm, source, by)?.0))).collect()
+    left.filter_map(|(id, vm)| Some((id.clone(), state.other_machine(vm, flake, by)?.0))).collect()
 }
 
 /// Checks that a flake at a local path may replace these VMs. Another node may have a different flake at the same path.
 ///
 /// # Errors
 /// Names the first VM that would be replaced and was deployed from another node.
-pub fn check_machine(
+pub fn check_machine<'a>(
     state: &ClusterState,
-    source: &SourceId,
+    flake: impl Into<FlakeIdentity<'a>>,
     by: Option<Principal>,
     vms: &[ValidatedVm],
 ) -> Result<(), Rejection> {
+    let flake = flake.into();
     for ValidatedVm { vm, out, spec, .. } in vms {
         let present = state.vms.get(vm);
-        let other = present.and_then(|vm| other_machine(state, vm, source, by));
+        let other = present.and_then(|vm| state.other_machine(vm, flake, by));
         let Some((theirs, ours)) = other else { continue };
         let target = present.and_then(Vm::target_generation).filter(|target| target.closure.root == *out);
         if target.is_some_and(|target| state.specs.get(&target.spec) == Some(spec)) {
             continue;
         }
-        let (owner, source_id) = (source.on(&state.name_of(theirs)), source.on(&state.name_of(ours)));
+        let (owner, source_id) =
+            (flake.source.on(&state.name_of(theirs)), flake.source.on(&state.name_of(ours)));
         return Err(Rejection::OtherSource { vm: vm.clone(), owner, source_id });
     }
     Ok(())
-}
-
-/// Returns the node that deployed a VM from a flake at this local path and the node that deploys now, if they differ. A
-/// node that has left the cluster is ignored, because it may be the same machine after rejoining.
-fn other_machine(
-    state: &ClusterState,
-    vm: &Vm,
-    source: &SourceId,
-    by: Option<Principal>,
-) -> Option<(NodeId, NodeId)> {
-    let (_, newest) = vm.generations.last_key_value()?;
-    let (theirs, ours) = (newest.by?.node()?, by?.node()?);
-    let differ = vm.source == *source && source.is_local() && theirs != ours;
-    (differ && state.nodes.contains_key(&theirs)).then_some((theirs, ours))
 }
 
 /// Builds the VM definition for a dry run. The VM is not built, so its closure is unknown, and a placeholder that

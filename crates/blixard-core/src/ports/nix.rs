@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::BoxFuture;
 use super::sandbox::LimitReached;
+use crate::state_machine::state::{FlakeName, FlakeNameError};
 
 pub use restriction::Restriction;
 pub use vm_errors::group_vm_errors;
@@ -150,6 +151,12 @@ pub enum EvaluateError {
         /// The attribute name of the requested VM.
         attribute: String,
     },
+    /// The flake output `blixard.name` is invalid.
+    #[error("the flake output `blixard.name` is {found}: {}", FlakeNameError)]
+    InvalidName {
+        /// The quoted value, or its type if it is not a string.
+        found: String,
+    },
     /// Nix reported an evaluation error.
     #[error("evaluation failed: {message}")]
     Failed {
@@ -265,6 +272,8 @@ pub struct Evaluated {
     /// The names under `nixosConfigurations`, if all VMs were selected and the flake can list them. They may include
     /// microvm.nix guests that the flake does not list and that were deployed by name.
     pub configurations: Option<Vec<String>>,
+    /// The flake output `blixard.name`.
+    pub name: Option<FlakeName>,
 }
 
 /// Evaluates flakes in Nix's pure mode. Implementations of this trait run untrusted code.

@@ -7,6 +7,7 @@ mod fence;
 mod membership;
 mod network;
 mod placement;
+mod secret;
 mod volume;
 
 use blixard_types::{
@@ -21,12 +22,13 @@ use crate::ports::UnixMillis;
 use crate::state_machine::principal::Principal;
 use crate::state_machine::signature::{BuilderSignature, NodeKey};
 use crate::state_machine::state::{
-    CachedVm, Desired, EvaluationKey, Files, NodeFacts, Roles, SourceId, VmReport,
+    CachedVm, Desired, EvaluationKey, Files, FlakeName, NamedFlake, NodeFacts, Roles, SourceId, VmReport,
 };
 use crate::state_machine::version::StateMachineVersion;
 pub use fence::FenceCommand;
 pub use network::NetworkCommand;
 pub use placement::PlacementCommand;
+pub use secret::SecretCommand;
 pub use volume::VolumeCommand;
 
 /// Maximum size of an encoded command. A larger one is rejected before it reaches the log. It fits a deployment of 500
@@ -131,6 +133,8 @@ pub enum Command {
     Membership(MembershipCommand),
     /// A command that changes the cluster network.
     Network(NetworkCommand),
+    /// A command that changes the cluster key or a secret.
+    Secret(SecretCommand),
     /// Carries the hash of the replicated state at an earlier log entry. A server whose own hash differs stops.
     CheckDigest {
         /// The earlier log entry after which the servers compare the hashes of their replicated state.
@@ -188,6 +192,7 @@ impl Command {
             | Self::Volume(_)
             | Self::Placement(_)
             | Self::Network(NetworkCommand::Enable { .. })
+            | Self::Secret(_)
             | Self::Membership(_) => Caller::Caller,
         }
     }
@@ -197,8 +202,10 @@ impl Command {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Deploy {
     pub deployment: DeploymentId,
-    /// The flake that defines the VMs.
+    /// The location of the flake that defines the VMs.
     pub source: SourceId,
+    /// The flake's name and commit, if it has a name. Needs state machine version 6.
+    pub named: Option<NamedFlake>,
     /// Whether the deployment may take over VMs that another flake defines.
     pub take_over: TakeOver,
     pub vms: Vec<VmDefinition>,
@@ -240,6 +247,8 @@ pub struct CacheEvaluation {
     pub vms: Vec<CachedVm>,
     /// The names under the flake's `nixosConfigurations`, if all VMs were selected and the flake can list them.
     pub configurations: Option<Vec<String>>,
+    /// The flake's `blixard.name`. Needs state machine version 6.
+    pub name: Option<FlakeName>,
 }
 
 /// The result of an accepted command.

@@ -8,11 +8,13 @@ mod evaluation;
 mod event;
 mod failover;
 mod fencing;
+mod flake_name;
 mod network;
 mod node;
 mod registry;
 mod request;
 mod rotation;
+mod secret;
 mod sharing;
 mod source;
 mod standby;
@@ -38,6 +40,7 @@ pub(crate) use event::Subject;
 pub use event::{Compacted, EVENTS_KEPT, Event, EventKind, EventLog};
 pub use failover::{LeaseExtension, Pause};
 pub use fencing::{Deadlines, Eligibility, Fence, Fencing, LeaderStamp, Presence, Quarantine};
+pub use flake_name::{FlakeCommit, FlakeIdentity, FlakeName, FlakeNameError, NamedFlake};
 pub use network::ClusterNetwork;
 pub use node::{
     CPU_OVERCOMMIT, Capacity, DAEMONS_REMEMBERED, Departure, Node, NodeFacts, Resource, Role, Roles, Session,
@@ -47,6 +50,7 @@ pub use registry::{CERTIFICATES_KEPT, REMOVED_REMEMBERED, TOKEN_REMEMBERED_MS, T
 pub use registry::{PeerStatus, Registry, RemovedNode, TOKENS_MAX, Token, TokenUse};
 pub use request::{REQUESTS_KEPT_MS, REQUESTS_MAX, RequestLog};
 pub use rotation::{Rotation, RotationPhase, RotationProgress};
+pub use secret::{SECRETS_MAX, SECRETS_MAX_BYTES, Secret, Secrets};
 pub use sharing::{DirectoryUse, NoShare, ShareRequirement, Sharing};
 pub use source::{SourceId, SourceIdError};
 pub use standby::{ClosureThere, Standby, Standbys};
@@ -99,6 +103,9 @@ pub struct ClusterState {
     /// The range and the addresses of the cluster network. Set only from state machine version 5.
     #[serde(default, skip_serializing_if = "ClusterNetwork::is_default")]
     pub network: ClusterNetwork,
+    /// The encrypted secrets and the fingerprint of their key. Set only from state machine version 6.
+    #[serde(default, skip_serializing_if = "Secrets::is_default")]
+    pub secrets: Secrets,
     /// The VM specs that generations and cached evaluations refer to, keyed by their hash.
     pub specs: BTreeMap<Sha256Hash, Spec>,
     /// Cached results of recent flake evaluations.

@@ -68,7 +68,9 @@ impl StateMachineVersion {
     /// Adds the cluster network: its commands, its addresses, and the spec keys `network` and `ports`.
     pub const V5: Self = Self(5);
 
-    /// Adds the spec key `interfaces.*.macvtap`.
+    /// Adds the cluster key and secrets, and the spec keys `interfaces.*.macvtap`, `secrets` and `hostKey`.
+    ///
+    /// Also records the name (`blixard.name`) and commit of a VM's flake.
     pub const V6: Self = Self(6);
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]

@@ -1,6 +1,7 @@
 //! Parses the JSON output of `evaluate.nix`.
 
 use blixard_core::ports::nix::{EvaluateError, Evaluated, EvaluatedVm, FlakeOutput};
+use blixard_core::state_machine::state::FlakeName;
 use blixard_types::StorePath;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -10,7 +11,7 @@ use super::expression::Wanted;
 
 /// The result of `evaluate.nix`.
 #[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Printed<T> {
     /// Whether the flake defines any VMs.
     provides: bool,
@@ -20,6 +21,30 @@ struct Printed<T> {
     configurations: Option<Vec<String>>,
     /// The evaluated VMs. Empty if any requested VM is missing.
     vms: Vec<T>,
+    /// The flake output `blixard.name`.
+    flake_name: Option<PrintedFlakeName>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum PrintedFlakeName {
+    Text(String),
+    /// The Nix type of a value that is not a string.
+    Type(String),
+}
+
+impl PrintedFlakeName {
+    fn check(self) -> Result<FlakeName, EvaluateError> {
+        let found = match self {
+            Self::Text(text) if text.len() > FlakeName::MAX_BYTES => format!("{} bytes long", text.len()),
+            Self::Text(text) => match text.parse() {
+                Ok(name) => return Ok(name),
+                Err(_) => format!("{text:?}"),
+            },
+            Self::Type(kind) => format!("of type {kind}"),
+        };
+        Err(EvaluateError::InvalidName { found })
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -58,9 +83,10 @@ impl From<PrintedOutput> for FlakeOutput {
 
 /// Parses the evaluated VMs from the JSON output of `evaluate.nix`.
 pub(super) fn vms(json: &[u8]) -> Result<Evaluated, EvaluateError> {
-    let Printed { configurations, vms, .. } = parse(json)?;
+    let Printed { configurations, vms, flake_name, .. } = parse(json)?;
+    let name = flake_name.map(PrintedFlakeName::check).transpose()?;
     let vms = vms.into_iter().map(PrintedVm::check).collect::<Result<_, _>>()?;
-    Ok(Evaluated { vms, configurations })
+    Ok(Evaluated { vms, configurations, name })
 }
 
 /// Parses the list of VM names.
@@ -103,4 +129,34 @@ impl PrintedVm {
 
 fn malformed(reason: String) -> EvaluateError {
     EvaluateError::Malformed { reason }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(printed: &str) -> Result<Option<FlakeName>, String> {
+        let json = format!(r#"{{"provides":true,"missing":[],"vms":[],"flakeName":{printed}}}"#);
+        vms(json.as_bytes()).map(|evaluated| evaluated.name).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn flake_name_is_optional() {
+        assert_eq!(name("null"), Ok(None));
+        assert_eq!(name(r#"{"text":"infra"}"#), Ok("infra".parse().ok()));
+    }
+
+    #[test]
+    fn invalid_flake_name_is_described() {
+        let long = format!(r#"{{"text":"{}"}}"#, "a".repeat(65));
+        let cases = [
+            (r#"{"text":"A b"}"#, r#""A b""#),
+            (r#"{"type":"set"}"#, "of type set"),
+            (&long, "65 bytes long"),
+        ];
+        for (printed, found) in cases {
+            let rule = "expected a string of 1 to 64 lower-case letters, digits, `.`, `_` or `-`";
+            assert_eq!(name(printed), Err(format!("the flake output `blixard.name` is {found}: {rule}")));
+        }
+    }
 }

@@ -1,5 +1,7 @@
 //! Encodes and decodes Raft log entries.
 
+mod flake_name;
+
 use blixard_core::ports::UnixMillis;
 use blixard_core::state_machine::command::{
     CacheEvaluation, Command, Deploy, Envelope, NetworkCommand, TakeOver, VmDefinition,
@@ -14,6 +16,7 @@ use prost::Message;
 use super::fence::{fence_from, fence_to};
 use super::membership::{membership_from, membership_to};
 use super::placement::{placement_from, placement_to};
+use super::secret::{adopt_key_from, delete_secret_from, secret_to, set_secret_from};
 use super::vm::{desired, desired_to};
 use super::volume::{volume_from, volume_to};
 use super::{
@@ -148,6 +151,7 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
         Command::Fence(command) => To::Fence(fence_to(command)),
         Command::Membership(command) => To::Membership(membership_to(command)),
         Command::Network(command) => network_to(command),
+        Command::Secret(command) => secret_to(command),
         Command::CheckDigest { revision, digest, machine_version } => To::Audit(envelope::Audit {
             revision: revision.0,
             digest: hash_bytes(*digest),
@@ -217,6 +221,9 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
         From::Membership(change) => Command::Membership(membership_from(change)?),
         From::EnableNetwork(enable) => enable_from(&enable)?,
         From::AnnounceTunnel(tunnel) => tunnel_from(tunnel)?,
+        From::AdoptClusterKey(adopt) => adopt_key_from(&adopt)?,
+        From::SetSecret(set) => set_secret_from(set)?,
+        From::DeleteSecret(delete) => delete_secret_from(&delete)?,
         From::Audit(audit) => Command::CheckDigest {
             revision: Revision(audit.revision),
             digest: hash("digest", &audit.digest)?,
@@ -263,6 +270,7 @@ fn deploy_to(deploy: &Deploy) -> Result<envelope::Deploy, ConvertError> {
     Ok(envelope::Deploy {
         deployment_id: id(deploy.deployment.0),
         source: deploy.source.to_string(),
+        named: deploy.named.as_ref().map(flake_name::named_to),
         take_over: deploy.take_over == TakeOver::Allow,
         vms: deploy.vms.iter().map(definition).collect::<Result<_, ConvertError>>()?,
         builder: deploy.builder.as_ref().map(|signature| signature.node.0),
@@ -288,6 +296,7 @@ fn deploy_from(deploy: envelope::Deploy) -> Result<Deploy, ConvertError> {
     Ok(Deploy {
         deployment: DeploymentId(random_id("deployment_id", &deploy.deployment_id)?),
         source: deploy.source.parse().map_err(|error| ConvertError::of("source", &error))?,
+        named: deploy.named.map(flake_name::named_from).transpose()?,
         take_over: if deploy.take_over { TakeOver::Allow } else { TakeOver::Refuse },
         vms: deploy.vms.into_iter().map(definition).collect::<Result<_, ConvertError>>()?,
         builder: builder_from(deploy.builder, &deploy.signature)?,
@@ -315,6 +324,7 @@ fn cache_evaluation_to(remember: &CacheEvaluation) -> envelope::RememberEvaluati
         vms: remember.vms.iter().map(vm).collect(),
         configurations: remember.configurations.clone().unwrap_or_default(),
         configurations_known: remember.configurations.is_some(),
+        name: remember.name.as_ref().map(ToString::to_string),
     }
 }
 
@@ -332,6 +342,7 @@ fn cache_evaluation_from(remember: envelope::RememberEvaluation) -> Result<Cache
         key: EvaluationKey(hash("key", &remember.key)?),
         vms: remember.vms.into_iter().map(vm).collect::<Result<_, ConvertError>>()?,
         configurations: remember.configurations_known.then_some(remember.configurations),
+        name: remember.name.as_deref().map(flake_name::name_from).transpose()?,
     })
 }
 

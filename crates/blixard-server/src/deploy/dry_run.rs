@@ -12,16 +12,17 @@ use tonic::Status;
 use super::eval_cache::Recalled;
 use super::prepare::{admitted, builder, check_machine};
 use super::prune::Listed;
-use super::{DeployOrder, Events, emit, prune, report_kept_sizes, send};
+use super::{DeployOrder, Events, emit, older_commit, prune, report_kept_sizes, send};
 use crate::{Server, status};
 
-pub(super) async fn run(server: &Server, order: DeployOrder, events: &Events) -> Result<(), Status> {
-    let (Recalled { vms, missing, configurations }, _) =
-        admitted(server, builder(server)?, &order, events).await?;
+pub(super) async fn run(server: &Server, mut order: DeployOrder, events: &Events) -> Result<(), Status> {
+    let (Recalled { vms, missing, configurations, .. }, _) =
+        admitted(server, builder(server)?, &mut order, events).await?;
     let unbuilt = vms.iter().filter(|vm| missing.contains(&vm.out)).map(|vm| vm.vm.clone());
     let builds: BTreeSet<VmId> = unbuilt.collect();
     let listed = Listed { vms: vms.iter().map(|vm| vm.vm.clone()).collect(), configurations };
     server.linearize().await?;
+    older_commit::warn(server, &order, &vms, events).await;
     let unlisted = prune::preview_unlisted(server, &order, &listed);
     let removed = unlisted.iter().filter(|one| one.removed).filter_map(|one| one.vm.parse().ok()).collect();
     let now = server.clock.wall();
@@ -31,7 +32,7 @@ pub(super) async fn run(server: &Server, order: DeployOrder, events: &Events) ->
         check_machine(state, &order, &vms)?;
         let seen = preview(
             state,
-            &order.id,
+            order.flake(),
             DryRunOptions { take_over: order.take_over, removed: &removed },
             vms,
             now,

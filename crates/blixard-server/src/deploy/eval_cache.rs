@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use blixard_core::deploy::validate::{ValidatedVm, admit};
 use blixard_core::ports::nix::{Evaluated, EvaluatedVm, FlakeOutput, NixCommandError};
 use blixard_core::state_machine::command::{COMMAND_MAX_BYTES, CacheEvaluation, Command};
-use blixard_core::state_machine::state::{CachedVm, ClusterState, EvaluationKey};
+use blixard_core::state_machine::state::{CachedVm, ClusterState, EvaluationKey, FlakeName};
 use blixard_types::StorePath;
 use serde_json::Value;
 
@@ -25,6 +25,8 @@ pub(super) struct Recalled {
     pub(super) missing: BTreeSet<StorePath>,
     /// The names of the flake's `nixosConfigurations`, if all VMs were selected and the flake can list them.
     pub(super) configurations: Option<Vec<String>>,
+    /// The flake output `blixard.name`.
+    pub(super) name: Option<FlakeName>,
 }
 
 /// The evaluation cache key, which covers every input of the evaluation.
@@ -40,14 +42,14 @@ pub(super) async fn lookup(
 ) -> Result<Option<Recalled>, NixCommandError> {
     // Validate the VM specs from the evaluation cache again, because the validation rules may have changed.
     let found = server.replica.read(|state| remembered(state, key));
-    let Some(Evaluated { vms, configurations }) = found else { return Ok(None) };
+    let Some(Evaluated { vms, configurations, name }) = found else { return Ok(None) };
     let Ok(vms) = admit(vms) else { return Ok(None) };
     let outs = vms.iter().map(|vm| vm.out.clone()).collect();
     let missing: BTreeSet<StorePath> = builder.store.missing(outs).await?.into_iter().collect();
     let of_missing = vms.iter().filter(|vm| missing.contains(&vm.out));
     let drvs: Vec<StorePath> = of_missing.map(|vm| vm.drv.clone()).collect();
     let buildable = drvs.is_empty() || builder.store.missing(drvs).await?.is_empty();
-    Ok(buildable.then_some(Recalled { vms, missing, configurations }))
+    Ok(buildable.then_some(Recalled { vms, missing, configurations, name }))
 }
 
 fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {
@@ -61,7 +63,7 @@ fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {
     let evaluation = state.evaluations.get(key)?;
     let vms = evaluation.vms.iter().map(vm).collect::<Option<Vec<_>>>()?;
     let configurations = evaluation.configurations.clone();
-    (!vms.is_empty()).then_some(Evaluated { vms, configurations })
+    (!vms.is_empty()).then_some(Evaluated { vms, configurations, name: evaluation.name.clone() })
 }
 
 /// Builds an evaluation cache entry from an evaluation result and the hashes of its validated VM specs.
@@ -69,6 +71,7 @@ pub(super) fn memory(
     key: EvaluationKey,
     attributes: Vec<String>,
     configurations: Option<Vec<String>>,
+    name: Option<FlakeName>,
     admitted: &[ValidatedVm],
 ) -> Option<CacheEvaluation> {
     let vm = |(attribute, vm): (String, &ValidatedVm)| {
@@ -76,7 +79,7 @@ pub(super) fn memory(
         Some(CachedVm { attribute, drv, out, system, spec: vm.spec.digest().ok()? })
     };
     let vms = attributes.into_iter().zip(admitted).map(vm).collect::<Option<_>>()?;
-    Some(CacheEvaluation { key, vms, configurations })
+    Some(CacheEvaluation { key, vms, configurations, name })
 }
 
 /// Stores a flake's result in the evaluation cache. A failure is only logged, because the next deployment can evaluate

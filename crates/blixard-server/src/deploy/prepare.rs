@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 
 use blixard_core::deploy::dry_run;
+use blixard_core::deploy::older_commit::commit_of;
 use blixard_core::deploy::partition::keep_former_default;
 use blixard_core::deploy::validate::{ValidatedVm, ValidationError, admit};
 use blixard_core::ports::nix::{EvaluateError, Evaluated, NixStore, group_vm_errors};
 use blixard_core::state_machine::command::{CacheEvaluation, TakeOver};
-use blixard_core::state_machine::state::{ClusterState, EvaluationKey};
+use blixard_core::state_machine::state::{ClusterState, EvaluationKey, NamedFlake};
 use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_core::store::gc_roots::{build_root, upload_root};
 use blixard_proto::hint::with_hint;
@@ -19,7 +20,7 @@ use tonic::Status;
 
 use super::define::{Defined, define};
 use super::eval_cache::{self, Recalled, lookup};
-use super::{DeployOrder, Events, emit, sink, size};
+use super::{DeployOrder, Events, emit, older_commit, sink, size};
 use crate::roots::{BuildsInFlight, UploadGuard};
 use crate::service::version;
 use crate::{Builder, Server, status};
@@ -35,16 +36,19 @@ pub(super) struct Prepared {
 pub(super) async fn prepare(
     server: &Server,
     deployment: DeploymentId,
-    order: &DeployOrder,
+    order: &mut DeployOrder,
     events: &Events,
 ) -> Result<Prepared, Status> {
     let builder = builder(server)?;
     let store = builder.store.as_ref();
     let mut first = true;
     loop {
-        let (Recalled { vms, missing, configurations }, memory) =
+        let (Recalled { vms, missing, configurations, .. }, memory) =
             admitted(server, builder, order, events).await?;
         server.replica.read(|state| check_machine(state, order, &vms))?;
+        if first {
+            older_commit::warn(server, order, &vms, events).await;
+        }
         match build(store, deployment, &vms, missing, events).await {
             Ok(built) => {
                 let defined = define(server, builder, deployment, vms, &built).await?;
@@ -97,11 +101,11 @@ pub(crate) fn builder(server: &Server) -> Result<&Builder, Status> {
 }
 
 /// Returns the deployment's VMs from the evaluation cache or by evaluating the flake, and checks that they fit into one
-/// Raft log entry. Builds nothing.
+/// Raft log entry. Records the flake's name in `order`. Builds nothing.
 pub(super) async fn admitted(
     server: &Server,
     builder: &Builder,
-    order: &DeployOrder,
+    order: &mut DeployOrder,
     events: &Events,
 ) -> Result<(Recalled, Option<CacheEvaluation>), Status> {
     let key = eval_cache::key(builder, order);
@@ -119,8 +123,30 @@ pub(super) async fn admitted(
         memory = None;
     }
     server.replica.read(|state| check_version(state, &found.vms))?;
+    order.named = found.name.clone().map(|name| NamedFlake { name, commit: commit_of(&order.source) });
+    server.replica.read(|state| check_name_version(state, order.named.as_ref()))?;
+    check_secrets(server, &found.vms).await?;
     size::check(order, &found.vms)?;
     Ok((found, memory))
+}
+
+/// Rejects a flake's name while some server would ignore it.
+fn check_name_version(state: &ClusterState, named: Option<&NamedFlake>) -> Result<(), Status> {
+    named.map_or(Ok(()), |_| {
+        version::require(state, StateMachineVersion::V6, "the flake output `blixard.name`")
+    })
+}
+
+/// Rejects a VM whose secrets do not exist, before anything is built. `apply` checks this again.
+async fn check_secrets(server: &Server, vms: &[ValidatedVm]) -> Result<(), Status> {
+    let Some(user) = vms.iter().find(|vm| vm.spec.has_secret_keys()) else { return Ok(()) };
+    // The secret may just have been set through another server.
+    server.linearize().await?;
+    server.replica.read(|state| {
+        version::require(state, StateMachineVersion::V6, &format!("VM {}: `secrets` or `hostKey`", user.vm))?;
+        let checked = vms.iter().try_for_each(|one| state.check_secrets(&one.vm, &one.spec));
+        checked.map_err(|rejection| status::rejection(&rejection))
+    })
 }
 
 /// Rejects spec keys that some server cannot read yet.
@@ -157,7 +183,7 @@ pub(super) fn check_machine(
     if order.take_over == TakeOver::Allow {
         return Ok(());
     }
-    let checked = dry_run::check_machine(state, &order.id, order.by, vms);
+    let checked = dry_run::check_machine(state, order.flake(), order.by, vms);
     checked.map_err(|rejection| status::rejection(&rejection))
 }
 
@@ -207,7 +233,8 @@ async fn evaluate(
     {
         emit(events, Event::Message(deploy_event::Message { text: trace.clone() })).await;
     }
-    let Evaluated { vms: evaluated, configurations } = evaluated.map_err(|error| status::evaluate(&error))?;
+    let Evaluated { vms: evaluated, configurations, name } =
+        evaluated.map_err(|error| status::evaluate(&error))?;
     if evaluated.is_empty() {
         let hint = "define at least one `microvms.<name>` output (the README has an example); to remove the last \
              VM, run `blixard vm delete`";
@@ -215,10 +242,10 @@ async fn evaluate(
     }
     let attributes = evaluated.iter().map(|vm| vm.attribute.clone()).collect();
     let vms = admit(evaluated).map_err(|problems| refused(&problems))?;
-    let memory = eval_cache::memory(key, attributes, configurations.clone(), &vms);
+    let memory = eval_cache::memory(key, attributes, configurations.clone(), name.clone(), &vms);
     let outs = vms.iter().map(|vm| vm.out.clone()).collect();
     let missing = builder.store.missing(outs).await.map_err(|error| status::nix_command(&error))?;
-    Ok((Recalled { vms, missing: missing.into_iter().collect(), configurations }, memory))
+    Ok((Recalled { vms, missing: missing.into_iter().collect(), configurations, name }, memory))
 }
 
 fn refused(problems: &[ValidationError]) -> Status {
@@ -299,6 +326,7 @@ mod tests {
             id: "path:/infra".parse().unwrap(),
             source,
             selection: Selection::All,
+            named: None,
             take_over: TakeOver::Refuse,
             effect: Effect::DryRun,
             unlisted: Unlisted::Keep,
@@ -339,6 +367,16 @@ mod tests {
         assert_eq!(built, BTreeSet::from([new.out.clone(), gone.out.clone()]));
         nix.collect_garbage();
         assert!(nix.missing(vec![new.out, there.out, gone.out]).await.unwrap().is_empty());
+    }
+
+    #[test]
+    fn flake_name_needs_version_6() {
+        let named = NamedFlake { name: "infra".parse().unwrap(), commit: None };
+        let at = |machine_version| ClusterState { machine_version, ..ClusterState::default() };
+        let refused = check_name_version(&at(StateMachineVersion::V5), Some(&named)).unwrap_err();
+        assert!(refused.message().contains("`blixard.name`"), "{refused}");
+        check_name_version(&at(StateMachineVersion::V5), None).unwrap();
+        check_name_version(&at(StateMachineVersion::V6), Some(&named)).unwrap();
     }
 
     #[test]

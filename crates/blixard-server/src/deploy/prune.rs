@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use blixard_core::deploy::dry_run::{self, Absence};
 use blixard_core::ports::nix::Selection;
+use blixard_core::state_machine::apply::Rejection;
 use blixard_core::state_machine::command::Command;
 use blixard_core::state_machine::state::Files;
 use blixard_proto::v1::UnlistedVm;
@@ -41,7 +42,10 @@ fn skipped(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<Unliste
             let detail = format!("deployed from this path on {node}; run `blixard deploy --prune` there");
             UnlistedVm { vm: vm.to_string(), removed: false, detail, kept: true }
         };
-        dry_run::deployed_elsewhere(state, &order.id, order.by, &listed.vms).into_iter().map(report).collect()
+        dry_run::deployed_elsewhere(state, order.flake(), order.by, &listed.vms)
+            .into_iter()
+            .map(report)
+            .collect()
     })
 }
 
@@ -95,7 +99,16 @@ async fn remove(
     base_revision: Revision,
 ) -> Result<(), String> {
     let proposer = server.proposer().by(order.by);
-    let (source, base_revision) = (Some(order.id.clone()), Some(base_revision));
+    // A flake with a name may have deployed the VM from another location. The command fails if that location changes.
+    let source = server.replica.read(|state| match state.vms.get(&vm) {
+        Some(present) if order.flake().matches(present.flake()) => Ok(present.source.clone()),
+        Some(present) => {
+            let (owner, source_id) = (present.flake().label(), order.flake().label());
+            Err(Rejection::OtherSource { vm: vm.clone(), owner, source_id }.to_string())
+        }
+        None => Ok(order.id.clone()),
+    })?;
+    let (source, base_revision) = (Some(source), Some(base_revision));
     let command = Command::DeleteVm { vm, files: Files::Keep, source, base_revision };
     let removed = proposer.propose(proposer.fresh_request(), command).await;
     removed.map(drop).map_err(|failure| failure.to_string())
@@ -116,7 +129,7 @@ fn left(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<(VmId, Abs
     }
     let names = listed.configurations.as_deref();
     let mut left =
-        server.replica.read(|state| dry_run::unlisted(state, &order.id, order.by, &listed.vms, names));
+        server.replica.read(|state| dry_run::unlisted(state, order.flake(), order.by, &listed.vms, names));
     left.retain(|(_, absence)| order.unlisted == Unlisted::Remove || *absence == Absence::Gone);
     left
 }

@@ -17,6 +17,7 @@ pub(super) fn check(order: &DeployOrder, vms: &[ValidatedVm]) -> Result<(), Stat
     let command = Command::Deploy(Deploy {
         deployment: DeploymentId(order.request.0),
         source: order.id.clone(),
+        named: order.named.clone(),
         take_over: order.take_over,
         vms: vms.iter().map(largest).collect(),
         builder: Some(BuilderSignature { node: NodeId(u64::MAX), signature: [u8::MAX; 64] }),
@@ -74,6 +75,7 @@ mod tests {
             id: "git+https://example.org/machines".parse().unwrap(),
             source,
             selection: Selection::All,
+            named: None,
             take_over: TakeOver::Refuse,
             effect: Effect::DryRun,
             unlisted: Unlisted::Keep,
@@ -110,6 +112,7 @@ mod tests {
             let command = Command::Deploy(Deploy {
                 deployment: DeploymentId([5; 16]),
                 source: order().id,
+                named: None,
                 take_over: TakeOver::Refuse,
                 vms,
                 builder: Some(BuilderSignature { node: NodeId(3), signature: [1; 64] }),

@@ -125,6 +125,7 @@ mod tests {
         Command::Deploy(Deploy {
             deployment: DeploymentId([7; 16]),
             source: "git+https://example.org/machines".parse().unwrap(),
+            named: None,
             take_over: TakeOver::Refuse,
             vms: vec![VmDefinition { vm, drv: root, system, closure, spec }],
             builder: None,

@@ -8,13 +8,13 @@ use blixard_core::state_machine::command::TakeOver;
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state::{ClusterState, Departure, Node, Role};
 use blixard_proto::hint::with_hint;
+use blixard_proto::locked_source;
 use blixard_proto::principal::{PRINCIPAL, principal_value};
 use blixard_proto::v1::deploy_service_client::DeployServiceClient;
 use blixard_proto::v1::deploy_service_server::DeployService;
 use blixard_proto::v1::peer_service_client::PeerServiceClient;
 use blixard_proto::v1::{DeployEvent, DeployRequest, LeaderRequest, UploadRequest, UploadResponse};
-use blixard_proto::{locked_source, random_id};
-use blixard_types::{NodeId, NodeName, RequestId};
+use blixard_types::{NodeId, NodeName};
 use futures_util::StreamExt;
 use tokio::time::timeout;
 use tonic::transport::Channel;
@@ -63,7 +63,7 @@ impl DeployService for DeployApi {
             return self.forward_deploy(request).await;
         }
         let (request, by) = self.server.asked(request)?;
-        let order = order(request, by)?;
+        let order = order(&self.server, request, by)?;
         let (server, builds) = (self.server.clone(), self.builds.clone());
         let stream =
             answers(EVENTS_QUEUED, |events| async move { run(&server, &builds, order, &events).await });
@@ -178,7 +178,7 @@ fn builders(state: &ClusterState, here: NodeId, last: Option<NodeId>) -> Vec<(No
     builders
 }
 
-fn order(request: DeployRequest, by: Option<Principal>) -> Result<DeployOrder, Status> {
+fn order(server: &Server, request: DeployRequest, by: Option<Principal>) -> Result<DeployOrder, Status> {
     let source = request.source.ok_or_else(|| Status::invalid_argument("source is required"))?;
     let selection = match (request.attributes, request.configurations) {
         (named, configurations) if named.is_empty() && configurations.is_empty() => Selection::All,
@@ -190,11 +190,12 @@ fn order(request: DeployRequest, by: Option<Principal>) -> Result<DeployOrder, S
         return Err(Status::invalid_argument("prune requires deploying the whole flake"));
     }
     Ok(DeployOrder {
-        request: RequestId(random_id("request_id", &request.request_id)?),
+        request: server.request_id(&request.request_id)?,
         by,
         id: source.id.parse().map_err(|error| Status::invalid_argument(format!("source.id: {error}")))?,
         source: locked_source(&source)?,
         selection,
+        named: None,
         take_over: if request.take_over { TakeOver::Allow } else { TakeOver::Refuse },
         effect: if request.dry_run { Effect::DryRun } else { Effect::Real },
         unlisted: if request.prune { Unlisted::Remove } else { Unlisted::Keep },

@@ -4,12 +4,20 @@
 
 use super::{Context, Needs, Scenario};
 
-pub(super) const SCENARIOS: &[Scenario] = &[Scenario {
-    name: "real_flakes",
-    shows: "a flake evaluates to the same derivation as with Nix, or fails with the cause and a hint",
-    needs: Needs::Blixard,
-    run,
-}];
+pub(super) const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "real_flakes",
+        shows: "a flake evaluates to the same derivation as with Nix, or fails with the cause and a hint",
+        needs: Needs::Blixard,
+        run,
+    },
+    Scenario {
+        name: "named_flake",
+        shows: "clones of a flake with `blixard.name` deploy and prune the same VMs, and an older commit warns",
+        needs: Needs::Blixard,
+        run: named_flake,
+    },
+];
 
 const SCRIPT: &str = include_str!("flakes/real_flakes.sh");
 
@@ -19,4 +27,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.write("/root/real_flakes.sh", SCRIPT, 0o755)?;
     let limit = std::time::Duration::from_mins(10);
     host.run_within(limit, &["/root/real_flakes.sh"], &[])?.ok().map(drop)
+}
+
+fn named_flake(context: &mut Context) -> anyhow::Result<()> {
+    let host = &context.host()?;
+    host.install_blixard(&context.binaries()?)?;
+    host.write("/root/named_flake.sh", include_str!("flakes/named_flake.sh"), 0o755)?;
+    let limit = std::time::Duration::from_mins(5);
+    host.run_within(limit, &["/root/named_flake.sh"], &[])?.ok().map(drop)
 }

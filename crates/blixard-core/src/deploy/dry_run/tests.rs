@@ -5,7 +5,7 @@ use crate::fixture::{
     Cluster, SOURCE, SYSTEM, definition, delete, deploy, desired, place, report, running, spec, starting,
     store_path, vm,
 };
-use crate::state_machine::state::{Files, HealthStatus};
+use crate::state_machine::state::{Files, HealthStatus, SourceId};
 
 fn admitted(name: &str, runner: &str, spec: Spec) -> ValidatedVm {
     let (drv, out) = (store_path(&format!("{runner}.drv")), store_path(runner));
@@ -23,7 +23,7 @@ fn without(
     vms: Vec<ValidatedVm>,
 ) -> Result<Vec<VmPreview>, Rejection> {
     let before = cluster.state.clone();
-    let source = source.parse().unwrap();
+    let source: SourceId = source.parse().unwrap();
     let seen = preview(
         &cluster.state,
         &source,
@@ -122,7 +122,7 @@ fn unlisted_excludes_other_flakes_and_deleted_vms() {
     cluster.ok(delete("gone"));
     let listed = [vm("web"), vm("db")].into();
     let left = |source: &str, configurations: Option<&[String]>| {
-        unlisted(&cluster.state, &source.parse().unwrap(), None, &listed, configurations)
+        unlisted(&cluster.state, &source.parse::<SourceId>().unwrap(), None, &listed, configurations)
     };
     assert_eq!(left(SOURCE, Some(&[])), [(vm("old"), Absence::Gone)]);
     assert_eq!(left(SOURCE, Some(&["old".to_owned()])), [(vm("old"), Absence::Configuration)]);
@@ -227,7 +227,7 @@ fn guest_of_a_host_is_kept_while_the_host_is_a_configuration() {
     let labels = [(LABEL_DECLARED_IN.to_owned(), "server".to_owned())].into();
     cluster.deploy("wiki", "a", blixard_types::Spec { labels, ..spec(100) });
     let left = |configuration: &str| {
-        let (source, listed) = (SOURCE.parse().unwrap(), [vm("web")].into());
+        let (source, listed) = (SOURCE.parse::<SourceId>().unwrap(), [vm("web")].into());
         unlisted(&cluster.state, &source, None, &listed, Some(&[configuration.to_owned()]))
     };
     assert_eq!(left("server"), [(vm("wiki"), Absence::Configuration)]);

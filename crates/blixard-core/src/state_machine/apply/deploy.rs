@@ -7,10 +7,11 @@ use blixard_types::{Epoch, GenerationNumber, Revision, Sha256Hash, VmId};
 use super::fence::runs_next;
 use super::{ApplyContext, Rejection};
 use crate::state_machine::command::{Deploy, DeployedVm, Outcome, TakeOver, VmChange, VmDefinition};
+use crate::state_machine::principal::Principal;
 use crate::state_machine::signature;
 use crate::state_machine::state::{
-    ClusterState, Deletion, Desired, EventKind, Files, GENERATIONS_KEPT, Generation, HealthHistory,
-    InPartition, Node, Restart, Role, Run, SourceId, Standbys, Unplaced, Vm,
+    ClusterState, Deletion, Desired, EventKind, Files, FlakeIdentity, GENERATIONS_KEPT, Generation,
+    HealthHistory, InPartition, NamedFlake, Node, Restart, Role, Run, SourceId, Standbys, Unplaced, Vm,
 };
 use crate::state_machine::version::StateMachineVersion;
 
@@ -23,6 +24,7 @@ impl ClusterState {
         self.check_pinned_growth(&defined)?;
         self.check_claims(&defined)?;
         self.check_network(deploy)?;
+        deploy.vms.iter().try_for_each(|one| self.check_secrets(&one.vm, &one.spec))?;
         let digests = deploy.vms.iter().map(spec_digest).collect::<Result<Vec<_>, _>>()?;
         let leaving = self.leaving(deploy, &defined);
         if !leaving.is_empty() {
@@ -31,10 +33,32 @@ impl ClusterState {
             then.check_places(&leaving, context)?;
         }
         let vms = self.define_all(deploy, &digests, context);
+        self.adopt_unnamed(deploy, context);
         self.address_deployed(&vms);
         self.leave_hosts(&leaving, context);
         self.drop_unused_specs();
         Ok(Outcome::Deployed { revision: context.revision, vms })
+    }
+
+    /// The deployment's flake. Its name is ignored before version 6, as it is by servers that cannot read it.
+    fn flake_of<'a>(&self, deploy: &'a Deploy) -> FlakeIdentity<'a> {
+        let named = deploy.named.as_ref().filter(|_| self.machine_version >= StateMachineVersion::V6);
+        FlakeIdentity { source: &deploy.source, named }
+    }
+
+    /// Gives a flake's name to its VMs that this deployment does not contain, so that they too can be deployed and
+    /// pruned from another location.
+    fn adopt_unnamed(&mut self, deploy: &Deploy, context: ApplyContext) {
+        let flake = self.flake_of(deploy);
+        let Some(named) = flake.named else { return };
+        let own =
+            self.vms.iter().filter(|(_, vm)| vm.named.is_none() && self.belongs_to(vm, flake, context.by));
+        let own: Vec<VmId> = own.map(|(id, _)| id.clone()).collect();
+        for id in own {
+            if let Some(vm) = self.vms.get_mut(&id) {
+                vm.named = Some(NamedFlake { name: named.name.clone(), commit: None });
+            }
+        }
     }
 
     fn define_all(
@@ -75,8 +99,9 @@ impl ClusterState {
             if present.deletion == Deletion::Requested {
                 return Err(Rejection::BeingDeleted { vm: vm.clone() });
             }
-            if present.source != deploy.source && deploy.take_over == TakeOver::Refuse {
-                let (owner, source_id) = (present.source.clone(), deploy.source.clone());
+            let flake = self.flake_of(deploy);
+            if !flake.matches(present.flake()) && deploy.take_over == TakeOver::Refuse {
+                let (owner, source_id) = (present.flake().label(), flake.label());
                 return Err(Rejection::OtherSource { vm: vm.clone(), owner, source_id });
             }
             self.check_unseen(deploy, definition, present)?;
@@ -132,8 +157,9 @@ impl ClusterState {
         let change = if self.vms.contains_key(&id) { VmChange::Changed } else { VmChange::Added };
         let retired = self.retired_epoch;
         let rule = self.partition_rule(&definition.spec, self.vms.get(&id).and_then(|vm| vm.run.host()));
+        let flake = self.flake_of(deploy);
         let vm = self.vms.entry(id.clone()).or_insert_with(|| new_vm(deploy, retired));
-        let before = std::mem::replace(&mut vm.source, deploy.source.clone());
+        let moved = set_flake(vm, flake, context.by);
         let same =
             |generation: &Generation| generation.closure == definition.closure && generation.spec == spec;
         if vm.target_generation().is_some_and(same) {
@@ -144,7 +170,7 @@ impl ClusterState {
             }
             // For a flake at a local path, the deployer recorded in the newest generation identifies the node that has
             // the flake.
-            let taken_over = before != deploy.source || deploy.take_over == TakeOver::Allow;
+            let taken_over = moved || deploy.take_over == TakeOver::Allow;
             if let Some(mut newest) = vm.generations.last_entry().filter(|_| taken_over) {
                 newest.get_mut().by = context.by;
             }
@@ -210,6 +236,15 @@ impl ClusterState {
     }
 }
 
+/// Records the flake that deploys a VM. Returns whether the flake is at another location than before.
+fn set_flake(vm: &mut Vm, flake: FlakeIdentity<'_>, by: Option<Principal>) -> bool {
+    let before = vm.generations.last_key_value().and_then(|(_, newest)| newest.by?.node());
+    let other_node =
+        flake.named.is_some() && flake.source.is_local() && before != by.and_then(Principal::node);
+    vm.named = flake.named.cloned();
+    std::mem::replace(&mut vm.source, flake.source.clone()) != *flake.source || other_node
+}
+
 fn spec_digest(definition: &VmDefinition) -> Result<Sha256Hash, Rejection> {
     definition.spec.digest().map_err(|_| Rejection::SpecEncoding { vm: definition.vm.clone() })
 }
@@ -217,6 +252,7 @@ fn spec_digest(definition: &VmDefinition) -> Result<Sha256Hash, Rejection> {
 fn new_vm(deploy: &Deploy, last_epoch: Epoch) -> Vm {
     Vm {
         source: deploy.source.clone(),
+        named: None,
         desired: Desired::Running,
         desired_state_requests: 0,
         deletion: Deletion::Keep,

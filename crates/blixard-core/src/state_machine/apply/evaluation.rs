@@ -3,6 +3,7 @@
 use super::ApplyContext;
 use crate::state_machine::command::{CacheEvaluation, Outcome};
 use crate::state_machine::state::{ClusterState, Evaluation};
+use crate::state_machine::version::StateMachineVersion;
 
 impl ClusterState {
     /// Caches a flake evaluation, provided that the cluster state still has the specs of its VMs. The specs arrive with
@@ -13,13 +14,19 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Outcome {
         let mut bytes = remember.configurations.iter().flatten().map(String::len).sum::<usize>();
+        let name = remember.name.clone().filter(|_| self.machine_version >= StateMachineVersion::V6);
+        bytes += name.as_ref().map_or(0, |name| name.as_str().len());
         for vm in &remember.vms {
             let spec = self.specs.get(&vm.spec).and_then(|spec| spec.to_canonical_json().ok());
             let Some(spec) = spec else { return Outcome::Unchanged };
             bytes += vm.bytes(spec.len());
         }
-        let evaluation =
-            Evaluation { vms: remember.vms.clone(), configurations: remember.configurations.clone(), bytes };
+        let evaluation = Evaluation {
+            vms: remember.vms.clone(),
+            configurations: remember.configurations.clone(),
+            name,
+            bytes,
+        };
         if !self.evaluations.remember(remember.key, evaluation) {
             return Outcome::Unchanged;
         }

@@ -95,6 +95,9 @@ pub struct Evaluation {
     /// The names under the flake's `nixosConfigurations`, if all VMs were selected and the flake can list them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub configurations: Option<Vec<String>>,
+    /// The flake's `blixard.name`. Set only from state machine version 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<super::FlakeName>,
     /// The cached evaluation's size, counted against [`EVALUATIONS_MAX_BYTES`].
     pub bytes: usize,
 }

@@ -23,7 +23,7 @@ use super::Standbys;
 use crate::ports::UnixMillis;
 use crate::state_machine::principal::Principal;
 
-use super::SourceId;
+use super::{NamedFlake, SourceId};
 
 /// Number of generations (deployed versions) kept per VM. Older ones are deleted, along with their Nix GC roots.
 pub const GENERATIONS_KEPT: usize = 10;
@@ -32,8 +32,11 @@ pub const GENERATIONS_KEPT: usize = 10;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Vm {
-    /// The flake that defines the VM.
+    /// The location of the flake that defines the VM.
     pub source: SourceId,
+    /// That flake's name and last deployed commit, if it has a name. Set only from state machine version 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub named: Option<NamedFlake>,
     /// Whether the VM should be running or stopped. A deployment never changes this.
     pub desired: Desired,
     /// Number of start and stop requests for the VM, including those that changed nothing.

@@ -49,14 +49,8 @@ fn deploy(take_over: TakeOver, vms: Vec<VmDefinition>) -> Command {
     let source = "git+https://example.org/machines?dir=ä".parse().unwrap();
     let builder = Some(BuilderSignature { node: NodeId(2), signature: [9; 64] });
     let base_revision = Some(Revision(u64::MAX));
-    Command::Deploy(Deploy {
-        deployment: DeploymentId([3; 16]),
-        source,
-        take_over,
-        vms,
-        builder,
-        base_revision,
-    })
+    let (deployment, named) = (DeploymentId([3; 16]), None);
+    Command::Deploy(Deploy { deployment, source, named, take_over, vms, builder, base_revision })
 }
 
 fn remember(attributes: Vec<&str>) -> Command {
@@ -72,7 +66,7 @@ fn remember(attributes: Vec<&str>) -> Command {
     // The configuration names of some flakes are unknown.
     let configurations = (!attributes.is_empty()).then(names);
     let vms = attributes.into_iter().map(vm).collect();
-    Command::CacheEvaluation(CacheEvaluation { key, vms, configurations })
+    Command::CacheEvaluation(CacheEvaluation { key, vms, configurations, name: None })
 }
 
 fn reports() -> Vec<VmReport> {
@@ -252,6 +246,7 @@ fn commands() -> Vec<Command> {
     let enable = NetworkCommand::Enable { range: "172.20.0.0/24".parse().unwrap() };
     let tunnel = NetworkCommand::AnnounceTunnel { node: NodeId(2), key: "key".to_owned(), port: u16::MAX };
     all.extend([enable, tunnel].map(Command::Network));
+    all.extend(crate::convert::secret::examples().map(Command::Secret));
     all
 }
 
@@ -277,6 +272,7 @@ fn kind(command: &Command) -> usize {
         Command::KillVm { .. } => 500,
         Command::Network(NetworkCommand::Enable { .. }) => 700,
         Command::Network(NetworkCommand::AnnounceTunnel { .. }) => 701,
+        Command::Secret(_) => 800,
         Command::Fence(_) => 18,
         Command::MoveVm { .. } => 19,
         Command::Volume(_) => 240,
@@ -302,7 +298,7 @@ fn kind(command: &Command) -> usize {
 fn every_command_round_trips() {
     let commands = commands();
     let kinds: std::collections::BTreeSet<_> = commands.iter().map(kind).collect();
-    assert_eq!(kinds.len(), 31);
+    assert_eq!(kinds.len(), 32);
     for command in commands {
         let envelope = envelope(command);
         let bytes = encode_envelope(&envelope).unwrap();
@@ -469,6 +465,7 @@ fn overhead_with_cached_evaluation_is_under_1_kib() {
     let one = definition(&format!("{name}/{name}"), &name, rich_spec());
     let spec = one.spec.to_canonical_json().unwrap().len();
     let remember = Command::CacheEvaluation(CacheEvaluation {
+        name: None,
         key: EvaluationKey(Sha256Hash::of(b"key")),
         vms: vec![CachedVm {
             attribute: name,

@@ -5,6 +5,7 @@
 //! `state.machine_version`, keep these digests, and add the same log for the new version (see
 //! docs/design/consensus.md).
 
+use blixard_core::state_machine::command::SecretCommand;
 use std::fmt::Write as _;
 
 use blixard_core::fencing::Profile;
@@ -66,6 +67,7 @@ fn deploy(vm: &str, runner: &str, change: impl FnOnce(&mut Spec)) -> Command {
     Command::Deploy(Deploy {
         deployment: DeploymentId([7; 16]),
         source: "git+https://example.org/machines".parse().unwrap(),
+        named: None,
         take_over: TakeOver::Refuse,
         vms: vec![VmDefinition { vm: vm.parse().unwrap(), drv, system, closure, spec }],
         builder: None,
@@ -166,6 +168,7 @@ fn instances() -> Vec<Command> {
                 spec: Spec::minimal(1, 512).digest().unwrap(),
             }],
             configurations: None,
+            name: None,
         }),
     ]
 }
@@ -402,4 +405,22 @@ fn version_5_log_matches_golden_digests() {
     ];
     let digests = made_of([members(), network, instances(), troubles()].concat());
     insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-CX/+PPDQ9sdDRGxRku5xlG7tBnG7XCBS5XBHABFAOwQ=");
+}
+
+#[test]
+fn version_6_log_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V6 };
+    let adopt = |byte| Command::Secret(SecretCommand::AdoptKey { fingerprint: Sha256Hash([byte; 32]) });
+    let id = || "key".parse().unwrap();
+    let set = |text: &str| Command::Secret(SecretCommand::Set { id: id(), ciphertext: text.to_owned() });
+    let delete = || Command::Secret(SecretCommand::Delete { id: id() });
+    let user =
+        || deploy("vault", "vault", |spec| (spec.secrets, spec.host_key) = (vec!["key".to_owned()], true));
+    let facts = Box::new(NodeFacts { machine_version: StateMachineVersion::V6, ..facts() });
+    let session = Command::OpenSession { node: NodeId(1), daemon: daemon(1), boot: "boot".to_owned(), facts };
+    let key = vec![adopt(1), announce(1), announce(2), session, set("AAAA"), adopt(2), adopt(3)];
+    let unused = vec![user(), delete(), set("AAAA"), delete(), set("AAAA")];
+    let used = vec![user(), place("vault", 1, 1), set("AAAA"), set("BBBB"), delete()];
+    let digests = made_of([members(), key, unused, used, instances(), troubles()].concat());
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-LyvmA/P9FnTlFVMgQWg4wKVja+84LWFr+YsufRcsKUI=");
 }

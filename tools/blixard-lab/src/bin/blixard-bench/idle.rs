@@ -198,7 +198,8 @@ pub(crate) async fn deploy(server: &Server, count: u64, spec: &Spec) -> anyhow::
             (first..last).map(|number| definition(number, spec.clone())).collect::<anyhow::Result<_>>()?;
         let (deployment, source) = (DeploymentId([7; 16]), "git+https://example.org/machines".parse()?);
         let take_over = TakeOver::Refuse;
-        let deploy = Deploy { deployment, source, take_over, vms, builder: None, base_revision: None };
+        let deploy =
+            Deploy { deployment, source, named: None, take_over, vms, builder: None, base_revision: None };
         propose(server, Command::Deploy(deploy)).await?;
     }
     until(server, |state| state.vms.values().all(|vm| vm.run.host().is_some())).await;

@@ -32,6 +32,7 @@ pub(crate) fn measure(paths: u32) -> anyhow::Result<usize> {
     let command = Command::Deploy(Deploy {
         deployment: DeploymentId([1; 16]),
         source: "git+https://example.org/a/flake/of/machines".parse()?,
+        named: None,
         take_over: TakeOver::Refuse,
         vms: vec![vm],
         builder: Some(BuilderSignature { node: NodeId(1), signature: [1; 64] }),

@@ -36,7 +36,7 @@ fn signed(by: NodeId) -> Deploy {
     let signature = secret(by).sign(&statement(deployment, &vms)).to_bytes();
     let builder = Some(BuilderSignature { node: by, signature });
     let (source, take_over) = (SOURCE.parse().unwrap(), TakeOver::Refuse);
-    Deploy { deployment, source, take_over, vms, builder, base_revision: None }
+    Deploy { deployment, source, named: None, take_over, vms, builder, base_revision: None }
 }
 
 #[test]

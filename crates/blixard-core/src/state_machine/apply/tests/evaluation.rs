@@ -19,7 +19,12 @@ fn remember(name: &str, memory_mib: u64) -> Command {
         system: "x86_64-linux".to_owned(),
         spec: spec(memory_mib).digest().unwrap(),
     };
-    Command::CacheEvaluation(CacheEvaluation { key: key(name), vms: vec![vm], configurations: None })
+    Command::CacheEvaluation(CacheEvaluation {
+        key: key(name),
+        vms: vec![vm],
+        configurations: None,
+        name: None,
+    })
 }
 
 fn recalled<'a>(cluster: &'a Cluster, name: &str) -> Option<&'a Evaluation> {

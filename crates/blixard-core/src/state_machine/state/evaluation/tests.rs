@@ -58,7 +58,7 @@ fn key_ignores_order_of_names() {
 }
 
 fn entry(number: usize, bytes: usize) -> (EvaluationKey, Evaluation) {
-    let evaluation = Evaluation { vms: Vec::new(), configurations: None, bytes };
+    let evaluation = Evaluation { vms: Vec::new(), configurations: None, name: None, bytes };
     (EvaluationKey(Sha256Hash::of(&number.to_le_bytes())), evaluation)
 }
 

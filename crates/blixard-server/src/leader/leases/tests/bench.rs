@@ -120,6 +120,7 @@ impl Bench {
         self.log.append(Command::Deploy(Deploy {
             deployment: DeploymentId([7; 16]),
             source: "path:/infra".parse().unwrap(),
+            named: None,
             take_over: TakeOver::Refuse,
             vms: vec![VmDefinition { vm: vm.clone(), drv: root, system, closure, spec }],
             builder: None,

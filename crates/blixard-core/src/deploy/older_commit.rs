@@ -1,0 +1,77 @@
+//! Detects the deployment of an older commit of a flake that has a name, for example from an outdated clone.
+//!
+//! The cluster does not have the repository's history, so commits are ordered by their time.
+
+use crate::ports::nix::LockedSource;
+use crate::state_machine::state::{FlakeCommit, NamedFlake};
+
+/// The commit of a source, if it is in a repository.
+#[must_use]
+pub fn commit_of(source: &LockedSource) -> Option<FlakeCommit> {
+    let rev = source.rev.as_ref().or_else(|| source.git.as_ref()?.dirty_rev.as_ref())?;
+    Some(FlakeCommit { rev: rev.clone(), time: source.last_modified?, count: source.rev_count })
+}
+
+/// Returns a warning if `flake` is at an older commit than one of the `deployed` flakes with the same name.
+#[must_use]
+pub fn warning<'a>(flake: &NamedFlake, deployed: impl IntoIterator<Item = &'a NamedFlake>) -> Option<String> {
+    let commit = flake.commit.as_ref()?;
+    let commits =
+        deployed.into_iter().filter(|one| one.name == flake.name).filter_map(|one| one.commit.as_ref());
+    let newest =
+        commits.filter(|other| is_older(commit, other)).max_by_key(|other| (other.time, other.count))?;
+    Some(format!(
+        "warning: commit {} of flake \"{}\" is older than the deployed commit {}",
+        abbreviated(commit),
+        flake.name,
+        abbreviated(newest)
+    ))
+}
+
+/// A rebase gives several commits the same time, so the number of ancestors breaks a tie.
+fn is_older(commit: &FlakeCommit, other: &FlakeCommit) -> bool {
+    let fewer = commit.count.zip(other.count).is_some_and(|(ours, theirs)| ours < theirs);
+    commit.time < other.time || (commit.time == other.time && fewer)
+}
+
+fn abbreviated(commit: &FlakeCommit) -> String {
+    let suffix = if commit.rev.ends_with("-dirty") { "-dirty" } else { "" };
+    format!("{:.12}{suffix}", commit.rev)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(rev: &str, time: u64, count: Option<u64>) -> NamedFlake {
+        let commit = FlakeCommit { rev: rev.repeat(40), time, count };
+        NamedFlake { name: "infra".parse().unwrap(), commit: Some(commit) }
+    }
+
+    #[test]
+    fn warning_names_own_and_newest_commit() {
+        let mut dirty = at("c", 30, None);
+        dirty.commit.as_mut().unwrap().rev.push_str("-dirty");
+        assert_eq!(
+            warning(&at("a", 10, Some(1)), &[dirty, at("b", 20, Some(2))]).unwrap(),
+            r#"warning: commit aaaaaaaaaaaa of flake "infra" is older than the deployed commit cccccccccccc-dirty"#
+        );
+    }
+
+    #[test]
+    fn commit_count_orders_only_equal_times() {
+        let deployed = [at("b", 20, Some(5))];
+        assert!(warning(&at("a", 20, Some(4)), &deployed).is_some());
+        for not_older in [at("b", 20, Some(5)), at("c", 20, None), at("d", 21, Some(1))] {
+            assert_eq!(warning(&not_older, &deployed), None);
+        }
+    }
+
+    #[test]
+    fn other_names_and_unknown_commits_do_not_warn() {
+        let shop = NamedFlake { name: "shop".parse().unwrap(), ..at("b", 20, None) };
+        let unknown = NamedFlake { commit: None, ..at("b", 20, None) };
+        assert_eq!(warning(&unknown, &[at("b", 20, None)]), None);
+        assert_eq!(warning(&at("a", 10, None), &[shop, unknown]), None);
+    }
+}
