@@ -333,6 +333,14 @@ in
         credentials.key = "web/key";
       }
       "blixard.vm.credentials: cloud-hypervisor cannot pass secrets to its guest; set blixard.vm.hypervisor";
+  cluster-secret-with-a-long-name = ofGuest {
+    identity.enable = false;
+    secrets = [ "a-name-of-more-than-28-letters" ];
+  } "blixard.vm.secrets: without the identity disk, only QEMU can pass secrets";
+  host-key-without-identity = ofGuest {
+    identity.enable = false;
+    hostKey = true;
+  } "blixard.vm.hostKey: the key is on the identity disk";
   secret-anywhere = ofGuest {
     credentials.key = "/etc/shadow";
   } "blixard.vm.credentials: a secret is a path relative to";

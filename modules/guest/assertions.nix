@@ -81,6 +81,12 @@ in
     (check (cfg.credentials == { } || cfg.identity.enable || cfg.hypervisor == "qemu")
       "blixard.vm.credentials: ${cfg.hypervisor} cannot pass secrets to its guest; set blixard.vm.hypervisor = \"qemu\", or blixard.vm.identity.enable = true under cloud-hypervisor or firecracker."
     )
+    (check (cfg.identity.enable || lib.all (name: cfg.hypervisor == "qemu" && lib.stringLength name <= 28) cfg.secrets)
+      "blixard.vm.secrets: without the identity disk, only QEMU can pass secrets, with names of at most 28 characters; set blixard.vm.identity.enable = true."
+    )
+    (check (cfg.hostKey -> cfg.identity.enable)
+      "blixard.vm.hostKey: the key is on the identity disk; set blixard.vm.identity.enable = true."
+    )
     (check (lib.all isBelow (lib.attrValues cfg.credentials)) "blixard.vm.credentials: a secret is a path relative to the tenant's credentials directory on the host, such as \"web/key\"; it must not be absolute, contain `..` or end in `.cred`.")
     (check (cfg.identity.enable || lib.all (name: lib.stringLength name <= 28) names)
       "blixard.vm.credentials: QEMU accepts names of at most 28 characters; shorten ${

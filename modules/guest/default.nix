@@ -20,7 +20,7 @@ let
   # QEMU also passes credentials through fw_cfg, which needs no identity disk and reaches the initrd. Longer names do not
   # fit there.
   firmwareCredentials = lib.optionalAttrs (cfg.hypervisor == "qemu") (
-    lib.filterAttrs (name: _: lib.stringLength name <= 28) cfg.credentials
+    lib.filterAttrs (name: _: lib.stringLength name <= 28) (cfg.credentials // lib.genAttrs cfg.secrets lib.id)
   );
 
   # The guest's own host name and machine ID. The host chooses a value that the guest leaves unset.
@@ -109,6 +109,8 @@ let
   // lib.optionalAttrs cfg.identity.enable { inherit identity; }
   // lib.optionalAttrs (cfg.network.mode != null) { inherit network; }
   // lib.optionalAttrs (cfg.ports != { }) { inherit (cfg) ports; }
+  // lib.optionalAttrs (cfg.secrets != [ ]) { inherit (cfg) secrets; }
+  // lib.optionalAttrs cfg.hostKey { inherit (cfg) hostKey; }
   // only [
     "tenant"
     "kind"
@@ -130,6 +132,7 @@ in
     ./options.nix
     ./agent.nix
     ./assertions.nix
+    ./host-key.nix
     ./identity.nix
     ./network.nix
     ./task.nix

@@ -24,7 +24,7 @@ let
   };
   # The definitions do not include the tap of network.nix, whose name does not depend on its slot.
   renamesInterface = lib.concatLists options.microvm.interfaces.definitions != [ ] && (hasPci || !isQemu);
-  isNeeded = !isQemu && cfg.credentials != { };
+  isNeeded = cfg.hostKey || (!isQemu && (cfg.credentials != { } || cfg.secrets != [ ]));
 
   # A symlink in the runner's working directory. The name of a volume's image cannot start with a dot.
   image = ".identity.tar";
@@ -56,7 +56,7 @@ in
     type = lib.types.bool;
     default = isSupported && hasSystemdInitrd && (isNeeded || !renamesInterface);
     defaultText = lib.literalMD "true for qemu, cloud-hypervisor and firecracker, if `boot.initrd.systemd.enable` is true, unless the disk would move a network interface to another PCI slot and no credential needs it";
-    description = "Whether the guest gets an identity disk, which carries its host name, its machine ID and `credentials`. Without the disk, only QEMU can pass credentials.";
+    description = "Whether the guest gets an identity disk, which carries its host name, its machine ID, `credentials`, `secrets` and its SSH host key. Without the disk, only QEMU can pass credentials.";
   };
 
   config = lib.mkIf cfg.identity.enable {

@@ -15,6 +15,8 @@ let
     blixard.vm.resources.overheadMib = "1.5GiB";
     blixard.vm.labels.app = "web";
     blixard.vm.identity.enable = true;
+    blixard.vm.secrets = [ "db-password" ];
+    blixard.vm.hostKey = true;
   };
   # A second VM for the commands that take several. No node matches its constraint, so it never boots.
   spare = {
@@ -44,6 +46,8 @@ in
           blixard.vm.resources.overheadMib = "1.5GiB";
           blixard.vm.labels.app = "web";
           blixard.vm.identity.enable = true;
+          blixard.vm.secrets = [ "db-password" ];
+          blixard.vm.hostKey = true;
         };
         spare = {
           imports = [ blixard.vmProfiles.minimal ];

@@ -19,6 +19,9 @@ with subtest("doctor finds no failure"):
     passed = {check["name"] for check in report["checks"] if check["status"] == "ok"}
     assert report["ok"] and passed >= {"nix", "systemd", "daemon", "peers"}, report
 
+with subtest("a secret is stored from standard input"):
+    assert machine.succeed("printf swordfish | blixard secret set db-password") == "default/db-password: version 1\n"
+
 with subtest("a flake is deployed and its guest is healthy"):
     machine.succeed("mkdir /root/infra && cp -L /etc/infra/flake.nix /root/infra/ && nix flake lock /root/infra")
     machine.succeed("blixard deploy /root/infra#web", timeout=1200)
@@ -35,6 +38,14 @@ with subtest("the identity disk carries the host name and the machine ID"):
     read = "blixard vm exec -n web -- cat /run/credentials/@system/system."
     assert machine.succeed(read + "hostname") == "web"
     assert machine.succeed(read + "machine_id") == identity["machineId"], identity
+
+with subtest("the guest has its secret and its SSH host key"):
+    read = "blixard vm exec -n web -- cat /run/credentials/@system/"
+    assert machine.succeed(read + "db-password") == "swordfish"
+    assert "OPENSSH PRIVATE KEY" in machine.succeed(read + "blixard.ssh_host_key")
+    assert query("vm host-key web")["delivered"]
+    assert query("secret list")["secrets"][0]["usedBy"] == ["default/web"]
+    assert machine.execute("blixard secret delete db-password")[0] == 6
 
 with subtest("durations and sizes with units are stored as numbers"):
     spec = query("vm show web")["spec"]

@@ -23,6 +23,7 @@ use blixard_types::{ClosureRef, Epoch, GenerationNumber, StorePath, VmId, Volume
 use tokio::sync::watch;
 
 use crate::cancel_start::{self, StartOutcome, Wanted};
+use crate::secrets::{self, SecretsError};
 use crate::{Host, account, closure_check, console_tail, epoch_tombstone, state_dir};
 
 /// Delay after a failed action, before the VM is planned again.
@@ -119,6 +120,10 @@ pub(crate) async fn start(host: Host, vm: VmId, order: StartOrder) -> Done {
             return Done::Started { vm, epoch, generation, under };
         }
         Ok(Attempt::Lacking) => return Done::Lacking { vm, epoch, generation },
+        Ok(Attempt::Postponed) => {
+            tokio::time::sleep(ACTION_RETRY_DELAY).await;
+            return Done::Unknown { vm };
+        }
         // Do not end the VM's placement (epoch), because another generation may be wanted in it.
         Ok(Attempt::Cancelled) => return stop(host, vm, StopCause::Replaced, since).await,
         Err(failure) => failure,
@@ -174,6 +179,7 @@ async fn end(host: &Host, vm: &VmId) -> Result<(), String> {
     host.units.stop(RunUnitName::of(vm)).await.map_err(|error| chain(&error))?;
     host.devices.release(vm.clone()).await.map_err(|error| chain(&error))?;
     account::close(host, vm).await;
+    secrets::remove(host, vm).await;
     host.networks.remove(vm.clone()).await.map_err(|error| chain(&error))
 }
 
@@ -251,6 +257,8 @@ impl Failure {
 enum Attempt {
     Started,
     Lacking,
+    /// The VM's secrets cannot be fetched now, which is the fault of neither the VM nor the host.
+    Postponed,
     Cancelled,
 }
 
@@ -259,6 +267,13 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
     let kept = keep(host, vm, run.generation, &run.closure).await;
     if kept.map_err(Failure::host_failed)? == Rooted::NotThere {
         return Ok(Attempt::Lacking);
+    }
+    match secrets::provide(host, vm, run).await {
+        Err(SecretsError::Unavailable(reason)) => {
+            tracing::warn!(%vm, reason, "cannot fetch the VM's secrets; retrying");
+            return Ok(Attempt::Postponed);
+        }
+        provided => provided.map_err(|error| Failure::of_host(&error))?,
     }
     let run = &account::given(host, vm, run).await.map_err(|error| Failure::of_host(&error))?;
     let tap_removals = make_taps(host, vm, run).await?;
@@ -403,6 +418,7 @@ pub(crate) async fn discard(host: Host, vm: VmId, epoch: Epoch) -> Done {
         tracing::warn!(%vm, error = chain(&error), "cannot remove the network interfaces of a deleted VM");
     }
     account::close(&host, &vm).await;
+    secrets::remove(&host, &vm).await;
     let removed = match state_dir::remove(host.files(), &vm).await {
         Ok(()) => host.volumes.forget(vm.clone()).await.map_err(|error| chain(&error)),
         Err(error) => Err(chain(&error)),
@@ -440,6 +456,7 @@ pub(crate) async fn clean(host: Host, vm: VmId, leftovers: Leftovers) -> Done {
         release_devices(&host, &vm).await;
         end_volumes(&host, &vm).await;
         account::close(&host, &vm).await;
+        secrets::remove(&host, &vm).await;
         state_dir::remove_empty(host.files(), &vm).await;
     }
     let Leftovers { generations, state_dir } = leftovers;

@@ -23,6 +23,7 @@ pub mod import;
 mod memory;
 pub mod network;
 pub mod probe;
+mod secrets;
 mod server_stream;
 mod state_dir;
 
@@ -43,6 +44,7 @@ use blixard_core::ports::volumes::Volumes;
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_proto::Hello;
 use blixard_proto::v1::host_service_client::HostServiceClient;
+use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_types::spec::Account;
 use tonic::transport::Channel;
 
@@ -99,6 +101,11 @@ pub struct AccessError {
 /// Connects to the leader's host service.
 pub trait ServerAccess: Send + Sync + 'static {
     fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>>;
+
+    /// Connects to any server, to fetch the secrets of a VM.
+    fn secrets(&self) -> BoxFuture<'_, Result<SecretPeerServiceClient<Channel>, AccessError>> {
+        Box::pin(std::future::ready(Err(AccessError { reason: "no server offers secrets".to_owned() })))
+    }
 
     /// Waits until the leader changes. The connection to a leader that lost power does not close by itself.
     fn moved(&self) -> BoxFuture<'_, ()> {

@@ -6,6 +6,7 @@
 //! ca.key    the CA key                          servers only
 //! node.pem  this node's key and certificate     one file, so that renewal replaces both atomically
 //! next.key  a key awaiting its certificate      while joining or renewing
+//! cluster-*.key  the cluster key, by fingerprint  servers only
 //! rotation/ the next CA and this node's key     while the CA is being rotated
 //! ```
 
@@ -18,10 +19,12 @@ use std::path::{Path, PathBuf};
 
 use atomic_write_file::AtomicWriteFile;
 use atomic_write_file::unix::OpenOptionsExt as _;
+use blixard_types::Sha256Hash;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use crate::authority::{Authority, AuthorityError, Root};
+use crate::cluster_key::ClusterKey;
 use crate::credentials::{Credentials, CredentialsError, NodeKey};
 use crate::peer::PeerIdentity;
 
@@ -48,6 +51,8 @@ pub enum FileError {
     },
     #[error("{} contains no certificate", .0.display())]
     NoCertificate(PathBuf),
+    #[error("the cluster key in {} is damaged", .0.display())]
+    ClusterKey(PathBuf),
     /// This node's key or certificate is invalid.
     #[error("cannot use the node's key or certificate in {}", .path.display())]
     Credentials {
@@ -159,6 +164,19 @@ impl KeyFiles {
         }
     }
 
+    /// Reads the cluster key with this fingerprint, if this node has it.
+    pub fn cluster_key(&self, fingerprint: Sha256Hash) -> Result<Option<ClusterKey>, FileError> {
+        let name = cluster_key_name(fingerprint);
+        let Some(text) = self.read(&name)? else { return Ok(None) };
+        let key = ClusterKey::from_hex(&text).ok().filter(|key| key.fingerprint() == fingerprint);
+        key.map(Some).ok_or_else(|| FileError::ClusterKey(self.path(&name)))
+    }
+
+    /// Stores a cluster key. Each key has its own file, so a key that loses a race never replaces the chosen one.
+    pub fn save_cluster_key(&self, key: &ClusterKey) -> Result<(), FileError> {
+        self.write(&cluster_key_name(key.fingerprint()), &(key.to_hex() + "\n"))
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.0.join(name)
     }
@@ -190,12 +208,16 @@ impl KeyFiles {
     }
 }
 
+fn cluster_key_name(fingerprint: Sha256Hash) -> String {
+    format!("cluster-{:.16}.key", data_encoding::HEXLOWER.encode(&fingerprint.0))
+}
+
 fn certificate(pem: &str) -> Option<Vec<u8>> {
     CertificateDer::from_pem_slice(pem.as_bytes()).ok().map(|der| der.to_vec())
 }
 
 /// Encodes PEM with 64 characters per line (RFC 7468).
-fn pem(label: &str, der: &[u8]) -> String {
+pub(crate) fn pem(label: &str, der: &[u8]) -> String {
     let body = data_encoding::BASE64.encode(der);
     let mut text = format!("-----BEGIN {label}-----\n");
     for line in body.as_bytes().chunks(64) {

@@ -10,6 +10,7 @@
 //! ```
 
 mod authority;
+mod cluster_key;
 mod credentials;
 mod files;
 mod name;
@@ -21,6 +22,7 @@ mod token;
 mod tests;
 
 pub use authority::{Authority, AuthorityError, IssueError, Root, RootError, Subject};
+pub use cluster_key::{ClusterKey, ClusterKeyError, SshHostKey};
 pub use credentials::{Credentials, CredentialsError, NodeKey, SigningRequest};
 pub use files::{FileError, KeyFiles};
 pub use name::node_dns_name;

@@ -13,6 +13,7 @@ pub(crate) mod membership;
 pub(crate) mod network;
 pub(crate) mod outcome;
 pub(crate) mod placement;
+pub(crate) mod secret;
 pub(crate) mod vm;
 pub(crate) mod volume;
 

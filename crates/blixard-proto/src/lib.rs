@@ -26,6 +26,9 @@ pub mod v1 {
     tonic::include_proto!("blixard.v1");
 }
 
+/// The `FileDescriptorSet` of [`v1`], encoded, for gRPC reflection.
+pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
 pub use blixard_core::ports::nix::SourcePosition;
 pub use convert::ConvertError;
 pub use convert::closure::{ManifestReader, closure_from, fetch_closure, manifest_parts, manifest_request};
@@ -42,6 +45,7 @@ pub use convert::membership::roles_to;
 pub use convert::network::{address_range, address_view, decode_map_change, encode_map_change, port_number};
 pub use convert::outcome::{OutcomeError, decode_outcome, encode_outcome};
 pub use convert::placement::{preemption, rebalance_view};
+pub use convert::secret::secret_id;
 pub use convert::vm::{desired, explanation_view, vm_view, vm_view_at};
 pub use convert::volume::volume_view;
 pub use convert::{node_address, node_name, random_id, roles_from as roles, vm_id, volume_id};

@@ -3,6 +3,7 @@
 //! Creates the CA once, renews the node certificate, and notifies the listener of changes. File I/O is blocking,
 //! because the files are a few kilobytes and rarely written.
 
+mod cluster_key;
 mod rotation;
 
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -21,6 +22,7 @@ use tokio::sync::watch;
 use tonic::Status;
 use tonic::transport::Channel;
 
+pub use cluster_key::follow_cluster_key;
 pub(crate) use rotation::begin_rotation;
 pub use rotation::{RotationServers, TrustError, follow_rotation};
 
@@ -47,6 +49,7 @@ pub struct Keyring {
     tls: Mutex<Option<MutualTls>>,
     /// Held while a key or certificate is obtained and stored, so that a slow renewal cannot undo a CA rotation.
     changing: tokio::sync::Mutex<()>,
+    cluster_key: cluster_key::ClusterKeyCache,
 }
 
 impl Keyring {
@@ -63,6 +66,7 @@ impl Keyring {
             credentials,
             tls: Mutex::default(),
             changing: tokio::sync::Mutex::default(),
+            cluster_key: cluster_key::ClusterKeyCache::default(),
         })
     }
 

@@ -32,7 +32,7 @@ use blixard_types::{NodeAddress, NodeId};
 pub use election::{leader_other_than, succession};
 pub use forward::{Forwarding, PeerChannels};
 pub use keyring::{Keyring, fetch_authority, run_certificate_renewal, run_certificate_renewal_with};
-pub use keyring::{RotationServers, TrustError, follow_rotation};
+pub use keyring::{RotationServers, TrustError, follow_cluster_key, follow_rotation};
 pub use leader::leases::LeaseManagerHandle;
 pub use principal::LocalUser;
 pub use proposer::{ProposeFailure, Proposer};

@@ -11,6 +11,7 @@ mod join;
 mod network;
 mod peer;
 mod placement;
+mod secret;
 mod store;
 pub(crate) mod version;
 mod vm;
@@ -30,6 +31,8 @@ use blixard_proto::v1::join_service_server::JoinServiceServer;
 use blixard_proto::v1::network_service_server::NetworkServiceServer;
 use blixard_proto::v1::peer_service_server::PeerServiceServer;
 use blixard_proto::v1::placement_service_server::PlacementServiceServer;
+use blixard_proto::v1::secret_peer_service_server::SecretPeerServiceServer;
+use blixard_proto::v1::secret_service_server::SecretServiceServer;
 use blixard_proto::v1::store_service_server::StoreServiceServer;
 use blixard_proto::v1::vm_service_server::VmServiceServer;
 use blixard_proto::v1::volume_service_server::VolumeServiceServer;
@@ -67,6 +70,9 @@ pub struct Services {
     pub peer: Bounded<PeerServiceServer<peer::PeerApi>>,
     /// The gRPC service for the placement of running VMs.
     pub placement: Bounded<PlacementServiceServer<placement::PlacementApi>>,
+    pub secret: Bounded<SecretServiceServer<secret::SecretApi>>,
+    /// The gRPC service from which hosts fetch secrets, and servers the cluster key.
+    pub secret_peer: Bounded<SecretPeerServiceServer<secret::peer::SecretPeerApi>>,
     pub vm: Bounded<VmServiceServer<vm::VmApi>>,
     pub volume: Bounded<VolumeServiceServer<volume::VolumeApi>>,
 }
@@ -107,6 +113,10 @@ pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn Conso
         })),
         peer: Bounded(PeerServiceServer::new(peer::PeerApi { server: server.clone() })),
         placement: Bounded(PlacementServiceServer::new(placement::PlacementApi { server: server.clone() })),
+        secret: Bounded(SecretServiceServer::new(secret::SecretApi { server: server.clone() })),
+        secret_peer: Bounded(SecretPeerServiceServer::new(secret::peer::SecretPeerApi {
+            server: server.clone(),
+        })),
         volume: Bounded(VolumeServiceServer::new(volume::VolumeApi { server: server.clone() })),
         vm: Bounded(VmServiceServer::new(vm::VmApi { server, consoles })),
     }

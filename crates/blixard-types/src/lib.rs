@@ -13,6 +13,7 @@ pub mod lease_watchdog;
 mod name;
 pub mod network;
 mod nix;
+mod secret;
 pub mod spec;
 mod store_path;
 pub mod text;
@@ -30,6 +31,7 @@ pub use name::{
     DEFAULT_TENANT, NAME_MAX, NameError, NodeName, TenantName, VmId, VmName, VolumeId, VolumeName,
 };
 pub use nix::{derivation_name, nix_string};
+pub use secret::{HOST_KEY_CREDENTIAL, SECRET_MAX_BYTES, SECRETS_PER_VM_MAX, SecretId, SecretIdError};
 pub use spec::{Spec, SpecError};
 pub use store_path::{STORE_DIR, StorePath, StorePathError};
 

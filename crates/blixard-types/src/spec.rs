@@ -15,6 +15,7 @@ mod network;
 mod parse;
 mod partition;
 mod placement;
+mod secret;
 mod share;
 mod units;
 
@@ -127,6 +128,15 @@ pub struct Spec {
     /// The ports on which the guest listens, by name. They need the network mode `cluster`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ports: BTreeMap<String, Port>,
+    /// Secrets of the VM's tenant, as stored with `blixard secret set`. The VM receives each as a systemd credential
+    /// of the same name, and is restarted when one changes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<String>,
+    /// Whether the VM receives the SSH host key that `blixard vm host-key` shows, as the credential
+    /// `blixard.ssh_host_key`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(extend("default" = false))]
+    pub host_key: bool,
 }
 
 const fn default_stop_timeout() -> u64 {
@@ -291,6 +301,8 @@ impl Spec {
             identity: None,
             network: None,
             ports: BTreeMap::new(),
+            secrets: Vec::new(),
+            host_key: false,
         }
     }
 

@@ -271,6 +271,7 @@ impl SimMachine {
     /// The host agent's directory layout.
     pub(crate) fn layout(&self) -> HostLayout {
         HostLayout {
+            secrets_dir: "/nonexistent/secrets".to_owned(),
             state_dir: self.0.dir.path().join("state").display().to_string(),
             epochs_dir: self.epochs().display().to_string(),
             ..HostLayout::default()

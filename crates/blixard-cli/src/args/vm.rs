@@ -58,6 +58,15 @@ pub(crate) enum VmCommand {
         #[command(flatten)]
         vm: VmArg,
     },
+    /// Print a VM's public SSH host key, also before its first deployment.
+    ///
+    /// The key depends only on the cluster and on the VM's tenant and name. The guest receives it if it sets
+    /// `blixard.vm.hostKey = true`. Encrypt secrets for sops-nix or agenix to this key.
+    #[command(after_help = "Example:\n  blixard vm host-key shop/db")]
+    HostKey {
+        #[command(flatten)]
+        vm: VmArg,
+    },
     /// Stop and delete VMs. Their volumes and files are kept unless `--volumes` is given.
     ///
     /// The command prints the host and the path of the files that it keeps.
@@ -140,6 +149,7 @@ impl VmCommand {
             Self::Show { vm, .. }
             | Self::Explain { vm, .. }
             | Self::History { vm }
+            | Self::HostKey { vm }
             | Self::Console { vm, .. } => Some(&vm.vm),
             Self::Start(args) | Self::Stop { change: args, .. } | Self::Restart(args) => args.single(),
             Self::Delete(args) => args.change.single(),

@@ -6,6 +6,7 @@ use blixard_proto::v1::guest_service_client::GuestServiceClient;
 use blixard_proto::v1::local_service_client::LocalServiceClient;
 use blixard_proto::v1::network_service_client::NetworkServiceClient;
 use blixard_proto::v1::placement_service_client::PlacementServiceClient;
+use blixard_proto::v1::secret_service_client::SecretServiceClient;
 use blixard_proto::v1::store_service_client::StoreServiceClient;
 use blixard_proto::v1::vm_service_client::VmServiceClient;
 use blixard_proto::v1::volume_import_service_client::VolumeImportServiceClient;
@@ -45,6 +46,10 @@ impl Session<'_, '_> {
 
     pub(super) fn placement(&self) -> PlacementServiceClient<Channel> {
         PlacementServiceClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_MAX)
+    }
+
+    pub(super) fn secrets(&self) -> SecretServiceClient<Channel> {
+        SecretServiceClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_MAX)
     }
 
     pub(super) fn stores(&self) -> StoreServiceClient<Channel> {

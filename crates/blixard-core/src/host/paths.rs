@@ -32,6 +32,8 @@ pub struct HostLayout {
     pub virtiofsd: String,
     /// Directory of VM credentials, with one subdirectory per tenant.
     pub credentials_dir: String,
+    /// Directory for the decrypted cluster secrets of running VMs. It is in memory, and only root can read it.
+    pub secrets_dir: String,
 }
 
 impl Default for HostLayout {
@@ -48,6 +50,7 @@ impl Default for HostLayout {
             sharing: Sharing::default(),
             virtiofsd: "/usr/libexec/virtiofsd".to_owned(),
             credentials_dir: "/etc/blixard/credentials".to_owned(),
+            secrets_dir: "/run/blixard/secrets".to_owned(),
         }
     }
 }
@@ -73,11 +76,23 @@ impl HostLayout {
         format!("{}/{}/{}", self.runtime_dir, vm.tenant(), vm.name())
     }
 
+    /// The directory of a VM's decrypted cluster secrets.
+    pub fn vm_secrets_dir(&self, vm: &VmId) -> String {
+        format!("{}/{}.{}", self.secrets_dir, vm.tenant(), vm.name())
+    }
+
+    /// The file of one decrypted cluster secret. The suffix keeps a secret `key.cred` from being taken for an encrypted
+    /// form of the secret `key`.
+    pub fn vm_secret_file(&self, vm: &VmId, name: &str) -> String {
+        format!("{}/{name}.value", self.vm_secrets_dir(vm))
+    }
+
     /// The credentials of a VM. They come from its tenant's directory, and a spec cannot name those of another tenant.
     pub(crate) fn credentials(&self, vm: &VmId, spec: &Spec) -> Vec<Credential> {
         let file = |source: &String| format!("{}/{}/{source}", self.credentials_dir, vm.tenant());
         let credential =
             |(name, source): (&String, &String)| Credential { name: name.clone(), file: file(source) };
-        spec.credentials.iter().map(credential).collect()
+        let secret = |name: &str| Credential { name: name.to_owned(), file: self.vm_secret_file(vm, name) };
+        spec.credentials.iter().map(credential).chain(spec.cluster_credentials().map(secret)).collect()
     }
 }

@@ -169,7 +169,7 @@ fn environment(
         (ENV_RUNTIME_DIR, layout.vm_runtime_dir(vm)),
         (ENV_STATE_DIR, layout.vm_state_dir(vm)),
     ];
-    if !run.spec.credentials.is_empty() {
+    if !run.spec.credentials.is_empty() || run.spec.has_secret_keys() {
         variables.push((ENV_CREDENTIALS_DIR, CREDENTIALS_DIR.to_owned()));
     }
     if let Some(lease) = lease {

@@ -57,7 +57,7 @@ impl Requirement {
 }
 
 fn host_version(spec: &Spec) -> StateMachineVersion {
-    if spec.has_macvtap() {
+    if spec.has_macvtap() || spec.has_secret_keys() {
         StateMachineVersion::V6
     } else if spec.has_network_keys() {
         StateMachineVersion::V5

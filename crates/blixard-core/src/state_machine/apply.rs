@@ -19,13 +19,14 @@ mod relocation;
 mod retention;
 mod rollback;
 mod rotation;
+mod secret;
 mod standby;
 mod version;
 mod volume;
 
 use blixard_types::{DaemonId, LogPosition, NodeId, Revision};
 
-pub use rejection::{MembershipRejection, NetworkRejection, Rejection, VolumeRejection};
+pub use rejection::{MembershipRejection, NetworkRejection, Rejection, SecretRejection, VolumeRejection};
 pub use volume::KeptSize;
 
 use crate::ports::UnixMillis;
@@ -101,6 +102,7 @@ impl ClusterState {
             Command::Fence(command) => self.fence(command, context),
             Command::Membership(command) => self.change_membership(command, context),
             Command::Network(command) => self.change_network(command, context),
+            Command::Secret(command) => self.change_secret(command, context),
             Command::AnnounceVersion { node, newest } => self.announce_version(*node, *newest, context),
             // Each server compares the hash of its state outside `apply`, so this command changes nothing here.
             Command::CheckDigest { .. } => Ok(Outcome::Unchanged),

@@ -107,6 +107,7 @@ fn host(dir: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host {
         hello: hello(),
         name: "n1".to_owned(),
         layout: HostLayout {
+            secrets_dir: "/nonexistent/secrets".to_owned(),
             state_dir: below("state"),
             epochs_dir: below("epochs"),
             ..HostLayout::default()

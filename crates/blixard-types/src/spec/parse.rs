@@ -93,6 +93,7 @@ impl Spec {
         super::share::check(&self.shares)?;
         super::device::check(&self.devices)?;
         self.check_credentials()?;
+        self.check_secrets()?;
         self.check_replace()?;
         self.check_labels()
     }

@@ -12,8 +12,10 @@ use blixard_types::Sha256Hash;
 use serde::{Deserialize, Serialize};
 
 const MAGIC: &[u8; 16] = b"blixard-backup\n\0";
-/// The backup file format version that this program reads and writes.
-const VERSION: u32 = 1;
+/// The newest backup file format version. It adds the cluster key.
+const VERSION: u32 = 2;
+/// The format version of a backup without a cluster key, which older programs can also read.
+const VERSION_WITHOUT_KEY: u32 = 1;
 
 /// The contents of a backup file. It has no `Debug`, because it holds the CA key.
 pub(super) struct Backup {
@@ -28,6 +30,9 @@ pub(super) struct Header {
     pub(super) created: UnixMillis,
     /// The cluster's certificate authority (CA). `None` before `cluster init`.
     pub(super) authority: Option<StoredAuthority>,
+    /// The cluster key in hexadecimal, if the cluster has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) cluster_key: Option<String>,
 }
 
 /// The cluster's certificate authority (CA), as stored in a backup.
@@ -48,7 +53,7 @@ pub(crate) enum FormatError {
     #[error("the backup file is damaged: its checksum does not match; use another copy of the backup")]
     Checksum,
     #[error(
-        "the backup file has format version {0}, but this program reads version {VERSION}; install the version of \
+        "the backup file has format version {0}, but this program reads up to {VERSION}; install the version of \
          Blixard that wrote it"
     )]
     Version(u32),
@@ -59,13 +64,14 @@ pub(crate) enum FormatError {
 impl Backup {
     pub(super) fn encode(&self) -> Result<Vec<u8>, serde_json::Error> {
         let header = serde_json::to_vec(&self.header)?;
-        Ok(frame(&[&VERSION.to_be_bytes()[..], &header, b"\n", &self.state].concat()))
+        let version = if self.header.cluster_key.is_some() { VERSION } else { VERSION_WITHOUT_KEY };
+        Ok(frame(&[&version.to_be_bytes()[..], &header, b"\n", &self.state].concat()))
     }
 
     pub(super) fn decode(file: &[u8]) -> Result<Self, FormatError> {
         let (version, body) = unframe(file)?.split_first_chunk().ok_or(FormatError::Foreign)?;
         match u32::from_be_bytes(*version) {
-            VERSION => {}
+            VERSION_WITHOUT_KEY | VERSION => {}
             other => return Err(FormatError::Version(other)),
         }
         let mut parts = body.splitn(2, |&byte| byte == b'\n');

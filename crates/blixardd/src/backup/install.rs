@@ -11,7 +11,7 @@ use std::path::Path;
 use blixard_core::cluster::recovery::CannotRecover;
 use blixard_core::ports::UnixMillis;
 use blixard_core::ports::consensus::ReplicatedMachine as _;
-use blixard_pki::{Authority, KeyFiles, NodeKey, Subject};
+use blixard_pki::{Authority, ClusterKey, KeyFiles, NodeKey, Subject};
 use blixard_raft::{RaftNode, RaftOptions};
 use blixard_server::Replica;
 use blixard_types::NodeId;
@@ -24,11 +24,17 @@ const STAGING: &str = "restore.tmp";
 /// The files that tie a data directory to a cluster. The Raft log is listed first.
 const CLUSTER_FILES: [&str; 6] = ["log", "checkpoints", "pki", "node.json", "directory.json", "join.json"];
 
+/// The private keys in a backup.
+pub(super) struct Keys {
+    pub(super) authority: Option<Authority>,
+    pub(super) cluster: Option<ClusterKey>,
+}
+
 pub(super) fn install(
     data_dir: &Path,
     replica: &Replica,
     node: NodeId,
-    authority: Option<&Authority>,
+    keys: &Keys,
     now: UnixMillis,
 ) -> Result<(), Cause> {
     let staging = data_dir.join(STAGING);
@@ -36,7 +42,7 @@ pub(super) fn install(
         fs::remove_dir_all(&staging)?;
     }
     prepare_data_dir(&staging)?;
-    stage(&staging, replica, node, authority, now)?;
+    stage(&staging, replica, node, keys, now)?;
     write_log_marker(data_dir)?;
     if CLUSTER_FILES.iter().any(|name| data_dir.join(name).exists()) {
         let aside = data_dir.join(format!("before-restore-{}", now.0));
@@ -47,21 +53,19 @@ pub(super) fn install(
     Ok(fs::remove_dir(staging)?)
 }
 
-fn stage(
-    staging: &Path,
-    replica: &Replica,
-    node: NodeId,
-    authority: Option<&Authority>,
-    now: UnixMillis,
-) -> Result<(), Cause> {
+fn stage(staging: &Path, replica: &Replica, node: NodeId, keys: &Keys, now: UnixMillis) -> Result<(), Cause> {
     let (identity, applied, serial) =
         replica.read(|state| (state.identity, state.applied, state.registry.highest_serial));
     let cluster = identity.ok_or(CannotRecover::NoCluster)?.cluster;
     RaftNode::create_from_state(&RaftOptions::new(node, staging), applied, &replica.checkpoint()())?;
     // Write `node.json`, which makes the daemon ignore a join token in its configuration.
     NodeFile { version: NodeFile::VERSION, node, cluster, servers: Vec::new() }.write(staging)?;
-    let Some(authority) = authority else { return Ok(()) };
-    let (files, key) = (KeyFiles::below(staging), NodeKey::generate()?);
+    let files = KeyFiles::below(staging);
+    if let Some(key) = &keys.cluster {
+        files.save_cluster_key(key)?;
+    }
+    let Some(authority) = &keys.authority else { return Ok(()) };
+    let key = NodeKey::generate()?;
     let certificate =
         authority.issue(&key.signing_request()?, Subject { node, cluster, serial, server: true }, now)?;
     files.save_authority(authority)?;

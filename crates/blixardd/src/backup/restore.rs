@@ -14,7 +14,7 @@ use blixard_core::ports::consensus::ReplicatedMachine as _;
 use blixard_core::ports::{Entropy as _, UnixMillis};
 use blixard_core::state_machine::command::{Command, Envelope, MembershipCommand};
 use blixard_core::state_machine::state::{Departure, Role};
-use blixard_pki::{Authority, Root};
+use blixard_pki::{Authority, ClusterKey, Root};
 use blixard_proto::encode_envelope;
 use blixard_raft::{ForceSingleVoterError, RaftNode, RaftOptions};
 use blixard_server::Replica;
@@ -22,7 +22,7 @@ use blixard_types::{LogPosition, NodeId, NodeName, RequestId, chain};
 
 use super::encryption::decrypt;
 use super::format::{Backup, StoredAuthority};
-use super::install::install;
+use super::install::{Keys, install};
 use crate::config::Config;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, node_name};
 use crate::system::KernelEntropy;
@@ -86,7 +86,7 @@ pub(crate) fn restore(
     no_leftovers: impl FnOnce() -> Result<(), Cause>,
 ) -> Result<Recovery, RestoreError> {
     let unusable = |cause| RestoreError::File(options.file.to_owned(), cause);
-    let Loaded { replica, authority, created } = load(options).map_err(unusable)?;
+    let Loaded { replica, keys, created } = load(options).map_err(unusable)?;
     let name = node_name(config.node.name.clone())?;
     if name.is_number() {
         return Err(IdentityError::Number(name).into());
@@ -114,7 +114,7 @@ pub(crate) fn restore(
         Ok::<_, CannotRecover>(recovery.with_backup(state, source))
     })?;
     recovery.commands().into_iter().try_for_each(apply)?;
-    if authority.is_some() {
+    if keys.authority.is_some() {
         // A node's two newest certificates are valid. Issue two new ones, so that all certificates of the machine that
         // this one replaces are revoked.
         let certify = Command::Membership(MembershipCommand::CertifyNode { node, shown: None });
@@ -122,7 +122,7 @@ pub(crate) fn restore(
     }
     if options.confirm {
         let data_dir = &config.storage.data_dir;
-        let installed = install(data_dir, &replica, node, authority.as_ref(), options.now);
+        let installed = install(data_dir, &replica, node, &keys, options.now);
         installed.map_err(|cause| RestoreError::Write(data_dir.clone(), cause))?;
     }
     Ok(recovery)
@@ -131,7 +131,7 @@ pub(crate) fn restore(
 /// The contents of a backup file that has been read and verified.
 struct Loaded {
     replica: Replica,
-    authority: Option<Authority>,
+    keys: Keys,
     created: UnixMillis,
 }
 
@@ -154,7 +154,11 @@ fn load(options: &RestoreOptions<'_>) -> Result<Loaded, Cause> {
     {
         return Err("the file's CA does not belong to its cluster".into());
     }
-    Ok(Loaded { replica, authority, created: header.created })
+    let cluster = header.cluster_key.as_deref().map(ClusterKey::from_hex).transpose()?;
+    if cluster.as_ref().map(ClusterKey::fingerprint) != replica.read(|state| state.secrets.key) {
+        return Err("the file's cluster key does not belong to its cluster".into());
+    }
+    Ok(Loaded { replica, keys: Keys { authority, cluster }, created: header.created })
 }
 
 /// Checks that this machine is a stopped server whose own cluster, if it has one, is empty.

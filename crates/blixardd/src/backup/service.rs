@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use blixard_core::ports::consensus::ReplicatedMachine as _;
 use blixard_core::state_machine::state::ClusterState;
-use blixard_pki::Authority;
+use blixard_pki::{Authority, ClusterKey};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::backup_service_server::BackupService;
 use blixard_proto::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
@@ -36,7 +36,9 @@ impl BackupService for BackupApi {
         let (replica, authority, created) =
             (Arc::clone(&server.replica), server.keyring.authority(), server.clock.wall());
         let recipients = request.into_inner().recipients;
-        let work = move || create(&replica, authority.as_deref(), created, &recipients);
+        let has_key = server.replica.read(|state| state.secrets.key.is_some());
+        let key = if has_key { Some(server.cluster_key().await?) } else { None };
+        let work = move || create(&replica, authority.as_deref(), key.as_deref(), created, &recipients);
         let (summary, file) = tokio::task::spawn_blocking(work).await.map_err(|error| internal(&error))??;
         tracing::info!(revision = summary.revision, "created a backup");
         let mut summary = Some(summary);
@@ -61,6 +63,7 @@ pub(super) fn check_root(extensions: &Extensions) -> Result<(), Status> {
 pub(super) fn create(
     replica: &Replica,
     authority: Option<&Authority>,
+    key: Option<&ClusterKey>,
     created: blixard_core::ports::UnixMillis,
     recipients: &[String],
 ) -> Result<(BackupSummary, Vec<u8>), Status> {
@@ -74,8 +77,12 @@ pub(super) fn create(
         return Err(with_hint(status, "run `blixard cluster rotate-ca` to wait for the rotation"));
     }
     let authority = copy.read(|state| stored_authority(state, authority))?;
-    let file =
-        Backup { header: Header { created, authority }, state }.encode().map_err(|error| internal(&error))?;
+    if key.map(ClusterKey::fingerprint) != copy.read(|state| state.secrets.key) {
+        let status = Status::unavailable("this server does not have the cluster key yet");
+        return Err(with_hint(status, "retry in a few seconds"));
+    }
+    let header = Header { created, authority, cluster_key: key.map(ClusterKey::to_hex) };
+    let file = Backup { header, state }.encode().map_err(|error| internal(&error))?;
     let file = encrypt(file, recipients).map_err(|error| match error {
         EncryptionError::Write(_) => internal(&error),
         EncryptionError::Mixed => Status::invalid_argument(error.to_string()),

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use age::secrecy::ExposeSecret as _;
 use blixard_core::cluster::recovery::Recovery;
 use blixard_core::ports::UnixMillis;
-use blixard_core::state_machine::command::{Command, MembershipCommand};
+use blixard_core::state_machine::command::{Command, MembershipCommand, SecretCommand};
 use blixard_core::state_machine::state::{ClusterState, PeerStatus, Role};
 use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
-use blixard_pki::{Authority, KeyFiles};
+use blixard_pki::{Authority, ClusterKey, KeyFiles};
 use blixard_raft::{RaftNode, RaftOptions};
 use blixard_server::{LocalUser, Replica};
 use blixard_types::{CertificateSerial, ClusterId, NodeId, chain};
@@ -46,7 +46,7 @@ fn cluster(nodes: u64) -> (Replica, Option<Authority>) {
 
 fn backup(nodes: u64, recipients: &[String]) -> Vec<u8> {
     let (replica, authority) = cluster(nodes);
-    service::create(&replica, authority.as_ref(), NOW, recipients).unwrap().1
+    service::create(&replica, authority.as_ref(), None, NOW, recipients).unwrap().1
 }
 
 struct Machine {
@@ -166,8 +166,8 @@ fn unusable_files_change_nothing() {
         machine.assert_refused(&damaged, "is damaged");
     }
     machine.assert_refused(b"hello", "not a Blixard backup");
-    machine.assert_refused(&format::frame(b"\0\0\0\x02anything"), "has format version 2");
-    let header = format::Header { created: NOW, authority: None };
+    machine.assert_refused(&format::frame(b"\0\0\0\x03anything"), "has format version 3");
+    let header = format::Header { created: NOW, authority: None, cluster_key: None };
     let newer_state = format::Backup { header, state: br#"{"version":9}"#.to_vec() };
     machine.assert_refused(&newer_state.encode().unwrap(), "a newer version of Blixard");
 }
@@ -187,13 +187,30 @@ fn encrypted_file_needs_its_key() {
 
 #[test]
 fn invalid_recipient_is_not_quoted() {
-    let status = service::create(&cluster(1).0, None, NOW, &["AGE-SECRET-KEY-1X".to_owned()]).unwrap_err();
+    let status =
+        service::create(&cluster(1).0, None, None, NOW, &["AGE-SECRET-KEY-1X".to_owned()]).unwrap_err();
     assert_eq!(status.message(), "recipient 1 is not an age public key");
 }
 
 #[test]
+fn only_backup_with_cluster_key_has_format_2() {
+    let version = |file: &[u8]| file[59];
+    assert_eq!(version(&backup(1, &[])), 1);
+    let (replica, key) = (cluster(1).0, ClusterKey::generate().unwrap());
+    apply(&replica, Command::Secret(SecretCommand::AdoptKey { fingerprint: key.fingerprint() }), NOW)
+        .unwrap();
+    assert_eq!(service::create(&replica, None, None, NOW, &[]).unwrap_err().code(), tonic::Code::Unavailable);
+    let file = service::create(&replica, None, Some(&key), NOW, &[]).unwrap().1;
+    assert_eq!(version(&file), 2);
+    assert_eq!(format::Backup::decode(&file).unwrap().header.cluster_key, Some(key.to_hex()));
+}
+
+#[test]
 fn server_without_ca_key_refuses_backup() {
-    assert_eq!(service::create(&cluster(2).0, None, NOW, &[]).unwrap_err().code(), tonic::Code::Unavailable);
+    assert_eq!(
+        service::create(&cluster(2).0, None, None, NOW, &[]).unwrap_err().code(),
+        tonic::Code::Unavailable
+    );
 }
 
 #[test]

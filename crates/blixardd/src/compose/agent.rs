@@ -94,6 +94,7 @@ fn layout(config: &Config, facts: &NodeFacts) -> std::io::Result<HostLayout> {
         sharing: facts.policy.sharing.clone(),
         virtiofsd: facts::virtiofsd(config).unwrap_or_default().display().to_string(),
         credentials_dir: config.host.credentials_dir.display().to_string(),
+        ..HostLayout::default()
     })
 }
 

@@ -15,6 +15,7 @@ use blixard_proto::v1::guest_service_server::GuestServiceServer;
 use blixard_proto::v1::local_service_server::LocalServiceServer;
 use blixard_proto::v1::network_service_server::NetworkServiceServer;
 use blixard_proto::v1::placement_service_server::PlacementServiceServer;
+use blixard_proto::v1::secret_service_server::SecretServiceServer;
 use blixard_proto::v1::store_service_server::StoreServiceServer;
 use blixard_proto::v1::vm_service_server::VmServiceServer;
 use blixard_proto::v1::volume_service_server::VolumeServiceServer;
@@ -27,6 +28,8 @@ use tokio::task::JoinSet;
 use tonic::service::InterceptorLayer;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Status};
+use tonic_health::pb::health_server::HealthServer;
+use tonic_reflection::server::{v1, v1alpha};
 
 use super::agent::{AgentDeps, agent};
 use super::live_join::LocalApi;
@@ -130,7 +133,11 @@ async fn local(
         .add_service(Forwarded::<PlacementServiceServer<()>>::to(servers))
         .add_service(Forwarded::<DeployServiceServer<()>>::to(servers))
         .add_service(Forwarded::<ClusterServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<SecretServiceServer<()>>::to(servers))
         .add_service(Forwarded::<StoreServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<HealthServer<()>>::to(servers))
+        .add_service(Forwarded::<v1::ServerReflectionServer<()>>::to(servers))
+        .add_service(Forwarded::<v1alpha::ServerReflectionServer<()>>::to(servers))
         .add_service(LocalServiceServer::from_arc(local_api))
         .add_service(import::service(Some(host)))
         .serve_with_incoming(incoming(listener))

@@ -21,7 +21,7 @@ use super::agent::{AgentDeps, agent};
 use super::live_join::LocalApi;
 use super::nix::nix;
 use super::shutdown::Shutdown;
-use super::{Next, RunError, api, background, log, member};
+use super::{Next, RunError, api, background, log, member, standard_services};
 use crate::backup::BackupApi;
 use crate::binary_cache::BinaryCache;
 use crate::config::Config;
@@ -111,7 +111,10 @@ async fn serve(
         agent(config, AgentDeps { node, servers, mesh, systemd, nix, clock })
     });
     let host = host.transpose()?;
+    let (standard, follow_health) = standard_services::create(&server.log).await?;
+    parts.spawn(background(follow_health));
     let served = api::SocketServices {
+        standard: standard.clone(),
         services: made.clone(),
         stores: stores.clone(),
         backups: BackupApi(server.clone()),
@@ -125,7 +128,13 @@ async fn serve(
     let listen_on = config.cluster.listen.clone();
     parts.spawn(api::cluster(
         server.clone(),
-        api::Apis { services: made, stores, agent: host.clone(), state_dir: config.host.state_dir.clone() },
+        api::Apis {
+            standard,
+            services: made,
+            stores,
+            agent: host.clone(),
+            state_dir: config.host.state_dir.clone(),
+        },
         closures,
         raft.clone(),
         listen_on,
@@ -144,6 +153,7 @@ async fn serve(
         Box::pin(leader::members::run(server.clone())),
         Box::pin(leader::leases::run(server.clone(), asks, config.fencing.timings())),
         Box::pin(leader::digest_check::run(server.clone())),
+        Box::pin(blixard_server::follow_cluster_key(server.clone())),
     ] {
         parts.spawn(run_until_stopped(duty));
     }

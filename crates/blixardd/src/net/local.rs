@@ -9,6 +9,7 @@ use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_proto::v1::host_guest_service_client::HostGuestServiceClient;
 use blixard_proto::v1::host_network_service_client::HostNetworkServiceClient;
 use blixard_proto::v1::host_service_client::HostServiceClient;
+use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_server::ConsoleAccess;
 use blixard_types::NodeId;
 use hyper_util::rt::TokioIo;
@@ -35,6 +36,13 @@ impl LocalNode {
 }
 
 impl ServerAccess for LocalNode {
+    fn secrets(&self) -> BoxFuture<'_, Result<SecretPeerServiceClient<Channel>, AccessError>> {
+        Box::pin(async {
+            let channel = self.channel().await.map_err(|error| AccessError { reason: error.to_string() })?;
+            Ok(SecretPeerServiceClient::new(channel))
+        })
+    }
+
     fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
         Box::pin(async {
             let channel = self.channel().await.map_err(|error| AccessError { reason: error.to_string() })?;

@@ -18,6 +18,7 @@ use blixard_pki::SigningRequest;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_proto::v1::peer_service_client::PeerServiceClient;
+use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_proto::v1::{AnnounceRequest, DirectoryRequest, DirectoryResponse, LeaderRequest, RenewRequest};
 use blixard_proto::{ConvertError, directory_from};
 use blixard_server::{Keyring, RotationServers, follow_rotation, run_certificate_renewal_with};
@@ -272,6 +273,13 @@ fn reason(status: &Status) -> String {
 }
 
 impl ServerAccess for Servers {
+    fn secrets(&self) -> BoxFuture<'_, Result<SecretPeerServiceClient<Channel>, AccessError>> {
+        Box::pin(async {
+            let server = self.any().await.map_err(|error| AccessError { reason: error.to_string() })?;
+            Ok(SecretPeerServiceClient::new(self.mesh.dial_bulk(server)))
+        })
+    }
+
     /// Looks up the current leader and connects to it. The connection is new and dedicated, because a late lease
     /// renewal kills this host's VMs.
     fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {

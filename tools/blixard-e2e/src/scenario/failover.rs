@@ -6,6 +6,7 @@
 
 mod backup_restore;
 mod builder_killed;
+mod cluster_secrets;
 mod crash_loop;
 mod credentials;
 mod daemon_hung;
@@ -65,6 +66,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     failover_paused::SCENARIO,
     rebalance::SCENARIO,
     credentials::SCENARIO,
+    cluster_secrets::SCENARIO,
     host_only_node::SCENARIO,
     quorum_lost::SCENARIO,
     backup_restore::SCENARIO,

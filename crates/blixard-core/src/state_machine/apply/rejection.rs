@@ -5,12 +5,15 @@
 
 use blixard_types::network::AddressRange;
 use blixard_types::spec::Protocol;
-use blixard_types::{Epoch, GenerationNumber, Incarnation, NodeId, NodeName, VmId, VolumeId, VolumeName};
+use blixard_types::{
+    Epoch, GenerationNumber, Incarnation, NodeId, NodeName, SecretId, VmId, VolumeId, VolumeName,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::scheduler::{RefusalReason, WaitingOn};
 use crate::state_machine::principal::Principal;
 use crate::state_machine::state::{REQUESTS_MAX, Role, Roles, Shortage, SourceId, TOKENS_MAX};
+use crate::state_machine::state::{SECRETS_MAX, SECRETS_MAX_BYTES};
 
 /// Why the state machine rejects a command: the invariant that it would break.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -131,6 +134,8 @@ pub enum Rejection {
     Membership(#[from] MembershipRejection),
     #[error(transparent)]
     Network(#[from] NetworkRejection),
+    #[error(transparent)]
+    Secret(#[from] SecretRejection),
     /// The deployment is not signed by the node that built it.
     #[error("the deployment is not signed by its builder")]
     NotSigned,
@@ -275,6 +280,28 @@ pub enum NetworkRejection {
     InvalidTunnel { node: NodeId },
     #[error("the tunnel key of node {node} is already used by node {other}")]
     KeyTaken { node: NodeId, other: NodeId },
+}
+
+/// Why the state machine rejects a command that affects a secret.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", tag = "secret")]
+#[expect(missing_docs, reason = "the fields are named in each message")]
+pub enum SecretRejection {
+    #[error("secrets need state machine version 6")]
+    Unsupported,
+    #[error("the cluster has no key for secrets yet")]
+    NoKey,
+    #[error("secret {id} does not exist")]
+    Unknown { id: SecretId },
+    #[error("VM {vm} needs the secret {id}, which does not exist")]
+    Missing { vm: VmId, id: SecretId },
+    #[error("secret {id} is used by VM {vm}")]
+    InUse { id: SecretId, vm: VmId },
+    #[error(
+        "cannot store secret {id}: a cluster holds at most {SECRETS_MAX} secrets, and {} MiB of them after encryption",
+        SECRETS_MAX_BYTES >> 20
+    )]
+    Full { id: SecretId },
 }
 
 fn from_suffix(by: Option<&Principal>) -> String {

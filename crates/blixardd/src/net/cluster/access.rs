@@ -12,6 +12,7 @@ use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_proto::v1::host_guest_service_client::HostGuestServiceClient;
 use blixard_proto::v1::host_network_service_client::HostNetworkServiceClient;
 use blixard_proto::v1::host_service_client::HostServiceClient;
+use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_server::{ConsoleAccess, leader_other_than, succession};
 use blixard_types::NodeId;
 use tokio::time::timeout;
@@ -34,6 +35,10 @@ pub(crate) struct ClusterAccess {
 }
 
 impl ServerAccess for ClusterAccess {
+    fn secrets(&self) -> BoxFuture<'_, Result<SecretPeerServiceClient<Channel>, AccessError>> {
+        self.local.secrets()
+    }
+
     /// Connects to the current leader. The connection is new and dedicated, because a late lease renewal kills this
     /// host's VMs.
     fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {

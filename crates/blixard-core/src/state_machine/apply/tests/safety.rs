@@ -233,6 +233,7 @@ impl Oracle {
             | Command::Placement(_)
             | Command::CheckDigest { .. }
             | Command::Network(_)
+            | Command::Secret(_)
             | Command::AnnounceVersion { .. }
             | Command::RegisterNode { .. }
             | Command::SetDesired { .. }

@@ -1,0 +1,155 @@
+//! `blixard secret` and `blixard vm host-key`.
+
+use std::fs::File;
+use std::io::{self, Read, Write as _};
+use std::path::Path;
+
+use blixard_proto::v1::{
+    DeleteSecretRequest, HostKeyRequest, ListSecretsRequest, SecretInfo, SetSecretRequest,
+};
+use blixard_types::{SECRET_MAX_BYTES, SecretId, VmId};
+use serde_json::json;
+use tonic::{Code, Response, Status};
+
+use super::{Session, call, request_id, write_names};
+use crate::args::secret::SecretCommand;
+use crate::error::{ErrorKind, Failure};
+use crate::output::table::Table;
+use crate::output::{Format, Out, json, one_line, utc};
+
+/// Runs a subcommand. `input` is standard input, unless that is a terminal.
+pub(super) async fn run(
+    session: &mut Session<'_, '_>,
+    command: SecretCommand,
+    input: Option<impl Read>,
+) -> Result<(), Failure> {
+    match command {
+        SecretCommand::Set { secret, from_file } => {
+            let value = read_value(from_file.as_deref(), input)?;
+            set(session, &secret, value).await
+        }
+        SecretCommand::List { tenant, stale } => {
+            let tenant = tenant.map(|tenant| tenant.to_string()).unwrap_or_default();
+            list(session, ListSecretsRequest { tenant, stale: stale.stale }).await
+        }
+        SecretCommand::Delete { secret } => delete(session, &secret).await,
+    }
+}
+
+fn read_value(file: Option<&Path>, input: Option<impl Read>) -> Result<Vec<u8>, Failure> {
+    let source = file.map_or_else(|| "standard input".to_owned(), |file| file.display().to_string());
+    let invalid = |problem: &str| {
+        Failure::new(ErrorKind::Usage, format!("cannot read the secret from {source}: {problem}"))
+            .hint("pass 1 byte to 64 KiB through a pipe, with `< FILE` or with `--from-file FILE`")
+    };
+    let (mut value, limit) = (Vec::new(), SECRET_MAX_BYTES as u64 + 1);
+    let read = match (file, input) {
+        (Some(file), _) => File::open(file).and_then(|file| file.take(limit).read_to_end(&mut value)),
+        (None, Some(input)) => input.take(limit).read_to_end(&mut value),
+        (None, None) => return Err(invalid("it is a terminal, which would show the value")),
+    };
+    match read.map_err(|error| invalid(&error.to_string()))? {
+        0 => Err(invalid("it is empty")),
+        size if size > SECRET_MAX_BYTES => Err(invalid("it is larger than 64 KiB")),
+        _ => Ok(value),
+    }
+}
+
+async fn set(session: &mut Session<'_, '_>, id: &SecretId, value: Vec<u8>) -> Result<(), Failure> {
+    let secret = id.to_string();
+    let request = SetSecretRequest { request_id: request_id()?.to_vec().into(), secret, value: value.into() };
+    let set = response(session.secrets().set(call(request)).await)?;
+    if session.format == Format::Json {
+        let result = json!({ "secret": id, "version": set.version, "changed": set.changed, "restarting": set.restarting });
+        return json::write(session.out, &result);
+    }
+    let effect = match (set.changed, set.restarting.as_slice()) {
+        (false, _) => "; unchanged".to_owned(),
+        (true, []) => String::new(),
+        (true, vms) => format!("; restarting {}", one_line(&vms.join(", "))),
+    };
+    Ok(writeln!(session.out, "{id}: version {}{effect}", set.version)?)
+}
+
+async fn list(session: &mut Session<'_, '_>, request: ListSecretsRequest) -> Result<(), Failure> {
+    let secrets = response(session.secrets().list(call(request)).await)?.secrets;
+    let view = |info: &SecretInfo| {
+        json!({
+            "secret": info.secret,
+            "version": info.version,
+            "updatedAtMs": info.updated_at_ms,
+            "usedBy": info.used_by,
+        })
+    };
+    match session.format {
+        Format::Json => {
+            json::write(session.out, &json!({ "secrets": secrets.iter().map(view).collect::<Vec<_>>() }))
+        }
+        Format::Table if session.quiet => write_names(session.out, secrets.iter().map(|info| &info.secret)),
+        Format::Table if secrets.is_empty() => {
+            session.reporter.line("no secrets; store one with `blixard secret set`");
+            Ok(())
+        }
+        Format::Table => Ok(table(session.out, secrets)?),
+    }
+}
+
+fn table(out: &mut Out<'_>, secrets: Vec<SecretInfo>) -> io::Result<()> {
+    let mut table = Table::new(["NAME", "VERSION", "UPDATED", "USED BY"]);
+    for info in secrets {
+        let users = if info.used_by.is_empty() { "-".to_owned() } else { info.used_by.join(", ") };
+        table.row([info.secret, info.version.to_string(), utc(info.updated_at_ms), users]);
+    }
+    table.write(out)
+}
+
+async fn delete(session: &mut Session<'_, '_>, id: &SecretId) -> Result<(), Failure> {
+    let request = DeleteSecretRequest { request_id: request_id()?.to_vec().into(), secret: id.to_string() };
+    response(session.secrets().delete(call(request)).await)?;
+    match session.format {
+        Format::Json => json::write(session.out, &json!({ "secret": id, "deleted": true })),
+        Format::Table => Ok(writeln!(session.out, "{id}: deleted")?),
+    }
+}
+
+pub(super) async fn host_key(session: &mut Session<'_, '_>, vm: &VmId) -> Result<(), Failure> {
+    let key = response(session.secrets().host_key(call(HostKeyRequest { vm: vm.to_string() })).await)?;
+    if session.format == Format::Json {
+        let result = json!({ "vm": vm, "publicKey": key.public_key, "delivered": key.delivered });
+        return json::write(session.out, &result);
+    }
+    if !key.delivered {
+        session
+            .reporter
+            .warning(format_args!("{vm} gets this key only when deployed with `blixard.vm.hostKey = true`"));
+    }
+    Ok(writeln!(session.out, "{}", one_line(&key.public_key))?)
+}
+
+fn response<T>(result: Result<Response<T>, Status>) -> Result<T, Failure> {
+    match result {
+        Err(status) if status.code() == Code::Unimplemented => {
+            Err(Failure::new(ErrorKind::Refused, "this daemon does not support cluster secrets")
+                .hint("upgrade blixardd on this node and on every server"))
+        }
+        result => Ok(result?.into_inner()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn value_is_read_byte_for_byte() {
+        let value = b"\xef\xbb\xbf\0\xff\r\n";
+        assert_eq!(read_value(None, Some(value.as_slice())).ok(), Some(value.to_vec()));
+    }
+
+    #[test]
+    fn empty_endless_and_terminal_input_are_refused() {
+        assert!(read_value(None, Some(io::empty())).is_err());
+        assert!(read_value(None, Some(io::repeat(0))).is_err());
+        assert!(read_value(None, None::<io::Empty>).is_err());
+    }
+}

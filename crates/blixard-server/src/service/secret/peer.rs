@@ -1,0 +1,140 @@
+//! `SecretPeerService`: sends a VM's secrets to its host, and the cluster key to servers.
+
+use std::collections::BTreeMap;
+
+use blixard_core::state_machine::apply::SecretRejection;
+use blixard_core::state_machine::state::{ClusterState, PeerStatus};
+use blixard_pki::ClusterKey;
+use blixard_proto::v1::secret_peer_service_server::SecretPeerService;
+use blixard_proto::v1::{
+    FetchSecretsRequest, FetchSecretsResponse, GetClusterKeyRequest, GetClusterKeyResponse,
+    PutClusterKeyRequest, PutClusterKeyResponse,
+};
+use blixard_proto::vm_id;
+use blixard_types::{GenerationNumber, HOST_KEY_CREDENTIAL, NodeId, SecretId, VmId};
+use tonic::{Extensions, Request, Response, Status};
+
+use crate::keyring::internal;
+use crate::{CallingNode, LocalUser, PeerCertificate, Server, status};
+
+#[derive(Clone)]
+pub struct SecretPeerApi {
+    pub(in crate::service) server: Server,
+}
+
+/// The credentials that a host may receive for one start of a VM.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Release {
+    pub(super) ciphertexts: Vec<(SecretId, String)>,
+    pub(super) host_key: bool,
+}
+
+impl SecretPeerApi {
+    /// The calling node. Root on the local socket is this node's own host agent. Call this after a linearizable read,
+    /// because the listener also admits certificates that a lagging state does not know.
+    pub(super) fn caller(&self, extensions: &Extensions) -> Result<NodeId, Status> {
+        let is_member = |node, serial| {
+            self.server.replica.read(|state| state.peer_status(node, serial)) == PeerStatus::Member
+        };
+        match (extensions.get::<CallingNode>(), extensions.get::<PeerCertificate>()) {
+            (Some(&CallingNode(node)), Some(&PeerCertificate(serial))) if is_member(node, serial) => Ok(node),
+            (None, None) if extensions.get::<LocalUser>() == Some(&LocalUser(0)) => Ok(self.server.node),
+            _ => Err(Status::permission_denied("only nodes of this cluster may call this service")),
+        }
+    }
+
+    /// Checks that `node` is another server.
+    pub(super) fn require_server(&self, node: NodeId) -> Result<NodeId, Status> {
+        if node != self.server.node && self.server.is_server(node) {
+            return Ok(node);
+        }
+        Err(Status::permission_denied("only other servers may read or store the cluster key"))
+    }
+}
+
+#[tonic::async_trait]
+impl SecretPeerService for SecretPeerApi {
+    async fn fetch(
+        &self,
+        request: Request<FetchSecretsRequest>,
+    ) -> Result<Response<FetchSecretsResponse>, Status> {
+        // A stale state could still show the VM on its previous host.
+        self.server.linearize().await?;
+        let node = self.caller(request.extensions())?;
+        let (vm, generation) =
+            (vm_id(&request.get_ref().vm)?, GenerationNumber(request.get_ref().generation));
+        let Release { ciphertexts, host_key } =
+            self.server.replica.read(|state| release(state, node, &vm, generation))?;
+        let key = self.server.cluster_key().await?;
+        let mut credentials = BTreeMap::new();
+        for (id, ciphertext) in ciphertexts {
+            let value = key.decrypt(&id, &ciphertext);
+            let value = value.map_err(|error| Status::data_loss(format!("cannot decrypt {id}: {error}")))?;
+            credentials.insert(id.name().to_owned(), value.into());
+        }
+        if host_key {
+            let private = key.host_key(&vm).map_err(|error| internal(&error))?.private;
+            credentials.insert(HOST_KEY_CREDENTIAL.to_owned(), private.into());
+        }
+        tracing::info!(%vm, %node, "sent a VM's secrets to its host");
+        Ok(Response::new(FetchSecretsResponse { credentials }))
+    }
+
+    async fn get_key(
+        &self,
+        request: Request<GetClusterKeyRequest>,
+    ) -> Result<Response<GetClusterKeyResponse>, Status> {
+        self.server.linearize().await?;
+        let node = self.require_server(self.caller(request.extensions())?)?;
+        let key = self.server.stored_cluster_key();
+        let key = key.ok_or_else(|| Status::not_found("this server does not have the cluster key"))?;
+        tracing::info!(%node, "sent the cluster key to a server");
+        Ok(Response::new(GetClusterKeyResponse { key: key.to_hex() }))
+    }
+
+    async fn put_key(
+        &self,
+        request: Request<PutClusterKeyRequest>,
+    ) -> Result<Response<PutClusterKeyResponse>, Status> {
+        self.server.linearize().await?;
+        self.require_server(self.caller(request.extensions())?)?;
+        let key = ClusterKey::from_hex(&request.get_ref().key);
+        let key = key.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        // A key that has already lost the race is not needed. Its proposal has no effect.
+        if self
+            .server
+            .replica
+            .read(|state| state.secrets.key)
+            .is_none_or(|chosen| chosen == key.fingerprint())
+        {
+            self.server.keyring.files().save_cluster_key(&key).map_err(|error| internal(&error))?;
+        }
+        Ok(Response::new(PutClusterKeyResponse {}))
+    }
+}
+
+/// Selects the credentials of one generation of a VM, if the VM is placed on `node` and can start that generation.
+pub(super) fn release(
+    state: &ClusterState,
+    node: NodeId,
+    id: &VmId,
+    generation: GenerationNumber,
+) -> Result<Release, Status> {
+    let placed = state.vms.get(id).filter(|vm| vm.run.host() == Some(node));
+    let vm =
+        placed.ok_or_else(|| Status::permission_denied(format!("VM {id} is not placed on this host")))?;
+    let spec = vm.generations.get(&generation).and_then(|generation| state.specs.get(&generation.spec));
+    let spec = spec.filter(|spec| state.startable_specs(vm).any(|startable| startable == *spec));
+    let spec = spec.ok_or_else(|| {
+        Status::permission_denied(format!("generation {generation} of VM {id} is not current"))
+    })?;
+    let mut ciphertexts = Vec::new();
+    for name in &spec.secrets {
+        let secret = SecretId::new(id.tenant().clone(), name).map_err(|error| internal(&error))?;
+        let Some(stored) = state.secrets.values.get(&secret) else {
+            return Err(status::rejection(&SecretRejection::Missing { vm: id.clone(), id: secret }.into()));
+        };
+        ciphertexts.push((secret, stored.ciphertext.clone()));
+    }
+    Ok(Release { ciphertexts, host_key: spec.host_key })
+}

@@ -1,0 +1,126 @@
+//! Which node may receive secrets and the cluster key, and how secrets affect VMs.
+
+use blixard_core::state_machine::state::Restart;
+use blixard_types::{Epoch, GenerationNumber, NodeId, Sha256Hash, Spec, VmId};
+use tonic::{Code, Extensions};
+
+use super::peer::{Release, SecretPeerApi, release};
+use super::*;
+use crate::LocalUser;
+use crate::leader::leases::tests::bench::{Bench, HERE, HOST, OPEN};
+
+fn set(bench: &Bench, id: &str, ciphertext: &str) {
+    let command = SecretCommand::Set { id: id.parse().unwrap(), ciphertext: ciphertext.to_owned() };
+    bench.log.append(Command::Secret(command));
+}
+
+fn using(secret: &str) -> Spec {
+    Spec { secrets: vec![secret.to_owned()], ..Spec::minimal(1, 64) }
+}
+
+/// A cluster with three secrets, in which `web` uses one and is placed on `OPEN`.
+fn placed() -> (Bench, VmId) {
+    let bench = Bench::elected(None);
+    bench.log.append(Command::Secret(SecretCommand::AdoptKey { fingerprint: Sha256Hash([1; 32]) }));
+    for id in ["key", "unused", "shop/key"] {
+        set(&bench, id, id);
+    }
+    let vm = bench.deployed_with("web", using("key"));
+    bench.log.append(Command::Place { vm: vm.clone(), node: NodeId(OPEN), epoch: Epoch(1) });
+    assert_eq!(bench.server.replica.read(|state| state.vms[&vm].run.host()), Some(NodeId(OPEN)));
+    (bench, vm)
+}
+
+fn fetch(bench: &Bench, node: u64, vm: &VmId) -> Result<Release, Code> {
+    let released = bench.server.replica.read(|state| release(state, NodeId(node), vm, GenerationNumber(1)));
+    released.map_err(|status| status.code())
+}
+
+#[tokio::test(start_paused = true)]
+async fn host_receives_only_secrets_in_spec() {
+    let (bench, vm) = placed();
+    let ciphertexts = vec![("key".parse().unwrap(), "key".to_owned())];
+    assert_eq!(fetch(&bench, OPEN, &vm), Ok(Release { ciphertexts, host_key: false }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn host_cannot_fetch_for_vm_placed_elsewhere() {
+    let (bench, vm) = placed();
+    for node in [HOST, HERE.0] {
+        assert_eq!(fetch(&bench, node, &vm), Err(Code::PermissionDenied));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn host_cannot_fetch_for_unplaced_or_unknown_vm() {
+    let (bench, _) = placed();
+    for vm in [bench.deployed_with("waiting", using("unused")), "unknown".parse().unwrap()] {
+        assert_eq!(fetch(&bench, OPEN, &vm), Err(Code::PermissionDenied));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn host_cannot_fetch_for_replaced_generation() {
+    let (bench, vm) = placed();
+    bench.deployed("web", 64);
+    assert_eq!(fetch(&bench, OPEN, &vm), Err(Code::PermissionDenied));
+}
+
+#[tokio::test(start_paused = true)]
+async fn users_cannot_call_peer_service() {
+    let (bench, _) = placed();
+    let api = SecretPeerApi { server: bench.server.clone() };
+    let mut extensions = Extensions::default();
+    assert_eq!(api.caller(&extensions).unwrap_err().code(), Code::PermissionDenied);
+    extensions.insert(LocalUser(1000));
+    assert_eq!(api.caller(&extensions).unwrap_err().code(), Code::PermissionDenied);
+    extensions.insert(LocalUser(0));
+    assert_eq!(api.caller(&extensions).unwrap(), HERE);
+}
+
+#[tokio::test(start_paused = true)]
+async fn host_cannot_read_cluster_key() {
+    let (bench, _) = placed();
+    let api = SecretPeerApi { server: bench.server.clone() };
+    assert_eq!(api.require_server(NodeId(OPEN)).unwrap_err().code(), Code::PermissionDenied);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_changed_secret_in_spec_restarts_vm() {
+    let (bench, vm) = placed();
+    let restart = || bench.server.replica.read(|state| state.vms[&vm].restart);
+    for (id, ciphertext) in [("key", "key"), ("unused", "new"), ("shop/key", "new")] {
+        set(&bench, id, ciphertext);
+        assert_eq!(restart(), Restart::No, "{id}");
+    }
+    set(&bench, "key", "new");
+    assert_eq!(restart(), Restart::Requested);
+}
+
+#[tokio::test(start_paused = true)]
+async fn used_secret_is_not_deleted() {
+    let (bench, _) = placed();
+    for id in ["key", "unused", "shop/key"] {
+        bench.log.append(Command::Secret(SecretCommand::Delete { id: id.parse().unwrap() }));
+    }
+    let left = bench.server.replica.read(|state| views(state, ""));
+    assert_eq!(left.iter().map(|info| info.secret.as_str()).collect::<Vec<_>>(), ["default/key"]);
+    assert_eq!(left[0].used_by, ["default/web"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn secret_of_another_tenant_counts_as_missing() {
+    let (bench, _) = placed();
+    let vm = bench.deployed_with("blog/web", Spec { tenant: "blog".parse().unwrap(), ..using("key") });
+    assert!(bench.server.replica.read(|state| !state.vms.contains_key(&vm)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn total_size_of_secrets_is_bounded() {
+    let (bench, _) = placed();
+    let ciphertext = "A".repeat(512 << 10);
+    for number in 0..20 {
+        set(&bench, &format!("large/{number}"), &ciphertext);
+    }
+    assert_eq!(bench.server.replica.read(|state| views(state, "large")).len(), 15);
+}
