@@ -4,6 +4,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod cluster;
+pub(crate) mod context;
 mod duration;
 pub(crate) mod events;
 pub(crate) mod failover;
@@ -11,6 +12,7 @@ pub(crate) mod guest;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod rotate_ca;
+pub(crate) mod secret;
 pub(crate) mod selector;
 pub(crate) mod vm;
 pub(crate) mod volume;
@@ -20,11 +22,14 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 
 use self::cluster::{ClusterCommand, RebalanceArgs};
+use self::context::ContextCommand;
 use self::events::{EventFilter, EventsArgs};
 use self::network::NetworkCommand;
 use self::node::NodeCommand;
+use self::secret::SecretCommand;
 use self::vm::{ListArgs, LogsArgs, VmCommand};
 use self::volume::VolumeCommand;
+use crate::context::Origin;
 use crate::flake::FlakeReference;
 use crate::output::OutputFormat;
 
@@ -62,6 +67,13 @@ pub(crate) struct Cli {
         default_value = "/run/blixard/blixardd.sock"
     )]
     pub(crate) socket: PathBuf,
+    #[arg(skip)]
+    pub(crate) socket_origin: Origin,
+    /// Context to use instead of the current one; see `blixard context`.
+    #[arg(long, global = true, help_heading = GLOBAL, value_name = "NAME", env = "BLIXARD_CONTEXT", hide_env_values = true)]
+    pub(crate) context: Option<String>,
+    #[arg(skip)]
+    pub(crate) context_origin: Origin,
     /// Output format.
     #[arg(short, long, global = true, help_heading = GLOBAL, value_name = "FORMAT", value_enum, default_value_t = OutputFormat::Table)]
     output: OutputFormat,
@@ -100,6 +112,9 @@ pub(crate) enum Command {
     /// List, import, delete and abandon volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),
+    /// Set, list and delete the secrets of VMs.
+    #[command(subcommand)]
+    Secret(SecretCommand),
     /// Inspect, cordon, drain and remove nodes.
     #[command(subcommand)]
     Node(NodeCommand),
@@ -132,6 +147,9 @@ pub(crate) enum Command {
     /// Show a summary of the cluster.
     #[command(after_help = "Example:\n  blixard status -o json")]
     Status,
+    /// Select the cluster that commands use, and reach it over SSH.
+    #[command(subcommand)]
+    Context(ContextCommand),
     /// Check that this machine can run Blixard, and suggest a fix for each problem.
     ///
     /// Checks KVM, Nix, systemd, cgroups, disk space, the clock, the daemon and its peers. It also works without a
@@ -152,6 +170,9 @@ pub(crate) enum Command {
         #[arg(value_enum, value_name = "SHELL")]
         shell: Shell,
     },
+    /// Connect standard input and output to the daemon's socket (for SSH contexts).
+    #[command(hide = true, after_help = "Example:\n  blixard proxy")]
+    Proxy,
     /// Write the man pages to a directory (for packagers).
     #[command(hide = true, after_help = "Example:\n  blixard man /usr/local/share/man/man1")]
     Man {

@@ -4,6 +4,7 @@ mod backup;
 mod change;
 mod clients;
 mod cluster;
+mod context;
 mod delete;
 mod deploy;
 mod doctor;
@@ -22,7 +23,9 @@ mod node;
 mod packaging;
 mod placement;
 mod progress;
+mod proxy;
 mod rotate_ca;
+mod secret;
 mod status;
 mod targets;
 mod token;
@@ -41,7 +44,7 @@ use crate::args::node::NodeCommand;
 use crate::args::vm::VmCommand;
 use crate::args::volume::VolumeCommand;
 use crate::args::{Cli, Command};
-use crate::connect::connect;
+use crate::connect::{Target, connect};
 use crate::error::{ErrorKind, Failure};
 use crate::output::sanitize::Screen;
 use crate::output::{Format, Out, OutputFormat};
@@ -66,22 +69,30 @@ struct Session<'a, 'out> {
 
 /// Runs a command and returns its exit code, which is not zero only if it comes from a program in a guest.
 pub(crate) async fn run(cli: Cli, environment: &mut Environment<'_>) -> Result<u8, Failure> {
+    let target = match cli.command {
+        // These commands must work whatever the contexts file contains.
+        Command::Context(_) | Command::Proxy | Command::Completions { .. } | Command::Man { .. } => {
+            Target::Socket(cli.socket.clone())
+        }
+        _ => crate::context::select(&cli, &environment.remote_access, environment.err_terminal.is_some())?,
+    };
     if let Command::Vm(VmCommand::Console { vm, read_only: false }) = &cli.command
         && environment.input_is_terminal
         && environment.out_terminal.is_some()
         && Format::from(cli.output()) != Format::Json
-        && Box::pin(guest::console::run(&cli.socket, &vm.vm, environment)).await?
+        && Box::pin(guest::console::run(&target, &vm.vm, environment)).await?
     {
         return Ok(SUCCESS);
     }
     match &cli.command {
-        Command::Vm(VmCommand::Guest(command)) => guest::run(&cli, command, environment).await,
-        _ => run_formatted(cli, environment).await.map(|()| SUCCESS),
+        Command::Vm(VmCommand::Guest(command)) => guest::run(&cli, &target, command, environment).await,
+        Command::Proxy => proxy::run(&cli.socket, environment).await.map(|()| SUCCESS),
+        _ => run_formatted(cli, &target, environment).await.map(|()| SUCCESS),
     }
 }
 
 /// Runs a command that formats its own output, unlike the commands that pass on the bytes of a guest.
-async fn run_formatted(cli: Cli, environment: &mut Environment<'_>) -> Result<(), Failure> {
+async fn run_formatted(cli: Cli, target: &Target, environment: &mut Environment<'_>) -> Result<(), Failure> {
     let (output, quiet) = (cli.output(), cli.quiet);
     let format = Format::from(output);
     let is_raw = matches!(&cli.command, Command::Logs(args) | Command::Vm(VmCommand::Logs(args)) if args.raw);
@@ -97,14 +108,16 @@ async fn run_formatted(cli: Cli, environment: &mut Environment<'_>) -> Result<()
     let result = match cli.command {
         Command::Completions { shell } => packaging::completions(shell, out),
         Command::Man { dir } => packaging::manual(&dir),
-        Command::Version => status::version(out, format, &cli.socket).await,
+        Command::Context(ref command) => {
+            context::run(&cli, command, &environment.remote_access.contexts, out)
+        }
+        Command::Version => status::version(out, format, target).await,
         Command::Doctor { state_dir } => {
-            let machine = (environment.probe)(state_dir).await;
-            doctor::run(out, format, &cli.socket, &machine).await
+            doctor::run(out, format, target, (environment.probe)(state_dir)).await
         }
         command => {
             // Connect first, so that a missing daemon is reported before slow work such as locking a flake.
-            let channel = connect(&cli.socket).await?;
+            let channel = connect(target).await?;
             let redrawable = environment.err_terminal.filter(|terminal| terminal.can_redraw);
             let reporter = if quiet {
                 Reporter::quiet(&mut *environment.err)
@@ -115,11 +128,18 @@ async fn run_formatted(cli: Cli, environment: &mut Environment<'_>) -> Result<()
             let session = &mut Session { channel, format, quiet, poll_interval, out, reporter };
             match command {
                 Command::Deploy(args) => {
+                    if let Some(remote) = target.remote() {
+                        session.reporter.line(format_args!("using context {} ({})", remote.name, remote.url));
+                    }
                     deploy::run(session, args, &environment.nix, environment.interrupt.as_mut()).await
                 }
                 Command::Cluster(ClusterCommand::Join { token, no_wait }) => {
                     let token = join::read_token(token, &mut environment.input)?;
-                    join::run(session, &cli.socket, token, no_wait).await
+                    join::run(session, target, token, no_wait).await
+                }
+                Command::Secret(command) => {
+                    let input = (!environment.input_is_terminal).then_some(&mut environment.input);
+                    secret::run(session, command, input).await
                 }
                 command => dispatch(session, command).await,
             }
@@ -152,7 +172,10 @@ async fn dispatch(session: &mut Session<'_, '_>, command: Command) -> Result<(),
         Command::Status => status::run(session).await,
         // These commands never get here, because `run_formatted` handles them itself.
         Command::Deploy(_)
+        | Command::Secret(_)
         | Command::Doctor { .. }
+        | Command::Context(_)
+        | Command::Proxy
         | Command::Version
         | Command::Completions { .. }
         | Command::Man { .. } => Ok(()),
@@ -205,6 +228,7 @@ async fn vm_command(session: &mut Session<'_, '_>, command: VmCommand) -> Result
         }
         VmCommand::Restart(args) => change::run(session, &args, Action::Restart).await,
         VmCommand::History { vm } => vm::history(session, &vm.vm).await,
+        VmCommand::HostKey { vm } => secret::host_key(session, &vm.vm).await,
         VmCommand::Delete(args) => delete::run(session, &args).await,
         VmCommand::Logs(args) if args.unit.is_some() => journal::run(session, &args).await,
         VmCommand::Logs(args) => logs::run(session, &args).await,

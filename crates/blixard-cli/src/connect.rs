@@ -1,16 +1,51 @@
-//! Connects to the daemon: gRPC over its Unix socket.
+//! Connects to the daemon: gRPC over its Unix socket, directly or through SSH.
+
+mod ssh;
+mod ssh_failure;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
+use blixard_proto::v1::StatusRequest;
+use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
 use crate::error::{ErrorKind, Failure};
+pub(crate) use ssh::{PROXY_GREETING, Remote};
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The daemon that a command connects to.
+#[derive(Debug, Clone)]
+pub(crate) enum Target {
+    Socket(PathBuf),
+    Ssh(Box<Remote>),
+}
+
+impl Target {
+    pub(crate) fn remote(&self) -> Option<&Remote> {
+        match self {
+            Self::Socket(_) => None,
+            Self::Ssh(remote) => Some(remote),
+        }
+    }
+
+    /// The same daemon, for connections that are made while the terminal is in use.
+    pub(crate) fn without_prompts(&self) -> Self {
+        let mut target = self.clone();
+        if let Self::Ssh(remote) = &mut target {
+            remote.may_prompt = false;
+        }
+        target
+    }
+}
 
 #[derive(Debug, thiserror::Error)]
 enum ConnectError {
@@ -36,10 +71,40 @@ impl From<ConnectError> for Failure {
     }
 }
 
-pub(crate) async fn connect(socket: &Path) -> Result<Channel, Failure> {
-    let path = || socket.to_owned();
-    let stream = UnixStream::connect(socket).await;
-    let stream = stream.map_err(|source| ConnectError::Socket { path: path(), source })?;
+pub(crate) async fn connect(target: &Target) -> Result<Channel, Failure> {
+    match target {
+        Target::Socket(path) => {
+            let channel = start_grpc(open_socket(path).await?).await;
+            channel.map_err(|source| ConnectError::Protocol { path: path.clone(), source }.into())
+        }
+        Target::Ssh(remote) => {
+            let channel = start_grpc(Box::pin(remote.open()).await?).await;
+            channel.map_err(|error| remote.failed(Failure::new(ErrorKind::Unreachable, error)))
+        }
+    }
+}
+
+/// Like [`connect`], but returns `idle` if it is an SSH connection that still works. A login is slow, and may prompt.
+pub(crate) async fn reconnect(target: &Target, idle: Option<Channel>) -> Result<Channel, Failure> {
+    if let (Target::Ssh(_), Some(channel)) = (target, idle) {
+        let mut client = ClusterServiceClient::new(channel.clone());
+        let probe = client.status(StatusRequest { stale: true, ..StatusRequest::default() });
+        if matches!(Box::pin(tokio::time::timeout(PROBE_TIMEOUT, probe)).await, Ok(Ok(_))) {
+            return Ok(channel);
+        }
+    }
+    connect(target).await
+}
+
+pub(crate) async fn open_socket(path: &Path) -> Result<UnixStream, Failure> {
+    let stream = UnixStream::connect(path).await;
+    stream.map_err(|source| ConnectError::Socket { path: path.to_owned(), source }.into())
+}
+
+async fn start_grpc<S>(stream: S) -> Result<Channel, tonic::transport::Error>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
     // Never reconnect: a call that was in flight when the connection broke may have been executed.
     let only = Arc::new(Mutex::new(Some(stream)));
     let connector = service_fn(move |_| {
@@ -52,8 +117,7 @@ pub(crate) async fn connect(socket: &Path) -> Result<Channel, Failure> {
     // HTTP/2 requires a host name, so use a placeholder: a Unix socket has none.
     let endpoint = Endpoint::from_static("http://blixardd");
     // Accept large HTTP/2 headers, because gRPC errors are sent in headers and an older daemon does not shorten them.
-    let channel = endpoint.http2_max_header_list_size(4 << 20).connect_with_connector(connector).await;
-    channel.map_err(|source| ConnectError::Protocol { path: path(), source }.into())
+    endpoint.http2_max_header_list_size(4 << 20).connect_with_connector(connector).await
 }
 
 #[cfg(test)]

@@ -133,6 +133,10 @@ impl Failure {
         printable(self.error.as_ref())
     }
 
+    pub(crate) fn first_hint(&self) -> Option<&str> {
+        self.hints.first().map(String::as_str)
+    }
+
     pub(crate) fn causes(&self) -> impl Iterator<Item = String> {
         std::iter::successors(self.error.source(), |&error| error.source()).map(printable)
     }

@@ -9,6 +9,7 @@
 mod args;
 mod command;
 mod connect;
+mod context;
 mod doctor;
 mod error;
 mod flake;
@@ -54,6 +55,7 @@ fn main() -> ExitCode {
         poll_interval: Duration::from_secs(1),
         probe: |state_dir| Box::pin(doctor::probe::machine(state_dir)),
         nix: Nix::in_path(),
+        remote_access: context::RemoteAccess::from_environment(),
         interrupt,
     };
     ExitCode::from(runtime.block_on(run(std::env::args_os(), environment)))

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
+use crate::context::RemoteAccess;
 use crate::doctor::Machine;
 use crate::error::{ErrorKind, Failure};
 use crate::flake::Nix;
@@ -36,6 +37,7 @@ pub(crate) struct Environment<'a> {
     pub(crate) poll_interval: Duration,
     pub(crate) probe: Probe,
     pub(crate) nix: Nix,
+    pub(crate) remote_access: RemoteAccess,
     /// A future that completes on Ctrl-C. Only commands that must react to the interrupt wait for it; the others are
     /// simply killed.
     pub(crate) interrupt: Pin<Box<dyn Future<Output = ()>>>,

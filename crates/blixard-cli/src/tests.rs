@@ -3,6 +3,7 @@
 mod cluster;
 mod compatibility;
 mod confirm;
+mod context;
 mod conventions;
 mod daemon;
 mod deploy;
@@ -38,6 +39,7 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::context::{ContextsFile, RemoteAccess};
 use crate::flake::Nix;
 use crate::run::{Environment, run};
 use daemon::Daemon;
@@ -75,6 +77,11 @@ fn environment<'a>(out: &'a mut dyn Write, err: &'a mut dyn Write) -> Environmen
         poll_interval: Duration::from_hours(1),
         probe: |_| Box::pin(async { crate::doctor::tests::healthy() }),
         nix: Nix::in_path(),
+        remote_access: RemoteAccess {
+            contexts: ContextsFile(None),
+            ssh: "false".into(),
+            ssh_arguments: Vec::new(),
+        },
         interrupt: Box::pin(std::future::pending()),
     }
 }

@@ -3,9 +3,11 @@
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue};
+use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _};
 
 use crate::args::Cli;
+use crate::context::Origin;
 use crate::error::{ErrorKind, Failure};
 use crate::output::style::Terminal;
 use crate::output::{excerpt, sanitize, truncate};
@@ -21,7 +23,14 @@ const LINE_MAX: usize = 400;
 pub(crate) fn parse(args: &[OsString], terminal: Option<Terminal>) -> Result<Cli, clap::Error> {
     let width = terminal.map_or(HELP_WIDTH, |terminal| (terminal.columns)().min(HELP_WIDTH));
     let matches = Cli::command().term_width(width).try_get_matches_from(args).map_err(tidy)?;
-    Cli::from_arg_matches(&matches)
+    let origin = |id| match matches.value_source(id) {
+        Some(ValueSource::CommandLine) => Origin::CommandLine,
+        Some(ValueSource::EnvVariable) => Origin::Environment,
+        _ => Origin::Default,
+    };
+    let mut cli = Cli::from_arg_matches(&matches)?;
+    (cli.socket_origin, cli.context_origin) = (origin("socket"), origin("context"));
+    Ok(cli)
 }
 
 /// Whether a command line that failed to parse asks for JSON.

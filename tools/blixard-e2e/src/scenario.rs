@@ -15,6 +15,7 @@ mod flakes;
 mod garbage;
 mod gc;
 mod gc_all_nodes;
+mod generic_client;
 mod guest;
 mod guest_access;
 mod guest_console;
@@ -32,6 +33,7 @@ mod orphan_cleanup;
 mod plain_microvm_nix;
 mod profiles_boot;
 mod real_guest;
+mod remote_access;
 mod runner;
 mod second_deploy_is_free;
 mod services_gone;
@@ -87,10 +89,12 @@ const UNGROUPED: &[Scenario] = &[
     real_guest::UNITS,
     guest_access::SCENARIO,
     guest_console::SCENARIO,
+    remote_access::SCENARIO,
     guest_health::SCENARIO,
     guest_identity::SCENARIO,
     cluster_network::SCENARIO,
     cluster_network::lan::SCENARIO,
+    generic_client::SCENARIO,
     no_capacity::SCENARIO,
     orphan_cleanup::SCENARIO,
     hostile_evaluation::SCENARIO,

@@ -13,6 +13,7 @@ mod unlisted;
 mod upload;
 
 use std::pin::Pin;
+use std::time::Duration;
 
 use blixard_proto::missing_input::missing_input_of;
 use blixard_proto::position::position_of;
@@ -29,6 +30,9 @@ use crate::output::{Format, count, json, lines, one_line};
 use progress::{Outcome, Progress};
 use selection::Selected;
 pub(crate) use unlisted::Unlisted;
+
+/// Ctrl-C also ends the `ssh` of a context, and the lost connection may be noticed before the signal.
+const INTERRUPT_WAIT: Duration = Duration::from_millis(100);
 
 #[derive(Debug, thiserror::Error)]
 enum DeployError {
@@ -52,7 +56,7 @@ pub(super) async fn run(
     session: &mut Session<'_, '_>,
     args: DeployArgs,
     nix: &Nix,
-    interrupt: Pin<&mut dyn Future<Output = ()>>,
+    mut interrupt: Pin<&mut dyn Future<Output = ()>>,
 ) -> Result<(), Failure> {
     let Selected { flake, attributes, configurations } = Selected::merge(&args.flakes)?;
     if args.prune && !(attributes.is_empty() && configurations.is_empty()) {
@@ -86,9 +90,12 @@ pub(super) async fn run(
     let good = tokio::select! {
         // A result that is already available wins over an interruption.
         biased;
-        good = deploy(session, &locked, request, &mut progress) => Some(good?),
-        () = interrupt => None,
+        good = deploy(session, &locked, request, &mut progress) => Some(good),
+        () = interrupt.as_mut() => None,
     };
+    let is_lost = matches!(&good, Some(Err(failure)) if failure.kind == ErrorKind::Unreachable);
+    let is_interrupted = is_lost && tokio::time::timeout(INTERRUPT_WAIT, interrupt).await.is_ok();
+    let good = if is_interrupted { None } else { good.transpose()? };
     locked.nix.forget();
     if let Some(planned) = progress.planned() {
         return plan::write(session, planned, progress.unlisted());

@@ -1,12 +1,12 @@
 //! `blixard doctor`: runs the checks, and prints their results.
 
 use std::io::{self, Write as _};
-use std::path::Path;
 
 use blixard_proto::v1::StatusRequest;
 use serde::Serialize;
 
 use super::status;
+use crate::connect::Target;
 use crate::doctor::{Check, Machine, Status, check_machine, cluster};
 use crate::error::{ErrorKind, Failure};
 use crate::output::{Format, Out, count, json};
@@ -21,12 +21,23 @@ struct Report {
 pub(super) async fn run(
     out: &mut Out<'_>,
     format: Format,
-    socket: &Path,
-    machine: &Machine,
+    target: &Target,
+    machine: impl Future<Output = Machine>,
 ) -> Result<(), Failure> {
-    let status = status::try_read(socket, StatusRequest { members: true, ..StatusRequest::default() }).await;
-    let mut checks = check_machine(machine);
-    checks.extend(cluster::check(status.as_ref(), env!("CARGO_PKG_VERSION")));
+    let status = status::try_read(target, StatusRequest { members: true, ..StatusRequest::default() }).await;
+    let [mut daemon, peers] = cluster::check(status.as_ref(), env!("CARGO_PKG_VERSION"));
+    let mut checks = match target.remote() {
+        None => check_machine(&machine.await),
+        Some(remote) => {
+            if let Some(hint) = status.as_ref().err().and_then(Failure::first_hint) {
+                daemon.fix = Some(hint.to_owned());
+            }
+            let (name, login) = (&remote.name, remote.url.login_command());
+            let detail = format!("context {name} is remote; check its machine with `{login} blixard doctor`");
+            vec![Check { name: "machine", status: Status::Skipped, detail, fix: None }]
+        }
+    };
+    checks.extend([daemon, peers]);
     let failed = checks.iter().filter(|check| check.status == Status::Failed).count();
     let written = match format {
         Format::Json => json::write(out, &Report { ok: failed == 0, checks }),

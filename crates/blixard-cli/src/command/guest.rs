@@ -32,7 +32,7 @@ use tonic::{Code, Status, Streaming};
 
 use crate::args::Cli;
 use crate::args::vm::GuestCommand;
-use crate::connect::connect;
+use crate::connect::{Target, connect};
 use crate::error::{ErrorKind, Failure};
 use crate::run::{Environment, SUCCESS};
 
@@ -43,10 +43,15 @@ const INPUTS_QUEUED: usize = 4;
 /// Runs the command and returns its exit code.
 pub(super) async fn run(
     cli: &Cli,
+    target: &Target,
     command: &GuestCommand,
     environment: &mut Environment<'_>,
 ) -> Result<u8, Failure> {
-    let channel = connect(&cli.socket).await?;
+    // The `ProxyCommand` logs in to the node itself, so a connection here would prompt for a password twice.
+    if let (GuestCommand::Ssh(args), Target::Ssh(_)) = (command, target) {
+        return Err(ssh::exec(target, args));
+    }
+    let channel = connect(target).await?;
     let vms = VmServiceClient::new(channel.clone());
     let result = match command {
         GuestCommand::Exec(args) => exec::run(channel, args, environment).await,
@@ -55,9 +60,9 @@ pub(super) async fn run(
             forward::stdio(channel, args, environment).await.map(|()| SUCCESS)
         }
         GuestCommand::Forward(args) => {
-            forward::listen(channel, cli, args, environment).await.map(|()| SUCCESS)
+            forward::listen(channel, cli, target, args, environment).await.map(|()| SUCCESS)
         }
-        GuestCommand::Ssh(args) => Err(ssh::exec(&cli.socket, args)),
+        GuestCommand::Ssh(args) => Err(ssh::exec(target, args)),
     };
     match (result, command.vm()) {
         (Err(failure), Some(vm)) => Err(super::vm::with_similar_names(vms, vm, failure).await),

@@ -1,12 +1,12 @@
-//! `blixard cluster join`: hands a token to the local daemon, and waits until it has restarted as a member.
+//! `blixard cluster join`: hands a token to the daemon, and waits until it has restarted as a member.
 
 use std::io::{Read, Write as _};
-use std::path::Path;
 use std::time::Duration;
 
 use blixard_proto::v1::{JoinClusterRequest, StatusRequest};
 
 use super::{Session, status, waiting_call};
+use crate::connect::Target;
 use crate::error::{ErrorKind, Failure};
 use crate::output::units::duration;
 use crate::output::{Format, json};
@@ -38,7 +38,7 @@ pub(super) fn read_token(argument: String, input: &mut dyn Read) -> Result<Strin
 
 pub(super) async fn run(
     session: &mut Session<'_, '_>,
-    socket: &Path,
+    target: &Target,
     token: String,
     no_wait: bool,
 ) -> Result<(), Failure> {
@@ -50,7 +50,7 @@ pub(super) async fn run(
         session
             .reporter
             .line(format_args!("waiting up to {} for blixardd to restart as {name}", duration(RESTART_WAIT)));
-        let restarted = await_membership(socket, cluster, session.poll_interval);
+        let restarted = await_membership(target, cluster, session.poll_interval);
         tokio::time::timeout(RESTART_WAIT, restarted).await.map_err(|_| {
             Failure::new(
                 ErrorKind::Unfinished,
@@ -69,9 +69,9 @@ pub(super) async fn run(
 }
 
 /// Reconnects until the daemon reports the new cluster. Errors are expected while it restarts.
-async fn await_membership(socket: &Path, cluster_id: &str, poll_interval: Duration) {
+async fn await_membership(target: &Target, cluster_id: &str, poll_interval: Duration) {
     let request = || StatusRequest { stale: true, ..StatusRequest::default() };
-    while !status::try_read(socket, request()).await.is_ok_and(|status| status.cluster_id == cluster_id) {
+    while !status::try_read(target, request()).await.is_ok_and(|status| status.cluster_id == cluster_id) {
         tokio::time::sleep(poll_interval).await;
     }
 }

@@ -1,14 +1,13 @@
 //! `blixard status` and `blixard version`.
 
 use std::io::Write as _;
-use std::path::Path;
 use std::time::Duration;
 
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::{StatusRequest, StatusResponse};
 
 use super::{Session, call, node, vm};
-use crate::connect::connect;
+use crate::connect::{Target, connect};
 use crate::error::{ErrorKind, Failure};
 use crate::output::json::{self, Status};
 use crate::output::{Format, Out, one_line, status};
@@ -45,16 +44,23 @@ pub(super) fn note_stale(session: &mut Session<'_, '_>, node: &str, stale: Optio
 }
 
 /// Connects to the daemon and reads the cluster's status, for a command that continues if this fails.
-pub(super) async fn try_read(socket: &Path, request: StatusRequest) -> Result<StatusResponse, Failure> {
-    let read =
-        async { Ok(ClusterServiceClient::new(connect(socket).await?).status(request).await?.into_inner()) };
+pub(super) async fn try_read(target: &Target, request: StatusRequest) -> Result<StatusResponse, Failure> {
+    // The timeout excludes an SSH login, which may wait for a password.
+    let logged_in = if target.remote().is_some() { Some(connect(target).await?) } else { None };
+    let read = async {
+        let channel = match logged_in {
+            Some(channel) => channel,
+            None => connect(target).await?,
+        };
+        Ok(ClusterServiceClient::new(channel).status(request).await?.into_inner())
+    };
     let timed_out = |_| Err(Failure::new(ErrorKind::Unreachable, "blixardd did not respond in time"));
     tokio::time::timeout(OPTIONAL_TIMEOUT, read).await.unwrap_or_else(timed_out)
 }
 
-pub(super) async fn version(out: &mut Out<'_>, format: Format, socket: &Path) -> Result<(), Failure> {
+pub(super) async fn version(out: &mut Out<'_>, format: Format, target: &Target) -> Result<(), Failure> {
     let client = env!("CARGO_PKG_VERSION");
-    let daemon = try_read(socket, StatusRequest { stale: true, ..StatusRequest::default() }).await;
+    let daemon = try_read(target, StatusRequest { stale: true, ..StatusRequest::default() }).await;
     let daemon = daemon.map(|status| status.version);
     if format == Format::Json {
         return json::write(out, &serde_json::json!({ "client": client, "daemon": daemon.ok() }));

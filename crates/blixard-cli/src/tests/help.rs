@@ -22,6 +22,7 @@ async fn help_lists_commands_and_exit_codes() {
       ps           List VMs. Same as `vm list` [alias: ls]
       logs         Print a guest's console or journal. Same as `vm logs`
       volume       List, import, delete and abandon volumes
+      secret       Set, list and delete the secrets of VMs
       node         Inspect, cordon, drain and remove nodes
       cluster      Set up the cluster and inspect its servers
       network      Test the network between hosts
@@ -30,6 +31,7 @@ async fn help_lists_commands_and_exit_codes() {
       watch        Stream new cluster events until interrupted
       gc           Collect garbage in each node's whole Nix store
       status       Show a summary of the cluster
+      context      Select the cluster that commands use, and reach it over SSH
       doctor       Check that this machine can run Blixard, and suggest a fix for each problem
       version      Print the versions of this program and of the daemon
       completions  Print a shell completion script
@@ -48,6 +50,11 @@ async fn help_lists_commands_and_exit_codes() {
 
               [env: BLIXARD_SOCKET]
               [default: /run/blixard/blixardd.sock]
+
+          --context <NAME>
+              Context to use instead of the current one; see `blixard context`
+
+              [env: BLIXARD_CONTEXT]
 
       -o, --output <FORMAT>
               Output format
@@ -133,6 +140,11 @@ async fn commands_have_examples_in_help() {
 
               [env: BLIXARD_SOCKET]
               [default: /run/blixard/blixardd.sock]
+
+          --context <NAME>
+              Context to use instead of the current one; see `blixard context`
+
+              [env: BLIXARD_CONTEXT]
 
       -o, --output <FORMAT>
               Output format

@@ -1,7 +1,6 @@
 //! The interactive `blixard vm console`. It attaches again whenever the session ends, until the VM has stopped.
 
 use std::io::{self, Read, Write};
-use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -18,8 +17,8 @@ use tonic::{Code, Status};
 
 use super::exec::RawMode;
 use super::{Inputs, Outputs, interrupted, io_failure, open, streams};
-use crate::connect::connect;
-use crate::error::Failure;
+use crate::connect::{Target, connect, reconnect};
+use crate::error::{ErrorKind, Failure};
 use crate::output::{one_line, sanitize};
 use crate::run::Environment;
 
@@ -29,17 +28,20 @@ const DETACH_KEY: u8 = 0x1d;
 const CHUNKS_QUEUED: usize = 256;
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(15);
 const REATTACH_DELAY: Duration = Duration::from_millis(250);
+/// The additional delay after a failed SSH login, because sshd penalizes clients that retry quickly.
+const LOGIN_DELAY: Duration = Duration::from_secs(2);
 /// How long a detach waits for earlier input to reach the VM's host.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 const TOO_OLD: &str = "a node's version of Blixard has no interactive console; see `blixard version`";
 
 /// Runs an interactive session. Returns false, after a note, if the caller must follow the console read-only instead.
 pub(in crate::command) async fn run(
-    socket: &Path,
+    target: &Target,
     vm: &VmId,
     environment: &mut Environment<'_>,
 ) -> Result<bool, Failure> {
-    let channel = connect(socket).await?;
+    let channel = connect(target).await?;
+    let link = Link { target: target.without_prompts(), channel: target.remote().map(|_| channel.clone()) };
     let attachment = match timeout(ATTACH_TIMEOUT, attach(channel, vm)).await {
         Ok(Ok(attachment)) => attachment,
         // The read-only form reports these errors.
@@ -61,7 +63,7 @@ pub(in crate::command) async fn run(
     let (sender, keys) = mpsc::channel(CHUNKS_QUEUED);
     let mut display = Display { out: &mut *environment.out, err: &mut *environment.err, shown: None };
     let ending = {
-        let mut sessions = pin!(stay_attached(socket, vm, attachment, keys, &mut display));
+        let mut sessions = pin!(stay_attached(link, vm, attachment, keys, &mut display));
         tokio::select! {
             biased;
             failure = interrupted(environment.interrupt.as_mut()) => Err(failure),
@@ -87,6 +89,13 @@ enum Ending {
     Detached,
     Stopped,
     Deleted,
+}
+
+/// The way back to the daemon after a session has ended.
+struct Link {
+    target: Target,
+    /// The last SSH connection, which outlives a restart of the VM.
+    channel: Option<Channel>,
 }
 
 struct Attachment {
@@ -125,7 +134,7 @@ async fn read_keys(input: Box<dyn Read + Send>, keys: mpsc::Sender<Bytes>) -> io
 }
 
 async fn stay_attached(
-    socket: &Path,
+    mut link: Link,
     vm: &VmId,
     mut attachment: Attachment,
     mut keys: mpsc::Receiver<Bytes>,
@@ -140,10 +149,11 @@ async fn stay_attached(
         display.notice("disconnected; waiting for the console (Ctrl-] to detach)");
         attachment = loop {
             sleep(REATTACH_DELAY).await;
-            match timeout(ATTACH_TIMEOUT, reattach(socket, vm)).await {
+            match timeout(ATTACH_TIMEOUT, reattach(&mut link, vm)).await {
                 Ok(Reattach::Attached(attachment)) => break *attachment,
                 Ok(Reattach::Ended(ending)) => return Ok(ending),
                 Ok(Reattach::TooOld) => return Err(Status::failed_precondition(TOO_OLD).into()),
+                Ok(Reattach::LoginDenied(failure)) => return Err(failure),
                 Ok(Reattach::NotYet) | Err(_) => {}
             }
         };
@@ -183,11 +193,21 @@ enum Reattach {
     Attached(Box<Attachment>),
     Ended(Ending),
     TooOld,
+    LoginDenied(Failure),
     NotYet,
 }
 
-async fn reattach(socket: &Path, vm: &VmId) -> Reattach {
-    let Ok(channel) = connect(socket).await else { return Reattach::NotYet };
+async fn reattach(link: &mut Link, vm: &VmId) -> Reattach {
+    let channel = match reconnect(&link.target, link.channel.take()).await {
+        Ok(channel) => channel,
+        Err(_) if link.target.remote().is_none() => return Reattach::NotYet,
+        Err(failure) if failure.kind == ErrorKind::Permission => return Reattach::LoginDenied(failure),
+        Err(_) => {
+            sleep(LOGIN_DELAY).await;
+            return Reattach::NotYet;
+        }
+    };
+    link.channel = link.target.remote().map(|_| channel.clone());
     match attach(channel.clone(), vm).await {
         Ok(attachment) => return Reattach::Attached(Box::new(attachment)),
         Err(status) if reason_of(&status) == TOO_OLD => return Reattach::TooOld,

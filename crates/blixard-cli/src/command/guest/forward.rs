@@ -20,10 +20,13 @@ use super::super::call;
 use super::{CHUNK_MAX, Inputs, Outputs, io_failure, open, streams};
 use crate::args::Cli;
 use crate::args::guest::ForwardArgs;
-use crate::connect::connect;
+use crate::connect::{Target, reconnect};
 use crate::error::Failure;
 use crate::output::{Format, json};
 use crate::run::{Environment, report};
+
+/// Maximum number of SSH connections that are kept for reuse.
+const IDLE_MAX: usize = 8;
 
 fn dial(args: &ForwardArgs) -> Operation {
     Operation::Dial(args.ports.guest.get().into())
@@ -49,12 +52,15 @@ pub(super) async fn stdio(
 pub(super) async fn listen(
     channel: Channel,
     cli: &Cli,
+    target: &Target,
     args: &ForwardArgs,
     environment: &mut Environment<'_>,
 ) -> Result<(), Failure> {
     let (vm, port, format) = (&args.vm.vm, args.ports.local, Format::from(cli.output()));
     // Report an unknown VM now instead of at the first connection.
-    VmServiceClient::new(channel).get(call(GetVmRequest { vm: vm.to_string(), stale: false })).await?;
+    VmServiceClient::new(channel.clone())
+        .get(call(GetVmRequest { vm: vm.to_string(), stale: false }))
+        .await?;
     let cannot_listen = |error| {
         io_failure(format!("cannot listen on 127.0.0.1:{port}"), error)
             .hint(format!("let the system pick a local port: `0:{}`", args.ports.guest))
@@ -75,13 +81,17 @@ pub(super) async fn listen(
             args.ports.guest
         );
     }
+    let idle_max = if target.remote().is_some() { IDLE_MAX } else { 0 };
+    let mut idle = vec![channel];
     let mut connections = JoinSet::new();
     loop {
+        idle.truncate(idle_max);
         let failure = tokio::select! {
             accepted = listener.accept() => match accepted {
                 // Each connection has its own channel, so that forwarding survives a restart of the daemon.
-                Ok((stream, _)) => connect(&cli.socket).await.map(|channel| {
-                    connections.spawn(relay(channel, vm.clone(), dial(args), stream));
+                Ok((stream, _)) => reconnect(target, idle.pop()).await.map(|channel| {
+                    let relayed = relay(channel.clone(), vm.clone(), dial(args), stream);
+                    connections.spawn(async { (relayed.await, channel) });
                 }).err(),
                 Err(error) => {
                     // The usual cause is a lack of file descriptors, which an immediate retry does not fix.
@@ -89,7 +99,10 @@ pub(super) async fn listen(
                     Some(io_failure("cannot accept a connection".to_owned(), error))
                 }
             },
-            Some(ended) = connections.join_next() => ended.ok().and_then(Result::err).map(Failure::from),
+            Some(ended) = connections.join_next() => ended.ok().and_then(|(result, channel)| {
+                idle.push(channel);
+                result.err().map(Failure::from)
+            }),
         };
         if let Some(failure) = failure {
             report(&failure, format, environment);

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use super::io_failure;
 use crate::args::guest::SshArgs;
+use crate::connect::Target;
 use crate::error::Failure;
 
 /// The options of `ssh` that take a value, from ssh(1).
@@ -13,19 +14,23 @@ const OPTIONS_WITH_VALUE: &str = "BbcDEeFIiJLlmOoPpQRSWw";
 
 /// Replaces this process with `ssh`. Returns only if that fails.
 #[expect(clippy::disallowed_methods, reason = "the CLI is the adapter for its own subprocesses")]
-pub(super) fn exec(socket: &Path, args: &SshArgs) -> Failure {
+pub(super) fn exec(target: &Target, args: &SshArgs) -> Failure {
     let program = match std::env::current_exe() {
         Ok(program) => program,
         Err(error) => return io_failure("cannot find the path of blixard".to_owned(), error),
     };
-    let error = std::process::Command::new("ssh").args(arguments(&program, socket, args)).exec();
+    let error = std::process::Command::new("ssh").args(arguments(&program, target, args)).exec();
     io_failure("cannot run ssh".to_owned(), error).hint("install OpenSSH, or use `blixard vm exec`")
 }
 
-fn arguments(program: &Path, socket: &Path, SshArgs { vm, args }: &SshArgs) -> Vec<OsString> {
+fn arguments(program: &Path, target: &Target, SshArgs { vm, args }: &SshArgs) -> Vec<OsString> {
     let vm = &vm.vm;
     let alias = format!("{}.{}.blixard", vm.name(), vm.tenant());
-    let proxy = format!("{} --socket={} vm forward {vm} %p --stdio", quote(program), quote(socket));
+    let daemon = match target {
+        Target::Socket(socket) => format!("--socket={}", quote(socket)),
+        Target::Ssh(remote) => format!("--context={}", remote.name),
+    };
+    let proxy = format!("{} {daemon} vm forward {vm} %p --stdio", quote(program));
     let mut words = vec![format!("-oProxyCommand={proxy}"), format!("-oHostKeyAlias={alias}")];
     // ssh uses the first user that it finds, so a default would override the caller's choice.
     if !selects_user(args) {
@@ -77,7 +82,10 @@ mod tests {
             "-v",
             "uptime",
         ];
-        assert_eq!(arguments("/my bin/blixard".as_ref(), "/run/100%/it's".as_ref(), &args), expected);
+        assert_eq!(
+            arguments("/my bin/blixard".as_ref(), &Target::Socket("/run/100%/it's".into()), &args),
+            expected
+        );
     }
 
     #[test]

@@ -203,11 +203,17 @@ fn format_of(head: &[u8]) -> Option<Format> {
 
 /// Whether another process holds a lock on the disk file, according to `proc_locks(5)`. QEMU locks its disks, so this
 /// detects a running guest even if it writes nothing during the import.
+#[cfg(target_os = "linux")]
 fn is_locked(file: &Metadata) -> bool {
     let (major, minor) = (rustix::fs::major(file.dev()), rustix::fs::minor(file.dev()));
     let id = format!("{major:02x}:{minor:02x}:{}", file.ino());
     let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
     locks.split_whitespace().any(|field| field == id)
+}
+
+#[cfg(not(target_os = "linux"))]
+const fn is_locked(_: &Metadata) -> bool {
+    false
 }
 
 #[cfg(test)]

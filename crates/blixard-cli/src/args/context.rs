@@ -1,0 +1,45 @@
+//! Arguments of `blixard context`.
+
+use clap::Subcommand;
+
+use crate::context::{ContextName, SshUrl};
+
+const ADD_HELP: &str = "\
+Examples:
+  blixard context add prod ssh://alice@alpha.example.org
+  blixard context add lab ssh://root@192.0.2.7:2222";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ContextCommand {
+    /// Add a context that reaches a node over SSH.
+    ///
+    /// The account must be root or a member of the group `blixard` on that node. Keys, jump hosts and host aliases come
+    /// from your SSH configuration. This command does not connect, and does not change the current context.
+    #[command(after_help = ADD_HELP)]
+    Add {
+        /// Name of the context.
+        #[arg(value_name = "NAME")]
+        name: ContextName,
+        /// Address of the node: `ssh://[USER@]HOST[:PORT]`, followed by the path of the daemon's socket if it is not
+        /// the default.
+        #[arg(value_name = "URL")]
+        url: SshUrl,
+    },
+    /// List the contexts, and mark the one that commands use.
+    #[command(visible_alias = "ls", after_help = "Example:\n  blixard context list")]
+    List,
+    /// Set the context that commands use by default.
+    #[command(after_help = "Examples:\n  blixard context use prod\n  blixard context use local")]
+    Use {
+        /// Name of the context, or `local` for the daemon on this machine.
+        #[arg(value_name = "NAME")]
+        name: ContextName,
+    },
+    /// Remove a context. The cluster is not affected.
+    #[command(visible_alias = "rm", after_help = "Example:\n  blixard context remove lab")]
+    Remove {
+        /// Name of the context.
+        #[arg(value_name = "NAME")]
+        name: ContextName,
+    },
+}

@@ -1,0 +1,143 @@
+//! Contexts, which are named addresses of daemons, and the choice of the one that a command uses.
+
+mod file;
+mod url;
+
+use std::ffi::OsString;
+use std::fmt;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use crate::args::Cli;
+use crate::connect::{Remote, Target};
+use crate::error::{ErrorKind, Failure};
+pub(crate) use file::{Contexts, ContextsFile, Entry};
+pub(crate) use url::SshUrl;
+
+/// The built-in context: the daemon's socket on this machine.
+pub(crate) const LOCAL: &str = "local";
+const NAME_MAX: usize = 63;
+
+/// The name of a context. It is safe to use in a shell command without quotes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ContextName(String);
+
+impl ContextName {
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl FromStr for ContextName {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let is_valid = text.len() <= NAME_MAX
+            && text.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && text.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+        is_valid.then(|| Self(text.to_owned())).ok_or(
+            "a context name has 1 to 63 letters, digits, `.`, `_` and `-`, and starts with a letter or digit",
+        )
+    }
+}
+
+impl fmt::Display for ContextName {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        to.write_str(&self.0)
+    }
+}
+
+/// Where the value of `--socket` or `--context` came from, in ascending order of precedence.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Origin {
+    #[default]
+    Default,
+    Environment,
+    CommandLine,
+}
+
+/// The parts of the user's environment that remote access depends on.
+pub(crate) struct RemoteAccess {
+    pub(crate) contexts: ContextsFile,
+    /// The SSH client.
+    pub(crate) ssh: PathBuf,
+    /// Arguments that precede Blixard's own.
+    pub(crate) ssh_arguments: Vec<OsString>,
+}
+
+impl RemoteAccess {
+    pub(crate) fn from_environment() -> Self {
+        let contexts = ContextsFile::locate(std::env::var_os("XDG_CONFIG_HOME"), std::env::var_os("HOME"));
+        Self { contexts, ssh: "ssh".into(), ssh_arguments: Vec::new() }
+    }
+}
+
+/// The context that the options and the environment select, or `None` if the contexts file decides.
+pub(crate) fn requested(cli: &Cli) -> Result<Option<&str>, Failure> {
+    // Scripts clear a variable by setting it to the empty string. An empty `--context` is an error.
+    let is_set = |name: &&str| !name.is_empty() || cli.context_origin == Origin::CommandLine;
+    match cli.context.as_deref().filter(is_set) {
+        Some(LOCAL) => Ok(Some(LOCAL)),
+        Some(_) if cli.socket_origin.min(cli.context_origin) == Origin::CommandLine => {
+            Err(Failure::new(ErrorKind::Usage, "--socket and --context cannot be used together")
+                .hint("put the path of a remote socket in the context's URL: `ssh://HOST/PATH`"))
+        }
+        Some(name) if cli.context_origin >= cli.socket_origin => Ok(Some(name)),
+        _ => Ok((cli.socket_origin != Origin::Default).then_some(LOCAL)),
+    }
+}
+
+/// Determines the daemon that a command connects to. The contexts file is not read if the local one was requested.
+pub(crate) fn select(cli: &Cli, access: &RemoteAccess, on_terminal: bool) -> Result<Target, Failure> {
+    let local = || Ok(Target::Socket(cli.socket.clone()));
+    let requested = requested(cli)?;
+    if requested == Some(LOCAL) {
+        return local();
+    }
+    let contexts = access.contexts.read()?;
+    let name = requested.unwrap_or_else(|| contexts.current());
+    if name == LOCAL {
+        return local();
+    }
+    let entry = contexts.get(name)?;
+    let invalid = |problem: &str| {
+        Failure::new(ErrorKind::Usage, format!("cannot use context `{name}`: {problem}"))
+            .hint("remove it with `blixard context remove` and add it again, or upgrade blixard")
+    };
+    Ok(Target::Ssh(Box::new(Remote {
+        name: name.parse().map_err(invalid)?,
+        url: entry.url.parse().map_err(invalid)?,
+        program: access.ssh.clone(),
+        leading_arguments: access.ssh_arguments.clone(),
+        on_terminal,
+        may_prompt: true,
+    })))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+
+    #[test]
+    fn options_override_the_environment() {
+        use Origin::{CommandLine, Default, Environment};
+        for (socket_origin, context, context_origin, expected) in [
+            (Default, None, Default, Ok(None)),
+            (Default, Some(""), Environment, Ok(None)),
+            (Default, Some(""), CommandLine, Ok(Some(""))),
+            (Environment, None, Default, Ok(Some(LOCAL))),
+            (Environment, Some("prod"), Environment, Ok(Some("prod"))),
+            (Environment, Some("prod"), CommandLine, Ok(Some("prod"))),
+            (CommandLine, Some("prod"), Environment, Ok(Some(LOCAL))),
+            (CommandLine, Some(LOCAL), CommandLine, Ok(Some(LOCAL))),
+            (CommandLine, Some("prod"), CommandLine, Err(ErrorKind::Usage)),
+        ] {
+            let mut cli = Cli::parse_from(["blixard", "status"]);
+            cli.context = context.map(str::to_owned);
+            (cli.socket_origin, cli.context_origin) = (socket_origin, context_origin);
+            assert_eq!(requested(&cli).map_err(|failure| failure.kind), expected, "{cli:?}");
+        }
+    }
+}
