@@ -29,6 +29,14 @@ impl Server {
         Ok((request.into_inner(), by))
     }
 
+    /// Parses the request ID of a call. A call without one gets a new ID, so repeating it repeats its effect.
+    pub(crate) fn request_id(&self, bytes: &[u8]) -> Result<RequestId, Status> {
+        if bytes.is_empty() {
+            return Ok(RequestId(self.entropy.id()));
+        }
+        Ok(RequestId(blixard_proto::random_id("request_id", bytes)?))
+    }
+
     /// Proposes a command to the Raft log on behalf of an API caller, using the request ID of the call.
     pub(crate) async fn ask_for(
         &self,

@@ -14,6 +14,7 @@ mod member;
 mod nix;
 mod server;
 mod shutdown;
+mod standard_services;
 
 use blixard_closure::SignerError;
 use blixard_core::ports::units::UnitError;
@@ -38,6 +39,8 @@ use crate::net::socket::SocketError;
 /// Why the daemon failed to start or stopped.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RunError {
+    #[error("cannot set up gRPC reflection")]
+    Reflection(#[from] tonic_reflection::server::Error),
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]

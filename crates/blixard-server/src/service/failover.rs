@@ -7,10 +7,9 @@ use blixard_core::state_machine::command::{Command, FenceCommand};
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state::{ClusterState, Fence, Node, Presence};
 use blixard_core::state_machine::version::StateMachineVersion;
-use blixard_proto::random_id;
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::{FailoverStatus, SetFailoverRequest, StatusRequest};
-use blixard_types::{NodeId, RequestId, chain};
+use blixard_types::{NodeId, chain};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 use tonic::Status;
@@ -48,7 +47,7 @@ pub(super) async fn set(
     request: SetFailoverRequest,
     by: Option<Principal>,
 ) -> Result<FailoverStatus, Status> {
-    let id = RequestId(random_id("request_id", &request.request_id)?);
+    let id = server.request_id(&request.request_id)?;
     server.linearize().await?;
     server.replica.read(|state| version::require(state, StateMachineVersion::V3, "pausing failover"))?;
     let command = if request.paused {

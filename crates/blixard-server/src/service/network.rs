@@ -17,9 +17,9 @@ use blixard_proto::v1::{
     EnableNetworkResponse, HostNetworkCheck, InspectNetworkRequest, InspectNetworkResponse, NetworkHost,
     NetworkStatusRequest, NetworkStatusResponse,
 };
-use blixard_proto::{address_range, port_number, random_id};
+use blixard_proto::{address_range, port_number};
+use blixard_types::NodeId;
 use blixard_types::network::AddressRange;
-use blixard_types::{NodeId, RequestId};
 use futures_util::future::join_all;
 use ipnet::Ipv4Net;
 use tonic::{Code, Request, Response, Status};
@@ -79,7 +79,7 @@ impl NetworkService for NetworkApi {
         request: Request<EnableNetworkRequest>,
     ) -> Result<Response<EnableNetworkResponse>, Status> {
         let (request, by) = self.server.asked(request)?;
-        let id = RequestId(random_id("request_id", &request.request_id)?);
+        let id = self.server.request_id(&request.request_id)?;
         let requested = address_range(&request.range)?;
         self.server.linearize().await?;
         let current =

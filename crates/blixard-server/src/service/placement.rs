@@ -6,8 +6,7 @@ use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state::{ClusterState, HealthStatus, Phase, Run};
 use blixard_proto::v1::placement_service_server::PlacementService;
 use blixard_proto::v1::{RebalanceRequest, RebalanceResponse, SetPreemptionRequest, SetPreemptionResponse};
-use blixard_proto::{preemption, random_id, rebalance_view};
-use blixard_types::RequestId;
+use blixard_proto::{preemption, rebalance_view};
 use tonic::{Request, Response, Status};
 
 use crate::Server;
@@ -24,7 +23,7 @@ impl PlacementApi {
         by: Option<Principal>,
         command: PlacementCommand,
     ) -> Result<(), Status> {
-        let id = RequestId(random_id("request_id", request_id)?);
+        let id = self.server.request_id(request_id)?;
         self.server.ask_for(id, by, Command::Placement(command)).await.map(drop)
     }
 

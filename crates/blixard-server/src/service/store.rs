@@ -15,11 +15,10 @@ use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::retention::forgettable;
 use blixard_core::state_machine::state::ClusterState;
 use blixard_core::store::gc_roots::{build_root, generation_root};
-use blixard_proto::random_id;
 use blixard_proto::v1::store_service_server::StoreService;
 use blixard_proto::v1::{CollectGarbageRequest, CollectGarbageResponse, ForgottenGeneration};
 use blixard_proto::v1::{CollectStoreRequest, CollectStoreResponse};
-use blixard_types::{GenerationNumber, RequestId, VmId};
+use blixard_types::{GenerationNumber, VmId};
 use tonic::{Request, Response, Status};
 
 use super::peer::CallingNode;
@@ -82,7 +81,7 @@ impl StoreApi {
         if matches!(by, Some(Principal::Node { .. })) {
             return Err(Status::permission_denied("only users may start garbage collection"));
         }
-        let request = RequestId(random_id("request_id", &request_id)?);
+        let request = self.server.request_id(&request_id)?;
         if keep == Some(0) {
             return Err(Status::invalid_argument("keep must be at least 1, for the target generation"));
         }

@@ -21,8 +21,8 @@ use blixard_proto::v1::vm_service_server::VmService;
 use blixard_proto::v1::{DeleteVmRequest, DeleteVmResponse, ExplainVmRequest, ExplainVmResponse};
 use blixard_proto::v1::{GetVmRequest, ListVmsRequest, ListVmsResponse};
 use blixard_proto::v1::{LogLine, LogsRequest, RestartVmRequest, SetDesiredRequest, Vm};
-use blixard_proto::{explanation_view, random_id, vm_id, vm_view_at};
-use blixard_types::{NodeId, RequestId, Revision, TenantName, VmId};
+use blixard_proto::{explanation_view, vm_id, vm_view_at};
+use blixard_types::{NodeId, Revision, TenantName, VmId};
 use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
 
@@ -167,7 +167,7 @@ impl VmService for VmApi {
         let (request, by) = self.server.asked(request)?;
         let vm = vm_id(&request.vm)?;
         let desired = blixard_proto::desired(request.desired)?;
-        let id = RequestId(random_id("request_id", &request.request_id)?);
+        let id = self.server.request_id(&request.request_id)?;
         let command = if request.force && desired == Desired::Stopped {
             self.server.linearize().await?;
             self.server
@@ -187,7 +187,7 @@ impl VmService for VmApi {
     async fn restart(&self, request: Request<RestartVmRequest>) -> Result<Response<Vm>, Status> {
         let (request, by) = self.server.asked(request)?;
         let vm = vm_id(&request.vm)?;
-        let id = RequestId(random_id("request_id", &request.request_id)?);
+        let id = self.server.request_id(&request.request_id)?;
         let epoch = |state: &ClusterState| state.vms.get(&vm).map(|vm| vm.last_epoch);
         let before = self.server.replica.read(epoch);
         let requested = self.server.replica.read(|state| state.applied.revision());
@@ -205,7 +205,7 @@ impl VmService for VmApi {
     async fn delete(&self, request: Request<DeleteVmRequest>) -> Result<Response<DeleteVmResponse>, Status> {
         let (request, by) = self.server.asked(request)?;
         let vm = vm_id(&request.vm)?;
-        let id = RequestId(random_id("request_id", &request.request_id)?);
+        let id = self.server.request_id(&request.request_id)?;
         let files = if request.discard_files { Files::Discard } else { Files::Keep };
         let kept_on = self.server.replica.read(|state| kept_on(state, &vm, files));
         let hosts = self.server.replica.read(|state| kept_files::hosts(state, &vm, files));

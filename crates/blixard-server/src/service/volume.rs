@@ -9,8 +9,8 @@ use blixard_core::state_machine::state::ClusterState;
 use blixard_proto::v1::volume_service_server::VolumeService;
 use blixard_proto::v1::{DeleteVolumeRequest, DeleteVolumeResponse, ForgetVolumesRequest};
 use blixard_proto::v1::{ForgetVolumesResponse, ForgottenVolume, ListVolumesRequest, ListVolumesResponse};
-use blixard_proto::{random_id, vm_id, volume_id, volume_view};
-use blixard_types::{Epoch, NodeId, RequestId, TenantName, VmId, VolumeId, VolumeName};
+use blixard_proto::{vm_id, volume_id, volume_view};
+use blixard_types::{Epoch, NodeId, TenantName, VmId, VolumeId, VolumeName};
 use tonic::{Request, Response, Status};
 
 use crate::{Server, status};
@@ -27,7 +27,7 @@ impl VolumeApi {
         by: Option<Principal>,
         command: VolumeCommand,
     ) -> Result<(), Status> {
-        let id = RequestId(random_id("request_id", request_id)?);
+        let id = self.server.request_id(request_id)?;
         self.server.ask_for(id, by, Command::Volume(command)).await.map(drop)
     }
 }

@@ -14,8 +14,8 @@ use blixard_raft::RaftNode;
 use blixard_server::{Server, Services, StoreService};
 use blixard_systemd::Journalctl;
 use blixard_types::NodeAddress;
-use tonic::service::InterceptorLayer;
 use tonic::service::interceptor::InterceptedService;
+use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::server::Router;
 
 use super::RunError;
@@ -31,6 +31,8 @@ const UNAUTHENTICATED_MESSAGE_MAX: usize = 16 << 10;
 
 /// The gRPC services that the daemon serves on its local Unix socket.
 pub(super) struct SocketServices {
+    /// Health and reflection.
+    pub(super) standard: Routes,
     pub(super) services: Services,
     pub(super) stores: StoreService,
     pub(super) backups: BackupApi,
@@ -45,13 +47,14 @@ pub(super) async fn local(
     listener: tokio::net::UnixListener,
     access: SocketAccess,
 ) -> Result<(), RunError> {
-    let SocketServices { services, stores, backups, local_api, agent, state_dir } = served;
+    let SocketServices { standard, services, stores, backups, local_api, agent, state_dir } = served;
     let host: InterceptedService<HostServiceServer<_>, _> =
         InterceptedService::new(services.host, admit_root as fn(_) -> _);
     let guests = guest::service(agent.as_ref().map(|host| host.guests.clone()).unwrap_or_default());
     let network = agent.as_ref().map(|host| host.network.clone()).unwrap_or_default();
     tonic::transport::Server::builder()
         .layer(InterceptorLayer::new(move |request| access.admit(request)))
+        .add_routes(standard)
         .add_service(services.vm)
         .add_service(services.guest)
         .add_service(services.network)
@@ -61,6 +64,8 @@ pub(super) async fn local(
         .add_service(services.cluster)
         .add_service(stores)
         .add_service(host)
+        .add_service(services.secret)
+        .add_service(services.secret_peer)
         .add_service(InterceptedService::new(guests, admit_root))
         .add_service(InterceptedService::new(network.service(), admit_root))
         .add_service(BackupServiceServer::new(backups))
@@ -74,6 +79,8 @@ pub(super) async fn local(
 
 /// The gRPC services that other nodes can call.
 pub(super) struct Apis {
+    /// Health and reflection.
+    pub(super) standard: Routes,
     pub(super) services: Services,
     pub(super) stores: StoreService,
     pub(super) agent: Option<Host>,
@@ -83,7 +90,7 @@ pub(super) struct Apis {
 /// Serves the gRPC API to other nodes, once this node has a TLS certificate.
 pub(super) async fn cluster(
     server: Server,
-    Apis { services, stores, agent, state_dir }: Apis,
+    Apis { standard, services, stores, agent, state_dir }: Apis,
     closures: ClosureServer,
     raft: RaftNode,
     listen: Option<NodeAddress>,
@@ -106,6 +113,7 @@ pub(super) async fn cluster(
     );
     let members = blixard_peer::configure_server(tonic::transport::Server::builder())
         .layer(InterceptorLayer::new(calling_node))
+        .add_routes(standard)
         .add_service(services.vm)
         .add_service(services.guest)
         .add_service(services.network)
@@ -115,6 +123,8 @@ pub(super) async fn cluster(
         .add_service(services.cluster)
         .add_service(services.host)
         .add_service(services.peer)
+        .add_service(services.secret)
+        .add_service(services.secret_peer)
         .add_service(closures.service())
         .add_service(stores)
         .add_service(consensus)

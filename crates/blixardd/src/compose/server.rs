@@ -111,8 +111,7 @@ async fn serve(
         agent(config, AgentDeps { node, servers, mesh, systemd, nix, clock })
     });
     let host = host.transpose()?;
-    let (standard, follow_health) = standard_services::create(&server.log).await?;
-    parts.spawn(background(follow_health));
+    let standard = standard_services::create(Arc::clone(&server.consensus))?;
     let served = api::SocketServices {
         standard: standard.clone(),
         services: made.clone(),

@@ -13,8 +13,8 @@ use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::peer_service_client::PeerServiceClient;
 use blixard_proto::v1::{CreateTokenRequest, CreateTokenResponse, InitResponse, LeaderRequest};
 use blixard_proto::v1::{RemoveNodeRequest, RemoveNodeResponse};
-use blixard_proto::{random_id, roles, roles_to};
-use blixard_types::{NodeAddress, NodeId, RequestId, Sha256Hash};
+use blixard_proto::{roles, roles_to};
+use blixard_types::{NodeAddress, NodeId, Sha256Hash};
 use futures_util::future::join_all;
 use tonic::{Code, Response, Status};
 
@@ -49,7 +49,7 @@ impl ClusterApi {
         request: CreateTokenRequest,
         by: Option<Principal>,
     ) -> Result<CreateTokenResponse, Status> {
-        let id = RequestId(random_id("request_id", &request.request_id)?);
+        let id = self.server.request_id(&request.request_id)?;
         let wanted = roles(&request.roles)?;
         let every: Roles = [Role::Server, Role::Host, Role::Builder].into();
         let allowed = if wanted.is_empty() { every } else { wanted };
@@ -114,7 +114,7 @@ impl ClusterApi {
         request: RemoveNodeRequest,
         by: Option<Principal>,
     ) -> Result<RemoveNodeResponse, Status> {
-        let id = RequestId(random_id("request_id", &request.request_id)?);
+        let id = self.server.request_id(&request.request_id)?;
         self.server.linearize().await?;
         let node = self.server.replica.read(|state| find(state, &request.node))?;
         let was_server = self.server.is_server(node);

@@ -10,8 +10,8 @@ use blixard_core::state_machine::state::ClusterState;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::{DeclareLostRequest, DeclareLostResponse, StayingVm};
 use blixard_proto::v1::{NodeState, SetAdmissionRequest, SetAdmissionResponse};
-use blixard_proto::{eligibility_from, node_state, random_id};
-use blixard_types::{NodeId, RequestId};
+use blixard_proto::{eligibility_from, node_state};
+use blixard_types::NodeId;
 use tonic::Status;
 
 use super::ClusterApi;
@@ -23,7 +23,7 @@ impl ClusterApi {
         request: SetAdmissionRequest,
         by: Option<Principal>,
     ) -> Result<SetAdmissionResponse, Status> {
-        let id = RequestId(random_id("request_id", &request.request_id)?);
+        let id = self.server.request_id(&request.request_id)?;
         let eligibility = eligibility_from(request.admission, request.max_parallel, None)?;
         self.server.linearize().await?;
         let node = self.server.replica.read(|state| find(state, &request.node))?;
@@ -48,7 +48,7 @@ impl ClusterApi {
         request: DeclareLostRequest,
         by: Option<Principal>,
     ) -> Result<DeclareLostResponse, Status> {
-        let id = RequestId(random_id("request_id", &request.request_id)?);
+        let id = self.server.request_id(&request.request_id)?;
         self.server.linearize().await?;
         let node = self.server.replica.read(|state| find(state, &request.node))?;
         let answers =

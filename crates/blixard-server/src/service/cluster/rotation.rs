@@ -5,9 +5,7 @@ use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state::{ClusterState, Node};
 use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_proto::hint::with_hint;
-use blixard_proto::random_id;
 use blixard_proto::v1::{RotateCaRequest, RotateCaResponse};
-use blixard_types::RequestId;
 use tonic::{Extensions, Status};
 
 use super::ClusterApi;
@@ -28,7 +26,7 @@ impl ClusterApi {
         let exposed = server.replica.read(|state| Some(state.registry.rotation.as_ref()?.exposed));
         let restart = request.restart || exposed == Some(true);
         if !request.status_only && (exposed.is_none() || restart) {
-            let id = RequestId(random_id("request_id", &request.request_id)?);
+            let id = self.server.request_id(&request.request_id)?;
             server.replica.read(check_nodes)?;
             keyring::begin_rotation(server, id, by, restart).await?;
         }

@@ -7,9 +7,9 @@ use blixard_core::state_machine::state::{ClusterState, Token};
 use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_pki::JoinToken;
 use blixard_proto::hint::with_hint;
+use blixard_proto::roles_to;
 use blixard_proto::v1::{ListTokensResponse, RevokeTokenRequest, RevokeTokenResponse, TokenInfo};
-use blixard_proto::{random_id, roles_to};
-use blixard_types::{RequestId, Sha256Hash};
+use blixard_types::Sha256Hash;
 use tonic::Status;
 
 use super::ClusterApi;
@@ -31,7 +31,7 @@ impl ClusterApi {
         request: RevokeTokenRequest,
         by: Option<Principal>,
     ) -> Result<RevokeTokenResponse, Status> {
-        let id = RequestId(random_id("request_id", &request.request_id)?);
+        let id = self.server.request_id(&request.request_id)?;
         self.server.linearize().await?;
         let now = self.server.clock.wall();
         let (token, shown) = self.server.replica.read(|state| {

@@ -1,0 +1,92 @@
+//! The standard gRPC services for health and reflection, which generic clients such as `grpcurl` use.
+
+use std::time::Duration;
+
+use blixard_core::ports::consensus::SharedConsensus;
+use blixard_proto::v1;
+use futures_util::stream::{self, BoxStream, StreamExt as _};
+use tonic::service::Routes;
+use tonic::{Request, Response, Status};
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_server::{self, Health, HealthServer};
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+use tonic_reflection::server::{Builder, Error};
+
+/// The services that reflection lists. The others are for nodes.
+const LISTED: [&str; 10] = [
+    health_server::SERVICE_NAME,
+    v1::cluster_service_server::SERVICE_NAME,
+    v1::deploy_service_server::SERVICE_NAME,
+    v1::guest_service_server::SERVICE_NAME,
+    v1::network_service_server::SERVICE_NAME,
+    v1::placement_service_server::SERVICE_NAME,
+    v1::secret_service_server::SERVICE_NAME,
+    v1::store_service_server::SERVICE_NAME,
+    v1::vm_service_server::SERVICE_NAME,
+    v1::volume_service_server::SERVICE_NAME,
+];
+
+/// How long a health check waits for a quorum, and the pause between the checks of a watch.
+const CHECK_TIME: Duration = Duration::from_secs(1);
+
+pub(super) fn create(consensus: SharedConsensus) -> Result<Routes, Error> {
+    let health = Routes::new(HealthServer::new(QuorumHealth(consensus)));
+    Ok(health.add_service(reflection().build_v1()?).add_service(reflection().build_v1alpha()?))
+}
+
+/// Reports whether a linearizable read succeeds. Knowing a leader is not enough: a follower without a quorum keeps
+/// naming the last one.
+#[derive(Clone)]
+struct QuorumHealth(SharedConsensus);
+
+impl QuorumHealth {
+    async fn now(&self) -> HealthCheckResponse {
+        let has_quorum = matches!(tokio::time::timeout(CHECK_TIME, self.0.linearize()).await, Ok(Ok(_)));
+        let status = if has_quorum { ServingStatus::Serving } else { ServingStatus::NotServing };
+        HealthCheckResponse { status: status.into() }
+    }
+}
+
+fn check_service(request: &HealthCheckRequest) -> Result<(), Status> {
+    if request.service.is_empty() || LISTED.contains(&request.service.as_str()) {
+        return Ok(());
+    }
+    Err(Status::not_found("unknown service; leave `service` empty to check the server"))
+}
+
+#[tonic::async_trait]
+impl Health for QuorumHealth {
+    type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
+
+    async fn check(
+        &self,
+        request: Request<HealthCheckRequest>,
+    ) -> Result<Response<HealthCheckResponse>, Status> {
+        check_service(request.get_ref())?;
+        Ok(Response::new(self.now().await))
+    }
+
+    async fn watch(
+        &self,
+        request: Request<HealthCheckRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        check_service(request.get_ref())?;
+        let changes = stream::unfold((self.clone(), None), |(health, last)| async move {
+            loop {
+                let now = health.now().await;
+                if last != Some(now.status) {
+                    return Some((Ok(now), (health, Some(now.status))));
+                }
+                tokio::time::sleep(CHECK_TIME).await;
+            }
+        });
+        Ok(Response::new(changes.boxed()))
+    }
+}
+
+fn reflection() -> Builder<'static> {
+    let described = Builder::configure()
+        .register_encoded_file_descriptor_set(blixard_proto::DESCRIPTORS)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
+    LISTED.into_iter().fold(described, Builder::with_service_name)
+}

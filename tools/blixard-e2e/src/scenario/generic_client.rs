@@ -1,0 +1,79 @@
+//! Calls the API as a generic gRPC client does: reflection, health, and a change without a request ID.
+
+use anyhow::ensure;
+
+use super::cluster::{Kind, await_voters, bootstrap_config, join};
+use super::guest::Guest;
+use super::{Context, Needs, Scenario};
+use crate::host::Host;
+use crate::runners::{self, Runner};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "generic_client",
+    shows: "servers and hosts answer reflection and health calls, and a change needs no request ID",
+    needs: Needs::Blixard,
+    run,
+};
+
+/// A script that sends one protobuf message, and prints the bytes of the response in hexadecimal.
+fn call(method: &str, message: &[u8]) -> String {
+    let frame = [&[0, 0, 0, 0, u8::try_from(message.len()).unwrap_or_default()], message].concat();
+    let escaped = frame.iter().map(|byte| format!(r"\x{byte:02x}")).collect::<Vec<_>>().concat();
+    format!(
+        "printf '{escaped}' | curl -sS --max-time 10 --http2-prior-knowledge --unix-socket /run/blixard/blixardd.sock \
+         -H content-type:application/grpc --data-binary @- http://blixardd/{method} | od -An -v -tx1 | tr -d ' \\n'"
+    )
+}
+
+fn hex(text: &str) -> String {
+    text.bytes().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+}
+
+/// `status` is 1 for `SERVING` and 2 for `NOT_SERVING`.
+fn await_health(host: &Host, status: u8) -> anyhow::Result<()> {
+    let check = call("grpc.health.v1.Health/Check", b"");
+    host.await_success(&format!("{check} | grep -x 000000000208{status:02x}")).map(drop)
+}
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    let binaries = context.binaries()?;
+    let test_cluster = context.test_cluster(4)?;
+    let [n1, n2, n3, host] = test_cluster.hosts() else { anyhow::bail!("expected four hosts") };
+    n1.install_blixard_with(&binaries, &bootstrap_config(n1, Kind::AllRoles))?;
+    n1.run_ok(&["blixard", "cluster", "init"])?;
+    for (node, kind) in [(n2, Kind::Witness), (n3, Kind::Witness), (host, Kind::Host)] {
+        join(node, &binaries, n1, kind)?;
+    }
+    await_voters(n1, 3)?;
+
+    for caller in [n1, host] {
+        await_health(caller, 1)?;
+        for version in ["v1", "v1alpha"] {
+            let method = format!("grpc.reflection.{version}.ServerReflection/ServerReflectionInfo");
+            // The request's fields 7 and 4: `list_services` and `file_containing_symbol`.
+            let listed = caller.shell(&call(&method, b"\x3a\x00"))?;
+            ensure!(listed.contains(&hex("blixard.v1.VmService")), "{version} lists no VmService: {listed}");
+            ensure!(!listed.contains(&hex("RaftService")), "{version} lists an internal service");
+            let file = caller.shell(&call(&method, b"\x22\x14blixard.v1.VmService"))?;
+            ensure!(file.contains(&hex("RestartVmRequest")), "{version} does not describe VmService: {file}");
+        }
+    }
+
+    runners::deploy(n1, &[Runner::sleeper("web")])?;
+    // Each of the two calls must get its own request ID. Field 2 is `vm`, and field 3 is `desired`.
+    for (desired, status) in [(STOPPED, "stopped"), (RUNNING, "healthy")] {
+        host.shell(&call(
+            "blixard.v1.VmService/SetDesired",
+            &[b"\x12\x03web\x18".as_slice(), &[desired]].concat(),
+        ))?;
+        Guest { host: n1, name: "web" }.await_status(status)?;
+    }
+
+    n2.kill()?;
+    n1.kill()?;
+    await_health(n3, 2)
+}
+
+/// The values of the enum `Desired`.
+const RUNNING: u8 = 1;
+const STOPPED: u8 = 2;
