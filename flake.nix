@@ -21,19 +21,20 @@
         "x86_64-linux"
         "aarch64-linux"
       ];
+      # The client also runs on the macOS systems that this version of nixpkgs supports.
+      clientSystems = systems ++ lib.filter (lib.hasSuffix "-darwin") lib.systems.flakeExposed;
       forEach = of: lib.genAttrs systems (system: of nixpkgs.legacyPackages.${system} system);
     in
     {
-      lib = import ./nix/lib.nix { inherit nixpkgs self systems; };
+      lib = import ./nix/lib.nix { inherit nixpkgs self clientSystems; };
       overlays.default = final: _: { blixard = final.callPackage ./nix/package.nix { source = self; }; };
 
-      packages = forEach (
-        pkgs: _: rec {
-          default = blixard;
-          blixard = pkgs.callPackage ./nix/package.nix { source = self; };
-          # Reuses the same derivation. `lib.addMetaAttrs` would create another, and compile everything again.
-          blixardd = lib.recursiveUpdate blixard { meta.mainProgram = "blixardd"; };
-          docs = pkgs.callPackage ./nix/docs.nix { inherit self; };
+      packages = lib.genAttrs clientSystems (
+        system:
+        import ./nix/packages.nix {
+          inherit self;
+          pkgs = nixpkgs.legacyPackages.${system};
+          isNodeSystem = lib.elem system systems;
         }
       );
 

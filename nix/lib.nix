@@ -2,7 +2,7 @@
 {
   nixpkgs,
   self,
-  systems,
+  clientSystems,
 }:
 let
   inherit (nixpkgs) lib;
@@ -49,13 +49,13 @@ in
     flake:
     assert lib.assertMsg (flake ? microvms || flake ? blixard.microvmNix)
       "deployApps: the flake has neither the output `microvms` nor `blixard.microvmNix`, so there is nothing to deploy";
-    lib.genAttrs systems (system: {
+    lib.genAttrs clientSystems (system: {
       deploy = {
         type = "app";
         program = lib.getExe (
           nixpkgs.legacyPackages.${system}.writeShellApplication {
             name = "deploy";
-            runtimeInputs = [ self.packages.${system}.blixard ];
+            runtimeInputs = [ self.packages.${system}.default ];
             text = ''
               # Search the parent directories for flake.nix, as Nix does.
               dir=$PWD

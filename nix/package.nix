@@ -6,6 +6,8 @@
   source,
   # Enabled by `nix flake check`. Off by default, so that an installation does not wait for the tests or fail with them.
   withTests ? false,
+  # Builds only `blixard`, for machines that reach a cluster through a context.
+  clientOnly ? false,
 }:
 let
   manifest = (builtins.fromTOML (builtins.readFile (source + "/Cargo.toml"))).workspace.package;
@@ -27,7 +29,7 @@ let
   };
 in
 rustPlatform.buildRustPackage {
-  pname = "blixard";
+  pname = if clientOnly then "blixard-client" else "blixard";
   inherit (manifest) version;
 
   src = if withTests then source else buildSource;
@@ -38,11 +40,16 @@ rustPlatform.buildRustPackage {
   cargoCheckType = "debug";
 
   # Build only the programs that ship.
-  cargoBuildFlags = map (program: "--package=${program}") [
-    "blixardd"
-    "blixard-cli"
-    "blixard-lease"
-  ];
+  cargoBuildFlags = map (program: "--package=${program}") (
+    if clientOnly then
+      [ "blixard-cli" ]
+    else
+      [
+        "blixardd"
+        "blixard-cli"
+        "blixard-lease"
+      ]
+  );
   # Tests that need root, systemd or Nix skip themselves in the sandbox.
   cargoTestFlags = [
     "--workspace"
@@ -65,6 +72,6 @@ rustPlatform.buildRustPackage {
     description = "Deploys NixOS microVMs from a Nix flake to one machine or a cluster";
     license = lib.licenses.asl20;
     mainProgram = "blixard";
-    platforms = lib.platforms.linux;
+    platforms = lib.platforms.linux ++ lib.optionals clientOnly lib.platforms.darwin;
   };
 }

@@ -37,6 +37,8 @@
       packages = lib.genAttrs [
         "x86_64-linux"
         "aarch64-linux"
+        "x86_64-darwin"
+        "aarch64-darwin"
       ] (system: import ./packages.nix { inherit lib system; });
     in
     {
