@@ -1,3 +1,4 @@
+#!/bin/bash
 # The steps of the scenario `remote_access` that run on the client. Arguments: STEP SERVER FLAKE.
 set -Eeuo pipefail
 trap 'echo "line $LINENO failed: $BASH_COMMAND" >&2' ERR
@@ -46,7 +47,8 @@ deploys() {
 }
 
 reaches_guest() {
-  blixard vm exec box -- cat <"$flake/data" | cmp - "$flake/data"
+  blixard vm exec box -- cat <"$flake/data" >/root/echoed
+  cmp /root/echoed "$flake/data"
   local code=0 dir
   blixard vm exec -n box -- sh -c 'exit 42' || code=$?
   [[ $code == 42 ]]
