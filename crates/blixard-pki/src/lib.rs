@@ -1,4 +1,4 @@
-//! Authentication between nodes: the cluster's certificate authority (CA), node certificates, join tokens, and TLS
+//! Authentication: the cluster's certificate authority (CA), node certificates, join tokens, API tokens, and TLS
 //! configuration.
 //!
 //! This crate does not know who is a member. It asks a [`PeerGate`] at every handshake, and opens no connections
@@ -7,8 +7,10 @@
 //! ```text
 //! Authority ── issues ──▶ node certificate ── with its NodeKey ──▶ Credentials ──▶ MutualTls
 //! JoinToken ── contains the CA's fingerprint and the servers' keys ──▶ joining_client: trusts only those servers
+//! AccessToken ── contains the key of ApiTls ──▶ api_client: trusts only that key
 //! ```
 
+mod api;
 mod authority;
 mod cluster_key;
 mod credentials;
@@ -21,6 +23,7 @@ mod token;
 #[cfg(test)]
 mod tests;
 
+pub use api::{AccessToken, AccessTokenError, ApiClientError, ApiTls, ApiTlsError, api_client};
 pub use authority::{Authority, AuthorityError, IssueError, Root, RootError, Subject};
 pub use cluster_key::{ClusterKey, ClusterKeyError, SshHostKey};
 pub use credentials::{Credentials, CredentialsError, NodeKey, SigningRequest};

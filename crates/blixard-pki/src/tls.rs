@@ -264,19 +264,20 @@ pub enum JoiningError {
     Refused(#[from] JoinRefusal),
 }
 
-fn builder_of_clients() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, TlsSetupError> {
+pub(crate) fn builder_of_clients()
+-> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, TlsSetupError> {
     ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_protocol_versions(&[&TLS13])
         .map_err(TlsSetupError::Settings)
 }
 
-fn connector(mut config: ClientConfig) -> TlsConnector {
+pub(crate) fn connector(mut config: ClientConfig) -> TlsConnector {
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
     config.resumption = Resumption::disabled();
     TlsConnector::from(Arc::new(config))
 }
 
-fn acceptor(mut config: ServerConfig) -> TlsAcceptor {
+pub(crate) fn acceptor(mut config: ServerConfig) -> TlsAcceptor {
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

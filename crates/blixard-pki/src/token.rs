@@ -38,7 +38,7 @@ impl fmt::Debug for TokenSecret {
 
 /// The first 128 bits of the hash of a server's public key. The CA key is not enough to impersonate a pinned server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct KeyPin([u8; 16]);
+pub struct KeyPin(pub(crate) [u8; 16]);
 
 impl KeyPin {
     const PREFIX: &str = "key-";
@@ -98,9 +98,7 @@ impl FromStr for JoinToken {
     type Err = JoinTokenError;
 
     fn from_str(text: &str) -> Result<Self, JoinTokenError> {
-        // Editors add a byte order mark, and copying from a shell or from JSON adds quotes.
-        let text =
-            text.trim_matches(|edge: char| edge.is_whitespace() || ['\u{feff}', '"', '\''].contains(&edge));
+        let text = trimmed(text);
         let rest = text.strip_prefix(PREFIX).and_then(|rest| rest.strip_prefix('.'));
         let mut parts = rest.ok_or(JoinTokenError::Prefix)?.splitn(3, '.');
         let mut part = || parts.next().filter(|part| !part.is_empty()).ok_or(JoinTokenError::Incomplete);
@@ -112,6 +110,11 @@ impl FromStr for JoinToken {
         let secret = TokenSecret(bytes("secret", secret)?);
         Ok(Self { secret, fingerprint: Sha256Hash(bytes("fingerprint", fingerprint)?), addresses, pins })
     }
+}
+
+/// Editors add a byte order mark, and copying from a shell or from JSON adds quotes.
+pub(crate) fn trimmed(text: &str) -> &str {
+    text.trim_matches(|edge: char| edge.is_whitespace() || ['\u{feff}', '"', '\''].contains(&edge))
 }
 
 fn bytes(part: &'static str, text: &str) -> Result<[u8; 32], JoinTokenError> {
