@@ -1,0 +1,113 @@
+//! `AuditService` for users, and `AuditPeerService` for other servers.
+
+use std::sync::Arc;
+
+use blixard_core::access::TenantRole;
+use blixard_core::state_machine::state::PeerStatus;
+use blixard_proto::v1::audit_peer_service_server::AuditPeerService;
+use blixard_proto::v1::audit_service_server::AuditService;
+use blixard_proto::v1::{AuditBatch, AuditedCall, FollowAuditRequest, ListAuditRequest, ListAuditResponse};
+use blixard_types::{NodeId, TenantName};
+use tonic::{Extensions, Request, Response, Status};
+
+use super::AuditResult;
+use super::query::Query;
+use super::record::Record;
+use crate::service::{ResponseStream, answers};
+use crate::{CallingNode, PeerCertificate, Server};
+
+const LIMIT_DEFAULT: usize = 100;
+const LIMIT_MAX: usize = 10_000;
+
+#[derive(Clone)]
+pub struct AuditApi {
+    pub(crate) server: Server,
+}
+
+#[tonic::async_trait]
+impl AuditService for AuditApi {
+    async fn list(&self, request: Request<ListAuditRequest>) -> Result<Response<ListAuditResponse>, Status> {
+        let caller = self.server.caller(&request)?;
+        let ListAuditRequest { since_ms, user, tenant, limit } = request.into_inner();
+        let tenant = (!tenant.is_empty()).then(|| tenant.parse::<TenantName>()).transpose();
+        let tenant = tenant.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if let Some(tenant) = &tenant {
+            caller.require(tenant, TenantRole::Viewer)?;
+        }
+        let query = Query {
+            since_ms,
+            user: (!user.is_empty()).then_some(user),
+            tenant,
+            limit: if limit == 0 { LIMIT_DEFAULT } else { LIMIT_MAX.min(limit as usize) },
+            reader: self
+                .server
+                .replica
+                .read(|state| caller.principal().map(|by| by.named(state)))
+                .unwrap_or_default(),
+            grants: caller.grants().clone(),
+        };
+        let log = self.server.audit.shared()?;
+        // The thread holds the permit, because it continues if the caller disconnects.
+        let permit = Arc::clone(&log.querying).acquire_owned().await;
+        log.flush().await?;
+        let found = log.read(move |dir| {
+            let _permit = permit;
+            query.run(dir)
+        });
+        let found = found.await?;
+        let calls = self.server.replica.read(|state| {
+            let name = |node: NodeId| {
+                state.nodes.get(&node).map_or_else(|| node.to_string(), |known| known.name.to_string())
+            };
+            found.calls.into_iter().map(|((_, node, _), record)| view(record, name(node))).collect()
+        });
+        Ok(Response::new(ListAuditResponse { calls, truncated: found.truncated }))
+    }
+}
+
+fn view(record: Record, server: String) -> AuditedCall {
+    let result = match record.result {
+        AuditResult::Begun => "unfinished",
+        AuditResult::Ok => "ok",
+        AuditResult::Refused => "refused",
+        AuditResult::Failed => "failed",
+        AuditResult::Cancelled => "cancelled",
+    };
+    let Record { at, who, action, object, detail, .. } = record;
+    AuditedCall { at_ms: at, user: who, action, object, result: result.to_owned(), detail, server }
+}
+
+#[derive(Clone)]
+pub struct AuditPeerApi {
+    pub(crate) server: Server,
+}
+
+impl AuditPeerApi {
+    /// The calling server. Hosts and builders must not read the calls of all tenants.
+    fn follower(&self, extensions: &Extensions) -> Result<NodeId, Status> {
+        match (extensions.get::<CallingNode>(), extensions.get::<PeerCertificate>()) {
+            (Some(&CallingNode(node)), Some(&PeerCertificate(serial)))
+                if self.server.is_server(node)
+                    && self.server.replica.read(|state| state.peer_status(node, serial))
+                        == PeerStatus::Member =>
+            {
+                Ok(node)
+            }
+            _ => Err(Status::permission_denied("only other servers may copy the audit log")),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl AuditPeerService for AuditPeerApi {
+    type FollowStream = ResponseStream<AuditBatch>;
+
+    async fn follow(
+        &self,
+        request: Request<FollowAuditRequest>,
+    ) -> Result<Response<Self::FollowStream>, Status> {
+        let follower = self.follower(request.extensions())?;
+        let (log, after) = (self.server.audit.clone(), request.into_inner().after);
+        Ok(Response::new(answers(1, |to| async move { log.shared()?.feed(follower, after, to).await })))
+    }
+}
