@@ -2,6 +2,7 @@
 //!
 //! VM names and flake references are validated here, before any call to the daemon.
 
+pub(crate) mod access;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod context;
@@ -21,6 +22,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
+use self::access::{ApiTokenCommand, AuditArgs, TenantCommand};
 use self::cluster::{ClusterCommand, RebalanceArgs};
 use self::context::ContextCommand;
 use self::events::{EventFilter, EventsArgs};
@@ -147,7 +149,24 @@ pub(crate) enum Command {
     /// Show a summary of the cluster.
     #[command(after_help = "Example:\n  blixard status -o json")]
     Status,
-    /// Select the cluster that commands use, and reach it over SSH.
+    /// Show the use and the quotas of tenants.
+    #[command(subcommand)]
+    Tenant(TenantCommand),
+    /// Create, list and revoke API tokens.
+    #[command(subcommand)]
+    Token(ApiTokenCommand),
+    /// Show your user name and roles.
+    #[command(after_help = "Example:\n  blixard whoami")]
+    Whoami,
+    /// Show who did what to which object, oldest first.
+    ///
+    /// Lists changes, sessions in guests, backups and refused calls. Unless you are an admin, you see your own calls and
+    /// the calls on your tenants. It also works without a quorum.
+    #[command(after_help = "Examples:\n  blixard audit --since 1d\n  blixard audit --user ci --tenant shop")]
+    Audit(AuditArgs),
+    /// Select the cluster that commands use, and reach it over SSH or with a token.
+    ///
+    /// Without `--context` or `--socket`, a token in the environment variable BLIXARD_TOKEN is used instead of a context.
     #[command(subcommand)]
     Context(ContextCommand),
     /// Check that this machine can run Blixard, and suggest a fix for each problem.

@@ -1,5 +1,7 @@
 //! Dispatches commands, and holds the helpers that they share.
 
+mod access;
+mod audit;
 mod backup;
 mod change;
 mod clients;
@@ -36,15 +38,14 @@ use std::fs::File;
 use std::io::{Read as _, Write};
 use std::time::Duration;
 
-use tonic::transport::Channel;
-
+use crate::args::access::TenantCommand;
 use crate::args::cluster::{ClusterCommand, TokenCommand};
 use crate::args::network::NetworkCommand;
 use crate::args::node::NodeCommand;
 use crate::args::vm::VmCommand;
 use crate::args::volume::VolumeCommand;
 use crate::args::{Cli, Command};
-use crate::connect::{Target, connect};
+use crate::connect::{Channel, Target, connect};
 use crate::error::{ErrorKind, Failure};
 use crate::output::sanitize::Screen;
 use crate::output::{Format, Out, OutputFormat};
@@ -109,11 +110,15 @@ async fn run_formatted(cli: Cli, target: &Target, environment: &mut Environment<
         Command::Completions { shell } => packaging::completions(shell, out),
         Command::Man { dir } => packaging::manual(&dir),
         Command::Context(ref command) => {
-            context::run(&cli, command, &environment.remote_access.contexts, out)
+            context::run(&cli, command, &environment.remote_access, &mut environment.input, out)
         }
         Command::Version => status::version(out, format, target).await,
         Command::Doctor { state_dir } => {
             doctor::run(out, format, target, (environment.probe)(state_dir)).await
+        }
+        Command::Cluster(ClusterCommand::Join { .. }) if matches!(target, Target::Api(_)) => {
+            Err(Failure::new(ErrorKind::Usage, "`cluster join` cannot use an API token")
+                .hint("run it as root on the machine that joins, with `--context local` or an SSH context"))
         }
         command => {
             // Connect first, so that a missing daemon is reported before slow work such as locking a flake.
@@ -128,15 +133,19 @@ async fn run_formatted(cli: Cli, target: &Target, environment: &mut Environment<
             let session = &mut Session { channel, format, quiet, poll_interval, out, reporter };
             match command {
                 Command::Deploy(args) => {
-                    if let Some(remote) = target.remote() {
-                        session.reporter.line(format_args!("using context {} ({})", remote.name, remote.url));
-                    }
+                    announce(session, target);
+                    session.channel.wait_for_rate_limit();
                     deploy::run(session, args, &environment.nix, environment.interrupt.as_mut()).await
                 }
                 Command::Cluster(ClusterCommand::Join { token, no_wait }) => {
                     let token = join::read_token(token, &mut environment.input)?;
                     join::run(session, target, token, no_wait).await
                 }
+                Command::Cluster(ClusterCommand::Apply(args)) => {
+                    announce(session, target);
+                    access::apply(session, args, &environment.nix).await
+                }
+                Command::Volume(VolumeCommand::Import(args)) => import::run(session, target, &args).await,
                 Command::Secret(command) => {
                     let input = (!environment.input_is_terminal).then_some(&mut environment.input);
                     secret::run(session, command, input).await
@@ -150,6 +159,13 @@ async fn run_formatted(cli: Cli, target: &Target, environment: &mut Environment<
     result.and_then(|()| Ok(flushed?))
 }
 
+/// Names a remote cluster before a command changes it.
+fn announce(session: &mut Session<'_, '_>, target: &Target) {
+    if let Some(description) = target.description() {
+        session.reporter.line(format_args!("using {description}"));
+    }
+}
+
 /// Runs a command that needs only the daemon.
 async fn dispatch(session: &mut Session<'_, '_>, command: Command) -> Result<(), Failure> {
     match command {
@@ -159,7 +175,6 @@ async fn dispatch(session: &mut Session<'_, '_>, command: Command) -> Result<(),
         Command::Volume(VolumeCommand::List { tenant, stale }) => {
             volume::list(session, tenant, stale.stale).await
         }
-        Command::Volume(VolumeCommand::Import(args)) => import::run(session, &args).await,
         Command::Volume(VolumeCommand::Delete(args)) => volume::delete(session, &args).await,
         Command::Volume(VolumeCommand::Forget(args)) => volume::forget(session, &args).await,
         Command::Node(command) => node_command(session, command).await,
@@ -170,9 +185,14 @@ async fn dispatch(session: &mut Session<'_, '_>, command: Command) -> Result<(),
         Command::Watch(filter) => events::watch(session, &filter).await,
         Command::Gc(args) => gc::run(session, &args).await,
         Command::Status => status::run(session).await,
+        Command::Tenant(TenantCommand::List) => access::tenants(session).await,
+        Command::Token(command) => access::token(session, command).await,
+        Command::Whoami => access::whoami(session).await,
+        Command::Audit(args) => audit::run(session, args).await,
         // These commands never get here, because `run_formatted` handles them itself.
         Command::Deploy(_)
         | Command::Secret(_)
+        | Command::Volume(VolumeCommand::Import(_))
         | Command::Doctor { .. }
         | Command::Context(_)
         | Command::Proxy
@@ -204,8 +224,8 @@ async fn cluster_command(session: &mut Session<'_, '_>, command: ClusterCommand)
         }
         ClusterCommand::Token(TokenCommand::List) => token::list(session).await,
         ClusterCommand::Token(TokenCommand::Revoke { token }) => token::revoke(session, &token).await,
-        // `cluster join` never gets here, because `run_formatted` handles it itself.
-        ClusterCommand::Join { .. } => Ok(()),
+        // These commands never get here, because `run_formatted` handles them itself.
+        ClusterCommand::Join { .. } | ClusterCommand::Apply(_) => Ok(()),
         ClusterCommand::Failover(command) => failover::run(session, command).await,
         ClusterCommand::Network(command) => network::run(session, command).await,
         ClusterCommand::Backup(args) => backup::run(session, args).await,

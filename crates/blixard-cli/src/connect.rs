@@ -1,5 +1,7 @@
-//! Connects to the daemon: gRPC over its Unix socket, directly or through SSH.
+//! Connects to the daemon: gRPC over its Unix socket, directly or through SSH, or over TLS with an API token.
 
+mod api;
+mod channel;
 mod ssh;
 mod ssh_failure;
 
@@ -14,10 +16,12 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tower::service_fn;
 
 use crate::error::{ErrorKind, Failure};
+pub(crate) use api::{Api, token_url};
+pub(crate) use channel::{Channel, RETRY_AFTER};
 pub(crate) use ssh::{PROXY_GREETING, Remote};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,13 +31,20 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) enum Target {
     Socket(PathBuf),
     Ssh(Box<Remote>),
+    Api(Box<Api>),
 }
 
 impl Target {
-    pub(crate) fn remote(&self) -> Option<&Remote> {
+    pub(crate) const fn is_remote(&self) -> bool {
+        !matches!(self, Self::Socket(_))
+    }
+
+    /// Names a remote target and its address.
+    pub(crate) fn description(&self) -> Option<String> {
         match self {
             Self::Socket(_) => None,
-            Self::Ssh(remote) => Some(remote),
+            Self::Ssh(remote) => Some(format!("context {} ({})", remote.name, remote.url)),
+            Self::Api(api) => Some(api.description()),
         }
     }
 
@@ -81,6 +92,7 @@ pub(crate) async fn connect(target: &Target) -> Result<Channel, Failure> {
             let channel = start_grpc(Box::pin(remote.open()).await?).await;
             channel.map_err(|error| remote.failed(Failure::new(ErrorKind::Unreachable, error)))
         }
+        Target::Api(api) => Box::pin(api.connect()).await,
     }
 }
 
@@ -114,10 +126,14 @@ where
             stream.map(TokioIo::new).ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionReset))
         }
     });
+    Ok(Channel::new(endpoint().connect_with_connector(connector).await?, None))
+}
+
+fn endpoint() -> Endpoint {
     // HTTP/2 requires a host name, so use a placeholder: a Unix socket has none.
     let endpoint = Endpoint::from_static("http://blixardd");
     // Accept large HTTP/2 headers, because gRPC errors are sent in headers and an older daemon does not shorten them.
-    endpoint.http2_max_header_list_size(4 << 20).connect_with_connector(connector).await
+    endpoint.http2_max_header_list_size(4 << 20)
 }
 
 #[cfg(test)]

@@ -8,14 +8,17 @@ use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use blixard_pki::AccessToken;
+
 use crate::args::Cli;
-use crate::connect::{Remote, Target};
+use crate::connect::{Api, Remote, Target};
 use crate::error::{ErrorKind, Failure};
 pub(crate) use file::{Contexts, ContextsFile, Entry};
 pub(crate) use url::SshUrl;
 
 /// The built-in context: the daemon's socket on this machine.
 pub(crate) const LOCAL: &str = "local";
+pub(crate) const TOKEN_VARIABLE: &str = "BLIXARD_TOKEN";
 const NAME_MAX: usize = 63;
 
 /// The name of a context. It is safe to use in a shell command without quotes.
@@ -59,6 +62,8 @@ pub(crate) enum Origin {
 /// The parts of the user's environment that remote access depends on.
 pub(crate) struct RemoteAccess {
     pub(crate) contexts: ContextsFile,
+    /// The value of `BLIXARD_TOKEN`.
+    pub(crate) token: Option<OsString>,
     /// The SSH client.
     pub(crate) ssh: PathBuf,
     /// Arguments that precede Blixard's own.
@@ -68,7 +73,12 @@ pub(crate) struct RemoteAccess {
 impl RemoteAccess {
     pub(crate) fn from_environment() -> Self {
         let contexts = ContextsFile::locate(std::env::var_os("XDG_CONFIG_HOME"), std::env::var_os("HOME"));
-        Self { contexts, ssh: "ssh".into(), ssh_arguments: Vec::new() }
+        Self {
+            contexts,
+            token: std::env::var_os(TOKEN_VARIABLE),
+            ssh: "ssh".into(),
+            ssh_arguments: Vec::new(),
+        }
     }
 }
 
@@ -87,8 +97,32 @@ pub(crate) fn requested(cli: &Cli) -> Result<Option<&str>, Failure> {
     }
 }
 
+/// The token in `BLIXARD_TOKEN`, unless an option selects another daemon.
+pub(crate) fn token_in_environment(cli: &Cli, access: &RemoteAccess) -> Result<Option<AccessToken>, Failure> {
+    let is_overridden = cli.socket_origin.max(cli.context_origin) == Origin::CommandLine;
+    let Some(text) = access.token.as_ref().filter(|_| !is_overridden) else { return Ok(None) };
+    let text = text.to_string_lossy();
+    // Using another context instead could deploy to the wrong cluster.
+    if text.trim().is_empty() {
+        return Err(Failure::new(ErrorKind::Usage, "BLIXARD_TOKEN is set but empty").hint(
+            "in CI, check that the secret exists and that this job may read it; otherwise unset the variable",
+        ));
+    }
+    if cli.context.as_ref().is_some_and(|name| !name.is_empty()) {
+        return Err(Failure::new(ErrorKind::Usage, "BLIXARD_TOKEN and BLIXARD_CONTEXT are both set")
+            .hint("unset one of them, or pass `--context`"));
+    }
+    text.parse().map(Some).map_err(|error| {
+        Failure::new(ErrorKind::Permission, format!("invalid BLIXARD_TOKEN: {error}"))
+            .hint("set it to the whole output of `blixard token create USER`")
+    })
+}
+
 /// Determines the daemon that a command connects to. The contexts file is not read if the local one was requested.
 pub(crate) fn select(cli: &Cli, access: &RemoteAccess, on_terminal: bool) -> Result<Target, Failure> {
+    if let Some(token) = token_in_environment(cli, access)? {
+        return Ok(Target::Api(Box::new(Api { context: None, token })));
+    }
     let local = || Ok(Target::Socket(cli.socket.clone()));
     let requested = requested(cli)?;
     if requested == Some(LOCAL) {
@@ -104,6 +138,10 @@ pub(crate) fn select(cli: &Cli, access: &RemoteAccess, on_terminal: bool) -> Res
         Failure::new(ErrorKind::Usage, format!("cannot use context `{name}`: {problem}"))
             .hint("remove it with `blixard context remove` and add it again, or upgrade blixard")
     };
+    if let Some(token) = &entry.token {
+        let token = token.parse::<AccessToken>().map_err(|error| invalid(&error.to_string()))?;
+        return Ok(Target::Api(Box::new(Api { context: Some(name.parse().map_err(invalid)?), token })));
+    }
     Ok(Target::Ssh(Box::new(Remote {
         name: name.parse().map_err(invalid)?,
         url: entry.url.parse().map_err(invalid)?,

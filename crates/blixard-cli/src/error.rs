@@ -9,9 +9,10 @@ use anstyle::AnsiColor;
 use blixard_proto::hint::hint_of;
 use tonic::{Code, Status};
 
+use crate::connect::RETRY_AFTER;
 use crate::output::excerpt;
 use crate::output::style::paint;
-use crate::output::{lines, one_line};
+use crate::output::{lines, one_line, without_tokens};
 
 /// The category of a failure. Each has its own exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -187,7 +188,7 @@ fn printable(error: &dyn Error) -> String {
         let indent = if index == 0 || line.is_empty() || line.starts_with(' ') { "" } else { "  " };
         format!("{indent}{}", excerpt(line, LINE_MAX))
     };
-    lines(&error.to_string())
+    lines(&without_tokens(&error.to_string()))
         .enumerate()
         .map(|(index, line)| format(index, &line))
         .collect::<Vec<_>>()
@@ -235,7 +236,9 @@ impl From<Status> for Failure {
             let cause = status.message().to_owned().into();
             return Self::new(ErrorKind::Unreachable, ContactError(cause)).hint(DAEMON_LOG);
         }
-        let kind = kind_of(status.code());
+        // Unlike other exhausted resources, a rate limit is temporary.
+        let is_rate_limit = status.metadata().contains_key(RETRY_AFTER);
+        let kind = if is_rate_limit { ErrorKind::Unreachable } else { kind_of(status.code()) };
         let text = match status.message() {
             "" => status.code().description().to_owned(),
             text => text.to_owned(),

@@ -1,5 +1,6 @@
 //! Output formats, and the formatting of untrusted text.
 
+pub(crate) mod access;
 pub(crate) mod cluster;
 pub(crate) mod explain;
 mod facts;
@@ -19,6 +20,7 @@ pub(crate) mod token;
 pub(crate) mod units;
 pub(crate) mod volume;
 
+use blixard_pki::AccessToken;
 pub(crate) use blixard_types::text::count;
 pub(crate) use labels::{
     NOTHING, VM_STATUSES, change, desired, label_list, list, node_state, or_nothing, role, stage, vm_status,
@@ -86,6 +88,17 @@ pub(crate) fn excerpt(text: &str, max: usize) -> String {
     let head: String = text.chars().take(max / 2).collect();
     let tail: String = text.chars().skip(max / 2 + omitted).collect();
     format!("{head}[… {omitted} characters omitted …]{tail}")
+}
+
+/// Masks the secrets of API tokens, which an error may quote if a token was passed in the wrong place.
+pub(crate) fn without_tokens(text: &str) -> String {
+    let mut parts = text.split(AccessToken::PREFIX);
+    let mut masked = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let rest = part.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "-_".contains(c));
+        masked.extend([AccessToken::PREFIX, if rest.len() < part.len() { "…" } else { "" }, rest]);
+    }
+    masked
 }
 
 /// Sanitizes untrusted text, and indents every line after the first.

@@ -1,5 +1,6 @@
 //! Tests of whole commands against a scripted fake daemon on a real socket.
 
+mod access;
 mod cluster;
 mod compatibility;
 mod confirm;
@@ -79,6 +80,7 @@ fn environment<'a>(out: &'a mut dyn Write, err: &'a mut dyn Write) -> Environmen
         nix: Nix::in_path(),
         remote_access: RemoteAccess {
             contexts: ContextsFile(None),
+            token: None,
             ssh: "false".into(),
             ssh_arguments: Vec::new(),
         },

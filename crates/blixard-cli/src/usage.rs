@@ -10,7 +10,7 @@ use crate::args::Cli;
 use crate::context::Origin;
 use crate::error::{ErrorKind, Failure};
 use crate::output::style::Terminal;
-use crate::output::{excerpt, sanitize, truncate};
+use crate::output::{excerpt, sanitize, truncate, without_tokens};
 
 /// Help is wrapped at this width, or at the terminal's if that is less.
 const HELP_WIDTH: usize = 100;
@@ -49,7 +49,7 @@ pub(crate) fn failure(error: &clap::Error) -> Failure {
 }
 
 pub(crate) fn render(error: &clap::Error, colour: bool) -> String {
-    let text = error.render().ansi().to_string();
+    let text = without_tokens(&error.render().ansi().to_string());
     let line = |line: &str| {
         let short = if error.use_stderr() { excerpt(line, LINE_MAX) } else { line.to_owned() };
         sanitize::line(&short, colour) + "\n"

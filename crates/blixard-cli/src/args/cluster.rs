@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
+use super::access::ApplyArgs;
 use super::backup::BackupArgs;
 use super::duration::duration;
 use super::failover::FailoverCommand;
@@ -33,6 +34,14 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         no_wait: bool,
     },
+    /// Apply the users, roles and quotas that a flake declares as `blixard.cluster`.
+    ///
+    /// Evaluates the output on this machine, replaces the cluster's policy, and prints the changes. Removing a user
+    /// revokes their tokens. This command needs the role `admin`.
+    #[command(
+        after_help = "Examples:\n  blixard cluster apply --dry-run\n  blixard cluster apply github:owner/infra"
+    )]
+    Apply(ApplyArgs),
     /// Manage join tokens.
     #[command(subcommand)]
     Token(TokenCommand),

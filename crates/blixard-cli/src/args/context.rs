@@ -1,5 +1,7 @@
 //! Arguments of `blixard context`.
 
+use std::path::PathBuf;
+
 use clap::Subcommand;
 
 use crate::context::{ContextName, SshUrl};
@@ -7,14 +9,16 @@ use crate::context::{ContextName, SshUrl};
 const ADD_HELP: &str = "\
 Examples:
   blixard context add prod ssh://alice@alpha.example.org
-  blixard context add lab ssh://root@192.0.2.7:2222";
+  blixard context add lab ssh://root@192.0.2.7:2222
+  blixard context add staging --token-file alice.token";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ContextCommand {
-    /// Add a context that reaches a node over SSH.
+    /// Add a context that reaches a cluster over SSH or with an API token.
     ///
-    /// The account must be root or a member of the group `blixard` on that node. Keys, jump hosts and host aliases come
-    /// from your SSH configuration. This command does not connect, and does not change the current context.
+    /// Over SSH, the account must be root or a member of the group `blixard` on that node. Keys, jump hosts and host
+    /// aliases come from your SSH configuration. A token is copied into the contexts file, and replaces an earlier token
+    /// of the same cluster. This command does not connect, and does not change the current context.
     #[command(after_help = ADD_HELP)]
     Add {
         /// Name of the context.
@@ -22,8 +26,11 @@ pub(crate) enum ContextCommand {
         name: ContextName,
         /// Address of the node: `ssh://[USER@]HOST[:PORT]`, followed by the path of the daemon's socket if it is not
         /// the default.
-        #[arg(value_name = "URL")]
-        url: SshUrl,
+        #[arg(value_name = "URL", required_unless_present = "token_file")]
+        url: Option<SshUrl>,
+        /// Read a token of `blixard token create` from this file, or from standard input if it is `-`.
+        #[arg(long, value_name = "FILE", conflicts_with = "url")]
+        token_file: Option<PathBuf>,
     },
     /// List the contexts, and mark the one that commands use.
     #[command(visible_alias = "ls", after_help = "Example:\n  blixard context list")]

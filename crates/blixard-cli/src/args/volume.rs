@@ -21,8 +21,8 @@ pub(crate) enum VolumeCommand {
     },
     /// Copy an existing raw disk into a volume.
     ///
-    /// The VM uses the disk from its next start. Run this on the VM's host, before its first deployment or while it is
-    /// stopped. FILE is only read, and the copy is sparse.
+    /// The VM uses the disk from its next start. Run this on the VM's host or through a context that reaches it, before
+    /// the VM's first deployment or while it is stopped. FILE is only read, and the copy is sparse.
     #[command(
         after_help = "Examples:\n  blixard volume import web:var.img /var/lib/microvms/web/var.img\n  blixard volume import shop/db:data backup.img --replace"
     )]

@@ -1,5 +1,7 @@
 //! Clients of the daemon's services.
 
+use blixard_proto::v1::access_service_client::AccessServiceClient;
+use blixard_proto::v1::audit_service_client::AuditServiceClient;
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::deploy_service_client::DeployServiceClient;
 use blixard_proto::v1::guest_service_client::GuestServiceClient;
@@ -11,15 +13,23 @@ use blixard_proto::v1::store_service_client::StoreServiceClient;
 use blixard_proto::v1::vm_service_client::VmServiceClient;
 use blixard_proto::v1::volume_import_service_client::VolumeImportServiceClient;
 use blixard_proto::v1::volume_service_client::VolumeServiceClient;
-use tonic::transport::Channel;
 
 use super::Session;
+use crate::connect::Channel;
 
 /// Maximum size in bytes of a response from the daemon. In `vm list`, a VM with its spec and ten generations takes
 /// about 10 KiB.
 const RESPONSE_MAX: usize = 64 << 20;
 
 impl Session<'_, '_> {
+    pub(super) fn access(&self) -> AccessServiceClient<Channel> {
+        AccessServiceClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_MAX)
+    }
+
+    pub(super) fn audit(&self) -> AuditServiceClient<Channel> {
+        AuditServiceClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_MAX)
+    }
+
     pub(super) fn cluster(&self) -> ClusterServiceClient<Channel> {
         ClusterServiceClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_MAX)
     }

@@ -1,17 +1,24 @@
 //! `blixard context`. These commands only read and write the contexts file.
 
-use std::io::Write as _;
+use std::fs::File;
+use std::io::{Read, Write as _};
+use std::path::Path;
 
+use blixard_pki::AccessToken;
 use serde::Serialize;
 use serde_json::json;
 
 use super::write_names;
 use crate::args::Cli;
 use crate::args::context::ContextCommand;
-use crate::context::{ContextName, Contexts, ContextsFile, Entry, LOCAL, SshUrl, requested};
+use crate::connect::token_url;
+use crate::context::{ContextName, Contexts, Entry, LOCAL, RemoteAccess, SshUrl, TOKEN_VARIABLE};
+use crate::context::{requested, token_in_environment};
 use crate::error::{ErrorKind, Failure};
 use crate::output::table::Table;
 use crate::output::{Format, Out, json, one_line};
+
+const TOKEN_BYTES_MAX: u64 = 64 << 10;
 
 /// A context in the output of `blixard context list`.
 #[derive(Serialize)]
@@ -25,21 +32,30 @@ struct Row {
 pub(super) fn run(
     cli: &Cli,
     command: &ContextCommand,
-    file: &ContextsFile,
+    access: &RemoteAccess,
+    input: &mut dyn Read,
     out: &mut Out<'_>,
 ) -> Result<(), Failure> {
+    let file = &access.contexts;
     let (text, value) = match command {
-        ContextCommand::List => return list(cli, &file.read()?, out),
-        ContextCommand::Add { name, url } => {
-            file.update(|contexts| add(contexts, name, url))?;
+        ContextCommand::List => return list(cli, access, out),
+        ContextCommand::Add { name, url, token_file } => {
+            let token = token_file.as_deref().map(|path| read_token(path, input)).transpose()?;
+            let url = token.as_ref().map(token_url).or_else(|| url.as_ref().map(SshUrl::to_string));
+            let url = url.unwrap_or_default();
+            file.update(|contexts| add(contexts, name, &url, token.as_ref()))?;
             let text = format!("{name}: added; select it with `blixard context use {name}`");
-            (text, json!({ "name": name.as_str(), "url": url.to_string() }))
+            (text, json!({ "name": name.as_str(), "url": url }))
         }
         ContextCommand::Use { name } => {
             file.update(|contexts| set_current(contexts, name.as_str()))?;
             let overriding = requested(cli).ok().flatten().filter(|other| *other != name.as_str());
-            let note =
-                overriding.map(|other| format!(", but BLIXARD_CONTEXT or BLIXARD_SOCKET selects {other}"));
+            let note = match access.token {
+                Some(_) => Some(format!(", but {TOKEN_VARIABLE} overrides it")),
+                None => {
+                    overriding.map(|other| format!(", but BLIXARD_CONTEXT or BLIXARD_SOCKET selects {other}"))
+                }
+            };
             let text = format!("{name}: now the current context{}", note.unwrap_or_default());
             (text, json!({ "current": name.as_str() }))
         }
@@ -62,11 +78,40 @@ fn refuse_local(name: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-fn add(contexts: &mut Contexts, name: &ContextName, url: &SshUrl) -> Result<(), Failure> {
+fn read_token(path: &Path, input: &mut dyn Read) -> Result<AccessToken, Failure> {
+    let is_input = path == Path::new("-");
+    let source = if is_input { "standard input".to_owned() } else { path.display().to_string() };
+    let invalid = |problem: String| {
+        Failure::new(ErrorKind::Usage, format!("cannot read the token from {source}: {problem}"))
+            .hint("pass a file with the output of `blixard token create USER`")
+    };
+    let mut text = String::new();
+    let read = if is_input {
+        input.take(TOKEN_BYTES_MAX).read_to_string(&mut text)
+    } else {
+        File::open(path).and_then(|file| file.take(TOKEN_BYTES_MAX).read_to_string(&mut text))
+    };
+    read.map_err(|error| invalid(error.to_string()))?;
+    text.parse::<AccessToken>().map_err(|error| invalid(error.to_string()))
+}
+
+fn add(
+    contexts: &mut Contexts,
+    name: &ContextName,
+    url: &str,
+    token: Option<&AccessToken>,
+) -> Result<(), Failure> {
     refuse_local(name.as_str())?;
-    let new = Entry { url: url.to_string(), unknown: serde_json::Map::new() };
+    let text = token.map(AccessToken::to_string);
+    let new = Entry { url: url.to_owned(), token: text.clone(), unknown: serde_json::Map::new() };
     let entry = contexts.entries.entry(name.to_string()).or_insert(new);
-    if entry.url == url.to_string() {
+    let old_token = entry.token.as_deref().and_then(|old| old.parse::<AccessToken>().ok());
+    let is_same_cluster = match (old_token, token) {
+        (Some(old), Some(new)) => old.pin == new.pin,
+        _ => entry.url == url,
+    };
+    if is_same_cluster {
+        (entry.url, entry.token) = (url.to_owned(), text);
         return Ok(());
     }
     Err(Failure::new(
@@ -93,13 +138,16 @@ fn remove(contexts: &mut Contexts, name: &str) -> Result<String, Failure> {
     Ok(contexts.current().to_owned())
 }
 
-fn list(cli: &Cli, contexts: &Contexts, out: &mut Out<'_>) -> Result<(), Failure> {
+fn list(cli: &Cli, access: &RemoteAccess, out: &mut Out<'_>) -> Result<(), Failure> {
+    let (contexts, token) = (access.contexts.read()?, token_in_environment(cli, access)?);
     let current = requested(cli)?.unwrap_or_else(|| contexts.current());
+    let current = if token.is_some() { TOKEN_VARIABLE } else { current };
     let row =
         |name: &str, url: &str| Row { name: one_line(name), url: one_line(url), current: name == current };
     let mut rows = vec![row(LOCAL, &format!("unix://{}", cli.socket.display()))];
     let stored = contexts.entries.iter().filter(|(name, _)| *name != LOCAL);
     rows.extend(stored.map(|(name, entry)| row(name, &entry.url)));
+    rows.extend(token.iter().map(|token| row(TOKEN_VARIABLE, &token_url(token))));
     match Format::from(cli.output()) {
         Format::Json => json::write(out, &json!({ "contexts": rows })),
         Format::Table if cli.quiet => write_names(out, rows.iter().map(|row| &row.name)),
@@ -112,5 +160,5 @@ fn list(cli: &Cli, contexts: &Contexts, out: &mut Out<'_>) -> Result<(), Failure
         }
     }?;
     // Other commands fail if the selected context does not exist, so the list must not hide that.
-    if current == LOCAL { Ok(()) } else { contexts.get(current).map(drop) }
+    if current == LOCAL || token.is_some() { Ok(()) } else { contexts.get(current).map(drop) }
 }

@@ -26,15 +26,18 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let status = status::try_read(target, StatusRequest { members: true, ..StatusRequest::default() }).await;
     let [mut daemon, peers] = cluster::check(status.as_ref(), env!("CARGO_PKG_VERSION"));
-    let mut checks = match target.remote() {
-        None => check_machine(&machine.await),
-        Some(remote) => {
-            if let Some(hint) = status.as_ref().err().and_then(Failure::first_hint) {
-                daemon.fix = Some(hint.to_owned());
-            }
+    if let Some(hint) = status.as_ref().err().and_then(Failure::first_hint).filter(|_| target.is_remote()) {
+        daemon.fix = Some(hint.to_owned());
+    }
+    let skipped = |detail| vec![Check { name: "machine", status: Status::Skipped, detail, fix: None }];
+    let mut checks = match target {
+        Target::Socket(_) => check_machine(&machine.await),
+        Target::Api(_) => {
+            skipped("the cluster is remote; run `blixard doctor` on a node to check it".to_owned())
+        }
+        Target::Ssh(remote) => {
             let (name, login) = (&remote.name, remote.url.login_command());
-            let detail = format!("context {name} is remote; check its machine with `{login} blixard doctor`");
-            vec![Check { name: "machine", status: Status::Skipped, detail, fix: None }]
+            skipped(format!("context {name} is remote; check its machine with `{login} blixard doctor`"))
         }
     };
     checks.extend([daemon, peers]);

@@ -27,12 +27,11 @@ use bytes::Bytes;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use crate::args::Cli;
 use crate::args::vm::GuestCommand;
-use crate::connect::{Target, connect};
+use crate::connect::{Channel, Target, connect};
 use crate::error::{ErrorKind, Failure};
 use crate::run::{Environment, SUCCESS};
 

@@ -11,6 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::progress::{Reporter, bar};
 use super::{Session, call, vm};
 use crate::args::volume::ImportVolumeArgs;
+use crate::connect::Target;
 use crate::error::{ErrorKind, Failure};
 use crate::output::volume::{self, Imported};
 use crate::output::{Format, json};
@@ -20,10 +21,18 @@ use target::Cluster;
 /// Number of disk import messages queued for the daemon, of at most 1 MiB each.
 const PARTS_QUEUED: usize = 4;
 
-pub(super) async fn run(session: &mut Session<'_, '_>, args: &ImportVolumeArgs) -> Result<(), Failure> {
+pub(super) async fn run(
+    session: &mut Session<'_, '_>,
+    daemon: &Target,
+    args: &ImportVolumeArgs,
+) -> Result<(), Failure> {
     let disk = Disk::open(&args.file)?;
     let cluster = read_cluster(session, args).await?;
     let target = target::find(&cluster, &args.volume, args.replace)?;
+    if let Target::Api(api) = daemon {
+        session.channel =
+            Box::pin(api.connect_to(&target.node)).await?.ok_or_else(|| unreachable_host(&target.node))?;
+    }
     let (volume, size_bytes) = (args.volume.to_string(), disk.size());
     let header =
         Header { volume: volume.clone(), node: target.node.clone(), size_bytes, replace: args.replace };
@@ -45,6 +54,12 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: &ImportVolumeArgs) 
         None => format!("{vm} is not deployed yet; it uses the disk once `blixard deploy` starts it"),
     });
     Ok(())
+}
+
+fn unreachable_host(node: &str) -> Failure {
+    let text = format!("the disk must be sent to {node}, which does not respond at any address of the token");
+    Failure::new(ErrorKind::Refused, text)
+        .hint(format!("run the command on {node}, or with an SSH context for it"))
 }
 
 async fn read_cluster(session: &Session<'_, '_>, args: &ImportVolumeArgs) -> Result<Cluster, Failure> {

@@ -46,7 +46,7 @@ pub(super) fn note_stale(session: &mut Session<'_, '_>, node: &str, stale: Optio
 /// Connects to the daemon and reads the cluster's status, for a command that continues if this fails.
 pub(super) async fn try_read(target: &Target, request: StatusRequest) -> Result<StatusResponse, Failure> {
     // The timeout excludes an SSH login, which may wait for a password.
-    let logged_in = if target.remote().is_some() { Some(connect(target).await?) } else { None };
+    let logged_in = if target.is_remote() { Some(connect(target).await?) } else { None };
     let read = async {
         let channel = match logged_in {
             Some(channel) => channel,

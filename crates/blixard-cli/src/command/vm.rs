@@ -6,11 +6,11 @@ use std::io::Write as _;
 use blixard_proto::v1::vm_service_client::VmServiceClient;
 use blixard_proto::v1::{GetVmRequest, ListVmsRequest};
 use blixard_types::{TenantName, VmId};
-use tonic::transport::Channel;
 
 use super::{Session, call, node, write_names};
 use crate::args::selector::Selector;
 use crate::args::vm::ListArgs;
+use crate::connect::Channel;
 use crate::error::{ErrorKind, Failure};
 use crate::output::json::{self, History, ReadAt, Vm, Vms};
 use crate::output::{Format, spec, text};

@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::ssh_failure::diagnose;
-use crate::context::{ContextName, SshUrl};
+use crate::context::{ContextName, SshUrl, TOKEN_VARIABLE};
 use crate::error::{ErrorKind, Failure};
 use crate::output::lines;
 
@@ -99,6 +99,7 @@ impl Remote {
         let ssh = Command::new(&self.program)
             .args(&self.leading_arguments)
             .args(self.arguments())
+            .env_remove(TOKEN_VARIABLE)
             .stdin(OwnedFd::from(theirs.try_clone()?))
             .stdout(OwnedFd::from(theirs))
             .stderr(Stdio::piped())

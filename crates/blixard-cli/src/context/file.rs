@@ -18,7 +18,7 @@ use crate::error::{ErrorKind, Failure};
 const VERSION: u64 = 1;
 
 /// The contents of the contexts file.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with the keys `version` and `contexts`")]
 pub(crate) struct Contexts {
     version: u64,
@@ -30,10 +30,13 @@ pub(crate) struct Contexts {
 
 /// One context. The URL's scheme is its kind. The URL is parsed only when the context is used, and unknown keys are
 /// kept, so that the file can hold kinds that a later version adds.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(expecting = "an object with the key `url`")]
 pub(crate) struct Entry {
     pub(crate) url: String,
+    /// The API token of a `tls://` context. Its addresses are used, and `url` only shows them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) token: Option<String>,
     #[serde(flatten)]
     pub(crate) unknown: Map<String, Value>,
 }

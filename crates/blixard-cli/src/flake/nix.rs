@@ -16,6 +16,7 @@ use super::input::{Input, entries_without_hash, fetch_expression, inputs};
 use super::lock::LockFile;
 use super::source::Metadata;
 use super::tree::{in_tree, tree_of};
+use crate::context::TOKEN_VARIABLE;
 use crate::error::{ErrorKind, Failure};
 use crate::output::lines;
 
@@ -319,6 +320,26 @@ impl Nix {
         }
     }
 
+    /// Evaluates the output `blixard.cluster` of a flake. Returns it as JSON, and the warnings of Nix.
+    pub(crate) fn policy(&self, flake: &str) -> Result<(String, String), Failure> {
+        let ([features, which], attribute) = (FEATURES, format!("{flake}#blixard.cluster"));
+        let words = [features, which, "eval", "--json", "--no-write-lock-file", &attribute];
+        let printed = match (self.run("nix", &words), private_store()) {
+            (Err(error), Some(store)) if is_daemon_denied(&error) => {
+                Self { store: Some(store), ..self.clone() }.run("nix", &words)
+            }
+            (result, _) => result,
+        };
+        match printed {
+            Ok(Output { stdout, stderr }) => Ok((stdout, stderr)),
+            Err(LockError::Failed { stderr, .. }) if stderr.contains("does not provide attribute") => Err(
+                Failure::new(ErrorKind::Flake, format!("the flake {flake} has no output `blixard.cluster`"))
+                    .hint("declare it in flake.nix, as in `blixard.cluster.users.alice.admin = true;`"),
+            ),
+            Err(error) => Err(error.into()),
+        }
+    }
+
     /// Starts streaming the NAR of a store path.
     pub(crate) fn dump(&self, path: &str) -> Result<Dump, LockError> {
         let [features, which] = FEATURES;
@@ -341,7 +362,7 @@ impl Nix {
     fn command(&self, program: &'static str, args: &[&str]) -> std::process::Command {
         let path = self.dir.as_ref().map(|dir| dir.join(program).into_os_string());
         let mut command = std::process::Command::new(path.as_deref().unwrap_or(OsStr::new(program)));
-        command.args(args).stdin(Stdio::null());
+        command.args(args).stdin(Stdio::null()).env_remove(TOKEN_VARIABLE);
         if let Some(store) = &self.store {
             command.arg("--store").arg(store);
         }

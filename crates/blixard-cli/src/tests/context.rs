@@ -37,6 +37,7 @@ impl User {
         let mut environment = environment(&mut out, &mut err);
         environment.remote_access = RemoteAccess {
             contexts: ContextsFile(Some(self.file())),
+            token: None,
             ssh: "sh".into(),
             ssh_arguments: ["-c", script, self.0.path().to_str().unwrap()].map(OsString::from).into(),
         };

@@ -31,7 +31,11 @@ async fn help_lists_commands_and_exit_codes() {
       watch        Stream new cluster events until interrupted
       gc           Collect garbage in each node's whole Nix store
       status       Show a summary of the cluster
-      context      Select the cluster that commands use, and reach it over SSH
+      tenant       Show the use and the quotas of tenants
+      token        Create, list and revoke API tokens
+      whoami       Show your user name and roles
+      audit        Show who did what to which object, oldest first
+      context      Select the cluster that commands use, and reach it over SSH or with a token
       doctor       Check that this machine can run Blixard, and suggest a fix for each problem
       version      Print the versions of this program and of the daemon
       completions  Print a shell completion script

@@ -12,12 +12,11 @@ use blixard_types::VmId;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::exec::RawMode;
 use super::{Inputs, Outputs, interrupted, io_failure, open, streams};
-use crate::connect::{Target, connect, reconnect};
+use crate::connect::{Channel, Target, connect, reconnect};
 use crate::error::{ErrorKind, Failure};
 use crate::output::{one_line, sanitize};
 use crate::run::Environment;
@@ -41,7 +40,8 @@ pub(in crate::command) async fn run(
     environment: &mut Environment<'_>,
 ) -> Result<bool, Failure> {
     let channel = connect(target).await?;
-    let link = Link { target: target.without_prompts(), channel: target.remote().map(|_| channel.clone()) };
+    let link =
+        Link { target: target.without_prompts(), channel: target.is_remote().then(|| channel.clone()) };
     let attachment = match timeout(ATTACH_TIMEOUT, attach(channel, vm)).await {
         Ok(Ok(attachment)) => attachment,
         // The read-only form reports these errors.
@@ -200,17 +200,20 @@ enum Reattach {
 async fn reattach(link: &mut Link, vm: &VmId) -> Reattach {
     let channel = match reconnect(&link.target, link.channel.take()).await {
         Ok(channel) => channel,
-        Err(_) if link.target.remote().is_none() => return Reattach::NotYet,
+        Err(_) if !link.target.is_remote() => return Reattach::NotYet,
         Err(failure) if failure.kind == ErrorKind::Permission => return Reattach::LoginDenied(failure),
         Err(_) => {
             sleep(LOGIN_DELAY).await;
             return Reattach::NotYet;
         }
     };
-    link.channel = link.target.remote().map(|_| channel.clone());
+    link.channel = link.target.is_remote().then(|| channel.clone());
     match attach(channel.clone(), vm).await {
         Ok(attachment) => return Reattach::Attached(Box::new(attachment)),
         Err(status) if reason_of(&status) == TOO_OLD => return Reattach::TooOld,
+        Err(status) if matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied) => {
+            return Reattach::LoginDenied(status.into());
+        }
         Err(_) => {}
     }
     let request = GetVmRequest { vm: vm.to_string(), stale: false };

@@ -8,10 +8,10 @@ use blixard_proto::v1::guest_open::Operation;
 use blixard_proto::v1::guest_output::Output;
 use blixard_types::VmId;
 use tonic::Status;
-use tonic::transport::Channel;
 
 use super::{Inputs, Outputs, interrupted, io_failure, open};
 use crate::args::guest::{CopyArgs, Location};
+use crate::connect::Channel;
 use crate::error::{ErrorKind, Failure};
 use crate::run::Environment;
 

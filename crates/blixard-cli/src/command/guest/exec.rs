@@ -7,10 +7,10 @@ use blixard_proto::v1::guest_open::Operation;
 use blixard_proto::v1::{GuestExec, TerminalSize};
 use rustix::termios::{OptionalActions, OutputModes, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tonic::transport::Channel;
 
 use super::{Inputs, interrupted, io_failure, open, streams};
 use crate::args::guest::ExecArgs;
+use crate::connect::Channel;
 use crate::error::Failure;
 use crate::run::Environment;
 

@@ -14,13 +14,12 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tonic::Status;
-use tonic::transport::Channel;
 
 use super::super::call;
 use super::{CHUNK_MAX, Inputs, Outputs, io_failure, open, streams};
 use crate::args::Cli;
 use crate::args::guest::ForwardArgs;
-use crate::connect::{Target, reconnect};
+use crate::connect::{Channel, Target, reconnect};
 use crate::error::Failure;
 use crate::output::{Format, json};
 use crate::run::{Environment, report};
@@ -81,7 +80,7 @@ pub(super) async fn listen(
             args.ports.guest
         );
     }
-    let idle_max = if target.remote().is_some() { IDLE_MAX } else { 0 };
+    let idle_max = if target.is_remote() { IDLE_MAX } else { 0 };
     let mut idle = vec![channel];
     let mut connections = JoinSet::new();
     loop {

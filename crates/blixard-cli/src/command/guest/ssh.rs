@@ -29,6 +29,8 @@ fn arguments(program: &Path, target: &Target, SshArgs { vm, args }: &SshArgs) ->
     let daemon = match target {
         Target::Socket(socket) => format!("--socket={}", quote(socket)),
         Target::Ssh(remote) => format!("--context={}", remote.name),
+        // Without a context, the proxy inherits `BLIXARD_TOKEN`.
+        Target::Api(api) => api.context.as_ref().map(|name| format!("--context={name}")).unwrap_or_default(),
     };
     let proxy = format!("{} {daemon} vm forward {vm} %p --stdio", quote(program));
     let mut words = vec![format!("-oProxyCommand={proxy}"), format!("-oHostKeyAlias={alias}")];

@@ -1,0 +1,58 @@
+//! `blixard audit`.
+
+use blixard_proto::v1::{AuditedCall, ListAuditRequest};
+use serde_json::{Value, json};
+
+use super::access::response;
+use super::{Session, call};
+use crate::args::access::AuditArgs;
+use crate::error::Failure;
+use crate::output::table::Table;
+use crate::output::{Format, NOTHING, cell, count, json, one_line, utc};
+
+pub(super) async fn run(session: &mut Session<'_, '_>, args: AuditArgs) -> Result<(), Failure> {
+    let request = ListAuditRequest {
+        since_ms: args.since.map_or(0, |since| since.at_ms((session.out.now_ms)())),
+        user: args.user.unwrap_or_default(),
+        tenant: args.tenant.map(|tenant| tenant.to_string()).unwrap_or_default(),
+        limit: args.limit,
+    };
+    let listed = response(session.audit().list(call(request)).await)?;
+    if session.format == Format::Json {
+        let entries: Vec<Value> = listed.calls.iter().map(view).collect();
+        return json::write(session.out, &json!({ "entries": entries, "truncated": listed.truncated }));
+    }
+    if listed.calls.is_empty() {
+        session.reporter.line("no audit entries");
+        return Ok(());
+    }
+    if listed.truncated {
+        let shown = count(listed.calls.len(), "call");
+        session.reporter.line(format_args!("showing the newest {shown}; raise `--limit` to see more"));
+    }
+    let mut table = Table::new(["TIME", "USER", "ACTION", "OBJECT", "RESULT", "SERVER", "REASON"]);
+    let text: fn(&str) -> String = if session.out.wide { one_line } else { cell };
+    if !session.out.wide {
+        table.hide(&["SERVER"]);
+    }
+    for entry in &listed.calls {
+        let object = if entry.object.is_empty() { NOTHING } else { &entry.object };
+        let [user, action, object, result, server, reason] =
+            [entry.user.as_str(), &entry.action, object, &entry.result, &entry.server, &entry.detail]
+                .map(text);
+        table.row([utc(entry.at_ms), user, action, object, result, server, reason]);
+    }
+    Ok(table.write(session.out)?)
+}
+
+fn view(entry: &AuditedCall) -> Value {
+    json!({
+        "atMs": entry.at_ms,
+        "user": entry.user,
+        "action": entry.action,
+        "object": entry.object,
+        "result": entry.result,
+        "detail": entry.detail,
+        "server": entry.server,
+    })
+}
