@@ -36,11 +36,42 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let user = hello.property("User")?;
     ensure!(user.starts_with("blixard-vm-"), "the guest runs as {user}");
     host.shell(&format!("cd {DIR}/blixard && nix run .#deploy"))?;
+    deploys_with_token(host)?;
     host.run_ok(&["blixard", "vm", "stop", "hello"])?;
     ensure!(hello.shutdowns()? == 1, "the guest was not asked to shut down: {}", hello.console()?);
     host.run_ok(&["blixard", "vm", "delete", "hello"])?;
     deploys_its_own_flake_from_anywhere(host)?;
+    applies_policy(host)?;
     arguments_are_passed_unchanged(host)
+}
+
+/// Also checks that the server accepts every option of `mkCluster`, which all appear with their defaults.
+fn applies_policy(host: &Host) -> anyhow::Result<()> {
+    let flake = format!(
+        r#"{{ outputs = {{ self }}: let blixard = builtins.getFlake "path:{DIR}/blixard"; in {{
+          apps = blixard.lib.deployApps self;
+          blixard.cluster = builtins.fromJSON (builtins.readFile ./policy.json);
+        }}; }}"#
+    );
+    host.write("/root/policy/flake.nix", flake, 0o644)?;
+    let settings = r#"{ tenants.shop.quota.memoryMib = "1GiB"; users.ci = { roles.shop = "viewer"; rateLimit = { }; }; }"#;
+    let evaluate = format!("nix eval --json {DIR}/blixard#lib.mkCluster --apply 'f: f {settings}'");
+    host.shell(&format!("{evaluate} > /root/policy/policy.json"))?;
+    let run = "nix run --impure /root/policy#deploy --";
+    let plan = host.shell(&format!("cd / && {run} --dry-run --apply-policy 2>&1"))?;
+    ensure!(plan.contains("+ tenant shop: at most 1 GiB of memory"), "the dry run printed: {plan}");
+    ensure!(!host.shell("blixard tenant list")?.contains("shop"), "the dry run applied the policy");
+    host.shell(&format!("cd /root/policy && {run} --apply-policy"))?;
+    host.shell("blixard tenant list | grep -w shop").map(drop)
+}
+
+/// The token is all that the app needs, as in a CI job.
+fn deploys_with_token(host: &Host) -> anyhow::Result<()> {
+    let token = host.await_success("blixard token create admin --address 127.0.0.1:7443")?;
+    let variables = format!("BLIXARD_SOCKET=/nonexistent BLIXARD_TOKEN={}", token.trim());
+    let message = host.shell(&format!("cd {DIR}/blixard && {variables} nix run .#deploy 2>&1"))?;
+    ensure!(message.contains("using BLIXARD_TOKEN") && message.contains("deployed 1 VM"), "{message}");
+    Ok(())
 }
 
 /// Replaces `blixard` on the host with a script that prints its arguments.
@@ -66,9 +97,10 @@ fn deploys_its_own_flake_from_anywhere(host: &Host) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts the daemon with the module's unit and configuration.
+/// Starts the daemon with the module's unit and configuration, and a listener for API tokens.
 fn start_as_the_module_does(host: &Host, binaries: &Binaries) -> anyhow::Result<()> {
     let file = Workspace::here()?.root().join(CONFIGURATION);
-    host.install_blixard_with(binaries, &with_programs_of_debian(&std::fs::read_to_string(file)?))?;
+    let config = with_programs_of_debian(&std::fs::read_to_string(file)?);
+    host.install_blixard_with(binaries, &(config + "[api]\nlisten = \"127.0.0.1:7443\"\n"))?;
     host.run_ok(&["systemd-analyze", "verify", "blixardd.service"]).map(drop)
 }

@@ -1,14 +1,16 @@
-//! SSH contexts, from a machine without a daemon, through a real `sshd`. The VM only runs the agent, so nothing boots.
+//! A machine without a daemon uses a cluster: with API tokens and three servers, and then through a real `sshd`. The VM
+//! only runs the agent, so nothing boots.
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 
+use super::cluster::{self, Kind};
 use super::{Context, Needs, Scenario};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "remote_access",
-    shows: "a machine without a daemon deploys and reaches a VM over SSH; failed logins name the cause and the fix",
+    shows: "a machine without a daemon deploys and reaches a VM by token and over SSH; clients and the audit log survive a server",
     needs: Needs::Blixard,
     run,
 };
@@ -31,7 +33,88 @@ AuthorizedKeysFile /etc/ssh/keys/%u
 PerSourcePenalties no
 ";
 
+const API: &str = "[api]\nlisten = \"0.0.0.0:7443\"\n";
+
+/// The flake outputs besides the VM.
+const OUTPUTS: &str = r#"blixard.name = "infra";
+  blixard.cluster = {
+    tenants.default = { };
+    users.boss.admin = true;
+    users.ci.roles.default = "deployer";
+    users.hasty = { roles.default = "deployer"; rateLimit = { perSecond = 2; burst = 1; }; };
+  };
+  microvms.box ="#;
+
 fn run(context: &mut Context) -> anyhow::Result<()> {
+    with_tokens(context)?;
+    context.end_clusters()?;
+    over_ssh(context)
+}
+
+fn run_step(laptop: &Host, arguments: &[&str]) -> anyhow::Result<()> {
+    let argv = [&["env", "HOME=/root", "bash", "/root/remote_access.sh"], arguments].concat();
+    laptop.run_ok(&argv).map(drop).with_context(|| format!("the step {arguments:?} failed"))
+}
+
+fn with_tokens(context: &mut Context) -> anyhow::Result<()> {
+    let binaries = context.binaries()?;
+    let [first, second, third, laptop] = context.test_cluster(4)?.hosts() else {
+        anyhow::bail!("expected four hosts")
+    };
+    // The third server is a cluster of its own until it joins, and issues the foreign token.
+    for (server, kind) in [(first, Kind::AllRoles), (third, Kind::Witness)] {
+        server.install_blixard_with(&binaries, &(cluster::bootstrap_config(server, kind) + API))?;
+    }
+    first.run_ok(&["blixard", "cluster", "init"])?;
+    let create = |server: &Host, file: &str, through: &[&Host]| {
+        let addresses = through.iter().map(|host| format!(" --address {}:7443", host.address()));
+        let command = addresses.fold("blixard token create admin".to_owned(), |all, one| all + &one);
+        laptop.write(file, server.await_success(&command)?, 0o600)
+    };
+    create(third, "/root/foreign.token", &[first])?;
+    third.shell(&format!("blixard cluster join {}", cluster::token(first, &[])?))?;
+    second.write("/etc/blixard/join", cluster::token(first, &[])?, 0o600)?;
+    second.install_blixard_with(&binaries, &(cluster::config(second, Kind::Witness) + API))?;
+    cluster::await_voters(first, 3)?;
+    create(first, "/root/admin.token", &[second, third, first])?;
+
+    laptop.copy_in(&binaries.blixard, "/usr/local/bin/blixard", 0o755)?;
+    laptop.write("/root/remote_access.sh", SCRIPT, 0o644)?;
+    let spec =
+        r#"agent.transport = "serial"; volumes = [ { name = "data"; image = "data.img"; sizeMib = 1; } ];"#;
+    let flake = runners::write(laptop, &[BOX.with_spec(spec)])?;
+    let file = format!("{flake}/flake.nix");
+    laptop.write(&file, laptop.run_ok(&["cat", &file])?.replace("microvms.box =", OUTPUTS), 0o644)?;
+    let step = |name: &str| run_step(laptop, &[name, second.name(), flake]);
+    for name in [
+        "applies_policy",
+        "deploys_by_token",
+        "reaches_guest",
+        "follows_logs",
+        "reports_bad_tokens",
+        "revoking_ends_streams",
+        "imports_volume",
+    ] {
+        step(name)?;
+    }
+
+    second.run_ok(&["systemctl", "kill", "--kill-whom=main", "--signal=STOP", "blixardd"])?;
+    step("fails_over")?;
+    second.run_ok(&["systemctl", "kill", "--kill-whom=main", "--signal=CONT", "blixardd"])?;
+    cluster::await_voters(first, 3)?;
+    step("leaves_audit_entries")?;
+    second.kill()?;
+    step("fails_over")?;
+    step("reads_audit_of_dead_server")?;
+    third.kill()?;
+    step("reads_audit_of_dead_server")?;
+    first.kill()?;
+    step("reports_dead_cluster")?;
+    ensure!(!laptop.see("/run/blixard")?.exists(), "the client machine has a daemon");
+    Ok(())
+}
+
+fn over_ssh(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [server, laptop] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     server.install_blixard(&binaries)?;
@@ -39,9 +122,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     start_sshd(server, laptop)?;
     let flake = runners::write(laptop, &[BOX])?;
     laptop.write("/root/remote_access.sh", SCRIPT, 0o644)?;
-    let step = |name: &str| {
-        laptop.run_ok(&["env", "HOME=/root", "bash", "/root/remote_access.sh", name, server.address(), flake])
-    };
+    let step = |name: &str| run_step(laptop, &[name, server.address(), flake]);
 
     for name in ["prompts", "deploys", "reaches_guest", "follows_logs", "forwards", "reports_bad_input"] {
         step(name)?;
