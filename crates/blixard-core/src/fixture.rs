@@ -6,6 +6,7 @@ use blixard_types::{
 };
 use blixard_types::{Manifest, NodeId, PathRecord, RequestId, Sha256Hash, Spec, StorePath, VmId};
 
+use crate::access::{AccessCommand, Policy};
 use crate::ports::UnixMillis;
 use crate::scheduler::StandbyChange;
 use crate::state_machine::apply::Rejection;
@@ -196,6 +197,11 @@ pub(crate) fn lost(node: u64) -> Command {
 /// Builds the command that marks a lost host as reachable again.
 pub(crate) fn back(node: u64) -> Command {
     Command::Fence(FenceCommand::NodeBack { node: NodeId(node), stamp: AUTHORITY })
+}
+
+/// Builds the command that applies the policy with this JSON.
+pub(crate) fn policy(json: &str) -> Command {
+    Command::Access(AccessCommand::ApplyPolicy { policy: Box::new(Policy::parse(json).unwrap()) })
 }
 
 pub(crate) fn restart(name: &str) -> Command {

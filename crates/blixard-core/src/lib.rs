@@ -11,11 +11,13 @@
 //! | [`host`] | a host's reconcile plan, and its systemd units, shares and images |
 //! | [`network`] | the network map, and each host's links, routes, rules and DNS names |
 //! | [`store`] | closure transfers, GC roots and the disk reserve of the Nix store |
+//! | [`access`] | users, roles, quotas, API tokens and the permission table |
 //! | [`cluster`] | Raft membership, the node directory and recovery |
 //! | [`ports`] | the traits through which other crates provide effects |
 //!
 //! A deployment passes through the first five in that order.
 
+pub mod access;
 pub mod cluster;
 pub mod deploy;
 pub mod fencing;

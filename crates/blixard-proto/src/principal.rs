@@ -8,25 +8,33 @@ use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 /// The gRPC metadata key that identifies the original caller of a forwarded request.
 pub const PRINCIPAL: &str = "blixard-principal";
 
-/// Returns the gRPC metadata value `node/uid` that identifies a user as the caller. Other kinds of callers are not
-/// forwarded and yield `None`.
+/// Returns the gRPC metadata value `node/uid` or `user:NAME` that identifies a user as the caller. Other kinds of
+/// callers are not forwarded and yield `None`.
 #[must_use]
 pub fn principal_value(principal: Principal) -> Option<MetadataValue<Ascii>> {
-    let Principal::User { node, uid } = principal else { return None };
-    format!("{node}/{uid}").parse().ok()
+    match principal {
+        Principal::User { node, uid } => format!("{node}/{uid}").parse().ok(),
+        Principal::Named { user } => format!("user:{user}").parse().ok(),
+        Principal::Node { .. } | Principal::TokenHolder => None,
+    }
 }
 
 /// Returns the user that a forwarded gRPC call claims to act for, or `None` if its metadata names none.
 ///
 /// # Errors
-/// Fails if the value is not of the form `node/uid`.
+/// Fails if the value is not of the form `node/uid` or `user:NAME`.
 pub fn told_principal(metadata: &MetadataMap) -> Result<Option<Principal>, tonic::Status> {
     let Some(value) = metadata.get(PRINCIPAL) else { return Ok(None) };
     let told = value.to_str().ok().and_then(|text| {
+        if let Some(user) = text.strip_prefix("user:") {
+            return Some(Principal::Named { user: user.parse().ok()? });
+        }
         let (node, uid) = text.split_once('/')?;
         Some(Principal::User { node: NodeId(node.parse().ok()?), uid: uid.parse().ok()? })
     });
-    told.map(Some).ok_or_else(|| tonic::Status::invalid_argument(format!("{PRINCIPAL}: expected `node/uid`")))
+    told.map(Some).ok_or_else(|| {
+        tonic::Status::invalid_argument(format!("{PRINCIPAL}: expected `node/uid` or `user:NAME`"))
+    })
 }
 
 #[cfg(test)]
@@ -40,7 +48,10 @@ mod tests {
         let user = Principal::User { node: NodeId(12), uid: 1000 };
         metadata.insert(PRINCIPAL, principal_value(user).unwrap());
         assert_eq!(told_principal(&metadata).unwrap(), Some(user));
-        for other in ["", "12", "12/", "/1000", "a/1", "1/-1", "1/1/1"] {
+        let named = Principal::Named { user: "ci".parse().unwrap() };
+        metadata.insert(PRINCIPAL, principal_value(named).unwrap());
+        assert_eq!(told_principal(&metadata).unwrap(), Some(named));
+        for other in ["", "user:", "user:A", "12", "12/", "/1000", "a/1", "1/-1", "1/1/1"] {
             metadata.insert(PRINCIPAL, other.parse().unwrap());
             assert!(told_principal(&metadata).is_err(), "{other}");
         }

@@ -9,7 +9,7 @@ use blixard_core::ports::nix::{
 };
 use blixard_core::ports::sources::TakeError;
 use blixard_core::state_machine::apply::{
-    MembershipRejection, NetworkRejection, Rejection, SecretRejection, VolumeRejection,
+    AccessRejection, MembershipRejection, NetworkRejection, Rejection, SecretRejection, VolumeRejection,
 };
 use blixard_proto::hint::with_hint;
 use blixard_proto::missing_input::with_missing_input;
@@ -43,6 +43,7 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         Rejection::Membership(rejection) => membership(rejection),
         Rejection::Network(rejection) => network(rejection),
         Rejection::Secret(rejection) => secret(rejection),
+        Rejection::Access(rejection) => access(rejection),
         Rejection::Volume(rejection) => volume(rejection),
         Rejection::StaleSession { .. }
         | Rejection::Overtaken { .. }
@@ -175,6 +176,38 @@ fn secret(rejection: &SecretRejection) -> Status {
         SecretRejection::Full { .. } => {
             with_hint(Status::resource_exhausted(text), "delete unused secrets with `blixard secret delete`")
         }
+    }
+}
+
+pub(crate) fn access(rejection: &AccessRejection) -> Status {
+    let text = rejection.to_string();
+    let precondition = |hint: &str| with_hint(Status::failed_precondition(rejection.to_string()), hint);
+    match rejection {
+        AccessRejection::Unsupported => precondition("upgrade every server first"),
+        AccessRejection::NotAdmin { .. } | AccessRejection::NotDeployer { .. } => {
+            with_hint(Status::permission_denied(text), "run `blixard whoami` to see your roles")
+        }
+        AccessRejection::QuotaExceeded { tenant, resource, .. } => precondition(&format!(
+            "`blixard tenant list` shows the use, which includes stopped VMs and kept volumes; delete some \
+             first, or ask an admin to raise `blixard.cluster.tenants.{tenant}.quota.{}`",
+            resource.key()
+        )),
+        AccessRejection::NotAllowed { vm, resource } => precondition(&match (vm.tenant(), resource.key()) {
+            (tenant, Some(key)) => {
+                format!("ask an admin to set `blixard.cluster.tenants.{tenant}.allow.{key}`")
+            }
+            (tenant, None) => format!("name a VM of the same tenant, as `{tenant}/NAME`"),
+        }),
+        AccessRejection::UnknownUser { user } => with_hint(
+            Status::not_found(text),
+            &format!("declare `blixard.cluster.users.{user}` and run `blixard cluster apply`"),
+        ),
+        AccessRejection::UnknownToken => {
+            with_hint(Status::not_found(text), "run `blixard token list` to see the tokens")
+        }
+        AccessRejection::TokenKnown => Status::already_exists(text),
+        AccessRejection::TokenLifetime { .. } | AccessRejection::TokenNote => Status::invalid_argument(text),
+        AccessRejection::TooManyTokens => precondition("revoke unused tokens with `blixard token revoke`"),
     }
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use blixard_types::{ClosureRef, DeploymentId, GenerationNumber, NodeId, RequestId, Sha256Hash, VmId};
 
+use crate::access::{Grants, TenantRole};
 use crate::deploy::microvm_nix::LABEL_DECLARED_IN;
 use crate::deploy::validate::ValidatedVm;
 use crate::ports::UnixMillis;
@@ -112,7 +113,7 @@ pub enum Absence {
 
 /// Returns the VMs of a flake that it no longer lists and that are not already being deleted. For a flake without a
 /// name at a local path, only VMs deployed from the same node count. `configurations` holds the names of its
-/// `nixosConfigurations`, if known.
+/// `nixosConfigurations`, if known. With a policy, only the tenants of the listed VMs count.
 #[must_use]
 pub fn unlisted<'a>(
     state: &ClusterState,
@@ -122,8 +123,12 @@ pub fn unlisted<'a>(
     configurations: Option<&[String]>,
 ) -> Vec<(VmId, Absence)> {
     let flake = flake.into();
+    let scope = state.flake_scope(listed);
     let is_left = |(id, vm): &(&VmId, &Vm)| {
-        state.belongs_to(vm, flake, by) && vm.deletion == Deletion::Keep && !listed.contains(id)
+        scope.contains(id)
+            && state.belongs_to(vm, flake, by)
+            && vm.deletion == Deletion::Keep
+            && !listed.contains(id)
     };
     let absence = |id: &VmId, vm: &Vm| {
         let host = state.target_spec(vm).and_then(|spec| spec.labels.get(LABEL_DECLARED_IN));
@@ -146,8 +151,29 @@ pub fn deployed_elsewhere<'a>(
     listed: &BTreeSet<VmId>,
 ) -> Vec<(VmId, NodeId)> {
     let flake = flake.into();
+    let scope = state.flake_scope(listed);
     let left = state.vms.iter().filter(|(id, vm)| vm.deletion == Deletion::Keep && !listed.contains(id));
+    let left = left.filter(|(id, _)| scope.contains(id));
     left.filter_map(|(id, vm)| Some((id.clone(), state.other_machine(vm, flake, by)?.0))).collect()
+}
+
+/// Returns the VMs that [`unlisted`] skips because the flake lists no VM in their tenant, if the caller may delete them.
+#[must_use]
+pub fn in_other_tenants<'a>(
+    state: &ClusterState,
+    flake: impl Into<FlakeIdentity<'a>>,
+    by: Option<Principal>,
+    listed: &BTreeSet<VmId>,
+) -> Vec<VmId> {
+    let (flake, scope) = (flake.into(), state.flake_scope(listed));
+    let grants = by.map_or_else(Grants::admin, |by| state.grants(by));
+    let left = state.vms.iter().filter(|(id, vm)| {
+        !scope.contains(id)
+            && grants.has(id.tenant(), TenantRole::Deployer)
+            && vm.deletion == Deletion::Keep
+            && state.belongs_to(vm, flake, by)
+    });
+    left.map(|(id, _)| id.clone()).collect()
 }
 
 /// Checks that a flake at a local path may replace these VMs. Another node may have a different flake at the same path.

@@ -1,9 +1,11 @@
 //! `apply`: the only place where the cluster state changes.
 //!
 //! Every invariant of the state is checked here, because proposers can race and only the log decides who was first.
-//! Time comes from the command, and there is no randomness. The principal is recorded with a change but never affects
-//! it. A rejected command changes nothing, except that its outcome is stored for deduplication.
+//! Time comes from the command, and there is no randomness. The principal is recorded with a change, and decides only
+//! whether it is permitted. A rejected command changes nothing, except that its outcome is stored for
+//! deduplication.
 
+mod access;
 mod claims;
 mod deploy;
 mod evaluation;
@@ -26,6 +28,7 @@ mod volume;
 
 use blixard_types::{DaemonId, LogPosition, NodeId, Revision};
 
+pub use access::AccessRejection;
 pub use rejection::{MembershipRejection, NetworkRejection, Rejection, SecretRejection, VolumeRejection};
 pub use volume::KeptSize;
 
@@ -103,6 +106,7 @@ impl ClusterState {
             Command::Membership(command) => self.change_membership(command, context),
             Command::Network(command) => self.change_network(command, context),
             Command::Secret(command) => self.change_secret(command, context),
+            Command::Access(command) => self.change_access(command, context),
             Command::AnnounceVersion { node, newest } => self.announce_version(*node, *newest, context),
             // Each server compares the hash of its state outside `apply`, so this command changes nothing here.
             Command::CheckDigest { .. } => Ok(Outcome::Unchanged),

@@ -3,6 +3,7 @@
 //! Time, IDs and random numbers are part of a command, because `apply` must be deterministic. `blixard-proto` defines
 //! the encoding.
 
+mod access;
 mod fence;
 mod membership;
 mod network;
@@ -25,6 +26,7 @@ use crate::state_machine::state::{
     CachedVm, Desired, EvaluationKey, Files, FlakeName, NamedFlake, NodeFacts, Roles, SourceId, VmReport,
 };
 use crate::state_machine::version::StateMachineVersion;
+pub use access::AccessCommand;
 pub use fence::FenceCommand;
 pub use network::NetworkCommand;
 pub use placement::PlacementCommand;
@@ -135,6 +137,8 @@ pub enum Command {
     Network(NetworkCommand),
     /// A command that changes the cluster key or a secret.
     Secret(SecretCommand),
+    /// A command that changes the policy or an API token.
+    Access(AccessCommand),
     /// Carries the hash of the replicated state at an earlier log entry. A server whose own hash differs stops.
     CheckDigest {
         /// The earlier log entry after which the servers compare the hashes of their replicated state.
@@ -193,6 +197,7 @@ impl Command {
             | Self::Placement(_)
             | Self::Network(NetworkCommand::Enable { .. })
             | Self::Secret(_)
+            | Self::Access(_)
             | Self::Membership(_) => Caller::Caller,
         }
     }

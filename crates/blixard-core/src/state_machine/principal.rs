@@ -5,6 +5,7 @@ use std::fmt;
 use blixard_types::NodeId;
 use serde::{Deserialize, Serialize};
 
+use crate::access::UserName;
 use crate::state_machine::state::ClusterState;
 
 /// Who requested a change. The cluster's own decisions have no principal.
@@ -17,6 +18,8 @@ pub enum Principal {
     Node { node: NodeId },
     /// A machine with a join token that is not a node yet.
     TokenHolder,
+    /// A user of the policy, as identified by an API token or a login. Needs state machine version 7.
+    Named { user: UserName },
 }
 
 impl Principal {
@@ -25,7 +28,7 @@ impl Principal {
     pub const fn node(self) -> Option<NodeId> {
         match self {
             Self::User { node, .. } | Self::Node { node } => Some(node),
-            Self::TokenHolder => None,
+            Self::TokenHolder | Self::Named { .. } => None,
         }
     }
 
@@ -36,7 +39,7 @@ impl Principal {
             Self::User { node, uid: 0 } => format!("root on {}", state.name_of(node)),
             Self::User { node, uid } => format!("uid {uid} on {}", state.name_of(node)),
             Self::Node { node } => state.name_of(node),
-            Self::TokenHolder => self.to_string(),
+            Self::TokenHolder | Self::Named { .. } => self.to_string(),
         }
     }
 }
@@ -47,6 +50,7 @@ impl fmt::Display for Principal {
             Self::User { node, uid } => write!(out, "uid {uid} on node {node}"),
             Self::Node { node } => write!(out, "node {node}"),
             Self::TokenHolder => out.write_str("a machine with a token"),
+            Self::Named { user } => out.write_str(user.as_str()),
         }
     }
 }

@@ -30,6 +30,7 @@ use blixard_types::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
 use crate::scheduler::rebalance::execute::Rebalancing;
 use crate::state_machine::version::StateMachineVersion;
 
@@ -40,7 +41,7 @@ pub(crate) use event::Subject;
 pub use event::{Compacted, EVENTS_KEPT, Event, EventKind, EventLog};
 pub use failover::{LeaseExtension, Pause};
 pub use fencing::{Deadlines, Eligibility, Fence, Fencing, LeaderStamp, Presence, Quarantine};
-pub use flake_name::{FlakeCommit, FlakeIdentity, FlakeName, FlakeNameError, NamedFlake};
+pub use flake_name::{FlakeCommit, FlakeIdentity, FlakeName, FlakeNameError, FlakeScope, NamedFlake};
 pub use network::ClusterNetwork;
 pub use node::{
     CPU_OVERCOMMIT, Capacity, DAEMONS_REMEMBERED, Departure, Node, NodeFacts, Resource, Role, Roles, Session,
@@ -106,6 +107,9 @@ pub struct ClusterState {
     /// The encrypted secrets and the fingerprint of their key. Set only from state machine version 6.
     #[serde(default, skip_serializing_if = "Secrets::is_default")]
     pub secrets: Secrets,
+    /// The policy and the API tokens. Set only from state machine version 7.
+    #[serde(default, skip_serializing_if = "Access::is_default")]
+    pub access: Access,
     /// The VM specs that generations and cached evaluations refer to, keyed by their hash.
     pub specs: BTreeMap<Sha256Hash, Spec>,
     /// Cached results of recent flake evaluations.

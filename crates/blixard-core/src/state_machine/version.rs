@@ -22,7 +22,7 @@ pub struct StateMachineVersion(pub u32);
 /// Increment `newest` for every change to how `apply` handles an entry that could already be in a log, and guard the
 /// change with [`ClusterState::machine_version`]. Raise `oldest` when the code for old versions is removed.
 pub const SUPPORTED_VERSIONS: SupportedVersions =
-    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V6 };
+    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V7 };
 
 /// An inclusive range of state machine versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,6 +72,11 @@ impl StateMachineVersion {
     ///
     /// Also records the name (`blixard.name`) and commit of a VM's flake.
     pub const V6: Self = Self(6);
+
+    /// Adds the policy, API tokens and named users. A deployment is checked against roles, quotas and `allow`.
+    ///
+    /// Also records events for secrets.
+    pub const V7: Self = Self(7);
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
     pub(crate) fn is_unnumbered(&self) -> bool {

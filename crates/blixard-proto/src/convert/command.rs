@@ -1,5 +1,6 @@
 //! Encodes and decodes Raft log entries.
 
+mod access;
 mod flake_name;
 
 use blixard_core::ports::UnixMillis;
@@ -78,6 +79,7 @@ fn principal_to(principal: Principal) -> envelope::Principal {
         Principal::User { node, uid } => Who::User(envelope::User { node: node.0, uid }),
         Principal::Node { node } => Who::Node(node.0),
         Principal::TokenHolder => Who::TokenHolder(envelope::TokenHolder {}),
+        Principal::Named { user } => Who::Named(user.to_string()),
     };
     envelope::Principal { who: Some(who) }
 }
@@ -88,6 +90,7 @@ fn principal_from(principal: envelope::Principal) -> Result<Principal, ConvertEr
         Some(Who::User(user)) => Ok(Principal::User { node: NodeId(user.node), uid: user.uid }),
         Some(Who::Node(node)) => Ok(Principal::Node { node: NodeId(node) }),
         Some(Who::TokenHolder(_)) => Ok(Principal::TokenHolder),
+        Some(Who::Named(user)) => Ok(Principal::Named { user: access::user_name(&user)? }),
         None => Err(ConvertError::of("by", "unknown to this server")),
     }
 }
@@ -152,6 +155,7 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
         Command::Membership(command) => To::Membership(membership_to(command)),
         Command::Network(command) => network_to(command),
         Command::Secret(command) => secret_to(command),
+        Command::Access(command) => access::access_to(command),
         Command::CheckDigest { revision, digest, machine_version } => To::Audit(envelope::Audit {
             revision: revision.0,
             digest: hash_bytes(*digest),
@@ -224,6 +228,9 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
         From::AdoptClusterKey(adopt) => adopt_key_from(&adopt)?,
         From::SetSecret(set) => set_secret_from(set)?,
         From::DeleteSecret(delete) => delete_secret_from(&delete)?,
+        From::ApplyPolicy(apply) => access::apply_policy_from(&apply)?,
+        From::CreateApiToken(create) => access::create_token_from(create)?,
+        From::RevokeApiToken(revoke) => access::revoke_token_from(&revoke)?,
         From::Audit(audit) => Command::CheckDigest {
             revision: Revision(audit.revision),
             digest: hash("digest", &audit.digest)?,

@@ -28,6 +28,7 @@ fn base_view(event: &Event) -> v1::Event {
     let node = |kind: &str, node: NodeId| v1::Event { node: Some(node.0), ..of(kind) };
     let vm = |kind: &str, vm: &VmId| v1::Event { vm: vm.to_string(), ..of(kind) };
     let run = |kind: &str, id: &VmId, epoch: Epoch| v1::Event { epoch: Some(epoch.0), ..vm(kind, id) };
+    let disk = |kind, id, volume, node: &NodeId| volume_event_view(vm(kind, id), volume, *node);
     match &event.kind {
         EventKind::NodeRegistered { node: id, name } => with(node("node-registered", *id), name.to_string()),
         EventKind::NodeLeaving { node: id, name } => with(node("node-leaving", *id), name.to_string()),
@@ -49,12 +50,8 @@ fn base_view(event: &Event) -> v1::Event {
             with(vm("desired-set", id), format!("{desired:?}").to_lowercase())
         }
         EventKind::RestartRequested { vm: id } => vm("restart-requested", id),
-        EventKind::MoveRequested { vm: id, node } => {
-            v1::Event { node: Some(node.0), ..vm("move-requested", id) }
-        }
-        EventKind::Placed { vm: id, node, epoch } => {
-            v1::Event { node: Some(node.0), ..run("placed", id, *epoch) }
-        }
+        EventKind::MoveRequested { vm: id, node } => on(vm("move-requested", id), *node),
+        EventKind::Placed { vm: id, node, epoch } => on(run("placed", id, *epoch), *node),
         EventKind::Rebuilt { vm: id, generation, node } => {
             v1::Event { generation: Some(generation.0), node: Some(node.0), ..vm("rebuilt", id) }
         }
@@ -108,20 +105,25 @@ fn base_view(event: &Event) -> v1::Event {
         EventKind::IncarnationBegun { incarnation } => with(of("incarnation-begun"), incarnation.to_string()),
         EventKind::DeletionRequested { vm: id } => vm("deletion-requested", id),
         EventKind::Deleted { vm: id } => vm("deleted", id),
-        EventKind::VolumeDeletionRequested { vm: id, volume, node } => {
-            volume_event_view(vm("volume-deletion-requested", id), volume, *node)
+        EventKind::VolumeDeletionRequested { vm, volume, node } => {
+            disk("volume-deletion-requested", vm, volume, node)
         }
-        EventKind::VolumeDeleted { vm: id, volume, node } => {
-            volume_event_view(vm("volume-deleted", id), volume, *node)
-        }
-        EventKind::VolumeForgotten { vm: id, volume, node } => {
-            volume_event_view(vm("volume-forgotten", id), volume, *node)
-        }
+        EventKind::VolumeDeleted { vm, volume, node } => disk("volume-deleted", vm, volume, node),
+        EventKind::VolumeForgotten { vm, volume, node } => disk("volume-forgotten", vm, volume, node),
+        EventKind::SecretSet { secret, version } => with(of("secret-set"), format!("{secret} v{version}")),
+        EventKind::SecretDeleted { secret } => with(of("secret-deleted"), secret.to_string()),
+        EventKind::PolicyApplied => of("policy-applied"),
+        EventKind::ApiTokenCreated { user } => with(of("api-token-created"), format!("for {user}")),
+        EventKind::ApiTokenRevoked { user } => with(of("api-token-revoked"), format!("of {user}")),
     }
 }
 
 fn with(event: v1::Event, detail: String) -> v1::Event {
     v1::Event { detail, ..event }
+}
+
+fn on(event: v1::Event, node: NodeId) -> v1::Event {
+    v1::Event { node: Some(node.0), ..event }
 }
 
 fn volume_event_view(event: v1::Event, volume: &VolumeName, node: NodeId) -> v1::Event {

@@ -66,6 +66,7 @@ pub fn vm_view_at(
     let closure_locations = closure_locations(state, id, vm);
     let name = |node: &NodeId| state.nodes.get(node).map(|node| node.name.to_string());
     let address = state.address_in_use(id);
+    let commit = vm.named.as_ref().and_then(|named| named.commit.as_ref());
     Ok(v1::Vm {
         vm: id.to_string(),
         status: status.into(),
@@ -76,6 +77,8 @@ pub fn vm_view_at(
         running_generation: running_generation(vm).map(|generation| generation.0),
         reason,
         source: vm.source.to_string(),
+        flake_name: vm.named.as_ref().map(|named| named.name.to_string()).unwrap_or_default(),
+        flake_commit: commit.map(|commit| commit.rev.clone()).unwrap_or_default(),
         generations: vm
             .generations
             .iter()

@@ -17,10 +17,12 @@ use crate::state_machine::version::StateMachineVersion;
 
 impl ClusterState {
     pub(super) fn deploy(&mut self, deploy: &Deploy, context: ApplyContext) -> Result<Outcome, Rejection> {
+        self.check_deployer(deploy, context.by)?;
         self.check_builder(deploy)?;
         self.check_deploy(deploy)?;
         self.check_volumes(deploy)?;
         let defined = deploy.vms.iter().map(|one| (&one.vm, &one.spec)).collect();
+        self.check_tenant_limits(&defined)?;
         self.check_pinned_growth(&defined)?;
         self.check_claims(&defined)?;
         self.check_network(deploy)?;
@@ -51,8 +53,10 @@ impl ClusterState {
     fn adopt_unnamed(&mut self, deploy: &Deploy, context: ApplyContext) {
         let flake = self.flake_of(deploy);
         let Some(named) = flake.named else { return };
-        let own =
-            self.vms.iter().filter(|(_, vm)| vm.named.is_none() && self.belongs_to(vm, flake, context.by));
+        let scope = self.flake_scope(deploy.vms.iter().map(|one| &one.vm));
+        let own = self.vms.iter().filter(|(id, vm)| {
+            vm.named.is_none() && scope.contains(id) && self.belongs_to(vm, flake, context.by)
+        });
         let own: Vec<VmId> = own.map(|(id, _)| id.clone()).collect();
         for id in own {
             if let Some(vm) = self.vms.get_mut(&id) {

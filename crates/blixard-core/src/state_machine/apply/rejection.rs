@@ -10,6 +10,7 @@ use blixard_types::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::AccessRejection;
 use crate::scheduler::{RefusalReason, WaitingOn};
 use crate::state_machine::principal::Principal;
 use crate::state_machine::state::{REQUESTS_MAX, Role, Roles, Shortage, SourceId, TOKENS_MAX};
@@ -136,6 +137,8 @@ pub enum Rejection {
     Network(#[from] NetworkRejection),
     #[error(transparent)]
     Secret(#[from] SecretRejection),
+    #[error(transparent)]
+    Access(#[from] AccessRejection),
     /// The deployment is not signed by the node that built it.
     #[error("the deployment is not signed by its builder")]
     NotSigned,

@@ -83,6 +83,8 @@ impl ClusterState {
             spec.kind == VmKind::Service && then.kind == VmKind::Service && spec.volumes == then.volumes;
         let defined = BTreeMap::from([(id, then)]);
         let fits = alike && self.may_return(id, spec, then) && self.stays(&defined, id, &before.system, then);
+        // The tenant may have used the quota that the failed generation freed.
+        let fits = fits && self.check_tenant_limits(&defined).is_ok();
         fits.then(|| (to, self.partition_rule(then, vm.run.host())))
     }
 }

@@ -4,7 +4,7 @@ use blixard_types::{SecretId, Spec, VmId};
 
 use super::{ApplyContext, Rejection, SecretRejection};
 use crate::state_machine::command::{Outcome, SecretCommand};
-use crate::state_machine::state::{ClusterState, SECRETS_MAX, SECRETS_MAX_BYTES, Secret};
+use crate::state_machine::state::{ClusterState, EventKind, SECRETS_MAX, SECRETS_MAX_BYTES, Secret};
 use crate::state_machine::version::StateMachineVersion;
 
 impl ClusterState {
@@ -28,6 +28,7 @@ impl ClusterState {
                     return Err(SecretRejection::InUse { id: id.clone(), vm }.into());
                 }
                 self.secrets.values.remove(id).ok_or_else(|| SecretRejection::Unknown { id: id.clone() })?;
+                self.note_secret(context, EventKind::SecretDeleted { secret: id.clone() });
                 Ok(context.changed())
             }
         }
@@ -54,11 +55,18 @@ impl ClusterState {
         let version = old.map_or(1, |old| old.version.saturating_add(1));
         let secret = Secret { ciphertext: ciphertext.to_owned(), version, at: context.at, by: context.by };
         self.secrets.values.insert(id.clone(), secret);
+        self.note_secret(context, EventKind::SecretSet { secret: id.clone(), version });
         for vm in self.restarted_by_secret(id) {
             // Only stopped and deleted VMs reject a restart, and the list has neither.
             let _ = self.restart_vm(&vm, context);
         }
         Ok(context.changed())
+    }
+
+    fn note_secret(&mut self, context: ApplyContext, kind: EventKind) {
+        if self.machine_version >= StateMachineVersion::V7 {
+            self.note(context, kind);
+        }
     }
 
     /// Checks that the secrets in a VM's spec exist.

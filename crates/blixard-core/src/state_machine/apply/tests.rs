@@ -1,6 +1,7 @@
 //! Every command and every rejection. [`safety`] checks the invariants over random sequences.
 
 mod abandoned_volume;
+mod access;
 mod builder;
 mod deploy;
 mod devices;
@@ -10,6 +11,7 @@ mod host_policy;
 mod lifecycle;
 mod membership;
 mod principal;
+mod quota;
 mod relocation;
 mod restart;
 mod rollback;

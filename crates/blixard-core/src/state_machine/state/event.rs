@@ -2,10 +2,13 @@
 
 use std::collections::VecDeque;
 
-use blixard_types::{Epoch, GenerationNumber, Incarnation, NodeId, NodeName, Revision, VmId, VolumeName};
+use blixard_types::{
+    Epoch, GenerationNumber, Incarnation, NodeId, NodeName, Revision, SecretId, VmId, VolumeName,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Desired, Eligibility, Phase, Preemption, Roles};
+use crate::access::UserName;
 use crate::fencing::LeaseTimings;
 use crate::ports::UnixMillis;
 use crate::state_machine::principal::Principal;
@@ -139,6 +142,16 @@ pub enum EventKind {
     VolumeDeleted { vm: VmId, volume: VolumeName, node: NodeId },
     /// A volume was abandoned: its disk image remains on the host, but the VM no longer uses it.
     VolumeForgotten { vm: VmId, volume: VolumeName, node: NodeId },
+    /// A secret was created or changed. Recorded from state machine version 7.
+    SecretSet { secret: SecretId, version: u64 },
+    /// A secret was deleted. Recorded from state machine version 7.
+    SecretDeleted { secret: SecretId },
+    /// The policy changed.
+    PolicyApplied,
+    /// An API token was created.
+    ApiTokenCreated { user: UserName },
+    /// An API token was revoked.
+    ApiTokenRevoked { user: UserName },
 }
 
 /// What an event is about.
@@ -194,6 +207,11 @@ impl EventKind {
             | Self::LeaseTimingsSet { .. }
             | Self::RebalanceBegun { .. }
             | Self::RebalanceEnded
+            | Self::SecretSet { .. }
+            | Self::SecretDeleted { .. }
+            | Self::PolicyApplied
+            | Self::ApiTokenCreated { .. }
+            | Self::ApiTokenRevoked { .. }
             | Self::PreemptionSet { .. } => Subject::Nothing,
         }
     }

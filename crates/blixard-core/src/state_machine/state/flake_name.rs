@@ -1,9 +1,10 @@
 //! Flakes that identify themselves with the output `blixard.name`, and the rule that decides which flake owns a VM.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use blixard_types::NodeId;
+use blixard_types::{NodeId, TenantName, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, SourceId, Vm};
@@ -114,7 +115,25 @@ impl Vm {
     }
 }
 
+/// The tenants in which a flake can own VMs that its deployment does not contain.
+///
+/// A caller chooses a flake's name and location freely, so they prove nothing across tenants. With a policy, they count
+/// only in the tenants that the deployment has VMs in, for which the caller's role is checked.
+#[derive(Debug)]
+pub struct FlakeScope<'a>(Option<BTreeSet<&'a TenantName>>);
+
+impl FlakeScope<'_> {
+    pub fn contains(&self, vm: &VmId) -> bool {
+        self.0.as_ref().is_none_or(|tenants| tenants.contains(vm.tenant()))
+    }
+}
+
 impl ClusterState {
+    /// The scope of a flake that deploys these VMs.
+    pub fn flake_scope<'a>(&self, vms: impl IntoIterator<Item = &'a VmId>) -> FlakeScope<'a> {
+        FlakeScope(self.access.policy.is_some().then(|| vms.into_iter().map(VmId::tenant).collect()))
+    }
+
     /// Returns the node that deployed a VM from a flake at this local path and the node that deploys now, if they
     /// differ and the flakes' names do not decide. A node that has left the cluster is ignored, because it may be the
     /// same machine after rejoining.

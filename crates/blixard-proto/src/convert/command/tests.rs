@@ -247,6 +247,7 @@ fn commands() -> Vec<Command> {
     let tunnel = NetworkCommand::AnnounceTunnel { node: NodeId(2), key: "key".to_owned(), port: u16::MAX };
     all.extend([enable, tunnel].map(Command::Network));
     all.extend(crate::convert::secret::examples().map(Command::Secret));
+    all.extend(super::access::examples().map(Command::Access));
     all
 }
 
@@ -273,6 +274,7 @@ fn kind(command: &Command) -> usize {
         Command::Network(NetworkCommand::Enable { .. }) => 700,
         Command::Network(NetworkCommand::AnnounceTunnel { .. }) => 701,
         Command::Secret(_) => 800,
+        Command::Access(_) => 900,
         Command::Fence(_) => 18,
         Command::MoveVm { .. } => 19,
         Command::Volume(_) => 240,
@@ -298,7 +300,7 @@ fn kind(command: &Command) -> usize {
 fn every_command_round_trips() {
     let commands = commands();
     let kinds: std::collections::BTreeSet<_> = commands.iter().map(kind).collect();
-    assert_eq!(kinds.len(), 32);
+    assert_eq!(kinds.len(), 33);
     for command in commands {
         let envelope = envelope(command);
         let bytes = encode_envelope(&envelope).unwrap();
@@ -364,7 +366,8 @@ fn principal_round_trips_and_selects_envelope_version() {
     let anonymous = encode_envelope(&envelope(command.clone())).unwrap();
     assert_eq!(v1::Envelope::decode(anonymous.as_slice()).unwrap().version, 1);
     let user = Principal::User { node: NodeId(4), uid: 1000 };
-    for by in [user, Principal::Node { node: NodeId(2) }, Principal::TokenHolder] {
+    let named = Principal::Named { user: "ci".parse().unwrap() };
+    for by in [user, named, Principal::Node { node: NodeId(2) }, Principal::TokenHolder] {
         let asked = Envelope { by: Some(by), ..envelope(command.clone()) };
         let bytes = encode_envelope(&asked).unwrap();
         assert_eq!(v1::Envelope::decode(bytes.as_slice()).unwrap().version, 2);

@@ -5,6 +5,7 @@
 //! `state.machine_version`, keep these digests, and add the same log for the new version (see
 //! docs/design/consensus.md).
 
+use blixard_core::access::{AccessCommand, Policy};
 use blixard_core::state_machine::command::SecretCommand;
 use std::fmt::Write as _;
 
@@ -15,8 +16,8 @@ use blixard_core::state_machine::command::{
 };
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state::{
-    CachedVm, Desired, Eligibility, EvaluationKey, HealthStatus, HostPolicy, LeaderStamp, NodeFacts,
-    Preemption, Role, VmReport,
+    CachedVm, Desired, Eligibility, EvaluationKey, FlakeCommit, HealthStatus, HostPolicy, LeaderStamp,
+    NamedFlake, NodeFacts, Preemption, Role, VmReport,
 };
 use blixard_types::spec::{Identity, Network, OnPartition, Port, Protocol, VmKind, Volume, VolumeKind};
 use blixard_types::{
@@ -225,9 +226,16 @@ fn troubles() -> Vec<Command> {
 
 /// One line per entry: its index, a prefix of the state digest, and its outcome.
 fn made_of(log: Vec<Command>) -> String {
-    let replica = Replica::default();
-    let (mut lines, by) = (String::new(), Some(Principal::User { node: NodeId(1), uid: 1000 }));
-    for (index, command) in (1_u8..).zip(log) {
+    made_by(by(Principal::User { node: NodeId(1), uid: 1000 }, log))
+}
+
+fn by(principal: Principal, log: Vec<Command>) -> Vec<(Option<Principal>, Command)> {
+    log.into_iter().map(|command| (Some(principal), command)).collect()
+}
+
+fn made_by(log: Vec<(Option<Principal>, Command)>) -> String {
+    let (replica, mut lines) = (Replica::default(), String::new());
+    for (index, (by, command)) in (1_u8..).zip(log) {
         let (request, at) = (RequestId([index; 16]), UnixMillis(index.into()));
         let entry = encode_envelope(&Envelope { request, at, by, command }).unwrap();
         let outcome = replica.apply(position(index.into()), &entry).unwrap();
@@ -423,4 +431,42 @@ fn version_6_log_matches_golden_digests() {
     let used = vec![user(), place("vault", 1, 1), set("AAAA"), set("BBBB"), delete()];
     let digests = made_of([members(), key, unused, used, instances(), troubles()].concat());
     insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-LyvmA/P9FnTlFVMgQWg4wKVja+84LWFr+YsufRcsKUI=");
+}
+
+#[test]
+fn version_7_log_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V7 };
+    let apply =
+        |json| Command::Access(AccessCommand::ApplyPolicy { policy: Policy::parse(json).unwrap().into() });
+    let policy = r#"{
+        "tenants": { "shop": { "quota": { "vms": 2, "memoryMib": "1GiB" }, "allow": { "ports": [80] } } },
+        "users": { "ci": { "roles": { "shop": "deployer" }, "logins": ["ci@n1"], "rateLimit": { "burst": 9 } } }
+    }"#;
+    let (user, hash) = ("ci".parse().unwrap(), |byte| Sha256Hash([byte; 32]));
+    let token = |byte| AccessCommand::CreateToken { hash: hash(byte), user, ttl_ms: 9, note: "n".to_owned() };
+    let named = |vm| {
+        let Command::Deploy(deploy) = deploy(vm, "named", |_| {}) else { panic!() };
+        let commit = Some(FlakeCommit { rev: "a".repeat(40), time: 5, count: Some(3) });
+        Command::Deploy(Deploy {
+            named: Some(NamedFlake { name: "infra".parse().unwrap(), commit }),
+            ..deploy
+        })
+    };
+    let id = || "shop/key".parse().unwrap();
+    let secrets = [
+        SecretCommand::AdoptKey { fingerprint: hash(1) },
+        SecretCommand::Set { id: id(), ciphertext: "AAAA".to_owned() },
+        SecretCommand::Delete { id: id() },
+    ];
+    let mut setup = [members(), vec![apply(policy), announce(1), announce(2), apply(policy)]].concat();
+    setup.extend([token(1), token(2)].map(Command::Access).into_iter().chain(secrets.map(Command::Secret)));
+    setup.extend([deploy("blog/web", "a", |_| {}), deploy("shop/old", "a", |_| {})]);
+    let preempts = deploy("shop/web", "a", |spec| spec.placement.preempts = true);
+    let revoke = Command::Access(AccessCommand::RevokeToken { hash: hash(1) });
+    let as_ci =
+        vec![named("shop/web"), named("shop/third"), named("blog/web"), preempts, apply("{}"), revoke];
+    let root = Principal::User { node: NodeId(1), uid: 0 };
+    let rest = by(root, [instances(), vec![apply("{}")], troubles()].concat());
+    let digests = made_by([by(root, setup), by(Principal::Named { user }, as_ci), rest].concat());
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-NXtgGzXiTHWYJdwIUKL8K9wA8pLFPkZqo6uN35kmHjM=");
 }

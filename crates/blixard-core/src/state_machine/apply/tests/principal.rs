@@ -1,4 +1,4 @@
-//! The principal is recorded with each change, and never affects it.
+//! The principal is recorded with each change, and does not affect it while there is no policy.
 
 use blixard_types::{GenerationNumber, NodeId};
 

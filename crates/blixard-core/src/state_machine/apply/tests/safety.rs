@@ -234,6 +234,7 @@ impl Oracle {
             | Command::CheckDigest { .. }
             | Command::Network(_)
             | Command::Secret(_)
+            | Command::Access(_)
             | Command::AnnounceVersion { .. }
             | Command::RegisterNode { .. }
             | Command::SetDesired { .. }

@@ -1,0 +1,169 @@
+//! The policy: the value of the flake output `blixard.cluster`, and its validation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
+
+use blixard_types::text::one_line;
+use blixard_types::{NodeName, TenantName};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{Allow, Quota, TenantRole, UserName, number};
+
+/// Maximum size of a policy's canonical JSON. It fits a few thousand users, and one Raft log entry.
+pub const POLICY_MAX_BYTES: usize = 512 << 10;
+
+/// The tenants, users and rate limit of a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default, expecting = "an attribute set")]
+pub struct Policy {
+    /// The declared tenants. Any other tenant has no limits, and only admins can use it.
+    pub tenants: BTreeMap<TenantName, Tenant>,
+    pub users: BTreeMap<UserName, User>,
+    /// The rate limit of each user that has none of its own.
+    pub rate_limit: RateLimit,
+}
+
+/// The limits of a declared tenant. They apply to every deployer, including admins.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default, expecting = "an attribute set")]
+pub struct Tenant {
+    pub quota: Quota,
+    pub allow: Allow,
+}
+
+/// A declared user.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default, expecting = "an attribute set")]
+pub struct User {
+    pub admin: bool,
+    pub roles: BTreeMap<TenantName, TenantRole>,
+    /// The Unix accounts that act as this user on the socket: `NAME` on any server, or `NAME@NODE`. `None` stands for
+    /// the user's own name.
+    pub logins: Option<BTreeSet<String>>,
+    pub rate_limit: Option<RateLimit>,
+}
+
+impl User {
+    /// The logins of this user, whose name is `name`.
+    pub fn logins_of<'a>(&'a self, name: &'a UserName) -> impl Iterator<Item = &'a str> {
+        let own = self.logins.is_none().then(|| name.as_str());
+        self.logins.iter().flatten().map(String::as_str).chain(own)
+    }
+}
+
+/// A token bucket for API calls, on each server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default, expecting = "an attribute set")]
+pub struct RateLimit {
+    #[serde(deserialize_with = "number::rate")]
+    pub per_second: NonZeroU32,
+    /// Number of calls that an idle user can make at once.
+    #[serde(deserialize_with = "number::rate")]
+    pub burst: NonZeroU32,
+}
+
+impl Default for RateLimit {
+    fn default() -> Self {
+        let nonzero = |number| NonZeroU32::new(number).unwrap_or(NonZeroU32::MIN);
+        Self { per_second: nonzero(50), burst: nonzero(500) }
+    }
+}
+
+/// Why a policy is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {}", one_line(.key), one_line(.problem))]
+pub struct PolicyError {
+    /// The attribute path in the flake, such as `blixard.cluster.users.ci`.
+    pub key: String,
+    pub problem: String,
+}
+
+impl PolicyError {
+    /// `key` is relative to `blixard.cluster`, and empty for the whole policy.
+    pub(super) fn at(key: &str, problem: impl Into<String>) -> Self {
+        let dot = if key.is_empty() { "" } else { "." };
+        Self { key: format!("blixard.cluster{dot}{key}"), problem: problem.into() }
+    }
+}
+
+impl Policy {
+    /// Parses and validates the JSON of `blixard.cluster`.
+    ///
+    /// # Errors
+    /// Returns the first problem and its key.
+    pub fn parse(json: &str) -> Result<Self, PolicyError> {
+        let json: Value = serde_json::from_str(json)
+            .map_err(|error| PolicyError::at("", format!("invalid JSON: {error}")))?;
+        if !json.is_object() {
+            return Err(PolicyError::at("", "expected an attribute set"));
+        }
+        let policy: Self = serde_path_to_error::deserialize(&json).map_err(|error| {
+            let key = error.path().to_string();
+            PolicyError::at(key.trim_start_matches('.'), error.into_inner().to_string())
+        })?;
+        policy.validate()?;
+        Ok(policy)
+    }
+
+    /// The canonical JSON, which [`Policy::parse`] accepts.
+    pub fn to_json(&self) -> String {
+        // Serialisation cannot fail, because all map keys are strings.
+        serde_json::to_string(self).unwrap_or_default()
+    }
+
+    /// Whether a user exists under this policy.
+    pub(crate) fn keeps(&self, user: UserName) -> bool {
+        user == UserName::ADMIN || self.users.contains_key(&user)
+    }
+
+    fn validate(&self) -> Result<(), PolicyError> {
+        let size = self.to_json().len();
+        if size > POLICY_MAX_BYTES {
+            let problem = format!("the policy has {size} bytes; the limit is {POLICY_MAX_BYTES}");
+            return Err(PolicyError::at("", problem));
+        }
+        for (name, tenant) in &self.tenants {
+            tenant.allow.validate(&format!("tenants.{name}.allow"))?;
+        }
+        if self.users.contains_key(&UserName::ADMIN) {
+            return Err(PolicyError::at("users.admin", "the user admin is built in; choose another name"));
+        }
+        for (name, user) in &self.users {
+            if let Some(tenant) = user.roles.keys().find(|tenant| !self.tenants.contains_key(*tenant)) {
+                let problem = format!("tenant {tenant} is not declared; add `tenants.{tenant} = {{ }};`");
+                return Err(PolicyError::at(&format!("users.{name}.roles.{tenant}"), problem));
+            }
+        }
+        self.validate_logins()
+    }
+
+    fn validate_logins(&self) -> Result<(), PolicyError> {
+        let mut owners = BTreeMap::new();
+        for (name, user) in &self.users {
+            let invalid = |problem| Err(PolicyError::at(&format!("users.{name}.logins"), problem));
+            for login in user.logins_of(name) {
+                if !is_login(login) {
+                    return invalid(format!("{login:?} is not a login: expected NAME or NAME@NODE"));
+                }
+                if login == "root" {
+                    return invalid(
+                        "root on a server is always an admin; for a host, write root@NODE".into(),
+                    );
+                }
+                if let Some(other) = owners.insert(login, name) {
+                    return invalid(format!("the login {login} already belongs to user {other}"));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_login(text: &str) -> bool {
+    let (account, node) = text.split_once('@').map_or((text, None), |(account, node)| (account, Some(node)));
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-$".contains(&byte);
+    (1..=64).contains(&account.len())
+        && account.bytes().all(plain)
+        && node.is_none_or(|node| node.parse::<NodeName>().is_ok())
+}

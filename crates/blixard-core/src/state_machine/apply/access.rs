@@ -1,0 +1,184 @@
+//! Applies the commands for the policy and for API tokens, and checks deployments against the policy.
+//!
+//! A quota or `allow` refuses only what a change adds. So a stricter policy never stops a VM, and never prevents the
+//! deployment that would bring a tenant within its limits.
+
+use std::collections::BTreeMap;
+
+use blixard_types::{Sha256Hash, Spec, TenantName, VmId};
+use serde::{Deserialize, Serialize};
+
+use super::{ApplyContext, Rejection};
+use crate::access::{
+    API_TOKEN_NOTE_MAX_BYTES, API_TOKEN_REMEMBERED_MS, API_TOKEN_TTL_MAX_MS, API_TOKENS_MAX, ApiToken,
+    HostResource, Policy, QuotaResource, TenantRole, UserName,
+};
+use crate::ports::UnixMillis;
+use crate::state_machine::command::{AccessCommand, Deploy, Outcome};
+use crate::state_machine::principal::Principal;
+use crate::state_machine::state::{ClusterState, EventKind};
+use crate::state_machine::version::StateMachineVersion;
+
+/// Why the state machine rejects a command because of the policy, or a command for an API token.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", tag = "access")]
+pub enum AccessRejection {
+    #[error("the policy and API tokens need state machine version 7")]
+    Unsupported,
+    #[error("{by} is not an admin")]
+    NotAdmin { by: Principal },
+    #[error("{by} does not have the role deployer in tenant {tenant}")]
+    NotDeployer { by: Principal, tenant: TenantName },
+    #[error(
+        "tenant {tenant} would use {}, and its quota is {}",
+        .resource.describe(*.wanted),
+        .resource.amount(*.quota)
+    )]
+    QuotaExceeded { tenant: TenantName, resource: QuotaResource, wanted: u64, quota: u64 },
+    #[error("VM {vm} cannot use {resource}: the policy does not allow it for tenant {}", .vm.tenant())]
+    NotAllowed { vm: VmId, resource: HostResource },
+    #[error("user {user} does not exist")]
+    UnknownUser { user: UserName },
+    #[error("the API token does not exist")]
+    UnknownToken,
+    #[error("this API token already exists")]
+    TokenKnown,
+    #[error("the lifetime of an API token (--expires) must be more than 0 and at most 5 years")]
+    TokenLifetime { ttl_ms: u64 },
+    #[error("the note of an API token must be one line of at most {API_TOKEN_NOTE_MAX_BYTES} bytes")]
+    TokenNote,
+    #[error("the limit of {API_TOKENS_MAX} API tokens is reached")]
+    TooManyTokens,
+}
+
+impl ClusterState {
+    pub(super) fn change_access(
+        &mut self,
+        command: &AccessCommand,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        if self.machine_version < StateMachineVersion::V7 {
+            return Err(AccessRejection::Unsupported.into());
+        }
+        match command {
+            AccessCommand::ApplyPolicy { policy } => {
+                self.check_admin(context.by)?;
+                Ok(self.apply_policy(policy, context))
+            }
+            AccessCommand::CreateToken { hash, user, ttl_ms, note } => {
+                self.check_admin(context.by)?;
+                if !(1..=API_TOKEN_TTL_MAX_MS).contains(ttl_ms) {
+                    return Err(AccessRejection::TokenLifetime { ttl_ms: *ttl_ms }.into());
+                }
+                let expires = UnixMillis(context.at.0.saturating_add(*ttl_ms));
+                let token = ApiToken { user: *user, created: context.at, expires, note: note.clone() };
+                Ok(self.create_api_token(*hash, token, context)?)
+            }
+            AccessCommand::RevokeToken { hash } => {
+                let user = self.access.tokens.get(hash).ok_or(AccessRejection::UnknownToken)?.user;
+                if context.by != Some(Principal::Named { user }) {
+                    self.check_admin(context.by)?;
+                }
+                self.access.tokens.remove(hash);
+                self.note(context, EventKind::ApiTokenRevoked { user });
+                Ok(context.changed())
+            }
+        }
+    }
+
+    /// The server has checked the caller too, but a policy that demotes the caller may have been committed since.
+    fn check_admin(&self, by: Option<Principal>) -> Result<(), AccessRejection> {
+        by.filter(|by| !self.grants(*by).admin).map_or(Ok(()), |by| Err(AccessRejection::NotAdmin { by }))
+    }
+
+    fn apply_policy(&mut self, policy: &Policy, context: ApplyContext) -> Outcome {
+        if self.access.policy.as_ref() == Some(policy) {
+            return Outcome::Unchanged;
+        }
+        self.access.tokens.retain(|_, token| policy.keeps(token.user));
+        self.access.policy = Some(policy.clone());
+        self.note(context, EventKind::PolicyApplied);
+        context.changed()
+    }
+
+    fn create_api_token(
+        &mut self,
+        hash: Sha256Hash,
+        token: ApiToken,
+        context: ApplyContext,
+    ) -> Result<Outcome, AccessRejection> {
+        let user = token.user;
+        if !self.has_user(user) {
+            return Err(AccessRejection::UnknownUser { user });
+        }
+        if token.note.len() > API_TOKEN_NOTE_MAX_BYTES || token.note.chars().any(char::is_control) {
+            return Err(AccessRejection::TokenNote);
+        }
+        let tokens = &mut self.access.tokens;
+        if tokens.contains_key(&hash) {
+            return Err(AccessRejection::TokenKnown);
+        }
+        let is_valid = |token: &ApiToken| context.at < token.expires;
+        if tokens.values().filter(|token| is_valid(token)).count() >= API_TOKENS_MAX {
+            return Err(AccessRejection::TooManyTokens);
+        }
+        tokens.retain(|_, token| context.at.since(token.expires) < API_TOKEN_REMEMBERED_MS);
+        if tokens.len() >= API_TOKENS_MAX {
+            tokens.retain(|_, token| is_valid(token));
+        }
+        tokens.insert(hash, token);
+        self.note(context, EventKind::ApiTokenCreated { user });
+        Ok(context.changed())
+    }
+
+    /// Checks that the caller may deploy in each tenant of a deployment. This comes before all other checks, because
+    /// their rejections describe the tenant's VMs, volumes and secrets.
+    pub(super) fn check_deployer(
+        &self,
+        deploy: &Deploy,
+        by: Option<Principal>,
+    ) -> Result<(), AccessRejection> {
+        let Some(by) = by.filter(|_| self.access.policy.is_some()) else { return Ok(()) };
+        let grants = self.grants(by);
+        let mut tenants = deploy.vms.iter().map(|one| one.vm.tenant());
+        match tenants.find(|tenant| !grants.has(tenant, TenantRole::Deployer)) {
+            Some(tenant) => Err(AccessRejection::NotDeployer { by, tenant: tenant.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks `allow` and the quotas for these VMs, as if they replaced the VMs with the same names.
+    ///
+    /// # Errors
+    /// Names the first resource that the VMs add against the policy.
+    pub fn check_tenant_limits(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), AccessRejection> {
+        let Some(policy) = &self.access.policy else { return Ok(()) };
+        let mut quotas = BTreeMap::new();
+        for (&id, spec) in defined {
+            let Some(tenant) = policy.tenants.get(id.tenant()) else { continue };
+            quotas.insert(id.tenant(), tenant.quota);
+            let current = self.vms.get(id).and_then(|vm| self.target_spec(vm));
+            let held = current.map(|current| HostResource::of(id, current)).unwrap_or_default();
+            let mut wanted = HostResource::of(id, spec).into_iter();
+            if let Some(resource) = wanted.find(|one| !tenant.allow.permits(one) && !held.contains(one)) {
+                return Err(AccessRejection::NotAllowed { vm: id.clone(), resource });
+            }
+        }
+        if quotas.is_empty() {
+            return Ok(());
+        }
+        let selected = |tenant: &TenantName| quotas.contains_key(tenant);
+        let before = self.use_after(&BTreeMap::new(), selected);
+        for (tenant, after) in self.use_after(defined, selected) {
+            let before = before.get(&tenant).copied().unwrap_or_default();
+            for resource in QuotaResource::ALL {
+                let (wanted, quota) =
+                    (after.of(resource), quotas.get(&tenant).and_then(|one| one.of(resource)));
+                if let Some(quota) = quota.filter(|quota| wanted > before.of(resource).max(*quota)) {
+                    return Err(AccessRejection::QuotaExceeded { tenant, resource, wanted, quota });
+                }
+            }
+        }
+        Ok(())
+    }
+}
