@@ -1,13 +1,14 @@
 //! Runs one deployment, from a locked flake to healthy VMs.
 //!
 //! ```text
-//! prepare: cache hit, or check source → evaluate; validate → build → add GC roots → list closures
+//! prepare: cache hit, or check source → evaluate; validate → check the policy → build → add GC roots → list closures
 //! propose: one command with closure references and specs
 //! follow:  placing → starting → checking → healthy, reported until every VM reaches a final stage
 //! ```
 //! Nothing changes before `propose`, and a disconnecting caller cancels the deployment. After that, the deployment is
 //! in the replicated state and continues without the caller.
 
+mod access;
 mod define;
 mod dry_run;
 mod eval_cache;
@@ -27,23 +28,26 @@ use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::signature::{BuilderSignature, statement};
 use blixard_core::state_machine::state::{FlakeIdentity, NamedFlake, SourceId};
 use blixard_proto::v1::{DeployEvent, UnlistedVm, deploy_event};
-use blixard_types::{DeploymentId, RequestId, Revision};
+use blixard_types::{DeploymentId, RequestId, Revision, VmId};
 use tokio::sync::mpsc;
 use tonic::Status;
 
+pub(crate) use self::access::redact;
 use self::define::Defined;
 pub(crate) use self::prepare::builder;
 use self::prepare::{Prepared, prepare};
 use self::prune::Listed;
 use crate::Server;
+use crate::gate::Caller;
 use crate::roots::{BuildGuard, BuildsInFlight};
 use crate::status;
 
 /// A validated deployment request.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct DeployOrder {
     pub(crate) request: RequestId,
     pub(crate) by: Option<Principal>,
+    pub(crate) caller: Caller,
     pub(crate) id: SourceId,
     /// The flake's name and commit. Unknown until the flake has been evaluated.
     pub(crate) named: Option<NamedFlake>,
@@ -84,6 +88,9 @@ pub(crate) async fn run(
     mut order: DeployOrder,
     events: &Events,
 ) -> Result<(), Status> {
+    if order.effect == Effect::DryRun {
+        order.caller.only_reads();
+    }
     let _input_roots = prepare::root_inputs(server, builds, &order).await?;
     if order.effect == Effect::DryRun {
         return dry_run::run(server, order, events).await;
@@ -131,6 +138,7 @@ async fn accept(
         signature: builder.signer.sign(&statement(deployment, &vms)),
     });
     let source = order.id.clone();
+    let proposed: Vec<VmId> = vms.iter().map(|one| one.vm.clone()).collect();
     let command = Command::Deploy(Deploy {
         deployment,
         source,
@@ -141,10 +149,7 @@ async fn accept(
         base_revision: Some(base_revision),
     });
     let deployed = match server.proposer().by(order.by).propose(order.request, command).await {
-        Ok(Outcome::Deployed { vms, .. }) => vms,
-        Ok(Outcome::Changed { .. } | Outcome::Unchanged | Outcome::Certified { .. }) => {
-            return Err(Status::already_exists("the request ID was already used by another call"));
-        }
+        Ok(outcome) => own_outcome(outcome, &proposed)?,
         Err(failure) => {
             if failure.may_be_applied() {
                 guard.linger(Arc::clone(&server.consensus));
@@ -156,6 +161,15 @@ async fn accept(
     let listed = Listed { vms: deployed.iter().map(|one| one.vm.clone()).collect(), configurations };
     let unlisted = prune::run(&server, &order, &listed, base_revision).await;
     Ok((deployed, unlisted))
+}
+
+/// A reused request ID returns the outcome of the earlier call. If that call deployed other VMs, the caller's roles were
+/// not checked for their tenants, so they must not be followed or used to prune.
+fn own_outcome(outcome: Outcome, proposed: &[VmId]) -> Result<Vec<DeployedVm>, Status> {
+    match outcome {
+        Outcome::Deployed { vms, .. } if vms.iter().map(|one| &one.vm).eq(proposed) => Ok(vms),
+        _ => Err(Status::already_exists("the request ID was already used by another call")),
+    }
 }
 
 fn kept_sizes(server: &Server, deployed: &[DeployedVm]) -> Vec<KeptSize> {
@@ -202,4 +216,22 @@ fn sink(events: &Events) -> ProgressSink {
         };
         let _ = events.try_send(DeployEvent { event: Some(event) });
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_core::state_machine::command::VmChange;
+    use blixard_types::GenerationNumber;
+
+    use super::*;
+
+    #[test]
+    fn outcome_of_another_deployment_is_rejected() {
+        let [own, other]: [VmId; 2] = ["shop/web", "blog/web"].map(|name| name.parse().unwrap());
+        let vms =
+            vec![DeployedVm { vm: own.clone(), generation: GenerationNumber(1), change: VmChange::Added }];
+        let outcome = Outcome::Deployed { revision: Revision(1), vms: vms.clone() };
+        assert_eq!(own_outcome(outcome.clone(), &[own]).unwrap(), vms);
+        assert_eq!(own_outcome(outcome, &[other]).unwrap_err().code(), tonic::Code::AlreadyExists);
+    }
 }

@@ -13,8 +13,9 @@ pub(super) async fn warn(server: &Server, order: &DeployOrder, vms: &[ValidatedV
     let Some(named) = &order.named else { return };
     let listed: BTreeSet<_> = vms.iter().map(|one| &one.vm).collect();
     let text = server.replica.read(|state| {
-        let affected =
-            state.vms.iter().filter(|(id, _)| order.unlisted == Unlisted::Remove || listed.contains(id));
+        let scope = state.flake_scope(listed.iter().copied());
+        let is_pruned = |id| order.unlisted == Unlisted::Remove && scope.contains(id);
+        let affected = state.vms.iter().filter(|&(id, _)| is_pruned(id) || listed.contains(id));
         warning(named, affected.filter_map(|(_, vm)| vm.named.as_ref()))
     });
     if let Some(text) = text {

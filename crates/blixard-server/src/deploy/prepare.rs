@@ -20,7 +20,7 @@ use tonic::Status;
 
 use super::define::{Defined, define};
 use super::eval_cache::{self, Recalled, lookup};
-use super::{DeployOrder, Events, emit, older_commit, sink, size};
+use super::{DeployOrder, Events, access, emit, older_commit, sink, size};
 use crate::roots::{BuildsInFlight, UploadGuard};
 use crate::service::version;
 use crate::{Builder, Server, status};
@@ -44,7 +44,7 @@ pub(super) async fn prepare(
     let mut first = true;
     loop {
         let (Recalled { vms, missing, configurations, .. }, memory) =
-            admitted(server, builder, order, events).await?;
+            admitted(server, builder, order, first, events).await?;
         server.replica.read(|state| check_machine(state, order, &vms))?;
         if first {
             older_commit::warn(server, order, &vms, events).await;
@@ -100,12 +100,13 @@ pub(crate) fn builder(server: &Server) -> Result<&Builder, Status> {
     })
 }
 
-/// Returns the deployment's VMs from the evaluation cache or by evaluating the flake, and checks that they fit into one
-/// Raft log entry. Records the flake's name in `order`. Builds nothing.
+/// Returns the deployment's VMs from the evaluation cache or by evaluating the flake, and checks that the policy permits
+/// them and that they fit into one Raft log entry. Records the flake's name in `order`. Builds nothing.
 pub(super) async fn admitted(
     server: &Server,
     builder: &Builder,
     order: &mut DeployOrder,
+    is_first_attempt: bool,
     events: &Events,
 ) -> Result<(Recalled, Option<CacheEvaluation>), Status> {
     let key = eval_cache::key(builder, order);
@@ -117,13 +118,18 @@ pub(super) async fn admitted(
             }
             None => evaluate(builder, order, key, events).await?,
         };
+    order.named = found.name.clone().map(|name| NamedFlake { name, commit: commit_of(&order.source) });
+    if is_first_attempt {
+        access::audit(server, order, &found);
+    }
+    // This comes before the other checks, whose errors describe the tenant's VMs and secrets.
+    access::check(server, order, &found).await?;
     if server.replica.read(|state| keep_former_default(state, &mut found.vms)) {
         // Do not cache this evaluation. A cache entry refers to the deployed VM specs, and those now differ from the
         // evaluated ones.
         memory = None;
     }
     server.replica.read(|state| check_version(state, &found.vms))?;
-    order.named = found.name.clone().map(|name| NamedFlake { name, commit: commit_of(&order.source) });
     server.replica.read(|state| check_name_version(state, order.named.as_ref()))?;
     check_secrets(server, &found.vms).await?;
     size::check(order, &found.vms)?;
@@ -323,6 +329,7 @@ mod tests {
         let order = DeployOrder {
             request: RequestId([1; 16]),
             by: None,
+            caller: crate::gate::Caller::unrestricted(),
             id: "path:/infra".parse().unwrap(),
             source,
             selection: Selection::All,

@@ -31,7 +31,8 @@ pub(super) fn preview_unlisted(server: &Server, order: &DeployOrder, listed: &Li
     left.iter().map(|(vm, absence)| told(order, vm, *absence)).chain(skipped(server, order, listed)).collect()
 }
 
-/// The VMs that pruning skips because another node deployed them. That node may have another flake at the same path.
+/// The VMs that pruning skips because they may belong to another flake: another node deployed them from the same path,
+/// or they are in a tenant in which this flake has no VM.
 fn skipped(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<UnlistedVm> {
     if order.selection != Selection::All || order.unlisted != Unlisted::Remove {
         return Vec::new();
@@ -42,10 +43,14 @@ fn skipped(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<Unliste
             let detail = format!("deployed from this path on {node}; run `blixard deploy --prune` there");
             UnlistedVm { vm: vm.to_string(), removed: false, detail, kept: true }
         };
-        dry_run::deployed_elsewhere(state, order.flake(), order.by, &listed.vms)
-            .into_iter()
-            .map(report)
-            .collect()
+        let report_tenant = |vm: VmId| {
+            let detail =
+                format!("the flake has no VM in tenant {}; remove it with `blixard vm delete`", vm.tenant());
+            UnlistedVm { vm: vm.to_string(), removed: false, detail, kept: true }
+        };
+        let elsewhere = dry_run::deployed_elsewhere(state, order.flake(), order.by, &listed.vms);
+        let outside = dry_run::in_other_tenants(state, order.flake(), order.by, &listed.vms);
+        elsewhere.into_iter().map(report).chain(outside.into_iter().map(report_tenant)).collect()
     })
 }
 

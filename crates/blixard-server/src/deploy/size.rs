@@ -72,6 +72,7 @@ mod tests {
         DeployOrder {
             request: RequestId([5; 16]),
             by: Some(Principal::User { node: NodeId(3), uid: 1000 }),
+            caller: crate::gate::Caller::unrestricted(),
             id: "git+https://example.org/machines".parse().unwrap(),
             source,
             selection: Selection::All,

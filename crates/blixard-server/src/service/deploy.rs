@@ -21,7 +21,8 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{ResponseStream, answers};
-use crate::deploy::{DeployOrder, Effect, Unlisted, run};
+use crate::deploy::{DeployOrder, Effect, Unlisted, redact, run};
+use crate::gate::Caller;
 use crate::roots::BuildsInFlight;
 use crate::upload;
 use crate::{Server, status};
@@ -62,12 +63,18 @@ impl DeployService for DeployApi {
         if self.server.builder.is_none() {
             return self.forward_deploy(request).await;
         }
+        let caller = self.server.caller(&request)?;
         let (request, by) = self.server.asked(request)?;
-        let order = order(&self.server, request, by)?;
+        let order = order(&self.server, request, by, caller.clone())?;
         let (server, builds) = (self.server.clone(), self.builds.clone());
         let stream =
             answers(EVENTS_QUEUED, |events| async move { run(&server, &builds, order, &events).await });
-        Ok(Response::new(stream))
+        if caller.grants().admin {
+            return Ok(Response::new(stream));
+        }
+        let server = self.server.clone();
+        let redacted = stream.map(move |event| event.map(|event| redact(&server, &caller, event)));
+        Ok(Response::new(Box::pin(redacted)))
     }
 
     type UploadStream = ResponseStream<UploadResponse>;
@@ -76,14 +83,17 @@ impl DeployService for DeployApi {
         &self,
         request: Request<Streaming<UploadRequest>>,
     ) -> Result<Response<Self::UploadStream>, Status> {
-        let parts = request.into_inner();
+        let caller = self.server.caller(&request)?;
+        let (parts, by) = self.server.asked(request)?;
         if self.server.builder.is_none() {
             let (name, channel) = self.remote_builder().await?;
             let failed = move |status: Status| builder_lost(&name, status);
             // If the caller's upload stream fails, the forwarded stream just ends. The builder notices the missing end
             // marker.
             let parts = parts.filter_map(|part| std::future::ready(part.ok()));
-            let answers = DeployServiceClient::new(channel).upload(parts).await.map_err(&failed)?;
+            caller.delegate();
+            let request = on_behalf_of(by, parts);
+            let answers = DeployServiceClient::new(channel).upload(request).await.map_err(&failed)?;
             let answers = answers.into_inner().map(move |answer| answer.map_err(&failed));
             return Ok(Response::new(Box::pin(answers)));
         }
@@ -101,12 +111,11 @@ impl DeployApi {
         &self,
         request: Request<DeployRequest>,
     ) -> Result<Response<ResponseStream<DeployEvent>>, Status> {
+        let caller = self.server.caller(&request)?;
         let (request, by) = self.server.asked(request)?;
-        let mut request = Request::new(request);
-        if let Some(by) = by.and_then(principal_value) {
-            request.metadata_mut().insert(PRINCIPAL, by);
-        }
+        let request = on_behalf_of(by, request);
         let (name, channel) = self.remote_builder().await?;
+        caller.delegate();
         let failed = move |status: Status| builder_lost(&name, status);
         let events = DeployServiceClient::new(channel).deploy(request).await.map_err(&failed)?;
         let events = events.into_inner().map(move |event| event.map_err(&failed));
@@ -156,6 +165,15 @@ impl DeployApi {
     }
 }
 
+/// A request that names its original caller, so that the builder checks that caller's roles instead of this server's.
+fn on_behalf_of<T>(by: Option<Principal>, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    if let Some(by) = by.and_then(principal_value) {
+        request.metadata_mut().insert(PRINCIPAL, by);
+    }
+    request
+}
+
 /// Converts the error of a call that was forwarded to a builder node. Passes on the builder's own errors, and reports
 /// transport errors as a lost connection.
 fn builder_lost(builder: &NodeName, status: Status) -> Status {
@@ -178,7 +196,12 @@ fn builders(state: &ClusterState, here: NodeId, last: Option<NodeId>) -> Vec<(No
     builders
 }
 
-fn order(server: &Server, request: DeployRequest, by: Option<Principal>) -> Result<DeployOrder, Status> {
+fn order(
+    server: &Server,
+    request: DeployRequest,
+    by: Option<Principal>,
+    caller: Caller,
+) -> Result<DeployOrder, Status> {
     let source = request.source.ok_or_else(|| Status::invalid_argument("source is required"))?;
     let selection = match (request.attributes, request.configurations) {
         (named, configurations) if named.is_empty() && configurations.is_empty() => Selection::All,
@@ -192,6 +215,7 @@ fn order(server: &Server, request: DeployRequest, by: Option<Principal>) -> Resu
     Ok(DeployOrder {
         request: server.request_id(&request.request_id)?,
         by,
+        caller,
         id: source.id.parse().map_err(|error| Status::invalid_argument(format!("source.id: {error}")))?,
         source: locked_source(&source)?,
         selection,

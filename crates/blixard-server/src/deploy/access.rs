@@ -1,0 +1,84 @@
+//! Checks a deployment against the policy before anything is built. `apply` checks it again.
+//!
+//! The tenants of a deployment are known only after evaluation, so the middleware cannot check them.
+
+use std::collections::BTreeSet;
+
+use blixard_core::access::TenantRole;
+use blixard_core::state_machine::state::ClusterState;
+use blixard_proto::v1::DeployEvent;
+use blixard_proto::v1::deploy_event::Event;
+use blixard_types::VmId;
+use tonic::Status;
+
+use super::DeployOrder;
+use super::eval_cache::Recalled;
+use super::prune::{self, Listed};
+use crate::gate::Caller;
+use crate::{Server, status};
+
+/// Maximum number of VMs that an audit entry names. A larger deployment is recorded by its tenants.
+const AUDITED_VMS_MAX: usize = 16;
+
+/// Names the VMs that the deployment defines or prunes in its audit entry.
+pub(super) fn audit(server: &Server, order: &DeployOrder, found: &Recalled) {
+    let vms = found.vms.iter().map(|one| one.vm.clone()).collect();
+    let listed = Listed { vms, configurations: found.configurations.clone() };
+    let pruned = prune::preview_unlisted(server, order, &listed).into_iter().filter(|one| one.removed);
+    let pruned = pruned.filter_map(|one| one.vm.parse::<VmId>().ok());
+    // The role is not checked yet, and callers can read their own audit entries.
+    let pruned = pruned.filter(|vm| order.caller.sees(vm.tenant()));
+    order.caller.acts_on(audit_object(&listed.vms.into_iter().chain(pruned).collect()));
+}
+
+fn audit_object(vms: &BTreeSet<VmId>) -> String {
+    let name = |vm: &VmId| {
+        if vms.len() <= AUDITED_VMS_MAX { vm.to_string() } else { format!("{}/*", vm.tenant()) }
+    };
+    let mut names: Vec<String> = vms.iter().map(name).collect();
+    names.dedup();
+    names.join(", ")
+}
+
+/// Checks the caller's role in each tenant, and then each tenant's `allow` and quota.
+pub(super) async fn check(server: &Server, order: &DeployOrder, found: &Recalled) -> Result<(), Status> {
+    for one in &found.vms {
+        order.caller.require(one.vm.tenant(), TenantRole::Deployer)?;
+    }
+    let defined = found.vms.iter().map(|one| (&one.vm, &one.spec)).collect();
+    let check = |state: &ClusterState| state.check_tenant_limits(&defined);
+    if server.replica.read(check).is_ok() {
+        return Ok(());
+    }
+    // The quota may just have been raised, or a VM deleted, through another server.
+    server.linearize().await?;
+    server.replica.read(check).map_err(|rejection| status::access(&rejection))
+}
+
+/// Removes the names of other tenants' VMs from the scheduler's reasons in a progress event.
+pub(crate) fn redact(server: &Server, caller: &Caller, mut event: DeployEvent) -> DeployEvent {
+    let details = match &mut event.event {
+        Some(Event::Stage(stage)) => vec![&mut stage.detail],
+        Some(Event::Planned(planned)) => planned.vms.iter_mut().map(|vm| &mut vm.detail).collect(),
+        _ => Vec::new(),
+    };
+    for detail in details.into_iter().filter(|detail| !detail.is_empty()) {
+        *detail = server.replica.read(|state| caller.redact(state, detail));
+    }
+    event
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_deployment_is_audited_by_tenant() {
+        let vms = |count: usize| {
+            let names = (0..count).map(|at| format!("shop/web{at}")).chain(["blog/db".to_owned()]);
+            names.map(|name| name.parse().unwrap()).collect()
+        };
+        assert_eq!(audit_object(&vms(2)), "blog/db, shop/web0, shop/web1");
+        assert_eq!(audit_object(&vms(AUDITED_VMS_MAX)), "blog/*, shop/*");
+    }
+}
