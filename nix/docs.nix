@@ -39,4 +39,7 @@ runCommand "blixard-docs" { } ''
   cp ${
     page [ "blixard" "profiles" ] (lib.attrValues self.vmProfiles)
   } $out/share/doc/blixard/reference/options-profiles.md
+  cp ${
+    page [ "blixard" "cluster" ] [ ../modules/cluster/options.nix ]
+  } $out/share/doc/blixard/reference/options-cluster.md
 ''

@@ -40,14 +40,25 @@ in
     lib.mapAttrs (name: module: (machine name module).config.blixard.vm.runner);
 
   /**
+    Checks the value of a flake's output `blixard.cluster`, and fills in its defaults.
+
+    `blixard.cluster = mkCluster { tenants.shop.quota.vms = 20; users.ci.roles.shop = "deployer"; };`
+
+    Combine several definitions with `lib.mkMerge`. The options are in docs/reference/options-cluster.md.
+  */
+  mkCluster = import ../modules/cluster { inherit lib; };
+
+  /**
     `apps.<system>.deploy` for a flake with VMs: `apps = blixard.lib.deployApps self;`
 
     Arguments after `--` are passed on to `blixard deploy`: `nix run .#deploy -- --show-trace`. In the flake's own directory, the app deploys that directory, which keeps its
     source ID across changes. Elsewhere it deploys the flake's copy in the store, never a different flake in the current directory.
+
+    With `--apply-policy`, the app runs `blixard cluster apply` for the flake instead, and deploys no VMs.
   */
   deployApps =
     flake:
-    assert lib.assertMsg (flake ? microvms || flake ? blixard.microvmNix)
+    assert lib.assertMsg (flake ? microvms || flake ? blixard.microvmNix || flake ? blixard.cluster)
       "deployApps: the flake has neither the output `microvms` nor `blixard.microvmNix`, so there is nothing to deploy";
     lib.genAttrs clientSystems (system: {
       deploy = {
@@ -62,6 +73,13 @@ in
               while [[ -n $dir && ! -f $dir/flake.nix ]]; do dir=''${dir%/*}; done
               if [[ ! -f $dir/flake.nix || $(<"$dir/flake.nix") != "$(<${flake}/flake.nix)" ]]; then
                 export BLIXARD_FLAKE=path:${flake}
+              fi
+              others=()
+              for argument; do
+                if [[ $argument != --apply-policy ]]; then others+=("$argument"); fi
+              done
+              if ((''${#others[@]} < $#)); then
+                exec blixard cluster apply "''${BLIXARD_FLAKE:-.}" "''${others[@]}"
               fi
               exec blixard deploy "$@"
             '';

@@ -39,9 +39,11 @@ let
     "# ${title}\n\n<!-- Made of the modules by `cargo xtask nix --update`. -->\n\n"
     + lib.concatMapStringsSep "\n" entry visible;
   profiles = guest (lib.attrValues inputs.blixard.vmProfiles);
+  cluster = lib.evalModules { modules = [ (inputs.blixard + "/modules/cluster/options.nix") ]; };
 in
 lib.mapAttrs (_: builtins.unsafeDiscardStringContext) {
   "options-host.md" = page "Options of a node" (node { }).options.services.blixard;
   "options-guest.md" = page "Options of a microVM" (guest [ ]).options.blixard.vm;
   "options-profiles.md" = page "Options of the profiles" profiles.options.blixard.profiles;
+  "options-cluster.md" = page "Options of the cluster policy" cluster.options.blixard.cluster;
 }

@@ -30,6 +30,10 @@ let
         // settings;
       }
     ]);
+  ofCluster = settings: says: {
+    value = builtins.toJSON (blixard.lib.mkCluster settings);
+    inherit says;
+  };
   tap = {
     kind = "tap";
     id = "vm-web";
@@ -395,6 +399,18 @@ in
     blixard.vmProfiles.builder
   ]) "blixard.profiles.builder.authorizedKeys";
   worker-without-work = of (guest [ blixard.vmProfiles.worker ]) "blixard.profiles.worker.script";
+
+  # Invalid policies.
+  unknown-quota = ofCluster { tenants.shop.quota.memory = 1; } "blixard.cluster.tenants.shop.quota.memory";
+  quota-without-unit = ofCluster {
+    tenants.shop.quota.diskMib = "500";
+  } "blixard.cluster.tenants.shop.quota.diskMib";
+  unknown-tenant-role = ofCluster {
+    tenants.shop = { };
+    users.ci.roles.shop = "admin";
+  } "blixard.cluster.users.ci.roles.shop";
+  role-in-undeclared-tenant = ofCluster { users.ci.roles.shop = "viewer"; } "tenant shop is not declared";
+  declared-admin = ofCluster { users.admin = { }; } "the user admin is built in";
 
   # Invalid flakes.
   template-without-a-machine = {

@@ -1,0 +1,25 @@
+# Evaluates the value of `blixard.cluster` with its options, and checks the rules that involve several of them.
+{ lib }:
+settings:
+let
+  evaluated = lib.evalModules {
+    modules = [
+      ./options.nix
+      {
+        _file = "the argument of mkCluster";
+        blixard.cluster = settings;
+      }
+    ];
+  };
+  inherit (evaluated.config.blixard) cluster;
+
+  problemsOf =
+    name: user:
+    lib.optional (name == "admin") "blixard.cluster.users.admin: the user admin is built in; choose another name"
+    ++ map (
+      tenant:
+      "blixard.cluster.users.${name}.roles.${tenant}: tenant ${tenant} is not declared; add `tenants.${tenant} = { };`"
+    ) (lib.filter (tenant: !cluster.tenants ? ${tenant}) (lib.attrNames user.roles));
+  problems = lib.concatLists (lib.mapAttrsToList problemsOf cluster.users);
+in
+if problems == [ ] then cluster else throw (lib.concatLines problems)
