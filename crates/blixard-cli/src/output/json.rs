@@ -82,6 +82,12 @@ pub(crate) struct Vm {
     pub(crate) reason: Option<String>,
     /// ID of the flake that defines the VM.
     pub(crate) source: String,
+    /// That flake's `blixard.name`. Omitted if it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) flake_name: Option<String>,
+    /// The last deployed commit of a flake that has a name. Omitted if unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) flake_commit: Option<String>,
     /// When the VM's running generation (deployed version) started, in milliseconds since the Unix epoch; null if
     /// unknown.
     pub(crate) started_at_ms: Option<u64>,
@@ -387,6 +393,8 @@ impl From<v1::Vm> for Vm {
             running_generation: vm.running_generation,
             reason: some(vm.reason),
             source: vm.source,
+            flake_name: some(vm.flake_name),
+            flake_commit: some(vm.flake_commit),
             started_at_ms: (vm.started_at_ms > 0).then_some(vm.started_at_ms),
             // Derive `finished` from the status too, because an older daemon does not set the field.
             finished: vm.finished || vm.status == i32::from(v1::VmStatus::Succeeded),

@@ -133,6 +133,11 @@ pub(crate) fn vm(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
     out.field("Epoch", vm.epoch)?;
     out.field("Failures", vm.failures)?;
     out.field("Source", one_line(&vm.source))?;
+    for (label, value) in [("Flake", &vm.flake_name), ("Commit", &vm.flake_commit)] {
+        if let Some(value) = value {
+            out.field(label, one_line(value))?;
+        }
+    }
     if !vm.generations.is_empty() {
         writeln!(out)?;
         generations(out, &vm.generations)?;
