@@ -5,10 +5,12 @@
 //!
 //! Out of scope: the implementation of the log, running Nix, the host agent, and the rules in `blixard-core`.
 
+mod audit;
 pub mod bootstrap;
 mod deploy;
 mod election;
 mod forward;
+mod gate;
 mod keyring;
 pub mod leader;
 mod principal;
@@ -29,8 +31,10 @@ use blixard_core::ports::sources::UploadSpool;
 use blixard_core::ports::{Clock, Entropy};
 use blixard_types::{NodeAddress, NodeId};
 
+pub use audit::{AuditLog, follow_audit};
 pub use election::{leader_other_than, succession};
 pub use forward::{Forwarding, PeerChannels};
+pub use gate::{ApiClient, Caller, Gate, Guarded, LOGIN, Listener, LocalLogin, is_root_or_declared_admin};
 pub use keyring::{Keyring, fetch_authority, run_certificate_renewal, run_certificate_renewal_with};
 pub use keyring::{RotationServers, TrustError, follow_cluster_key, follow_rotation};
 pub use leader::leases::LeaseManagerHandle;
@@ -40,7 +44,7 @@ pub use replica::{Changes, NoMoreChanges, Replica, StateDigest};
 pub use service::console::ConsoleAccess;
 pub use service::failover::{pause_before_shutdown, resume_after_restart};
 pub use service::{Bounded, CallingNode, HostStoreApi, PeerCertificate, Services, StoreService};
-pub use service::{host_store_service, services, store_service};
+pub use service::{access_service, host_store_service, services, store_service};
 
 /// The components of a server.
 #[derive(Clone)]
@@ -57,6 +61,7 @@ pub struct Server {
     pub membership: Arc<dyn Membership>,
     pub peers: Arc<dyn PeerChannels>,
     pub leases: LeaseManagerHandle,
+    pub audit: AuditLog,
     pub keyring: Arc<Keyring>,
     /// The address that other nodes connect to. `None` if this node does not listen for other nodes.
     pub address: Option<NodeAddress>,

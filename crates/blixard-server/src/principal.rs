@@ -3,8 +3,10 @@
 //! ```text
 //! local socket ─ kernel ──────▶ local uid
 //! another node ─ certificate ─▶ that node, or the user named in its request
+//! API listener ─ token ───────▶ the token's user
 //! ```
 
+use blixard_core::access::Grants;
 use blixard_core::state_machine::command::{Command, Outcome};
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state::{ClusterState, Role};
@@ -13,7 +15,7 @@ use blixard_types::{NodeId, RequestId};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
-use crate::{CallingNode, Server, status};
+use crate::{Caller, CallingNode, Server, status};
 
 /// The uid of a caller on the local socket, as reported by the kernel. Present in the extensions of exactly the
 /// requests that arrive on that socket.
@@ -24,9 +26,27 @@ impl Server {
     /// Splits a request into its message and its principal (the user or node that sent it). A node may act for its own
     /// users. A server may also act for the callers whose requests it forwards.
     pub(crate) fn asked<T>(&self, request: Request<T>) -> Result<(T, Option<Principal>), Status> {
-        let is_server = |node| self.is_server(node);
-        let by = who(self.node, request.extensions(), request.metadata(), is_server)?;
+        let by = self.caller(&request)?.principal();
         Ok((request.into_inner(), by))
+    }
+
+    /// Splits a request into its message and its caller.
+    pub(crate) fn called<T>(&self, request: Request<T>) -> Result<(T, Caller), Status> {
+        let caller = self.caller(&request)?;
+        Ok((request.into_inner(), caller))
+    }
+
+    /// The caller that the gate admitted. Tests and simulations have no gate; their callers are identified here.
+    pub(crate) fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
+        if let Some(caller) = request.extensions().get::<Caller>() {
+            return Ok(caller.clone());
+        }
+        let by = who(self.node, request.extensions(), request.metadata(), |node| self.is_server(node))?;
+        let grants = self.replica.read(|state| match by {
+            Some(by) => state.grants(by),
+            None => Grants { admin: state.access.policy.is_none(), ..Grants::default() },
+        });
+        Ok(Caller::unaudited(by, grants))
     }
 
     /// Parses the request ID of a call. A call without one gets a new ID, so repeating it repeats its effect.
@@ -67,9 +87,18 @@ fn who(
         let local = extensions.get().map(|&LocalUser(uid)| Principal::User { node: here, uid });
         return Ok(local);
     };
-    let told = told_principal(metadata)?.unwrap_or(Principal::Node { node: caller });
+    acting_for(caller, told_principal(metadata)?, is_server).map(Some)
+}
+
+/// The principal of a call from the node `caller`, which claims to act for `told`.
+pub(crate) fn acting_for(
+    caller: NodeId,
+    told: Option<Principal>,
+    is_server: impl Fn(NodeId) -> bool,
+) -> Result<Principal, Status> {
+    let told = told.unwrap_or(Principal::Node { node: caller });
     if told.node() == Some(caller) || is_server(caller) {
-        return Ok(Some(told));
+        return Ok(told);
     }
     Err(Status::permission_denied("a node that is not a server may act only for its own users"))
 }

@@ -1,5 +1,6 @@
 //! The gRPC services of a server. Handlers decode a request, query or propose, and map the result.
 
+mod access;
 mod bounded;
 mod cluster;
 pub(crate) mod console;
@@ -23,6 +24,9 @@ use std::time::Duration;
 
 use blixard_core::ports::nix::{GarbageCollector, NixStore};
 use blixard_core::state_machine::state::ClusterState;
+use blixard_proto::v1::access_service_server::AccessServiceServer;
+use blixard_proto::v1::audit_peer_service_server::AuditPeerServiceServer;
+use blixard_proto::v1::audit_service_server::AuditServiceServer;
 use blixard_proto::v1::cluster_service_server::ClusterServiceServer;
 use blixard_proto::v1::deploy_service_server::DeployServiceServer;
 use blixard_proto::v1::guest_service_server::GuestServiceServer;
@@ -36,28 +40,38 @@ use blixard_proto::v1::secret_service_server::SecretServiceServer;
 use blixard_proto::v1::store_service_server::StoreServiceServer;
 use blixard_proto::v1::vm_service_server::VmServiceServer;
 use blixard_proto::v1::volume_service_server::VolumeServiceServer;
+use blixard_types::NodeAddress;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::Server;
+use crate::audit::service::{AuditApi, AuditPeerApi};
 use crate::roots::BuildsInFlight;
 use crate::service::console::ConsoleAccess;
 use crate::status;
 
 pub use bounded::Bounded;
+pub(crate) use cluster::admission_action;
+pub(crate) use guest::session_action;
 pub use peer::{CallingNode, PeerCertificate};
 pub(crate) use peer::{answer_rotation, certify, no_key};
 pub use store::{HostStoreApi, host_store_service};
+pub(crate) use vm::desired_action;
 
 /// The stream of responses of a streaming gRPC method.
-type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The gRPC services of one server. `host` and `join` need no [`Bounded`] wrapper to shorten their errors, which
 /// contain only validated names.
 #[derive(Clone)]
 pub struct Services {
+    /// Knows no TLS listener. A server that has one uses [`access_service`] instead.
+    pub access: Bounded<AccessServiceServer<access::AccessApi>>,
+    pub audit: Bounded<AuditServiceServer<AuditApi>>,
+    /// The gRPC service from which other servers copy the audit log.
+    pub audit_peer: Bounded<AuditPeerServiceServer<AuditPeerApi>>,
     pub cluster: Bounded<ClusterServiceServer<cluster::ClusterApi>>,
     pub deploy: Bounded<DeployServiceServer<deploy::DeployApi>>,
     pub guest: Bounded<GuestServiceServer<guest::GuestApi>>,
@@ -77,6 +91,15 @@ pub struct Services {
     pub volume: Bounded<VolumeServiceServer<volume::VolumeApi>>,
 }
 
+/// Creates the service for users and API tokens. `listen` is the address of this server's TLS listener.
+#[must_use]
+pub fn access_service(
+    server: &Server,
+    listen: Option<NodeAddress>,
+) -> Bounded<AccessServiceServer<access::AccessApi>> {
+    Bounded(AccessServiceServer::new(access::AccessApi { server: server.clone(), listen }))
+}
+
 /// Creates the service for this node's Nix store.
 #[must_use]
 pub fn store_service<T: NixStore + GarbageCollector>(server: &Server, store: Arc<T>) -> StoreService {
@@ -92,6 +115,9 @@ pub type StoreService = Bounded<StoreServiceServer<store::StoreApi>>;
 pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn ConsoleAccess>) -> Services {
     let server = server.clone();
     Services {
+        access: access_service(&server, None),
+        audit: Bounded(AuditServiceServer::new(AuditApi { server: server.clone() })),
+        audit_peer: Bounded(AuditPeerServiceServer::new(AuditPeerApi { server: server.clone() })),
         cluster: Bounded(ClusterServiceServer::new(cluster::ClusterApi { server: server.clone() })),
         deploy: Bounded(DeployServiceServer::new(deploy::DeployApi {
             server: server.clone(),
@@ -187,7 +213,7 @@ fn progress_unknown(status: &Status) -> Status {
 
 /// Streams the messages that `work` sends, followed by its error if it fails. The stream drives the work, so dropping
 /// the stream cancels it.
-fn answers<T, F>(capacity: usize, work: impl FnOnce(mpsc::Sender<T>) -> F) -> ResponseStream<T>
+pub(crate) fn answers<T, F>(capacity: usize, work: impl FnOnce(mpsc::Sender<T>) -> F) -> ResponseStream<T>
 where
     T: Send + 'static,
     F: Future<Output = Result<(), Status>> + Send + 'static,

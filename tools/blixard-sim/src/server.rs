@@ -72,6 +72,7 @@ pub(crate) fn compose(
     let clock: Arc<dyn Clock> = machine.as_ref().map_or(outside.clone(), SimMachine::clock);
     let (leases, lease_requests) = LeaseManagerHandle::new();
     let server = Server {
+        audit: blixard_server::AuditLog::disabled(),
         node: id,
         version: "simulated",
         replica,

@@ -13,22 +13,22 @@ use std::sync::Arc;
 use blixard_core::ports::members::{Member, MemberRole};
 use blixard_proto::node_view;
 use blixard_proto::v1::cluster_service_server::ClusterService;
+use blixard_proto::v1::{Admission, FailoverStatus, NodeState, SetFailoverRequest};
 use blixard_proto::v1::{CreateTokenRequest, CreateTokenResponse, InitRequest, InitResponse};
 use blixard_proto::v1::{DeclareLostRequest, DeclareLostResponse, SetAdmissionRequest, SetAdmissionResponse};
-use blixard_proto::v1::{FailoverStatus, NodeState, SetFailoverRequest};
 use blixard_proto::v1::{ListNodesRequest, ListNodesResponse, RemoveNodeRequest, RemoveNodeResponse};
 use blixard_proto::v1::{ListTokensRequest, ListTokensResponse, RevokeTokenRequest, RevokeTokenResponse};
 use blixard_proto::v1::{
     MemberRole as ShownRole, StatusRequest, StatusResponse, WatchRequest, WatchResponse,
 };
 use blixard_proto::v1::{RotateCaRequest, RotateCaResponse};
-use blixard_types::NodeId;
+use blixard_types::{NodeId, NodeName};
 use tonic::{Request, Response, Status};
 
 pub(super) use change::find;
 
 use super::{ResponseStream, answers};
-use crate::Server;
+use crate::{Caller, Server};
 
 /// Responses buffered for a slow client that watches cluster events. A watcher that falls behind the retained events
 /// gets an error. It never blocks anything else.
@@ -47,19 +47,43 @@ fn shown_role(members: &Arc<[Member]>, node: NodeId) -> Option<ShownRole> {
     })
 }
 
+/// The name of a `SetAdmission` call in the audit log.
+pub(crate) fn admission_action(request: &SetAdmissionRequest) -> &'static str {
+    match request.admission() {
+        Admission::Open => "node uncordon",
+        Admission::Draining => "node drain",
+        Admission::Cordoned | Admission::Unspecified => "node cordon",
+    }
+}
+
+/// Names a node as the object of a call's audit entry, unless the name is invalid.
+fn acts_on_node(caller: &Caller, node: &str) {
+    if let Ok(name) = node.parse::<NodeName>() {
+        caller.acts_on(name);
+    }
+}
+
 #[tonic::async_trait]
 impl ClusterService for ClusterApi {
     /// Returns the cluster's status. Operators use it to diagnose outages, so it works without a quorum and then marks
     /// the response as stale.
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        Ok(Response::new(self.status_of(request.into_inner()).await))
+        let (request, caller) = self.server.called(request)?;
+        // A digest is expensive, and covers the data of all tenants.
+        let digest = request.digest && caller.grants().admin;
+        let mut response = self.status_of(StatusRequest { digest, ..request }).await;
+        if !caller.grants().admin {
+            (response.vms, response.vms_healthy) =
+                self.server.replica.read(|state| status::count_vms(state, &caller));
+        }
+        Ok(Response::new(response))
     }
 
     async fn list_nodes(
         &self,
         request: Request<ListNodesRequest>,
     ) -> Result<Response<ListNodesResponse>, Status> {
-        let stale = request.into_inner().stale;
+        let (ListNodesRequest { stale }, caller) = self.server.called(request)?;
         if !stale {
             self.server.linearize().await?;
         }
@@ -72,6 +96,13 @@ impl ClusterService for ClusterApi {
                 // agent, so it counts as ready once it is a Raft member.
                 if view.member.is_some() && view.state() == NodeState::Joining {
                     view.state = NodeState::Ready.into();
+                }
+                if let Some(terms) = view.facts.as_mut().and_then(|facts| facts.terms.as_mut()) {
+                    for tenant in &mut terms.tenants {
+                        if tenant.parse().is_ok_and(|tenant| !caller.sees(&tenant)) {
+                            "(another tenant)".clone_into(tenant);
+                        }
+                    }
                 }
                 view.leads = raft_status.leader == Some(id);
                 view
@@ -117,47 +148,58 @@ impl ClusterService for ClusterApi {
         &self,
         request: Request<RotateCaRequest>,
     ) -> Result<Response<RotateCaResponse>, Status> {
-        rotation::require_local_root(request.extensions())?;
-        let (request, by) = self.server.asked(request)?;
-        self.rotate(request, by).await.map(Response::new)
+        rotation::require_root_or_admin(request.extensions())?;
+        let (request, caller) = self.server.called(request)?;
+        if request.status_only {
+            caller.only_reads();
+        }
+        self.rotate(request, caller.principal()).await.map(Response::new)
     }
 
     async fn remove_node(
         &self,
         request: Request<RemoveNodeRequest>,
     ) -> Result<Response<RemoveNodeResponse>, Status> {
-        let (request, by) = self.server.asked(request)?;
-        self.request_removal(request, by).await.map(Response::new)
+        let (request, caller) = self.server.called(request)?;
+        acts_on_node(&caller, &request.node);
+        self.request_removal(request, caller.principal()).await.map(Response::new)
     }
 
     async fn set_admission(
         &self,
         request: Request<SetAdmissionRequest>,
     ) -> Result<Response<SetAdmissionResponse>, Status> {
-        let (request, by) = self.server.asked(request)?;
-        self.admit(request, by).await.map(Response::new)
+        let (request, caller) = self.server.called(request)?;
+        caller.describe(admission_action(&request), "");
+        acts_on_node(&caller, &request.node);
+        self.admit(request, caller.principal()).await.map(Response::new)
     }
 
     async fn declare_lost(
         &self,
         request: Request<DeclareLostRequest>,
     ) -> Result<Response<DeclareLostResponse>, Status> {
-        let (request, by) = self.server.asked(request)?;
-        self.request_declare_lost(request, by).await.map(Response::new)
+        let (request, caller) = self.server.called(request)?;
+        if request.dry_run {
+            caller.only_reads();
+        }
+        acts_on_node(&caller, &request.node);
+        self.request_declare_lost(request, caller.principal()).await.map(Response::new)
     }
 
     async fn set_failover(
         &self,
         request: Request<SetFailoverRequest>,
     ) -> Result<Response<FailoverStatus>, Status> {
-        let (request, by) = self.server.asked(request)?;
-        super::failover::set(&self.server, request, by).await.map(Response::new)
+        let (request, caller) = self.server.called(request)?;
+        caller.describe("cluster failover", if request.paused { "pause" } else { "resume" });
+        super::failover::set(&self.server, request, caller.principal()).await.map(Response::new)
     }
 
     type WatchStream = ResponseStream<WatchResponse>;
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let (server, request) = (self.server.clone(), request.into_inner());
-        Ok(Response::new(answers(EVENTS_QUEUED, |outgoing| watch::run(server, request, outgoing))))
+        let (server, (request, caller)) = (self.server.clone(), self.server.called(request)?);
+        Ok(Response::new(answers(EVENTS_QUEUED, |outgoing| watch::run(server, caller, request, outgoing))))
     }
 }

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use blixard_core::access::TenantRole;
 use blixard_core::state_machine::apply::Rejection;
 use blixard_core::state_machine::state::ClusterState;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::guest_input::Input;
 use blixard_proto::v1::guest_open::Operation;
 use blixard_proto::v1::guest_service_server::GuestService;
-use blixard_proto::v1::{GuestInput, GuestJournalEntry, GuestJournalRequest, GuestOutput};
+use blixard_proto::v1::{GuestInput, GuestJournalEntry, GuestJournalRequest, GuestOpen, GuestOutput};
 use blixard_proto::vm_id;
 use blixard_types::{NodeId, VmId};
 use futures_util::{StreamExt as _, stream};
@@ -32,16 +33,18 @@ impl GuestService for GuestApi {
         &self,
         request: Request<Streaming<GuestInput>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let (mut input, by) = self.server.asked(request)?;
+        let (mut input, caller) = self.server.called(request)?;
         let Some(GuestInput { input: Some(Input::Open(open)) }) = input.message().await? else {
             return Err(Status::invalid_argument("the first message must be `open`"));
         };
         let vm = vm_id(&open.vm)?;
+        let (action, detail) = session_action(&open);
+        caller.describe(action, &detail);
+        caller.require_on(&vm, TenantRole::Deployer)?;
         self.server.linearize().await?;
         let needs_agent = !matches!(open.operation, Some(Operation::Console(_)));
         let host = self.server.replica.read(|state| running_host(state, &vm, needs_agent))?;
-        // Arguments are not logged, because they may be secret.
-        tracing::info!(%vm, ?by, operation = name_of(open.operation.as_ref()), "opening a session in a guest");
+        tracing::info!(%vm, by = ?caller.principal(), operation = name_of(open.operation.as_ref()), "opening a session in a guest");
         let first = GuestInput { input: Some(Input::Open(open)) };
         let input = stream::iter([first]).chain(input.filter_map(|message| std::future::ready(message.ok())));
         let failed = self.explain_failure(vm, host);
@@ -54,8 +57,9 @@ impl GuestService for GuestApi {
         &self,
         request: Request<GuestJournalRequest>,
     ) -> Result<Response<Self::JournalStream>, Status> {
-        let request = request.into_inner();
+        let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
+        caller.require_on(&vm, TenantRole::Operator)?;
         self.server.linearize().await?;
         let host = self.server.replica.read(|state| journal_host(state, &vm))?;
         let failed = self.explain_failure(vm, host);
@@ -84,6 +88,19 @@ impl GuestApi {
                 &format!("run `blixard vm show {vm}` to see the VM's status"),
             )
         }
+    }
+}
+
+/// The action and the detail of a session in the audit log. A command's arguments are left out, because they may be
+/// secret.
+pub(crate) fn session_action(open: &GuestOpen) -> (&'static str, String) {
+    match &open.operation {
+        Some(Operation::Exec(exec)) => ("vm exec", exec.argv.first().cloned().unwrap_or_default()),
+        Some(Operation::Dial(port)) => ("vm forward", format!("port {port}")),
+        Some(Operation::Download(path)) => ("vm cp", format!("from {path}")),
+        Some(Operation::Upload(upload)) => ("vm cp", format!("to {}", upload.path)),
+        Some(Operation::Console(_)) => ("vm console", String::new()),
+        None => ("vm session", String::new()),
     }
 }
 

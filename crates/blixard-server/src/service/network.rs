@@ -106,12 +106,21 @@ impl NetworkService for NetworkApi {
         Ok(Response::new(status_view(&self.server.replica.read(NetworkMap::of))))
     }
 
-    async fn check(&self, _: Request<CheckNetworkRequest>) -> Result<Response<CheckNetworkResponse>, Status> {
+    async fn check(
+        &self,
+        request: Request<CheckNetworkRequest>,
+    ) -> Result<Response<CheckNetworkResponse>, Status> {
+        let caller = self.server.caller(&request)?;
         // Use the local state, because a diagnosis must also work without a quorum.
         let Some(range) = self.server.replica.read(|state| state.network.range) else {
             return Ok(Response::new(CheckNetworkResponse::default()));
         };
-        let hosts = self.inspect_hosts(true).await.into_iter().map(check_view).collect();
+        let mut hosts: Vec<_> = self.inspect_hosts(true).await.into_iter().map(check_view).collect();
+        for problem in
+            hosts.iter_mut().flat_map(|host| &mut host.result).flat_map(|result| &mut result.problems)
+        {
+            *problem = self.server.replica.read(|state| caller.redact(state, problem));
+        }
         Ok(Response::new(CheckNetworkResponse { range: range.to_string(), hosts }))
     }
 }

@@ -79,18 +79,23 @@ impl PlacementService for PlacementApi {
         &self,
         request: Request<RebalanceRequest>,
     ) -> Result<Response<RebalanceResponse>, Status> {
-        let (request, by) = self.server.asked(request)?;
-        Self::rebalance(self, request, by).await.map(Response::new)
+        let (request, caller) = self.server.called(request)?;
+        if request.dry_run && !request.stop {
+            caller.only_reads();
+        }
+        caller.acts_on("cluster");
+        Self::rebalance(self, request, caller.principal()).await.map(Response::new)
     }
 
     async fn set_preemption(
         &self,
         request: Request<SetPreemptionRequest>,
     ) -> Result<Response<SetPreemptionResponse>, Status> {
-        let (SetPreemptionRequest { request_id, on }, by) = self.server.asked(request)?;
+        let (SetPreemptionRequest { request_id, on }, caller) = self.server.called(request)?;
+        caller.describe("cluster preemption", if on { "on" } else { "off" });
         self.server.linearize().await?;
         let set = PlacementCommand::SetPreemption { preemption: preemption(on) };
-        self.propose(&request_id, by, set).await?;
+        self.propose(&request_id, caller.principal(), set).await?;
         let revision = self.server.replica.read(|state| state.applied.revision().0);
         Ok(Response::new(SetPreemptionResponse { on, revision }))
     }

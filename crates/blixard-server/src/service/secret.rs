@@ -2,6 +2,7 @@
 
 pub(super) mod peer;
 
+use blixard_core::access::TenantRole;
 use blixard_core::state_machine::command::{Command, Outcome, SecretCommand};
 use blixard_core::state_machine::state::ClusterState;
 use blixard_core::state_machine::version::StateMachineVersion;
@@ -15,8 +16,8 @@ use blixard_types::SECRET_MAX_BYTES;
 use tonic::{Request, Response, Status};
 
 use super::version;
-use crate::Server;
 use crate::keyring::internal;
+use crate::{Caller, Server};
 
 #[derive(Clone)]
 pub struct SecretApi {
@@ -27,8 +28,10 @@ pub struct SecretApi {
 impl SecretService for SecretApi {
     async fn set(&self, request: Request<SetSecretRequest>) -> Result<Response<SetSecretResponse>, Status> {
         let server = &self.server;
-        let (request, by) = server.asked(request)?;
+        let (request, caller) = server.called(request)?;
         let (request_id, id) = (server.request_id(&request.request_id)?, secret_id(&request.secret)?);
+        caller.acts_on(&id);
+        caller.require(id.tenant(), TenantRole::Deployer)?;
         let size = request.value.len();
         if !(1..=SECRET_MAX_BYTES).contains(&size) {
             let text = format!("the value of secret {id} has {size} bytes, expected 1 to {SECRET_MAX_BYTES}");
@@ -38,7 +41,7 @@ impl SecretService for SecretApi {
         let key = server.cluster_key().await?;
         let ciphertext = key.encrypt(&id, &request.value).map_err(|error| internal(&error))?;
         let command = Command::Secret(SecretCommand::Set { id: id.clone(), ciphertext });
-        let changed = server.ask_for(request_id, by, command).await? != Outcome::Unchanged;
+        let changed = server.ask_for(request_id, caller.principal(), command).await? != Outcome::Unchanged;
         Ok(Response::new(server.replica.read(|state| {
             let restarting = if changed { state.restarted_by_secret(&id) } else { Vec::new() };
             SetSecretResponse {
@@ -53,12 +56,12 @@ impl SecretService for SecretApi {
         &self,
         request: Request<ListSecretsRequest>,
     ) -> Result<Response<ListSecretsResponse>, Status> {
-        let ListSecretsRequest { tenant, stale } = request.into_inner();
+        let (ListSecretsRequest { tenant, stale }, caller) = self.server.called(request)?;
         if !stale {
             self.server.linearize().await?;
         }
         Ok(Response::new(ListSecretsResponse {
-            secrets: self.server.replica.read(|state| views(state, &tenant)),
+            secrets: self.server.replica.read(|state| views(state, &caller, &tenant)),
         }))
     }
 
@@ -67,16 +70,19 @@ impl SecretService for SecretApi {
         request: Request<DeleteSecretRequest>,
     ) -> Result<Response<DeleteSecretResponse>, Status> {
         let server = &self.server;
-        let (request, by) = server.asked(request)?;
+        let (request, caller) = server.called(request)?;
         let (request_id, id) = (server.request_id(&request.request_id)?, secret_id(&request.secret)?);
+        caller.acts_on(&id);
+        caller.require(id.tenant(), TenantRole::Deployer)?;
         server.linearize().await?;
         server.replica.read(|state| version::require(state, StateMachineVersion::V6, "deleting a secret"))?;
-        server.ask_for(request_id, by, Command::Secret(SecretCommand::Delete { id })).await?;
+        server.ask_for(request_id, caller.principal(), Command::Secret(SecretCommand::Delete { id })).await?;
         Ok(Response::new(DeleteSecretResponse {}))
     }
 
     async fn host_key(&self, request: Request<HostKeyRequest>) -> Result<Response<HostKeyResponse>, Status> {
-        let vm = vm_id(&request.into_inner().vm)?;
+        let vm = vm_id(&request.get_ref().vm)?;
+        self.server.caller(&request)?.require_on(&vm, TenantRole::Viewer)?;
         let key = self.server.cluster_key().await?.host_key(&vm).map_err(|error| internal(&error))?;
         let delivered = self.server.replica.read(|state| {
             state.vms.get(&vm).and_then(|vm| state.target_spec(vm)).is_some_and(|spec| spec.host_key)
@@ -85,11 +91,11 @@ impl SecretService for SecretApi {
     }
 }
 
-/// Describes the secrets of `tenant`, or of all tenants if it is empty.
-fn views(state: &ClusterState, tenant: &str) -> Vec<SecretInfo> {
+/// Describes the secrets of `tenant`, or of all the caller's tenants if it is empty.
+fn views(state: &ClusterState, caller: &Caller, tenant: &str) -> Vec<SecretInfo> {
     let secrets = state.secrets.values.iter();
     secrets
-        .filter(|(id, _)| tenant.is_empty() || id.tenant().as_str() == tenant)
+        .filter(|(id, _)| caller.sees(id.tenant()) && (tenant.is_empty() || id.tenant().as_str() == tenant))
         .map(|(id, secret)| SecretInfo {
             secret: id.to_string(),
             version: secret.version,

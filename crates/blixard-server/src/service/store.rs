@@ -77,7 +77,12 @@ impl StoreApi {
         request: Request<CollectGarbageRequest>,
         scope: Scope,
     ) -> Result<Response<CollectGarbageResponse>, Status> {
-        let (CollectGarbageRequest { request_id, dry_run, keep, node }, by) = self.server.asked(request)?;
+        let (CollectGarbageRequest { request_id, dry_run, keep, node }, caller) =
+            self.server.called(request)?;
+        if dry_run {
+            caller.only_reads();
+        }
+        let by = caller.principal();
         if matches!(by, Some(Principal::Node { .. })) {
             return Err(Status::permission_denied("only users may start garbage collection"));
         }

@@ -8,6 +8,7 @@ mod test_hosts;
 
 use std::sync::Arc;
 
+use blixard_core::access::TenantRole;
 use blixard_core::scheduler;
 use blixard_core::scheduler::explain::explain;
 use blixard_core::state_machine::command::Command;
@@ -17,6 +18,7 @@ use blixard_core::state_machine::state::{
 use blixard_core::state_machine::state::{EventKind, Vm as VmState};
 use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_proto::hint::with_hint;
+use blixard_proto::v1::node_verdict::Verdict;
 use blixard_proto::v1::vm_service_server::VmService;
 use blixard_proto::v1::{DeleteVmRequest, DeleteVmResponse, ExplainVmRequest, ExplainVmResponse};
 use blixard_proto::v1::{GetVmRequest, ListVmsRequest, ListVmsResponse};
@@ -28,7 +30,7 @@ use tonic::{Request, Response, Status};
 
 use super::console::ConsoleAccess;
 use super::{ResponseStream, answers, version};
-use crate::{Server, status};
+use crate::{Caller, Server, status};
 
 /// Number of lines buffered for a caller that follows a console. A full buffer applies backpressure to the host.
 const LINES_QUEUED: usize = 64;
@@ -57,14 +59,38 @@ impl VmApi {
         ))
     }
 
-    fn view(&self, id: &VmId) -> Result<Vm, Status> {
+    fn view(&self, id: &VmId, caller: &Caller) -> Result<Vm, Status> {
         let now = self.server.clock.wall();
         self.server.replica.read(|state| {
             let vm = state.vms.get(id).ok_or_else(|| unknown(id))?;
             let waiting = scheduler::plan(state, now).waiting;
-            Ok(vm_view_at(state, id, vm, waiting.get(id), Some(now))?)
+            Ok(redacted(state, caller, vm_view_at(state, id, vm, waiting.get(id), Some(now))?))
         })
     }
+}
+
+/// The reason why a VM waits may name the VM that holds its port, device or host.
+fn redacted(state: &ClusterState, caller: &Caller, vm: Vm) -> Vm {
+    Vm { reason: caller.redact(state, &vm.reason), ..vm }
+}
+
+fn redacted_explanation(
+    state: &ClusterState,
+    caller: &Caller,
+    mut view: ExplainVmResponse,
+) -> ExplainVmResponse {
+    view.waiting_on = caller.redact(state, &view.waiting_on);
+    for node in &mut view.verdicts {
+        if let Some(Verdict::Refusal(reason)) = &mut node.verdict {
+            *reason = caller.redact(state, reason);
+        }
+    }
+    view
+}
+
+/// The name of a `SetDesired` call in the audit log.
+pub(crate) fn desired_action(request: &SetDesiredRequest) -> &'static str {
+    if request.desired() == blixard_proto::v1::Desired::Running { "vm start" } else { "vm stop" }
 }
 
 fn unknown(vm: &VmId) -> Status {
@@ -118,7 +144,7 @@ fn kept_on(state: &ClusterState, vm: &VmId, files: Files) -> String {
 #[tonic::async_trait]
 impl VmService for VmApi {
     async fn list(&self, request: Request<ListVmsRequest>) -> Result<Response<ListVmsResponse>, Status> {
-        let ListVmsRequest { tenant, stale } = request.into_inner();
+        let (ListVmsRequest { tenant, stale }, caller) = self.server.called(request)?;
         let tenant = (!tenant.is_empty()).then(|| tenant.parse::<TenantName>()).transpose();
         let tenant = tenant.map_err(|error| Status::invalid_argument(error.to_string()))?;
         if !stale {
@@ -129,8 +155,9 @@ impl VmService for VmApi {
             let waiting = scheduler::plan(state, now).waiting;
             let wanted =
                 state.vms.iter().filter(|(id, _)| tenant.as_ref().is_none_or(|one| one == id.tenant()));
-            let vms = wanted.map(|(id, vm)| vm_view_at(state, id, vm, waiting.get(id), Some(now)));
-            let vms = vms.collect::<Result<_, _>>()?;
+            let visible = wanted.filter(|(id, _)| caller.sees(id.tenant()));
+            let vms = visible.map(|(id, vm)| vm_view_at(state, id, vm, waiting.get(id), Some(now)));
+            let vms = vms.map(|vm| vm.map(|vm| redacted(state, &caller, vm))).collect::<Result<_, _>>()?;
             let (revision, incarnation) = (state.applied.revision().0, state.incarnation().0);
             Ok::<_, Status>(ListVmsResponse { vms, revision, incarnation })
         });
@@ -138,34 +165,38 @@ impl VmService for VmApi {
     }
 
     async fn get(&self, request: Request<GetVmRequest>) -> Result<Response<Vm>, Status> {
-        let GetVmRequest { vm, stale } = request.into_inner();
+        let (GetVmRequest { vm, stale }, caller) = self.server.called(request)?;
         let vm = vm_id(&vm)?;
+        caller.require_on(&vm, TenantRole::Viewer)?;
         if !stale {
             self.server.linearize().await?;
         }
-        self.view(&vm).map(Response::new)
+        self.view(&vm, &caller).map(Response::new)
     }
 
     async fn explain(
         &self,
         request: Request<ExplainVmRequest>,
     ) -> Result<Response<ExplainVmResponse>, Status> {
-        let ExplainVmRequest { vm: id, stale } = request.into_inner();
+        let (ExplainVmRequest { vm: id, stale }, caller) = self.server.called(request)?;
         let id = vm_id(&id)?;
+        caller.require_on(&id, TenantRole::Viewer)?;
         if !stale {
             self.server.linearize().await?;
         }
         let now = self.server.clock.wall();
         let explained = self.server.replica.read(|state| {
             let (vm, explanation) = (state.vms.get(&id)?, explain(state, &id, now)?);
-            Some(explanation_view(state, &id, vm, &explanation))
+            Some(redacted_explanation(state, &caller, explanation_view(state, &id, vm, &explanation)))
         });
         explained.map(Response::new).ok_or_else(|| unknown(&id))
     }
 
     async fn set_desired(&self, request: Request<SetDesiredRequest>) -> Result<Response<Vm>, Status> {
-        let (request, by) = self.server.asked(request)?;
+        let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
+        caller.describe(desired_action(&request), "");
+        caller.require_on(&vm, TenantRole::Operator)?;
         let desired = blixard_proto::desired(request.desired)?;
         let id = self.server.request_id(&request.request_id)?;
         let command = if request.force && desired == Desired::Stopped {
@@ -177,40 +208,42 @@ impl VmService for VmApi {
         } else {
             Command::SetDesired { vm: vm.clone(), desired }
         };
-        self.server.ask_for(id, by, command).await?;
+        self.server.ask_for(id, caller.principal(), command).await?;
         self.server
             .wait(request.wait_ms, |state| state.vms.get(&vm).is_none_or(|vm| settled(vm, desired)))
             .await?;
-        self.view(&vm).map(Response::new)
+        self.view(&vm, &caller).map(Response::new)
     }
 
     async fn restart(&self, request: Request<RestartVmRequest>) -> Result<Response<Vm>, Status> {
-        let (request, by) = self.server.asked(request)?;
+        let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
+        caller.require_on(&vm, TenantRole::Operator)?;
         let id = self.server.request_id(&request.request_id)?;
         let epoch = |state: &ClusterState| state.vms.get(&vm).map(|vm| vm.last_epoch);
         let before = self.server.replica.read(epoch);
         let requested = self.server.replica.read(|state| state.applied.revision());
         let command = Command::RestartVm { vm: vm.clone() };
-        self.server.ask_for(id, by, command).await?;
+        self.server.ask_for(id, caller.principal(), command).await?;
         // A restart places the VM again with a higher placement number (epoch), so wait until the VM runs with a higher
         // one.
         let runs_again = |vm: &VmState| Some(vm.last_epoch) > before && vm.restart == Restart::No;
         let arrived = |vm: &VmState| !vm.wanted() || runs_again(vm) && settled(vm, Desired::Running);
         self.server.wait(request.wait_ms, |state| state.vms.get(&vm).is_none_or(arrived)).await?;
         let kill_reason = self.server.replica.read(|state| kill_since(state, &vm, requested));
-        Ok(Response::new(Vm { kill_reason, ..self.view(&vm)? }))
+        Ok(Response::new(Vm { kill_reason, ..self.view(&vm, &caller)? }))
     }
 
     async fn delete(&self, request: Request<DeleteVmRequest>) -> Result<Response<DeleteVmResponse>, Status> {
-        let (request, by) = self.server.asked(request)?;
+        let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
+        caller.require_on(&vm, TenantRole::Deployer)?;
         let id = self.server.request_id(&request.request_id)?;
         let files = if request.discard_files { Files::Discard } else { Files::Keep };
         let kept_on = self.server.replica.read(|state| kept_on(state, &vm, files));
         let hosts = self.server.replica.read(|state| kept_files::hosts(state, &vm, files));
         let command = Command::DeleteVm { vm: vm.clone(), files, source: None, base_revision: None };
-        self.server.ask_for(id, by, command).await?;
+        self.server.ask_for(id, caller.principal(), command).await?;
         let deleted = self.server.wait(request.wait_ms, |state| !state.vms.contains_key(&vm));
         let (deleted, state_dirs) = tokio::join!(deleted, self.state_dirs(&vm, hosts));
         deleted?;
@@ -221,8 +254,9 @@ impl VmService for VmApi {
     type LogsStream = ResponseStream<LogLine>;
 
     async fn logs(&self, request: Request<LogsRequest>) -> Result<Response<Self::LogsStream>, Status> {
-        let request = request.into_inner();
+        let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
+        caller.require_on(&vm, TenantRole::Operator)?;
         self.server.linearize().await?;
         let host = self.server.replica.read(|state| {
             let vm = state.vms.get(&vm).ok_or_else(|| unknown(&vm))?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use blixard_core::access::TenantRole;
 use blixard_core::state_machine::apply::Rejection;
 use blixard_core::state_machine::command::{Command, VolumeCommand};
 use blixard_core::state_machine::principal::Principal;
@@ -47,7 +48,7 @@ impl VolumeService for VolumeApi {
         &self,
         request: Request<ListVolumesRequest>,
     ) -> Result<Response<ListVolumesResponse>, Status> {
-        let ListVolumesRequest { tenant, stale } = request.into_inner();
+        let (ListVolumesRequest { tenant, stale }, caller) = self.server.called(request)?;
         let tenant = (!tenant.is_empty()).then(|| tenant.parse::<TenantName>()).transpose();
         let tenant = tenant.map_err(|error| Status::invalid_argument(error.to_string()))?;
         if !stale {
@@ -56,7 +57,7 @@ impl VolumeService for VolumeApi {
         let response = self.server.replica.read(|state| {
             let meant = |vm: &VmId| tenant.as_ref().is_none_or(|tenant| tenant == vm.tenant());
             let vms: BTreeSet<&VmId> = state.volumes.keys().chain(state.abandoned.keys()).collect();
-            let volumes = vms.into_iter().filter(|vm| meant(vm)).flat_map(|vm| {
+            let volumes = vms.into_iter().filter(|vm| meant(vm) && caller.sees(vm.tenant())).flat_map(|vm| {
                 state.images_of(vm).map(|(name, volume)| {
                     volume_view(state, &VolumeId { vm: vm.clone(), name: name.clone() }, volume)
                 })
@@ -71,8 +72,13 @@ impl VolumeService for VolumeApi {
         &self,
         request: Request<DeleteVolumeRequest>,
     ) -> Result<Response<DeleteVolumeResponse>, Status> {
-        let (request, by) = self.server.asked(request)?;
+        let (request, caller) = self.server.called(request)?;
         let (id, instance) = (volume_id(&request.volume)?, request.life.map(Epoch));
+        if request.dry_run {
+            caller.only_reads();
+        }
+        caller.acts_on(&id);
+        caller.require(id.vm.tenant(), TenantRole::Deployer)?;
         self.server.linearize().await?;
         let checked = self.server.replica.read(|state| {
             let volume = state.check_volume_deletion(&id, instance)?;
@@ -84,7 +90,7 @@ impl VolumeService for VolumeApi {
         }
         self.propose(
             &request.request_id,
-            by,
+            caller.principal(),
             VolumeCommand::Delete { volume: id.clone(), instance: Some(instance) },
         )
         .await?;
@@ -102,8 +108,12 @@ impl VolumeService for VolumeApi {
         &self,
         request: Request<ForgetVolumesRequest>,
     ) -> Result<Response<ForgetVolumesResponse>, Status> {
-        let (request, by) = self.server.asked(request)?;
+        let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
+        if request.dry_run {
+            caller.only_reads();
+        }
+        caller.acts_on(&vm);
         let name = (!request.name.is_empty()).then(|| request.name.parse::<VolumeName>()).transpose();
         let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
         self.server.linearize().await?;
@@ -119,7 +129,8 @@ impl VolumeService for VolumeApi {
             Some(format!("{vm} may still be running on {host}, and would then run twice; make sure that {host} is powered off"))
         });
         if !request.dry_run {
-            self.propose(&request.request_id, by, VolumeCommand::Forget { vm, volume: name }).await?;
+            self.propose(&request.request_id, caller.principal(), VolumeCommand::Forget { vm, volume: name })
+                .await?;
         }
         Ok(Response::new(ForgetVolumesResponse { volumes, warnings: warnings.into_iter().collect() }))
     }

@@ -77,7 +77,7 @@ impl ClusterApi {
             token: JoinToken { secret, fingerprint, addresses, pins }.to_string(),
             roles: roles_to(&allowed),
             expires_at_ms: expires.0,
-            id: super::tokens::token_id(token),
+            id: crate::gate::token_id(token),
         })
     }
 

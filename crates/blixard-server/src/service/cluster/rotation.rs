@@ -11,7 +11,7 @@ use tonic::{Extensions, Status};
 use super::ClusterApi;
 use crate::service::peer::phase_to;
 use crate::service::version;
-use crate::{LocalUser, keyring, status};
+use crate::{is_root_or_declared_admin, keyring, status};
 
 const FEATURE: &str = "rotating the certificate authority";
 
@@ -34,13 +34,16 @@ impl ClusterApi {
     }
 }
 
-/// Rejects every caller but root on this server's socket. A forwarded request has no local user.
-pub(super) fn require_local_root(extensions: &Extensions) -> Result<(), Status> {
-    if extensions.get() == Some(&LocalUser(0)) {
+/// Rejects every caller but root on this server's socket and declared admins. A forwarded request has no local user.
+pub(super) fn require_root_or_admin(extensions: &Extensions) -> Result<(), Status> {
+    if is_root_or_declared_admin(extensions) {
         return Ok(());
     }
     let refused = Status::permission_denied("only root on a server may rotate the certificate authority");
-    Err(with_hint(refused, "run `sudo blixard cluster rotate-ca` on a server"))
+    Err(with_hint(
+        refused,
+        "run `sudo blixard cluster rotate-ca` on a server, or run it as a user who is an admin in `blixard.cluster`",
+    ))
 }
 
 /// Fails unless there is a CA, and every node that has connected can follow a rotation.
@@ -90,16 +93,17 @@ mod tests {
     use blixard_types::{CertificateSerial, NodeId, Sha256Hash};
 
     use super::*;
+    use crate::LocalUser;
     use crate::leader::leases::tests::bench::{Bench, HOST};
 
     #[test]
     fn only_local_root_may_rotate() {
         let mut extensions = Extensions::default();
-        require_local_root(&extensions).unwrap_err();
+        require_root_or_admin(&extensions).unwrap_err();
         extensions.insert(LocalUser(1000));
-        require_local_root(&extensions).unwrap_err();
+        require_root_or_admin(&extensions).unwrap_err();
         extensions.insert(LocalUser(0));
-        require_local_root(&extensions).unwrap();
+        require_root_or_admin(&extensions).unwrap();
     }
 
     #[tokio::test(start_paused = true)]

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use tonic::{Code, Response, Status};
 
 use super::{ClusterApi, shown_role};
-use crate::{Server, status};
+use crate::{Caller, Server, status};
 
 /// Timeout for another server's status response, and for confirming with a quorum that the local state is current.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -60,12 +60,6 @@ impl ClusterApi {
         let Server { node, version, replica, log, .. } = &self.server;
         let raft_status = log.raft_status();
         let index = |position: Option<LogPosition>| position.map(|position| position.index);
-        let healthy = |run: &Run| {
-            let Run::Placed { phase: Phase::Running { health, .. }, .. } = run else {
-                return false;
-            };
-            *health == HealthStatus::Healthy
-        };
         let name = |state: &ClusterState, node: NodeId| {
             state.nodes.get(&node).map(|node| node.name.to_string()).unwrap_or_default()
         };
@@ -84,11 +78,7 @@ impl ClusterApi {
             applied_index: index(raft_status.applied).unwrap_or_default(),
             snapshot_index: index(raft_status.snapshot),
             vms: state.vms.len() as u64,
-            vms_healthy: state
-                .vms
-                .values()
-                .filter(|vm| healthy(&vm.run) && state.may_run_on_lost_host(vm).is_none())
-                .count() as u64,
+            vms_healthy: count_vms(state, &Caller::unrestricted()).1,
             nodes: state.nodes.len() as u64,
             authority: state.registry.authority.map(|hash| hash.0.to_vec().into()).unwrap_or_default(),
             failover: Some(crate::service::failover::view(state)),
@@ -168,6 +158,16 @@ impl ClusterApi {
         })
         .await
     }
+}
+
+/// The number of VMs in the caller's tenants, and how many of them are healthy.
+pub(super) fn count_vms(state: &ClusterState, caller: &Caller) -> (u64, u64) {
+    let visible = state.vms.iter().filter(|(id, _)| caller.sees(id.tenant()));
+    visible.fold((0, 0), |(all, healthy), (_, vm)| {
+        let passes_checks =
+            matches!(vm.run, Run::Placed { phase: Phase::Running { health: HealthStatus::Healthy, .. }, .. });
+        (all + 1, healthy + u64::from(passes_checks && state.may_run_on_lost_host(vm).is_none()))
+    })
 }
 
 /// Applies `STATUS_TIMEOUT` to a call to another server.

@@ -13,6 +13,7 @@ use blixard_types::Sha256Hash;
 use tonic::Status;
 
 use super::ClusterApi;
+use crate::gate::token_id;
 use crate::service::version;
 
 impl ClusterApi {
@@ -42,13 +43,6 @@ impl ClusterApi {
         self.server.ask_for(id, by, Command::Membership(MembershipCommand::RevokeToken { token })).await?;
         Ok(RevokeTokenResponse { token: Some(shown) })
     }
-}
-
-/// A join token's ID: the first 48 bits of its hash, in hex. They are enough to distinguish the few hundred tokens that
-/// a cluster stores.
-pub(super) fn token_id(hash: Sha256Hash) -> String {
-    let bits = hash.0.iter().take(6).fold(0_u64, |bits, &byte| (bits << 8) | u64::from(byte));
-    format!("{bits:012x}")
 }
 
 /// Looks up a join token by its ID or its complete text. The error does not quote `wanted`, which may be a secret.

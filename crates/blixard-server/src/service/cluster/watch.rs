@@ -9,7 +9,7 @@ use blixard_types::{Incarnation, Revision};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::Server;
+use crate::{Caller, Server};
 
 /// Number of cluster events read per batch, while holding the lock that blocks `apply`.
 const BATCH: usize = 128;
@@ -52,6 +52,7 @@ enum Read {
 
 pub(super) async fn run(
     server: Server,
+    caller: Caller,
     request: WatchRequest,
     outgoing: mpsc::Sender<WatchResponse>,
 ) -> Result<(), Status> {
@@ -71,7 +72,7 @@ pub(super) async fn run(
     let mut changes = server.replica.changes();
     loop {
         changes.mark_unchanged();
-        let (now, found) = server.replica.read(|state| (state.incarnation(), read(state, cursor)));
+        let (now, found) = server.replica.read(|state| (state.incarnation(), read(state, &caller, cursor)));
         match found {
             Read::Forgotten(Compacted { oldest }) => {
                 return send(&outgoing, now, Answer::Compacted(ShownCompacted { oldest: oldest.0 })).await;
@@ -113,7 +114,7 @@ pub(super) async fn run(
     }
 }
 
-fn read(state: &ClusterState, cursor: Cursor) -> Read {
+fn read(state: &ClusterState, caller: &Caller, cursor: Cursor) -> Read {
     let end = Cursor::at_the_end(state);
     if end.revision < cursor.revision || end.incarnation < cursor.incarnation {
         return Read::Behind { oldest: state.events_forgotten };
@@ -130,10 +131,26 @@ fn read(state: &ClusterState, cursor: Cursor) -> Read {
     // Never split one revision's events across batches, because a watching client resumes after a whole revision.
     while let Some(event) = after.next_if(|event| events.len() < BATCH || event.revision == last) {
         last = event.revision;
-        events.push(event_view(state, event));
+        events.extend(visible(state, caller, event_view(state, event)));
     }
     let all = after.peek().is_none();
     Read::Events { events, cursor: if all { end } else { Cursor { revision: last, ..end } }, all }
+}
+
+/// An event as the caller may see it. Other users than admins see the events of their tenants and of the nodes.
+fn visible(state: &ClusterState, caller: &Caller, event: Event) -> Option<Event> {
+    if caller.grants().admin {
+        return Some(event);
+    }
+    let object = if event.kind.starts_with("secret-") { &event.detail } else { &event.vm };
+    let is_visible = match object.split_once('/') {
+        Some((tenant, _)) => tenant.parse().is_ok_and(|tenant| caller.sees(&tenant)),
+        None => {
+            event.node.is_some()
+                || ["failover-", "incarnation-"].iter().any(|kind| event.kind.starts_with(kind))
+        }
+    };
+    is_visible.then(|| Event { detail: caller.redact(state, &event.detail), ..event })
 }
 
 async fn send(
@@ -160,7 +177,7 @@ mod tests {
     async fn first_after_catch_up(bench: &Bench, revision: u64, cordons: usize) -> Answer {
         let (outgoing, mut received) = mpsc::channel(8);
         let request = WatchRequest { after_revision: Some(revision), known_only: false, incarnation: 1 };
-        let mut watching = Box::pin(run(bench.server.clone(), request, outgoing));
+        let mut watching = Box::pin(run(bench.server.clone(), Caller::unrestricted(), request, outgoing));
         assert!(watching.as_mut().now_or_never().is_none(), "the watch waits for a quorum round");
         for eligibility in [Eligibility::Cordoned, Eligibility::Open].into_iter().cycle().take(cordons) {
             bench
@@ -176,7 +193,7 @@ mod tests {
     fn first_response(bench: &Bench, revision: u64, incarnation: u64) -> WatchResponse {
         let (outgoing, mut received) = mpsc::channel(8);
         let request = WatchRequest { after_revision: Some(revision), known_only: false, incarnation };
-        drop(run(bench.server.clone(), request, outgoing).now_or_never());
+        drop(run(bench.server.clone(), Caller::unrestricted(), request, outgoing).now_or_never());
         received.try_recv().unwrap()
     }
 
@@ -186,7 +203,7 @@ mod tests {
         let seen = bench.server.replica.read(|state| state.applied.revision()).0;
         let (outgoing, _heard) = mpsc::channel(8);
         let request = WatchRequest { after_revision: Some(seen), known_only: false, incarnation: 1 };
-        let mut watching = Box::pin(run(bench.server.clone(), request, outgoing));
+        let mut watching = Box::pin(run(bench.server.clone(), Caller::unrestricted(), request, outgoing));
         assert!(
             tokio::time::timeout(2 * crate::service::QUORUM_CHECK_INTERVAL, &mut watching).await.is_err()
         );

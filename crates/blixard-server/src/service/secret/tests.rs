@@ -6,8 +6,8 @@ use tonic::{Code, Extensions};
 
 use super::peer::{Release, SecretPeerApi, release};
 use super::*;
-use crate::LocalUser;
 use crate::leader::leases::tests::bench::{Bench, HERE, HOST, OPEN};
+use crate::{Caller, LocalUser};
 
 fn set(bench: &Bench, id: &str, ciphertext: &str) {
     let command = SecretCommand::Set { id: id.parse().unwrap(), ciphertext: ciphertext.to_owned() };
@@ -103,7 +103,7 @@ async fn used_secret_is_not_deleted() {
     for id in ["key", "unused", "shop/key"] {
         bench.log.append(Command::Secret(SecretCommand::Delete { id: id.parse().unwrap() }));
     }
-    let left = bench.server.replica.read(|state| views(state, ""));
+    let left = bench.server.replica.read(|state| views(state, &Caller::unrestricted(), ""));
     assert_eq!(left.iter().map(|info| info.secret.as_str()).collect::<Vec<_>>(), ["default/key"]);
     assert_eq!(left[0].used_by, ["default/web"]);
 }
@@ -122,5 +122,5 @@ async fn total_size_of_secrets_is_bounded() {
     for number in 0..20 {
         set(&bench, &format!("large/{number}"), &ciphertext);
     }
-    assert_eq!(bench.server.replica.read(|state| views(state, "large")).len(), 15);
+    assert_eq!(bench.server.replica.read(|state| views(state, &Caller::unrestricted(), "large")).len(), 15);
 }

@@ -62,6 +62,13 @@ pub(crate) struct Cluster {
     pub(crate) vms: u64,
 }
 
+impl Cluster {
+    /// A cluster of only the leader, which listens on a free loopback port.
+    pub(crate) fn without_hosts(dir: PathBuf) -> Self {
+        Self { dir, listen: ([127, 0, 0, 1], 0).into(), hosts: 0, vms: 0 }
+    }
+}
+
 #[derive(Args)]
 pub(crate) struct Arguments {
     #[command(flatten)]
@@ -145,6 +152,7 @@ fn server(
     let log = Arc::new(node.clone());
     let outside = Arc::new(Outside);
     Ok(Server {
+        audit: blixard_server::AuditLog::disabled(),
         node: HERE,
         version: "bench",
         replica,
@@ -192,6 +200,13 @@ pub(crate) async fn await_hosts(server: &Server, hosts: u64) {
 
 /// Deploys `count` VMs, and waits until they are placed.
 pub(crate) async fn deploy(server: &Server, count: u64, spec: &Spec) -> anyhow::Result<()> {
+    define(server, count, spec).await?;
+    until(server, |state| state.vms.values().all(|vm| vm.run.host().is_some())).await;
+    Ok(())
+}
+
+/// Defines `count` VMs, named `app-0` and so on.
+pub(crate) async fn define(server: &Server, count: u64, spec: &Spec) -> anyhow::Result<()> {
     for first in (0..count).step_by(usize::try_from(PER_COMMAND)?) {
         let last = (first + PER_COMMAND).min(count);
         let vms =
@@ -202,7 +217,6 @@ pub(crate) async fn deploy(server: &Server, count: u64, spec: &Spec) -> anyhow::
             Deploy { deployment, source, named: None, take_over, vms, builder: None, base_revision: None };
         propose(server, Command::Deploy(deploy)).await?;
     }
-    until(server, |state| state.vms.values().all(|vm| vm.run.host().is_some())).await;
     Ok(())
 }
 
@@ -256,7 +270,7 @@ fn memory_mib() -> anyhow::Result<f64> {
 }
 
 /// The real clock, with stubs for the server's other ports.
-struct Outside;
+pub(crate) struct Outside;
 
 fn millis_since_boot() -> u64 {
     let uptime = std::fs::read_to_string("/proc/uptime").unwrap_or_default();

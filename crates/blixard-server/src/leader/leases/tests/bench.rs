@@ -76,6 +76,7 @@ impl Bench {
         let clock = Arc::new(TestClock { started: Instant::now(), slewed: AtomicU64::new(0) });
         let (members, keys) = (Arc::<Members>::default(), tempfile::tempdir().unwrap());
         let server = Server {
+            audit: crate::AuditLog::disabled(),
             node: HERE,
             version: "test",
             replica,

@@ -1,0 +1,152 @@
+//! The permission table: what a caller needs for each gRPC method. A method that is not listed here is refused.
+
+use super::{Grants, TenantRole};
+
+/// What a caller needs in order to call a method.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Need {
+    /// No credentials.
+    Nobody,
+    /// Valid credentials, with or without a role.
+    Anyone,
+    /// This role in at least one tenant. The method's handler checks the tenant that the request names.
+    Role(TenantRole),
+    /// Full control of the cluster.
+    Admin,
+    /// The method is for daemons, and checks the calling node itself. A token is never enough.
+    Node,
+}
+
+impl Need {
+    /// Whether a user with these grants may make the call.
+    #[must_use]
+    pub fn is_met_by(self, grants: &Grants) -> bool {
+        match self {
+            Self::Nobody | Self::Anyone => true,
+            Self::Role(role) => grants.has_anywhere(role),
+            Self::Admin => grants.admin,
+            Self::Node => false,
+        }
+    }
+}
+
+/// A row of the permission table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Method {
+    /// The HTTP path, such as `/blixard.v1.VmService/List`.
+    pub path: &'static str,
+    /// What the caller needs.
+    pub need: Need,
+    /// The method's name in the audit log. Usually the command that calls it.
+    pub action: &'static str,
+    /// Whether every call is audited. Refusals are audited for all methods.
+    pub audited: bool,
+}
+
+/// Looks up a method by its HTTP path.
+#[must_use]
+pub fn find(path: &str) -> Option<&'static Method> {
+    METHODS.iter().find(|method| method.path == path)
+}
+
+const VIEWER: Need = Need::Role(TenantRole::Viewer);
+const OPERATOR: Need = Need::Role(TenantRole::Operator);
+const DEPLOYER: Need = Need::Role(TenantRole::Deployer);
+
+const fn read(path: &'static str, need: Need, action: &'static str) -> Method {
+    Method { path, need, action, audited: false }
+}
+
+const fn change(path: &'static str, need: Need, action: &'static str) -> Method {
+    Method { path, need, action, audited: true }
+}
+
+const fn internal(path: &'static str) -> Method {
+    Method { path, need: Need::Node, action: "internal call", audited: false }
+}
+
+/// Every gRPC method.
+pub static METHODS: &[Method] = &[
+    internal("/blixard.v1.RaftService/Append"),
+    internal("/blixard.v1.RaftService/Heartbeat"),
+    internal("/blixard.v1.RaftService/Vote"),
+    internal("/blixard.v1.RaftService/PreVote"),
+    internal("/blixard.v1.RaftService/TransferLeadership"),
+    internal("/blixard.v1.RaftService/InstallSnapshot"),
+    internal("/blixard.v1.HostService/Attend"),
+    internal("/blixard.v1.HostService/WatchNetwork"),
+    internal("/blixard.v1.HostService/AnnounceTunnel"),
+    internal("/blixard.v1.PeerService/Propose"),
+    internal("/blixard.v1.PeerService/ReadIndex"),
+    internal("/blixard.v1.PeerService/Renew"),
+    internal("/blixard.v1.PeerService/Authority"),
+    internal("/blixard.v1.PeerService/Leader"),
+    internal("/blixard.v1.PeerService/Directory"),
+    internal("/blixard.v1.PeerService/Announce"),
+    internal("/blixard.v1.PeerService/Rotation"),
+    internal("/blixard.v1.JoinService/Join"),
+    internal("/blixard.v1.ClosureService/Manifest"),
+    internal("/blixard.v1.ClosureService/Fetch"),
+    internal("/blixard.v1.ConsoleService/Lines"),
+    internal("/blixard.v1.ConsoleService/StateDir"),
+    internal("/blixard.v1.HostGuestService/Session"),
+    internal("/blixard.v1.HostGuestService/Journal"),
+    internal("/blixard.v1.HostNetworkService/Inspect"),
+    internal("/blixard.v1.SecretPeerService/Fetch"),
+    internal("/blixard.v1.SecretPeerService/GetKey"),
+    internal("/blixard.v1.SecretPeerService/PutKey"),
+    internal("/blixard.v1.AuditPeerService/Follow"),
+    internal("/blixard.v1.StoreService/CollectStore"),
+    internal("/blixard.v1.StoreService/CollectOwnStore"),
+    read("/blixard.v1.VmService/List", VIEWER, "vm list"),
+    read("/blixard.v1.VmService/Get", VIEWER, "vm show"),
+    read("/blixard.v1.VmService/Explain", VIEWER, "vm explain"),
+    read("/blixard.v1.VmService/Logs", OPERATOR, "vm logs"),
+    change("/blixard.v1.VmService/SetDesired", OPERATOR, "vm start or stop"),
+    change("/blixard.v1.VmService/Restart", OPERATOR, "vm restart"),
+    change("/blixard.v1.VmService/Delete", DEPLOYER, "vm delete"),
+    read("/blixard.v1.GuestService/Journal", OPERATOR, "vm logs"),
+    change("/blixard.v1.GuestService/Session", DEPLOYER, "vm session"),
+    change("/blixard.v1.DeployService/Deploy", DEPLOYER, "deploy"),
+    read("/blixard.v1.DeployService/Upload", DEPLOYER, "deploy"),
+    read("/blixard.v1.VolumeService/List", VIEWER, "volume list"),
+    change("/blixard.v1.VolumeService/Delete", DEPLOYER, "volume delete"),
+    change("/blixard.v1.VolumeService/Forget", Need::Admin, "volume forget"),
+    change("/blixard.v1.VolumeImportService/Import", Need::Admin, "volume import"),
+    read("/blixard.v1.SecretService/List", VIEWER, "secret list"),
+    read("/blixard.v1.SecretService/HostKey", VIEWER, "vm host-key"),
+    change("/blixard.v1.SecretService/Set", DEPLOYER, "secret set"),
+    change("/blixard.v1.SecretService/Delete", DEPLOYER, "secret delete"),
+    read("/blixard.v1.ClusterService/Status", VIEWER, "cluster status"),
+    read("/blixard.v1.ClusterService/ListNodes", VIEWER, "node list"),
+    read("/blixard.v1.ClusterService/Watch", VIEWER, "events"),
+    change("/blixard.v1.ClusterService/Init", Need::Admin, "cluster init"),
+    change("/blixard.v1.ClusterService/CreateToken", Need::Admin, "cluster token create"),
+    read("/blixard.v1.ClusterService/ListTokens", Need::Admin, "cluster token list"),
+    change("/blixard.v1.ClusterService/RevokeToken", Need::Admin, "cluster token revoke"),
+    change("/blixard.v1.ClusterService/RotateCa", Need::Admin, "cluster rotate-ca"),
+    change("/blixard.v1.ClusterService/RemoveNode", Need::Admin, "node remove"),
+    change("/blixard.v1.ClusterService/SetAdmission", Need::Admin, "node admission"),
+    change("/blixard.v1.ClusterService/DeclareLost", Need::Admin, "node declare-lost"),
+    change("/blixard.v1.ClusterService/SetFailover", Need::Admin, "cluster failover"),
+    change("/blixard.v1.LocalService/JoinCluster", Need::Admin, "cluster join"),
+    change("/blixard.v1.BackupService/CreateBackup", Need::Admin, "cluster backup"),
+    read("/blixard.v1.NetworkService/Status", VIEWER, "cluster network status"),
+    read("/blixard.v1.NetworkService/Check", VIEWER, "cluster network check"),
+    change("/blixard.v1.NetworkService/Enable", Need::Admin, "cluster network enable"),
+    change("/blixard.v1.PlacementService/Rebalance", Need::Admin, "cluster rebalance"),
+    change("/blixard.v1.PlacementService/SetPreemption", Need::Admin, "cluster preemption"),
+    change("/blixard.v1.StoreService/CollectGarbage", Need::Admin, "store gc"),
+    change("/blixard.v1.StoreService/CollectOwnGarbage", Need::Admin, "store gc"),
+    read("/blixard.v1.AccessService/WhoAmI", Need::Anyone, "whoami"),
+    read("/blixard.v1.AccessService/ListTokens", Need::Anyone, "token list"),
+    change("/blixard.v1.AccessService/RevokeToken", Need::Anyone, "token revoke"),
+    change("/blixard.v1.AccessService/CreateToken", Need::Admin, "token create"),
+    change("/blixard.v1.AccessService/ApplyPolicy", Need::Admin, "cluster apply"),
+    read("/blixard.v1.AccessService/ListTenants", VIEWER, "tenant list"),
+    read("/blixard.v1.AuditService/List", VIEWER, "audit"),
+    read("/grpc.health.v1.Health/Check", Need::Nobody, "health"),
+    read("/grpc.health.v1.Health/Watch", Need::Nobody, "health"),
+    read("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", VIEWER, "reflection"),
+    read("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", VIEWER, "reflection"),
+];

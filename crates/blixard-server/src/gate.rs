@@ -1,0 +1,256 @@
+//! The middleware in front of every listener. For each call it authenticates the caller, applies the rate limit, looks
+//! the method up in the permission table, and writes the audit entry.
+//!
+//! The gate checks that the caller has a method's role in some tenant. Only the handler knows which tenant a request
+//! is about, so it checks that one with [`Caller::require`].
+
+mod caller;
+mod identity;
+mod limits;
+mod record;
+mod redact;
+mod refused_object;
+#[cfg(test)]
+mod tests;
+mod watched;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use blixard_core::access::RateLimit;
+use blixard_core::access::methods::{self, Method, Need};
+use futures_util::future::BoxFuture;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tonic::service::Routes;
+use tonic::{Code, Status};
+use tower::ServiceExt as _;
+
+pub use caller::{Caller, is_root_or_declared_admin};
+pub(crate) use identity::token_id;
+pub use identity::{ApiClient, LOGIN, LocalLogin};
+
+use crate::audit::AuditResult;
+use crate::{LocalUser, Server};
+use identity::{Credential, Identity};
+use limits::{Account, Limits};
+use record::Record;
+use watched::{Validity, Watched};
+
+/// How long a server tries to catch up with the log before it refuses a call. It may not have applied a new token or
+/// policy yet.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Where a call arrived, which decides how its caller is identified.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Listener {
+    /// The Unix socket. The kernel names the caller.
+    Socket,
+    /// `cluster.listen`. The certificate names the node, which may act for a user.
+    Nodes,
+    /// `api.listen`. A token names the caller.
+    Api,
+}
+
+/// The middleware of one server. Its clones share their rate limits.
+#[derive(Clone)]
+pub struct Gate {
+    server: Arc<Server>,
+    limits: Arc<Limits>,
+    fixed_limit: Option<RateLimit>,
+}
+
+/// Services behind the gate.
+#[derive(Clone)]
+pub struct Guarded {
+    gate: Gate,
+    listener: Listener,
+    routes: Routes,
+}
+
+impl Gate {
+    #[must_use]
+    pub fn new(server: Server) -> Self {
+        Self { server: Arc::new(server), limits: Arc::default(), fixed_limit: None }
+    }
+
+    /// Uses `limit` instead of the policy's rate limits. For benchmarks.
+    #[must_use]
+    pub fn with_rate_limit(self, limit: RateLimit) -> Self {
+        Self { fixed_limit: Some(limit), ..self }
+    }
+
+    /// Puts the gate in front of a listener's services.
+    #[must_use]
+    pub fn guard(&self, listener: Listener, routes: Routes) -> Guarded {
+        Guarded { gate: self.clone(), listener, routes: routes.prepare() }
+    }
+
+    fn identify(&self, credential: &Credential) -> Result<Identity, Status> {
+        let (here, now) = (self.server.node, self.server.clock.wall());
+        self.server.replica.read(|state| credential.identify(state, here, now))
+    }
+
+    /// Counts one call against the rate limit of its caller.
+    fn charge(&self, account: Account) -> Result<(), Status> {
+        let from_policy = || self.server.replica.read(|state| state.rate_limit(account.user()));
+        self.limits.charge(account, self.fixed_limit.unwrap_or_else(from_policy))
+    }
+
+    /// Decides whether a call may reach its handler.
+    async fn admit(&self, call: &Call) -> Result<Identity, Refusal> {
+        let identified = self.identify(&call.credential);
+        let known = identified.as_ref().ok();
+        let account = known.map_or(call.anonymous, |identity| identity.account);
+        let refusal = |status, identity| Refusal { status, identity, account };
+        if let Some(Err(status)) = account.map(|account| self.charge(account)) {
+            // A caller with a bad token must learn that, and not be told to retry.
+            return Err(match identified {
+                Err(invalid) if call.method.need != Need::Nobody => refusal(invalid, None),
+                other => refusal(status, other.ok()),
+            });
+        }
+        match identified {
+            Ok(identity) if call.is_allowed(&identity) => return Ok(identity),
+            Err(_) if call.method.need == Need::Nobody => return Ok(Identity::NOBODY),
+            // Catching up cannot repair a malformed token, or one that is known and has expired.
+            Err(status) if call.credential.is_unusable() || call.credential.owner(&self.server).is_some() => {
+                return Err(refusal(status, None));
+            }
+            _ => {}
+        }
+        let caught_up = tokio::time::timeout(CATCH_UP_TIMEOUT, self.server.linearize()).await;
+        match self.identify(&call.credential) {
+            Ok(identity) if call.is_allowed(&identity) => Ok(identity),
+            Ok(identity) => {
+                let status = self.server.replica.read(|state| identity.lacks(state, call.method));
+                Err(refusal(status, Some(identity)))
+            }
+            Err(status) if matches!(caught_up, Ok(Ok(()))) => Err(refusal(status, None)),
+            Err(_) => {
+                let text = "cannot check the token: this server does not accept it, but has no quorum to confirm that";
+                Err(refusal(Status::unavailable(text), None))
+            }
+        }
+    }
+
+    /// Audits a refused call, and returns its error.
+    async fn refuse(&self, call: &Call, refusal: Refusal, body: Body) -> Status {
+        let Refusal { status, identity, account } = refusal;
+        let Some(skipped) = account.map_or(Some(0), |account| self.limits.may_audit_refusal(account)) else {
+            return status;
+        };
+        let by = identity.as_ref().and_then(|identity| identity.principal);
+        let record = Record::new(Arc::clone(&self.server), call.method, by, call.credential.token());
+        if by.is_none() {
+            record
+                .unidentified(call.credential.owner(&self.server), call.anonymous.and_then(Account::address));
+        }
+        if status.code() == Code::PermissionDenied {
+            refused_object::describe(&record, call.method, body).await;
+        }
+        let more = if skipped == 0 {
+            String::new()
+        } else {
+            format!(" ({skipped} earlier refusals are not listed)")
+        };
+        record.end(AuditResult::Refused, &format!("{}{more}", status.message()));
+        status
+    }
+
+    async fn serve(self, call: Call, routes: Routes, mut request: Request<Body>) -> Response<Body> {
+        let identity = match self.admit(&call).await {
+            Ok(identity) => identity,
+            Err(refusal) => return self.refuse(&call, refusal, request.into_body()).await.into_http(),
+        };
+        if identity.principal.is_some()
+            && let Some(client) = request.extensions().get::<ApiClient>()
+        {
+            client.mark_authenticated();
+        }
+        let Call { method, credential, .. } = call;
+        let record = Record::new(Arc::clone(&self.server), method, identity.principal, credential.token());
+        let caller = Caller::admitted(identity.principal, identity.grants, record);
+        let validity = identity.revocable.then(|| Validity::new(self.clone(), credential, &caller));
+        request.extensions_mut().insert(caller.clone());
+        if let Some(validity) = &validity {
+            request = request.map(|body| Body::new(Watched::request(body, validity.clone())));
+        }
+        let pending = watched::Pending::new(self.server, caller);
+        let Ok(response) = routes.oneshot(request).await;
+        pending.respond(response, validity)
+    }
+}
+
+/// A call that has not been admitted yet.
+struct Call {
+    listener: Listener,
+    method: &'static Method,
+    credential: Credential,
+    /// The rate limit that applies if the caller cannot be identified.
+    anonymous: Option<Account>,
+}
+
+impl Call {
+    fn is_allowed(&self, identity: &Identity) -> bool {
+        match (self.method.need, self.listener) {
+            // Before there were roles, the socket's group could call the internal methods that do not require root.
+            (Need::Node, Listener::Socket) => identity.grants.admin,
+            (need, _) => need.is_met_by(&identity.grants),
+        }
+    }
+}
+
+struct Refusal {
+    status: Status,
+    identity: Option<Identity>,
+    account: Option<Account>,
+}
+
+impl Guarded {
+    /// Whether a call is from a daemon to an internal method. Such calls, which include Raft and heartbeats, take no
+    /// lock here and have no rate limit.
+    fn is_internal(&self, method: &Method, request: &Request<Body>) -> bool {
+        method.need == Need::Node
+            && match self.listener {
+                Listener::Nodes => true,
+                Listener::Socket => request.extensions().get() == Some(&LocalUser(0)),
+                Listener::Api => false,
+            }
+    }
+
+    /// The error for a method that is missing from the permission table.
+    fn unknown_method(&self, credential: &Credential) -> Status {
+        // A newer client recognises an older daemon by this code.
+        let unknown = || Status::unimplemented("this version of blixardd does not have this method");
+        self.gate.identify(credential).err().unwrap_or_else(unknown)
+    }
+}
+
+impl tower::Service<Request<Body>> for Guarded {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let (listener, routes) = (self.listener, self.routes.clone());
+        let method = methods::find(request.uri().path());
+        if method.is_some_and(|method| self.is_internal(method, &request)) {
+            return Box::pin(routes.oneshot(request));
+        }
+        let credential = Credential::take(listener, &mut request);
+        let Some(method) = method else {
+            return Box::pin(std::future::ready(Ok(self.unknown_method(&credential).into_http())));
+        };
+        let client = request.extensions().get::<ApiClient>();
+        let anonymous = (listener == Listener::Api).then(|| Account::Address(client.map(ApiClient::address)));
+        let (gate, call) = (self.gate.clone(), Call { listener, method, credential, anonymous });
+        Box::pin(async move { Ok(gate.serve(call, routes, request).await) })
+    }
+}

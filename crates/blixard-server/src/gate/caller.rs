@@ -1,0 +1,140 @@
+//! The caller of a gRPC method, as its handler sees it.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use blixard_core::access::{Grants, TenantRole};
+use blixard_core::state_machine::principal::Principal;
+use blixard_core::state_machine::state::ClusterState;
+use blixard_proto::hint::with_hint;
+use blixard_types::{TenantName, VmId};
+use tonic::{Extensions, Status};
+
+use super::record::Record;
+use super::redact::redact;
+use crate::LocalUser;
+
+pub(super) const ROLE_HINT: &str =
+    "run `blixard whoami` to see your roles; an admin grants roles in `blixard.cluster.users`";
+
+/// An admitted caller, with the roles that they had when the call arrived.
+#[derive(Clone)]
+pub struct Caller(Arc<Admitted>);
+
+struct Admitted {
+    principal: Option<Principal>,
+    grants: Grants,
+    /// `None` for a call that did not pass through the gate, as in tests and simulations.
+    record: Option<Record>,
+}
+
+impl Caller {
+    pub(super) fn admitted(principal: Option<Principal>, grants: Grants, record: Record) -> Self {
+        Self(Arc::new(Admitted { principal, grants, record: Some(record) }))
+    }
+
+    /// A caller whose call is not audited.
+    pub(crate) fn unaudited(principal: Option<Principal>, grants: Grants) -> Self {
+        Self(Arc::new(Admitted { principal, grants, record: None }))
+    }
+
+    /// An admin without a name. For tests.
+    #[must_use]
+    pub fn unrestricted() -> Self {
+        Self::unaudited(None, Grants::admin())
+    }
+
+    #[must_use]
+    pub fn principal(&self) -> Option<Principal> {
+        self.0.principal
+    }
+
+    #[must_use]
+    pub fn grants(&self) -> &Grants {
+        &self.0.grants
+    }
+
+    pub(super) fn record(&self) -> Option<&Record> {
+        self.0.record.as_ref()
+    }
+
+    /// Whether the caller has any role in `tenant`.
+    #[must_use]
+    pub fn sees(&self, tenant: &TenantName) -> bool {
+        self.grants().has(tenant, TenantRole::Viewer)
+    }
+
+    /// Fails unless the caller has `role` in `tenant`. The error does not reveal whether the tenant exists.
+    pub fn require(&self, tenant: &TenantName, role: TenantRole) -> Result<(), Status> {
+        if self.grants().has(tenant, role) {
+            return Ok(());
+        }
+        let who = match self.principal() {
+            Some(Principal::Named { user }) => user.to_string(),
+            _ => "the caller".to_owned(),
+        };
+        let text = format!("{who} is not allowed to do this: it needs the role {role} in tenant {tenant}");
+        let denied = Status::permission_denied(text);
+        // A name without a tenant is in the default tenant, which is rarely what a user of another one means.
+        let own = self.grants().roles.keys().next();
+        match own.filter(|_| *tenant == TenantName::default() && !self.sees(tenant)) {
+            Some(own) => Err(with_hint(
+                denied,
+                &format!(
+                    "for a VM of your tenant, write `{own}/NAME`, and set `blixard.vm.tenant = \"{own}\"` in its flake"
+                ),
+            )),
+            None => Err(with_hint(denied, ROLE_HINT)),
+        }
+    }
+
+    /// Names a VM as the object of the call, and fails unless the caller has `role` in its tenant.
+    pub fn require_on(&self, vm: &VmId, role: TenantRole) -> Result<(), Status> {
+        self.acts_on(vm);
+        self.require(vm.tenant(), role)
+    }
+
+    /// Names the object of the call's audit entry, and records that the call has begun.
+    pub fn acts_on(&self, object: impl Display) {
+        if let Some(record) = self.record() {
+            record.begin(&object.to_string());
+        }
+    }
+
+    /// Replaces the action of the call's audit entry with a more precise one. Call it before [`Self::acts_on`].
+    pub fn describe(&self, action: &'static str, detail: &str) {
+        if let Some(record) = self.record() {
+            record.describe(action, detail);
+        }
+    }
+
+    /// Leaves the audit entry to the server that the call is forwarded to.
+    pub fn delegate(&self) {
+        if let Some(record) = self.record() {
+            record.discard();
+        }
+    }
+
+    /// Audits the call only if it is refused, because it changes nothing.
+    pub fn only_reads(&self) {
+        if let Some(record) = self.record() {
+            record.only_if_refused();
+        }
+    }
+
+    /// Replaces the names of other tenants' VMs, volumes and secrets in a text.
+    #[must_use]
+    pub fn redact(&self, state: &ClusterState, text: &str) -> String {
+        redact(state, self.grants(), text)
+    }
+}
+
+/// Whether a request is from root on this server, or from an admin with a user name. The members of `api.group` are
+/// admins until a policy exists, but may not read or replace the CA key.
+#[must_use]
+pub fn is_root_or_declared_admin(extensions: &Extensions) -> bool {
+    let is_declared_admin = |caller: &Caller| {
+        caller.grants().admin && matches!(caller.principal(), Some(Principal::Named { .. }))
+    };
+    extensions.get() == Some(&LocalUser(0)) || extensions.get().is_some_and(is_declared_admin)
+}

@@ -1,0 +1,233 @@
+//! Authentication: reads a call's credential, and finds its user and roles in the cluster state.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use blixard_core::access::methods::{Method, Need};
+use blixard_core::access::{Grants, UserName};
+use blixard_core::ports::UnixMillis;
+use blixard_core::state_machine::principal::Principal;
+use blixard_core::state_machine::state::{ClusterState, Role};
+use blixard_pki::AccessToken;
+use blixard_proto::hint::with_hint;
+use blixard_proto::principal::told_principal;
+use blixard_types::{NodeId, Sha256Hash};
+use tonic::Status;
+use tonic::codegen::http::header::AUTHORIZATION;
+use tonic::codegen::http::{HeaderValue, Request};
+use tonic::metadata::MetadataMap;
+
+use super::Listener;
+use super::limits::Account;
+use crate::principal::acting_for;
+use crate::{CallingNode, LocalUser, Server};
+
+/// The gRPC metadata key under which a host names the Unix account of the user that it acts for.
+pub const LOGIN: &str = "blixard-login";
+
+const NEW_TOKEN: &str = "ask an admin for a new one from `blixard token create`";
+
+/// The name of the Unix account of a caller on the local socket.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LocalLogin(pub String);
+
+/// A connection to the TLS API listener. Present in the extensions of its requests.
+#[derive(Debug, Clone)]
+pub struct ApiClient {
+    address: IpAddr,
+    authenticated: Arc<AtomicBool>,
+}
+
+impl ApiClient {
+    #[must_use]
+    pub fn new(address: IpAddr) -> Self {
+        Self { address: address.to_canonical(), authenticated: Arc::default() }
+    }
+
+    #[must_use]
+    pub const fn address(&self) -> IpAddr {
+        self.address
+    }
+
+    /// Whether a call with a valid token has been admitted on this connection.
+    #[must_use]
+    pub fn is_authenticated(&self) -> bool {
+        self.authenticated.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn mark_authenticated(&self) {
+        self.authenticated.store(true, Ordering::Relaxed);
+    }
+}
+
+/// What a call presents to identify its caller.
+#[derive(Debug, Clone)]
+pub(super) enum Credential {
+    Local {
+        uid: u32,
+        login: Option<String>,
+    },
+    Node {
+        node: NodeId,
+        told: Option<Principal>,
+        login: Option<String>,
+    },
+    Token(Sha256Hash),
+    /// Missing or malformed, for this reason.
+    Unusable(&'static str),
+}
+
+/// An authenticated caller.
+#[derive(Debug)]
+pub(super) struct Identity {
+    pub(super) principal: Option<Principal>,
+    pub(super) grants: Grants,
+    /// The rate limit that the caller's calls count against, if any.
+    pub(super) account: Option<Account>,
+    /// Whether the caller can lose access while a call is open.
+    pub(super) revocable: bool,
+}
+
+impl Credential {
+    /// Reads the credential that counts on this listener. Removes a token, so that no handler can log or forward it.
+    pub(super) fn take<B>(listener: Listener, request: &mut Request<B>) -> Self {
+        let authorization = request.headers_mut().remove(AUTHORIZATION);
+        let extensions = request.extensions();
+        match (listener, extensions.get(), extensions.get()) {
+            (Listener::Api, ..) => Self::of_header(authorization.as_ref()),
+            (Listener::Socket, Some(&LocalUser(uid)), _) => {
+                Self::Local { uid, login: extensions.get().map(|LocalLogin(login)| login.clone()) }
+            }
+            (Listener::Nodes, _, Some(&CallingNode(node))) => {
+                let login = request.headers().get(LOGIN).and_then(|login| login.to_str().ok());
+                match told_principal(&MetadataMap::from_headers(request.headers().clone())) {
+                    Ok(told) => Self::Node { node, told, login: login.map(str::to_owned) },
+                    Err(_) => Self::Unusable("the forwarded call names no valid caller"),
+                }
+            }
+            _ => Self::Unusable("the caller is not authenticated"),
+        }
+    }
+
+    fn of_header(authorization: Option<&HeaderValue>) -> Self {
+        let Some(authorization) = authorization else {
+            return Self::Unusable("the call has no token; send it as `authorization: Bearer TOKEN`");
+        };
+        let parts = std::str::from_utf8(authorization.as_bytes()).ok().and_then(|text| text.split_once(' '));
+        let bearer = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+        bearer.and_then(|(_, token)| token.parse::<AccessToken>().ok()).map_or(
+            Self::Unusable("the token is malformed; send the whole token as `authorization: Bearer blx1.…`"),
+            |token| Self::Token(token.hash()),
+        )
+    }
+
+    pub(super) const fn is_unusable(&self) -> bool {
+        matches!(self, Self::Unusable(_))
+    }
+
+    pub(super) const fn token(&self) -> Option<Sha256Hash> {
+        match self {
+            Self::Token(hash) => Some(*hash),
+            _ => None,
+        }
+    }
+
+    /// The user that a token belongs to, even if it has expired.
+    pub(super) fn owner(&self, server: &Server) -> Option<UserName> {
+        let hash = self.token()?;
+        server.replica.read(|state| state.access.tokens.get(&hash).map(|token| token.user))
+    }
+
+    pub(super) fn identify(
+        &self,
+        state: &ClusterState,
+        here: NodeId,
+        now: UnixMillis,
+    ) -> Result<Identity, Status> {
+        let is_server = |node| state.nodes.get(&node).is_some_and(|node| node.roles.contains(&Role::Server));
+        match self {
+            Self::Unusable(reason) => Err(Status::unauthenticated(*reason)),
+            // This does not depend on the state, because a server that is joining or was removed is missing from it.
+            Self::Local { uid: 0, .. } => Ok(Identity {
+                principal: Some(Principal::User { node: here, uid: 0 }),
+                grants: Grants::admin(),
+                account: None,
+                revocable: false,
+            }),
+            Self::Local { uid, login } => {
+                let by = Principal::User { node: here, uid: *uid };
+                Ok(Identity::limited(state, user_of(state, by, login.as_deref())))
+            }
+            Self::Node { node, told, login } => {
+                let by = acting_for(*node, *told, is_server)?;
+                if is_server(*node) {
+                    // The server that received the call has mapped the login and applied the rate limit.
+                    return Ok(Identity { account: None, ..Identity::limited(state, by) });
+                }
+                Ok(Identity::limited(state, user_of(state, by, login.as_deref())))
+            }
+            Self::Token(hash) => {
+                let invalid = |text: String| with_hint(Status::unauthenticated(text), NEW_TOKEN);
+                let Some(token) = state.access.tokens.get(hash) else {
+                    return Err(invalid("the token was revoked, or this cluster never issued it".to_owned()));
+                };
+                if now >= token.expires {
+                    return Err(invalid(format!("the token of user {} has expired", token.user)));
+                }
+                Ok(Identity::limited(state, Principal::Named { user: token.user }))
+            }
+        }
+    }
+}
+
+/// The declared user that a Unix account acts as, or else the account itself.
+fn user_of(state: &ClusterState, account: Principal, login: Option<&str>) -> Principal {
+    let (Principal::User { node, .. }, Some(login)) = (account, login) else { return account };
+    state.user_of_login(node, login).map_or(account, |user| Principal::Named { user })
+}
+
+impl Identity {
+    /// The caller of a method that needs no credentials.
+    pub(super) const NOBODY: Self = Self {
+        principal: None,
+        grants: Grants { admin: false, roles: std::collections::BTreeMap::new() },
+        account: None,
+        revocable: false,
+    };
+
+    fn limited(state: &ClusterState, by: Principal) -> Self {
+        let account = match by {
+            Principal::Named { user } => Some(Account::User(user)),
+            Principal::User { node, uid } if state.access.policy.is_some() => Some(Account::Login(node, uid)),
+            _ => None,
+        };
+        Self { principal: Some(by), grants: state.grants(by), account, revocable: true }
+    }
+
+    /// The error for a caller who may not call `method`.
+    pub(super) fn lacks(&self, state: &ClusterState, method: &Method) -> Status {
+        let who = self.principal.map(|by| by.named(state)).unwrap_or_default();
+        let needed = match method.need {
+            Need::Node => {
+                return Status::permission_denied("only the cluster's daemons may call this method");
+            }
+            Need::Role(role) => format!("the role {role}"),
+            Need::Admin | Need::Anyone | Need::Nobody => "an admin".to_owned(),
+        };
+        let status = Status::permission_denied(format!("{who} is not allowed to do this: it needs {needed}"));
+        if matches!(self.principal, Some(Principal::Named { .. })) {
+            return with_hint(status, super::caller::ROLE_HINT);
+        }
+        with_hint(
+            status,
+            "run the command as root on a server, or ask an admin to add this account to `blixard.cluster.users.NAME.logins`",
+        )
+    }
+}
+
+/// A token's ID: the first 48 bits of its hash, in hex. They are enough to distinguish the tokens that a cluster stores.
+pub(crate) fn token_id(hash: Sha256Hash) -> String {
+    let bits = hash.0.iter().take(6).fold(0_u64, |bits, &byte| (bits << 8) | u64::from(byte));
+    format!("{bits:012x}")
+}

@@ -1,0 +1,141 @@
+//! `AccessService`: the policy, tenants' quotas, and API tokens.
+
+mod tokens;
+
+use blixard_core::access::Policy;
+use blixard_core::state_machine::command::{AccessCommand, Command};
+use blixard_core::state_machine::principal::Principal;
+use blixard_core::state_machine::state::ClusterState;
+use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_proto::hint::with_hint;
+use blixard_proto::v1::access_service_server::AccessService;
+use blixard_proto::v1::{
+    ApiToken, ApplyPolicyRequest, ApplyPolicyResponse, CreateApiTokenRequest, CreateApiTokenResponse,
+    ListApiTokensRequest, ListApiTokensResponse, ListTenantsRequest, ListTenantsResponse, QuotaUse,
+    RevokeApiTokenRequest, TenantUse, WhoAmIRequest, WhoAmIResponse,
+};
+use blixard_types::NodeAddress;
+use tonic::{Request, Response, Status};
+
+use super::version;
+use crate::{Caller, Server};
+
+#[derive(Clone)]
+pub struct AccessApi {
+    pub(super) server: Server,
+    /// The address of this server's TLS listener.
+    pub(super) listen: Option<NodeAddress>,
+}
+
+impl AccessApi {
+    /// Fails for the Unix accounts of a node that is not a server. They are admins until a policy exists, but a
+    /// compromised host must not be able to make itself a user who can fetch the CA key.
+    fn require_trusted_node(&self, caller: &Caller, what: &str) -> Result<(), Status> {
+        let node = caller.principal().and_then(Principal::node);
+        if node.is_none_or(|node| node == self.server.node || self.server.is_server(node)) {
+            return Ok(());
+        }
+        let refused =
+            Status::permission_denied(format!("the accounts of a node that is not a server cannot {what}"));
+        Err(with_hint(refused, "run the command on a server"))
+    }
+}
+
+#[tonic::async_trait]
+impl AccessService for AccessApi {
+    async fn who_am_i(&self, request: Request<WhoAmIRequest>) -> Result<Response<WhoAmIResponse>, Status> {
+        let caller = self.server.caller(&request)?;
+        let name = self.server.replica.read(|state| caller.principal().map(|by| by.named(state)));
+        let roles = caller.grants().roles.iter().map(|(tenant, role)| (tenant.to_string(), role.to_string()));
+        Ok(Response::new(WhoAmIResponse {
+            name: name.unwrap_or_default(),
+            admin: caller.grants().admin,
+            roles: roles.collect(),
+        }))
+    }
+
+    async fn apply_policy(
+        &self,
+        request: Request<ApplyPolicyRequest>,
+    ) -> Result<Response<ApplyPolicyResponse>, Status> {
+        let server = &self.server;
+        let (request, caller) = server.called(request)?;
+        if request.dry_run {
+            caller.only_reads();
+        }
+        caller.acts_on("policy");
+        self.require_trusted_node(&caller, "apply a policy")?;
+        let id = server.request_id(&request.request_id)?;
+        let policy =
+            Policy::parse(&request.policy).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        server.linearize().await?;
+        let (is_current, response) = server.replica.read(|state| {
+            version::require(state, StateMachineVersion::V7, "a policy")?;
+            let current = state.access.policy.as_ref();
+            let (changes, warnings) = (Policy::changes(current, &policy), state.policy_warnings(&policy));
+            Ok::<_, Status>((current == Some(&policy), ApplyPolicyResponse { changes, warnings }))
+        })?;
+        caller.describe("cluster apply", &response.changes.join(", "));
+        if !request.dry_run && !is_current {
+            let command = Command::Access(AccessCommand::ApplyPolicy { policy: Box::new(policy) });
+            server.ask_for(id, caller.principal(), command).await?;
+        }
+        Ok(Response::new(response))
+    }
+
+    async fn list_tenants(
+        &self,
+        request: Request<ListTenantsRequest>,
+    ) -> Result<Response<ListTenantsResponse>, Status> {
+        let caller = self.server.caller(&request)?;
+        self.server.linearize().await?;
+        Ok(Response::new(ListTenantsResponse {
+            tenants: self.server.replica.read(|state| tenants(state, &caller)),
+        }))
+    }
+
+    async fn create_token(
+        &self,
+        request: Request<CreateApiTokenRequest>,
+    ) -> Result<Response<CreateApiTokenResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        self.make_token(request, &caller).await.map(Response::new)
+    }
+
+    async fn list_tokens(
+        &self,
+        request: Request<ListApiTokensRequest>,
+    ) -> Result<Response<ListApiTokensResponse>, Status> {
+        let caller = self.server.caller(&request)?;
+        self.server.linearize().await?;
+        Ok(Response::new(ListApiTokensResponse {
+            tokens: self.server.replica.read(|state| tokens::list(state, &caller)),
+        }))
+    }
+
+    async fn revoke_token(
+        &self,
+        request: Request<RevokeApiTokenRequest>,
+    ) -> Result<Response<ApiToken>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        self.revoke(&request.id, &caller).await.map(Response::new)
+    }
+}
+
+fn tenants(state: &ClusterState, caller: &Caller) -> Vec<TenantUse> {
+    let visible = state.tenant_use().into_iter().filter(|(name, _)| caller.sees(name));
+    let of = |used, quota| Some(QuotaUse { used, quota });
+    visible
+        .map(|(name, used)| {
+            let declared = state.access.policy.as_ref().and_then(|policy| policy.tenants.get(&name));
+            let quota = declared.map(|tenant| tenant.quota).unwrap_or_default();
+            TenantUse {
+                name: name.to_string(),
+                vms: of(used.vms, quota.vms),
+                vcpus: of(used.vcpus, quota.vcpus),
+                memory_mib: of(used.memory_mib, quota.memory_mib),
+                disk_mib: of(used.disk_mib, quota.disk_mib),
+            }
+        })
+        .collect()
+}
