@@ -37,8 +37,17 @@ in
         "services.blixard.join.tokenFile: a node without the server role cannot create a cluster; give it a token from `blixard cluster token create --role host`."
       )
       (check
-        (cfg.openFirewall -> cfg.settings.cluster.listen != null || cfg.settings.cache.listen != null)
+        (
+          cfg.openFirewall
+          ->
+            cfg.settings.cluster.listen != null
+            || cfg.settings.api.listen != null
+            || cfg.settings.cache.listen != null
+        )
         "services.blixard.openFirewall: Blixard listens on no port; set services.blixard.settings.cluster.listen, or remove openFirewall."
+      )
+      (check (cfg.settings.api.listen != null -> is "server")
+        "services.blixard.settings.api.listen: only a server accepts API tokens; remove this option, or add the role \"server\"."
       )
       (check (config.nix.enable) "services.blixard.enable: Blixard needs Nix on each node; set nix.enable.")
       # Older releases of NixOS lack this option.

@@ -39,6 +39,7 @@ let
   portOf = address: lib.toInt (lib.last (lib.splitString ":" address));
   listening = lib.filter (address: address != null) [
     cfg.settings.cluster.listen
+    cfg.settings.api.listen
     cfg.settings.cache.listen
   ];
 in

@@ -129,6 +129,7 @@ in
           api = table {
             socket = key types.str "Absolute path of the Unix socket for local clients.";
             group = key types.str "Group whose members may use the socket, in addition to root.";
+            listen = key types.str "Address on which a server accepts API tokens over TLS, such as `[::]:7443`. Disabled if null. Use the same port on every server.";
           };
           fencing = table {
             profile = mkOption {
@@ -331,7 +332,7 @@ in
     openFirewall = mkOption {
       type = types.bool;
       default = false;
-      description = "Whether to open the ports of `settings.cluster.listen` and `settings.cache.listen` in the firewall. A host that listens for other nodes also opens the UDP port `settings.network.port`.";
+      description = "Whether to open the ports of `settings.cluster.listen`, `settings.api.listen` and `settings.cache.listen` in the firewall. A host that listens for other nodes also opens the UDP port `settings.network.port`.";
     };
 
     bridge = {

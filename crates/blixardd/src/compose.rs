@@ -12,6 +12,7 @@ mod live_join;
 mod log;
 mod member;
 mod nix;
+mod remote_api;
 mod server;
 mod shutdown;
 mod standard_services;
@@ -95,6 +96,18 @@ pub(crate) enum RunError {
     Agent(#[from] AgentError),
     #[error(transparent)]
     Socket(#[from] SocketError),
+    #[error("cannot listen on {address} (`api.listen`)")]
+    ApiListen {
+        address: blixard_types::NodeAddress,
+        #[source]
+        cause: std::io::Error,
+    },
+    #[error("cannot open the audit log in {}", .dir.display())]
+    Audit {
+        dir: std::path::PathBuf,
+        #[source]
+        cause: std::io::Error,
+    },
     #[error("the API server stopped")]
     Serve(#[from] tonic::transport::Error),
     /// A basic system call or `/proc` read failed.

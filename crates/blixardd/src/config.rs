@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use blixard_core::state_machine::state::{CPU_OVERCOMMIT, Role, Roles, SharedStorage};
 use blixard_types::spec::{Account, Hypervisor, is_pci_address};
-use blixard_types::{NodeName, TenantName, VolumeName};
+use blixard_types::{NodeAddress, NodeName, TenantName, VolumeName};
 use serde::Deserialize;
 
 pub(crate) use cache::Cache;
@@ -73,6 +73,8 @@ pub(crate) struct Api {
     pub(crate) socket: PathBuf,
     /// The group whose members may use the socket, in addition to root.
     pub(crate) group: String,
+    /// The address on which a server accepts API tokens, over TLS.
+    pub(crate) listen: Option<NodeAddress>,
 }
 
 /// The `[host]` table of the configuration file.
@@ -173,7 +175,7 @@ impl Default for Storage {
 
 impl Default for Api {
     fn default() -> Self {
-        Self { socket: "/run/blixard/blixardd.sock".into(), group: "blixard".to_owned() }
+        Self { socket: "/run/blixard/blixardd.sock".into(), group: "blixard".to_owned(), listen: None }
     }
 }
 
@@ -328,6 +330,20 @@ impl Config {
         if !self.node.roles.contains(&Role::Server) && self.node.roles.contains(&Role::Builder) {
             let reason = "the `builder` role requires the `server` role";
             return Some(("node.roles", reason.to_owned()));
+        }
+        if let Some(listen) = &self.api.listen {
+            if !self.node.roles.contains(&Role::Server) {
+                return Some((
+                    "api.listen",
+                    "only a node with the `server` role accepts API tokens".to_owned(),
+                ));
+            }
+            if self.cluster.listen.as_ref() == Some(listen) {
+                return Some((
+                    "api.listen",
+                    "must have another port than `cluster.listen`, such as 7443".to_owned(),
+                ));
+            }
         }
         if let Some(label) = self.node.labels.keys().find(|label| label.starts_with("blixard/")) {
             return Some(("node.labels", format!("{label}: the prefix blixard/ is reserved")));

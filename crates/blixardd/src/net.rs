@@ -1,6 +1,8 @@
 //! The daemon's networking: the local Unix socket, mutual TLS between nodes, and joining a cluster.
 
+pub(crate) mod api_listener;
 pub(crate) mod cluster;
+mod connection_limit;
 pub(crate) mod incoming;
 pub(crate) mod join;
 pub(crate) mod local;

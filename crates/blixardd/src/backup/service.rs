@@ -8,7 +8,7 @@ use blixard_pki::{Authority, ClusterKey};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::backup_service_server::BackupService;
 use blixard_proto::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
-use blixard_server::{LocalUser, Replica, Server};
+use blixard_server::{Replica, Server, is_root_or_declared_admin};
 use blixard_types::chain;
 use tonic::{Extensions, Request, Response, Status};
 
@@ -50,13 +50,14 @@ impl BackupService for BackupApi {
     }
 }
 
-/// Allows only root to create a backup. Membership in `api.group` is not enough, because a backup contains the CA key.
+/// Allows only root and declared admins to create a backup. Membership in `api.group` is not enough, because a backup
+/// contains the CA key.
 pub(super) fn check_root(extensions: &Extensions) -> Result<(), Status> {
-    if matches!(extensions.get(), Some(LocalUser(0))) {
+    if is_root_or_declared_admin(extensions) {
         return Ok(());
     }
     let status = Status::permission_denied("only root may create a backup, because it contains the CA key");
-    Err(with_hint(status, "run the command with sudo"))
+    Err(with_hint(status, "run the command with sudo, or as a user who is an admin in `blixard.cluster`"))
 }
 
 /// Encodes this server's current cluster state as a backup file, and encrypts it if recipients are given.

@@ -11,7 +11,7 @@ use blixard_proto::v1::host_service_server::HostServiceServer;
 use blixard_proto::v1::join_service_server::{JoinService, JoinServiceServer};
 use blixard_proto::v1::local_service_server::LocalServiceServer;
 use blixard_raft::RaftNode;
-use blixard_server::{Server, Services, StoreService};
+use blixard_server::{Gate, Listener, Server, Services, StoreService};
 use blixard_systemd::Journalctl;
 use blixard_types::NodeAddress;
 use tonic::service::interceptor::InterceptedService;
@@ -29,75 +29,79 @@ use crate::net::socket::{SocketAccess, admit_root};
 /// names.
 const UNAUTHENTICATED_MESSAGE_MAX: usize = 16 << 10;
 
-/// The gRPC services that the daemon serves on its local Unix socket.
-pub(super) struct SocketServices {
+/// The parts that the listeners share.
+#[derive(Clone)]
+pub(super) struct Apis {
+    pub(super) gate: Gate,
     /// Health and reflection.
     pub(super) standard: Routes,
     pub(super) services: Services,
     pub(super) stores: StoreService,
-    pub(super) backups: BackupApi,
-    pub(super) local_api: Arc<LocalApi>,
     pub(super) agent: Option<Host>,
     pub(super) state_dir: PathBuf,
+}
+
+impl Apis {
+    /// The services for users that every listener has.
+    fn for_users(&self) -> Routes {
+        let Self { standard, services, stores, .. } = self.clone();
+        standard
+            .add_service(services.vm)
+            .add_service(services.guest)
+            .add_service(services.network)
+            .add_service(services.volume)
+            .add_service(services.placement)
+            .add_service(services.deploy)
+            .add_service(services.cluster)
+            .add_service(services.secret)
+            .add_service(services.access)
+            .add_service(services.audit)
+            .add_service(stores)
+    }
+
+    /// Also the services for users that act on this node itself, which other nodes do not forward.
+    pub(super) fn for_direct_users(&self, server: &Server, local_api: Arc<LocalApi>) -> Routes {
+        self.for_users()
+            .add_service(BackupServiceServer::new(BackupApi(server.clone())))
+            .add_service(LocalServiceServer::from_arc(local_api))
+            .add_service(import::service(self.agent.clone()))
+    }
 }
 
 /// Serves the API to root and the members of `api.group` on the local Unix socket.
 pub(super) async fn local(
-    served: SocketServices,
+    Apis { gate, services, agent, state_dir, .. }: Apis,
+    for_users: Routes,
     listener: tokio::net::UnixListener,
     access: SocketAccess,
 ) -> Result<(), RunError> {
-    let SocketServices { standard, services, stores, backups, local_api, agent, state_dir } = served;
     let host: InterceptedService<HostServiceServer<_>, _> =
         InterceptedService::new(services.host, admit_root as fn(_) -> _);
-    let guests = guest::service(agent.as_ref().map(|host| host.guests.clone()).unwrap_or_default());
-    let network = agent.as_ref().map(|host| host.network.clone()).unwrap_or_default();
+    let (guests, network) = agent.map(|host| (host.guests, host.network)).unwrap_or_default();
+    let routes = for_users
+        .add_service(host)
+        .add_service(services.secret_peer)
+        .add_service(InterceptedService::new(guest::service(guests), admit_root))
+        .add_service(InterceptedService::new(network.service(), admit_root))
+        .add_service(console::service(Arc::new(Journalctl::new("journalctl")), &state_dir));
     tonic::transport::Server::builder()
         .layer(InterceptorLayer::new(move |request| access.admit(request)))
-        .add_routes(standard)
-        .add_service(services.vm)
-        .add_service(services.guest)
-        .add_service(services.network)
-        .add_service(services.volume)
-        .add_service(services.placement)
-        .add_service(services.deploy)
-        .add_service(services.cluster)
-        .add_service(stores)
-        .add_service(host)
-        .add_service(services.secret)
-        .add_service(services.secret_peer)
-        .add_service(InterceptedService::new(guests, admit_root))
-        .add_service(InterceptedService::new(network.service(), admit_root))
-        .add_service(BackupServiceServer::new(backups))
-        .add_service(LocalServiceServer::from_arc(local_api))
-        .add_service(import::service(agent))
-        .add_service(console::service(Arc::new(Journalctl::new("journalctl")), &state_dir))
-        .serve_with_incoming(incoming(listener))
+        .serve_with_incoming(gate.guard(Listener::Socket, routes), incoming(listener))
         .await?;
     Ok(())
-}
-
-/// The gRPC services that other nodes can call.
-pub(super) struct Apis {
-    /// Health and reflection.
-    pub(super) standard: Routes,
-    pub(super) services: Services,
-    pub(super) stores: StoreService,
-    pub(super) agent: Option<Host>,
-    pub(super) state_dir: PathBuf,
 }
 
 /// Serves the gRPC API to other nodes, once this node has a TLS certificate.
 pub(super) async fn cluster(
     server: Server,
-    Apis { standard, services, stores, agent, state_dir }: Apis,
+    apis: Apis,
     closures: ClosureServer,
     raft: RaftNode,
     listen: Option<NodeAddress>,
     tls: Tls,
 ) -> Result<(), RunError> {
-    let gate = Arc::new(StateGate(Arc::clone(&server.replica)));
-    let made = cluster::await_tls(&server.keyring, gate.clone(), &tls).await?;
+    let peers = Arc::new(StateGate(Arc::clone(&server.replica)));
+    let made = cluster::await_tls(&server.keyring, peers.clone(), &tls).await?;
     let renewals = cluster::follow_renewals(&server.keyring, &made);
     let Some(address) = listen else {
         renewals.await;
@@ -105,36 +109,25 @@ pub(super) async fn cluster(
     };
     let listener = cluster::listen(&address).await?;
     tracing::info!(%address, "listening for other nodes");
-    let (Incoming { members, unauthenticated }, accept) = cluster::incoming(listener, made.clone(), gate);
+    let (Incoming { members, unauthenticated }, accept) = cluster::incoming(listener, made.clone(), peers);
+    let for_users = apis.for_users();
+    let Apis { gate, services, agent, state_dir, .. } = apis;
     let (guests, network) = agent.map(|host| (host.guests, host.network)).unwrap_or_default();
-    let consensus = InterceptedService::new(
-        blixard_peer::service(Arc::new(raft)),
-        servers_only(Arc::clone(&server.replica)),
-    );
-    let members = blixard_peer::configure_server(tonic::transport::Server::builder())
-        .layer(InterceptorLayer::new(calling_node))
-        .add_routes(standard)
-        .add_service(services.vm)
-        .add_service(services.guest)
-        .add_service(services.network)
-        .add_service(services.volume)
-        .add_service(services.placement)
-        .add_service(services.deploy)
-        .add_service(services.cluster)
+    let consoles = console::service(Arc::new(Journalctl::new("journalctl")), &state_dir);
+    let servers_only = servers_only(Arc::clone(&server.replica));
+    let routes = for_users
         .add_service(services.host)
         .add_service(services.peer)
-        .add_service(services.secret)
         .add_service(services.secret_peer)
+        .add_service(services.audit_peer)
         .add_service(closures.service())
-        .add_service(stores)
-        .add_service(consensus)
-        .add_service(InterceptedService::new(network.service(), servers_only(Arc::clone(&server.replica))))
-        .add_service(InterceptedService::new(
-            guest::service(guests),
-            servers_only(Arc::clone(&server.replica)),
-        ))
-        .add_service(console::service(Arc::new(Journalctl::new("journalctl")), &state_dir))
-        .serve_with_incoming(members);
+        .add_service(InterceptedService::new(blixard_peer::service(Arc::new(raft)), servers_only.clone()))
+        .add_service(InterceptedService::new(network.service(), servers_only.clone()))
+        .add_service(InterceptedService::new(guest::service(guests), servers_only.clone()))
+        .add_service(InterceptedService::new(consoles, servers_only));
+    let members = blixard_peer::configure_server(tonic::transport::Server::builder())
+        .layer(InterceptorLayer::new(calling_node))
+        .serve_with_incoming(gate.guard(Listener::Nodes, routes), members);
     let unauthenticated = for_unauthenticated(services.join).serve_with_incoming(unauthenticated);
     tokio::select! {
         served = members => served?,

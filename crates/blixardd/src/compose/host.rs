@@ -9,6 +9,8 @@ use blixard_host::guest;
 use blixard_host::{Host, console, import};
 use blixard_nix::NixCli;
 use blixard_pki::KeyFiles;
+use blixard_proto::v1::access_service_server::AccessServiceServer;
+use blixard_proto::v1::audit_service_server::AuditServiceServer;
 use blixard_proto::v1::cluster_service_server::ClusterServiceServer;
 use blixard_proto::v1::deploy_service_server::DeployServiceServer;
 use blixard_proto::v1::guest_service_server::GuestServiceServer;
@@ -41,7 +43,7 @@ use crate::config::Config;
 use crate::identity::{IdentityError, NodeFile, node_name};
 use crate::net::cluster::{self, Incoming, Mesh, Tls, calling_node};
 use crate::net::incoming::incoming;
-use crate::net::servers::{Forwarded, Here, NodeDirectoryCache, Servers};
+use crate::net::servers::{AdminsOnly, Forwarded, Here, NodeDirectoryCache, Servers};
 use crate::net::socket::{SocketAccess, listen};
 use crate::notify;
 use crate::system::{KernelEntropy, SystemClock};
@@ -135,11 +137,13 @@ async fn local(
         .add_service(Forwarded::<ClusterServiceServer<()>>::to(servers))
         .add_service(Forwarded::<SecretServiceServer<()>>::to(servers))
         .add_service(Forwarded::<StoreServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<AccessServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<AuditServiceServer<()>>::to(servers))
         .add_service(Forwarded::<HealthServer<()>>::to(servers))
         .add_service(Forwarded::<v1::ServerReflectionServer<()>>::to(servers))
         .add_service(Forwarded::<v1alpha::ServerReflectionServer<()>>::to(servers))
         .add_service(LocalServiceServer::from_arc(local_api))
-        .add_service(import::service(Some(host)))
+        .add_service(AdminsOnly { servers: servers.clone(), service: import::service(Some(host)) })
         .serve_with_incoming(incoming(listener))
         .await?;
     Ok(())
@@ -194,13 +198,14 @@ async fn peers(
         Some(&CallingNode(node)) if node_directory.is_server(node) => Ok(request),
         _ => Err(Status::permission_denied("only servers may call this service")),
     };
+    let consoles = console::service(Arc::new(Journalctl::new("journalctl")), &services.state_dir);
     let members = blixard_peer::configure_server(tonic::transport::Server::builder())
         .layer(InterceptorLayer::new(calling_node))
         .add_service(services.closures.service())
         .add_service(services.store)
         .add_service(InterceptedService::new(host.network.service(), servers_only.clone()))
-        .add_service(InterceptedService::new(guest::service(host.guests), servers_only))
-        .add_service(console::service(Arc::new(Journalctl::new("journalctl")), &services.state_dir))
+        .add_service(InterceptedService::new(guest::service(host.guests), servers_only.clone()))
+        .add_service(InterceptedService::new(consoles, servers_only))
         .serve_with_incoming(members);
     // Only servers accept join requests.
     let unauthenticated = unauthenticated.for_each(|connection| async { drop(connection) });

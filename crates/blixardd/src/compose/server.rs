@@ -8,6 +8,7 @@ use blixard_nix::NixCli;
 use blixard_pki::KeyFiles;
 use blixard_raft::{NodeStopped, RaftNode};
 use blixard_server::roots::BuildsInFlight;
+use blixard_server::{AuditLog, Gate, Listener, Services, access_service};
 use blixard_server::{Builder, Forwarding, Keyring, LeaseManagerHandle, Replica, Server};
 use blixard_server::{
     bootstrap, fetch_authority, leader, roots, run_certificate_renewal, services, store_service,
@@ -21,8 +22,7 @@ use super::agent::{AgentDeps, agent};
 use super::live_join::LocalApi;
 use super::nix::nix;
 use super::shutdown::Shutdown;
-use super::{Next, RunError, api, background, log, member, standard_services};
-use crate::backup::BackupApi;
+use super::{Next, RunError, api, background, log, member, remote_api, standard_services};
 use crate::binary_cache::BinaryCache;
 use crate::config::Config;
 use crate::disk::DataDisk;
@@ -101,44 +101,42 @@ async fn serve(
     let local = LocalNode { node, socket: config.api.socket.clone() };
     let access = ClusterAccess { local, log: Arc::clone(&server.log), mesh };
     let builds = BuildsInFlight::default();
-    let made = services(&server, builds.clone(), Arc::new(access.clone()));
+    let made = Services {
+        access: access_service(&server, config.api.listen.clone()),
+        ..services(&server, builds.clone(), Arc::new(access.clone()))
+    };
     let mut parts: JoinSet<Result<(), RunError>> = JoinSet::new();
     let (listener, socket_access) = listen(&config.api.socket, &config.api.group)?;
-    let stores = store_service(&server, nix.clone());
     let host = config.node.roles.contains(&Role::Host).then(|| {
         let (mesh, clock) = (access.mesh.clone(), Arc::clone(&server.clock));
         let (servers, nix) = (Arc::new(access), nix.clone());
         agent(config, AgentDeps { node, servers, mesh, systemd, nix, clock })
     });
     let host = host.transpose()?;
-    let standard = standard_services::create(Arc::clone(&server.consensus))?;
-    let served = api::SocketServices {
-        standard: standard.clone(),
-        services: made.clone(),
-        stores: stores.clone(),
-        backups: BackupApi(server.clone()),
-        local_api,
+    let apis = api::Apis {
+        gate: Gate::new(server.clone()),
+        standard: standard_services::create(Arc::clone(&server.consensus))?,
+        services: made,
+        stores: store_service(&server, nix.clone()),
         agent: host.clone(),
         state_dir: config.host.state_dir.clone(),
     };
-    parts.spawn(api::local(served, listener, socket_access));
+    let for_users = apis.for_direct_users(&server, local_api);
+    if let Some(address) = &config.api.listen {
+        let guarded = apis.gate.guard(Listener::Api, for_users.clone());
+        let certificate = config.storage.data_dir.join(remote_api::CERTIFICATE_FILE);
+        parts.spawn(remote_api::serve(
+            server.clone(),
+            guarded,
+            remote_api::listen(address).await?,
+            certificate,
+        ));
+    }
+    parts.spawn(api::local(apis.clone(), for_users, listener, socket_access));
     let serve = config.transfer.serve();
     let closures = ClosureServer::new(nix.clone(), Arc::clone(&server.clock), serve, cluster::caller);
     let listen_on = config.cluster.listen.clone();
-    parts.spawn(api::cluster(
-        server.clone(),
-        api::Apis {
-            standard,
-            services: made,
-            stores,
-            agent: host.clone(),
-            state_dir: config.host.state_dir.clone(),
-        },
-        closures,
-        raft.clone(),
-        listen_on,
-        tls,
-    ));
+    parts.spawn(api::cluster(server.clone(), apis, closures, raft.clone(), listen_on, tls));
     if let Some(cache) = BinaryCache::of(config, name.as_str(), nix.clone(), signer) {
         parts.spawn(background(cache.serve()));
     }
@@ -153,6 +151,7 @@ async fn serve(
         Box::pin(leader::leases::run(server.clone(), asks, config.fencing.timings())),
         Box::pin(leader::digest_check::run(server.clone())),
         Box::pin(blixard_server::follow_cluster_key(server.clone())),
+        Box::pin(blixard_server::follow_audit(server.clone())),
     ] {
         parts.spawn(run_until_stopped(duty));
     }
@@ -196,7 +195,9 @@ fn make_server(
     let builder = Builder { spool, evaluator, store, signer: signer.clone() };
     let log: Arc<RaftNode> = Arc::new(raft.clone());
     let data_dir = &config.storage.data_dir;
+    let dir = data_dir.join("audit");
     Ok(Server {
+        audit: AuditLog::open(&dir, node).map_err(|cause| RunError::Audit { dir, cause })?,
         node,
         version: env!("CARGO_PKG_VERSION"),
         replica,

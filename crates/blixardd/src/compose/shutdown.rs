@@ -1,12 +1,16 @@
 //! What a daemon does between SIGTERM and its exit, so that stopping it on purpose kills no VM.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use blixard_host::{Host, RestartLease};
 use blixard_server::{Server, pause_before_shutdown, resume_after_restart};
 use tokio::sync::Notify;
 
 use super::{RunError, background};
+
+/// How long the shutdown waits for queued audit entries. A failing disk must not delay it.
+const AUDIT_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The components that must act before the daemon stops: the server and the host agent. Each registers here once it has
 /// started.
@@ -55,6 +59,9 @@ impl Shutdown {
         // because the lease then has no deadline.
         if let Some(agent) = self.0.agent.get() {
             agent.obtain().await;
+        }
+        if let Some(server) = self.0.server.get() {
+            let _ = tokio::time::timeout(AUDIT_FLUSH_TIMEOUT, server.audit.flush()).await;
         }
     }
 }

@@ -1,10 +1,13 @@
 //! The standard gRPC services for health and reflection, which generic clients such as `grpcurl` use.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::consensus::SharedConsensus;
 use blixard_proto::v1;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -13,8 +16,10 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_reflection::server::{Builder, Error};
 
 /// The services that reflection lists. The others are for nodes.
-const LISTED: [&str; 10] = [
+const LISTED: [&str; 12] = [
     health_server::SERVICE_NAME,
+    v1::access_service_server::SERVICE_NAME,
+    v1::audit_service_server::SERVICE_NAME,
     v1::cluster_service_server::SERVICE_NAME,
     v1::deploy_service_server::SERVICE_NAME,
     v1::guest_service_server::SERVICE_NAME,
@@ -29,21 +34,41 @@ const LISTED: [&str; 10] = [
 /// How long a health check waits for a quorum, and the pause between the checks of a watch.
 const CHECK_TIME: Duration = Duration::from_secs(1);
 
+/// Maximum size of a health request in bytes. Anyone who reaches `api.listen` may send one.
+const REQUEST_MAX: usize = 1024;
+
 pub(super) fn create(consensus: SharedConsensus) -> Result<Routes, Error> {
-    let health = Routes::new(HealthServer::new(QuorumHealth(consensus)));
+    let health = HealthServer::new(QuorumHealth { consensus, watched: Arc::default() });
+    let health = Routes::new(health.max_decoding_message_size(REQUEST_MAX));
     Ok(health.add_service(reflection().build_v1()?).add_service(reflection().build_v1alpha()?))
 }
 
 /// Reports whether a linearizable read succeeds. Knowing a leader is not enough: a follower without a quorum keeps
 /// naming the last one.
 #[derive(Clone)]
-struct QuorumHealth(SharedConsensus);
+struct QuorumHealth {
+    consensus: SharedConsensus,
+    /// The latest result for watchers, and its time.
+    watched: Arc<Mutex<Option<(Instant, HealthCheckResponse)>>>,
+}
 
 impl QuorumHealth {
     async fn now(&self) -> HealthCheckResponse {
-        let has_quorum = matches!(tokio::time::timeout(CHECK_TIME, self.0.linearize()).await, Ok(Ok(_)));
+        let has_quorum =
+            matches!(tokio::time::timeout(CHECK_TIME, self.consensus.linearize()).await, Ok(Ok(_)));
         let status = if has_quorum { ServingStatus::Serving } else { ServingStatus::NotServing };
         HealthCheckResponse { status: status.into() }
+    }
+
+    /// A result that all watchers share, so that their number does not add to the load on Raft.
+    async fn recent(&self) -> HealthCheckResponse {
+        let mut watched = self.watched.lock().await;
+        if let Some((_, recent)) = watched.filter(|(at, _)| at.elapsed() < CHECK_TIME / 2) {
+            return recent;
+        }
+        let now = self.now().await;
+        *watched = Some((Instant::now(), now));
+        now
     }
 }
 
@@ -73,7 +98,7 @@ impl Health for QuorumHealth {
         check_service(request.get_ref())?;
         let changes = stream::unfold((self.clone(), None), |(health, last)| async move {
             loop {
-                let now = health.now().await;
+                let now = health.recent().await;
                 if last != Some(now.status) {
                     return Some((Ok(now), (health, Some(now.status))));
                 }

@@ -56,6 +56,7 @@ fn reference_file_shows_every_key_and_default() {
     (expected.builder.max_jobs, expected.builder.cores) = (Some(4), Some(2));
     expected.transfer.fetch_bytes_per_s = Some(50_000_000);
     expected.transfer.send_bytes_per_s = Some(50_000_000);
+    expected.api.listen = Some("[::]:7443".parse().unwrap());
     expected.cache.listen = Some("0.0.0.0:5000".parse().unwrap());
     expected.cache.key_name = Some("cache.example.org-1".to_owned());
     expected.cache.token_file = Some("/etc/blixard/cache-token".into());
@@ -63,7 +64,7 @@ fn reference_file_shows_every_key_and_default() {
     assert_eq!(parse(documented).unwrap(), Config::default());
     // Update this count when adding a key to the reference file.
     let keys = text.lines().filter(|line| line.contains(" = ") && !line.starts_with('#')).count();
-    assert_eq!(keys, 61);
+    assert_eq!(keys, 62);
 }
 
 #[test]
@@ -361,4 +362,17 @@ fn restart_lease_is_bounded_and_leaves_cluster_timings_alone() {
     let fencing = parse("[fencing]\nrestart_lease_ms = \"5m\"").unwrap().fencing;
     assert_eq!((fencing.restart_lease_ms(), fencing.timings()), (300_000, None));
     assert!(parse("[fencing]\nrestart_lease_ms = \"2h\"").is_err());
+}
+
+#[test]
+fn api_listener_needs_a_server_and_its_own_port() {
+    let listen = "[api]\nlisten = \"[::]:7443\"\n";
+    assert_eq!(parse(listen).unwrap().api.listen.unwrap().port(), 7443);
+    for (other, reason) in [
+        ("[node]\nroles = [\"host\"]", "`server` role"),
+        ("[cluster]\nlisten = \"[::]:7443\"\nadvertise = \"n1:7443\"", "another port"),
+    ] {
+        let error = parse(&format!("{listen}{other}")).unwrap_err();
+        assert!(error.contains("api.listen") && error.contains(reason), "{error}");
+    }
 }

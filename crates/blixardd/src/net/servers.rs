@@ -4,6 +4,7 @@
 //! ([`node_directory`]). It is cached on disk, so a host that starts while some servers are down still finds the
 //! others.
 
+mod admins_only;
 mod forward;
 mod node_directory;
 
@@ -31,6 +32,7 @@ use tonic::transport::Channel;
 
 use crate::net::cluster::Mesh;
 
+pub(crate) use admins_only::AdminsOnly;
 pub(crate) use forward::Forwarded;
 pub(crate) use node_directory::{NodeDirectoryCache, NodeDirectoryError};
 

@@ -10,12 +10,13 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use blixard_proto::hint::with_hint;
-use blixard_server::LocalUser;
+use blixard_server::{LocalLogin, LocalUser};
 use tokio::net::UnixListener;
 use tonic::transport::server::UdsConnectInfo;
 use tonic::{Request, Status};
 
 const GROUPS_FILE: &str = "/etc/group";
+const ACCOUNTS_FILE: &str = "/etc/passwd";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SocketError {
@@ -73,6 +74,22 @@ fn group_id(groups: &str, name: &str) -> Option<u32> {
     })
 }
 
+/// The name of the account with this uid.
+fn account_name(accounts: &str, uid: u32) -> Option<&str> {
+    accounts.lines().find_map(|line| {
+        let mut fields = line.split(':');
+        let name = fields.next()?;
+        (fields.nth(1)?.parse() == Ok(uid)).then_some(name)
+    })
+}
+
+fn login(uid: u32) -> Option<String> {
+    if uid == 0 {
+        return Some("root".to_owned());
+    }
+    account_name(&fs::read_to_string(ACCOUNTS_FILE).ok()?, uid).map(str::to_owned)
+}
+
 #[derive(Debug, Clone, Copy)]
 struct Caller {
     uid: u32,
@@ -89,12 +106,15 @@ fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
 }
 
 impl SocketAccess {
-    /// Admits root and members of the group, and adds the caller's uid to the request.
+    /// Admits root and members of the group, and adds the caller's uid and account name to the request.
     pub(crate) fn admit(self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let caller = caller(&request)?;
         request.extensions_mut().insert(LocalUser(caller.uid));
         let member = self.group.is_some_and(|group| caller.gid == group || supplementary(caller.pid, group));
         if caller.uid == 0 || member {
+            if let Some(login) = login(caller.uid) {
+                request.extensions_mut().insert(LocalLogin(login));
+            }
             return Ok(request);
         }
         let status = Status::permission_denied("the caller is neither root nor in the daemon's group");
@@ -131,6 +151,15 @@ mod tests {
         assert_eq!(group_id(groups, "blixard"), Some(997));
         assert_eq!(group_id(groups, "blix"), None);
         assert_eq!(group_id("blixard", "blixard"), None);
+    }
+
+    #[test]
+    fn account_is_found_by_uid_not_gid() {
+        let accounts = "broken\nalice:x:1000:100::/home/alice:/bin/sh\nbob:x:100:1000::/:/bin/sh\n";
+        assert_eq!(
+            [1000, 100, 10].map(|uid| account_name(accounts, uid)),
+            [Some("alice"), Some("bob"), None]
+        );
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! Accepts TLS connections and routes them. Peers with a certificate reach the cluster's services, and unauthenticated
 //! peers reach only the join service.
 
-mod limits;
 mod log_limiter;
 #[cfg(test)]
 mod tests;
@@ -26,9 +25,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use tonic::{Extensions, Request, Status};
 
-use limits::{ConnectionLimit, Eviction, Size, Slot};
 use log_limiter::LogLimiter;
 
+use crate::net::connection_limit::{ConnectionLimit, Eviction, Size, Slot};
 use crate::net::write_passthrough::writes_through;
 
 /// Maximum number of connections from cluster members. Each of several hundred hosts keeps up to three, and each node

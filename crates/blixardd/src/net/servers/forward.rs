@@ -10,7 +10,7 @@ use std::time::Duration;
 use blixard_core::ports::BoxFuture;
 use blixard_proto::principal::PRINCIPAL;
 use blixard_proto::v1::deploy_service_server;
-use blixard_server::LocalUser;
+use blixard_server::{LOGIN, LocalLogin, LocalUser};
 use blixard_types::NodeId;
 use tonic::Status;
 use tonic::body::Body;
@@ -63,10 +63,14 @@ impl<S> Service<Request<Body>> for Forwarded<S> {
     }
 }
 
-/// Sets the caller's identity on a forwarded request. Replaces any identity that the caller claims with the uid
+/// Sets the caller's identity on a forwarded request. Replaces any identity that the caller claims with the account
 /// reported by the kernel.
 fn set_principal<B>(here: NodeId, request: &mut Request<B>) {
     request.headers_mut().remove(PRINCIPAL);
+    request.headers_mut().remove(LOGIN);
+    if let Some(Ok(login)) = request.extensions().get().map(|LocalLogin(login)| login.parse()) {
+        request.headers_mut().insert(LOGIN, login);
+    }
     if let Some(&LocalUser(uid)) = request.extensions().get::<LocalUser>()
         && let Ok(user) = format!("{here}/{uid}").parse()
     {
@@ -123,6 +127,18 @@ mod tests {
         assert_eq!(reported(Some(1000), &[]), ["3/1000"]);
         assert_eq!(reported(Some(1000), &["3/0"]), ["3/1000"], "another user of this node");
         assert_eq!(reported(Some(1000), &["1/0", "2/0"]), ["3/1000"], "users of other nodes");
+    }
+
+    #[test]
+    fn claimed_login_is_replaced_or_removed() {
+        for login in [Some("bob"), None] {
+            let mut request = Request::builder().header(LOGIN, "alice").body(()).unwrap();
+            if let Some(login) = login {
+                request.extensions_mut().insert(LocalLogin(login.to_owned()));
+            }
+            set_principal(NodeId(3), &mut request);
+            assert_eq!(request.headers().get(LOGIN).map(|login| login.to_str().unwrap()), login);
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Limits unauthenticated connections, in total and per address.
+//! Limits connections, in total and per address.
 //!
 //! When a limit is reached, the oldest connection is evicted and the new one is accepted. Legitimate peers finish
 //! quickly, so idle connections are evicted first and cannot lock them out.

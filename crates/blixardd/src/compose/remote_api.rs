@@ -1,0 +1,68 @@
+//! A server's TLS listener for users with a token (`api.listen`).
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use blixard_pki::ApiTls;
+use blixard_server::{Guarded, Server};
+use blixard_types::NodeAddress;
+use tokio::net::TcpListener;
+
+use super::RunError;
+use crate::net::api_listener::incoming;
+
+/// The file in the data directory from which generic clients get the listener's certificate.
+pub(super) const CERTIFICATE_FILE: &str = "api.crt";
+
+/// Maximum number of concurrent calls on one connection.
+const STREAMS_MAX: u32 = 256;
+/// How often a silent client is pinged, and how long it has to respond. A laptop may sleep during `logs -f`.
+const KEEPALIVE: Duration = Duration::from_secs(30);
+const KEY_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The attempt after which the wait for the cluster key is logged. Earlier ones are normal while a cluster starts.
+const KEY_ATTEMPT_LOGGED: u32 = 4;
+
+pub(super) async fn listen(address: &NodeAddress) -> Result<TcpListener, RunError> {
+    let bound = TcpListener::bind((address.host(), address.port())).await;
+    let listener = bound.map_err(|cause| RunError::ApiListen { address: address.clone(), cause })?;
+    tracing::info!(%address, "listening for API clients");
+    Ok(listener)
+}
+
+pub(super) async fn serve(
+    server: Server,
+    services: Guarded,
+    listener: TcpListener,
+    certificate: PathBuf,
+) -> Result<(), RunError> {
+    let tls = await_certificate(&server).await;
+    if let Err(error) = std::fs::write(&certificate, tls.certificate_pem()) {
+        tracing::warn!(%error, file = %certificate.display(), "cannot write the API's certificate");
+    }
+    tonic::transport::Server::builder()
+        .max_concurrent_streams(STREAMS_MAX)
+        .http2_keepalive_interval(Some(KEEPALIVE))
+        .http2_keepalive_timeout(Some(KEEPALIVE))
+        .serve_with_incoming(services, incoming(listener, tls))
+        .await?;
+    Ok(())
+}
+
+/// The certificate comes from the cluster key. Creating that key needs a quorum, once.
+async fn await_certificate(server: &Server) -> ApiTls {
+    let mut attempts = 0_u32;
+    loop {
+        attempts = attempts.saturating_add(1);
+        match server.api_tls().await {
+            Ok(tls) => return tls,
+            Err(status) if attempts == KEY_ATTEMPT_LOGGED => {
+                tracing::warn!(
+                    reason = status.message(),
+                    "`api.listen` accepts no clients until this server has the cluster key"
+                );
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(KEY_RETRY_DELAY).await;
+    }
+}
