@@ -25,7 +25,7 @@ in
       example = "builder/ssh_host_ed25519_key";
       description = ''
         The guest's private SSH host key (Ed25519), as the name of a secret on the host, like the values of `blixard.vm.credentials`. If null,
-        the guest generates a new key at each start, and SSH clients refuse to connect.
+        the guest uses the key that `blixard vm host-key` shows.
       '';
     };
   };
@@ -38,8 +38,8 @@ in
       }
     ];
     warnings =
-      lib.optional (cfg.hostKey == null)
-        "blixard.profiles.builder.hostKey is not set: ${config.networking.hostName} gets a new SSH host key at each start, which clients refuse.";
+      lib.optional (cfg.hostKey == null && !config.blixard.vm.hostKey)
+        "Neither blixard.profiles.builder.hostKey nor blixard.vm.hostKey is set: ${config.networking.hostName} gets a new SSH host key at each start, which clients refuse.";
     blixard.vm = {
       credentials = lib.mkIf (cfg.hostKey != null) { ssh-host-key = cfg.hostKey; };
       memory = lib.mkDefault 4096;

@@ -76,6 +76,30 @@ let
     (lib.isString (config.system.build.toplevel.drvPath + config.blixard.vm.runner.drvPath))
   ];
 
+  # Stand-ins for the options of sops-nix, agenix, impermanence and preservation.
+  thirdParty.options =
+    let
+      anything = lib.mkOption {
+        type = lib.types.attrsOf lib.types.anything;
+        default = { };
+      };
+    in
+    lib.genAttrs [ "sops" "age" "preservation" ] (_: anything) // { environment.persistence = anything; };
+  keyPath = "/etc/ssh/ssh_host_ed25519_key";
+  sshd.services.openssh.enable = true;
+  ownStore.microvm.storeOnDisk = true;
+  # Whether the spec asks for the host key. The initrd must install it exactly then.
+  hasHostKey =
+    modules:
+    let
+      config = under "qemu" { imports = [ thirdParty ownStore ] ++ modules; };
+      inSpec = config.blixard.vm.spec.hostKey or false;
+    in
+    assert inSpec == config.boot.initrd.systemd.services ? blixard-ssh-host-key;
+    inSpec;
+  # The names of the cases that get the key. Each case is added to a guest with sshd.
+  sshdCasesWithHostKey = cases: lib.attrNames (lib.filterAttrs (_: case: hasHostKey [ sshd case ]) cases);
+
   # The spec's network mode, the hypervisor's interfaces, and whether the guest has the network unit.
   networkOf = config: [
     (config.blixard.vm.spec.network.mode or null)
@@ -200,8 +224,9 @@ lib.runTests {
         builderWithKey.config.blixard.vm.credentials
         (lib.catAttrs "path" builderWithKey.config.services.openssh.hostKeys)
       ];
-  testBuilderWarnsWithoutAHostKey = is [ true false ] (
+  testBuilderWarnsWithoutAHostKey = is [ true false false ] (
     map (warnsAbout "builder.hostKey") [
+      ((builder { }).extendModules { modules = [ { blixard.vm.hostKey = false; } ]; })
       (builder { })
       builderWithKey
     ]
@@ -270,6 +295,68 @@ lib.runTests {
         (hasDisk "cloud-hypervisor" { })
         (hasDisk "cloud-hypervisor" withSecrets)
       ];
+  testHostKeyIsTheDefaultForItsUsers = is [ false true true true false false ] (
+    map (module: hasHostKey [ module ]) [
+      { }
+      sshd
+      {
+        sops.secrets.key.path = "/run/secrets/key";
+        sops.age.sshKeyPaths = [ keyPath ];
+      }
+      {
+        age.secrets.key.path = "/run/agenix/key";
+        age.identityPaths = [ keyPath ];
+      }
+      { sops.age.sshKeyPaths = [ keyPath ]; }
+      {
+        age.secrets.key.path = "/run/agenix/key";
+        age.identityPaths = [ "/data/key" ];
+      }
+    ]
+  );
+  testHostKeyLeavesAGuestsOwnKeyAlone = is [ ] (sshdCasesWithHostKey {
+    rootVolume.blixard.vm.volumes = [ (volume "root" "/") ];
+    etcVolume.blixard.vm.volumes = [ (volume "etc" "/etc") ];
+    sshVolume.blixard.vm.volumes = [ (volume "ssh" "/etc/ssh") ];
+    share.blixard.vm.shares = [
+      {
+        tag = "ssh";
+        protocol = "virtiofs";
+        source = "/srv/ssh";
+        mountPoint = "/etc/ssh";
+      }
+    ];
+    bindMount.fileSystems.${keyPath}.device = "/data/key";
+    mountUnit.systemd.mounts = [ { where = "/etc/ssh"; } ];
+    otherPath.services.openssh.hostKeys = [
+      {
+        type = "ed25519";
+        path = "/data/key";
+      }
+    ];
+    etcFile.environment.etc."ssh/ssh_host_ed25519_key".text = "key";
+    tmpfilesRule.systemd.tmpfiles.rules = [ "L ${keyPath} - - - - /data/key" ];
+    tmpfilesSetting.systemd.tmpfiles.settings.key."/etc/ssh".C.argument = "/data/ssh";
+    decrypted.sops = {
+      secrets.key.path = keyPath;
+      age.sshKeyPaths = [ ];
+    };
+    impermanence.environment.persistence."/data".files = [ keyPath ];
+    preservation.preservation.enable = true;
+    disabled.blixard.vm.hostKey = false;
+    noDisk.blixard.vm.identity.enable = false;
+  });
+  testHostKeyIgnoresUnrelatedPaths = is [ "directory" "similarName" "volume" ] (sshdCasesWithHostKey {
+    directory.systemd.tmpfiles.rules = [ "d /etc/ssh 0755 - - -" ];
+    similarName.blixard.vm.volumes = [ (volume "ssh" "/etc/ss") ];
+    volume.blixard.vm.volumes = [ data ];
+  });
+  testOnlyAnExplicitHostKeyRenamesAnInterface = is [ false true ] (
+    map (module: (under "cloud-hypervisor" { imports = [ sshd ownTap ownStore module ]; }).blixard.vm.identity.enable) [
+      { }
+      { blixard.vm.hostKey = true; }
+    ]
+  );
   testOtherHypervisorsGetNoIdentityDisk = is false ((under "kvmtool" { }).blixard.vm.spec ? identity);
   testIdentityRepeatsTheGuestsOwnValues =
     is

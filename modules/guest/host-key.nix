@@ -7,12 +7,53 @@
 }:
 let
   cfg = config.blixard.vm;
+  schema = import ./schema.nix { inherit lib; };
+  keyPath = "/etc/ssh/ssh_host_ed25519_key";
+
+  # sops-nix and agenix are separate modules, whose options exist only if the guest imports them.
+  sshd = config.services.openssh;
+  readPaths =
+    lib.optionals sshd.enable (lib.catAttrs "path" (lib.filter (key: key.type or "" == "ed25519") sshd.hostKeys))
+    ++ lib.optionals (config.sops.secrets or { } != { }) config.sops.age.sshKeyPaths
+    ++ lib.optionals (config.age.secrets or { } != { }) config.age.identityPaths;
+  isUsed = lib.elem keyPath (map toString readPaths);
+
+  # Whether `path` is the key or one of its directories.
+  covers = path: lib.hasPrefix "${lib.removeSuffix "/" (toString path)}/" "${keyPath}/";
+  isOnMount =
+    lib.any lib.id (
+      lib.mapAttrsToList (name: mount: covers (mount.mountPoint or name) && mount.fsType != "tmpfs") config.fileSystems
+    )
+    || lib.any (mount: covers mount.where) config.systemd.mounts;
+
+  # The paths that tmpfiles links, copies or writes.
+  tmpfilesTypes = "[LCfw][^[:space:]]*";
+  ofRule =
+    rule:
+    let
+      fields = builtins.match "[[:space:]]*${tmpfilesTypes}[[:space:]]+[\"']?([^\"'[:space:]]+).*" rule;
+    in
+    lib.optionals (fields != null) fields;
+  ofSettings =
+    paths:
+    lib.attrNames (
+      lib.filterAttrs (_: types: lib.any (type: builtins.match tmpfilesTypes type != null) (lib.attrNames types)) paths
+    );
+  providedPaths =
+    map (name: "/etc/${name}") (lib.attrNames config.environment.etc)
+    ++ lib.concatMap ofRule config.systemd.tmpfiles.rules
+    ++ lib.concatMap ofSettings (lib.attrValues config.systemd.tmpfiles.settings)
+    ++ lib.catAttrs "path" (lib.attrValues (config.sops.secrets or { }) ++ lib.attrValues (config.age.secrets or { }));
+  # impermanence and preservation mount or link files after the initrd has installed the key, and fail if one exists.
+  persistsFiles = config.environment.persistence or { } != { } || config.preservation.enable or false;
+  hasOwnKey = isOnMount || persistsFiles || lib.any covers providedPaths;
+
   busybox = "${pkgs.busybox}/bin/busybox";
   # A key on a volume is kept, because clients and encrypted files already depend on it. A runner that is started
   # without Blixard has no credential.
   install = pkgs.writeText "blixard-ssh-host-key" ''
     from=/run/credentials/@initrd/blixard.ssh_host_key
-    to=/sysroot/etc/ssh/ssh_host_ed25519_key
+    to=/sysroot${keyPath}
     if [ -e $from ] && [ ! -e $to ] && [ ! -L $to ]; then
       ${busybox} mkdir -p /sysroot/etc/ssh
       ${busybox} install -m 600 $from $to
@@ -20,6 +61,11 @@ let
   '';
 in
 {
+  options.blixard.vm.hostKey = schema.options.hostKey // {
+    default = isUsed && cfg.identity.enable && !hasOwnKey;
+    defaultText = lib.literalMD "true if sshd, sops-nix or agenix uses `${keyPath}`, the guest has an identity disk, and it neither keeps nor provides that file itself";
+  };
+
   config = lib.mkIf (cfg.hostKey && cfg.identity.enable) {
     boot.initrd.systemd = {
       storePaths = [ "${install}" ];

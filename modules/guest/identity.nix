@@ -24,7 +24,9 @@ let
   };
   # The definitions do not include the tap of network.nix, whose name does not depend on its slot.
   renamesInterface = lib.concatLists options.microvm.interfaces.definitions != [ ] && (hasPci || !isQemu);
-  isNeeded = cfg.hostKey || (!isQemu && (cfg.credentials != { } || cfg.secrets != [ ]));
+  # The default of `hostKey` depends on the disk, so that it never renames an interface.
+  asksForHostKey = options.blixard.vm.hostKey.highestPrio < (lib.mkOptionDefault null).priority && cfg.hostKey;
+  isNeeded = asksForHostKey || (!isQemu && (cfg.credentials != { } || cfg.secrets != [ ]));
 
   # A symlink in the runner's working directory. The name of a volume's image cannot start with a dot.
   image = ".identity.tar";

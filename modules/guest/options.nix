@@ -42,6 +42,8 @@ in
       "schema"
       "notify"
       "canShutdown"
+      # host-key.nix declares this option with another default.
+      "hostKey"
       # agent.nix, identity.nix and network.nix declare the options from which these keys are derived.
       "agent"
       "identity"

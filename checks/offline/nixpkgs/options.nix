@@ -171,7 +171,17 @@ in
       };
       openssh = {
         enable = flag false;
-        hostKeys = list types.attrs;
+        hostKeys = withDefault (types.listOf types.attrs) (
+          map
+            (type: {
+              inherit type;
+              path = "/etc/ssh/ssh_host_${type}_key";
+            })
+            [
+              "rsa"
+              "ed25519"
+            ]
+        );
       };
       postgresql = {
         enable = flag false;
@@ -261,6 +271,7 @@ in
         sliceConfig = freeform;
       };
       sockets = named unit;
+      tmpfiles.rules = strings;
       # Keyed by file, path and entry type.
       tmpfiles.settings = withDefault (types.attrsOf (
         types.attrsOf (named {
