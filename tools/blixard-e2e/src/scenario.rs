@@ -9,6 +9,7 @@ mod closures;
 mod cluster;
 mod cluster_network;
 mod daemon_restart_adopts;
+mod every_rpc;
 pub mod failover;
 mod flake_app_deploys;
 mod flakes;
@@ -32,6 +33,7 @@ mod no_capacity;
 mod orphan_cleanup;
 mod plain_microvm_nix;
 mod profiles_boot;
+mod quotas;
 mod real_guest;
 mod remote_access;
 mod runner;
@@ -41,6 +43,7 @@ mod shares;
 mod single_host_deploy;
 mod stock_nix_client;
 mod systemd_adapter;
+mod tenant_isolation;
 mod testhost_boots;
 mod vm_lifecycle;
 
@@ -95,6 +98,9 @@ const UNGROUPED: &[Scenario] = &[
     cluster_network::SCENARIO,
     cluster_network::lan::SCENARIO,
     generic_client::SCENARIO,
+    quotas::SCENARIO,
+    every_rpc::SCENARIO,
+    tenant_isolation::SCENARIO,
     no_capacity::SCENARIO,
     orphan_cleanup::SCENARIO,
     hostile_evaluation::SCENARIO,

@@ -1,8 +1,8 @@
 //! Helper processes for benchmarks and end-to-end scenarios. Not shipped; `cargo xtask` starts them.
 //!
 //! It provides a node built from the production crates that implements a subset of etcd's API, a load generator for
-//! both that node and etcd, writers that count what a real daemon acknowledges, and a log file reader. xtask decides
-//! how many of each to run.
+//! both that node and etcd, writers that count what a real daemon acknowledges, clients of the API listener, and a
+//! log file reader. xtask decides how many of each to run.
 
 #![allow(
     clippy::print_stdout,
@@ -10,7 +10,11 @@
     reason = "a command-line tool that measures time and prints results"
 )]
 
+mod api_calls;
+mod api_client;
+mod api_gate;
 mod attend;
+mod every_rpc;
 mod failover;
 mod idle;
 mod load;
@@ -70,6 +74,12 @@ enum Command {
     NetworkLeader(idle::Cluster),
     /// Follow that leader's network map for each host, and print the received changes for each line on standard input
     NetworkWatch(network_watch::Arguments),
+    /// Time reads and writes with and without the gate, and print the results as JSON
+    ApiGate(api_gate::Arguments),
+    /// Call a daemon's TLS listener at a fixed rate, and print the results as JSON
+    ApiCalls(api_calls::Arguments),
+    /// Call every RPC of the local daemon with tokens of each role, and check the responses
+    EveryRpc(every_rpc::Arguments),
     /// Print the Blixard node's counters as JSON
     Counters { endpoint: String },
 }
@@ -95,6 +105,9 @@ async fn run(command: Command) -> anyhow::Result<()> {
         Command::Attend(arguments) => attend::run(arguments).await,
         Command::NetworkLeader(cluster) => Box::pin(network_leader::run(cluster)).await,
         Command::NetworkWatch(arguments) => network_watch::run(arguments).await,
+        Command::ApiGate(arguments) => Box::pin(api_gate::run(arguments)).await,
+        Command::ApiCalls(arguments) => api_calls::run(arguments).await,
+        Command::EveryRpc(arguments) => Box::pin(every_rpc::run(arguments)).await,
         Command::Counters { endpoint } => node::counters(endpoint).await,
     }
 }

@@ -1,0 +1,39 @@
+//! Runs `blixard-bench every-rpc` against a single node that has a VM, a volume and a secret of the tenant `shop`.
+
+use anyhow::Context as _;
+use serde_json::Value;
+
+use super::{Context, Needs, Scenario};
+use crate::runners::{self, Runner};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "every_rpc",
+    shows: "every RPC refuses a missing, expired or revoked token, a lesser role and another tenant",
+    needs: Needs::Blixard,
+    run,
+};
+
+const CHECKOUT: Runner<'_> = Runner::agent("checkout").with_spec(
+    r#"tenant = "shop"; agent.transport = "serial"; volumes = [ { name = "data"; image = "data.img"; sizeMib = 1; } ];"#,
+);
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    let binaries = context.binaries()?;
+    let host = &context.host()?;
+    host.install_blixard_with(&binaries, "[node]\nname = \"n1\"\n[api]\nlisten = \"127.0.0.1:7443\"\n")?;
+    host.copy_in(&binaries.writers, "/usr/local/bin/blixard-bench", 0o755)?;
+    let flake = runners::write(host, &[CHECKOUT])?;
+    host.run_ok(&["blixard", "deploy", flake])?;
+    host.shell("printf old | blixard secret set shop/payment-key")?;
+
+    host.run_ok(&["nix", "store", "add", "--name", "source", flake])?;
+    let metadata: Value =
+        serde_json::from_str(&host.run_ok(&["nix", "flake", "metadata", "--json", flake])?)?;
+    let text = |pointer: &str| {
+        metadata
+            .pointer(pointer)
+            .and_then(Value::as_str)
+            .with_context(|| format!("{metadata} lacks {pointer}"))
+    };
+    host.run_ok(&["blixard-bench", "every-rpc", text("/path")?, text("/locked/narHash")?]).map(drop)
+}

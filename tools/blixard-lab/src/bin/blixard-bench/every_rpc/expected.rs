@@ -1,0 +1,302 @@
+//! Who may call each RPC. This is written independently of the daemon's permission table, so that a mistake in either
+//! fails the test. Every request that names an object names one of the tenant `shop`.
+
+use blixard_proto::v1::{self, guest_input, guest_open, upload_request};
+use prost::Message;
+use tonic::Code;
+
+pub(super) const TENANT: &str = "shop";
+pub(super) const VM: &str = "shop/checkout";
+pub(super) const SECRET: &str = "shop/payment-key";
+const VOLUME: &str = "shop/checkout:data";
+/// How long a deletion waits until its object is gone.
+const WAIT_MS: u64 = 20_000;
+
+/// The least that a caller needs, in ascending order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Level {
+    NoToken,
+    AnyToken,
+    Viewer,
+    Operator,
+    Deployer,
+    Admin,
+    /// No token is enough.
+    Daemon,
+}
+
+/// What a call has to do with the tenant `shop`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// A role in any tenant is enough, and the response names no tenant.
+    Cluster,
+    /// A role in any tenant is enough. The response names `shop` only to its members.
+    List,
+    /// Like `List`, but the request filters for `shop`, so other tenants may also be refused.
+    FilteredList,
+    /// The request names an object, so the role must be in `shop`.
+    Object,
+    /// The request names a token of a member of `shop`. It is unknown to other users.
+    Token,
+    /// The method does not exist.
+    Missing,
+}
+
+pub(super) struct Case {
+    pub(super) path: String,
+    pub(super) level: Level,
+    pub(super) scope: Scope,
+    pub(super) request: Vec<u8>,
+    /// The result for a sufficient role. It is an error where a valid request would disturb the cluster.
+    pub(super) allowed: Code,
+}
+
+/// `method` is `Service/Method` in the package `blixard.v1`, or a whole path.
+fn case(method: &str, level: Level, scope: Scope, request: &impl Message) -> Case {
+    let path = if method.starts_with('/') { method.to_owned() } else { format!("/blixard.v1.{method}") };
+    Case { path, level, scope, request: request.encode_to_vec(), allowed: Code::Ok }
+}
+
+impl Case {
+    fn failing(self, allowed: Code) -> Self {
+        Self { allowed, ..self }
+    }
+}
+
+/// Objects that are only known at run time.
+#[derive(Default)]
+pub(super) struct Objects {
+    /// The flake that defines [`VM`].
+    pub(super) flake: v1::FlakeSource,
+    /// The ID of a spare token of the user `shop-viewer`.
+    pub(super) token: String,
+    /// The current policy.
+    pub(super) policy: String,
+}
+
+/// Returns the cases in the order of their calls. Deletions come last.
+pub(super) fn cases(objects: &Objects) -> Vec<Case> {
+    let groups = [standard(), reads(), admin(objects), daemon(), changes(objects)];
+    groups.into_iter().flatten().collect()
+}
+
+/// Methods that are not in Blixard's descriptors.
+fn standard() -> Vec<Case> {
+    // The field `list_services` of a reflection request.
+    let list_services = |case: Case| Case { request: b"\x3a\x00".to_vec(), ..case };
+    let reflection = |version: &str| {
+        let path = format!("/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo");
+        list_services(case(&path, Level::Viewer, Scope::Cluster, &()))
+    };
+    vec![
+        case("/grpc.health.v1.Health/Check", Level::NoToken, Scope::Cluster, &()),
+        case("/grpc.health.v1.Health/Watch", Level::NoToken, Scope::Cluster, &()),
+        reflection("v1"),
+        reflection("v1alpha"),
+        case("/blixard.v1.VmService/Missing", Level::AnyToken, Scope::Missing, &())
+            .failing(Code::Unimplemented),
+        case("/example.Missing/Missing", Level::AnyToken, Scope::Missing, &()).failing(Code::Unimplemented),
+    ]
+}
+
+fn reads() -> Vec<Case> {
+    use Level::{AnyToken, Viewer};
+    use Scope::{Cluster, FilteredList, List, Object};
+    let (tenant, vm) = (|| TENANT.to_owned(), || VM.to_owned());
+    vec![
+        // A user's own refusals are in their audit log and name `shop`, so these two come before any such call.
+        case("AuditService/List", Viewer, List, &()),
+        case(
+            "AuditService/List",
+            Viewer,
+            FilteredList,
+            &v1::ListAuditRequest { tenant: tenant(), ..Default::default() },
+        ),
+        case("AccessService/WhoAmI", AnyToken, List, &()),
+        case("AccessService/ListTokens", AnyToken, List, &()),
+        case("AccessService/ListTenants", Viewer, List, &()),
+        case("ClusterService/Status", Viewer, Cluster, &()),
+        case("ClusterService/ListNodes", Viewer, Cluster, &()),
+        case(
+            "ClusterService/Watch",
+            Viewer,
+            List,
+            &v1::WatchRequest { after_revision: Some(0), known_only: true, incarnation: 0 },
+        ),
+        case("NetworkService/Status", Viewer, Cluster, &()),
+        case("NetworkService/Check", Viewer, Cluster, &()),
+        case("VmService/List", Viewer, List, &()),
+        case("VmService/List", Viewer, FilteredList, &v1::ListVmsRequest { tenant: tenant(), stale: true }),
+        case("VolumeService/List", Viewer, List, &()),
+        case(
+            "VolumeService/List",
+            Viewer,
+            FilteredList,
+            &v1::ListVolumesRequest { tenant: tenant(), stale: true },
+        ),
+        case("SecretService/List", Viewer, List, &()),
+        case(
+            "SecretService/List",
+            Viewer,
+            FilteredList,
+            &v1::ListSecretsRequest { tenant: tenant(), stale: true },
+        ),
+        case("VmService/Get", Viewer, Object, &v1::GetVmRequest { vm: vm(), stale: false }),
+        case("VmService/Get", Viewer, Object, &v1::GetVmRequest { vm: vm(), stale: true }),
+        case(
+            "VmService/Get",
+            Viewer,
+            Object,
+            &v1::GetVmRequest { vm: "shop/missing".to_owned(), stale: false },
+        )
+        .failing(Code::NotFound),
+        case("VmService/Explain", Viewer, Object, &v1::ExplainVmRequest { vm: vm(), stale: false }),
+        case("SecretService/HostKey", Viewer, Object, &v1::HostKeyRequest { vm: vm() }),
+    ]
+}
+
+fn admin(objects: &Objects) -> Vec<Case> {
+    use Code::{FailedPrecondition, InvalidArgument, NotFound};
+    fn admin(method: &str, request: &impl Message) -> Case {
+        case(method, Level::Admin, Scope::Cluster, request)
+    }
+    let (policy, user) = (objects.policy.clone(), "shop-deployer".to_owned());
+    let collect =
+        v1::CollectGarbageRequest { dry_run: true, node: "missing".to_owned(), ..Default::default() };
+    vec![
+        admin("AccessService/ApplyPolicy", &v1::ApplyPolicyRequest { policy, ..Default::default() }),
+        admin(
+            "AccessService/CreateToken",
+            &v1::CreateApiTokenRequest {
+                user,
+                ttl_ms: 60_000,
+                note: String::new(),
+                addresses: vec![super::ADDRESS.to_owned()],
+            },
+        ),
+        admin("BackupService/CreateBackup", &()),
+        admin("ClusterService/Init", &()).failing(FailedPrecondition),
+        admin("ClusterService/CreateToken", &()).failing(FailedPrecondition),
+        admin("ClusterService/ListTokens", &()),
+        admin("ClusterService/RevokeToken", &()).failing(NotFound),
+        admin("ClusterService/RotateCa", &v1::RotateCaRequest { status_only: true, ..Default::default() }),
+        admin("ClusterService/RemoveNode", &()).failing(NotFound),
+        admin("ClusterService/SetAdmission", &()).failing(InvalidArgument),
+        admin("ClusterService/DeclareLost", &()).failing(NotFound),
+        admin("ClusterService/SetFailover", &()),
+        admin(
+            "NetworkService/Enable",
+            &v1::EnableNetworkRequest { range: "?".to_owned(), ..Default::default() },
+        )
+        .failing(InvalidArgument),
+        admin(
+            "PlacementService/Rebalance",
+            &v1::RebalanceRequest { dry_run: true, max_parallel: 1, ..Default::default() },
+        ),
+        admin("PlacementService/SetPreemption", &()),
+        admin("StoreService/CollectGarbage", &collect).failing(NotFound),
+        admin("StoreService/CollectOwnGarbage", &collect).failing(NotFound),
+        admin("VolumeImportService/Import", &()).failing(InvalidArgument),
+        admin(
+            "VolumeService/Forget",
+            &v1::ForgetVolumesRequest { vm: VM.to_owned(), dry_run: true, ..Default::default() },
+        )
+        .failing(FailedPrecondition),
+    ]
+}
+
+/// Methods for other daemons, or for root on the socket. No API token opens them.
+fn daemon() -> Vec<Case> {
+    let services: [(&str, &[&str]); 12] = [
+        ("AuditPeerService", &["Follow"]),
+        ("ClosureService", &["Manifest", "Fetch"]),
+        ("ConsoleService", &["Lines", "StateDir"]),
+        ("HostGuestService", &["Session", "Journal"]),
+        ("HostNetworkService", &["Inspect"]),
+        ("HostService", &["Attend", "WatchNetwork", "AnnounceTunnel"]),
+        ("JoinService", &["Join"]),
+        ("LocalService", &["JoinCluster"]),
+        (
+            "PeerService",
+            &["Propose", "ReadIndex", "Renew", "Authority", "Leader", "Directory", "Announce", "Rotation"],
+        ),
+        ("RaftService", &["Append", "Heartbeat", "Vote", "PreVote", "TransferLeadership", "InstallSnapshot"]),
+        ("SecretPeerService", &["Fetch", "GetKey", "PutKey"]),
+        ("StoreService", &["CollectStore", "CollectOwnStore"]),
+    ];
+    let methods = services
+        .into_iter()
+        .flat_map(|(service, methods)| methods.iter().map(move |method| format!("{service}/{method}")));
+    methods.map(|method| case(&method, Level::Daemon, Scope::Cluster, &())).collect()
+}
+
+fn changes(objects: &Objects) -> Vec<Case> {
+    use Level::{AnyToken, Deployer, Operator};
+    use Scope::{Cluster, Object, Token};
+    let (vm, secret) = (|| VM.to_owned(), || SECRET.to_owned());
+    let exec = v1::GuestExec { argv: vec!["true".to_owned()], ..Default::default() };
+    let open = v1::GuestOpen { vm: vm(), operation: Some(guest_open::Operation::Exec(exec)) };
+    let offer = upload_request::Part::Offer(upload_request::Offer::default());
+    let deploy = |dry_run| v1::DeployRequest {
+        source: Some(objects.flake.clone()),
+        take_over: true,
+        dry_run,
+        ..Default::default()
+    };
+    let running = v1::Desired::Running.into();
+    vec![
+        case("VmService/Logs", Operator, Object, &v1::LogsRequest { vm: vm(), ..Default::default() }),
+        case(
+            "GuestService/Journal",
+            Operator,
+            Object,
+            &v1::GuestJournalRequest { vm: vm(), ..Default::default() },
+        ),
+        case(
+            "GuestService/Session",
+            Deployer,
+            Object,
+            &v1::GuestInput { input: Some(guest_input::Input::Open(open)) },
+        ),
+        case("DeployService/Upload", Deployer, Cluster, &v1::UploadRequest { part: Some(offer) }),
+        case("DeployService/Deploy", Deployer, Object, &deploy(true)),
+        case("DeployService/Deploy", Deployer, Object, &deploy(false)),
+        case(
+            "VmService/SetDesired",
+            Operator,
+            Object,
+            &v1::SetDesiredRequest { vm: vm(), desired: running, ..Default::default() },
+        ),
+        case("VmService/Restart", Operator, Object, &v1::RestartVmRequest { vm: vm(), ..Default::default() }),
+        case(
+            "SecretService/Set",
+            Deployer,
+            Object,
+            &v1::SetSecretRequest { secret: secret(), value: "new".into(), ..Default::default() },
+        ),
+        case(
+            "SecretService/Delete",
+            Deployer,
+            Object,
+            &v1::DeleteSecretRequest { secret: secret(), ..Default::default() },
+        ),
+        case(
+            "VmService/Delete",
+            Deployer,
+            Object,
+            &v1::DeleteVmRequest { vm: vm(), wait_ms: WAIT_MS, ..Default::default() },
+        ),
+        case(
+            "VolumeService/Delete",
+            Deployer,
+            Object,
+            &v1::DeleteVolumeRequest { volume: VOLUME.to_owned(), ..Default::default() },
+        ),
+        case(
+            "AccessService/RevokeToken",
+            AnyToken,
+            Token,
+            &v1::RevokeApiTokenRequest { id: objects.token.clone() },
+        ),
+    ]
+}
