@@ -2,6 +2,7 @@
 //!
 //! Each benchmark is a file under `bench/` with an entry in [`ALL`].
 
+mod api;
 mod closure;
 mod deploy_overhead;
 mod failover;
@@ -44,6 +45,7 @@ const ALL: &[Bench] = &[
     idle_cost::BENCH,
     guest_access::BENCH,
     network::BENCH,
+    api::BENCH,
 ];
 
 /// Runs a benchmark, and exits with a failure if it misses a required value.
