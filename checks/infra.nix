@@ -6,13 +6,18 @@
   nixpkgs,
   microvm,
 }:
-{
+rec {
   /**
     A flake with these `microvms`, Nix code that may use `blixard`. Also what it needs is in the store of a machine
     that has it.
   */
-  flake =
-    microvms:
+  flake = flakeWith "";
+
+  /**
+    Like `flake`, with further outputs as Nix code.
+  */
+  flakeWith =
+    outputs: microvms:
     pkgs.writeTextDir "flake.nix" ''
       {
         inputs = {
@@ -30,6 +35,7 @@
             system = "${system}";
             modules = [ (blixard + "/checks/emulated.nix") (blixard + "/checks/patient.nix") ];
           } ${microvms};
+          ${outputs}
         };
       }
     '';

@@ -25,14 +25,23 @@ struct Test {
     machines: &'static [&'static str],
 }
 
-const TESTS: [Test; 6] = [
+const TESTS: [Test; 8] = [
     Test { name: "network", machines: &["machine"] },
     Test { name: "single-host", machines: &["machine"] },
     Test { name: "plain-microvm-nix", machines: &["machine"] },
     Test { name: "upgrade", machines: &["machine"] },
     Test { name: "profiles", machines: &["machine"] },
     Test { name: "cluster", machines: &["alpha", "beta", "gamma"] },
+    Test { name: "ssh-context", machines: &["server", "laptop"] },
+    Test { name: "teams", machines: &["server", "laptop"] },
 ];
+
+/// If this variable is set, only the tests that it names run. Names are separated by commas.
+const SELECTION: &str = "BLIXARD_NIXOS_TESTS";
+
+/// Stands in for `services.openssh.enable`.
+const SSHD: &str = "ssh-keygen -q -t ed25519 -N '' -f /root/host_key
+    systemd-run --quiet --unit=test-sshd -p Type=notify -p RuntimeDirectory=sshd /usr/sbin/sshd -D -h /root/host_key";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
@@ -41,7 +50,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         return Err(Skipped("needs python3 to run the tests".to_owned()).into());
     }
     check_all_listed()?;
-    for test in &TESTS {
+    for test in selected()? {
         let hosts = context.test_cluster(test.machines.len())?.hosts().to_vec();
         for (host, machine) in hosts.iter().zip(test.machines) {
             checkouts::make_account(host)?;
@@ -55,6 +64,15 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         context.end_clusters()?;
     }
     Ok(())
+}
+
+fn selected() -> anyhow::Result<Vec<&'static Test>> {
+    let Ok(names) = std::env::var(SELECTION) else { return Ok(TESTS.iter().collect()) };
+    let find = |name| {
+        let test = TESTS.iter().find(|test| test.name == name);
+        test.with_context(|| format!("{SELECTION} names {name:?}, which is not in checks/nixos"))
+    };
+    names.split(',').map(find).collect()
 }
 
 /// Checks that `TESTS` lists every test, because none of them runs anywhere else.
@@ -99,6 +117,13 @@ fn stand_in(host: &Host, machine: &str, test: &Test, binaries: &Binaries) -> any
         "cp -rL --no-preserve=mode {etc}/. /etc/; \
          ip link add br-blixard type bridge; ip address add 10.79.0.1/24 dev br-blixard; ip link set br-blixard up"
     ))?;
+    // A client has no daemon.
+    if !host.see(&format!("{etc}/blixard"))?.exists() {
+        return host.copy_in(&binaries.blixard, "/usr/local/bin/blixard", 0o755);
+    }
+    if test.name == "ssh-context" {
+        host.shell(SSHD)?;
+    }
     let config = with_programs_of_debian(&host.run_ok(&["cat", &format!("{etc}/blixard/blixardd.toml")])?);
     // Joining nodes start once the test has provided their token.
     if config.contains("join_file") {
