@@ -108,13 +108,13 @@ impl Gate {
         if let Some(Err(status)) = account.map(|account| self.charge(account)) {
             // A caller with a bad token must learn that, and not be told to retry.
             return Err(match identified {
-                Err(invalid) if call.method.need != Need::Nobody => refusal(invalid, None),
+                Err(invalid) if call.method.need != Need::Nothing => refusal(invalid, None),
                 other => refusal(status, other.ok()),
             });
         }
         match identified {
             Ok(identity) if call.is_allowed(&identity) => return Ok(identity),
-            Err(_) if call.method.need == Need::Nobody => return Ok(Identity::NOBODY),
+            Err(_) if call.method.need == Need::Nothing => return Ok(Identity::ANONYMOUS),
             // Catching up cannot repair a malformed token, or one that is known and has expired.
             Err(status) if call.credential.is_unusable() || call.credential.owner(&self.server).is_some() => {
                 return Err(refusal(status, None));

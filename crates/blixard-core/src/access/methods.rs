@@ -6,7 +6,7 @@ use super::{Grants, TenantRole};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
     /// No credentials.
-    Nobody,
+    Nothing,
     /// Valid credentials, with or without a role.
     Anyone,
     /// This role in at least one tenant. The method's handler checks the tenant that the request names.
@@ -22,7 +22,7 @@ impl Need {
     #[must_use]
     pub fn is_met_by(self, grants: &Grants) -> bool {
         match self {
-            Self::Nobody | Self::Anyone => true,
+            Self::Nothing | Self::Anyone => true,
             Self::Role(role) => grants.has_anywhere(role),
             Self::Admin => grants.admin,
             Self::Node => false,
@@ -145,8 +145,8 @@ pub static METHODS: &[Method] = &[
     change("/blixard.v1.AccessService/ApplyPolicy", Need::Admin, "cluster apply"),
     read("/blixard.v1.AccessService/ListTenants", VIEWER, "tenant list"),
     read("/blixard.v1.AuditService/List", VIEWER, "audit"),
-    read("/grpc.health.v1.Health/Check", Need::Nobody, "health"),
-    read("/grpc.health.v1.Health/Watch", Need::Nobody, "health"),
+    read("/grpc.health.v1.Health/Check", Need::Nothing, "health"),
+    read("/grpc.health.v1.Health/Watch", Need::Nothing, "health"),
     read("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", VIEWER, "reflection"),
     read("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", VIEWER, "reflection"),
 ];

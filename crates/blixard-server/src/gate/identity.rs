@@ -189,7 +189,7 @@ fn user_of(state: &ClusterState, account: Principal, login: Option<&str>) -> Pri
 
 impl Identity {
     /// The caller of a method that needs no credentials.
-    pub(super) const NOBODY: Self = Self {
+    pub(super) const ANONYMOUS: Self = Self {
         principal: None,
         grants: Grants { admin: false, roles: std::collections::BTreeMap::new() },
         account: None,
@@ -213,7 +213,7 @@ impl Identity {
                 return Status::permission_denied("only the cluster's daemons may call this method");
             }
             Need::Role(role) => format!("the role {role}"),
-            Need::Admin | Need::Anyone | Need::Nobody => "an admin".to_owned(),
+            Need::Admin | Need::Anyone | Need::Nothing => "an admin".to_owned(),
         };
         let status = Status::permission_denied(format!("{who} is not allowed to do this: it needs {needed}"));
         if matches!(self.principal, Some(Principal::Named { .. })) {
