@@ -128,7 +128,9 @@ impl Gate {
                 let status = self.server.replica.read(|state| identity.lacks(state, call.method));
                 Err(refusal(status, Some(identity)))
             }
-            Err(status) if matches!(caught_up, Ok(Ok(()))) => Err(refusal(status, None)),
+            Err(status) if matches!(caught_up, Ok(Ok(()))) || call.credential.token().is_none() => {
+                Err(refusal(status, None))
+            }
             Err(_) => {
                 let text = "cannot check the token: this server does not accept it, but has no quorum to confirm that";
                 Err(refusal(Status::unavailable(text), None))
