@@ -27,6 +27,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     figure(SCENARIO.name, "from SIGSTOP until the VM is fenced", stopped, old);
     figure(SCENARIO.name, "from SIGSTOP until the new run", stopped, after.from);
 
+    // systemd may have queued a restart of the killed unit. If the daemon resumed first, that restart would run the
+    // start guard, which refuses it, but which the monitor cannot tell from the VM.
+    host.await_success(
+        r#"test -z "$(systemctl list-units --no-legend --state=activating 'blixard-*'; systemctl list-jobs --no-legend 'blixard-*')""#,
+    )?;
     host.run_ok(&["systemctl", "kill", "--signal=CONT", "blixardd"])?;
     let queried = trio.other_than(host)?;
     await_back(queried)?;
