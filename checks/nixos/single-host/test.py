@@ -71,6 +71,23 @@ with subtest("a selector affects only the VMs that match"):
     assert machine.succeed("blixard vm list -q -l app=web") == "default/web\n"
     assert machine.succeed("blixard vm stop -l '!app'") == "default/spare: stopped\n"
 
+with subtest("a deployment returns after its commit, or at its timeout"):
+    output = machine.succeed("blixard deploy /root/infra#web --no-wait --timeout 10m 2>&1")
+    assert "committed the deployment of 1 VM" in output, output
+    status, output = machine.execute("blixard deploy /root/infra#web --timeout 1ms 2>&1")
+    assert status == 8 and "the deployment was not committed" in output, output
+
+with subtest("a terminal gets one row per VM"):
+    output = machine.succeed("TERM=xterm NO_COLOR=1 script -qec 'blixard deploy /root/infra#web' /dev/null </dev/null")
+    assert "rolling out" in output and "default/web  healthy" in output, output
+
+with subtest("a plan is applied only while it is current"):
+    plan = query("plan /root/infra#web")
+    assert [(vm["change"], vm["closure"]["packages"]) for vm in plan["vms"]] == [("unchanged", [])], plan
+    assert "is stale" in machine.fail("blixard deploy /root/infra#web --plan 0000000000000000 2>&1")
+    machine.succeed(f"blixard deploy /root/infra#web --plan {plan['plan']}")
+    assert "no differences" in machine.succeed("blixard vm diff web 1 1")
+
 with subtest("a typo in one of several names changes nothing"):
     assert machine.execute("blixard vm stop web missing")[0] == 5
     assert query("vm show web")["desired"] == "running"

@@ -2,6 +2,7 @@
 //!
 //! The flake's outputs are evaluated by the builder, not here.
 
+mod deadline;
 mod input;
 mod lock;
 mod missing_file;

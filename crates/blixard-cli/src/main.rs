@@ -25,7 +25,7 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use flake::Nix;
-use output::style::Terminal;
+use output::style::{DEFAULT_ROWS, Terminal};
 use run::{Environment, run};
 
 fn main() -> ExitCode {
@@ -49,8 +49,8 @@ fn main() -> ExitCode {
         input_is_terminal: io::stdin().is_terminal(),
         out: &mut out,
         err: &mut err,
-        out_terminal: terminal(&io::stdout(), || columns(io::stdout())),
-        err_terminal: terminal(&io::stderr(), || columns(io::stderr())),
+        out_terminal: terminal(&io::stdout(), || columns(io::stdout()), || rows(io::stdout())),
+        err_terminal: terminal(&io::stderr(), || columns(io::stderr()), || rows(io::stderr())),
         now_ms,
         poll_interval: Duration::from_secs(1),
         probe: |state_dir| Box::pin(doctor::probe::machine(state_dir)),
@@ -62,9 +62,11 @@ fn main() -> ExitCode {
 }
 
 /// Describes the terminal behind a stream, if there is one.
-fn terminal(stream: &impl IsTerminal, columns: fn() -> usize) -> Option<Terminal> {
+fn terminal(stream: &impl IsTerminal, columns: fn() -> usize, rows: fn() -> usize) -> Option<Terminal> {
     let (term, no_color) = (std::env::var_os("TERM"), std::env::var_os("NO_COLOR"));
-    stream.is_terminal().then(|| Terminal::new(columns, term.as_deref(), no_color.as_deref()))
+    stream
+        .is_terminal()
+        .then(|| Terminal { rows, ..Terminal::new(columns, term.as_deref(), no_color.as_deref()) })
 }
 
 fn columns(stream: impl AsFd) -> usize {
@@ -72,6 +74,13 @@ fn columns(stream: impl AsFd) -> usize {
     match rustix::termios::tcgetwinsize(stream).map_or(0, |size| size.ws_col) {
         0 => 80,
         columns => usize::from(columns),
+    }
+}
+
+fn rows(stream: impl AsFd) -> usize {
+    match rustix::termios::tcgetwinsize(stream).map_or(0, |size| size.ws_row) {
+        0 => DEFAULT_ROWS,
+        rows => usize::from(rows),
     }
 }
 

@@ -6,11 +6,13 @@
 //! The daemon evaluates, builds and schedules. An interruption before `accepted` cancels the deployment. After that,
 //! the deployment continues in the background.
 
+mod board;
 mod plan;
 mod progress;
 mod selection;
 mod unlisted;
 mod upload;
+mod wait;
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -19,6 +21,7 @@ use blixard_proto::missing_input::missing_input_of;
 use blixard_proto::position::position_of;
 use blixard_proto::v1::deploy_event::Event;
 use blixard_proto::v1::{DeployEvent, DeployRequest};
+use tokio::time::MissedTickBehavior;
 use tonic::{Code, Status};
 
 use super::{Session, journal, request_id};
@@ -30,9 +33,13 @@ use crate::output::{Format, count, json, lines, one_line};
 use progress::{Outcome, Progress};
 use selection::Selected;
 pub(crate) use unlisted::Unlisted;
+use wait::Deadline;
 
 /// Ctrl-C also ends the `ssh` of a context, and the lost connection may be noticed before the signal.
 const INTERRUPT_WAIT: Duration = Duration::from_millis(100);
+
+/// The live table is redrawn on a timer, because hundreds of VMs may report at once.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, thiserror::Error)]
 enum DeployError {
@@ -58,6 +65,8 @@ pub(super) async fn run(
     nix: &Nix,
     mut interrupt: Pin<&mut dyn Future<Output = ()>>,
 ) -> Result<(), Failure> {
+    let deadline = Deadline::after(args.timeout);
+    let nix = &nix.with_deadline(deadline.at);
     let Selected { flake, attributes, configurations } = Selected::merge(&args.flakes)?;
     if args.prune && !(attributes.is_empty() && configurations.is_empty()) {
         return Err(Failure::new(ErrorKind::Refused, DeployError::PartOfFlake)
@@ -69,7 +78,7 @@ pub(super) async fn run(
     }
     session.reporter.line(format_args!("locking {flake}"));
     let options = LockOptions { overrides: &args.override_input, show_trace: args.show_trace };
-    let locked = nix.lock(&flake, options)?;
+    let locked = nix.lock(&flake, options).map_err(|error| deadline.explain(error))?;
     lines(&locked.warnings).for_each(|line| session.reporter.line(line));
     if locked.is_incomplete() && args.override_input.is_empty() {
         session
@@ -77,6 +86,7 @@ pub(super) async fn run(
             .line("hint: run `nix flake lock` to pin the inputs, so that deployments are reproducible");
     }
     let mut progress = Progress::new(&locked.source.path, args.print_build_logs);
+    progress.set_no_wait(args.no_wait);
     let request = DeployRequest {
         request_id: request_id()?.to_vec().into(),
         source: Some(locked.source.clone()),
@@ -90,18 +100,30 @@ pub(super) async fn run(
     let good = tokio::select! {
         // A result that is already available wins over an interruption.
         biased;
-        good = deploy(session, &locked, request, &mut progress) => Some(good),
+        good = deploy(session, &locked, request, &args, &mut progress) => Some(good),
         () = interrupt.as_mut() => None,
+        () = deadline.reached() => None,
+    };
+    progress.close(&mut session.reporter);
+    let is_late = match &good {
+        Some(result) => result.as_ref().is_err_and(|failure| deadline.caused(failure)),
+        None => deadline.has_passed(),
     };
     let is_lost = matches!(&good, Some(Err(failure)) if failure.kind == ErrorKind::Unreachable);
     let is_interrupted = is_lost && tokio::time::timeout(INTERRUPT_WAIT, interrupt).await.is_ok();
-    let good = if is_interrupted { None } else { good.transpose()? };
+    let good = if is_interrupted || is_late { None } else { good.transpose()? };
     locked.nix.forget();
     if let Some(planned) = progress.planned() {
         return plan::write(session, planned, progress.unlisted());
     }
+    if is_late {
+        return wait::timed_out(session, deadline, progress, args.dry_run || args.plan_only).await;
+    }
     let Some(good) = good else { return Err(interrupted(&progress)) };
     let mut outcome = progress.end(good);
+    if args.no_wait {
+        return wait::committed(session, &outcome.deployment);
+    }
     journal::append_excerpts(session, &outcome.deployment.vms, &mut outcome.unhealthy).await;
     finish(session, outcome)
 }
@@ -120,6 +142,7 @@ async fn deploy(
     session: &mut Session<'_, '_>,
     flake: &LockedFlake,
     request: DeployRequest,
+    args: &DeployArgs,
     progress: &mut Progress,
 ) -> Result<bool, Failure> {
     // The builder keeps uploaded sources for as long as their `Upload` calls are open.
@@ -127,7 +150,7 @@ async fn deploy(
     // Only inputs of the lock file are sent, and each of them once.
     let mut unsent: Vec<&Input> = flake.inputs.iter().collect();
     loop {
-        let status = match follow(session, request.clone(), progress).await {
+        let status = match follow(session, request.clone(), args, progress).await {
             Ok(Some(good)) => return Ok(good),
             Ok(None) => return Err(with_background_hint(lost(), progress)),
             Err(status) => status,
@@ -151,17 +174,29 @@ async fn deploy(
 async fn follow(
     session: &mut Session<'_, '_>,
     request: DeployRequest,
+    args: &DeployArgs,
     progress: &mut Progress,
 ) -> Result<Option<bool>, Status> {
-    let mut events = session.deployments().deploy(request).await?.into_inner();
-    while let Some(DeployEvent { event }) = events.message().await? {
+    progress.mark_sent();
+    let mut events = plan::start(session, request, args).await?;
+    let mut redraw = tokio::time::interval(REDRAW_INTERVAL);
+    redraw.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while !progress.may_disconnect() {
+        let message = tokio::select! {
+            message = events.message() => message?,
+            _ = redraw.tick(), if session.reporter.is_terminal() => {
+                progress.draw(&mut session.reporter);
+                continue;
+            }
+        };
+        let Some(DeployEvent { event }) = message else { return Ok(None) };
         match event {
             Some(Event::Finished(finished)) => return Ok(Some(finished.good)),
             Some(event) => progress.handle(&mut session.reporter, event),
             None => {}
         }
     }
-    Ok(None)
+    Ok(Some(progress.are_all_good()))
 }
 
 fn lost() -> Failure {

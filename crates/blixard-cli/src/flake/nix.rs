@@ -11,7 +11,9 @@ use bytes::{Bytes, BytesMut};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::io::AsyncReadExt as _;
+use tokio::time::Instant;
 
+use super::deadline;
 use super::input::{Input, entries_without_hash, fetch_expression, inputs};
 use super::lock::LockFile;
 use super::source::Metadata;
@@ -38,6 +40,8 @@ pub(crate) struct Nix {
     store: Option<PathBuf>,
     /// Whether this is Determinate Nix with `lazy-trees`, which neither copies nor hashes a fetched tree.
     has_lazy_trees: bool,
+    /// When a command that is still running is killed.
+    deadline: Option<Instant>,
 }
 
 /// Options of `blixard deploy` that Nix gets when it locks the flake.
@@ -203,12 +207,16 @@ fn reports_daemon_denied(stderr: &str) -> bool {
 
 impl Nix {
     pub(crate) const fn in_path() -> Self {
-        Self { dir: None, store: None, has_lazy_trees: false }
+        Self { dir: None, store: None, has_lazy_trees: false, deadline: None }
     }
 
     #[cfg(test)]
     pub(crate) const fn in_dir(dir: PathBuf) -> Self {
-        Self { dir: Some(dir), store: None, has_lazy_trees: false }
+        Self { dir: Some(dir), store: None, has_lazy_trees: false, deadline: None }
+    }
+
+    pub(crate) fn with_deadline(&self, deadline: Option<Instant>) -> Self {
+        Self { deadline, ..self.clone() }
     }
 
     /// Locks a flake without writing a lock file. Falls back to a private store if the user cannot use the system
@@ -354,7 +362,7 @@ impl Nix {
     pub(crate) fn forget(&self) {
         if self.store.is_some() {
             // Paths left in the private Nix store are harmless, and are collected next time.
-            let _ = self.run("nix-store", &["--gc"]);
+            let _ = self.with_deadline(None).run("nix-store", &["--gc"]);
         }
     }
 
@@ -370,7 +378,7 @@ impl Nix {
     }
 
     pub(super) fn run(&self, program: &'static str, args: &[&str]) -> Result<Output, LockError> {
-        let output = self.command(program, args).output();
+        let output = deadline::output(self.command(program, args), self.deadline);
         let output = output.map_err(|source| LockError::Start { program, source })?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let stderr = text(&output.stderr);

@@ -9,10 +9,15 @@ use anstyle::AnsiColor;
 /// Returns a terminal's current width.
 pub(crate) type Columns = fn() -> usize;
 
+/// The height of a terminal that does not report one.
+pub(crate) const DEFAULT_ROWS: usize = 24;
+
 /// A terminal that one of the output streams is connected to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Terminal {
     pub(crate) columns: Columns,
+    /// Returns the terminal's current height.
+    pub(crate) rows: fn() -> usize,
     pub(crate) colour: bool,
     /// Whether a line can be cleared and redrawn.
     pub(crate) can_redraw: bool,
@@ -22,7 +27,8 @@ impl Terminal {
     /// Applies the values of `TERM` and `NO_COLOR`. An empty `NO_COLOR` counts as unset.
     pub(crate) fn new(columns: Columns, term: Option<&OsStr>, no_color: Option<&OsStr>) -> Self {
         let can_redraw = term.is_some_and(|term| !term.is_empty() && term != "dumb");
-        Self { columns, colour: can_redraw && no_color.is_none_or(OsStr::is_empty), can_redraw }
+        let colour = can_redraw && no_color.is_none_or(OsStr::is_empty);
+        Self { columns, rows: || DEFAULT_ROWS, colour, can_redraw }
     }
 }
 

@@ -24,7 +24,7 @@ const STORE: &str = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm";
 pub(super) type Events = Vec<Result<DeployEvent, Status>>;
 
 #[expect(clippy::unnecessary_wraps, reason = "a stream has results")]
-fn event(event: Event) -> Result<DeployEvent, Status> {
+pub(super) fn event(event: Event) -> Result<DeployEvent, Status> {
     Ok(DeployEvent { event: Some(event) })
 }
 
@@ -32,12 +32,12 @@ fn building(done: u64, expected: u64) -> Result<DeployEvent, Status> {
     event(Event::Building(Building { done, expected }))
 }
 
-fn stage(vm: &str, stage: Stage, node: &str, detail: &str) -> Result<DeployEvent, Status> {
+pub(super) fn stage(vm: &str, stage: Stage, node: &str, detail: &str) -> Result<DeployEvent, Status> {
     let (vm, node, detail) = (vm.to_owned(), node.to_owned(), detail.to_owned());
     event(Event::Stage(StageReached { vm, stage: stage.into(), node, detail }))
 }
 
-fn evaluated() -> Events {
+pub(super) fn evaluated() -> Events {
     let log = BuildLog { drv: "microvm-run".to_owned(), line: "\u{1b}[31mpatching\u{1b}[0m".to_owned() };
     let warning = Message { text: "evaluation warning: `x` is old\nuse `y`".to_owned() };
     vec![
@@ -53,7 +53,7 @@ fn evaluated() -> Events {
     ]
 }
 
-fn accepted() -> Events {
+pub(super) fn accepted() -> Events {
     let vm = |vm: &str, generation, change: VmChange| DeployedVm {
         vm: vm.to_owned(),
         generation,
@@ -180,7 +180,10 @@ fn planned() -> Events {
             ..vm("shop/huge", VmChange::Added, None, 1, Fate::Waits)
         },
     ];
-    vec![event(Event::Planned(Planned { vms })), event(Event::Finished(Finished { good: true }))]
+    vec![
+        event(Event::Planned(Planned { vms, id: String::new() })),
+        event(Event::Finished(Finished { good: true })),
+    ]
 }
 
 #[tokio::test]
@@ -307,10 +310,10 @@ async fn failed_vm_is_listed_with_reason() {
 }
 
 /// Captures standard error, and notifies when `word` has been written.
-struct Bell {
-    text: Vec<u8>,
-    word: &'static str,
-    ring: Rc<Notify>,
+pub(super) struct Bell {
+    pub(super) text: Vec<u8>,
+    pub(super) word: &'static str,
+    pub(super) ring: Rc<Notify>,
 }
 
 impl Write for Bell {

@@ -18,9 +18,11 @@ async fn help_lists_commands_and_exit_codes() {
 
     Commands:
       deploy       Evaluate a flake, then build and run its VMs
+      plan         Build a flake and show what deploying it would change
       vm           Inspect, access, start, stop, restart and delete VMs
       ps           List VMs. Same as `vm list` [alias: ls]
       logs         Print a guest's console or journal. Same as `vm logs`
+      task         Run, list, wait for and cancel tasks
       volume       List, import, delete and abandon volumes
       secret       Set, list and delete the secrets of VMs
       node         Inspect, cordon, drain and remove nodes
@@ -86,6 +88,7 @@ async fn help_lists_commands_and_exit_codes() {
       6    rejected by the cluster, or not confirmed
       7    the flake could not be locked, evaluated or built
       8    accepted but not finished, a VM is not healthy, or a check failed
+      9    a task failed
       130  interrupted
 
     Examples:
@@ -125,6 +128,19 @@ async fn commands_have_examples_in_help() {
 
           --dry-run
               Evaluate and show the plan, without building or changing anything
+
+          --plan-only
+              Build and show the plan, without changing anything. Same as `blixard plan`
+
+          --plan <ID>
+              Apply exactly this plan of `blixard plan`, and fail if it is stale
+
+          --no-wait
+              Return once the deployment is committed, without waiting for the VMs to become healthy
+
+          --timeout <TIME>
+              Exit with code 8 after this time, such as 10m. It includes the build. A committed
+              deployment continues
 
       -L, --print-build-logs
               Print build logs

@@ -54,7 +54,7 @@ async fn console_is_read_only_behind_an_old_daemon() {
     let daemon = Daemon::start(Script { log: lines(), ..Script::default() });
     let ran = super::blixard_with(&daemon.socket(), "vm console hello", |environment| {
         environment.input_is_terminal = true;
-        environment.out_terminal = Some(Terminal { columns: || 80, colour: false, can_redraw: false });
+        environment.out_terminal = Some(Terminal::new(|| 80, None, None));
     })
     .await;
     assert!(ran.out.ends_with("hello login: \n"), "{ran}");

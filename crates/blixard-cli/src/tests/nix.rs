@@ -64,6 +64,11 @@ impl FakeNix {
         self.program("nix", r#"cat "$here/metadata.err" >&2; exit 1"#);
     }
 
+    /// Makes every call of `nix` run until it is killed.
+    pub(super) fn hangs(&self) {
+        self.program("nix", "exec tail -f /dev/null");
+    }
+
     fn program(&self, name: &str, script: &str) {
         let here = self.dir.path().display();
         write(self.path(name), format!("#!/bin/sh\nhere={here}\n{script}\n")).unwrap();

@@ -2,52 +2,150 @@
 
 use blixard_proto::SourcePosition;
 use blixard_proto::position::with_position;
+use blixard_proto::v1::deploy_event::{Accepted, Event, Finished, Message};
+use blixard_proto::v1::{DeployedVm, Stage, VmChange};
 use tonic::Status;
 
 use super::daemon::{Daemon, Script};
-use super::deploy::{Events, all_well, deploy, one_failed};
+use super::deploy::{Events, accepted, all_well, deploy, event, one_failed, stage};
+use super::deploy_wait::time_out;
 use super::nix::FakeNix;
+use super::screen::replay;
 use crate::output::style::Terminal;
 
-/// Deploys on a terminal of 60 columns. In the result, `<` marks where a line was cleared.
-async fn on_terminal(events: Events) -> String {
+const TERMINAL: Terminal = Terminal { columns: || 60, rows: || 24, colour: false, can_redraw: true };
+/// Starts each drawing of the live table, and erases the last one.
+const ERASE: &str = "\r\u{1b}[J";
+
+/// Deploys on a terminal, and returns what was written to it.
+async fn on_terminal(events: Events, terminal: Terminal, words: &str) -> String {
     let daemon = Daemon::start(Script { events, ..Script::default() });
     let nix = FakeNix::new();
     let socket = daemon.socket();
-    let ran = super::blixard_with(&socket, "deploy", |environment| {
+    let ran = super::blixard_with(&socket, words, |environment| {
         environment.nix = nix.nix();
-        environment.err_terminal = Some(Terminal { columns: || 60, colour: false, can_redraw: true });
+        environment.err_terminal = Some(terminal);
     });
-    ran.await.err.replace("\r\u{1b}[K", "<")
+    ran.await.err
+}
+
+/// The screen after `output`, from the first `start`. Elapsed times are replaced with `TIME`.
+fn screen(output: &str, terminal: Terminal, start: &str) -> String {
+    let mask = |line: &str| match line.rsplit_once("  ") {
+        Some((row, last)) if humantime::parse_duration(last).is_ok() => format!("{}  TIME", row.trim_end()),
+        _ => line.to_owned(),
+    };
+    let screen = replay(output, terminal).lines().map(mask).collect::<Vec<_>>().join("\n");
+    screen[screen.find(start).unwrap_or_else(|| panic!("{screen}"))..].to_owned()
 }
 
 #[tokio::test]
 async fn transient_progress_uses_status_line() {
-    insta::assert_snapshot!(on_terminal(all_well()).await, @"
+    let output = on_terminal(all_well(), TERMINAL, "deploy").await;
+    // `<` marks where a line was cleared.
+    insta::assert_snapshot!(output.split_once(ERASE).unwrap().0.replace("\r\u{1b}[K", "<"), @"
     locking .
     <evaluating /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-sour<evaluation warning: `x` is old
     evaluating /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-sour<use `y`
     evaluating /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-sour<building [--------------------] 0/3<building [--------------------] 0/3 microvm-hello<building [--------------------] 0/3 microvm-web<building [######--------------] 1/3 microvm-web<building [####################] 3/3<VM default/hello: generation 1 (added)
     building [####################] 3/3<VM shop/web: generation 7 (changed)
     building [####################] 3/3<VM shop/idle: unchanged (generation 2)
-    building [####################] 3/3<<rolling out [--------------------] 0/3 default/hello: placi<rolling out [--------------------] 0/3 shop/web: placing: w<shop/idle: stopped
-    rolling out [--------------------] 0/3 shop/web: placing: w<rolling out [######--------------] 1/3<rolling out [######--------------] 1/3 default/hello: start<rolling out [######--------------] 1/3 default/hello: runni<default/hello: healthy on a
-    rolling out [######--------------] 1/3 default/hello: runni<rolling out [#############-------] 2/3<shop/web: healthy on b
-    rolling out [#############-------] 2/3<rolling out [####################] 3/3<deployed 3 VMs (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
-    rolling out [####################] 3/3<
+    building [####################] 3/3<
+    ");
+}
+
+#[tokio::test]
+async fn final_screen_has_one_row_per_vm() {
+    let output = on_terminal(all_well(), TERMINAL, "deploy -L").await;
+    insta::assert_snapshot!(screen(&output, TERMINAL, ""), @"
+    locking .
+    evaluation warning: `x` is old
+    use `y`
+    microvm-run> patching
+    VM default/hello: generation 1 (added)
+    VM shop/web: generation 7 (changed)
+    VM shop/idle: unchanged (generation 2)
+    default/hello  healthy   a  TIME
+    shop/idle      stopped   -  TIME
+    shop/web       healthy   b  TIME
+    deployed 3 VMs (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
     ");
 }
 
 #[tokio::test]
 async fn error_starts_on_cleared_line() {
-    let text = on_terminal(one_failed()).await;
-    let (_, end) = text.split_once("shop/web: failed").unwrap();
-    insta::assert_snapshot!(format!("shop/web: failed{end}"), @"
+    let terminal = Terminal { columns: || 80, ..TERMINAL };
+    let output = on_terminal(one_failed(), terminal, "deploy").await;
+    insta::assert_snapshot!(screen(&output, terminal, "shop/web: failed"), @"
     shop/web: failed: no host has 8192 MiB
-    rolling out [#############-------] 2/3<rolling out [####################] 3/3<error: 1 of 3 VMs is not healthy
+    default/hello  healthy   a  TIME
+    shop/idle      stopped   -  TIME
+    shop/web       failed    -  TIME
+    error: 1 of 3 VMs is not healthy
       shop/web: failed: no host has 8192 MiB
     hint: run `blixard vm show VM` and `blixard vm logs VM` for details
     ");
+}
+
+#[tokio::test]
+async fn table_is_updated_in_place_below_messages() {
+    let mut events = accepted();
+    let text = "b has not\u{1b}[2J\u{1b}]0;title\u{7} responded".to_owned();
+    events.insert(events.len() - 1, event(Event::Message(Message { text })));
+    events.insert(events.len() - 1, stage("shop/web", Stage::Fetching, "b\u{1b}[9A\r", ""));
+    let output = time_out(events, "] 2/3", "", Some(TERMINAL)).await.err;
+    let (live, _) = output.rsplit_once(ERASE).unwrap();
+    insta::assert_snapshot!(screen(live, TERMINAL, "VM shop/idle"), @"
+    VM shop/idle: unchanged (generation 2)
+    b has not responded
+    rolling out [#############-------] 2/3
+    default/hello  healthy   a  TIME
+    shop/idle      stopped   -  TIME
+    shop/web       fetching  b  TIME
+    ");
+}
+
+#[tokio::test]
+async fn hundreds_of_vms_leave_no_stale_rows() {
+    let names: Vec<String> = (0..300).map(|number| format!("shop/web-{number:03}")).collect();
+    let vm = |vm: &String| DeployedVm { vm: vm.clone(), generation: 1, change: VmChange::Added.into() };
+    let vms = names.iter().map(vm).collect();
+    let mut events = vec![event(Event::Accepted(Accepted { deployment_id: "0f".repeat(16), vms }))];
+    for name in &names {
+        events.push(stage(name, Stage::Healthy, "a", ""));
+        events.push(event(Event::Message(Message {
+            text: "a warning that is wider than the terminal".to_owned(),
+        })));
+    }
+    events.push(event(Event::Finished(Finished { good: true })));
+    let heights: [fn() -> usize; 3] = [|| 1, || 5, || 50];
+    for rows in heights {
+        let terminal = Terminal { columns: || 32, rows, ..TERMINAL };
+        let screen = replay(&on_terminal(events.clone(), terminal, "deploy").await, terminal);
+        let counts =
+            ["healthy", "a warning", "waiting", "rolling out"].map(|text| screen.matches(text).count());
+        assert_eq!(counts, [300, 300, 0, 0], "{screen}");
+    }
+}
+
+#[tokio::test]
+async fn no_color_keeps_table_without_colours() {
+    for (no_color, is_coloured) in [("", true), ("1", false)] {
+        let terminal = Terminal::new(|| 80, Some("xterm".as_ref()), Some(no_color.as_ref()));
+        let output = on_terminal(all_well(), terminal, "deploy").await;
+        assert_eq!(output.contains("\u{1b}[32mhealthy"), is_coloured);
+        assert!(screen(&output, terminal, "").contains("shop/web       healthy   b  TIME"), "{output}");
+    }
+}
+
+#[tokio::test]
+async fn dumb_terminal_gets_piped_output() {
+    let terminal = Terminal::new(|| 80, Some("dumb".as_ref()), None);
+    assert_eq!(
+        on_terminal(all_well(), terminal, "deploy").await,
+        deploy(all_well(), &FakeNix::new(), "").await.err
+    );
+    assert_eq!(on_terminal(all_well(), TERMINAL, "deploy --quiet").await, "");
 }
 
 #[tokio::test]

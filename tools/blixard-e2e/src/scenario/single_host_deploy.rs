@@ -1,5 +1,7 @@
 //! The first steps of a user: one machine, one flake, `blixard deploy`.
 
+mod progress;
+
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -52,7 +54,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     invalid_flake_is_rejected(host, Fixture::EvaluationError, "the fixture throws on purpose")?;
     invalid_flake_is_rejected(host, Fixture::Empty, "microvms")?;
     await_state(host, "world", "healthy").context("after the rejected flakes")?;
-    removed_vm_needs_prune(host, &guests)
+    removed_vm_needs_prune(host, &guests)?;
+    progress::check(host)
 }
 
 fn removed_vm_needs_prune(host: &Host, flake: &str) -> anyhow::Result<()> {

@@ -7,8 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_proto::v1::deploy_event::{Accepted, BuildLog, Building, Event, Planned, StageReached};
 use blixard_proto::v1::{DeployedVm, Stage, VmAddress, VmChange};
 use blixard_types::derivation_name;
+use tokio::time::Instant;
 
 use super::super::progress::{Reporter, bar};
+use super::board::{Board, Report, State};
 use super::unlisted::Unlisted;
 use crate::output::network::Port;
 use crate::output::{change, count, indent_below, json, lines, one_line, stage};
@@ -27,6 +29,12 @@ pub(super) struct Progress {
     builds: Building,
     /// The derivation whose build started last.
     current: String,
+    /// Whether the command returns once the deployment is committed (`--no-wait`).
+    no_wait: bool,
+    /// Whether the daemon may have received the request.
+    is_sent: bool,
+    /// The live table on a terminal, and when the commit was confirmed.
+    board: Option<(Board, Instant)>,
 }
 
 /// The result of a deployment.
@@ -52,6 +60,51 @@ impl Progress {
             last_line: String::new(),
             builds: Building::default(),
             current: String::new(),
+            no_wait: false,
+            is_sent: false,
+            board: None,
+        }
+    }
+
+    pub(super) const fn set_no_wait(&mut self, no_wait: bool) {
+        self.no_wait = no_wait;
+    }
+
+    pub(super) const fn mark_sent(&mut self) {
+        self.is_sent = true;
+    }
+
+    pub(super) const fn is_sent(&self) -> bool {
+        self.is_sent
+    }
+
+    /// Whether `--no-wait` may disconnect. `accepted` is too early: the daemon then still reports the pruned VMs and
+    /// stores the evaluation in its cache. After that it sends the first stage of every VM, without waiting for hosts.
+    pub(super) fn may_disconnect(&self) -> bool {
+        let has_all_stages = |accepted: &Accepted| self.reached.len() >= accepted.vms.len().max(1);
+        self.no_wait && self.accepted.as_ref().is_some_and(has_all_stages)
+    }
+
+    /// Whether every VM has reached its desired state, for a command that ends before the daemon's result.
+    pub(super) fn are_all_good(&self) -> bool {
+        let is_ready = |vm: &DeployedVm| self.reached.get(&vm.vm).is_some_and(|last| is_good(last.stage()));
+        self.accepted.as_ref().is_some_and(|accepted| accepted.vms.iter().all(is_ready))
+    }
+
+    /// Redraws the live table, if there is one.
+    pub(super) fn draw(&self, reporter: &mut Reporter<'_>) {
+        if let (Some((board, since)), Some(area)) = (&self.board, reporter.area()) {
+            reporter.block(board.frame(area, since.elapsed()));
+        }
+    }
+
+    /// Erases the live progress, and prints the last state of every VM in its place.
+    pub(super) fn close(&mut self, reporter: &mut Reporter<'_>) {
+        reporter.status_line("");
+        if let (Some((board, since)), Some(area)) = (self.board.take(), reporter.area()) {
+            for line in board.table(area, since.elapsed()) {
+                reporter.line(line);
+            }
         }
     }
 
@@ -97,6 +150,11 @@ impl Progress {
                     self.line(reporter, accepted_line(vm));
                 }
                 reporter.status_line("");
+                if reporter.is_terminal() && !self.no_wait {
+                    let board = Board::new(accepted.vms.iter().map(|vm| vm.vm.as_str()));
+                    self.board = Some((board, Instant::now()));
+                    self.draw(reporter);
+                }
                 self.accepted = Some(accepted);
             }
             Event::Planned(planned) => {
@@ -155,16 +213,16 @@ impl Progress {
         } else {
             self.pending.remove(&reached.vm);
         }
-        let line = stage_line(&reached, &self.pending);
-        let is_final = is_final(&reached);
-        self.reached.insert(reached.vm.clone(), reached);
-        if !reporter.is_terminal() || is_final {
-            self.line(reporter, line.clone());
+        let state = state(reached.stage());
+        if let Some((board, since)) = &mut self.board {
+            let stage = if self.pending.contains(&reached.vm) { "pending" } else { stage(reached.stage) };
+            let report = Report { state, stage, node: &reached.node, detail: &reached.detail };
+            board.update(&reached.vm, report, since.elapsed());
         }
-        let total = self.accepted.as_ref().map_or(0, |accepted| accepted.vms.len()) as u64;
-        let settled = self.reached.values().filter(|reached| self::is_final(reached)).count() as u64;
-        let now = if is_final { String::new() } else { format!(" {line}") };
-        reporter.status_line(&format!("rolling out [{}] {settled}/{total}{now}", bar(settled, total)));
+        if self.board.is_none() || state == State::Failed {
+            self.line(reporter, stage_line(&reached, &self.pending));
+        }
+        self.reached.insert(reached.vm.clone(), reached);
     }
 
     pub(super) fn end(mut self, good: bool) -> Outcome {
@@ -208,8 +266,12 @@ fn deployed(vm: DeployedVm, reached: Option<StageReached>, address: VmAddress) -
     }
 }
 
-fn is_final(reached: &StageReached) -> bool {
-    is_good(reached.stage()) || matches!(reached.stage(), Stage::Failed | Stage::Superseded)
+fn state(stage: Stage) -> State {
+    match stage {
+        Stage::Failed | Stage::Superseded => State::Failed,
+        stage if is_good(stage) => State::Good,
+        _ => State::Active,
+    }
 }
 
 fn is_good(stage: Stage) -> bool {

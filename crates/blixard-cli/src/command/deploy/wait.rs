@@ -1,0 +1,121 @@
+//! Ends `blixard deploy` before the deployment has finished: `--no-wait` and `--timeout`.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::progress::{Outcome, Progress};
+use super::{DeployError, Session, finish, journal, unlisted};
+use crate::error::{ErrorKind, Failure};
+use crate::output::units::duration;
+use crate::output::{Format, count, json};
+
+const FOLLOW_HINT: &str =
+    "the deployment continues in the background; follow it with `blixard vm list --watch`";
+
+#[derive(Debug, thiserror::Error)]
+enum TimeoutError {
+    #[error("timed out after {}; the deployment was not committed, and nothing was changed", duration(*.0))]
+    Unchanged(Duration),
+    #[error("timed out after {}, before the cluster confirmed that the deployment was committed", duration(*.0))]
+    Unconfirmed(Duration),
+    #[error("timed out after {}; the deployment was committed, but {unhealthy} of {} {verb} not healthy yet\n  {list}", duration(*timeout), count(total, "VM"), verb = if *unhealthy == 1 { "is" } else { "are" })]
+    NotHealthy { timeout: Duration, unhealthy: usize, total: usize, list: String },
+}
+
+/// The time limit of the whole command.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Deadline {
+    timeout: Duration,
+    /// `None` if there is no limit.
+    pub(super) at: Option<Instant>,
+}
+
+impl Deadline {
+    pub(super) fn after(timeout: Option<Duration>) -> Self {
+        let at = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        Self { timeout: timeout.unwrap_or_default(), at }
+    }
+
+    pub(super) fn has_passed(self) -> bool {
+        self.at.is_some_and(|at| Instant::now() >= at)
+    }
+
+    pub(super) async fn reached(self) {
+        match self.at {
+            Some(at) => tokio::time::sleep_until(at).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Whether a failure comes from a local Nix command that was killed at the deadline.
+    pub(super) fn caused(self, failure: &Failure) -> bool {
+        failure.kind == ErrorKind::Flake && self.has_passed()
+    }
+
+    /// Reports a failure of the steps before the request as a timeout, if the deadline caused it.
+    pub(super) fn explain(self, failure: impl Into<Failure>) -> Failure {
+        let failure = failure.into();
+        if self.caused(&failure) { self.not_committed() } else { failure }
+    }
+
+    fn not_committed(self) -> Failure {
+        Failure::new(ErrorKind::Unfinished, TimeoutError::Unchanged(self.timeout))
+            .hint("run the command again with a longer `--timeout`")
+    }
+}
+
+/// Reports how far the deployment got before the deadline.
+pub(super) async fn timed_out(
+    session: &mut Session<'_, '_>,
+    deadline: Deadline,
+    progress: Progress,
+    dry_run: bool,
+) -> Result<(), Failure> {
+    if dry_run || !progress.is_sent() {
+        return Err(deadline.not_committed());
+    }
+    if !progress.is_accepted() {
+        // The daemon may have started to commit just before the call was dropped.
+        return Err(Failure::new(ErrorKind::Unfinished, TimeoutError::Unconfirmed(deadline.timeout)).hint(
+            "the evaluation or build is cancelled, but a commit that had begun completes; check with `blixard vm list`",
+        ));
+    }
+    let good = progress.are_all_good();
+    let mut outcome = progress.end(good);
+    if good {
+        return finish(session, outcome);
+    }
+    journal::append_excerpts(session, &outcome.deployment.vms, &mut outcome.unhealthy).await;
+    let Outcome { deployment, unhealthy, .. } = outcome;
+    // The timeout takes precedence over an error in writing the output.
+    let _ = write_json(session, &deployment);
+    let error = TimeoutError::NotHealthy {
+        timeout: deadline.timeout,
+        unhealthy: unhealthy.len(),
+        total: deployment.vms.len(),
+        list: unhealthy.join("\n  "),
+    };
+    Err(Failure::new(ErrorKind::Unfinished, error).hint(FOLLOW_HINT))
+}
+
+/// Reports a committed deployment for `--no-wait`. The health of its VMs does not affect the result.
+pub(super) fn committed(session: &mut Session<'_, '_>, deployment: &json::Deployment) -> Result<(), Failure> {
+    let written = write_json(session, deployment);
+    let vms = count(deployment.vms.len(), "VM");
+    session.reporter.line(format_args!("committed the deployment of {vms} ({})", deployment.deployment));
+    session.reporter.line(format_args!("hint: {FOLLOW_HINT}"));
+    let left = unlisted::not_removed(&deployment.unlisted);
+    if left.is_empty() {
+        written
+    } else {
+        Err(Failure::new(ErrorKind::Unfinished, DeployError::NotRemoved(left)))
+    }
+}
+
+fn write_json(session: &mut Session<'_, '_>, deployment: &json::Deployment) -> Result<(), Failure> {
+    match session.format {
+        Format::Json => json::write(session.out, deployment),
+        Format::Table => Ok(()),
+    }
+}
