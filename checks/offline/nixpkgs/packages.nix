@@ -203,7 +203,11 @@ lib.fix (
       { rootPaths }:
       graph "closure-info" (builtins.head rootPaths) ''
         mkdir $out
-        cp graph $out/registration
+        # Insert a placeholder hash and the size after each record's path, as nixpkgs does.
+        while read -r path && read -r deriver && read -r count; do
+          printf '%s\n' $path sha256:0 $(du -sb $path | cut -f 1) "$deriver" $count
+          for _ in $(seq $count); do read -r reference; echo $reference; done
+        done < graph > $out/registration
         grep ^/nix/store/ graph | sort -u > $out/store-paths
       '';
 

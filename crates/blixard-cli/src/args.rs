@@ -12,13 +12,16 @@ pub(crate) mod failover;
 pub(crate) mod guest;
 pub(crate) mod network;
 pub(crate) mod node;
+pub(crate) mod plan;
 pub(crate) mod rotate_ca;
 pub(crate) mod secret;
 pub(crate) mod selector;
+pub(crate) mod task;
 pub(crate) mod vm;
 pub(crate) mod volume;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
@@ -28,7 +31,9 @@ use self::context::ContextCommand;
 use self::events::{EventFilter, EventsArgs};
 use self::network::NetworkCommand;
 use self::node::NodeCommand;
+use self::plan::PlanArgs;
 use self::secret::SecretCommand;
+use self::task::TaskCommand;
 use self::vm::{ListArgs, LogsArgs, VmCommand};
 use self::volume::VolumeCommand;
 use crate::context::Origin;
@@ -46,6 +51,7 @@ Exit codes:
   6    rejected by the cluster, or not confirmed
   7    the flake could not be locked, evaluated or built
   8    accepted but not finished, a VM is not healthy, or a check failed
+  9    a task failed
   130  interrupted
 
 Examples:
@@ -102,6 +108,11 @@ pub(crate) enum Command {
     /// Locks the flake as the calling user, uploads it to the daemon, and waits until each VM is healthy or has failed.
     /// Once the cluster has accepted the deployment, it continues even if this command is interrupted.
     Deploy(DeployArgs),
+    /// Build a flake and show what deploying it would change.
+    ///
+    /// Shows each VM's spec changes, packages, systemd units and host, and warns if it could not be rolled back. Nothing
+    /// is changed. `blixard deploy --plan ID` applies exactly this plan.
+    Plan(PlanArgs),
     /// Inspect, access, start, stop, restart and delete VMs.
     #[command(subcommand)]
     Vm(VmCommand),
@@ -111,6 +122,9 @@ pub(crate) enum Command {
     /// Print a guest's console or journal. Same as `vm logs`.
     #[command(after_help = "Example:\n  blixard logs -f hello")]
     Logs(LogsArgs),
+    /// Run, list, wait for and cancel tasks.
+    #[command(subcommand)]
+    Task(TaskCommand),
     /// List, import, delete and abandon volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),
@@ -239,7 +253,7 @@ Examples:
   blixard deploy --prune                also delete VMs removed from the flake
   blixard deploy github:owner/infra -L  a remote flake, with build logs";
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 #[command(after_help = DEPLOY_HELP)]
 #[expect(clippy::struct_excessive_bools, reason = "each is an independent flag")]
 pub(crate) struct DeployArgs {
@@ -256,6 +270,18 @@ pub(crate) struct DeployArgs {
     /// Evaluate and show the plan, without building or changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Build and show the plan, without changing anything. Same as `blixard plan`.
+    #[arg(long, conflicts_with_all = ["dry_run", "no_wait"])]
+    pub(crate) plan_only: bool,
+    /// Apply exactly this plan of `blixard plan`, and fail if it is stale.
+    #[arg(long, value_name = "ID", value_parser = plan::plan_id, conflicts_with_all = ["dry_run", "plan_only"])]
+    pub(crate) plan: Option<String>,
+    /// Return once the deployment is committed, without waiting for the VMs to become healthy.
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(crate) no_wait: bool,
+    /// Exit with code 8 after this time, such as 10m. It includes the build. A committed deployment continues.
+    #[arg(long, value_name = "TIME", value_parser = duration::duration)]
+    pub(crate) timeout: Option<Duration>,
     /// Print build logs.
     #[arg(short = 'L', long)]
     pub(crate) print_build_logs: bool,

@@ -9,6 +9,7 @@ mod cluster;
 mod context;
 mod delete;
 mod deploy;
+mod diff;
 mod doctor;
 mod drain;
 mod events;
@@ -30,6 +31,7 @@ mod rotate_ca;
 mod secret;
 mod status;
 mod targets;
+mod task;
 mod token;
 mod vm;
 mod volume;
@@ -127,7 +129,7 @@ async fn run_formatted(cli: Cli, target: &Target, environment: &mut Environment<
             let reporter = if quiet {
                 Reporter::quiet(&mut *environment.err)
             } else {
-                Reporter::new(&mut *environment.err, redrawable.map(|terminal| terminal.columns))
+                Reporter::new(&mut *environment.err, redrawable)
             };
             let poll_interval = environment.poll_interval;
             let session = &mut Session { channel, format, quiet, poll_interval, out, reporter };
@@ -136,6 +138,11 @@ async fn run_formatted(cli: Cli, target: &Target, environment: &mut Environment<
                     announce(session, target);
                     session.channel.wait_for_rate_limit();
                     deploy::run(session, args, &environment.nix, environment.interrupt.as_mut()).await
+                }
+                Command::Plan(args) => {
+                    announce(session, target);
+                    session.channel.wait_for_rate_limit();
+                    deploy::run(session, args.into(), &environment.nix, environment.interrupt.as_mut()).await
                 }
                 Command::Cluster(ClusterCommand::Join { token, no_wait }) => {
                     let token = join::read_token(token, &mut environment.input)?;
@@ -177,6 +184,7 @@ async fn dispatch(session: &mut Session<'_, '_>, command: Command) -> Result<(),
         }
         Command::Volume(VolumeCommand::Delete(args)) => volume::delete(session, &args).await,
         Command::Volume(VolumeCommand::Forget(args)) => volume::forget(session, &args).await,
+        Command::Task(command) => Box::pin(task::run(session, command)).await,
         Command::Node(command) => node_command(session, command).await,
         Command::Cluster(command) => cluster_command(session, command).await,
         Command::Network(NetworkCommand::Check) => network::check(session).await,
@@ -191,6 +199,7 @@ async fn dispatch(session: &mut Session<'_, '_>, command: Command) -> Result<(),
         Command::Audit(args) => audit::run(session, args).await,
         // These commands never get here, because `run_formatted` handles them itself.
         Command::Deploy(_)
+        | Command::Plan(_)
         | Command::Secret(_)
         | Command::Volume(VolumeCommand::Import(_))
         | Command::Doctor { .. }
@@ -248,6 +257,7 @@ async fn vm_command(session: &mut Session<'_, '_>, command: VmCommand) -> Result
         }
         VmCommand::Restart(args) => change::run(session, &args, Action::Restart).await,
         VmCommand::History { vm } => vm::history(session, &vm.vm).await,
+        VmCommand::Diff(args) => diff::run(session, &args).await,
         VmCommand::HostKey { vm } => secret::host_key(session, &vm.vm).await,
         VmCommand::Delete(args) => delete::run(session, &args).await,
         VmCommand::Logs(args) if args.unit.is_some() => journal::run(session, &args).await,

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod cluster;
+pub(crate) mod diff;
 pub(crate) mod explain;
 mod facts;
 pub(crate) mod failover;
@@ -15,6 +16,7 @@ pub(crate) mod spec;
 pub(crate) mod status;
 pub(crate) mod style;
 pub(crate) mod table;
+pub(crate) mod task;
 pub(crate) mod text;
 pub(crate) mod token;
 pub(crate) mod units;

@@ -1,8 +1,11 @@
-//! The decisions of a deployment, from an evaluated flake to running VMs: validation, dry runs and progress.
+//! The decisions of a deployment, from an evaluated flake to running VMs: validation, dry runs, plans and progress.
 
+pub mod closure_diff;
 pub mod dry_run;
 pub mod microvm_nix;
 pub mod older_commit;
 pub mod partition;
+pub mod plan_id;
 pub mod rollout;
+pub mod spec_diff;
 pub mod validate;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, Evaluated, FlakeEvaluator, Garbage, GarbageCollector,
-    LockedSource, NixCommandError, NixStore, ProgramError, ProgressSink, RootError, RootName, Selection,
-    Sharing,
+    GuestContents, LockedSource, NixCommandError, NixStore, ProgramError, ProgressSink, RootError, RootName,
+    Selection, Sharing,
 };
 use blixard_core::ports::sandbox::{Limits, Network, Sandbox};
 use blixard_core::ports::sources::{ContentSource, IncomingSource, TakeError, UploadSpool};
@@ -294,6 +294,14 @@ impl NixStore for NixCli {
 
     fn check_program(&self, path: StorePath, below: &'static str) -> BoxFuture<'_, Result<(), ProgramError>> {
         Box::pin(async move { outputs::check_program(&path, below).await })
+    }
+
+    fn guest_contents(
+        &self,
+        runner: StorePath,
+        closure: Vec<StorePath>,
+    ) -> BoxFuture<'_, Option<GuestContents>> {
+        Box::pin(crate::guest_contents::read(runner, closure))
     }
 
     fn add_roots(&self, roots: Vec<(RootName, StorePath)>) -> BoxFuture<'_, Result<(), RootError>> {

@@ -12,6 +12,7 @@ mod command;
 mod dump_db;
 mod evaluate;
 mod garbage;
+mod guest_contents;
 mod hold;
 mod inputs;
 mod internal_json;

@@ -4,6 +4,7 @@ pub(crate) mod closure;
 pub(crate) mod cluster;
 pub(crate) mod command;
 pub(crate) mod deploy;
+pub(crate) mod diff;
 pub(crate) mod directory;
 pub(crate) mod event;
 mod facts;
@@ -14,6 +15,7 @@ pub(crate) mod network;
 pub(crate) mod outcome;
 pub(crate) mod placement;
 pub(crate) mod secret;
+pub(crate) mod task;
 pub(crate) mod vm;
 pub(crate) mod volume;
 

@@ -34,7 +34,8 @@ pub use convert::ConvertError;
 pub use convert::closure::{ManifestReader, closure_from, fetch_closure, manifest_parts, manifest_request};
 pub use convert::cluster::{node_state, node_view, role_name};
 pub use convert::command::{ENVELOPE_VERSION, decode_envelope, encode_envelope};
-pub use convert::deploy::{accepted, locked_source, offered_source, planned, stage_reached};
+pub use convert::deploy::{accepted, locked_source, offered_source, planned, planned_vms, stage_reached};
+pub use convert::diff::{closure_diff, spec_changes};
 pub use convert::directory::{directory_from, directory_to};
 pub use convert::event::event_view;
 pub use convert::fence::eligibility_from;
@@ -46,6 +47,7 @@ pub use convert::network::{address_range, address_view, decode_map_change, encod
 pub use convert::outcome::{OutcomeError, decode_outcome, encode_outcome};
 pub use convert::placement::{preemption, rebalance_view};
 pub use convert::secret::secret_id;
+pub use convert::task::task_run_view;
 pub use convert::vm::{desired, explanation_view, vm_view, vm_view_at};
 pub use convert::volume::volume_view;
 pub use convert::{node_address, node_name, random_id, roles_from as roles, vm_id, volume_id};

@@ -10,10 +10,12 @@
 
 mod access;
 mod define;
+mod diff;
 mod dry_run;
 mod eval_cache;
 mod follow;
 mod older_commit;
+mod plan;
 mod prepare;
 mod prune;
 mod size;
@@ -34,6 +36,7 @@ use tonic::Status;
 
 pub(crate) use self::access::redact;
 use self::define::Defined;
+pub(crate) use self::diff::diff;
 pub(crate) use self::prepare::builder;
 use self::prepare::{Prepared, prepare};
 use self::prune::Listed;
@@ -65,10 +68,14 @@ impl DeployOrder {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Effect {
     Real,
+    /// A real deployment that must match the plan with this ID.
+    ApplyPlan(String),
     DryRun,
+    /// A dry run that also builds the VMs and compares their closures.
+    Plan,
 }
 
 /// What a deployment does with deployed VMs that the flake no longer defines.
@@ -88,12 +95,14 @@ pub(crate) async fn run(
     mut order: DeployOrder,
     events: &Events,
 ) -> Result<(), Status> {
-    if order.effect == Effect::DryRun {
+    if matches!(order.effect, Effect::DryRun | Effect::Plan) {
         order.caller.only_reads();
     }
     let _input_roots = prepare::root_inputs(server, builds, &order).await?;
-    if order.effect == Effect::DryRun {
-        return dry_run::run(server, order, events).await;
+    match order.effect {
+        Effect::DryRun => return dry_run::run(server, order, events).await,
+        Effect::Plan => return plan::run(server, builds, order, events).await,
+        Effect::Real | Effect::ApplyPlan(_) => {}
     }
     // The request ID doubles as the deployment ID, which makes a retried call idempotent.
     let deployment = DeploymentId(order.request.0);
@@ -102,6 +111,9 @@ pub(crate) async fn run(
     let base_revision = server.replica.read(|state| state.applied.revision());
     let Prepared { defined, configurations, memory } =
         prepare(server, deployment, &mut order, events).await?;
+    if let Effect::ApplyPlan(id) = &order.effect {
+        plan::check(server, &order, &defined.vms, configurations.clone(), id).await?;
+    }
     let deployed = accept(server.clone(), guard, order, base_revision, Built { defined, configurations });
     // Run the proposal in a background task: the deployment may be committed even if the caller disconnects, so it must
     // not be cancelled.

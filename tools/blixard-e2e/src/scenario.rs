@@ -32,6 +32,7 @@ mod nixos_tests;
 mod no_capacity;
 mod orphan_cleanup;
 mod plain_microvm_nix;
+mod plan;
 mod profiles_boot;
 mod quotas;
 mod real_guest;
@@ -86,6 +87,7 @@ const UNGROUPED: &[Scenario] = &[
     testhost_boots::SCENARIO,
     single_host_deploy::SCENARIO,
     second_deploy_is_free::SCENARIO,
+    plan::SCENARIO,
     daemon_restart_adopts::SCENARIO,
     vm_lifecycle::SCENARIO,
     real_guest::SCENARIO,

@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, Evaluated, EvaluatedVm, FlakeEvaluator, FlakeOutput,
-    LockedSource, NixCommandError, NixProgress, NixStore, ProgramError, ProgressSink, RootError, RootName,
-    Selection, Sharing, SourcePosition,
+    GuestContents, LockedSource, NixCommandError, NixProgress, NixStore, ProgramError, ProgressSink,
+    RootError, RootName, Selection, Sharing, SourcePosition,
 };
 use blixard_types::{Manifest, PathRecord, Sha256Hash, StorePath};
 
@@ -277,6 +277,10 @@ impl NixStore for FakeNix {
     fn check_program(&self, path: StorePath, below: &'static str) -> BoxFuture<'_, Result<(), ProgramError>> {
         let is_there = self.state().store.has_file(&path, below);
         ready(if is_there { Ok(()) } else { Err(ProgramError::Missing) })
+    }
+
+    fn guest_contents(&self, _: StorePath, _: Vec<StorePath>) -> BoxFuture<'_, Option<GuestContents>> {
+        ready(None)
     }
 
     fn add_roots(&self, roots: Vec<(RootName, StorePath)>) -> BoxFuture<'_, Result<(), RootError>> {

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use super::StaleArg;
 use super::events::{Since, since};
 use super::guest::{CopyArgs, ExecArgs, ForwardArgs, SshArgs};
+use super::plan::DiffArgs;
 use super::selector::{Selector, SelectorArg};
 use crate::output::VM_STATUSES;
 
@@ -58,6 +59,9 @@ pub(crate) enum VmCommand {
         #[command(flatten)]
         vm: VmArg,
     },
+    /// Compare two generations of a VM: spec, packages and systemd units.
+    #[command(after_help = "Examples:\n  blixard vm diff web\n  blixard vm diff shop/web 3 5")]
+    Diff(DiffArgs),
     /// Print a VM's public SSH host key, also before its first deployment.
     ///
     /// The key depends only on the cluster and on the VM's tenant and name. The guest receives it if it sets
@@ -149,6 +153,7 @@ impl VmCommand {
             Self::Show { vm, .. }
             | Self::Explain { vm, .. }
             | Self::History { vm }
+            | Self::Diff(DiffArgs { vm, .. })
             | Self::HostKey { vm }
             | Self::Console { vm, .. } => Some(&vm.vm),
             Self::Start(args) | Self::Stop { change: args, .. } | Self::Restart(args) => args.single(),

@@ -353,6 +353,28 @@ impl DeployService for Services {
         Ok(Response::new(events.boxed()))
     }
 
+    type PlanStream = Streamed<DeployEvent>;
+
+    async fn plan(&self, _: Request<DeployRequest>) -> Result<Response<Self::PlanStream>, Status> {
+        self.record("plan".to_owned());
+        Ok(Response::new(stream::iter(self.script.events.clone()).boxed()))
+    }
+
+    type ApplyPlanStream = Streamed<DeployEvent>;
+
+    /// Responds like a daemon that predates plans.
+    async fn apply_plan(
+        &self,
+        request: Request<v1::ApplyPlanRequest>,
+    ) -> Result<Response<Self::ApplyPlanStream>, Status> {
+        self.record(format!("apply plan {}", request.into_inner().plan_id));
+        Err(Status::unimplemented(""))
+    }
+
+    async fn diff(&self, request: Request<v1::DiffRequest>) -> Result<Response<v1::DiffResponse>, Status> {
+        Ok(Response::new(super::plan::diff(request.get_ref().from(), request.get_ref().to())))
+    }
+
     type UploadStream = Streamed<UploadResponse>;
 
     async fn upload(

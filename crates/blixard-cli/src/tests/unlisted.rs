@@ -42,7 +42,7 @@ async fn deploy_lists_vms_removed_from_flake() {
 
 #[tokio::test]
 async fn dry_run_lists_vms_removed_from_flake() {
-    let planned = || Event::Planned(Planned { vms: Vec::new() });
+    let planned = || Event::Planned(Planned::default());
     insta::assert_snapshot!(output(planned(), unlisted(false, ""), "--dry-run").await, @"
     default/old: removed from the flake, kept; use `blixard deploy --prune` to delete it
     --- exit 0

@@ -9,6 +9,7 @@ use blixard_types::{ClosureRef, DeploymentId, GenerationNumber, NodeId, RequestI
 
 use crate::access::{Grants, TenantRole};
 use crate::deploy::microvm_nix::LABEL_DECLARED_IN;
+use crate::deploy::spec_diff::{self, SpecChange};
 use crate::deploy::validate::ValidatedVm;
 use crate::ports::UnixMillis;
 use crate::scheduler::{Planner, SchedulePlan, WaitingOn};
@@ -29,6 +30,10 @@ pub struct VmPreview {
     /// The generation (deployed version) that the VM should run after the deployment.
     pub after: GenerationNumber,
     pub action: PlannedAction,
+    /// The keys of the spec that change. Empty for a new VM.
+    pub spec_changes: Vec<SpecChange>,
+    /// Why the new generation would not be rolled back if it failed.
+    pub warnings: Vec<String>,
 }
 
 /// What a deployment would do with a VM.
@@ -65,14 +70,24 @@ pub struct DryRunOptions<'a> {
 pub fn preview<'a>(
     state: &ClusterState,
     flake: impl Into<FlakeIdentity<'a>>,
-    DryRunOptions { take_over, removed }: DryRunOptions<'_>,
+    options: DryRunOptions<'_>,
     vms: Vec<ValidatedVm>,
+    now: UnixMillis,
+) -> Result<Vec<VmPreview>, Rejection> {
+    preview_built(state, flake, options, vms.into_iter().map(|vm| definition(state, vm)).collect(), now)
+}
+
+/// Like [`preview`], for VMs whose closures are known. Returns one preview for each VM, in the same order.
+pub fn preview_built<'a>(
+    state: &ClusterState,
+    flake: impl Into<FlakeIdentity<'a>>,
+    DryRunOptions { take_over, removed }: DryRunOptions<'_>,
+    vms: Vec<VmDefinition>,
     now: UnixMillis,
 ) -> Result<Vec<VmPreview>, Rejection> {
     // Placeholder request and deployment IDs for the dry run. No request is sent with them, and the copy of the state
     // is discarded.
     let (request, deployment) = (RequestId([0xff; 16]), DeploymentId([0xff; 16]));
-    let vms = vms.into_iter().map(|vm| definition(state, vm)).collect();
     let FlakeIdentity { source, named } = flake.into();
     let command = Command::Deploy(Deploy {
         deployment,
@@ -229,7 +244,7 @@ fn forecast(
     let vm = after.vms.get(&id)?;
     let placement = plan.placements.iter().find(|placement| placement.vm == id);
     let action = match (&vm.run, placement) {
-        _ if vm.desired == Desired::Stopped => PlannedAction::Stopped,
+        _ if vm.desired == Desired::Stopped || vm.task.idle => PlannedAction::Stopped,
         _ if vm.is_done() => PlannedAction::Done,
         (Run::Placed { node, .. }, _) if !vm.wanted_there() => {
             PlannedAction::Restarts(planner.move_away(after, &id).unwrap_or(*node))
@@ -249,7 +264,10 @@ fn forecast(
         (Run::Unplaced { .. }, None) => PlannedAction::Waits(plan.waiting.get(&id).cloned()),
     };
     let present = before.vms.get(&id).map(|vm| vm.target);
-    Some(VmPreview { vm: id, change, before: present, after: generation, action })
+    let specs = before.vms.get(&id).and_then(|old| before.target_spec(old)).zip(after.target_spec(vm));
+    let spec_changes = specs.map(|(old, new)| spec_diff::compare(old, new)).unwrap_or_default();
+    let warnings = if change == VmChange::Changed { after.rollback_obstacles(&id) } else { Vec::new() };
+    Some(VmPreview { vm: id, change, before: present, after: generation, action, spec_changes, warnings })
 }
 
 #[cfg(test)]

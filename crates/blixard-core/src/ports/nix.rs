@@ -1,5 +1,6 @@
 //! Nix: evaluating flakes, building, and querying the local store.
 
+mod guest_contents;
 mod restriction;
 mod vm_errors;
 
@@ -12,6 +13,7 @@ use super::BoxFuture;
 use super::sandbox::LimitReached;
 use crate::state_machine::state::{FlakeName, FlakeNameError};
 
+pub use guest_contents::{GuestContents, ListedPath};
 pub use restriction::Restriction;
 pub use vm_errors::group_vm_errors;
 
@@ -436,6 +438,13 @@ pub trait NixStore: Send + Sync + 'static {
 
     /// Checks that the file `below`, relative to a store path, is an executable program.
     fn check_program(&self, path: StorePath, below: &'static str) -> BoxFuture<'_, Result<(), ProgramError>>;
+
+    /// The packages and units that a runner exposes about its guest, if any. Reads only the paths in `closure`.
+    fn guest_contents(
+        &self,
+        runner: StorePath,
+        closure: Vec<StorePath>,
+    ) -> BoxFuture<'_, Option<GuestContents>>;
 
     /// The closure of a store path: the path and everything that it references.
     fn closure(&self, root: StorePath) -> BoxFuture<'_, Result<Manifest, ClosureError>> {

@@ -57,6 +57,13 @@ pub fn offered_source(source: &v1::OfferedSource) -> Result<ContentSource, Conve
 /// the Nix store.
 #[must_use]
 pub fn planned(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<VmId>) -> v1::DeployEvent {
+    let planned = deploy_event::Planned { vms: planned_vms(state, vms, builds), id: String::new() };
+    v1::DeployEvent { event: Some(deploy_event::Event::Planned(planned)) }
+}
+
+/// The VMs of [`planned`], without the differences between their closures.
+#[must_use]
+pub fn planned_vms(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<VmId>) -> Vec<v1::PlannedVm> {
     let name = |id: &NodeId| state.nodes.get(id).map(|node| node.name.to_string()).unwrap_or_default();
     let vm = |vm: &VmPreview| {
         let (action, node, detail) = match &vm.action {
@@ -80,10 +87,12 @@ pub fn planned(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<VmId>)
             fate: action.into(),
             node,
             detail,
+            spec_changes: super::diff::spec_changes(&vm.spec_changes),
+            warnings: vm.warnings.clone(),
+            closure: None,
         }
     };
-    let planned = deploy_event::Planned { vms: vms.iter().map(vm).collect() };
-    v1::DeployEvent { event: Some(deploy_event::Event::Planned(planned)) }
+    vms.iter().map(vm).collect()
 }
 
 fn change(change: VmChange) -> v1::VmChange {
@@ -121,6 +130,8 @@ pub fn stage_reached(state: &ClusterState, vm: &VmId, stage: &Stage) -> v1::Depl
         Stage::Healthy(node) => (v1::Stage::Healthy, name(node), String::new()),
         Stage::Runs(node) => (v1::Stage::Runs, name(node), String::new()),
         Stage::Succeeded => (v1::Stage::Succeeded, String::new(), String::new()),
+        // Older clients treat an unknown stage as a failure.
+        Stage::Scheduled => (v1::Stage::Stopped, String::new(), "waiting for its schedule".to_owned()),
         Stage::Stopped => (v1::Stage::Stopped, String::new(), String::new()),
         Stage::Failed(reason) => (v1::Stage::Failed, String::new(), reason.clone()),
         Stage::Superseded => (v1::Stage::Superseded, String::new(), String::new()),

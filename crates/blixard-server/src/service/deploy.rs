@@ -1,19 +1,23 @@
-//! `DeployService`: validates the request and runs the deployment within the call.
+//! `DeployService`: validates the request and runs the deployment, plan or comparison within the call.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use blixard_core::access::TenantRole;
 use blixard_core::ports::nix::Selection;
 use blixard_core::state_machine::command::TakeOver;
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state::{ClusterState, Departure, Node, Role};
 use blixard_proto::hint::with_hint;
-use blixard_proto::locked_source;
 use blixard_proto::principal::{PRINCIPAL, principal_value};
 use blixard_proto::v1::deploy_service_client::DeployServiceClient;
 use blixard_proto::v1::deploy_service_server::DeployService;
 use blixard_proto::v1::peer_service_client::PeerServiceClient;
-use blixard_proto::v1::{DeployEvent, DeployRequest, LeaderRequest, UploadRequest, UploadResponse};
+use blixard_proto::v1::{
+    ApplyPlanRequest, DeployEvent, DeployRequest, DiffRequest, DiffResponse, LeaderRequest, UploadRequest,
+    UploadResponse,
+};
+use blixard_proto::{locked_source, vm_id};
 use blixard_types::{NodeId, NodeName};
 use futures_util::StreamExt;
 use tokio::time::timeout;
@@ -21,7 +25,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{ResponseStream, answers};
-use crate::deploy::{DeployOrder, Effect, Unlisted, redact, run};
+use crate::deploy::{DeployOrder, Effect, Unlisted, diff, redact, run};
 use crate::gate::Caller;
 use crate::roots::BuildsInFlight;
 use crate::upload;
@@ -30,6 +34,9 @@ use crate::{Server, status};
 /// Number of deployment progress events buffered for a slow caller. Only build logs are dropped when the buffer is
 /// full.
 const EVENTS_QUEUED: usize = 1024;
+
+/// Maximum size in bytes of a forwarded event. A plan lists the changed packages of all its VMs in one event.
+const EVENT_MAX: usize = 64 << 20;
 
 /// Timeout for probing another builder. A probe takes about a millisecond within a data centre.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -60,21 +67,47 @@ impl DeployService for DeployApi {
     type DeployStream = ResponseStream<DeployEvent>;
 
     async fn deploy(&self, request: Request<DeployRequest>) -> Result<Response<Self::DeployStream>, Status> {
-        if self.server.builder.is_none() {
-            return self.forward_deploy(request).await;
+        let (request, caller) = self.server.called(request)?;
+        let effect = if request.dry_run { Effect::DryRun } else { Effect::Real };
+        self.start(request, caller, effect).await
+    }
+
+    type PlanStream = ResponseStream<DeployEvent>;
+
+    async fn plan(&self, request: Request<DeployRequest>) -> Result<Response<Self::PlanStream>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        self.start(request, caller, Effect::Plan).await
+    }
+
+    type ApplyPlanStream = ResponseStream<DeployEvent>;
+
+    async fn apply_plan(
+        &self,
+        request: Request<ApplyPlanRequest>,
+    ) -> Result<Response<Self::ApplyPlanStream>, Status> {
+        let (ApplyPlanRequest { deploy, plan_id }, caller) = self.server.called(request)?;
+        let request = deploy.filter(|deploy| !deploy.dry_run);
+        let request =
+            request.ok_or_else(|| Status::invalid_argument("deploy is required, without dry_run"))?;
+        if plan_id.len() != 16 || !plan_id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err(Status::invalid_argument("plan_id must be 16 hexadecimal digits"));
         }
-        let caller = self.server.caller(&request)?;
-        let (request, by) = self.server.asked(request)?;
-        let order = order(&self.server, request, by, caller.clone())?;
-        let (server, builds) = (self.server.clone(), self.builds.clone());
-        let stream =
-            answers(EVENTS_QUEUED, |events| async move { run(&server, &builds, order, &events).await });
-        if caller.grants().admin {
-            return Ok(Response::new(stream));
+        self.start(request, caller, Effect::ApplyPlan(plan_id)).await
+    }
+
+    async fn diff(&self, request: Request<DiffRequest>) -> Result<Response<DiffResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        let vm = vm_id(&request.vm)?;
+        caller.require_on(&vm, TenantRole::Viewer)?;
+        // If no builder responds, this server still compares the specs and the sizes.
+        if self.server.builder.is_none()
+            && let Ok((name, channel)) = self.remote_builder().await
+        {
+            let mut client = DeployServiceClient::new(channel).max_decoding_message_size(EVENT_MAX);
+            let response = client.diff(on_behalf_of(caller.principal(), request)).await;
+            return Ok(Response::new(response.map_err(|status| builder_lost(&name, status))?.into_inner()));
         }
-        let server = self.server.clone();
-        let redacted = stream.map(move |event| event.map(|event| redact(&server, &caller, event)));
-        Ok(Response::new(Box::pin(redacted)))
+        diff(&self.server, &vm, &request).await.map(Response::new)
     }
 
     type UploadStream = ResponseStream<UploadResponse>;
@@ -106,18 +139,48 @@ impl DeployService for DeployApi {
 }
 
 impl DeployApi {
+    /// Starts a deployment, a dry run or a plan, here or on a builder.
+    async fn start(
+        &self,
+        request: DeployRequest,
+        caller: Caller,
+        effect: Effect,
+    ) -> Result<Response<ResponseStream<DeployEvent>>, Status> {
+        if self.server.builder.is_none() {
+            return self.forward_deploy(request, &caller, effect).await;
+        }
+        let order = order(&self.server, request, effect, caller.clone())?;
+        let (server, builds) = (self.server.clone(), self.builds.clone());
+        let stream =
+            answers(EVENTS_QUEUED, |events| async move { run(&server, &builds, order, &events).await });
+        if caller.grants().admin {
+            return Ok(Response::new(stream));
+        }
+        let server = self.server.clone();
+        let redacted = stream.map(move |event| event.map(|event| redact(&server, &caller, event)));
+        Ok(Response::new(Box::pin(redacted)))
+    }
+
     /// Forwards a deployment request to a node with the `builder` role.
     async fn forward_deploy(
         &self,
-        request: Request<DeployRequest>,
+        request: DeployRequest,
+        caller: &Caller,
+        effect: Effect,
     ) -> Result<Response<ResponseStream<DeployEvent>>, Status> {
-        let caller = self.server.caller(&request)?;
-        let (request, by) = self.server.asked(request)?;
-        let request = on_behalf_of(by, request);
+        let by = caller.principal();
         let (name, channel) = self.remote_builder().await?;
         caller.delegate();
         let failed = move |status: Status| builder_lost(&name, status);
-        let events = DeployServiceClient::new(channel).deploy(request).await.map_err(&failed)?;
+        let mut client = DeployServiceClient::new(channel).max_decoding_message_size(EVENT_MAX);
+        let events = match effect {
+            Effect::Real | Effect::DryRun => client.deploy(on_behalf_of(by, request)).await,
+            Effect::Plan => client.plan(on_behalf_of(by, request)).await,
+            Effect::ApplyPlan(plan_id) => {
+                client.apply_plan(on_behalf_of(by, ApplyPlanRequest { deploy: Some(request), plan_id })).await
+            }
+        };
+        let events = events.map_err(&failed)?;
         let events = events.into_inner().map(move |event| event.map_err(&failed));
         Ok(Response::new(Box::pin(events)))
     }
@@ -199,7 +262,7 @@ fn builders(state: &ClusterState, here: NodeId, last: Option<NodeId>) -> Vec<(No
 fn order(
     server: &Server,
     request: DeployRequest,
-    by: Option<Principal>,
+    effect: Effect,
     caller: Caller,
 ) -> Result<DeployOrder, Status> {
     let source = request.source.ok_or_else(|| Status::invalid_argument("source is required"))?;
@@ -214,14 +277,14 @@ fn order(
     }
     Ok(DeployOrder {
         request: server.request_id(&request.request_id)?,
-        by,
+        by: caller.principal(),
         caller,
         id: source.id.parse().map_err(|error| Status::invalid_argument(format!("source.id: {error}")))?,
         source: locked_source(&source)?,
         selection,
         named: None,
         take_over: if request.take_over { TakeOver::Allow } else { TakeOver::Refuse },
-        effect: if request.dry_run { Effect::DryRun } else { Effect::Real },
+        effect,
         unlisted: if request.prune { Unlisted::Remove } else { Unlisted::Keep },
         show_trace: request.show_trace,
     })

@@ -29,7 +29,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     checkouts::settle_inputs(host)?;
 
     host.shell(&format!("cd {DIR}/blixard && nix run .#deploy -- --dry-run"))?;
-    host.shell(&format!("cd {DIR}/blixard && nix run .#deploy"))?;
+    let plan = host.shell(&format!("cd {DIR}/blixard && nix run .#deploy -- --plan-only"))?;
+    let id = plan.rsplit("--plan ").next().and_then(|rest| rest.split('`').next()).unwrap_or_default();
+    host.shell(&format!("cd {DIR}/blixard && nix run .#deploy -- --plan {id}"))?;
     let hello = Guest { host, name: "hello" };
     hello.await_boot_after(0)?;
     hello.healthy()?;

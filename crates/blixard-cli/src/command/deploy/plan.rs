@@ -1,18 +1,24 @@
-//! The output of `deploy --dry-run`.
+//! The calls and the output of `blixard plan`, `deploy --plan` and `deploy --dry-run`.
 #![expect(clippy::struct_field_names, reason = "field names are JSON keys")]
 
 use blixard_proto::v1::deploy_event::Planned;
-use blixard_proto::v1::{Fate, PlannedVm};
+use blixard_proto::v1::{ApplyPlanRequest, DeployEvent, DeployRequest, Fate, PlannedVm};
 use serde::Serialize;
 use std::io::Write as _;
+use tonic::{Status, Streaming};
 
 use super::Unlisted;
+use crate::args::DeployArgs;
 use crate::command::Session;
 use crate::error::Failure;
+use crate::output::diff::Changes;
 use crate::output::{Format, change, json, one_line};
 
 #[derive(Debug, Serialize)]
 struct Plan {
+    /// The ID for `deploy --plan`. A dry run has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    plan: Option<String>,
     vms: Vec<Vm>,
     /// VMs that were removed from the flake.
     unlisted: Vec<Unlisted>,
@@ -36,6 +42,26 @@ struct Vm {
     node: Option<String>,
     /// Why the VM would be pending.
     detail: Option<String>,
+    #[serde(flatten)]
+    changes: Changes,
+    /// Why the new generation would not be rolled back if it failed.
+    warnings: Vec<String>,
+}
+
+/// Starts the call that the flags select. Plans have their own methods, because an older daemon would ignore a request
+/// field and deploy the flake.
+pub(super) async fn start(
+    session: &Session<'_, '_>,
+    request: DeployRequest,
+    args: &DeployArgs,
+) -> Result<Streaming<DeployEvent>, Status> {
+    let mut client = session.deployments();
+    let response = match args.plan.clone() {
+        Some(plan_id) => client.apply_plan(ApplyPlanRequest { deploy: Some(request), plan_id }).await,
+        None if args.plan_only => client.plan(request).await,
+        None => client.deploy(request).await,
+    };
+    Ok(response?.into_inner())
 }
 
 pub(super) fn write(
@@ -44,11 +70,17 @@ pub(super) fn write(
     unlisted: Vec<Unlisted>,
 ) -> Result<(), Failure> {
     let vms: Vec<Vm> = planned.vms.into_iter().map(Vm::from).collect();
+    let plan = json::some(planned.id);
     match session.format {
-        Format::Json => json::write(session.out, &Plan { vms, unlisted }),
+        Format::Json => json::write(session.out, &Plan { plan, vms, unlisted }),
         Format::Table => {
-            let lines = vms.iter().map(Vm::line).chain(unlisted.iter().map(Unlisted::line));
-            lines.into_iter().try_for_each(|line| Ok(writeln!(session.out, "{line}")?))
+            let apply = plan.as_deref().map(one_line).map(|id| {
+                format!(
+                    "to apply exactly this plan, run `blixard deploy --plan {id}` with the same arguments"
+                )
+            });
+            let lines = vms.iter().flat_map(Vm::lines).chain(unlisted.iter().map(Unlisted::line));
+            lines.chain(apply).try_for_each(|line| Ok(writeln!(session.out, "{line}")?))
         }
     }
 }
@@ -73,12 +105,19 @@ impl From<PlannedVm> for Vm {
             fate: action,
             node: json::some(vm.node),
             detail: json::some(vm.detail),
+            changes: Changes::new(vm.spec_changes, vm.closure),
+            warnings: vm.warnings,
             vm: vm.vm,
         }
     }
 }
 
 impl Vm {
+    fn lines(&self) -> Vec<String> {
+        let warnings = self.warnings.iter().map(|warning| format!("  warning: {}", one_line(warning)));
+        std::iter::once(self.line()).chain(self.changes.lines()).chain(warnings).collect()
+    }
+
     fn line(&self) -> String {
         let generation = match self.generation_before.filter(|before| *before != self.generation) {
             Some(before) => format!("generation {before} -> {}", self.generation),

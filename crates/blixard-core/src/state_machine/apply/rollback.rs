@@ -1,5 +1,7 @@
 //! Automatic rollback of a generation that does not become healthy. See docs/design/deployments.md.
 
+mod obstacles;
+
 use std::collections::BTreeMap;
 
 use blixard_types::spec::VmKind;

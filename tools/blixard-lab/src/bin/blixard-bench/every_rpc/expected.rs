@@ -76,7 +76,7 @@ pub(super) struct Objects {
 
 /// Returns the cases in the order of their calls. Deletions come last.
 pub(super) fn cases(objects: &Objects) -> Vec<Case> {
-    let groups = [standard(), reads(), admin(objects), daemon(), changes(objects)];
+    let groups = [standard(), reads(), tasks(), admin(objects), daemon(), plans(objects), changes(objects)];
     groups.into_iter().flatten().collect()
 }
 
@@ -155,6 +155,22 @@ fn reads() -> Vec<Case> {
     ]
 }
 
+/// [`VM`] is a service, so a permitted call for it is rejected.
+fn tasks() -> Vec<Case> {
+    use Level::{Operator, Viewer};
+    let (vm, list) = (|| VM.to_owned(), v1::ListTasksRequest { tenant: TENANT.to_owned(), stale: true });
+    let wait = v1::WaitTaskRequest { vm: vm(), ..Default::default() };
+    let run = v1::RunTaskRequest { vm: vm(), ..Default::default() };
+    let cancel = v1::CancelTaskRequest { vm: vm(), ..Default::default() };
+    vec![
+        case("TaskService/List", Viewer, Scope::List, &()),
+        case("TaskService/List", Viewer, Scope::FilteredList, &list),
+        case("TaskService/Wait", Viewer, Scope::Object, &wait).failing(Code::FailedPrecondition),
+        case("TaskService/Run", Operator, Scope::Object, &run).failing(Code::FailedPrecondition),
+        case("TaskService/Cancel", Operator, Scope::Object, &cancel).failing(Code::FailedPrecondition),
+    ]
+}
+
 fn admin(objects: &Objects) -> Vec<Case> {
     use Code::{FailedPrecondition, InvalidArgument, NotFound};
     fn admin(method: &str, request: &impl Message) -> Case {
@@ -228,6 +244,19 @@ fn daemon() -> Vec<Case> {
         .into_iter()
         .flat_map(|(service, methods)| methods.iter().map(move |method| format!("{service}/{method}")));
     methods.map(|method| case(&method, Level::Daemon, Scope::Cluster, &())).collect()
+}
+
+fn plans(objects: &Objects) -> Vec<Case> {
+    let deploy =
+        v1::DeployRequest { source: Some(objects.flake.clone()), take_over: true, ..Default::default() };
+    let stale = v1::ApplyPlanRequest { deploy: Some(deploy.clone()), plan_id: "0".repeat(16) };
+    let diff = v1::DiffRequest { vm: VM.to_owned(), from: Some(1), to: None };
+    vec![
+        case("DeployService/Diff", Level::Viewer, Scope::Object, &diff),
+        case("DeployService/Plan", Level::Deployer, Scope::Object, &deploy),
+        case("DeployService/ApplyPlan", Level::Deployer, Scope::Object, &stale)
+            .failing(Code::FailedPrecondition),
+    ]
 }
 
 fn changes(objects: &Objects) -> Vec<Case> {

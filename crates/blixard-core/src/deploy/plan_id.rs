@@ -1,0 +1,72 @@
+//! The ID of a plan: a hash of the VMs to deploy or prune, and of their current generations.
+//!
+//! A deployment computes the ID again and compares it, so no plan is ever stored.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blixard_types::{Sha256Hash, VmId};
+use serde_json::{Value, json};
+
+use crate::state_machine::command::VmDefinition;
+use crate::state_machine::state::ClusterState;
+
+/// Returns the ID, as 16 hexadecimal digits, of the plan that deploys `vms` and prunes `removed`.
+#[must_use]
+pub fn plan_id(state: &ClusterState, vms: &[VmDefinition], removed: &BTreeSet<VmId>) -> String {
+    let current = |id: &VmId| {
+        let Some(vm) = state.vms.get(id) else { return Value::Null };
+        // The revision distinguishes a VM that was deleted and deployed again, whose numbers start at 1 again.
+        let newest = vm.generations.last_key_value().map(|(number, newest)| (number, newest.revision));
+        let owner = vm.named.as_ref().map_or_else(|| vm.source.to_string(), |named| named.name.to_string());
+        json!([owner, vm.target, newest, vm.deletion])
+    };
+    let deployed = vms.iter().map(|one| {
+        (one.vm.to_string(), json!([current(&one.vm), one.closure.closure_digest, one.system, one.spec]))
+    });
+    let pruned = removed.iter().map(|id| (id.to_string(), json!([current(id)])));
+    let plan = json!(["blixard-plan-v1", deployed.chain(pruned).collect::<BTreeMap<_, _>>()]);
+    let hash = Sha256Hash::of(plan.to_string().as_bytes());
+    format!("{:016x}", u64::from_be_bytes(hash.0.first_chunk().copied().unwrap_or_default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{Cluster, definition, delete, spec, vm};
+
+    fn id(cluster: &Cluster, runner: &str, memory_mib: u64, removed: &[&str]) -> String {
+        let removed = removed.iter().copied().map(vm).collect();
+        plan_id(&cluster.state, &[definition("web", runner, spec(memory_mib))], &removed)
+    }
+
+    #[test]
+    fn id_covers_runner_spec_and_pruned_vms() {
+        let cluster = Cluster::with_hosts(&[]);
+        let ids = [("a", 100, &[][..]), ("b", 100, &[]), ("a", 200, &[]), ("a", 100, &["db"])];
+        let ids = ids.map(|(runner, memory_mib, removed)| id(&cluster, runner, memory_mib, removed));
+        assert_eq!(BTreeSet::from(ids).len(), 4);
+    }
+
+    #[test]
+    fn only_affected_vms_make_plan_stale() {
+        let mut cluster = Cluster::with_hosts(&[]);
+        cluster.deploy("web", "a", spec(100));
+        cluster.deploy("db", "a", spec(100));
+        let (plain, pruning) = (id(&cluster, "z", 100, &[]), id(&cluster, "z", 100, &["db"]));
+        cluster.deploy("db", "b", spec(100));
+        assert_eq!(id(&cluster, "z", 100, &[]), plain);
+        assert_ne!(id(&cluster, "z", 100, &["db"]), pruning);
+        cluster.deploy("web", "b", spec(100));
+        assert_ne!(id(&cluster, "z", 100, &[]), plain);
+    }
+
+    #[test]
+    fn recreated_vm_makes_plan_stale() {
+        let mut cluster = Cluster::with_hosts(&[]);
+        cluster.deploy("web", "a", spec(100));
+        let before = id(&cluster, "z", 100, &[]);
+        cluster.ok(delete("web"));
+        cluster.deploy("web", "b", spec(100));
+        assert_ne!(id(&cluster, "z", 100, &[]), before);
+    }
+}

@@ -1,0 +1,88 @@
+//! Compares two VM specs key by key.
+
+use std::collections::BTreeSet;
+
+use blixard_types::Spec;
+use serde_json::Value;
+
+/// One changed key of a spec. An absent value is null.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SpecChange {
+    /// Such as `resources.memoryMib` or `volumes[0].sizeMib`.
+    pub key: String,
+    pub before: Value,
+    pub after: Value,
+}
+
+/// Returns the keys that differ, in alphabetical order.
+#[must_use]
+pub fn compare(before: &Spec, after: &Spec) -> Vec<SpecChange> {
+    let mut changes = Vec::new();
+    if before != after {
+        // A spec has only string keys, so it always serializes.
+        let json = |spec: &Spec| serde_json::to_value(spec).unwrap_or_default();
+        collect("", &json(before), &json(after), &mut changes);
+    }
+    changes
+}
+
+fn collect(key: &str, before: &Value, after: &Value, changes: &mut Vec<SpecChange>) {
+    let or_null = |value: Option<&Value>| value.cloned().unwrap_or_default();
+    match (before, after) {
+        _ if before == after => {}
+        (Value::Object(old), Value::Object(new)) => {
+            for name in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
+                let key = if key.is_empty() { name.clone() } else { format!("{key}.{name}") };
+                collect(&key, &or_null(old.get(name)), &or_null(new.get(name)), changes);
+            }
+        }
+        // A list of plain values is easier to read as a whole.
+        (Value::Array(old), Value::Array(new)) if old.iter().chain(new).any(Value::is_object) => {
+            for at in 0..old.len().max(new.len()) {
+                collect(&format!("{key}[{at}]"), &or_null(old.get(at)), &or_null(new.get(at)), changes);
+            }
+        }
+        _ => changes.push(SpecChange { key: key.to_owned(), before: before.clone(), after: after.clone() }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_types::spec::VolumeKind;
+
+    use super::*;
+    use crate::fixture::{spec, volume};
+
+    fn lines(before: &Spec, after: &Spec) -> Vec<String> {
+        let line = |SpecChange { key, before, after }| format!("{key}: {before} -> {after}");
+        compare(before, after).into_iter().map(line).collect()
+    }
+
+    #[test]
+    fn equal_specs_have_no_changes() {
+        assert_eq!(compare(&spec(100), &spec(100)), []);
+    }
+
+    #[test]
+    fn nested_and_optional_keys_are_named() {
+        let labels = [("app".to_owned(), "web".to_owned())].into();
+        let after = Spec { labels, secrets: vec!["key".to_owned()], ..spec(200) };
+        let expected = [
+            r#"labels.app: null -> "web""#,
+            "resources.memoryMib: 100 -> 200",
+            r#"secrets: null -> ["key"]"#,
+        ];
+        assert_eq!(lines(&spec(100), &after), expected);
+    }
+
+    #[test]
+    fn lists_of_objects_are_compared_by_position() {
+        let with = |size| Spec { volumes: vec![volume("data", size, VolumeKind::Local)], ..spec(100) };
+        assert_eq!(lines(&with(10), &with(20)), ["volumes[0].sizeMib: 10 -> 20"]);
+        let removed = compare(&with(10), &spec(100));
+        assert_eq!(
+            (removed.len(), removed[0].key.as_str(), &removed[0].after),
+            (1, "volumes[0]", &Value::Null)
+        );
+    }
+}

@@ -1,0 +1,107 @@
+//! Compares generations of a VM, with the closures in this node's Nix store.
+
+use std::collections::BTreeSet;
+
+use blixard_core::deploy::closure_diff::{self, Inventories, Inventory};
+use blixard_core::deploy::spec_diff;
+use blixard_core::ports::nix::NixStore;
+use blixard_core::state_machine::apply::Rejection;
+use blixard_core::state_machine::state::ClusterState;
+use blixard_proto::hint::with_hint;
+use blixard_proto::v1::{ClosureDiff, DiffRequest, DiffResponse};
+use blixard_types::{ClosureRef, GenerationNumber, StorePath, VmId};
+use tonic::Status;
+
+use crate::{Server, status};
+
+/// Number of VMs whose closures are in memory at the same time.
+const PAIRS_PER_QUERY: usize = 64;
+
+/// Two closures of a VM. A new VM has no old one.
+pub(super) struct ClosurePair {
+    pub(super) before: Option<ClosureRef>,
+    pub(super) after: ClosureRef,
+}
+
+/// Compares two generations of a VM. On a node that is not a builder, only specs and sizes are compared.
+pub(crate) async fn diff(server: &Server, id: &VmId, request: &DiffRequest) -> Result<DiffResponse, Status> {
+    server.linearize().await?;
+    let (response, pair) = server.replica.read(|state| compare_specs(state, id, request))?;
+    Ok(DiffResponse { closure: compare_closures(server, &[pair]).await?.pop(), ..response })
+}
+
+fn compare_specs(
+    state: &ClusterState,
+    id: &VmId,
+    request: &DiffRequest,
+) -> Result<(DiffResponse, ClosurePair), Status> {
+    let vm = state.vms.get(id).ok_or_else(|| status::rejection(&Rejection::UnknownVm { vm: id.clone() }))?;
+    let absent = |which: String| {
+        let hint = format!("list its generations with `blixard vm history {id}`");
+        with_hint(Status::not_found(format!("VM {id} has no generation {which}")), &hint)
+    };
+    let generation = |number: GenerationNumber| {
+        let found =
+            vm.generations.get(&number).and_then(|one| Some((&one.closure, state.specs.get(&one.spec)?)));
+        found.ok_or_else(|| absent(number.to_string()))
+    };
+    let to = request.to.map_or(vm.target, GenerationNumber);
+    let (after, new_spec) = generation(to)?;
+    let previous = vm.generations.range(..to).next_back().map(|(&number, _)| number);
+    let from =
+        request.from.map(GenerationNumber).or(previous).ok_or_else(|| absent(format!("before {to}")))?;
+    let (before, old_spec) = generation(from)?;
+    let spec_changes = blixard_proto::spec_changes(&spec_diff::compare(old_spec, new_spec));
+    let response = DiffResponse { vm: id.to_string(), from: from.0, to: to.0, spec_changes, closure: None };
+    Ok((response, ClosurePair { before: Some(before.clone()), after: after.clone() }))
+}
+
+/// Compares each pair, in order. Nix is run only for closures that differ.
+pub(super) async fn compare_closures(
+    server: &Server,
+    pairs: &[ClosurePair],
+) -> Result<Vec<ClosureDiff>, Status> {
+    let mut diffs = Vec::with_capacity(pairs.len());
+    for pairs in pairs.chunks(PAIRS_PER_QUERY) {
+        let inventories = match &server.builder {
+            Some(builder) => inventories(builder.store.as_ref(), changed_runners(pairs)).await?,
+            None => Inventories::new(),
+        };
+        for ClosurePair { before, after } in pairs {
+            diffs.push(blixard_proto::closure_diff(closure_diff::compare(
+                before.as_ref(),
+                after,
+                &inventories,
+            )));
+        }
+    }
+    Ok(diffs)
+}
+
+fn changed_runners(pairs: &[ClosurePair]) -> BTreeSet<StorePath> {
+    let changed = |ClosurePair { before, after }: &ClosurePair| {
+        let before = before.as_ref().filter(|before| *before != after)?;
+        Some([before.root.clone(), after.root.clone()])
+    };
+    pairs.iter().filter_map(changed).flatten().collect()
+}
+
+/// Lists those runners that the store has.
+async fn inventories(store: &dyn NixStore, mut runners: BTreeSet<StorePath>) -> Result<Inventories, Status> {
+    let mut inventories = Inventories::new();
+    if runners.is_empty() {
+        return Ok(inventories);
+    }
+    let all = runners.iter().cloned().collect();
+    for missing in store.missing(all).await.map_err(|error| status::nix_command(&error))? {
+        runners.remove(&missing);
+    }
+    let all = runners.iter().cloned().collect();
+    let manifests = store.closures(all).await.map_err(|error| status::closure(&error))?;
+    for (runner, manifest) in runners.into_iter().zip(manifests) {
+        let paths = manifest.records().iter().map(|record| record.path.clone()).collect();
+        let guest = store.guest_contents(runner, paths).await;
+        inventories.insert(manifest.digest(), Inventory::new(&manifest, guest));
+    }
+    Ok(inventories)
+}
