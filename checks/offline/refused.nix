@@ -247,6 +247,9 @@ in
     task = true;
     health.units = [ "nginx.service" ];
   } "blixard.vm.health.units: a task cannot have health checks";
+  service-with-schedule = ofGuest {
+    schedule.cron = "0 3 * * *";
+  } "blixard.vm.schedule: only a task can have a schedule";
   task-without-result = ofGuest {
     task = true;
     hypervisor = "firecracker";

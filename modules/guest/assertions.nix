@@ -29,6 +29,9 @@ in
     ))
     (declared "volumes" "image" ({ image, ... }: !(cfg.identity.enable && image == ".identity.tar")))
     (declared "shares" "tag" (share: share.proto != "9p" || share.source != builtins.storeDir))
+    (check (cfg.schedule != null -> cfg.kind == "task")
+      "blixard.vm.schedule: only a task can have a schedule; set `blixard.vm.task = true`."
+    )
     (check (cfg.kind == "task" -> cfg.health.checks == [ ])
       "blixard.vm.health.checks: a task cannot have health checks; remove the checks, or `blixard.vm.task`."
     )

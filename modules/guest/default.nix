@@ -30,6 +30,13 @@ let
       machineId = lib.toLower (lib.replaceStrings [ "-" ] [ "" ] config.microvm.machineId);
     };
 
+  # If the store is a disk image, the runner references neither the system nor its packages, so it lists them instead.
+  hidesSystem = !(config.microvm.systemSymlink or true);
+  contents = import ./list-contents.nix {
+    inherit pkgs;
+    inherit (config.system.build) toplevel;
+  };
+
   # The socket of the virtiofsd that serves a share.
   socketOf = tag: "virtiofs-${tag}.sock";
 
@@ -111,6 +118,7 @@ let
   // lib.optionalAttrs (cfg.ports != { }) { inherit (cfg) ports; }
   // lib.optionalAttrs (cfg.secrets != [ ]) { inherit (cfg) secrets; }
   // lib.optionalAttrs cfg.hostKey { inherit (cfg) hostKey; }
+  // lib.optionalAttrs (cfg.schedule != null) { inherit (cfg) schedule; }
   // only [
     "tenant"
     "kind"
@@ -165,12 +173,17 @@ in
             };
             meta.mainProgram = "microvm-run";
           }
-          ''
-            mkdir -p $out/share/blixard
-            ln -s ${plain}/bin $out/bin
-            ln -s ${plain}/share/microvm $out/share/microvm
-            cp "$specPath" $out/share/blixard/spec.json
-          '';
+          (
+            ''
+              mkdir -p $out/share/blixard
+              ln -s ${plain}/bin $out/bin
+              ln -s ${plain}/share/microvm $out/share/microvm
+              cp "$specPath" $out/share/blixard/spec.json
+            ''
+            + lib.optionalString hidesSystem ''
+              cp ${contents} $out/share/blixard/contents
+            ''
+          );
     };
 
     fileSystems = lib.listToAttrs (

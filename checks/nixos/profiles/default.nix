@@ -29,6 +29,14 @@ let
   }
   // withTasks {
     worker = "{ imports = [ blixard.vmProfiles.worker ]; blixard.profiles.worker.script = \"echo the work is done\"; }";
+    nightly = ''
+      {
+        imports = [ blixard.vmProfiles.worker ];
+        blixard.profiles.worker.script = "false";
+        blixard.vm.schedule = { cron = "0 3 29 2 *"; timeZone = "Europe/Berlin"; };
+        blixard.vm.restart.burst = 1;
+      }
+    '';
   };
   modules = {
     inherit (blixard.vmProfiles) minimal;
@@ -69,6 +77,15 @@ let
     worker = {
       imports = [ blixard.vmProfiles.worker ];
       blixard.profiles.worker.script = "echo the work is done";
+    };
+    nightly = {
+      imports = [ blixard.vmProfiles.worker ];
+      blixard.profiles.worker.script = "false";
+      blixard.vm.schedule = {
+        cron = "0 3 29 2 *";
+        timeZone = "Europe/Berlin";
+      };
+      blixard.vm.restart.burst = 1;
     };
   };
   flake = infra.flake "{ ${

@@ -25,3 +25,12 @@ if machine.succeed("uname -m").strip() == "x86_64":
         machine.wait_until_succeeds("blixard vm show -o json worker | grep -q '\"succeeded\"'", timeout=600)
         assert "the work is done" in machine.succeed("blixard vm logs worker")
         machine.fail("systemctl is-active blixard-vm-default-worker-run.service")
+
+    with subtest("task run prints the output and exits with the result"):
+        assert "the work is done" in machine.succeed("blixard task run worker", timeout=600)
+
+    with subtest("a scheduled task is not run by its deployment, and its failure has exit code 9"):
+        machine.succeed("blixard deploy /root/infra#nightly", timeout=1200)
+        machine.succeed("blixard task list | grep nightly | grep -- '-02-29T02:00:00Z'")
+        machine.fail("blixard task wait nightly")
+        machine.succeed("blixard task run nightly && exit 1 || test $? = 9", timeout=600)

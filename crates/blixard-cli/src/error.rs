@@ -31,6 +31,8 @@ pub(crate) enum ErrorKind {
     Flake,
     /// The request was accepted, but did not finish or left a VM unhealthy.
     Unfinished,
+    /// A run of a task ended with a failure.
+    TaskFailed,
     Interrupted,
 }
 
@@ -46,6 +48,7 @@ impl ErrorKind {
             Self::Refused => "rejected",
             Self::Flake => "flake",
             Self::Unfinished => "unfinished",
+            Self::TaskFailed => "task-failed",
             Self::Interrupted => "interrupted",
         }
     }
@@ -62,6 +65,7 @@ impl ErrorKind {
             Self::Refused => 6,
             Self::Flake => 7,
             Self::Unfinished => 8,
+            Self::TaskFailed => 9,
             // The shell convention for SIGINT: 128 + 2.
             Self::Interrupted => 130,
         }

@@ -6,6 +6,7 @@
 pub mod digest_check;
 pub mod leases;
 pub mod members;
+mod schedules;
 mod standbys;
 
 use std::time::Duration;
@@ -31,13 +32,15 @@ pub async fn run(server: Server) {
     let mut raft_statuses = server.consensus.raft_statuses();
     let mut changes = server.replica.changes();
     let (mut planner, mut standby_scan) = (Planner::default(), standbys::StandbyScan::default());
+    let mut timetable = schedules::Timetable::default();
     loop {
         changes.mark_unchanged();
         let mut pause = None;
         if server.consensus.raft_status().leads() {
+            let next_due = timetable.fire(&server).await;
             let placed = place(&server, &mut planner).await;
             let scanned = standby_scan.scan(&server, &mut planner).await;
-            pause = placed.into_iter().chain(scanned).min();
+            pause = placed.into_iter().chain(scanned).chain(next_due).min();
         }
         let again = async {
             match pause {

@@ -17,6 +17,7 @@ mod principal;
 mod proposer;
 mod replica;
 pub mod roots;
+mod schedule;
 mod service;
 mod status;
 mod upload;

@@ -14,6 +14,7 @@ mod peer;
 mod placement;
 mod secret;
 mod store;
+pub(crate) mod task;
 pub(crate) mod version;
 mod vm;
 mod volume;
@@ -38,6 +39,7 @@ use blixard_proto::v1::placement_service_server::PlacementServiceServer;
 use blixard_proto::v1::secret_peer_service_server::SecretPeerServiceServer;
 use blixard_proto::v1::secret_service_server::SecretServiceServer;
 use blixard_proto::v1::store_service_server::StoreServiceServer;
+use blixard_proto::v1::task_service_server::TaskServiceServer;
 use blixard_proto::v1::vm_service_server::VmServiceServer;
 use blixard_proto::v1::volume_service_server::VolumeServiceServer;
 use blixard_types::NodeAddress;
@@ -87,6 +89,7 @@ pub struct Services {
     pub secret: Bounded<SecretServiceServer<secret::SecretApi>>,
     /// The gRPC service from which hosts fetch secrets, and servers the cluster key.
     pub secret_peer: Bounded<SecretPeerServiceServer<secret::peer::SecretPeerApi>>,
+    pub task: Bounded<TaskServiceServer<task::TaskApi>>,
     pub vm: Bounded<VmServiceServer<vm::VmApi>>,
     pub volume: Bounded<VolumeServiceServer<volume::VolumeApi>>,
 }
@@ -143,6 +146,7 @@ pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn Conso
         secret_peer: Bounded(SecretPeerServiceServer::new(secret::peer::SecretPeerApi {
             server: server.clone(),
         })),
+        task: Bounded(TaskServiceServer::new(task::TaskApi { server: server.clone() })),
         volume: Bounded(VolumeServiceServer::new(volume::VolumeApi { server: server.clone() })),
         vm: Bounded(VmServiceServer::new(vm::VmApi { server, consoles })),
     }

@@ -44,6 +44,7 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         Rejection::Network(rejection) => network(rejection),
         Rejection::Secret(rejection) => secret(rejection),
         Rejection::Access(rejection) => access(rejection),
+        Rejection::Task(rejection) => crate::service::task::rejection(rejection),
         Rejection::Volume(rejection) => volume(rejection),
         Rejection::StaleSession { .. }
         | Rejection::Overtaken { .. }

@@ -15,6 +15,7 @@ mod network;
 mod parse;
 mod partition;
 mod placement;
+mod schedule;
 mod secret;
 mod share;
 mod units;
@@ -37,6 +38,7 @@ pub use parse::{SpecError, SpecProblem};
 pub use placement::{
     Constraint, ConstraintOperator, LABEL_LAN, LABEL_NODE, LABEL_VM, OnPartition, Placement, Strategy,
 };
+pub use schedule::Schedule;
 pub use share::{Share, ShareProtocol, is_plain_directory};
 pub use units::Unit;
 
@@ -137,6 +139,9 @@ pub struct Spec {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(extend("default" = false))]
     pub host_key: bool,
+    /// When a task runs. Deploying a task with a schedule does not run it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<Schedule>,
 }
 
 const fn default_stop_timeout() -> u64 {
@@ -303,6 +308,7 @@ impl Spec {
             ports: BTreeMap::new(),
             secrets: Vec::new(),
             host_key: false,
+            schedule: None,
         }
     }
 

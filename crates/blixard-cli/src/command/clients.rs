@@ -10,6 +10,7 @@ use blixard_proto::v1::network_service_client::NetworkServiceClient;
 use blixard_proto::v1::placement_service_client::PlacementServiceClient;
 use blixard_proto::v1::secret_service_client::SecretServiceClient;
 use blixard_proto::v1::store_service_client::StoreServiceClient;
+use blixard_proto::v1::task_service_client::TaskServiceClient;
 use blixard_proto::v1::vm_service_client::VmServiceClient;
 use blixard_proto::v1::volume_import_service_client::VolumeImportServiceClient;
 use blixard_proto::v1::volume_service_client::VolumeServiceClient;
@@ -64,6 +65,10 @@ impl Session<'_, '_> {
 
     pub(super) fn stores(&self) -> StoreServiceClient<Channel> {
         StoreServiceClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_MAX)
+    }
+
+    pub(super) fn tasks(&self) -> TaskServiceClient<Channel> {
+        TaskServiceClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_MAX)
     }
 
     pub(super) fn vms(&self) -> VmServiceClient<Channel> {

@@ -28,6 +28,8 @@ pub enum Stage {
     Runs(NodeId),
     /// A task (a VM that runs to completion) has finished successfully.
     Succeeded,
+    /// A task waits for its schedule. A deployment does not start it.
+    Scheduled,
     /// An operator stopped the VM. A deployment does not start it.
     Stopped,
     /// The VM failed to start or to become healthy.
@@ -44,6 +46,7 @@ impl Stage {
             Self::Healthy(_)
             | Self::Runs(_)
             | Self::Succeeded
+            | Self::Scheduled
             | Self::Stopped
             | Self::Failed(_)
             | Self::Superseded => true,
@@ -52,7 +55,7 @@ impl Stage {
 
     /// Whether the VM has reached its desired state.
     pub fn is_good(&self) -> bool {
-        matches!(self, Self::Healthy(_) | Self::Runs(_) | Self::Succeeded | Self::Stopped)
+        matches!(self, Self::Healthy(_) | Self::Runs(_) | Self::Succeeded | Self::Scheduled | Self::Stopped)
     }
 }
 
@@ -134,6 +137,9 @@ fn stage(
     };
     if vm.target != wanted {
         return Stage::Superseded;
+    }
+    if state.active_schedule(vm).is_some() {
+        return vm.run.host().filter(|_| vm.wanted()).map_or(Stage::Scheduled, Stage::Runs);
     }
     if vm.is_done() {
         return Stage::Succeeded;

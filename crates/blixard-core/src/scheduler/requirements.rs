@@ -57,7 +57,9 @@ impl Requirement {
 }
 
 fn host_version(spec: &Spec) -> StateMachineVersion {
-    if spec.has_macvtap() || spec.has_secret_keys() {
+    if spec.schedule.is_some() {
+        StateMachineVersion::V8
+    } else if spec.has_macvtap() || spec.has_secret_keys() {
         StateMachineVersion::V6
     } else if spec.has_network_keys() {
         StateMachineVersion::V5

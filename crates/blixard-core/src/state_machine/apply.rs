@@ -23,6 +23,7 @@ mod rollback;
 mod rotation;
 mod secret;
 mod standby;
+mod task;
 mod version;
 mod volume;
 
@@ -30,6 +31,7 @@ use blixard_types::{DaemonId, LogPosition, NodeId, Revision};
 
 pub use access::AccessRejection;
 pub use rejection::{MembershipRejection, NetworkRejection, Rejection, SecretRejection, VolumeRejection};
+pub use task::TaskRejection;
 pub use volume::KeptSize;
 
 use crate::ports::UnixMillis;
@@ -107,6 +109,7 @@ impl ClusterState {
             Command::Network(command) => self.change_network(command, context),
             Command::Secret(command) => self.change_secret(command, context),
             Command::Access(command) => self.change_access(command, context),
+            Command::Task(command) => self.change_task(command, context),
             Command::AnnounceVersion { node, newest } => self.announce_version(*node, *newest, context),
             // Each server compares the hash of its state outside `apply`, so this command changes nothing here.
             Command::CheckDigest { .. } => Ok(Outcome::Unchanged),

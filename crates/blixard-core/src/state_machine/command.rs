@@ -9,6 +9,7 @@ mod membership;
 mod network;
 mod placement;
 mod secret;
+mod task;
 mod volume;
 
 use blixard_types::{
@@ -31,6 +32,7 @@ pub use fence::FenceCommand;
 pub use network::NetworkCommand;
 pub use placement::PlacementCommand;
 pub use secret::SecretCommand;
+pub use task::TaskCommand;
 pub use volume::VolumeCommand;
 
 /// Maximum size of an encoded command. A larger one is rejected before it reaches the log. It fits a deployment of 500
@@ -139,6 +141,8 @@ pub enum Command {
     Secret(SecretCommand),
     /// A command that changes the policy or an API token.
     Access(AccessCommand),
+    /// A command that starts or cancels a run of a task.
+    Task(TaskCommand),
     /// Carries the hash of the replicated state at an earlier log entry. A server whose own hash differs stops.
     CheckDigest {
         /// The earlier log entry after which the servers compare the hashes of their replicated state.
@@ -181,6 +185,7 @@ impl Command {
             )
             | Self::Fence(_)
             | Self::Network(NetworkCommand::AnnounceTunnel { .. })
+            | Self::Task(TaskCommand::Fire { .. })
             | Self::CheckDigest { .. }
             | Self::AnnounceVersion { .. } => Caller::Cluster,
             Self::InitCluster { .. }
@@ -198,6 +203,7 @@ impl Command {
             | Self::Network(NetworkCommand::Enable { .. })
             | Self::Secret(_)
             | Self::Access(_)
+            | Self::Task(TaskCommand::Run { .. } | TaskCommand::Cancel { .. })
             | Self::Membership(_) => Caller::Caller,
         }
     }

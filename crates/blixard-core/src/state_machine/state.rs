@@ -18,6 +18,7 @@ mod secret;
 mod sharing;
 mod source;
 mod standby;
+mod task;
 mod vm;
 mod volume;
 
@@ -55,6 +56,7 @@ pub use secret::{SECRETS_MAX, SECRETS_MAX_BYTES, Secret, Secrets};
 pub use sharing::{DirectoryUse, NoShare, ShareRequirement, Sharing};
 pub use source::{SourceId, SourceIdError};
 pub use standby::{ClosureThere, Standby, Standbys};
+pub use task::{RUNS_KEPT, RunEnd, RunResult, TaskChange, TaskRun, TaskState, Trigger};
 pub use vm::{
     Deletion, Desired, GENERATIONS_KEPT, Generation, HealthHistory, HealthStatus, InPartition, Phase,
     Preparing, Restart, Rollback, Run,

@@ -5,7 +5,7 @@ mod flake_name;
 
 use blixard_core::ports::UnixMillis;
 use blixard_core::state_machine::command::{
-    CacheEvaluation, Command, Deploy, Envelope, NetworkCommand, TakeOver, VmDefinition,
+    CacheEvaluation, Command, Deploy, Envelope, NetworkCommand, TakeOver, TaskCommand, VmDefinition,
 };
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::signature::{BuilderSignature, NodeKey};
@@ -18,6 +18,7 @@ use super::fence::{fence_from, fence_to};
 use super::membership::{membership_from, membership_to};
 use super::placement::{placement_from, placement_to};
 use super::secret::{adopt_key_from, delete_secret_from, secret_to, set_secret_from};
+use super::task::{fire_from, task_to};
 use super::vm::{desired, desired_to};
 use super::volume::{volume_from, volume_to};
 use super::{
@@ -156,6 +157,7 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
         Command::Network(command) => network_to(command),
         Command::Secret(command) => secret_to(command),
         Command::Access(command) => access::access_to(command),
+        Command::Task(command) => task_to(command),
         Command::CheckDigest { revision, digest, machine_version } => To::Audit(envelope::Audit {
             revision: revision.0,
             digest: hash_bytes(*digest),
@@ -231,6 +233,9 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
         From::ApplyPolicy(apply) => access::apply_policy_from(&apply)?,
         From::CreateApiToken(create) => access::create_token_from(create)?,
         From::RevokeApiToken(revoke) => access::revoke_token_from(&revoke)?,
+        From::RunTask(run) => Command::Task(TaskCommand::Run { vm: vm_id(&run.vm)? }),
+        From::CancelTask(cancel) => Command::Task(TaskCommand::Cancel { vm: vm_id(&cancel.vm)? }),
+        From::FireTask(fire) => Command::Task(fire_from(&fire)?),
         From::Audit(audit) => Command::CheckDigest {
             revision: Revision(audit.revision),
             digest: hash("digest", &audit.digest)?,

@@ -91,7 +91,9 @@ pub fn vm_view_at(
         closure_alone: closure_locations.alone.map(|why| why.to_string()).unwrap_or_default(),
         kill_reason: vm.kill_reason().unwrap_or_default().to_owned(),
         started_at_ms: running_generation(vm).and(vm.started).map_or(0, |at| at.0),
-        finished: vm.is_done() || matches!(waiting, Some(WaitingOn::Operator { .. })),
+        finished: vm.is_done()
+            || vm.task.idle && vm.run.host().is_none()
+            || matches!(waiting, Some(WaitingOn::Operator { .. })),
         exit_status: vm.exit_status(),
         address: address.as_ref().map(ToString::to_string).unwrap_or_default(),
         dns_name: address.map(|_| dns_name(id)).unwrap_or_default(),
@@ -249,6 +251,11 @@ fn reported_status(
             (VmStatus::Stopped, vm.kill_reason().unwrap_or_default().to_owned())
         }
         Run::Unplaced { .. } if vm.is_done() => (VmStatus::Succeeded, nothing),
+        Run::Unplaced { .. } if vm.task.idle => {
+            let is_scheduled = vm.task.scheduled_until.is_some();
+            let reason = if is_scheduled { "waiting for its schedule" } else { "its run was cancelled" };
+            (VmStatus::Stopped, reason.to_owned())
+        }
         Run::Unplaced { why: Unplaced::Failed { .. } } if vm.kill_reason().is_none() => {
             (VmStatus::Failed, describe_failure(state, vm, waiting, now))
         }

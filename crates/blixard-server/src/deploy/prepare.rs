@@ -130,6 +130,7 @@ pub(super) async fn admitted(
         memory = None;
     }
     server.replica.read(|state| check_version(state, &found.vms))?;
+    crate::service::task::check_schedules(&found.vms, server.clock.wall())?;
     server.replica.read(|state| check_name_version(state, order.named.as_ref()))?;
     check_secrets(server, &found.vms).await?;
     size::check(order, &found.vms)?;
@@ -157,6 +158,9 @@ async fn check_secrets(server: &Server, vms: &[ValidatedVm]) -> Result<(), Statu
 
 /// Rejects spec keys that some server cannot read yet.
 fn check_version(state: &ClusterState, vms: &[ValidatedVm]) -> Result<(), Status> {
+    if let Some(one) = vms.iter().find(|vm| vm.spec.schedule.is_some()) {
+        version::require(state, StateMachineVersion::V8, &format!("VM {}: `schedule`", one.vm))?;
+    }
     if let Some(one) = vms.iter().find(|vm| vm.spec.has_macvtap()) {
         version::require(state, StateMachineVersion::V6, &format!("VM {}: a macvtap interface", one.vm))?;
     }

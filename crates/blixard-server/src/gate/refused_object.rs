@@ -69,6 +69,8 @@ fn object(record: &Record, path: &str, message: &[u8]) -> Option<String> {
         "VolumeService/Delete" => {
             volume_id(&v1::DeleteVolumeRequest::decode(message).ok()?.volume).ok().map(|id| id.to_string())
         }
+        "TaskService/Run" => vm(&v1::RunTaskRequest::decode(message).ok()?.vm),
+        "TaskService/Cancel" => vm(&v1::CancelTaskRequest::decode(message).ok()?.vm),
         "SecretService/Set" => secret(&v1::SetSecretRequest::decode(message).ok()?.secret),
         "SecretService/Delete" => secret(&v1::DeleteSecretRequest::decode(message).ok()?.secret),
         "ClusterService/RemoveNode" => node(&v1::RemoveNodeRequest::decode(message).ok()?.node),

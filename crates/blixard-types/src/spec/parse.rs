@@ -94,6 +94,7 @@ impl Spec {
         super::device::check(&self.devices)?;
         self.check_credentials()?;
         self.check_secrets()?;
+        self.check_schedule()?;
         self.check_replace()?;
         self.check_labels()
     }

@@ -54,6 +54,7 @@ impl Apis {
             .add_service(services.deploy)
             .add_service(services.cluster)
             .add_service(services.secret)
+            .add_service(services.task)
             .add_service(services.access)
             .add_service(services.audit)
             .add_service(stores)

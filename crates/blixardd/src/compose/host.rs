@@ -19,6 +19,7 @@ use blixard_proto::v1::network_service_server::NetworkServiceServer;
 use blixard_proto::v1::placement_service_server::PlacementServiceServer;
 use blixard_proto::v1::secret_service_server::SecretServiceServer;
 use blixard_proto::v1::store_service_server::StoreServiceServer;
+use blixard_proto::v1::task_service_server::TaskServiceServer;
 use blixard_proto::v1::vm_service_server::VmServiceServer;
 use blixard_proto::v1::volume_service_server::VolumeServiceServer;
 use blixard_server::{CallingNode, HostStoreApi, Keyring, host_store_service};
@@ -136,6 +137,7 @@ async fn local(
         .add_service(Forwarded::<DeployServiceServer<()>>::to(servers))
         .add_service(Forwarded::<ClusterServiceServer<()>>::to(servers))
         .add_service(Forwarded::<SecretServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<TaskServiceServer<()>>::to(servers))
         .add_service(Forwarded::<StoreServiceServer<()>>::to(servers))
         .add_service(Forwarded::<AccessServiceServer<()>>::to(servers))
         .add_service(Forwarded::<AuditServiceServer<()>>::to(servers))

@@ -16,7 +16,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_reflection::server::{Builder, Error};
 
 /// The services that reflection lists. The others are for nodes.
-const LISTED: [&str; 12] = [
+const LISTED: [&str; 13] = [
     health_server::SERVICE_NAME,
     v1::access_service_server::SERVICE_NAME,
     v1::audit_service_server::SERVICE_NAME,
@@ -27,6 +27,7 @@ const LISTED: [&str; 12] = [
     v1::placement_service_server::SERVICE_NAME,
     v1::secret_service_server::SERVICE_NAME,
     v1::store_service_server::SERVICE_NAME,
+    v1::task_service_server::SERVICE_NAME,
     v1::vm_service_server::SERVICE_NAME,
     v1::volume_service_server::SERVICE_NAME,
 ];

@@ -1,4 +1,4 @@
-//! Runs `blixard-bench every-rpc` against a single node that has a VM, a volume and a secret of the tenant `shop`.
+//! Runs `blixard-bench every-rpc` against a single node that has a VM, a task, a volume and a secret of the tenant `shop`.
 
 use anyhow::Context as _;
 use serde_json::Value;
@@ -17,12 +17,15 @@ const CHECKOUT: Runner<'_> = Runner::agent("checkout").with_spec(
     r#"tenant = "shop"; agent.transport = "serial"; volumes = [ { name = "data"; image = "data.img"; sizeMib = 1; } ];"#,
 );
 
+const REPORT: Runner<'_> =
+    Runner::sleeper("report").with_spec(r#"tenant = "shop"; kind = "task"; schedule.cron = "0 0 29 2 *";"#);
+
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let host = &context.host()?;
     host.install_blixard_with(&binaries, "[node]\nname = \"n1\"\n[api]\nlisten = \"127.0.0.1:7443\"\n")?;
     host.copy_in(&binaries.writers, "/usr/local/bin/blixard-bench", 0o755)?;
-    let flake = runners::write(host, &[CHECKOUT])?;
+    let flake = runners::write(host, &[CHECKOUT, REPORT])?;
     host.run_ok(&["blixard", "deploy", flake])?;
     host.shell("printf old | blixard secret set shop/payment-key")?;
 

@@ -26,6 +26,7 @@ mod one_becomes_three;
 mod quorum_lost;
 mod rebalance;
 mod runners;
+mod scheduled_task;
 mod status;
 mod story;
 mod switch_reboot;
@@ -72,6 +73,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     backup_restore::SCENARIO,
     one_becomes_three::SCENARIO,
     task::SCENARIO,
+    scheduled_task::SCENARIO,
     upgrade_from_released::SCENARIO,
 ];
 

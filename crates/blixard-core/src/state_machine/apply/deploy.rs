@@ -11,7 +11,8 @@ use crate::state_machine::principal::Principal;
 use crate::state_machine::signature;
 use crate::state_machine::state::{
     ClusterState, Deletion, Desired, EventKind, Files, FlakeIdentity, GENERATIONS_KEPT, Generation,
-    HealthHistory, InPartition, NamedFlake, Node, Restart, Role, Run, SourceId, Standbys, Unplaced, Vm,
+    HealthHistory, InPartition, NamedFlake, Node, Restart, Role, Run, SourceId, Standbys, TaskState,
+    Unplaced, Vm,
 };
 use crate::state_machine::version::StateMachineVersion;
 
@@ -160,6 +161,7 @@ impl ClusterState {
         let id = definition.vm.clone();
         let change = if self.vms.contains_key(&id) { VmChange::Changed } else { VmChange::Added };
         let retired = self.retired_epoch;
+        let schedule = self.schedule_of(&id);
         let rule = self.partition_rule(&definition.spec, self.vms.get(&id).and_then(|vm| vm.run.host()));
         let flake = self.flake_of(deploy);
         let vm = self.vms.entry(id.clone()).or_insert_with(|| new_vm(deploy, retired));
@@ -227,6 +229,7 @@ impl ClusterState {
         }
         self.specs.entry(spec).or_insert_with(|| definition.spec.clone());
         self.grow_volumes(&id, &definition.spec);
+        self.track_generation(&id, schedule.as_ref(), context);
         self.note(context, EventKind::GenerationAdded { vm: id.clone(), generation: number });
         DeployedVm { vm: id, generation: number, change }
     }
@@ -281,5 +284,6 @@ fn new_vm(deploy: &Deploy, last_epoch: Epoch) -> Vm {
         rollback: None,
         started: None,
         kill_epoch: None,
+        task: TaskState::default(),
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use blixard_types::{Epoch, NodeId, VmId};
 
 use super::fence::in_partition;
+use super::task::{count_attempt, resume_schedule};
 use super::{ApplyContext, MembershipRejection, Rejection, Reporter};
 use crate::scheduler::{self, RefusalReason};
 use crate::state_machine::command::Outcome;
@@ -49,6 +50,7 @@ impl ClusterState {
         vm.run = Run::Placed { node, epoch, phase: Phase::Assigned };
         vm.last_epoch = epoch;
         vm.goes_to(node);
+        count_attempt(vm, node);
         vm.standbys.leave(node);
         // A VM that is placed back on the host that it was leaving is no longer moving.
         vm.moves_from = vm.moves_from.filter(|&from| from != node);
@@ -258,6 +260,7 @@ impl ClusterState {
         if vm.deletion == Deletion::Requested && vm.discards().is_none() {
             self.forget(id, context);
         }
+        self.close_run(id, context);
         context.changed()
     }
 
@@ -304,7 +307,10 @@ impl ClusterState {
         if vm.desired == desired && !again {
             return Ok(Outcome::Unchanged);
         }
-        vm.desired = desired;
+        if std::mem::replace(&mut vm.desired, desired) == Desired::Stopped {
+            resume_schedule(vm, context.at);
+        }
+        self.track_request(id, context);
         self.note(context, EventKind::DesiredSet { vm: id.clone(), desired });
         Ok(context.changed())
     }
@@ -342,6 +348,7 @@ impl ClusterState {
         if !asked && !try_again(vm) {
             return Ok(Outcome::Unchanged);
         }
+        self.track_request(id, context);
         self.note(context, EventKind::RestartRequested { vm: id.clone() });
         Ok(context.changed())
     }
@@ -421,7 +428,7 @@ impl ClusterState {
     }
 }
 
-/// Resets a failed VM or a finished task so that it runs again immediately. Returns whether it did.
+/// Resets a failed VM, or a finished or idle task, so that it runs again immediately. Returns whether it did.
 pub(super) fn try_again(vm: &mut Vm) -> bool {
     let over = Run::Unplaced { why: Unplaced::Stopped };
     let again = match &vm.run {
@@ -432,7 +439,7 @@ pub(super) fn try_again(vm: &mut Vm) -> bool {
         vm.reset_failures();
         vm.run = over;
     }
-    again
+    std::mem::take(&mut vm.task.idle) || again
 }
 
 /// Whether a host's report announces a VM start that is no longer wanted. Other VMs may have taken the capacity since

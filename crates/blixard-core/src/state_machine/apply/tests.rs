@@ -18,6 +18,7 @@ mod rollback;
 mod safety;
 mod standby;
 mod task;
+mod task_run;
 mod version;
 mod volume;
 mod volume_safety;

@@ -7,6 +7,7 @@ use blixard_types::spec::VolumeKind;
 use blixard_types::{Epoch, GenerationNumber, NodeId, Spec, VmId, VolumeId, VolumeName};
 
 use super::lifecycle::try_again;
+use super::task::await_schedule;
 use super::{ApplyContext, Rejection, VolumeRejection as Refused};
 use crate::state_machine::command::{Deploy, Outcome, VmDefinition, VolumeCommand};
 use crate::state_machine::state::{
@@ -354,10 +355,12 @@ impl ClusterState {
         }
         if let Some(vm) = self.vms.get_mut(id) {
             try_again(vm);
+            await_schedule(vm);
             if shared && matches!(vm.run, Run::Unplaced { why: Unplaced::Lost { .. } }) {
                 vm.run = Run::Unplaced { why: Unplaced::Stopped };
             }
         }
+        self.track_request(id, context);
         Ok(context.changed())
     }
 

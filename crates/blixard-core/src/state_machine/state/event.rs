@@ -7,7 +7,7 @@ use blixard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Desired, Eligibility, Phase, Preemption, Roles};
+use super::{Desired, Eligibility, Phase, Preemption, Roles, TaskChange};
 use crate::access::UserName;
 use crate::fencing::LeaseTimings;
 use crate::ports::UnixMillis;
@@ -152,6 +152,8 @@ pub enum EventKind {
     ApiTokenCreated { user: UserName },
     /// An API token was revoked.
     ApiTokenRevoked { user: UserName },
+    /// A run of a task was started or cancelled, or a due time was skipped during it.
+    Task { vm: VmId, change: TaskChange },
 }
 
 /// What an event is about.
@@ -191,6 +193,7 @@ impl EventKind {
             | Self::Stopped { vm, .. }
             | Self::Failed { vm, .. }
             | Self::Succeeded { vm, .. }
+            | Self::Task { vm, .. }
             | Self::HostLost { vm, .. }
             | Self::DeletionRequested { vm }
             | Self::Deleted { vm }
@@ -222,6 +225,7 @@ impl EventKind {
             Self::GenerationAdded { vm, .. }
             | Self::DesiredSet { vm, .. }
             | Self::RestartRequested { vm }
+            | Self::Task { vm, .. }
             | Self::DeletionRequested { vm } => vm == wanted,
             _ => false,
         }

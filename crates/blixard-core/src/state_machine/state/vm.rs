@@ -19,7 +19,7 @@ use blixard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::Standbys;
+use super::{Standbys, TaskState};
 use crate::ports::UnixMillis;
 use crate::state_machine::principal::Principal;
 
@@ -107,6 +107,9 @@ pub struct Vm {
     /// state machine version 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kill_epoch: Option<Epoch>,
+    /// The recent runs of a task, and the progress of its schedule. Set only from state machine version 8.
+    #[serde(default, skip_serializing_if = "TaskState::is_default")]
+    pub task: TaskState,
 }
 
 /// A rollback from a generation that never became healthy.
@@ -173,7 +176,10 @@ impl Vm {
 
     /// Whether the VM should be running on some host.
     pub fn wanted(&self) -> bool {
-        self.desired == Desired::Running && self.deletion == Deletion::Keep && !self.is_done()
+        self.desired == Desired::Running
+            && self.deletion == Deletion::Keep
+            && !self.is_done()
+            && !self.task.idle
     }
 
     /// Whether the VM is a task whose target generation has succeeded.

@@ -248,6 +248,7 @@ fn commands() -> Vec<Command> {
     all.extend([enable, tunnel].map(Command::Network));
     all.extend(crate::convert::secret::examples().map(Command::Secret));
     all.extend(super::access::examples().map(Command::Access));
+    all.extend(crate::convert::task::examples().map(Command::Task));
     all
 }
 
@@ -275,6 +276,7 @@ fn kind(command: &Command) -> usize {
         Command::Network(NetworkCommand::AnnounceTunnel { .. }) => 701,
         Command::Secret(_) => 800,
         Command::Access(_) => 900,
+        Command::Task(_) => 1000,
         Command::Fence(_) => 18,
         Command::MoveVm { .. } => 19,
         Command::Volume(_) => 240,
@@ -300,7 +302,7 @@ fn kind(command: &Command) -> usize {
 fn every_command_round_trips() {
     let commands = commands();
     let kinds: std::collections::BTreeSet<_> = commands.iter().map(kind).collect();
-    assert_eq!(kinds.len(), 33);
+    assert_eq!(kinds.len(), 34);
     for command in commands {
         let envelope = envelope(command);
         let bytes = encode_envelope(&envelope).unwrap();

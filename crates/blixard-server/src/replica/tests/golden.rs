@@ -5,6 +5,8 @@
 //! `state.machine_version`, keep these digests, and add the same log for the new version (see
 //! docs/design/consensus.md).
 
+mod version_8;
+
 use blixard_core::access::{AccessCommand, Policy};
 use blixard_core::state_machine::command::SecretCommand;
 use std::fmt::Write as _;

@@ -235,6 +235,7 @@ impl Oracle {
             | Command::Network(_)
             | Command::Secret(_)
             | Command::Access(_)
+            | Command::Task(_)
             | Command::AnnounceVersion { .. }
             | Command::RegisterNode { .. }
             | Command::SetDesired { .. }

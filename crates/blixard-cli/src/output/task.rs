@@ -1,0 +1,94 @@
+//! Tables and JSON for tasks and their runs.
+
+use std::io;
+
+use blixard_proto::v1::{TaskInfo, TaskRun, TaskRunStatus, TaskTrigger};
+use serde_json::{Value, json};
+
+use super::json::some;
+use super::table::Table;
+use super::units::age;
+use super::{Out, cell, or_nothing, utc};
+
+pub(crate) fn status(run: &TaskRun) -> &'static str {
+    match run.status() {
+        TaskRunStatus::Pending => "pending",
+        TaskRunStatus::Running => "running",
+        TaskRunStatus::Succeeded => "succeeded",
+        TaskRunStatus::Failed => "failed",
+        TaskRunStatus::Cancelled => "cancelled",
+        TaskRunStatus::Unspecified => "unknown",
+    }
+}
+
+fn trigger(run: &TaskRun) -> &'static str {
+    match run.trigger() {
+        TaskTrigger::Deployment => "deployment",
+        TaskTrigger::Request => "request",
+        TaskTrigger::Schedule => "schedule",
+        TaskTrigger::Unspecified => "unknown",
+    }
+}
+
+pub(crate) fn run_json(run: &TaskRun) -> Value {
+    json!({
+        "vm": run.vm,
+        "run": run.number,
+        "status": status(run),
+        "trigger": trigger(run),
+        "by": some(run.by.clone()),
+        "generation": run.generation,
+        "attempts": run.attempts,
+        "node": some(run.node.clone()),
+        "dueMs": run.due_ms,
+        "startedAtMs": run.started_at_ms,
+        "endedAtMs": run.ended_at_ms,
+        "exitStatus": run.exit_status,
+        "reason": some(run.reason.clone()),
+    })
+}
+
+pub(crate) fn task_json(task: &TaskInfo) -> Value {
+    let schedule = (!task.cron.is_empty()).then(|| json!({ "cron": task.cron, "timeZone": task.time_zone }));
+    json!({
+        "vm": task.vm,
+        "schedule": schedule,
+        "nextDueMs": task.next_due_ms,
+        "skipped": task.skipped,
+        "runs": task.runs.iter().map(run_json).collect::<Vec<_>>(),
+    })
+}
+
+pub(crate) fn tasks(out: &mut Out<'_>, tasks: &[TaskInfo]) -> io::Result<()> {
+    let mut table = Table::new(["NAME", "STATUS", "LAST RUN", "SCHEDULE", "NEXT"]);
+    for task in tasks {
+        let last = task.runs.last();
+        let schedule = (!task.cron.is_empty()).then(|| cell(&format!("{} ({})", task.cron, task.time_zone)));
+        table.row([
+            task.vm.clone(),
+            or_nothing(last.map(status)),
+            or_nothing(last.map(|run| utc(run.started_at_ms))),
+            or_nothing(schedule),
+            or_nothing(task.next_due_ms.map(utc)),
+        ]);
+    }
+    table.write(out)
+}
+
+pub(crate) fn runs(out: &mut Out<'_>, runs: &[TaskRun]) -> io::Result<()> {
+    let mut table =
+        Table::new(["RUN", "STATUS", "TRIGGER", "STARTED", "DURATION", "ATTEMPTS", "NODE", "REASON"]);
+    for run in runs {
+        table.row([
+            run.number.to_string(),
+            status(run).to_owned(),
+            trigger(run).to_owned(),
+            utc(run.started_at_ms),
+            or_nothing(run.ended_at_ms.map(|end| age(end.saturating_sub(run.started_at_ms)))),
+            run.attempts.to_string(),
+            or_nothing(some(cell(&run.node))),
+            cell(&run.reason),
+        ]);
+    }
+    table.write(out)
+}

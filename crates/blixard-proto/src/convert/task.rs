@@ -1,0 +1,75 @@
+//! Converts the commands and the runs of tasks.
+
+use blixard_core::ports::UnixMillis;
+use blixard_core::scheduler::WaitingOn;
+use blixard_core::state_machine::command::TaskCommand;
+use blixard_core::state_machine::state::{ClusterState, RunResult, TaskRun, Trigger};
+use blixard_types::{GenerationNumber, VmId};
+
+use super::{ConvertError, vm_id};
+use crate::v1::{self, TaskRunStatus, TaskTrigger, envelope};
+
+pub(super) fn task_to(command: &TaskCommand) -> envelope::Command {
+    use envelope::Command as To;
+    match command {
+        TaskCommand::Run { vm } => To::RunTask(envelope::RunTask { vm: vm.to_string() }),
+        TaskCommand::Cancel { vm } => To::CancelTask(envelope::CancelTask { vm: vm.to_string() }),
+        TaskCommand::Fire { vm, generation, due } => {
+            To::FireTask(envelope::FireTask { vm: vm.to_string(), generation: generation.0, due_ms: due.0 })
+        }
+    }
+}
+
+pub(super) fn fire_from(fire: &envelope::FireTask) -> Result<TaskCommand, ConvertError> {
+    let (generation, due) = (GenerationNumber(fire.generation), UnixMillis(fire.due_ms));
+    Ok(TaskCommand::Fire { vm: vm_id(&fire.vm)?, generation, due })
+}
+
+/// Converts a run of a task to its client API form. `waiting` is the scheduler's reason for not placing the task.
+#[must_use]
+pub fn task_run_view(
+    state: &ClusterState,
+    id: &VmId,
+    run: &TaskRun,
+    waiting: Option<&WaitingOn>,
+) -> v1::TaskRun {
+    let is_placed = state.vms.get(id).is_some_and(|vm| vm.run.host().is_some());
+    let (status, exit_status, reason) = match run.end.as_ref().map(|end| &end.result) {
+        None if is_placed => (TaskRunStatus::Running, None, String::new()),
+        None => (TaskRunStatus::Pending, None, waiting.map(ToString::to_string).unwrap_or_default()),
+        Some(RunResult::Succeeded) => (TaskRunStatus::Succeeded, Some(0), String::new()),
+        Some(RunResult::Failed { status, reason }) => (TaskRunStatus::Failed, *status, reason.clone()),
+        Some(RunResult::Cancelled) => (TaskRunStatus::Cancelled, None, String::new()),
+    };
+    let (trigger, due_ms) = match run.trigger {
+        Trigger::Deployment => (TaskTrigger::Deployment, None),
+        Trigger::Request => (TaskTrigger::Request, None),
+        Trigger::Schedule { due } => (TaskTrigger::Schedule, Some(due.0)),
+    };
+    v1::TaskRun {
+        vm: id.to_string(),
+        number: run.number,
+        status: status.into(),
+        trigger: trigger.into(),
+        by: run.by.map(|by| by.named(state)).unwrap_or_default(),
+        generation: run.generation.0,
+        attempts: run.attempts,
+        node: run.node.map(|node| state.name_of(node)).unwrap_or_default(),
+        due_ms,
+        started_at_ms: run.started.0,
+        ended_at_ms: run.end.as_ref().map(|end| end.at.0),
+        exit_status,
+        reason,
+    }
+}
+
+/// One command of each kind, for the tests of the log's encoding.
+#[cfg(test)]
+pub(super) fn examples() -> [TaskCommand; 3] {
+    let vm = || "shop/report".parse().unwrap();
+    [
+        TaskCommand::Run { vm: vm() },
+        TaskCommand::Cancel { vm: vm() },
+        TaskCommand::Fire { vm: vm(), generation: GenerationNumber(2), due: UnixMillis(60_000) },
+    ]
+}

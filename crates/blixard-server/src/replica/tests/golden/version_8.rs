@@ -1,0 +1,40 @@
+//! The golden log of state machine version 8: the runs of tasks.
+
+use blixard_core::state_machine::command::TaskCommand;
+use blixard_types::spec::Schedule;
+
+use super::*;
+
+#[test]
+fn version_8_log_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V8 };
+    let facts = Box::new(NodeFacts { machine_version: StateMachineVersion::V8, ..facts() });
+    let session = Command::OpenSession { node: NodeId(1), daemon: daemon(1), boot: "boot".to_owned(), facts };
+    let (vm, generation) = (|| "nightly".parse().unwrap(), GenerationNumber(1));
+    let nightly = |runner| {
+        deploy("nightly", runner, |spec| {
+            let schedule = Schedule { cron: "0 3 * * *".to_owned(), time_zone: "Europe/Berlin".to_owned() };
+            (spec.kind, spec.schedule, spec.restart.burst) = (VmKind::Task, Some(schedule), 1);
+        })
+    };
+    let run = || Command::Task(TaskCommand::Run { vm: vm() });
+    let cancel = || Command::Task(TaskCommand::Cancel { vm: vm() });
+    let fire = |due| Command::Task(TaskCommand::Fire { vm: vm(), generation, due: UnixMillis(due) });
+    let failed = VmReport::Failed { generation, reason: "exited with status 3".to_owned() };
+    let setup = vec![run(), announce(1), announce(2), session, nightly("a"), cancel()];
+    let due = vec![fire(100), fire(100), place("nightly", 2, 1), place("nightly", 1, 1), fire(200), run()];
+    let ends = vec![
+        report(1, 1, "nightly", 1, failed),
+        run(),
+        place("nightly", 1, 2),
+        report(1, 2, "nightly", 2, VmReport::Succeeded { generation }),
+        fire(300),
+        cancel(),
+        nightly("b"),
+        Command::SetDesired { vm: vm(), desired: Desired::Stopped },
+        run(),
+        Command::SetDesired { vm: vm(), desired: Desired::Running },
+    ];
+    let digests = made_of([members(), setup, due, ends, instances(), troubles()].concat());
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-RJvrNjyOQ//vtJSKYsuaDRyKBBzqswrXfA5bZqQTFQs=");
+}

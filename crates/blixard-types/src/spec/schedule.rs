@@ -1,0 +1,75 @@
+//! The spec key `schedule`.
+//!
+//! Decoding the Raft log validates specs, so these checks must not depend on a cron library or on time zone data. The
+//! server checks the expression and the zone before it accepts a deployment.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::parse::rule_broken;
+use super::{Spec, SpecError, VmKind};
+
+const TEXT_MAX: usize = 255;
+
+/// The times at which a task runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Schedule {
+    /// A cron expression with five fields (minute, hour, day of month, month, day of week), such as `0 3 * * *`.
+    pub cron: String,
+    /// The IANA time zone in which the expression is read, such as `Europe/Berlin`.
+    #[serde(default = "default_time_zone")]
+    pub time_zone: String,
+}
+
+fn default_time_zone() -> String {
+    "UTC".to_owned()
+}
+
+impl Spec {
+    pub(super) fn check_schedule(&self) -> Result<(), SpecError> {
+        let Some(Schedule { cron, time_zone }) = &self.schedule else { return Ok(()) };
+        if self.kind != VmKind::Task {
+            let rule = "only a task can have a schedule; set `kind` to `task`";
+            return rule_broken("schedule".to_owned(), cron, rule);
+        }
+        for (key, text) in [("schedule.cron", cron), ("schedule.timeZone", time_zone)] {
+            let is_printable = text.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
+            if !is_printable || !(1..=TEXT_MAX).contains(&text.len()) {
+                return rule_broken(key.to_owned(), text, "expected 1 to 255 printable ASCII characters");
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn parse(kind: &str, cron: &str) -> Result<Spec, SpecError> {
+        let resources = json!({ "vcpus": 1, "memoryMib": 64 });
+        Spec::from_json(
+            &json!({ "schema": 1, "kind": kind, "resources": resources, "schedule": { "cron": cron } }),
+        )
+    }
+
+    #[test]
+    fn time_zone_defaults_to_utc() {
+        assert_eq!(parse("task", "0 3 * * *").unwrap().schedule.unwrap().time_zone, "UTC");
+    }
+
+    #[test]
+    fn service_cannot_have_schedule() {
+        assert_eq!(parse("service", "0 3 * * *").unwrap_err().key, "schedule");
+    }
+
+    #[test]
+    fn expression_is_short_and_printable() {
+        for cron in ["", "0 3 * * *\n", &"0,".repeat(200)] {
+            assert_eq!(parse("task", cron).unwrap_err().key, "schedule.cron");
+        }
+    }
+}
