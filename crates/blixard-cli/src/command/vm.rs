@@ -134,6 +134,10 @@ pub(super) async fn with_similar_names(
     let has_same_name = |other: &String| other.rsplit('/').next() == Some(vm.name().as_str());
     let others = answer.into_inner().vms.into_iter().map(|other| other.vm).filter(has_same_name);
     let others: Vec<String> = others.collect();
+    // The VM exists, so something else was not found, such as a generation.
+    if others.contains(&vm.to_string()) {
+        return failure;
+    }
     if others.is_empty() { failure } else { failure.hint(format!("did you mean {}?", others.join(", "))) }
 }
 
