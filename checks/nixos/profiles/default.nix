@@ -32,9 +32,8 @@ let
     nightly = ''
       {
         imports = [ blixard.vmProfiles.worker ];
-        blixard.profiles.worker.script = "false";
+        blixard.profiles.worker.script = "echo the night shift is done";
         blixard.vm.schedule = { cron = "0 3 29 2 *"; timeZone = "Europe/Berlin"; };
-        blixard.vm.restart.burst = 1;
       }
     '';
   };
@@ -80,12 +79,11 @@ let
     };
     nightly = {
       imports = [ blixard.vmProfiles.worker ];
-      blixard.profiles.worker.script = "false";
+      blixard.profiles.worker.script = "echo the night shift is done";
       blixard.vm.schedule = {
         cron = "0 3 29 2 *";
         timeZone = "Europe/Berlin";
       };
-      blixard.vm.restart.burst = 1;
     };
   };
   flake = infra.flake "{ ${

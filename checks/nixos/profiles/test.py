@@ -29,8 +29,8 @@ if machine.succeed("uname -m").strip() == "x86_64":
     with subtest("task run prints the output and exits with the result"):
         assert "the work is done" in machine.succeed("blixard task run worker", timeout=600)
 
-    with subtest("a scheduled task is not run by its deployment, and its failure has exit code 9"):
+    with subtest("a scheduled task is not run by its deployment, but on request"):
         machine.succeed("blixard deploy /root/infra#nightly", timeout=1200)
         machine.succeed("blixard task list | grep nightly | grep -- '-02-29T02:00:00Z'")
         machine.fail("blixard task wait nightly")
-        machine.succeed("blixard task run nightly && exit 1 || test $? = 9", timeout=600)
+        assert "the night shift is done" in machine.succeed("blixard task run nightly", timeout=600)
