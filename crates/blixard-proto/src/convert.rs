@@ -4,6 +4,7 @@ pub(crate) mod closure;
 pub(crate) mod cluster;
 pub(crate) mod command;
 pub(crate) mod deploy;
+pub(crate) mod deployment;
 pub(crate) mod diff;
 pub(crate) mod directory;
 pub(crate) mod event;

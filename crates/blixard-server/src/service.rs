@@ -5,6 +5,7 @@ mod bounded;
 mod cluster;
 pub(crate) mod console;
 mod deploy;
+mod deployment;
 pub(crate) mod failover;
 mod guest;
 mod host;
@@ -30,6 +31,7 @@ use blixard_proto::v1::audit_peer_service_server::AuditPeerServiceServer;
 use blixard_proto::v1::audit_service_server::AuditServiceServer;
 use blixard_proto::v1::cluster_service_server::ClusterServiceServer;
 use blixard_proto::v1::deploy_service_server::DeployServiceServer;
+use blixard_proto::v1::deployment_service_server::DeploymentServiceServer;
 use blixard_proto::v1::guest_service_server::GuestServiceServer;
 use blixard_proto::v1::host_service_server::HostServiceServer;
 use blixard_proto::v1::join_service_server::JoinServiceServer;
@@ -76,6 +78,7 @@ pub struct Services {
     pub audit_peer: Bounded<AuditPeerServiceServer<AuditPeerApi>>,
     pub cluster: Bounded<ClusterServiceServer<cluster::ClusterApi>>,
     pub deploy: Bounded<DeployServiceServer<deploy::DeployApi>>,
+    pub deployment: Bounded<DeploymentServiceServer<deployment::DeploymentApi>>,
     pub guest: Bounded<GuestServiceServer<guest::GuestApi>>,
     /// The gRPC service that host agents call.
     pub host: HostServiceServer<host::HostApi>,
@@ -126,6 +129,9 @@ pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn Conso
             server: server.clone(),
             builds,
             builders: deploy::BuildersElsewhere::default(),
+        })),
+        deployment: Bounded(DeploymentServiceServer::new(deployment::DeploymentApi {
+            server: server.clone(),
         })),
         guest: Bounded(GuestServiceServer::new(guest::GuestApi {
             server: server.clone(),

@@ -90,6 +90,8 @@ pub fn planned_vms(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<Vm
             spec_changes: super::diff::spec_changes(&vm.spec_changes),
             warnings: vm.warnings.clone(),
             closure: None,
+            wave: vm.wave,
+            canary: vm.canary,
         }
     };
     vms.iter().map(vm).collect()
@@ -103,7 +105,8 @@ fn change(change: VmChange) -> v1::VmChange {
     }
 }
 
-/// Builds the API event that tells the client that its deployment has been committed.
+/// Builds the API event that tells the client that its deployment has been committed. The caller sets the
+/// number of the record.
 #[must_use]
 pub fn accepted(deployment: DeploymentId, vms: &[DeployedVm]) -> v1::DeployEvent {
     let vm = |vm: &DeployedVm| v1::DeployedVm {
@@ -111,8 +114,8 @@ pub fn accepted(deployment: DeploymentId, vms: &[DeployedVm]) -> v1::DeployEvent
         generation: vm.generation.0,
         change: change(vm.change).into(),
     };
-    let accepted =
-        deploy_event::Accepted { deployment_id: deployment.to_string(), vms: vms.iter().map(vm).collect() };
+    let vms = vms.iter().map(vm).collect();
+    let accepted = deploy_event::Accepted { deployment_id: deployment.to_string(), vms, number: 0 };
     v1::DeployEvent { event: Some(deploy_event::Event::Accepted(accepted)) }
 }
 
@@ -124,6 +127,7 @@ pub fn stage_reached(state: &ClusterState, vm: &VmId, stage: &Stage) -> v1::Depl
         Stage::Placing(waiting) => {
             (v1::Stage::Placing, String::new(), waiting.as_ref().map(ToString::to_string).unwrap_or_default())
         }
+        Stage::Waiting(reason) => (v1::Stage::Waiting, String::new(), reason.clone()),
         Stage::Fetching(node) => (v1::Stage::Fetching, name(node), String::new()),
         Stage::Starting(node) => (v1::Stage::Starting, name(node), String::new()),
         Stage::Checking(node) => (v1::Stage::Checking, name(node), String::new()),

@@ -79,6 +79,7 @@ pub fn vm_view_at(
         source: vm.source.to_string(),
         flake_name: vm.named.as_ref().map(|named| named.name.to_string()).unwrap_or_default(),
         flake_commit: commit.map(|commit| commit.rev.clone()).unwrap_or_default(),
+        group: vm.rollout.group.as_ref().map(ToString::to_string).unwrap_or_default(),
         generations: vm
             .generations
             .iter()
@@ -134,6 +135,7 @@ fn verdict_view(verdict: &Verdict) -> v1::NodeVerdict {
             preference: score.points.preference,
             affinity: score.points.affinity,
             anti_affinity: score.points.anti_affinity,
+            replicas: score.points.replicas,
             history: score.points.history,
             free_memory_mib: score.free_mib,
             has_closure: score.closure == ClosureThere::Yes,
@@ -178,6 +180,20 @@ fn replacement_status(vm: &Vm) -> (VmStatus, String) {
     };
     let size = || vm.target_generation().map(closure_size).unwrap_or_default();
     (VmStatus::Fetching, runs_on(vm, &next.last_error.clone().unwrap_or_else(size)))
+}
+
+/// Returns the status of a new VM that its deployment has not started.
+fn held_status(state: &ClusterState, id: &VmId) -> (VmStatus, String) {
+    match state.latest_step(id) {
+        Some((number, _, step)) if !step.is_finished() && !step.reverts => {
+            (VmStatus::Pending, format!("waiting for its turn in deployment {number}"))
+        }
+        _ => {
+            let reason =
+                format!("its deployment did not succeed; deploy again, or run `blixard vm start {id}`");
+            (VmStatus::Stopped, reason)
+        }
+    }
 }
 
 /// Describes what a VM that is being deleted with its files is waiting for.
@@ -241,6 +257,9 @@ fn reported_status(
             _ if *generation != vm.target => replacement_status(vm),
             HealthStatus::Pending => (VmStatus::Running, nothing),
             HealthStatus::Healthy if state.is_task(vm) => (VmStatus::Running, nothing),
+            HealthStatus::Healthy if state.rollouts.withdrawn.contains_key(id) => {
+                (VmStatus::Healthy, "withdrawn from DNS and published ports before it stops".to_owned())
+            }
             HealthStatus::Healthy => {
                 let rollback = vm.rollback.as_ref().map(|rollback| rollback.told(vm.target));
                 (VmStatus::Healthy, rollback.unwrap_or_default())
@@ -250,6 +269,7 @@ fn reported_status(
         Run::Unplaced { .. } if !wanted => {
             (VmStatus::Stopped, vm.kill_reason().unwrap_or_default().to_owned())
         }
+        Run::Unplaced { .. } if vm.rollout.held => held_status(state, id),
         Run::Unplaced { .. } if vm.is_done() => (VmStatus::Succeeded, nothing),
         Run::Unplaced { .. } if vm.task.idle => {
             let is_scheduled = vm.task.scheduled_until.is_some();

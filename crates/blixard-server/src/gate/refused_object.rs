@@ -69,6 +69,7 @@ fn object(record: &Record, path: &str, message: &[u8]) -> Option<String> {
         "VolumeService/Delete" => {
             volume_id(&v1::DeleteVolumeRequest::decode(message).ok()?.volume).ok().map(|id| id.to_string())
         }
+        "DeploymentService/RollbackVm" => vm(&v1::RollbackVmRequest::decode(message).ok()?.vm),
         "TaskService/Run" => vm(&v1::RunTaskRequest::decode(message).ok()?.vm),
         "TaskService/Cancel" => vm(&v1::CancelTaskRequest::decode(message).ok()?.vm),
         "SecretService/Set" => secret(&v1::SetSecretRequest::decode(message).ok()?.secret),

@@ -52,6 +52,7 @@ impl Apis {
             .add_service(services.volume)
             .add_service(services.placement)
             .add_service(services.deploy)
+            .add_service(services.deployment)
             .add_service(services.cluster)
             .add_service(services.secret)
             .add_service(services.task)

@@ -13,6 +13,7 @@ use blixard_proto::v1::access_service_server::AccessServiceServer;
 use blixard_proto::v1::audit_service_server::AuditServiceServer;
 use blixard_proto::v1::cluster_service_server::ClusterServiceServer;
 use blixard_proto::v1::deploy_service_server::DeployServiceServer;
+use blixard_proto::v1::deployment_service_server::DeploymentServiceServer;
 use blixard_proto::v1::guest_service_server::GuestServiceServer;
 use blixard_proto::v1::local_service_server::LocalServiceServer;
 use blixard_proto::v1::network_service_server::NetworkServiceServer;
@@ -135,6 +136,7 @@ async fn local(
         .add_service(Forwarded::<VolumeServiceServer<()>>::to(servers))
         .add_service(Forwarded::<PlacementServiceServer<()>>::to(servers))
         .add_service(Forwarded::<DeployServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<DeploymentServiceServer<()>>::to(servers))
         .add_service(Forwarded::<ClusterServiceServer<()>>::to(servers))
         .add_service(Forwarded::<SecretServiceServer<()>>::to(servers))
         .add_service(Forwarded::<TaskServiceServer<()>>::to(servers))

@@ -76,7 +76,16 @@ pub(super) struct Objects {
 
 /// Returns the cases in the order of their calls. Deletions come last.
 pub(super) fn cases(objects: &Objects) -> Vec<Case> {
-    let groups = [standard(), reads(), tasks(), admin(objects), daemon(), plans(objects), changes(objects)];
+    let groups = [
+        standard(),
+        reads(),
+        tasks(),
+        deployments(),
+        admin(objects),
+        daemon(),
+        plans(objects),
+        changes(objects),
+    ];
     groups.into_iter().flatten().collect()
 }
 
@@ -168,6 +177,29 @@ fn tasks() -> Vec<Case> {
         case("TaskService/Wait", Viewer, Scope::Object, &wait).failing(Code::FailedPrecondition),
         case("TaskService/Run", Operator, Scope::Object, &run).failing(Code::FailedPrecondition),
         case("TaskService/Cancel", Operator, Scope::Object, &cancel).failing(Code::FailedPrecondition),
+    ]
+}
+
+/// Deployment 1 created [`VM`] and has ended, so a permitted change is rejected.
+fn deployments() -> Vec<Case> {
+    use Level::{Deployer, Viewer};
+    use Scope::{FilteredList, List, Object};
+    let list = v1::ListDeploymentsRequest { tenant: TENANT.to_owned(), stale: true };
+    let get = v1::GetDeploymentRequest { number: 1, stale: false };
+    let control = v1::ControlDeploymentRequest { number: 1, ..Default::default() };
+    let rollback = v1::RollbackRequest { to: Some(1), ..Default::default() };
+    let rollback_vm = v1::RollbackVmRequest { vm: VM.to_owned(), ..Default::default() };
+    let rejected = |case: Case| case.failing(Code::FailedPrecondition);
+    vec![
+        case("DeploymentService/List", Viewer, List, &()),
+        case("DeploymentService/List", Viewer, FilteredList, &list),
+        case("DeploymentService/Get", Viewer, Object, &get),
+        rejected(case("DeploymentService/Promote", Deployer, Object, &control)),
+        rejected(case("DeploymentService/Pause", Deployer, Object, &control)),
+        rejected(case("DeploymentService/Resume", Deployer, Object, &control)),
+        rejected(case("DeploymentService/Abort", Deployer, Object, &control)),
+        rejected(case("DeploymentService/Rollback", Deployer, Object, &rollback)),
+        rejected(case("DeploymentService/RollbackVm", Deployer, Object, &rollback_vm)),
     ]
 }
 

@@ -1,0 +1,355 @@
+//! `DeploymentService`: the records of deployments, the control of rollouts, and rollbacks. It needs no builder.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blixard_core::access::TenantRole;
+use blixard_core::rollout::{self, Wait};
+use blixard_core::state_machine::command::{Command, Control, DeployedVm, Outcome, RolloutCommand};
+use blixard_core::state_machine::state::{ClusterState, Deployment};
+use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_proto::hint::with_hint;
+use blixard_proto::v1::deploy_event::Event;
+use blixard_proto::v1::deployment_service_server::DeploymentService;
+use blixard_proto::v1::{
+    ControlDeploymentRequest, DeployEvent, DeploymentRecord, GetDeploymentRequest, ListDeploymentsRequest,
+    ListDeploymentsResponse, RollbackRequest, RollbackVmRequest,
+};
+use blixard_proto::{deployment_view, vm_id};
+use blixard_types::{DeploymentId, GenerationNumber, RequestId, VmId};
+use futures_util::StreamExt as _;
+use tonic::{Request, Response, Status};
+
+use super::{ResponseStream, answers, version};
+use crate::{Caller, Server, deploy};
+
+/// Number of progress events buffered for a slow caller.
+const EVENTS_QUEUED: usize = 1024;
+
+const LIST_HINT: &str = "run `blixard deployment list` to see the recent deployments";
+
+#[derive(Clone)]
+pub struct DeploymentApi {
+    pub(super) server: Server,
+}
+
+#[tonic::async_trait]
+impl DeploymentService for DeploymentApi {
+    async fn list(
+        &self,
+        request: Request<ListDeploymentsRequest>,
+    ) -> Result<Response<ListDeploymentsResponse>, Status> {
+        let (ListDeploymentsRequest { tenant, stale }, caller) = self.server.called(request)?;
+        if !stale {
+            self.server.linearize().await?;
+        }
+        let is_listed =
+            |vm: &VmId| caller.sees(vm.tenant()) && (tenant.is_empty() || vm.tenant().as_str() == tenant);
+        let deployments = self.server.replica.read(|state| {
+            let waiting = rollout::waiting(state, self.server.clock.wall());
+            let listed = visible(state, &caller).filter(|(_, record)| record.vms().any(is_listed));
+            let views = listed.map(|(number, record)| view(state, &caller, number, record, &waiting));
+            views.map(|view| DeploymentRecord { steps: Vec::new(), removed: Vec::new(), ..view }).collect()
+        });
+        Ok(Response::new(ListDeploymentsResponse { deployments }))
+    }
+
+    async fn get(
+        &self,
+        request: Request<GetDeploymentRequest>,
+    ) -> Result<Response<DeploymentRecord>, Status> {
+        let (GetDeploymentRequest { number, stale }, caller) = self.server.called(request)?;
+        if !stale {
+            self.server.linearize().await?;
+        }
+        let number =
+            if number == 0 { self.server.replica.read(|state| newest(state, &caller))? } else { number };
+        self.respond(number, &caller)
+    }
+
+    async fn promote(
+        &self,
+        request: Request<ControlDeploymentRequest>,
+    ) -> Result<Response<DeploymentRecord>, Status> {
+        self.control(request, Control::Promote, "deployment promote").await
+    }
+
+    async fn pause(
+        &self,
+        request: Request<ControlDeploymentRequest>,
+    ) -> Result<Response<DeploymentRecord>, Status> {
+        self.control(request, Control::Pause, "deployment pause").await
+    }
+
+    async fn resume(
+        &self,
+        request: Request<ControlDeploymentRequest>,
+    ) -> Result<Response<DeploymentRecord>, Status> {
+        self.control(request, Control::Resume, "deployment resume").await
+    }
+
+    async fn abort(
+        &self,
+        request: Request<ControlDeploymentRequest>,
+    ) -> Result<Response<DeploymentRecord>, Status> {
+        self.control(request, Control::Abort, "deployment abort").await
+    }
+
+    type RollbackStream = ResponseStream<DeployEvent>;
+
+    async fn rollback(
+        &self,
+        request: Request<RollbackRequest>,
+    ) -> Result<Response<Self::RollbackStream>, Status> {
+        let (RollbackRequest { request_id, to }, caller) = self.server.called(request)?;
+        let request = self.begin(&request_id).await?;
+        if let Some(number) = to {
+            caller.describe("rollback", &format!("to deployment {number}"));
+            self.server.replica.read(|state| require_deployer(state, &caller, number))?;
+        }
+        let command = Command::Rollout(RolloutCommand::Rollback { to });
+        let outcome = self.server.ask_for(request, caller.principal(), command).await?;
+        // Without `to`, only `apply` knows which VMs the rollback changes.
+        if let (None, Outcome::Deployed { vms, .. }) = (to, &outcome) {
+            caller.acts_on(audit_object(&caller, vms.iter().map(|one| &one.vm)));
+        }
+        self.follow(request, caller, outcome)
+    }
+
+    type RollbackVmStream = ResponseStream<DeployEvent>;
+
+    async fn rollback_vm(
+        &self,
+        request: Request<RollbackVmRequest>,
+    ) -> Result<Response<Self::RollbackVmStream>, Status> {
+        let (RollbackVmRequest { request_id, vm, generation }, caller) = self.server.called(request)?;
+        let vm = vm_id(&vm)?;
+        if let Some(generation) = generation {
+            caller.describe("vm rollback", &format!("to generation {generation}"));
+        }
+        caller.require_on(&vm, TenantRole::Deployer)?;
+        let request = self.begin(&request_id).await?;
+        let command = RolloutCommand::RollbackVm { vm, generation: generation.map(GenerationNumber) };
+        let outcome = self.server.ask_for(request, caller.principal(), Command::Rollout(command)).await?;
+        self.follow(request, caller, outcome)
+    }
+}
+
+impl DeploymentApi {
+    /// Parses the request ID of a change, and checks that every server supports rollouts.
+    async fn begin(&self, request_id: &[u8]) -> Result<RequestId, Status> {
+        let request = self.server.request_id(request_id)?;
+        self.server.linearize().await?;
+        let feature = "controlling or rolling back a deployment";
+        self.server.replica.read(|state| version::require(state, StateMachineVersion::V9, feature))?;
+        Ok(request)
+    }
+
+    async fn control(
+        &self,
+        request: Request<ControlDeploymentRequest>,
+        control: Control,
+        action: &'static str,
+    ) -> Result<Response<DeploymentRecord>, Status> {
+        let (ControlDeploymentRequest { request_id, number }, caller) = self.server.called(request)?;
+        let request = self.begin(&request_id).await?;
+        let replica = &self.server.replica;
+        let number = if number == 0 { replica.read(|state| in_progress(state, &caller))? } else { number };
+        caller.describe(action, &format!("deployment {number}"));
+        replica.read(|state| require_deployer(state, &caller, number))?;
+        let command = Command::Rollout(RolloutCommand::Control { deployment: number, control });
+        self.server.ask_for(request, caller.principal(), command).await?;
+        self.respond(number, &caller)
+    }
+
+    fn respond(&self, number: u64, caller: &Caller) -> Result<Response<DeploymentRecord>, Status> {
+        self.server.replica.read(|state| {
+            let record = find(state, number)?;
+            if !record.vms().any(|vm| caller.sees(vm.tenant())) {
+                return Err(denied(&format!("deployment {number} has no VM of your tenants")));
+            }
+            let waiting = rollout::waiting(state, self.server.clock.wall());
+            Ok(Response::new(view(state, caller, number, record, &waiting)))
+        })
+    }
+
+    /// Streams the progress of a committed rollback.
+    fn follow(
+        &self,
+        request: RequestId,
+        caller: Caller,
+        outcome: Outcome,
+    ) -> Result<Response<ResponseStream<DeployEvent>>, Status> {
+        // A reused request ID returns the outcome of the earlier call, which may be another tenant's.
+        let is_own = |one: &DeployedVm| caller.grants().has(one.vm.tenant(), TenantRole::Deployer);
+        let (revision, vms) = match outcome {
+            Outcome::Deployed { revision, vms } if vms.iter().all(is_own) => (revision, vms),
+            _ => return Err(Status::already_exists("the request ID was already used by another call")),
+        };
+        let mut accepted = blixard_proto::accepted(DeploymentId(request.0), &vms);
+        if let Some(Event::Accepted(accepted)) = &mut accepted.event {
+            accepted.number = self.server.replica.read(|state| {
+                let created =
+                    state.rollouts.deployments.iter().find(|(_, record)| record.revision == revision);
+                created.map_or(0, |(number, _)| *number)
+            });
+        }
+        let server = self.server.clone();
+        let events = answers(EVENTS_QUEUED, move |events| async move {
+            // Ignore a failed send: a caller that disconnects also drops this future.
+            let _ = events.send(accepted).await;
+            deploy::follow(&server, &vms, &events).await
+        });
+        let server = self.server.clone();
+        let redacted = events.map(move |event| event.map(|event| deploy::redact(&server, &caller, event)));
+        Ok(Response::new(Box::pin(redacted)))
+    }
+}
+
+/// The records with a VM of the caller's tenants, newest first.
+fn visible<'a>(state: &'a ClusterState, caller: &'a Caller) -> impl Iterator<Item = (u64, &'a Deployment)> {
+    let records = state.rollouts.deployments.iter().rev().map(|(number, record)| (*number, record));
+    records.filter(move |(_, record)| record.vms().any(|vm| caller.sees(vm.tenant())))
+}
+
+/// The caller's newest deployment in progress, or else their newest one.
+fn newest(state: &ClusterState, caller: &Caller) -> Result<u64, Status> {
+    let open = visible(state, caller).find(|(_, record)| record.is_open());
+    let found = open.or_else(|| visible(state, caller).next());
+    found.map(|(number, _)| number).ok_or_else(|| Status::not_found("no deployment has been recorded"))
+}
+
+/// The caller's only deployment in progress.
+fn in_progress(state: &ClusterState, caller: &Caller) -> Result<u64, Status> {
+    let open: Vec<u64> =
+        visible(state, caller).filter(|(_, record)| record.is_open()).map(|(number, _)| number).collect();
+    match open[..] {
+        [number] => Ok(number),
+        [] => Err(with_hint(Status::failed_precondition("no deployment is in progress"), LIST_HINT)),
+        _ => {
+            let numbers: Vec<String> = open.iter().rev().map(u64::to_string).collect();
+            let text = format!("several deployments are in progress: {}", numbers.join(", "));
+            Err(with_hint(Status::failed_precondition(text), "add the deployment's number to the command"))
+        }
+    }
+}
+
+fn find(state: &ClusterState, number: u64) -> Result<&Deployment, Status> {
+    state.rollouts.deployments.get(&number).ok_or_else(|| {
+        let is_dropped = (1..=state.rollouts.forgotten).contains(&number);
+        let problem = if is_dropped { "is too old and no longer recorded" } else { "not found" };
+        with_hint(Status::not_found(format!("deployment {number} {problem}")), LIST_HINT)
+    })
+}
+
+/// Names the record's tenants in the audit entry, and fails unless the caller is a deployer in all of them.
+fn require_deployer(state: &ClusterState, caller: &Caller, number: u64) -> Result<(), Status> {
+    let record = find(state, number)?;
+    caller.acts_on(audit_object(caller, record.vms()));
+    if record.vms().all(|vm| caller.grants().has(vm.tenant(), TenantRole::Deployer)) {
+        return Ok(());
+    }
+    Err(denied(&format!("this needs the role deployer in every tenant of deployment {number}")))
+}
+
+/// Unlike [`Caller::require`], the error does not name a tenant, because the request did not.
+fn denied(text: &str) -> Status {
+    with_hint(Status::permission_denied(text), "run `blixard whoami` to see your roles")
+}
+
+/// Callers can read their own audit entries, so other tenants are left out.
+fn audit_object<'a>(caller: &Caller, vms: impl Iterator<Item = &'a VmId>) -> String {
+    let tenants: BTreeSet<_> = vms.map(VmId::tenant).filter(|tenant| caller.sees(tenant)).collect();
+    tenants.iter().map(|tenant| format!("{tenant}/*")).collect::<Vec<_>>().join(", ")
+}
+
+fn view(
+    state: &ClusterState,
+    caller: &Caller,
+    number: u64,
+    record: &Deployment,
+    waiting: &BTreeMap<VmId, Wait>,
+) -> DeploymentRecord {
+    let mut view = deployment_view(state, number, record, waiting, |vm| caller.sees(vm.tenant()));
+    for reason in view.steps.iter_mut().map(|step| &mut step.reason).chain([&mut view.reason]) {
+        *reason = caller.redact(state, reason);
+    }
+    view
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_core::access::Grants;
+    use blixard_core::ports::UnixMillis;
+    use blixard_core::state_machine::state::{DeploymentEnd, DeploymentKind, DeploymentResult};
+    use blixard_types::Revision;
+    use blixard_types::spec::OnFailure;
+    use tonic::Code;
+
+    use super::*;
+
+    /// Deployments 2 and 3 are in progress, and 4 has ended. 1 is no longer recorded.
+    fn state() -> ClusterState {
+        let record = |vms: &[&str], is_open: bool| Deployment {
+            kind: DeploymentKind::Deploy,
+            source: "git+https://example.org/infra".parse().unwrap(),
+            named: None,
+            commit: None,
+            by: None,
+            started: UnixMillis(1),
+            revision: Revision(1),
+            on_failure: OnFailure::RevertVm,
+            paused: false,
+            promoted: BTreeSet::new(),
+            failure: None,
+            end: (!is_open)
+                .then_some(DeploymentEnd { at: UnixMillis(2), result: DeploymentResult::Succeeded }),
+            steps: BTreeMap::new(),
+            removed: vms.iter().map(|vm| vm.parse().unwrap()).collect(),
+        };
+        let mut state = ClusterState::default();
+        state.rollouts.forgotten = 1;
+        state.rollouts.deployments = BTreeMap::from([
+            (2, record(&["shop/web"], true)),
+            (3, record(&["blog/web"], true)),
+            (4, record(&["shop/db", "blog/db", "wiki/db"], false)),
+        ]);
+        state
+    }
+
+    fn deployer_of(tenant: &str) -> Caller {
+        let roles = [(tenant.parse().unwrap(), TenantRole::Deployer)].into();
+        Caller::unaudited(None, Grants { roles, ..Grants::default() })
+    }
+
+    #[test]
+    fn number_is_optional_with_one_visible_rollout() {
+        assert_eq!(in_progress(&state(), &deployer_of("shop")).unwrap(), 2);
+        let problem = |caller| in_progress(&state(), &caller).unwrap_err().message().to_owned();
+        assert_eq!(problem(Caller::unrestricted()), "several deployments are in progress: 2, 3");
+        assert_eq!(problem(deployer_of("wiki")), "no deployment is in progress");
+    }
+
+    #[test]
+    fn show_prefers_deployment_in_progress() {
+        let shown = |tenant| newest(&state(), &deployer_of(tenant)).ok();
+        assert_eq!(["shop", "wiki", "mail"].map(shown), [Some(2), Some(4), None]);
+    }
+
+    #[test]
+    fn change_needs_every_tenant_and_names_none() {
+        require_deployer(&state(), &deployer_of("shop"), 2).unwrap();
+        for number in [3, 4] {
+            let refused = require_deployer(&state(), &deployer_of("shop"), number).unwrap_err();
+            assert_eq!(refused.code(), Code::PermissionDenied);
+            assert!(!refused.message().contains("blog"), "{refused}");
+        }
+        assert_eq!(audit_object(&deployer_of("shop"), find(&state(), 4).unwrap().vms()), "shop/*");
+    }
+
+    #[test]
+    fn dropped_record_differs_from_unknown_one() {
+        let problem = |number| find(&state(), number).unwrap_err().message().to_owned();
+        assert_eq!(problem(1), "deployment 1 is too old and no longer recorded");
+        assert_eq!(problem(5), "deployment 5 not found");
+    }
+}
