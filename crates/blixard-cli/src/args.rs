@@ -6,6 +6,7 @@ pub(crate) mod access;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod context;
+pub(crate) mod deployment;
 mod duration;
 pub(crate) mod events;
 pub(crate) mod failover;
@@ -28,6 +29,7 @@ use clap::{Args, Parser, Subcommand};
 use self::access::{ApiTokenCommand, AuditArgs, TenantCommand};
 use self::cluster::{ClusterCommand, RebalanceArgs};
 use self::context::ContextCommand;
+use self::deployment::{DeploymentCommand, RollbackArgs};
 use self::events::{EventFilter, EventsArgs};
 use self::network::NetworkCommand;
 use self::node::NodeCommand;
@@ -113,6 +115,15 @@ pub(crate) enum Command {
     /// Shows each VM's spec changes, packages, systemd units and host, and warns if it could not be rolled back. Nothing
     /// is changed. `blixard deploy --plan ID` applies exactly this plan.
     Plan(PlanArgs),
+    /// List, show, promote, pause, resume and abort deployments.
+    #[command(subcommand)]
+    Deployment(DeploymentCommand),
+    /// Undo the latest deployment, or return to an earlier one.
+    ///
+    /// Returns the VMs to their earlier generations, replica by replica. It needs neither the flake nor a builder. Run it
+    /// again to undo the deployment before. It does not add or delete VMs, and does not restore the data in volumes.
+    #[command(after_help = "Examples:\n  blixard rollback\n  blixard rollback --to 7")]
+    Rollback(RollbackArgs),
     /// Inspect, access, start, stop, restart and delete VMs.
     #[command(subcommand)]
     Vm(VmCommand),

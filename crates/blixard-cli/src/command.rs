@@ -9,6 +9,7 @@ mod cluster;
 mod context;
 mod delete;
 mod deploy;
+mod deployment;
 mod diff;
 mod doctor;
 mod drain;
@@ -16,6 +17,7 @@ mod events;
 mod explain;
 mod failover;
 mod gc;
+mod group;
 mod guest;
 mod import;
 mod join;
@@ -144,6 +146,14 @@ async fn run_formatted(cli: Cli, target: &Target, environment: &mut Environment<
                     session.channel.wait_for_rate_limit();
                     deploy::run(session, args.into(), &environment.nix, environment.interrupt.as_mut()).await
                 }
+                Command::Rollback(args) => {
+                    announce(session, target);
+                    deploy::rollback::flake(session, &args, environment.interrupt.as_mut()).await
+                }
+                Command::Vm(VmCommand::Rollback(args)) => {
+                    announce(session, target);
+                    deploy::rollback::vm(session, &args, environment.interrupt.as_mut()).await
+                }
                 Command::Cluster(ClusterCommand::Join { token, no_wait }) => {
                     let token = join::read_token(token, &mut environment.input)?;
                     join::run(session, target, token, no_wait).await
@@ -184,6 +194,7 @@ async fn dispatch(session: &mut Session<'_, '_>, command: Command) -> Result<(),
         }
         Command::Volume(VolumeCommand::Delete(args)) => volume::delete(session, &args).await,
         Command::Volume(VolumeCommand::Forget(args)) => volume::forget(session, &args).await,
+        Command::Deployment(command) => Box::pin(deployment::run(session, command)).await,
         Command::Task(command) => Box::pin(task::run(session, command)).await,
         Command::Node(command) => node_command(session, command).await,
         Command::Cluster(command) => cluster_command(session, command).await,
@@ -200,6 +211,7 @@ async fn dispatch(session: &mut Session<'_, '_>, command: Command) -> Result<(),
         // These commands never get here, because `run_formatted` handles them itself.
         Command::Deploy(_)
         | Command::Plan(_)
+        | Command::Rollback(_)
         | Command::Secret(_)
         | Command::Volume(VolumeCommand::Import(_))
         | Command::Doctor { .. }
@@ -244,31 +256,39 @@ async fn cluster_command(session: &mut Session<'_, '_>, command: ClusterCommand)
     }
 }
 
+/// Runs a `vm` command. If its name is not that of a VM, runs it on the group with that name.
 async fn vm_command(session: &mut Session<'_, '_>, command: VmCommand) -> Result<(), Failure> {
-    let named = command.vm().cloned();
-    let result = match command {
-        VmCommand::List(args) if args.watch => vm::watch(session, &args).await,
-        VmCommand::List(args) => vm::list(session, &args).await,
+    let (failure, name) = match (vm_action(session, &command).await, command.vm()) {
+        (Err(failure), Some(name)) if failure.kind == ErrorKind::NotFound => (failure, name.clone()),
+        (result, _) => return result,
+    };
+    let vms = vm::list_for_lookup(session.vms(), command.is_stale()).await;
+    match group::Group::among(&vms, &name) {
+        Some(group) => Box::pin(group::run(session, command, &group)).await,
+        None => Err(vm::hint_similar_names(&vms, &name, failure)),
+    }
+}
+
+async fn vm_action(session: &mut Session<'_, '_>, command: &VmCommand) -> Result<(), Failure> {
+    match command {
+        VmCommand::List(args) if args.watch => vm::watch(session, args).await,
+        VmCommand::List(args) => vm::list(session, args).await,
         VmCommand::Show { vm, stale } => vm::show(session, &vm.vm, stale.stale).await,
         VmCommand::Explain { vm, stale } => explain::run(session, &vm.vm, stale.stale).await,
-        VmCommand::Start(args) => change::run(session, &args, Action::Start).await,
+        VmCommand::Start(args) => change::run(session, args, Action::Start).await,
         VmCommand::Stop { change, force } => {
-            change::run(session, &change, if force { Action::Kill } else { Action::Stop }).await
+            change::run(session, change, if *force { Action::Kill } else { Action::Stop }).await
         }
-        VmCommand::Restart(args) => change::run(session, &args, Action::Restart).await,
+        VmCommand::Restart(args) => change::run(session, args, Action::Restart).await,
         VmCommand::History { vm } => vm::history(session, &vm.vm).await,
-        VmCommand::Diff(args) => diff::run(session, &args).await,
+        VmCommand::Diff(args) => diff::run(session, args).await,
         VmCommand::HostKey { vm } => secret::host_key(session, &vm.vm).await,
-        VmCommand::Delete(args) => delete::run(session, &args).await,
-        VmCommand::Logs(args) if args.unit.is_some() => journal::run(session, &args).await,
-        VmCommand::Logs(args) => logs::run(session, &args).await,
-        VmCommand::Console { vm, .. } => logs::console(session, vm).await,
-        // These commands never get here, because `run` handles them itself.
-        VmCommand::Guest(_) => Ok(()),
-    };
-    match (result, named) {
-        (Err(failure), Some(vm)) => Err(vm::with_similar_names(session.vms(), &vm, failure).await),
-        (result, _) => result,
+        VmCommand::Delete(args) => delete::run(session, args).await,
+        VmCommand::Logs(args) if args.unit.is_some() => journal::run(session, args).await,
+        VmCommand::Logs(args) => logs::run(session, args).await,
+        VmCommand::Console { vm, .. } => logs::console(session, vm.clone()).await,
+        // These commands never get here, because `run` and `run_formatted` handle them.
+        VmCommand::Guest(_) | VmCommand::Rollback(_) => Ok(()),
     }
 }
 

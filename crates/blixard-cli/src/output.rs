@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod cluster;
+pub(crate) mod deployment;
 pub(crate) mod diff;
 pub(crate) mod explain;
 mod facts;

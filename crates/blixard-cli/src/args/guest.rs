@@ -10,7 +10,7 @@ use clap::Args;
 
 use super::vm::VmArg;
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct ExecArgs {
     #[command(flatten)]
     pub(crate) vm: VmArg,
@@ -25,7 +25,7 @@ pub(crate) struct ExecArgs {
     pub(crate) command: Vec<String>,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct CopyArgs {
     /// The file or directory to copy: a local path, or `VM:/path`.
     #[arg(value_name = "SOURCE")]
@@ -67,7 +67,7 @@ impl FromStr for Location {
     }
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct ForwardArgs {
     #[command(flatten)]
     pub(crate) vm: VmArg,
@@ -97,7 +97,7 @@ impl FromStr for Ports {
     }
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct SshArgs {
     #[command(flatten)]
     pub(crate) vm: VmArg,

@@ -5,8 +5,9 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 
 use super::StaleArg;
+use super::deployment::VmRollbackArgs;
 use super::events::{Since, since};
-use super::guest::{CopyArgs, ExecArgs, ForwardArgs, SshArgs};
+use super::guest::{CopyArgs, ExecArgs, ForwardArgs, Location, SshArgs};
 use super::plan::DiffArgs;
 use super::selector::{Selector, SelectorArg};
 use crate::output::VM_STATUSES;
@@ -51,6 +52,8 @@ pub(crate) enum VmCommand {
         force: bool,
     },
     /// Shut VMs down gracefully, start them again, and wait until they are healthy.
+    ///
+    /// The replicas of a group restart one at a time. If one does not become healthy, the rest are not restarted.
     #[command(after_help = "Example:\n  blixard vm restart shop/web")]
     Restart(ChangeArgs),
     /// List a VM's generations, newest first. Up to ten are kept.
@@ -62,6 +65,11 @@ pub(crate) enum VmCommand {
     /// Compare two generations of a VM: spec, packages and systemd units.
     #[command(after_help = "Examples:\n  blixard vm diff web\n  blixard vm diff shop/web 3 5")]
     Diff(DiffArgs),
+    /// Return a VM or a group to an earlier generation.
+    ///
+    /// It needs neither the flake nor a builder. The next deployment of the flake replaces the generation again.
+    #[command(after_help = "Examples:\n  blixard vm rollback web\n  blixard vm rollback shop/web 3")]
+    Rollback(VmRollbackArgs),
     /// Print a VM's public SSH host key, also before its first deployment.
     ///
     /// The key depends only on the cluster and on the VM's tenant and name. The guest receives it if it sets
@@ -105,7 +113,7 @@ pub(crate) enum VmCommand {
 }
 
 // The commands that need the guest agent. A doc comment here would replace the help text of `vm`.
-#[derive(Debug, Subcommand)]
+#[derive(Debug, Clone, Subcommand)]
 pub(crate) enum GuestCommand {
     /// Run a command or a shell in a guest, as root.
     ///
@@ -143,9 +151,27 @@ impl GuestCommand {
             Self::Cp(args) => args.vm(),
         }
     }
+
+    pub(crate) const fn vm_mut(&mut self) -> Option<&mut VmId> {
+        match self {
+            Self::Exec(ExecArgs { vm, .. })
+            | Self::Forward(ForwardArgs { vm, .. })
+            | Self::Ssh(SshArgs { vm, .. }) => Some(&mut vm.vm),
+            Self::Cp(
+                CopyArgs { source: Location::Guest { vm, .. }, .. }
+                | CopyArgs { target: Location::Guest { vm, .. }, .. },
+            ) => Some(vm),
+            Self::Cp(_) => None,
+        }
+    }
 }
 
 impl VmCommand {
+    /// Whether the command reads one VM with `--stale`.
+    pub(crate) const fn is_stale(&self) -> bool {
+        matches!(self, Self::Show { stale, .. } | Self::Explain { stale, .. } if stale.stale)
+    }
+
     /// The VM that the command names, if it names exactly one.
     pub(crate) fn vm(&self) -> Option<&VmId> {
         match self {
@@ -154,6 +180,7 @@ impl VmCommand {
             | Self::Explain { vm, .. }
             | Self::History { vm }
             | Self::Diff(DiffArgs { vm, .. })
+            | Self::Rollback(VmRollbackArgs { vm, .. })
             | Self::HostKey { vm }
             | Self::Console { vm, .. } => Some(&vm.vm),
             Self::Start(args) | Self::Stop { change: args, .. } | Self::Restart(args) => args.single(),
@@ -172,6 +199,9 @@ pub(crate) struct ListArgs {
     /// Only list VMs that are on this node or last ran there.
     #[arg(long, value_name = "NODE")]
     pub(crate) node: Option<String>,
+    /// Only list the replicas of this group.
+    #[arg(long, value_name = "GROUP")]
+    pub(crate) group: Option<VmId>,
     /// Only list VMs with this status.
     #[arg(long, value_name = "STATUS", value_parser = VM_STATUSES)]
     pub(crate) status: Option<String>,
@@ -184,16 +214,16 @@ pub(crate) struct ListArgs {
     pub(crate) stale: StaleArg,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct VmArg {
-    /// VM name: `tenant/name`, or `name` in the tenant `default`.
+    /// VM or group: `tenant/name`, or `name` in the tenant `default`.
     #[arg(value_name = "VM")]
     pub(crate) vm: VmId,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ChangeArgs {
-    /// VM names: `tenant/name`, or `name` in the tenant `default`.
+    /// VMs or groups: `tenant/name`, or `name` in the tenant `default`.
     #[arg(value_name = "VM", required_unless_present = "selector", conflicts_with = "selector")]
     pub(crate) vms: Vec<VmId>,
     /// Select VMs by labels instead of names: `KEY=VALUE`, `KEY!=VALUE`, `KEY` or `!KEY`, joined by commas.
@@ -205,12 +235,15 @@ pub(crate) struct ChangeArgs {
     /// Return immediately.
     #[arg(long)]
     pub(crate) no_wait: bool,
+    /// Whether the only name has turned out to be that of a group.
+    #[arg(skip)]
+    pub(crate) names_group: bool,
 }
 
 impl ChangeArgs {
     /// The VM, if the command line names exactly one. The command's JSON output is then an object instead of a list.
     pub(crate) fn single(&self) -> Option<&VmId> {
-        self.vms.first().filter(|_| self.vms.len() == 1)
+        self.vms.first().filter(|_| self.vms.len() == 1 && !self.names_group)
     }
 }
 

@@ -1,5 +1,6 @@
 //! `blixard vm start`, `stop` and `restart`.
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::time::Duration;
 
@@ -62,24 +63,38 @@ pub(super) async fn run(
     action: Action,
 ) -> Result<(), Failure> {
     let targets = targets::resolve(session, args, action != Action::Start && !args.no_wait).await?;
-    let wait = |target: &Target| if args.no_wait { Duration::ZERO } else { action.wait(target) };
-    let calls = targets.iter().map(|target| request(session, action, target, wait(target)));
-    let calls = calls.collect::<Result<_, _>>()?;
-    targets::announce(session, &targets, wait, action.verb());
-    let (mut vms, mut failures) = (Vec::new(), Vec::new());
-    for result in targets::call_all(session, &targets, calls).await? {
-        match result {
-            Ok(vm) => {
-                if !vm.kill_reason.is_empty() && action != Action::Kill {
-                    session.reporter.warning(format_args!("{} was {}", vm.vm, one_line(&vm.kill_reason)));
-                }
-                vms.push(Vm::from(vm));
+    let rounds = if action == Action::Restart {
+        check_restart(args, &targets)?;
+        targets::rounds(targets)
+    } else {
+        vec![targets]
+    };
+    let is_done = |vm: &&Vm| args.no_wait || action.is_done(vm);
+    let (mut vms, mut failures, mut skipped) = (Vec::new(), Vec::new(), Vec::<String>::new());
+    // The groups with a replica that did not come back. Restarting more of their replicas could stop them all.
+    let mut halted: BTreeSet<String> = BTreeSet::new();
+    for mut round in rounds {
+        let is_halted =
+            |target: &mut Target| target.group.as_ref().is_some_and(|group| halted.contains(group));
+        skipped.extend(round.extract_if(.., is_halted).map(|target| target.id.to_string()));
+        let results = change_all(session, &round, action, args.no_wait).await?;
+        for (target, result) in round.into_iter().zip(results) {
+            if !result.as_ref().is_ok_and(|vm| is_done(&vm)) {
+                halted.extend(target.group);
             }
-            Err(status) => failures.push(status.into()),
+            match result {
+                Ok(vm) => vms.push(vm),
+                Err(status) => failures.push(status.into()),
+            }
         }
     }
-    let is_done = |vm: &&Vm| args.no_wait || action.is_done(vm);
     failures.extend(vms.iter().filter(|vm| !is_done(vm)).map(|vm| unfinished(vm, action)));
+    if !skipped.is_empty() {
+        let skipped = skipped.join(", ");
+        session
+            .reporter
+            .warning(format_args!("not restarted, because another replica is not healthy: {skipped}"));
+    }
     let written = match session.format {
         Format::Json => targets::write_json(session.out, args, &vms),
         Format::Table => vms.iter().filter(is_done).try_for_each(|vm| {
@@ -91,6 +106,37 @@ pub(super) async fn run(
     };
     // A failure to start or stop a VM takes precedence over an error in writing the output.
     Failure::all(failures).and(written)
+}
+
+/// Rejects `--no-wait` for a group, whose replicas would then all be down at once.
+fn check_restart(args: &ChangeArgs, targets: &[Target]) -> Result<(), Failure> {
+    let is_named = |group: &&String| args.vms.iter().any(|name| name.to_string() == **group);
+    match targets.iter().filter_map(|target| target.group.as_ref()).find(is_named) {
+        Some(group) if args.no_wait => {
+            let text =
+                format!("--no-wait cannot restart the group {group}, whose replicas restart one at a time");
+            Err(Failure::new(ErrorKind::Usage, text).hint("remove `--no-wait`, or name the replicas"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Changes all of `targets` at the same time, and returns their results in the same order.
+async fn change_all(
+    session: &mut Session<'_, '_>,
+    targets: &[Target],
+    action: Action,
+    no_wait: bool,
+) -> Result<Vec<Result<Vm, Status>>, Failure> {
+    let wait = |target: &Target| if no_wait { Duration::ZERO } else { action.wait(target) };
+    let calls = targets.iter().map(|target| request(session, action, target, wait(target)));
+    let calls = calls.collect::<Result<_, _>>()?;
+    targets::announce(session, targets, wait, action.verb());
+    let results = targets::call_all(session, targets, calls).await?;
+    for vm in results.iter().flatten().filter(|vm| !vm.kill_reason.is_empty() && action != Action::Kill) {
+        session.reporter.warning(format_args!("{} was {}", vm.vm, one_line(&vm.kill_reason)));
+    }
+    Ok(results.into_iter().map(|result| result.map(Vm::from)).collect())
 }
 
 fn request(

@@ -4,6 +4,7 @@ use blixard_proto::v1::access_service_client::AccessServiceClient;
 use blixard_proto::v1::audit_service_client::AuditServiceClient;
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::deploy_service_client::DeployServiceClient;
+use blixard_proto::v1::deployment_service_client::DeploymentServiceClient;
 use blixard_proto::v1::guest_service_client::GuestServiceClient;
 use blixard_proto::v1::local_service_client::LocalServiceClient;
 use blixard_proto::v1::network_service_client::NetworkServiceClient;
@@ -20,7 +21,7 @@ use crate::connect::Channel;
 
 /// Maximum size in bytes of a response from the daemon. In `vm list`, a VM with its spec and ten generations takes
 /// about 10 KiB.
-const RESPONSE_MAX: usize = 64 << 20;
+pub(super) const RESPONSE_MAX: usize = 64 << 20;
 
 impl Session<'_, '_> {
     pub(super) fn access(&self) -> AccessServiceClient<Channel> {
@@ -41,6 +42,10 @@ impl Session<'_, '_> {
 
     pub(super) fn guests(&self) -> GuestServiceClient<Channel> {
         GuestServiceClient::new(self.channel.clone())
+    }
+
+    pub(super) fn history(&self) -> DeploymentServiceClient<Channel> {
+        DeploymentServiceClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_MAX)
     }
 
     pub(super) fn imports(&self) -> VolumeImportServiceClient<Channel> {

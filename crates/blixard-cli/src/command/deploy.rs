@@ -9,6 +9,7 @@
 mod board;
 mod plan;
 mod progress;
+pub(super) mod rollback;
 mod selection;
 mod unlisted;
 mod upload;
@@ -22,7 +23,7 @@ use blixard_proto::position::position_of;
 use blixard_proto::v1::deploy_event::Event;
 use blixard_proto::v1::{DeployEvent, DeployRequest};
 use tokio::time::MissedTickBehavior;
-use tonic::{Code, Status};
+use tonic::{Code, Status, Streaming};
 
 use super::{Session, journal, request_id};
 use crate::args::DeployArgs;
@@ -30,7 +31,8 @@ use crate::error::{ErrorKind, Failure};
 use crate::flake::{Input, LockOptions, LockedFlake, Nix, local_tree, missing_file_hint, position_text};
 use crate::output::network::address_line;
 use crate::output::{Format, count, json, lines, one_line};
-use progress::{Outcome, Progress};
+use progress::{Operation, Outcome, Progress};
+use rollback::UNCONFIRMED_HINT;
 use selection::Selected;
 pub(crate) use unlisted::Unlisted;
 use wait::Deadline;
@@ -120,9 +122,13 @@ pub(super) async fn run(
         return wait::timed_out(session, deadline, progress, args.dry_run || args.plan_only).await;
     }
     let Some(good) = good else { return Err(interrupted(&progress)) };
-    let mut outcome = progress.end(good);
-    if args.no_wait {
-        return wait::committed(session, &outcome.deployment);
+    conclude(session, progress.end(good), args.no_wait).await
+}
+
+/// Reports the result of a deployment or rollback whose events have all been read.
+async fn conclude(session: &mut Session<'_, '_>, mut outcome: Outcome, no_wait: bool) -> Result<(), Failure> {
+    if no_wait {
+        return wait::committed(session, &outcome);
     }
     journal::append_excerpts(session, &outcome.deployment.vms, &mut outcome.unhealthy).await;
     finish(session, outcome)
@@ -132,6 +138,8 @@ fn interrupted(progress: &Progress) -> Failure {
     let failure = Failure::new(ErrorKind::Interrupted, DeployError::Interrupted);
     if progress.is_accepted() {
         with_background_hint(failure, progress)
+    } else if progress.operation() == Operation::Rollback {
+        failure.hint(UNCONFIRMED_HINT)
     } else {
         failure.hint("the cluster had not confirmed the deployment yet; check with `blixard vm list`")
     }
@@ -178,7 +186,16 @@ async fn follow(
     progress: &mut Progress,
 ) -> Result<Option<bool>, Status> {
     progress.mark_sent();
-    let mut events = plan::start(session, request, args).await?;
+    let events = plan::start(session, request, args).await?;
+    read_events(session, events, progress).await
+}
+
+/// Prints the events of a deployment or rollback. Returns whether it succeeded, or `None` if the stream ends early.
+async fn read_events(
+    session: &mut Session<'_, '_>,
+    mut events: Streaming<DeployEvent>,
+    progress: &mut Progress,
+) -> Result<Option<bool>, Status> {
     let mut redraw = tokio::time::interval(REDRAW_INTERVAL);
     redraw.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !progress.may_disconnect() {
@@ -235,6 +252,12 @@ fn is_empty_flake(status: &Status) -> bool {
 }
 
 fn with_background_hint(failure: Failure, progress: &Progress) -> Failure {
+    if let Some(number) = progress.number() {
+        let hint = format!(
+            "the deployment continues in the background; check it with `blixard deployment show {number}` or `blixard vm list`"
+        );
+        return failure.hint(hint);
+    }
     if progress.is_accepted() {
         return failure.hint("the deployment continues in the background; check it with `blixard vm list`");
     }
@@ -242,7 +265,7 @@ fn with_background_hint(failure: Failure, progress: &Progress) -> Failure {
 }
 
 fn finish(session: &mut Session<'_, '_>, outcome: Outcome) -> Result<(), Failure> {
-    let Outcome { deployment, unhealthy, pending } = outcome;
+    let Outcome { operation, deployment, unhealthy, pending } = outcome;
     let left = unlisted::not_removed(&deployment.unlisted);
     let written = match session.format {
         Format::Json => json::write(session.out, &deployment),
@@ -251,7 +274,7 @@ fn finish(session: &mut Session<'_, '_>, outcome: Outcome) -> Result<(), Failure
     let total = deployment.vms.len();
     if deployment.good {
         let vms = count(total, "VM");
-        session.reporter.line(format_args!("deployed {vms} ({})", deployment.deployment));
+        session.reporter.line(format_args!("{} {vms} ({})", operation.past_tense(), deployment.deployment));
         deployment.vms.iter().filter_map(address_line).for_each(|line| session.reporter.line(line));
         if !left.is_empty() {
             return Err(Failure::new(ErrorKind::Unfinished, DeployError::NotRemoved(left)));
@@ -267,6 +290,10 @@ fn finish(session: &mut Session<'_, '_>, outcome: Outcome) -> Result<(), Failure
     }
     if pending < unhealthy.len() {
         failure = failure.hint("run `blixard vm show VM` and `blixard vm logs VM` for details");
+    }
+    if let Some(number) = deployment.number {
+        failure = failure
+            .hint(format!("run `blixard deployment show {number}` to see what was updated or reverted"));
     }
     Err(failure)
 }

@@ -4,7 +4,9 @@ use std::io::Write as _;
 
 use blixard_proto::v1::watch_response::Answer;
 use blixard_proto::v1::{Compacted, WatchRequest};
+use blixard_types::VmId;
 
+use super::group::Group;
 use super::{Session, node};
 use crate::args::events::{After, EventFilter, EventsArgs, Start};
 use crate::error::{ErrorKind, Failure};
@@ -36,6 +38,8 @@ struct Printer<'a> {
     since_ms: u64,
     /// Whether any event has named the node that the user filters events by.
     has_seen_node: bool,
+    /// Whether `--vm` names a group. Looked up at the first event of a VM that is named like a replica.
+    is_group: Option<bool>,
 }
 
 impl<'a> Printer<'a> {
@@ -44,7 +48,7 @@ impl<'a> Printer<'a> {
             Some(Start::Time(since)) => since.at_ms((session.out.now_ms)()),
             _ => 0,
         };
-        Self { filter, follow, since_ms, has_seen_node: false }
+        Self { filter, follow, since_ms, has_seen_node: false, is_group: None }
     }
 
     async fn run(mut self, session: &mut Session<'_, '_>, default: Option<After>) -> Result<(), Failure> {
@@ -65,7 +69,10 @@ impl<'a> Printer<'a> {
             event.node.as_ref() == Some(node) || event.node_id.is_some_and(|id| id.to_string() == *node)
         });
         self.has_seen_node |= is_of_node;
-        let is_of_vm = self.filter.vm.as_ref().is_none_or(|vm| event.vm.as_ref() == Some(&vm.to_string()));
+        let is_of_vm = self.filter.vm.as_ref().is_none_or(|vm| {
+            event.vm.as_ref() == Some(&vm.to_string())
+                || self.is_group == Some(true) && is_replica_name(event, vm)
+        });
         is_of_node && is_of_vm && event.at_ms >= self.since_ms
     }
 
@@ -87,6 +94,12 @@ impl<'a> Printer<'a> {
                     let event = Event::from(event);
                     if pending.last().is_some_and(|last| last.event.revision != event.revision) {
                         print(session, &mut pending)?;
+                    }
+                    if let Some(vm) = &self.filter.vm
+                        && self.is_group.is_none()
+                        && is_replica_name(&event, vm)
+                    {
+                        self.is_group = Some(Group::find(session.vms(), vm).await.is_some());
                     }
                     if self.matches(&event) {
                         let after = After { incarnation, revision: event.revision }.to_string();
@@ -117,6 +130,12 @@ impl<'a> Printer<'a> {
         }
         Ok(())
     }
+}
+
+/// Whether the event's VM is named `GROUP-INDEX`.
+fn is_replica_name(event: &Event, group: &VmId) -> bool {
+    let parts = event.vm.as_ref().and_then(|vm| vm.rsplit_once('-'));
+    parts.is_some_and(|(name, index)| name == group.to_string() && index.parse::<u32>().is_ok())
 }
 
 fn print(session: &mut Session<'_, '_>, events: &mut Vec<EventLine>) -> Result<(), Failure> {

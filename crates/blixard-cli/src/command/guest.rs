@@ -29,6 +29,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
+use super::clients::RESPONSE_MAX;
+use super::group::choose_replica;
 use crate::args::Cli;
 use crate::args::vm::GuestCommand;
 use crate::connect::{Channel, Target, connect};
@@ -51,8 +53,14 @@ pub(super) async fn run(
         return Err(ssh::exec(target, args));
     }
     let channel = connect(target).await?;
-    let vms = VmServiceClient::new(channel.clone());
-    let result = match command {
+    let vms = VmServiceClient::new(channel.clone()).max_decoding_message_size(RESPONSE_MAX);
+    let mut command = command.clone();
+    if let Some(name) = command.vm_mut()
+        && let Some(line) = choose_replica(vms.clone(), name).await.filter(|_| !cli.quiet)
+    {
+        let _ = writeln!(environment.err, "{line}");
+    }
+    let result = match &command {
         GuestCommand::Exec(args) => exec::run(channel, args, environment).await,
         GuestCommand::Cp(args) => copy::run(channel, args, environment).await.map(|()| SUCCESS),
         GuestCommand::Forward(args) if args.stdio => {

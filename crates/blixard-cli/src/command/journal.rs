@@ -4,17 +4,19 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_proto::v1::{GuestJournalEntry, GuestJournalRequest};
+use blixard_types::VmId;
 use blixard_types::spec::failed_units;
 use serde::Serialize;
 use tonic::Status;
 
 use super::Session;
 use super::guest::explain_unimplemented;
+use super::logs::{OfReplica, write_prefix};
 use crate::args::vm::LogsArgs;
 use crate::error::Failure;
 use crate::output::json::{self, DeployedVm};
 use crate::output::style::has_colour;
-use crate::output::{Format, indent_below, one_line, sanitize, utc};
+use crate::output::{Format, indent_below, one_line, sanitize};
 
 /// Entries of each failed unit that `deploy` prints.
 const EXCERPT_ENTRIES: u32 = 10;
@@ -32,18 +34,22 @@ struct JsonEntry {
     generation: u64,
 }
 
-pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Result<(), Failure> {
-    let request = GuestJournalRequest {
-        vm: args.vm.vm.to_string(),
+pub(super) fn request(session: &Session<'_, '_>, args: &LogsArgs, vm: &VmId) -> GuestJournalRequest {
+    GuestJournalRequest {
+        vm: vm.to_string(),
         unit: args.unit.clone().unwrap_or_default(),
         tail: args.lines,
         follow: args.follow,
         since_ms: args.since.map(|since| since.at_ms((session.out.now_ms)())),
         generation: None,
-    };
+    }
+}
+
+pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Result<(), Failure> {
+    let request = request(session, args, &args.vm.vm);
     let mut entries = session.guests().journal(request).await.map_err(explain_unimplemented)?.into_inner();
     while let Some(entry) = entries.message().await.map_err(explain_unimplemented)? {
-        write(session, args, &entry)?;
+        write(session, args, None, &entry)?;
         if args.follow {
             session.out.flush()?;
         }
@@ -51,7 +57,13 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Resul
     Ok(())
 }
 
-fn write(session: &mut Session<'_, '_>, args: &LogsArgs, entry: &GuestJournalEntry) -> Result<(), Failure> {
+/// Writes a journal entry. `replica` is its VM, if the command prints a group.
+pub(super) fn write(
+    session: &mut Session<'_, '_>,
+    args: &LogsArgs,
+    replica: Option<&VmId>,
+    entry: &GuestJournalEntry,
+) -> Result<(), Failure> {
     let is_json = session.format == Format::Json;
     let colour = !is_json && has_colour(session.out.terminal);
     let clean = |line: &str| if args.raw { line.to_owned() } else { sanitize::line(line, colour) };
@@ -64,11 +76,9 @@ fn write(session: &mut Session<'_, '_>, args: &LogsArgs, entry: &GuestJournalEnt
             text: lines.join("\n"),
             generation: entry.generation,
         };
-        return json::write_line(session.out, &entry);
+        return json::write_line(session.out, &OfReplica { vm: replica, line: entry });
     }
-    if args.timestamps {
-        write!(session.out, "{} ", utc(entry.at_ms))?;
-    }
+    write_prefix(session, args, replica, entry.at_ms)?;
     // Continuation lines are indented, so that they cannot be mistaken for other entries.
     Ok(writeln!(session.out, "{}{}", prefix(entry), lines.join("\n  "))?)
 }

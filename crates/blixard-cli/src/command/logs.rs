@@ -4,6 +4,7 @@ use std::io::Write as _;
 
 use blixard_proto::v1::{LogLine, LogLineKind, LogsRequest};
 use blixard_types::VmId;
+use serde::Serialize;
 
 use super::{Session, vm};
 use crate::args::vm::{LogsArgs, VmArg};
@@ -54,15 +55,19 @@ impl CurrentRun {
     }
 }
 
-pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Result<(), Failure> {
-    let since_ms = args.since.map(|since| since.at_ms((session.out.now_ms)()));
-    let request = LogsRequest {
-        vm: args.vm.vm.to_string(),
+pub(super) fn request(session: &Session<'_, '_>, args: &LogsArgs, vm: &VmId) -> LogsRequest {
+    LogsRequest {
+        vm: vm.to_string(),
         tail: args.lines,
         follow: args.follow,
-        since_ms,
+        since_ms: args.since.map(|since| since.at_ms((session.out.now_ms)())),
         earlier_hosts: true,
-    };
+    }
+}
+
+pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Result<(), Failure> {
+    let request = request(session, args, &args.vm.vm);
+    let since_ms = request.since_ms;
     let mut run = CurrentRun::default();
     let mut lines = session.vms().logs(request).await?.into_inner();
     let mut ending = if args.follow { Ending::NotYet } else { Ending::Never };
@@ -77,9 +82,9 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Resul
                 // Filter the lines here too, because a host with an older Blixard version ignores `since_ms`.
                 } else if line.at_ms >= since_ms.unwrap_or_default() {
                     if let Some(text) = run.marker_before(&line).filter(|_| session.format != Format::Json) {
-                        write(session, args, &LogLine { at_ms: line.at_ms, text, ..LogLine::default() })?;
+                        write(session, args, None, &LogLine { at_ms: line.at_ms, text, ..LogLine::default() })?;
                     }
-                    write(session, args, &line)?;
+                    write(session, args, None, &line)?;
                 }
                 if args.follow {
                     session.out.flush()?;
@@ -120,16 +125,46 @@ pub(super) async fn console(session: &mut Session<'_, '_>, vm: VmArg) -> Result<
     .await
 }
 
-fn write(session: &mut Session<'_, '_>, args: &LogsArgs, line: &LogLine) -> Result<(), Failure> {
+/// Writes a console line. `replica` is its VM, if the command prints a group.
+pub(super) fn write(
+    session: &mut Session<'_, '_>,
+    args: &LogsArgs,
+    replica: Option<&VmId>,
+    line: &LogLine,
+) -> Result<(), Failure> {
     let LogLine { at_ms, text, node, run_id, .. } = line;
     if session.format == Format::Json {
         let (node, run_id) = (json::some(node.clone()), json::some(run_id.clone()));
-        return json::write_line(session.out, &json::LogLine { at_ms: *at_ms, text, node, run_id });
+        let line = json::LogLine { at_ms: *at_ms, text, node, run_id };
+        return json::write_line(session.out, &OfReplica { vm: replica, line });
     }
-    if args.timestamps {
-        write!(session.out, "{} ", utc(*at_ms))?;
-    }
+    write_prefix(session, args, replica, *at_ms)?;
     // Remove terminal control sequences from piped output too, because `| tail` or `| grep` passes it on to a terminal.
     let text = if args.raw { text } else { &sanitize::line(text, has_colour(session.out.terminal)) };
     Ok(writeln!(session.out, "{text}")?)
+}
+
+/// A line of JSON output, with the name of its VM if the command prints a group.
+#[derive(Serialize)]
+pub(super) struct OfReplica<'a, T> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) vm: Option<&'a VmId>,
+    #[serde(flatten)]
+    pub(super) line: T,
+}
+
+/// Starts a line with the replica's name and the time, where they apply.
+pub(super) fn write_prefix(
+    session: &mut Session<'_, '_>,
+    args: &LogsArgs,
+    replica: Option<&VmId>,
+    at_ms: u64,
+) -> Result<(), Failure> {
+    if let Some(replica) = replica {
+        write!(session.out, "{} | ", replica.name())?;
+    }
+    if args.timestamps {
+        write!(session.out, "{} ", utc(at_ms))?;
+    }
+    Ok(())
 }

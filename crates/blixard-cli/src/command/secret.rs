@@ -11,6 +11,7 @@ use blixard_types::{SECRET_MAX_BYTES, SecretId, VmId};
 use serde_json::json;
 use tonic::{Code, Response, Status};
 
+use super::group::{Group, write_json};
 use super::{Session, call, request_id, write_names};
 use crate::args::secret::SecretCommand;
 use crate::error::{ErrorKind, Failure};
@@ -114,6 +115,12 @@ async fn delete(session: &mut Session<'_, '_>, id: &SecretId) -> Result<(), Fail
 
 pub(super) async fn host_key(session: &mut Session<'_, '_>, vm: &VmId) -> Result<(), Failure> {
     let key = response(session.secrets().host_key(call(HostKeyRequest { vm: vm.to_string() })).await)?;
+    // The daemon derives a key for any name, but no guest gets that of a group.
+    if !key.delivered
+        && let Some(group) = Group::find(session.vms(), vm).await
+    {
+        return replica_host_keys(session, &group).await;
+    }
     if session.format == Format::Json {
         let result = json!({ "vm": vm, "publicKey": key.public_key, "delivered": key.delivered });
         return json::write(session.out, &result);
@@ -124,6 +131,20 @@ pub(super) async fn host_key(session: &mut Session<'_, '_>, vm: &VmId) -> Result
             .warning(format_args!("{vm} gets this key only when deployed with `blixard.vm.hostKey = true`"));
     }
     Ok(writeln!(session.out, "{}", one_line(&key.public_key))?)
+}
+
+/// Prints the key of each replica, with its name as the comment.
+async fn replica_host_keys(session: &mut Session<'_, '_>, group: &Group) -> Result<(), Failure> {
+    let mut keys = Vec::new();
+    for (vm, _) in &group.replicas {
+        let key = response(session.secrets().host_key(call(HostKeyRequest { vm: vm.to_string() })).await)?;
+        if session.format == Format::Table {
+            let without_comment: Vec<&str> = key.public_key.split(' ').take(2).collect();
+            writeln!(session.out, "{} {vm}", one_line(&without_comment.join(" ")))?;
+        }
+        keys.push(json!({ "vm": vm, "publicKey": key.public_key, "delivered": key.delivered }));
+    }
+    if session.format == Format::Json { write_json(session.out, group, &keys) } else { Ok(()) }
 }
 
 fn response<T>(result: Result<Response<T>, Status>) -> Result<T, Failure> {

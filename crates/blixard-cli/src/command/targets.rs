@@ -8,6 +8,7 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use tonic::Status;
 
+use super::group::Group;
 use super::{Session, vm};
 use crate::args::selector::Selector;
 use crate::args::vm::ChangeArgs;
@@ -23,6 +24,8 @@ const PARALLEL_MAX: usize = 32;
 
 pub(super) struct Target {
     pub(super) id: VmId,
+    /// The group of a replica; `None` if the VM was not looked up.
+    pub(super) group: Option<String>,
     /// The VM's graceful shutdown timeout (`stopTimeoutMs` in its spec); zero if the VM was not looked up.
     stop_timeout: Duration,
 }
@@ -30,7 +33,7 @@ pub(super) struct Target {
 impl Target {
     fn of(vm: &Vm) -> Result<Self, Failure> {
         let id = vm.vm.parse::<VmId>().map_err(|error| Failure::new(ErrorKind::Internal, error))?;
-        Ok(Self { id, stop_timeout: spec::stop_timeout(&vm.spec) })
+        Ok(Self { id, group: vm.group.clone(), stop_timeout: spec::stop_timeout(&vm.spec) })
     }
 
     pub(super) fn stop_wait(&self) -> Duration {
@@ -46,12 +49,15 @@ pub(super) async fn resolve(
     waits_for_stop: bool,
 ) -> Result<Vec<Target>, Failure> {
     if let Some(id) = args.single().filter(|_| !waits_for_stop) {
-        return Ok(vec![Target { id: id.clone(), stop_timeout: Duration::ZERO }]);
+        return Ok(vec![Target { id: id.clone(), group: None, stop_timeout: Duration::ZERO }]);
     }
     let mut targets: Vec<Target> = Vec::new();
     for id in &args.vms {
         if targets.iter().all(|target| target.id != *id) {
-            targets.push(Target::of(&vm::get(session, id, false).await?.into())?);
+            let named = look_up(session, args, id).await?;
+            let new: Vec<Target> =
+                named.into_iter().filter(|one| targets.iter().all(|target| target.id != one.id)).collect();
+            targets.extend(new);
         }
     }
     if args.vms.is_empty() {
@@ -64,6 +70,33 @@ pub(super) async fn resolve(
         return Err(failure.hint("show the labels with `blixard vm list -o wide`"));
     }
     Ok(targets)
+}
+
+/// Returns the VM with this name, or the replicas of the group with this name.
+async fn look_up(session: &Session<'_, '_>, args: &ChangeArgs, name: &VmId) -> Result<Vec<Target>, Failure> {
+    match vm::get(session, name, false).await {
+        Ok(vm) => Ok(vec![Target::of(&vm.into())?]),
+        // For a single name, `vm_command` looks for the group, because the form of the JSON output depends on it.
+        Err(failure) if failure.kind == ErrorKind::NotFound && args.single().is_none() => {
+            let group = Group::find(session.vms(), name).await.ok_or(failure)?;
+            group.replicas.into_iter().map(|(_, vm)| Target::of(&vm.into())).collect()
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Splits VMs into rounds that each have at most one replica of every group.
+pub(super) fn rounds(targets: Vec<Target>) -> Vec<Vec<Target>> {
+    let mut rounds: BTreeMap<usize, Vec<Target>> = BTreeMap::new();
+    let mut seen: BTreeMap<String, usize> = BTreeMap::new();
+    for target in targets {
+        let round = target
+            .group
+            .clone()
+            .map_or(0, |group| *seen.entry(group).and_modify(|last| *last += 1).or_insert(0));
+        rounds.entry(round).or_default().push(target);
+    }
+    rounds.into_values().collect()
 }
 
 /// Prints what the command waits for. `goal` is a verb, such as "stop".
@@ -129,7 +162,8 @@ async fn report_progress(session: &mut Session<'_, '_>, waiting: &mut BTreeMap<u
     }
 }
 
-/// Writes the JSON output: a single object for one named VM, and `{"vms": […]}` for several names or a selector.
+/// Writes the JSON output: a single object for one named VM, and `{"vms": […]}` for a group, several names or a
+/// selector.
 pub(super) fn write_json<T: Serialize>(
     out: &mut Out<'_>,
     args: &ChangeArgs,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use blixard_proto::v1::vm_service_client::VmServiceClient;
-use blixard_proto::v1::{GetVmRequest, ListVmsRequest};
+use blixard_proto::v1::{self, GetVmRequest, ListVmsRequest};
 use blixard_types::{TenantName, VmId};
 
 use super::{Session, call, node, write_names};
@@ -37,6 +37,9 @@ async fn read_filtered(session: &Session<'_, '_>, args: &ListArgs) -> Result<Vms
             if is_known { name.clone() } else { node::find(session, name, args.stale.stale).await?.node };
         // Leave out pending VMs. They are on no node, and their `node` field is only the last node that it ran on.
         list.vms.retain(|vm| vm.node.as_ref() == Some(&name) && vm.status != "pending");
+    }
+    if let Some(group) = args.group.as_ref().map(ToString::to_string) {
+        list.vms.retain(|vm| vm.group.as_ref() == Some(&group));
     }
     list.vms.retain(|vm| {
         args.status.as_ref().is_none_or(|status| vm.status == status)
@@ -123,17 +126,28 @@ pub(super) async fn history(session: &mut Session<'_, '_>, vm: &VmId) -> Result<
 
 /// Adds a hint to a "not found" error if another tenant has a VM of the same name.
 pub(super) async fn with_similar_names(
-    mut vms: VmServiceClient<Channel>,
+    vms: VmServiceClient<Channel>,
     vm: &VmId,
     failure: Failure,
 ) -> Failure {
     if failure.kind != ErrorKind::NotFound {
         return failure;
     }
-    let Ok(answer) = vms.list(call(ListVmsRequest::default())).await else { return failure };
+    hint_similar_names(&list_for_lookup(vms, false).await, vm, failure)
+}
+
+/// Lists all VMs to explain a name that was not found. The list is empty if the call fails.
+pub(super) async fn list_for_lookup(mut vms: VmServiceClient<Channel>, stale: bool) -> Vec<v1::Vm> {
+    let response = vms.list(call(ListVmsRequest { stale, ..ListVmsRequest::default() })).await;
+    response.map(|response| response.into_inner().vms).unwrap_or_default()
+}
+
+/// Adds a hint that names the VMs and groups of other tenants with the same name.
+pub(super) fn hint_similar_names(vms: &[v1::Vm], vm: &VmId, failure: Failure) -> Failure {
     let has_same_name = |other: &String| other.rsplit('/').next() == Some(vm.name().as_str());
-    let others = answer.into_inner().vms.into_iter().map(|other| other.vm).filter(has_same_name);
-    let others: Vec<String> = others.collect();
+    let names = vms.iter().flat_map(|other| [other.vm.clone(), other.group.clone()]);
+    let mut others: Vec<String> = names.filter(has_same_name).collect();
+    others.dedup();
     // The VM exists, so something else was not found, such as a generation.
     if others.contains(&vm.to_string()) {
         return failure;
@@ -141,10 +155,6 @@ pub(super) async fn with_similar_names(
     if others.is_empty() { failure } else { failure.hint(format!("did you mean {}?", others.join(", "))) }
 }
 
-pub(super) async fn get(
-    session: &Session<'_, '_>,
-    vm: &VmId,
-    stale: bool,
-) -> Result<blixard_proto::v1::Vm, Failure> {
+pub(super) async fn get(session: &Session<'_, '_>, vm: &VmId, stale: bool) -> Result<v1::Vm, Failure> {
     Ok(session.vms().get(call(GetVmRequest { vm: vm.to_string(), stale })).await?.into_inner())
 }

@@ -61,6 +61,9 @@ pub(crate) struct Vms {
 pub(crate) struct Vm {
     /// The VM's ID, as `tenant/name`.
     pub(crate) vm: String,
+    /// The group of which the VM is a replica. Omitted if it is in none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) group: Option<String>,
     /// The VM's status: one of `VM_STATUSES`.
     pub(crate) status: &'static str,
     /// The VM's desired state: running or stopped.
@@ -342,6 +345,9 @@ pub(crate) struct Status {
 pub(crate) struct Deployment {
     /// The deployment's ID, as 32 hex digits.
     pub(crate) deployment: String,
+    /// The number in `deployment list`. Omitted if nothing changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) number: Option<u64>,
     /// Whether every VM of the deployment reached its desired state.
     pub(crate) good: bool,
     pub(crate) vms: Vec<DeployedVm>,
@@ -382,6 +388,7 @@ impl From<v1::Vm> for Vm {
     fn from(vm: v1::Vm) -> Self {
         Self {
             vm: vm.vm,
+            group: some(vm.group),
             status: vm_status(vm.status),
             desired: desired(vm.desired),
             node: some(vm.node),

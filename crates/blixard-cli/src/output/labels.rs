@@ -86,6 +86,7 @@ pub(crate) fn change(number: i32) -> &'static str {
 
 pub(crate) fn stage(number: i32) -> &'static str {
     match Stage::try_from(number) {
+        Ok(Stage::Waiting) => "waiting",
         Ok(Stage::Placing) => "placing",
         Ok(Stage::Fetching) => "fetching",
         Ok(Stage::Starting) => "starting",

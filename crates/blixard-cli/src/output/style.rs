@@ -58,9 +58,11 @@ impl Out<'_> {
     pub(crate) fn status(&self, text: &str) -> String {
         let colour = match text.split([' ', ',', ':']).next().unwrap_or_default() {
             "healthy" | "ready" | "succeeded" | "created" | "ok" => AnsiColor::Green,
-            "failed" | "unhealthy" | "lost" | "unreachable" => AnsiColor::Red,
+            "failed" | "unhealthy" | "lost" | "unreachable" | "reverted" | "aborted" => AnsiColor::Red,
             "pending" | "fetching" | "starting" | "stopping" | "deleting" | "joining" | "cordoned"
-            | "draining" | "leaving" | "abandoned" | "warning" => AnsiColor::Yellow,
+            | "draining" | "leaving" | "abandoned" | "warning" | "reverting" | "awaiting-promotion" => {
+                AnsiColor::Yellow
+            }
             _ => return text.to_owned(),
         };
         paint(has_colour(self.terminal), colour.on_default(), text)

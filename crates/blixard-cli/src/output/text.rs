@@ -93,6 +93,9 @@ fn generation(vm: &Vm) -> String {
 /// Writes the text output of `blixard vm show`.
 pub(crate) fn vm(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
     out.field("Name", &vm.vm)?;
+    if let Some(group) = &vm.group {
+        out.field("Group", group)?;
+    }
     out.field("Status", out.status(vm.status))?;
     if let Some(reason) = &vm.reason {
         out.field("Reason", indent_below(reason, FIELD_WIDTH + 2))?;

@@ -1,6 +1,7 @@
 //! A fake daemon that responds from a script and records its calls.
 
 mod cluster;
+mod deployment;
 
 use blixard_proto::v1;
 use blixard_proto::v1::local_service_server::{LocalService, LocalServiceServer};
@@ -10,6 +11,7 @@ use std::sync::{Arc, Mutex};
 
 use blixard_proto::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use blixard_proto::v1::deploy_service_server::{DeployService, DeployServiceServer};
+use blixard_proto::v1::deployment_service_server::DeploymentServiceServer;
 use blixard_proto::v1::guest_service_server::GuestServiceServer;
 use blixard_proto::v1::network_service_server::NetworkServiceServer;
 use blixard_proto::v1::placement_service_server::{PlacementService, PlacementServiceServer};
@@ -74,6 +76,8 @@ pub(super) struct Script {
     pub(super) refused: Option<Status>,
     /// Whether the stream stays open after `events` or `log`.
     pub(super) hang: bool,
+    /// Without records, the daemon predates `DeploymentService`.
+    pub(super) deployments: Vec<v1::DeploymentRecord>,
     /// Without a guest, the daemon predates `GuestService`.
     pub(super) guest: Option<super::guest::Echo>,
     /// Without a network, the daemon predates `NetworkService`.
@@ -93,10 +97,12 @@ impl Daemon {
         let services =
             Services { script: Arc::new(script), calls: Arc::clone(&calls), frame: watch::Sender::new(0) };
         let socket = UnixListener::bind(dir.path().join("socket")).unwrap();
+        let has_history = !services.script.deployments.is_empty();
         let router = tonic::transport::Server::builder()
             .add_service(VmServiceServer::new(services.clone()))
             .add_optional_service(services.script.guest.clone().map(GuestServiceServer::new))
             .add_optional_service(services.script.network.map(NetworkServiceServer::new))
+            .add_optional_service(has_history.then(|| DeploymentServiceServer::new(services.clone())))
             .add_service(VolumeServiceServer::new(services.clone()))
             .add_service(PlacementServiceServer::new(services.clone()))
             .add_service(ClusterServiceServer::new(services.clone()))
@@ -140,6 +146,11 @@ impl Services {
         self.frame.send_modify(|frame| *frame += 1);
     }
 
+    /// Fails for the name of a group, as every method of a real daemon does.
+    fn reject_group(&self, name: &str) -> Result<(), Status> {
+        if self.vms().iter().any(|vm| vm.group == name) { self.vm(name).map(drop) } else { Ok(()) }
+    }
+
     fn vm(&self, name: &str) -> Result<Vm, Status> {
         let vm = self.vms().iter().find(|vm| vm.vm == name);
         let unknown = || {
@@ -176,7 +187,8 @@ impl VmService for Services {
         &self,
         request: Request<ExplainVmRequest>,
     ) -> Result<Response<ExplainVmResponse>, Status> {
-        self.record(format!("explain {}", request.into_inner().vm));
+        self.record(format!("explain {}", request.get_ref().vm));
+        self.reject_group(&request.get_ref().vm)?;
         Ok(Response::new(self.script.explained.clone()))
     }
 
@@ -227,6 +239,7 @@ impl VmService for Services {
             self.record(format!("since {since_ms}"));
         }
         assert!(request.earlier_hosts);
+        self.reject_group(&request.vm)?;
         self.record(format!("logs {} tail {:?} follow {}", request.vm, request.tail, request.follow));
         let lines = stream::iter(self.script.log.clone());
         if self.script.hang {
@@ -372,6 +385,7 @@ impl DeployService for Services {
     }
 
     async fn diff(&self, request: Request<v1::DiffRequest>) -> Result<Response<v1::DiffResponse>, Status> {
+        self.reject_group(&request.get_ref().vm)?;
         Ok(Response::new(super::plan::diff(request.get_ref().from(), request.get_ref().to())))
     }
 

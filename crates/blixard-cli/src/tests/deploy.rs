@@ -64,7 +64,7 @@ pub(super) fn accepted() -> Events {
         vm("shop/web", 7, VmChange::Changed),
         vm("shop/idle", 2, VmChange::Unchanged),
     ];
-    let accepted = Accepted { deployment_id: "0f".repeat(16), vms };
+    let accepted = Accepted { deployment_id: "0f".repeat(16), vms, number: 0 };
     let mut events = evaluated();
     events.extend([
         event(Event::Accepted(accepted)),

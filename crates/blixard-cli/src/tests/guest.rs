@@ -21,7 +21,7 @@ const TITLE: &str = "a\u{1b}]0;title\u{7}b";
 
 /// A guest that echoes its input, and sends these outputs after the end of the input.
 #[derive(Clone)]
-pub(super) struct Echo(Vec<Output>);
+pub(super) struct Echo(pub(super) Vec<Output>);
 
 #[tonic::async_trait]
 impl GuestService for Echo {

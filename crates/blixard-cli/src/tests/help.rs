@@ -19,6 +19,8 @@ async fn help_lists_commands_and_exit_codes() {
     Commands:
       deploy       Evaluate a flake, then build and run its VMs
       plan         Build a flake and show what deploying it would change
+      deployment   List, show, promote, pause, resume and abort deployments
+      rollback     Undo the latest deployment, or return to an earlier one
       vm           Inspect, access, start, stop, restart and delete VMs
       ps           List VMs. Same as `vm list` [alias: ls]
       logs         Print a guest's console or journal. Same as `vm logs`

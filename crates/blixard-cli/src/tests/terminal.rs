@@ -110,7 +110,8 @@ async fn hundreds_of_vms_leave_no_stale_rows() {
     let names: Vec<String> = (0..300).map(|number| format!("shop/web-{number:03}")).collect();
     let vm = |vm: &String| DeployedVm { vm: vm.clone(), generation: 1, change: VmChange::Added.into() };
     let vms = names.iter().map(vm).collect();
-    let mut events = vec![event(Event::Accepted(Accepted { deployment_id: "0f".repeat(16), vms }))];
+    let mut events =
+        vec![event(Event::Accepted(Accepted { deployment_id: "0f".repeat(16), vms, number: 0 }))];
     for name in &names {
         events.push(stage(name, Stage::Healthy, "a", ""));
         events.push(event(Event::Message(Message {

@@ -20,7 +20,8 @@ async fn output(first: Event, unlisted: Event, words: &str) -> String {
 
 #[tokio::test]
 async fn deploy_lists_vms_removed_from_flake() {
-    let accepted = || Event::Accepted(Accepted { deployment_id: "0f".repeat(16), vms: Vec::new() });
+    let accepted =
+        || Event::Accepted(Accepted { deployment_id: "0f".repeat(16), vms: Vec::new(), number: 0 });
     insta::assert_snapshot!(output(accepted(), unlisted(false, ""), "").await, @"
     VM default/old: removed from the flake, kept; use `blixard deploy --prune` to delete it
     deployed 0 VMs (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
@@ -75,7 +76,7 @@ async fn prune_requires_whole_flake() {
 
 #[tokio::test]
 async fn kept_configuration_is_not_failure() {
-    let accepted = Event::Accepted(Accepted { deployment_id: "0f".repeat(16), vms: Vec::new() });
+    let accepted = Event::Accepted(Accepted { deployment_id: "0f".repeat(16), vms: Vec::new(), number: 0 });
     let detail = "still a configuration of the flake".to_owned();
     let vm = UnlistedVm { vm: "default/old".to_owned(), removed: false, detail, kept: true };
     insta::assert_snapshot!(output(accepted, Event::Unlisted(Unlisted { vms: vec![vm] }), "--prune").await, @"

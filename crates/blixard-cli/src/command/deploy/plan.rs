@@ -42,6 +42,9 @@ struct Vm {
     node: Option<String>,
     /// Why the VM would be pending.
     detail: Option<String>,
+    /// The VM's position in the rollout, from 1; null if it has none.
+    wave: Option<u32>,
+    canary: bool,
     #[serde(flatten)]
     changes: Changes,
     /// Why the new generation would not be rolled back if it failed.
@@ -69,11 +72,12 @@ pub(super) fn write(
     planned: Planned,
     unlisted: Vec<Unlisted>,
 ) -> Result<(), Failure> {
-    let vms: Vec<Vm> = planned.vms.into_iter().map(Vm::from).collect();
+    let mut vms: Vec<Vm> = planned.vms.into_iter().map(Vm::from).collect();
     let plan = json::some(planned.id);
     match session.format {
         Format::Json => json::write(session.out, &Plan { plan, vms, unlisted }),
         Format::Table => {
+            vms.sort_by_key(|vm| vm.wave);
             let apply = plan.as_deref().map(one_line).map(|id| {
                 format!(
                     "to apply exactly this plan, run `blixard deploy --plan {id}` with the same arguments"
@@ -105,6 +109,8 @@ impl From<PlannedVm> for Vm {
             fate: action,
             node: json::some(vm.node),
             detail: json::some(vm.detail),
+            wave: (vm.wave > 0).then_some(vm.wave),
+            canary: vm.canary,
             changes: Changes::new(vm.spec_changes, vm.closure),
             warnings: vm.warnings,
             vm: vm.vm,
@@ -125,7 +131,9 @@ impl Vm {
         };
         let build = if self.builds { ", to be built" } else { "" };
         let on = self.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+        let wave = self.wave.map(|wave| format!(", wave {wave}")).unwrap_or_default();
+        let canary = if self.canary { " (canary)" } else { "" };
         let why = self.detail.as_ref().map(|why| format!(": {}", one_line(why))).unwrap_or_default();
-        format!("{}: {}, {generation}{build}, {}{on}{why}", self.vm, self.change, self.action)
+        format!("{}: {}, {generation}{build}, {}{on}{wave}{canary}{why}", self.vm, self.change, self.action)
     }
 }

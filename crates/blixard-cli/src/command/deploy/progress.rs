@@ -15,7 +15,31 @@ use super::unlisted::Unlisted;
 use crate::output::network::Port;
 use crate::output::{change, count, indent_below, json, lines, one_line, stage};
 
+/// The command whose events are printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Operation {
+    Deploy,
+    Rollback,
+}
+
+impl Operation {
+    pub(super) const fn noun(self) -> &'static str {
+        match self {
+            Self::Deploy => "deployment",
+            Self::Rollback => "rollback",
+        }
+    }
+
+    pub(super) const fn past_tense(self) -> &'static str {
+        match self {
+            Self::Deploy => "deployed",
+            Self::Rollback => "rolled back",
+        }
+    }
+}
+
 pub(super) struct Progress {
+    operation: Operation,
     source: String,
     build_logs: bool,
     accepted: Option<Accepted>,
@@ -39,6 +63,7 @@ pub(super) struct Progress {
 
 /// The result of a deployment.
 pub(super) struct Outcome {
+    pub(super) operation: Operation,
     pub(super) deployment: json::Deployment,
     /// One line for each VM that is not healthy.
     pub(super) unhealthy: Vec<String>,
@@ -49,6 +74,7 @@ pub(super) struct Outcome {
 impl Progress {
     pub(super) fn new(source: &str, build_logs: bool) -> Self {
         Self {
+            operation: Operation::Deploy,
             source: source.to_owned(),
             build_logs,
             accepted: None,
@@ -64,6 +90,19 @@ impl Progress {
             is_sent: false,
             board: None,
         }
+    }
+
+    pub(super) fn of_rollback() -> Self {
+        Self { operation: Operation::Rollback, ..Self::new("", false) }
+    }
+
+    pub(super) const fn operation(&self) -> Operation {
+        self.operation
+    }
+
+    /// The number of the deployment's record, if it has one.
+    pub(super) fn number(&self) -> Option<u64> {
+        self.accepted.as_ref().map(|accepted| accepted.number).filter(|number| *number > 0)
     }
 
     pub(super) const fn set_no_wait(&mut self, no_wait: bool) {
@@ -149,6 +188,9 @@ impl Progress {
                 for vm in &accepted.vms {
                     self.line(reporter, accepted_line(vm));
                 }
+                if accepted.number > 0 {
+                    self.line(reporter, format!("recorded as deployment {}", accepted.number));
+                }
                 reporter.status_line("");
                 if reporter.is_terminal() && !self.no_wait {
                     let board = Board::new(accepted.vms.iter().map(|vm| vm.vm.as_str()));
@@ -226,6 +268,7 @@ impl Progress {
     }
 
     pub(super) fn end(mut self, good: bool) -> Outcome {
+        let number = self.number();
         let accepted = self.accepted.take().unwrap_or_default();
         let mut vms = Vec::with_capacity(accepted.vms.len());
         let mut unhealthy = Vec::new();
@@ -241,7 +284,8 @@ impl Progress {
         }
         let (deployment, unlisted) = (accepted.deployment_id, self.unlisted);
         Outcome {
-            deployment: json::Deployment { deployment, good, vms, unlisted },
+            operation: self.operation,
+            deployment: json::Deployment { deployment, number, good, vms, unlisted },
             unhealthy,
             pending: self.pending.len(),
         }

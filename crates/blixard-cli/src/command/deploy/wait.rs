@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::progress::{Outcome, Progress};
+use super::progress::{Operation, Outcome, Progress};
+use super::rollback::UNCONFIRMED_HINT;
 use super::{DeployError, Session, finish, journal, unlisted};
 use crate::error::{ErrorKind, Failure};
 use crate::output::units::duration;
@@ -75,6 +76,10 @@ pub(super) async fn timed_out(
     if dry_run || !progress.is_sent() {
         return Err(deadline.not_committed());
     }
+    if !progress.is_accepted() && progress.operation() == Operation::Rollback {
+        let failure = Failure::new(ErrorKind::Unfinished, TimeoutError::Unconfirmed(deadline.timeout));
+        return Err(failure.hint(UNCONFIRMED_HINT));
+    }
     if !progress.is_accepted() {
         // The daemon may have started to commit just before the call was dropped.
         return Err(Failure::new(ErrorKind::Unfinished, TimeoutError::Unconfirmed(deadline.timeout)).hint(
@@ -100,10 +105,15 @@ pub(super) async fn timed_out(
 }
 
 /// Reports a committed deployment for `--no-wait`. The health of its VMs does not affect the result.
-pub(super) fn committed(session: &mut Session<'_, '_>, deployment: &json::Deployment) -> Result<(), Failure> {
+pub(super) fn committed(session: &mut Session<'_, '_>, outcome: &Outcome) -> Result<(), Failure> {
+    let deployment = &outcome.deployment;
     let written = write_json(session, deployment);
     let vms = count(deployment.vms.len(), "VM");
-    session.reporter.line(format_args!("committed the deployment of {vms} ({})", deployment.deployment));
+    session.reporter.line(format_args!(
+        "committed the {} of {vms} ({})",
+        outcome.operation.noun(),
+        deployment.deployment
+    ));
     session.reporter.line(format_args!("hint: {FOLLOW_HINT}"));
     let left = unlisted::not_removed(&deployment.unlisted);
     if left.is_empty() {

@@ -16,6 +16,8 @@ use tonic::{Code, Status};
 
 use super::exec::RawMode;
 use super::{Inputs, Outputs, interrupted, io_failure, open, streams};
+use crate::command::clients::RESPONSE_MAX;
+use crate::command::group::choose_replica;
 use crate::connect::{Channel, Target, connect, reconnect};
 use crate::error::{ErrorKind, Failure};
 use crate::output::{one_line, sanitize};
@@ -40,6 +42,12 @@ pub(in crate::command) async fn run(
     environment: &mut Environment<'_>,
 ) -> Result<bool, Failure> {
     let channel = connect(target).await?;
+    let vms = VmServiceClient::new(channel.clone()).max_decoding_message_size(RESPONSE_MAX);
+    let mut vm = vm.clone();
+    if let Some(line) = choose_replica(vms, &mut vm).await {
+        let _ = writeln!(environment.err, "{line}");
+    }
+    let vm = &vm;
     let link =
         Link { target: target.without_prompts(), channel: target.is_remote().then(|| channel.clone()) };
     let attachment = match timeout(ATTACH_TIMEOUT, attach(channel, vm)).await {

@@ -1,0 +1,174 @@
+//! Tables and JSON for the records of deployments.
+
+use std::io::{self, Write as _};
+
+use blixard_proto::v1::{
+    DeploymentKind, DeploymentRecord, DeploymentStatus, DeploymentStep, DeploymentStepStatus,
+};
+use serde_json::{Value, json};
+
+use super::json::some;
+use super::table::Table;
+use super::units::age;
+use super::{Out, cell, list, one_line, or_nothing, utc};
+
+/// Number of digits of a Git revision in a table.
+const SHORT_COMMIT: usize = 8;
+
+pub(crate) fn status(record: &DeploymentRecord) -> &'static str {
+    match record.status() {
+        DeploymentStatus::Running => "running",
+        DeploymentStatus::Paused => "paused",
+        DeploymentStatus::AwaitingPromotion => "awaiting-promotion",
+        DeploymentStatus::Reverting => "reverting",
+        DeploymentStatus::Succeeded => "succeeded",
+        DeploymentStatus::Failed => "failed",
+        DeploymentStatus::Reverted => "reverted",
+        DeploymentStatus::Aborted => "aborted",
+        DeploymentStatus::Superseded => "superseded",
+        DeploymentStatus::Unspecified => "unknown",
+    }
+}
+
+fn kind(record: &DeploymentRecord) -> &'static str {
+    match record.kind() {
+        DeploymentKind::Deploy => "deploy",
+        DeploymentKind::Rollback => "rollback",
+        DeploymentKind::VmRollback => "vm-rollback",
+        DeploymentKind::Unspecified => "unknown",
+    }
+}
+
+fn step_status(step: &DeploymentStep) -> &'static str {
+    match step.status() {
+        DeploymentStepStatus::Waiting => "waiting",
+        DeploymentStepStatus::Starting => "starting",
+        DeploymentStepStatus::Checking => "checking",
+        DeploymentStepStatus::Done => "done",
+        DeploymentStepStatus::Failed => "failed",
+        DeploymentStepStatus::Skipped => "skipped",
+        DeploymentStepStatus::Superseded => "superseded",
+        DeploymentStepStatus::Reverting => "reverting",
+        DeploymentStepStatus::Reverted => "reverted",
+        DeploymentStepStatus::Unspecified => "unknown",
+    }
+}
+
+const fn on_failure(record: &DeploymentRecord) -> &'static str {
+    if record.revert_all { "revert-all" } else { "revert-vm" }
+}
+
+/// An entry of `deployment list`.
+pub(crate) fn summary_json(record: &DeploymentRecord) -> Value {
+    json!({
+        "number": record.number,
+        "kind": kind(record),
+        "status": status(record),
+        "source": record.source,
+        "flakeName": some(record.flake_name.clone()),
+        "commit": some(record.commit.clone()),
+        "by": some(record.by.clone()),
+        "tenants": record.tenants,
+        "startedAtMs": record.started_at_ms,
+        "endedAtMs": record.ended_at_ms,
+        "reason": some(record.reason.clone()),
+        "onFailure": on_failure(record),
+        "undoesFrom": record.undoes_from,
+        "restores": record.restores,
+        "vmCount": record.vms,
+        "vmsDone": record.vms_done,
+    })
+}
+
+/// The summary, and each VM.
+pub(crate) fn record_json(record: &DeploymentRecord) -> Value {
+    let step = |step: &DeploymentStep| {
+        json!({
+            "vm": step.vm,
+            "generationBefore": step.generation_before,
+            "generation": step.generation,
+            "status": step_status(step),
+            "reason": some(step.reason.clone()),
+        })
+    };
+    let mut value = summary_json(record);
+    if let Some(object) = value.as_object_mut() {
+        object.insert("vms".to_owned(), record.steps.iter().map(step).collect());
+        object.insert("removed".to_owned(), json!(record.removed));
+    }
+    value
+}
+
+/// Shortens a Git revision, and keeps its suffix `-dirty`.
+fn short_commit(commit: &str) -> String {
+    let dirty = if commit.ends_with("-dirty") { "-dirty" } else { "" };
+    commit.chars().take(SHORT_COMMIT).chain(dirty.chars()).collect()
+}
+
+pub(crate) fn records(out: &mut Out<'_>, records: &[DeploymentRecord]) -> io::Result<()> {
+    let mut table = Table::new([
+        "NUMBER", "KIND", "STATUS", "VMS", "STARTED", "DURATION", "BY", "COMMIT", "SOURCE", "REASON",
+    ]);
+    for record in records {
+        table.row([
+            record.number.to_string(),
+            kind(record).to_owned(),
+            status(record).to_owned(),
+            format!("{}/{}", record.vms_done, record.vms),
+            utc(record.started_at_ms),
+            or_nothing(duration(record)),
+            or_nothing(some(cell(&record.by))),
+            or_nothing(some(cell(&short_commit(&record.commit)))),
+            cell(&record.source),
+            cell(&record.reason),
+        ]);
+    }
+    if !out.wide {
+        table.hide(&["DURATION", "REASON"]);
+    }
+    table.write(out)
+}
+
+fn duration(record: &DeploymentRecord) -> Option<String> {
+    record.ended_at_ms.map(|end| age(end.saturating_sub(record.started_at_ms)))
+}
+
+pub(crate) fn record(out: &mut Out<'_>, record: &DeploymentRecord) -> io::Result<()> {
+    let kind = match (record.restores, record.undoes_from) {
+        (Some(to), _) => format!("rollback to deployment {to}"),
+        (None, Some(from)) => format!("rollback of deployment {from}"),
+        (None, None) => kind(record).to_owned(),
+    };
+    let fields = [
+        ("Number", record.number.to_string()),
+        ("Kind", kind),
+        ("Status", out.status(status(record))),
+        ("Reason", one_line(&record.reason)),
+        ("Source", one_line(&record.source)),
+        ("Flake", one_line(&record.flake_name)),
+        ("Commit", one_line(&record.commit)),
+        ("By", one_line(&record.by)),
+        ("Started", out.time_ago(record.started_at_ms)),
+        ("Duration", duration(record).unwrap_or_default()),
+        ("On failure", on_failure(record).to_owned()),
+    ];
+    for (name, value) in fields.into_iter().filter(|(_, value)| !value.is_empty()) {
+        out.field(name, value)?;
+    }
+    if !record.removed.is_empty() {
+        out.field("Removed", list(&record.removed, ", "))?;
+    }
+    if record.steps.is_empty() {
+        return Ok(());
+    }
+    writeln!(out)?;
+    let mut table = Table::new(["NAME", "GENERATION", "STATUS", "REASON"]);
+    for step in &record.steps {
+        let generation = match step.generation_before {
+            Some(before) => format!("{before} -> {}", step.generation),
+            None => format!("{} (new)", step.generation),
+        };
+        table.row([step.vm.clone(), generation, step_status(step).to_owned(), cell(&step.reason)]);
+    }
+    table.write(out)
+}
