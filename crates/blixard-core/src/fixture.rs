@@ -11,7 +11,8 @@ use crate::ports::UnixMillis;
 use crate::scheduler::StandbyChange;
 use crate::state_machine::apply::Rejection;
 use crate::state_machine::command::{
-    Command, Deploy, Envelope, FenceCommand, Outcome, PlacementCommand, TakeOver, VmDefinition, VolumeCommand,
+    Command, Deploy, DeployRollout, Envelope, FenceCommand, Outcome, PlacementCommand, TakeOver,
+    VmDefinition, VolumeCommand,
 };
 use crate::state_machine::principal::Principal;
 use crate::state_machine::state::{
@@ -93,7 +94,18 @@ pub(crate) fn deploy(vms: Vec<VmDefinition>) -> Command {
         vms,
         builder: None,
         base_revision: None,
+        rollout: DeployRollout::default(),
     })
+}
+
+/// Deploys a group with this many replicas, and the default settings otherwise.
+pub(crate) fn deploy_replicas(name: &str, count: u32, runner: &str, spec: &Spec) -> Command {
+    let replicas = (0..count).map(|index| definition(&format!("{name}-{index}"), runner, spec.clone()));
+    let mut command = deploy(replicas.collect());
+    if let Command::Deploy(deploy) = &mut command {
+        deploy.rollout.settings.entry(vm(name)).or_default().replicas = Some(count);
+    }
+    command
 }
 
 pub(crate) fn place(name: &str, node: u64, epoch: u64) -> Command {

@@ -13,7 +13,7 @@ use blixard_core::network::names::Resolved;
 use blixard_types::VmId;
 use blixard_types::network::DNS_PORT;
 use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
-use hickory_proto::rr::{RData, Record, RecordType};
+use hickory_proto::rr::{Name, RData, Record, RecordType};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -26,6 +26,8 @@ use crate::MAP_FILE;
 /// The lifetime of an answer in seconds. It is short, so that an unhealthy VM leaves caches quickly.
 const TTL: u32 = 1;
 const DATAGRAM_MAX: usize = 4096;
+/// This many addresses fit into a UDP reply of 512 bytes (RFC 1035), even with the longest name of a VM.
+const UDP_ADDRESSES_MAX: usize = 20;
 /// Queries and connections in progress for one guest, so that no guest can starve the others.
 const OPEN_PER_GUEST: usize = 32;
 const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -141,10 +143,10 @@ async fn answer(caller: &Caller, bytes: &[u8], transport: Transport) -> Option<V
     reply.metadata.recursion_available = true;
     reply.add_query(query.clone());
     match resolved {
-        Resolved::Address(address) if query.query_type() == RecordType::A => {
-            reply.add_answer(Record::from_rdata(query.name().clone(), TTL, RData::A(address.into())));
+        Resolved::Addresses(addresses) if query.query_type() == RecordType::A => {
+            add_addresses(&mut reply, query.name(), addresses, transport);
         }
-        Resolved::Address(_) | Resolved::NoAddress => {}
+        Resolved::Addresses(_) | Resolved::NoAddress => {}
         Resolved::NoSuchName => reply.metadata.response_code = ResponseCode::NXDomain,
         Resolved::Forward => match forward(bytes, transport).await {
             Some(reply) => return Some(reply),
@@ -152,6 +154,20 @@ async fn answer(caller: &Caller, bytes: &[u8], transport: Transport) -> Option<V
         },
     }
     reply.to_vec().ok()
+}
+
+/// Many clients use only the first address, so the order rotates with the query's ID, which clients choose at random.
+fn add_addresses(reply: &mut Message, name: &Name, mut addresses: Vec<Ipv4Addr>, transport: Transport) {
+    let first = usize::from(reply.metadata.id).checked_rem(addresses.len()).unwrap_or(0);
+    addresses.rotate_left(first);
+    if matches!(transport, Transport::Udp) && addresses.len() > UDP_ADDRESSES_MAX {
+        // The flag makes the client retry over TCP.
+        reply.metadata.truncation = true;
+        addresses.truncate(UDP_ADDRESSES_MAX);
+    }
+    for address in addresses {
+        reply.add_answer(Record::from_rdata(name.clone(), TTL, RData::A(address.into())));
+    }
 }
 
 /// Asks the host's name servers in turn.
@@ -189,5 +205,41 @@ async fn exchange(server: SocketAddr, query: &[u8], transport: Transport) -> io:
             reply.truncate(length);
             Ok(reply)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hickory_proto::op::Query;
+
+    use super::*;
+
+    /// The encoded reply for the longest name of a group, whose replicas have the addresses from 10.0.0.0 on.
+    fn reply(id: u16, replicas: u32, transport: Transport) -> Vec<u8> {
+        let name = Name::from_ascii(format!("{0}.{0}.internal.", "n".repeat(63))).unwrap();
+        let mut reply = Message::response(id, OpCode::Query);
+        reply.add_query(Query::query(name.clone(), RecordType::A));
+        let addresses = (0..replicas).map(|index| Ipv4Addr::from_bits(0x0a00_0000 + index));
+        add_addresses(&mut reply, &name, addresses.collect(), transport);
+        reply.to_vec().unwrap()
+    }
+
+    #[test]
+    fn order_of_addresses_rotates() {
+        let last_address = |id| *reply(id, 3, Transport::Udp).last().unwrap();
+        assert_eq!([0, 1, 2].map(last_address), [2, 0, 1]);
+    }
+
+    #[test]
+    fn large_group_is_truncated_only_over_udp() {
+        let summary = |bytes: &[u8]| {
+            let message = Message::from_vec(bytes).unwrap();
+            (message.answers.len(), message.metadata.truncation)
+        };
+        let datagram = reply(0, 1000, Transport::Udp);
+        assert!(datagram.len() <= 512, "{} bytes", datagram.len());
+        assert_eq!(summary(&datagram), (UDP_ADDRESSES_MAX, true));
+        assert_eq!(summary(&reply(0, 20, Transport::Udp)), (20, false));
+        assert_eq!(summary(&reply(0, 400, Transport::Tcp)), (400, false));
     }
 }

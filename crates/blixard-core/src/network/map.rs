@@ -52,11 +52,14 @@ pub struct MapVm {
     pub address: Ipv4Addr,
     /// The VM's host, if it is placed.
     pub node: Option<NodeId>,
-    /// Whether DNS lists the VM and its published ports are open.
+    /// Whether DNS lists the VM and its published ports are open. For a replica, this ends before the VM stops.
     pub healthy: bool,
     /// The other tenants that may connect to the VM.
     pub allow_from: BTreeSet<TenantName>,
     pub published: Vec<Published>,
+    /// The group of which the VM is a replica. Older hosts ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<VmId>,
 }
 
 /// A port that every host forwards to a VM.
@@ -135,11 +138,13 @@ impl MapVm {
         let (&address, vm) = (state.network.addresses.get(id)?, state.vms.get(id)?);
         let (node, running) = (vm.run.host(), state.spec_that_runs(vm));
         let host = node.and_then(|node| state.nodes.get(&node));
+        let group = vm.rollout.group.clone();
         let healthy =
             matches!(vm.run, Run::Placed { phase: Phase::Running { health: HealthStatus::Healthy, .. }, .. })
                 && running.is_some_and(Spec::uses_cluster_network)
                 && vm.wanted_there()
-                && host.is_some_and(|host| host.presence == Presence::Present);
+                && host.is_some_and(|host| host.presence == Presence::Present)
+                && (group.is_none() || state.serves(id, vm));
         // A deleted VM that has stopped holds no claims, so another VM may already publish its ports.
         let has_claims = vm.deletion == Deletion::Keep || node.is_some();
         let spec = running.or_else(|| state.target_spec(vm)).filter(|_| has_claims);
@@ -150,7 +155,7 @@ impl MapVm {
             .flat_map(|spec| spec.ports.values().copied())
             .filter_map(Published::of)
             .collect();
-        Some(Self { address, node, healthy, allow_from, published })
+        Some(Self { address, node, healthy, allow_from, published, group })
     }
 }
 

@@ -4,13 +4,14 @@ use std::net::Ipv4Addr;
 
 use blixard_types::VmId;
 
-use super::map::NetworkMap;
+use super::map::{MapVm, NetworkMap};
 
 /// The result of looking up a name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Resolved {
-    Address(Ipv4Addr),
-    /// The VM exists, but is not healthy.
+    /// The address of a VM, or those of a group's healthy replicas. Never empty.
+    Addresses(Vec<Ipv4Addr>),
+    /// The VM or group exists, but is not healthy.
     NoAddress,
     /// The VM does not exist, or the caller may not reach it.
     NoSuchName,
@@ -30,12 +31,27 @@ impl NetworkMap {
             [.., tenant, "internal"] if self.has_tenant(tenant) => return Resolved::NoSuchName,
             _ => return Resolved::Forward,
         };
-        let vm = format!("{tenant}/{name}").parse().ok().and_then(|id: VmId| self.vms.get(&id));
-        match vm.filter(|vm| tenant == own.as_str() || vm.allow_from.contains(own)) {
-            Some(vm) if vm.healthy => Resolved::Address(vm.address),
-            Some(_) => Resolved::NoAddress,
-            None => unknown,
+        let Ok(wanted) = format!("{tenant}/{name}").parse::<VmId>() else { return unknown };
+        let is_reachable = |vm: &MapVm| tenant == own.as_str() || vm.allow_from.contains(own);
+        let mut found = self.named(&wanted).filter(|(_, vm)| is_reachable(vm)).peekable();
+        if found.peek().is_none() {
+            return unknown;
         }
+        // Replicas often need each other to become healthy, so a replica's own name resolves once it has a host.
+        let is_listed =
+            |id: &VmId, vm: &MapVm| vm.healthy || *id == wanted && vm.group.is_some() && vm.node.is_some();
+        let addresses: Vec<_> =
+            found.filter(|(id, vm)| is_listed(id, vm)).map(|(_, vm)| vm.address).collect();
+        if addresses.is_empty() { Resolved::NoAddress } else { Resolved::Addresses(addresses) }
+    }
+
+    /// The VM with this name, and the replicas of the group with this name. Both exist while a VM becomes a group.
+    fn named<'a>(&'a self, name: &'a VmId) -> impl Iterator<Item = (&'a VmId, &'a MapVm)> {
+        let has_prefix = move |id: &VmId| {
+            id.tenant() == name.tenant() && id.name().as_str().starts_with(name.name().as_str())
+        };
+        let candidates = self.vms.range(name..).take_while(move |(id, _)| has_prefix(id));
+        candidates.filter(move |(id, vm)| *id == name || vm.group.as_ref() == Some(name))
     }
 
     fn has_tenant(&self, tenant: &str) -> bool {
@@ -45,20 +61,57 @@ impl NetworkMap {
 
 #[cfg(test)]
 mod tests {
-    use super::super::plan::example;
+    use super::super::plan::{example, example_with_replicas};
     use super::*;
 
     fn resolve(map: &NetworkMap, caller: &str, name: &str) -> Resolved {
         map.resolve(&caller.parse().unwrap(), &name.split('.').collect::<Vec<_>>())
     }
 
+    fn addresses(last_bytes: &[u8]) -> Resolved {
+        Resolved::Addresses(last_bytes.iter().map(|&last| Ipv4Addr::new(10, 213, 0, last)).collect())
+    }
+
+    fn entry<'a>(map: &'a mut NetworkMap, id: &str) -> &'a mut MapVm {
+        map.vms.get_mut(&id.parse::<VmId>().unwrap()).unwrap()
+    }
+
+    #[test]
+    fn group_resolves_to_its_healthy_replicas() {
+        let mut map = example_with_replicas();
+        let unrelated = entry(&mut map, "shop/db").clone();
+        map.vms.insert("shop/web-0a".parse().unwrap(), unrelated);
+        assert_eq!(resolve(&map, "shop/db", "web"), addresses(&[10, 11, 12]));
+        entry(&mut map, "shop/web-1").healthy = false;
+        assert_eq!(resolve(&map, "shop/db", "web.shop.internal"), addresses(&[10, 12]));
+        map.vms.values_mut().for_each(|vm| vm.healthy = false);
+        assert_eq!(resolve(&map, "shop/db", "web"), Resolved::NoAddress);
+    }
+
+    #[test]
+    fn replica_resolves_while_it_has_a_host() {
+        let mut map = example_with_replicas();
+        entry(&mut map, "shop/web-1").healthy = false;
+        assert_eq!(resolve(&map, "shop/db", "web-1"), addresses(&[11]));
+        entry(&mut map, "shop/web-1").node = None;
+        assert_eq!(resolve(&map, "shop/db", "web-1"), Resolved::NoAddress);
+    }
+
+    #[test]
+    fn other_tenant_sees_only_replicas_that_allow_it() {
+        let mut map = example_with_replicas();
+        assert_eq!(resolve(&map, "ops/probe", "web.shop.internal"), Resolved::NoSuchName);
+        entry(&mut map, "shop/web-2").allow_from.insert("ops".parse().unwrap());
+        assert_eq!(resolve(&map, "ops/probe", "web.shop.internal"), addresses(&[12]));
+    }
+
     #[test]
     fn guest_sees_only_vms_that_it_may_reach() {
-        let db = Resolved::Address(Ipv4Addr::new(10, 213, 0, 3));
+        let db = || addresses(&[3]);
         for (caller, name, expected) in [
-            ("shop/web", "db", db),
-            ("shop/web", "db.shop.internal", db),
-            ("ops/probe", "db.shop.internal", db),
+            ("shop/web", "db", db()),
+            ("shop/web", "db.shop.internal", db()),
+            ("ops/probe", "db.shop.internal", db()),
             ("ops/probe", "web.shop.internal", Resolved::NoSuchName),
             ("ops/probe", "db", Resolved::Forward),
             ("shop/web", "example.org.shop.internal", Resolved::NoSuchName),

@@ -81,6 +81,7 @@ pub(super) fn example() -> NetworkMap {
         healthy: true,
         allow_from: [].into(),
         published: Vec::new(),
+        group: None,
     };
     let published = vec![Published { protocol: Protocol::Tcp, publish: 8080, port: 80 }];
     let vms = [
@@ -93,6 +94,21 @@ pub(super) fn example() -> NetworkMap {
         nodes: [(NodeId(1), node(1)), (NodeId(2), node(2))].into(),
         vms: vms.map(|(id, vm)| (id.parse().unwrap(), vm)).into(),
     }
+}
+
+/// Like [`example`], but `shop/web` is a group of three replicas with the addresses 10.213.0.10 to 10.213.0.12.
+#[cfg(test)]
+pub(super) fn example_with_replicas() -> NetworkMap {
+    use super::map::MapVm;
+
+    let (mut map, group) = (example(), "shop/web".parse().unwrap());
+    let web = map.vms.remove(&group).unwrap();
+    for index in 0..3 {
+        let address = Ipv4Addr::new(10, 213, 0, 10 + index);
+        let replica = MapVm { address, group: Some(group.clone()), ..web.clone() };
+        map.vms.insert(group.replica(index.into()).unwrap(), replica);
+    }
+    map
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddrV4};
 
 use blixard_types::network::{AddressRange, DNS_PORT};
 use blixard_types::spec::Protocol;
@@ -74,29 +74,29 @@ fn tenants(map: &NetworkMap, node: NodeId) -> String {
 }
 
 fn ports(map: &NetworkMap, host: &HostView<'_>) -> String {
-    let (mut here, mut elsewhere, mut closed) = (String::new(), String::new(), String::new());
+    let mut backends: BTreeMap<(Protocol, u16), Vec<SocketAddrV4>> = BTreeMap::new();
     for vm in map.vms.values() {
-        for port in
-            vm.published.iter().filter(|port| !host.listening.contains(&(port.protocol, port.publish)))
-        {
-            let matched = format!("{} dport {}", port.protocol, port.publish);
-            if vm.healthy {
-                here += &format!(
-                    "{matched} dnat to {}:{}
-",
-                    vm.address, port.port
-                );
-                elsewhere += &format!(
-                    "{matched} accept
+        for port in &vm.published {
+            let backend = vm.healthy.then_some(SocketAddrV4::new(vm.address, port.port));
+            backends.entry((port.protocol, port.publish)).or_default().extend(backend);
+        }
+    }
+    backends.retain(|port, _| !host.listening.contains(port));
+    let (mut here, mut elsewhere, mut closed) = (String::new(), String::new(), String::new());
+    for ((protocol, port), backends) in backends {
+        let matched = format!("{protocol} dport {port}");
+        if !backends.is_empty() {
+            here += &round_robin(&matched, &backends);
+            elsewhere += &format!(
+                "{matched} accept
 "
-                );
-            } else if port.protocol == Protocol::Udp {
-                // Otherwise the kernel would track the flow, and not translate it when the port opens again.
-                closed += &format!(
-                    "{matched} ct state new reject
+            );
+        } else if protocol == Protocol::Udp {
+            // Otherwise the kernel would track the flow, and not translate it when the port opens again.
+            closed += &format!(
+                "{matched} ct state new reject
 "
-                );
-            }
+            );
         }
     }
     format!(
@@ -109,6 +109,22 @@ chain closed {{
 {closed}}}
 "
     )
+}
+
+/// Rules that send new connections to the backends in turn. Of N rules, the first takes every Nth connection, the second
+/// every (N-1)th of the rest, and so on.
+fn round_robin(matched: &str, backends: &[SocketAddrV4]) -> String {
+    let rule = |(backend, remaining): (&SocketAddrV4, usize)| match remaining {
+        1 => format!(
+            "{matched} dnat to {backend}
+"
+        ),
+        _ => format!(
+            "{matched} numgen inc mod {remaining} == 0 dnat to {backend}
+"
+        ),
+    };
+    backends.iter().zip((1..=backends.len()).rev()).map(rule).collect()
 }
 
 fn chains(range: AddressRange) -> String {
@@ -182,7 +198,7 @@ oifname {tunnel} drop
 
 #[cfg(test)]
 mod tests {
-    use super::super::plan::example;
+    use super::super::plan::{example, example_with_replicas};
     use super::*;
 
     fn rules(map: &NetworkMap, node: u64, listening: &[(Protocol, u16)]) -> String {
@@ -195,6 +211,27 @@ mod tests {
         assert!(!rules(&example(), 1, &[]).contains("from_ops"));
         let open = "set open_to_ops { type ipv4_addr; elements = { 10.213.0.3, 10.213.0.4 }; }";
         assert!(rules(&example(), 2, &[]).contains(open));
+    }
+
+    #[test]
+    fn port_is_balanced_over_healthy_replicas() {
+        let mut map = example_with_replicas();
+        let all = "chain published {\ntcp dport 8080 numgen inc mod 3 == 0 dnat to 10.213.0.10:80\n\
+                   tcp dport 8080 numgen inc mod 2 == 0 dnat to 10.213.0.11:80\n\
+                   tcp dport 8080 dnat to 10.213.0.12:80\n}";
+        assert!(rules(&map, 2, &[]).contains(all));
+        map.vms.values_mut().for_each(|vm| vm.healthy = vm.address.octets()[3] == 11);
+        assert!(rules(&map, 2, &[]).contains("chain published {\ntcp dport 8080 dnat to 10.213.0.11:80\n}"));
+    }
+
+    #[test]
+    fn udp_port_closes_with_its_last_replica() {
+        let (mut map, closed) = (example_with_replicas(), "udp dport 8080 ct state new reject");
+        map.vms.values_mut().flat_map(|vm| &mut vm.published).for_each(|port| port.protocol = Protocol::Udp);
+        map.vms.values_mut().for_each(|vm| vm.healthy = vm.address.octets()[3] == 11);
+        assert!(!rules(&map, 2, &[]).contains(closed));
+        map.vms.values_mut().for_each(|vm| vm.healthy = false);
+        assert_eq!(rules(&map, 2, &[]).matches(closed).count(), 1);
     }
 
     #[test]

@@ -165,8 +165,14 @@ async fn soon<T>(future: impl Future<Output = T>) -> T {
 
 fn vm(number: u32) -> (VmId, MapVm) {
     let address = Ipv4Addr::from_bits(AddressRange::DEFAULT.gateway().to_bits() + number);
-    let entry =
-        MapVm { address, node: Some(NODE), healthy: true, allow_from: [].into(), published: Vec::new() };
+    let entry = MapVm {
+        address,
+        node: Some(NODE),
+        healthy: true,
+        allow_from: [].into(),
+        published: Vec::new(),
+        group: None,
+    };
     (format!("vm{number}").parse().unwrap(), entry)
 }
 

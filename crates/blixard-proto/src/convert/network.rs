@@ -133,6 +133,7 @@ fn vm_to(id: &VmId, vm: &MapVm, tenants: &BTreeMap<&TenantName, u32>) -> wire::V
         healthy: vm.healthy,
         allow_from: vm.allow_from.iter().filter_map(|tenant| tenants.get(tenant).copied()).collect(),
         published: published.collect(),
+        group: vm.group.as_ref().map(ToString::to_string).unwrap_or_default(),
     }
 }
 
@@ -154,6 +155,7 @@ fn vm_from(vm: &wire::Vm, tenants: &[TenantName]) -> Result<MapVm, ConvertError>
         healthy: vm.healthy,
         allow_from: vm.allow_from.iter().map(tenant).collect::<Result<_, _>>()?,
         published: vm.published.iter().map(published).collect::<Result<_, _>>()?,
+        group: (!vm.group.is_empty()).then(|| vm_id(&vm.group)).transpose()?,
     })
 }
 
@@ -196,6 +198,7 @@ mod tests {
             healthy: true,
             allow_from: allow_from.iter().map(|tenant| tenant.parse().unwrap()).collect(),
             published: vec![published(Protocol::Tcp), published(Protocol::Udp)],
+            group: None,
         }
     }
 
@@ -204,6 +207,7 @@ mod tests {
         let vms = [
             ("shop/web", Some(vm(&["ops", "blog"]))),
             ("shop/db", Some(MapVm { node: None, healthy: false, ..vm(&["ops"]) })),
+            ("shop/app-0", Some(MapVm { group: Some("shop/app".parse().unwrap()), ..vm(&[]) })),
             ("shop/old", None),
         ];
         MapChange {
@@ -237,8 +241,8 @@ mod tests {
     #[test]
     fn largest_map_fits_grpc_message_limit() {
         let tenants: Vec<String> = (0..32).map(|number| format!("{number:063}")).collect();
-        let vm = vm(&tenants.iter().map(String::as_str).collect::<Vec<_>>());
         let id = |number: u32| format!("{number:063}/{number:063}").parse().unwrap();
+        let vm = MapVm { group: Some(id(0)), ..vm(&tenants.iter().map(String::as_str).collect::<Vec<_>>()) };
         let whole = MapChange {
             whole: true,
             range: Some(AddressRange::DEFAULT),

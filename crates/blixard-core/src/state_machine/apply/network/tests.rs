@@ -8,11 +8,11 @@ use blixard_types::{ClusterId, Incarnation};
 use super::*;
 use crate::fencing::assignment::{Attachment, Intent, assignments_of};
 use crate::fixture::{
-    Cluster, back, definition, delete, deploy, desired, discard, facts, lost, place, register, report,
-    restart, running, session, spec, vm,
+    Cluster, back, definition, delete, deploy, deploy_replicas, desired, discard, facts, lost, place,
+    register, report, restart, running, session, spec, vm,
 };
 use crate::network::map::{MapChange, MapTracker, NetworkMap};
-use crate::state_machine::command::{Command, FenceCommand, MembershipCommand};
+use crate::state_machine::command::{Command, FenceCommand, MembershipCommand, RolloutCommand};
 use crate::state_machine::state::{Desired, HealthStatus, VmReport};
 
 /// A cluster whose tracker and a host's copy of the map are compared with the state after every command.
@@ -376,4 +376,30 @@ fn lan_mac_is_local_unicast_and_differs_between_vms() {
     let [web, db] = ["web", "db"].map(|name| Attachment::of(&net.cluster.state, &vm(name), &lan));
     assert!(matches!(web, Attachment::Lan { mac: [first, ..] } if first & 3 == 2));
     assert_ne!(web, db);
+}
+
+#[test]
+fn replica_leaves_map_before_it_stops() {
+    let (mut cluster, spec) = (Tracked::created_at(StateMachineVersion::V9), publishing(Protocol::Tcp, 8080));
+    cluster.ok(deploy_replicas("web", 2, "a", &spec));
+    cluster.start("web-0", 1, 1);
+    cluster.start("web-1", 2, 1);
+    assert!(cluster.copy.vms.values().all(|replica| replica.healthy && replica.group == Some(vm("web"))));
+    for _ in 0..3 {
+        cluster.cluster.at.0 += 60_000;
+        cluster.ok(Command::Rollout(RolloutCommand::Advance));
+    }
+
+    cluster.ok(deploy_replicas("web", 2, "b", &spec));
+    cluster.ok(Command::Rollout(RolloutCommand::Advance));
+    assert_eq!([cluster.is_healthy("web-0"), cluster.is_healthy("web-1")], [false, true]);
+    let assignments = assignments_of(&cluster.cluster.state, NodeId(1)).assignments;
+    assert!(matches!(assignments[&vm("web-0")].intent, Intent::Run(_)));
+}
+
+#[test]
+fn stored_map_without_groups_loads() {
+    let stored = r#"{"range":null,"nodes":{},"vms":{"shop/web":{"address":"10.213.0.2","node":1,"healthy":true,"allow_from":[],"published":[]}}}"#;
+    let map: NetworkMap = serde_json::from_str(stored).unwrap();
+    assert_eq!(serde_json::to_string(&map).unwrap(), stored);
 }
