@@ -47,7 +47,7 @@ struct Verdict {
     merit: Option<Score>,
 }
 
-/// The scheduler's rating of a node for a VM. `points` is the sum of the next four fields.
+/// The scheduler's rating of a node for a VM. `points` is the sum of the next five fields.
 #[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Score {
@@ -58,6 +58,8 @@ struct Score {
     affinity: i32,
     /// The part of the node's scheduling score that comes from VMs on the node that this VM should avoid.
     anti_affinity: i32,
+    /// The part of the node's scheduling score that comes from the other replicas of the VM's group on the node.
+    replicas: i32,
     /// The part of the node's scheduling score that comes from the outcome of the VM's last run on the node.
     history: i32,
     /// The node's free memory in MiB, not counting the VM that is being explained.
@@ -102,6 +104,7 @@ impl From<node_verdict::Merit> for Score {
             preference: merit.preference,
             affinity: merit.affinity,
             anti_affinity: merit.anti_affinity,
+            replicas: merit.replicas,
             history: merit.history,
             free_memory_mib: merit.free_memory_mib,
             has_closure: merit.has_closure,
@@ -152,6 +155,7 @@ fn reason_cell(verdict: &Verdict) -> String {
         (score.preference, "preferred labels"),
         (score.affinity, "affinity"),
         (score.anti_affinity, "anti-affinity"),
+        (score.replicas, "other replicas"),
         (score.history, if score.history < 0 { "failed there before" } else { "ran there last" }),
     ];
     let result =

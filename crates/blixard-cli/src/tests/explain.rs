@@ -11,6 +11,7 @@ fn explained() -> ExplainVmResponse {
         preference: 20,
         affinity: 10,
         anti_affinity: -20,
+        replicas: 0,
         history: 5,
         free_memory_mib: 512,
         has_closure: true,
@@ -41,9 +42,13 @@ fn explained() -> ExplainVmResponse {
     }
 }
 
+fn daemon() -> Daemon {
+    Daemon::start(Script { explained: explained(), ..Script::default() })
+}
+
 #[tokio::test]
 async fn explain_lists_each_node_with_reasons() {
-    let daemon = Daemon::start(Script { explained: explained(), ..Script::default() });
+    let daemon = daemon();
     insta::assert_snapshot!(daemon.blixard("vm explain shop/web").await, @"
     shop/web is pending and not on any host.
     Last change: desired-set: running, by uid 1000 on b, at 2023-11-14T22:13:20Z (revision 40)
@@ -61,9 +66,20 @@ async fn explain_lists_each_node_with_reasons() {
 }
 
 #[tokio::test]
+async fn explain_shows_penalty_for_other_replicas() {
+    let merit = Merit { replicas: -10, points: -10, ..Merit::default() };
+    let verdicts = vec![NodeVerdict { node: 2, name: "b".to_owned(), verdict: Some(Verdict::Merit(merit)) }];
+    let daemon = Daemon::start(Script {
+        explained: ExplainVmResponse { verdicts, ..explained() },
+        ..Script::default()
+    });
+    let output = daemon.blixard("vm explain shop/web").await.to_string();
+    assert!(output.contains("other replicas (-10)"), "{output}");
+}
+
+#[tokio::test]
 async fn explain_json_has_old_and_new_keys() {
-    let daemon = Daemon::start(Script { explained: explained(), ..Script::default() });
-    insta::assert_snapshot!(daemon.blixard("vm explain shop/web -o json").await, @r#"
+    insta::assert_snapshot!(daemon().blixard("vm explain shop/web -o json").await, @r#"
     {
       "vm": "shop/web",
       "status": "pending",
@@ -80,6 +96,7 @@ async fn explain_json_has_old_and_new_keys() {
             "preference": 20,
             "affinity": 10,
             "antiAffinity": -20,
+            "replicas": 0,
             "history": 5,
             "freeMemoryMib": 512,
             "hasClosure": true
@@ -89,6 +106,7 @@ async fn explain_json_has_old_and_new_keys() {
             "preference": 20,
             "affinity": 10,
             "antiAffinity": -20,
+            "replicas": 0,
             "history": 5,
             "freeMemoryMib": 512,
             "hasClosure": true
@@ -103,6 +121,7 @@ async fn explain_json_has_old_and_new_keys() {
             "preference": 0,
             "affinity": 0,
             "antiAffinity": 0,
+            "replicas": 0,
             "history": -50,
             "freeMemoryMib": 0,
             "hasClosure": false
@@ -112,6 +131,7 @@ async fn explain_json_has_old_and_new_keys() {
             "preference": 0,
             "affinity": 0,
             "antiAffinity": 0,
+            "replicas": 0,
             "history": -50,
             "freeMemoryMib": 0,
             "hasClosure": false

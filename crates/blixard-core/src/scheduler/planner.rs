@@ -71,6 +71,8 @@ struct Known {
     requirements: Arc<VmRequirements>,
     /// Whether the VM has volumes on a host, which pins it there.
     tied: bool,
+    /// The group of which the VM is a replica.
+    group: Option<VmId>,
 }
 
 /// Whether a plan includes the reasons why VMs are pending.
@@ -241,7 +243,7 @@ impl Planner {
         let Some(known) = self.vms.get_mut(id) else { return };
         let Some(node) = known.host.take() else { return };
         let (requirements, takes) = (Arc::clone(&known.requirements), known.takes);
-        self.affinity_index.remove(id, node, &requirements.labels);
+        self.affinity_index.remove(id, node, &requirements.labels, known.group.as_ref());
         if let Some(host) = self.hosts.get_mut(&node) {
             host.used = host.used.without(takes);
         }
@@ -267,7 +269,7 @@ impl Planner {
         let (Some(known), Some(host)) = (self.vms.get_mut(id), self.hosts.get_mut(&node)) else { return };
         (known.host, known.takes) = (Some(node), takes);
         host.used = host.used.and(takes);
-        self.affinity_index.add(id, node, &known.requirements.labels);
+        self.affinity_index.add(id, node, &known.requirements.labels, known.group.as_ref());
         self.load_changed(node);
     }
 

@@ -1,5 +1,5 @@
-//! Scores the eligible hosts for a VM. Only a few hosts get a score: those with VMs that its affinities select, and
-//! those that it ran on. All hosts are scanned only for a VM with preferences.
+//! Scores the eligible hosts for a VM. Only a few hosts get a score: those with VMs that its affinities select or with
+//! replicas of its group, and those that it ran on. All hosts are scanned only for a VM with preferences.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +15,8 @@ const PREFERENCE: i32 = 10;
 const AFFINITY: i32 = 10;
 /// Score penalty for each VM on the host that an anti-affinity rule selects.
 const ANTI_AFFINITY: i32 = -10;
+/// Score penalty for each other replica of the VM's group on the host.
+const REPLICA: i32 = -10;
 /// Score added for the VM's last host, which already has the closure.
 const STAYS: i32 = 5;
 /// Score penalty for the host of the VM's latest failure, because another may do better.
@@ -34,6 +36,8 @@ pub struct Points {
     pub affinity: i32,
     /// Score from VMs on the host that this VM should avoid.
     pub anti_affinity: i32,
+    /// Score from the other replicas of the VM's group on the host.
+    pub replicas: i32,
     /// Score from the VM's earlier runs on the host.
     pub history: i32,
 }
@@ -45,9 +49,12 @@ impl Points {
         self.by_spec().saturating_add(self.history)
     }
 
-    /// The part of a host's score that depends only on the VM's spec.
+    /// The part of a host's score that depends only on the VM's spec and group.
     pub(super) fn by_spec(self) -> i32 {
-        self.preference.saturating_add(self.affinity).saturating_add(self.anti_affinity)
+        self.preference
+            .saturating_add(self.affinity)
+            .saturating_add(self.anti_affinity)
+            .saturating_add(self.replicas)
     }
 }
 
@@ -73,6 +80,9 @@ pub(super) fn points(
             let of = points.entry(node).or_default();
             of.anti_affinity = of.anti_affinity.saturating_add(away);
         });
+    }
+    for node in vm.rollout.group.iter().flat_map(|group| affinity_index.replica_hosts(group)) {
+        points.entry(node).or_default().replicas += REPLICA;
     }
     for &node in &vm.failed_on {
         points.entry(node).or_default().history = FAILED_BEFORE;

@@ -109,13 +109,14 @@ impl Planner {
             self.pending.insert((Reverse(requirements.priority), Reverse(tied), id.clone()));
         }
         if let Some(node) = host {
-            self.affinity_index.add(id, node, &requirements.labels);
+            self.affinity_index.add(id, node, &requirements.labels, vm.rollout.group.as_ref());
             if let Some(host) = self.hosts.get_mut(&node) {
                 host.used = host.used.and(takes);
             }
             self.load_changed(node);
         }
-        self.vms.insert(id.clone(), Known { host, takes, devices, requirements, tied });
+        let group = vm.rollout.group.clone();
+        self.vms.insert(id.clone(), Known { host, takes, devices, requirements, tied, group });
     }
 
     pub(in crate::scheduler) fn requirements(

@@ -9,7 +9,7 @@ use blixard_types::spec::{Spec, VolumeKind};
 
 use super::super::explain::explain;
 use super::*;
-use crate::fixture::{share, vm};
+use crate::fixture::{deploy_replicas, share, vm};
 use crate::state_machine::state::{DirectoryUse, HostPolicy, NodeFacts, SharedStorage, Sharing};
 
 /// Hosts with these facts, numbered from 1.
@@ -98,7 +98,7 @@ fn host_policy_and_constraints_are_enforced() {
     );
     insta::assert_snapshot!(explained(&cluster, "web"), @"
     best Some(5)
-    n5: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
+    n5: Points { preference: 0, affinity: 0, anti_affinity: 0, replicas: 0, history: 0 }, 1000 free
     n1: the host does not allow the hypervisor qemu
     n2: the host does not accept VMs of tenant default
     n3: the host does not match the constraint: label zone in [a, c]
@@ -188,10 +188,39 @@ fn placement_follows_affinity_and_anti_affinity() {
     insta::assert_snapshot!(map(&cluster), @"apart:2 near-3:3 near-any:1 near-none:2 web-1:1 web-2:2 web-3:3 web-4:1");
     insta::assert_snapshot!(explained(&cluster, "web-2"), @"
     best Some(2)
-    n2: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 5 }, 700 free
-    n3: Points { preference: 0, affinity: 0, anti_affinity: -10, history: 0 }, 600 free
-    n1: Points { preference: 0, affinity: 0, anti_affinity: -20, history: 0 }, 700 free
+    n2: Points { preference: 0, affinity: 0, anti_affinity: 0, replicas: 0, history: 5 }, 700 free
+    n3: Points { preference: 0, affinity: 0, anti_affinity: -10, replicas: 0, history: 0 }, 600 free
+    n1: Points { preference: 0, affinity: 0, anti_affinity: -20, replicas: 0, history: 0 }, 700 free
     ");
+}
+
+/// Deploys `web` with this many replicas, and places them all with one plan.
+fn place_replicas(cluster: &mut Cluster, count: u32) {
+    cluster.ok(deploy_replicas("web", count, "a", &spec(100)));
+    for PlacementDecision { vm, node, epoch } in plan(&cluster.state, UnixMillis(0)).placements {
+        cluster.ok(place(&vm.to_string(), node.0, epoch.0));
+    }
+}
+
+#[test]
+fn replicas_spread_before_they_share_a_host() {
+    let mut cluster = Cluster::with_hosts(&[(1, 9000), (2, 900), (3, 800)]);
+    place_replicas(&mut cluster, 4);
+    place_each(&mut cluster, &[("web-x", spec(100))]);
+    insta::assert_snapshot!(map(&cluster), @"web-0:1 web-1:2 web-2:3 web-3:1 web-x:1");
+    insta::assert_snapshot!(explained(&cluster, "web-1"), @"
+    best Some(2)
+    n2: Points { preference: 0, affinity: 0, anti_affinity: 0, replicas: 0, history: 5 }, 900 free
+    n3: Points { preference: 0, affinity: 0, anti_affinity: 0, replicas: -10, history: 0 }, 700 free
+    n1: Points { preference: 0, affinity: 0, anti_affinity: 0, replicas: -20, history: 0 }, 8700 free
+    ");
+}
+
+#[test]
+fn replicas_share_the_only_host_with_capacity() {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 50)]);
+    place_replicas(&mut cluster, 3);
+    insta::assert_snapshot!(map(&cluster), @"web-0:1 web-1:1 web-2:1");
 }
 
 #[test]
@@ -212,9 +241,9 @@ fn preferred_hosts_fill_first() {
     cluster.deploy("a", "a", choosy());
     insta::assert_snapshot!(explained(&cluster, "a"), @"
     best Some(2)
-    n2: Points { preference: 20, affinity: 0, anti_affinity: 0, history: 0 }, 100 free
-    n3: Points { preference: 10, affinity: 0, anti_affinity: 0, history: 0 }, 100 free
-    n1: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
+    n2: Points { preference: 20, affinity: 0, anti_affinity: 0, replicas: 0, history: 0 }, 100 free
+    n3: Points { preference: 10, affinity: 0, anti_affinity: 0, replicas: 0, history: 0 }, 100 free
+    n1: Points { preference: 0, affinity: 0, anti_affinity: 0, replicas: 0, history: 0 }, 1000 free
     ");
     place_each(&mut cluster, &["b", "c"].map(|name| (name, choosy())));
     insta::assert_snapshot!(map(&cluster), @"a:2 b:3 c:1");
@@ -228,17 +257,17 @@ fn vm_prefers_last_host_unless_it_failed_there() {
     cluster.ok(report(1, "web", 1, VmReport::Stopped));
     insta::assert_snapshot!(explained(&cluster, "web"), @"
     best Some(1)
-    n1: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 5 }, 1000 free
-    n2: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 2000 free
-    n3: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
+    n1: Points { preference: 0, affinity: 0, anti_affinity: 0, replicas: 0, history: 5 }, 1000 free
+    n2: Points { preference: 0, affinity: 0, anti_affinity: 0, replicas: 0, history: 0 }, 2000 free
+    n3: Points { preference: 0, affinity: 0, anti_affinity: 0, replicas: 0, history: 0 }, 1000 free
     ");
     cluster.ok(place("web", 2, 2));
     cluster.ok(report(2, "web", 2, failed(1, "boom")));
     insta::assert_snapshot!(explained(&cluster, "web"), @"
     best Some(1)
-    n1: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
-    n3: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
-    n2: Points { preference: 0, affinity: 0, anti_affinity: 0, history: -50 }, 2000 free
+    n1: Points { preference: 0, affinity: 0, anti_affinity: 0, replicas: 0, history: 0 }, 1000 free
+    n3: Points { preference: 0, affinity: 0, anti_affinity: 0, replicas: 0, history: 0 }, 1000 free
+    n2: Points { preference: 0, affinity: 0, anti_affinity: 0, replicas: 0, history: -50 }, 2000 free
     ");
     // Without an alternative, it is retried on the same host.
     cluster.deploy("web", "a", spec(1500));
@@ -246,7 +275,7 @@ fn vm_prefers_last_host_unless_it_failed_there() {
     cluster.ok(report(2, "web", 3, failed(2, "boom")));
     insta::assert_snapshot!(explained(&cluster, "web"), @"
     best Some(2)
-    n2: Points { preference: 0, affinity: 0, anti_affinity: 0, history: -50 }, 2000 free
+    n2: Points { preference: 0, affinity: 0, anti_affinity: 0, replicas: 0, history: -50 }, 2000 free
     n1: the VM needs 1500 MiB of memory, but the host has 1000 free
     n3: the VM needs 1500 MiB of memory, but the host has 1000 free
     ");
@@ -299,7 +328,7 @@ fn vm_needs_host_that_allows_its_shares() {
     cluster.deploy("web", "a", shares("/srv/work"));
     insta::assert_snapshot!(explained(&cluster, "web"), @"
     best Some(5)
-    n5: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
+    n5: Points { preference: 0, affinity: 0, anti_affinity: 0, replicas: 0, history: 0 }, 1000 free
     n1: the host does not allow sharing /srv/work: add it to the host's `shared_directories`
     n2: the host does not allow sharing /srv/work: add it to the host's `shared_directories`
     n3: the host allows VMs only to read /srv/work, but the VM's share is writable: set `readOnly` on the share, or `writable` in the host's `shared_directories`
