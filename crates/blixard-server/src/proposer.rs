@@ -8,8 +8,13 @@ use blixard_core::ports::{Clock, Entropy};
 use blixard_core::state_machine::apply::Rejection;
 use blixard_core::state_machine::command::{COMMAND_MAX_BYTES, Command, Envelope, Outcome};
 use blixard_core::state_machine::principal::Principal;
-use blixard_proto::{ConvertError, OutcomeError, decode_outcome, encode_envelope};
+use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_proto::{
+    ConvertError, OutcomeError, UNCOMPRESSED_MAX_BYTES, compress_envelope, decode_outcome, encode_envelope,
+};
 use blixard_types::RequestId;
+
+use crate::Replica;
 
 #[derive(Clone)]
 pub struct Proposer {
@@ -17,6 +22,8 @@ pub struct Proposer {
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
     by: Option<Principal>,
+    /// Provides the active state machine version. Without it, no entry is compressed.
+    replica: Option<Arc<Replica>>,
 }
 
 /// Why a proposal failed. The command may still have been applied.
@@ -34,9 +41,20 @@ pub enum ProposeFailure {
     Decode(#[from] OutcomeError),
 }
 
-/// Encodes a log entry and enforces the size limit.
-pub(crate) fn encode(envelope: &Envelope) -> Result<Vec<u8>, ProposeFailure> {
-    let bytes = encode_envelope(envelope)?;
+/// Encodes a log entry and enforces the size limit. A deployment or evaluation result that exceeds it is compressed, if
+/// `active_version` shows that every server can read that.
+pub(crate) fn encode(
+    envelope: &Envelope,
+    active_version: impl FnOnce() -> StateMachineVersion,
+) -> Result<Vec<u8>, ProposeFailure> {
+    let mut bytes = encode_envelope(envelope)?;
+    if bytes.len() > COMMAND_MAX_BYTES
+        && matches!(envelope.command, Command::Deploy(_) | Command::CacheEvaluation(_))
+        && active_version() >= StateMachineVersion::V9
+    {
+        let too_large = ProposeError::TooLarge { size: bytes.len(), limit: UNCOMPRESSED_MAX_BYTES };
+        bytes = compress_envelope(&bytes).ok_or(too_large)?;
+    }
     if bytes.len() > COMMAND_MAX_BYTES {
         return Err(ProposeError::TooLarge { size: bytes.len(), limit: COMMAND_MAX_BYTES }.into());
     }
@@ -61,7 +79,18 @@ const CAPACITY_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl Proposer {
     pub(crate) fn new(consensus: SharedConsensus, clock: Arc<dyn Clock>, entropy: Arc<dyn Entropy>) -> Self {
-        Self { consensus, clock, entropy, by: None }
+        Self { consensus, clock, entropy, by: None, replica: None }
+    }
+
+    /// Allows the compression of large entries once the replica's state machine version supports it.
+    #[must_use]
+    pub(crate) fn with_replica(self, replica: &Arc<Replica>) -> Self {
+        Self { replica: Some(Arc::clone(replica)), ..self }
+    }
+
+    fn active_version(&self) -> StateMachineVersion {
+        let replica = self.replica.as_ref();
+        replica.map_or(StateMachineVersion::UNNUMBERED, |replica| replica.read(|state| state.machine_version))
     }
 
     /// Sets the caller that each proposed command is attributed to.
@@ -79,7 +108,7 @@ impl Proposer {
     /// Proposes a command and waits until this server has applied it.
     pub async fn propose(&self, request: RequestId, command: Command) -> Result<Outcome, ProposeFailure> {
         let envelope = Envelope { request, at: self.clock.wall(), by: self.by, command };
-        let applied = self.consensus.propose(encode(&envelope)?).await?;
+        let applied = self.consensus.propose(encode(&envelope, || self.active_version())?).await?;
         Ok(decode_outcome(&applied.outcome)??)
     }
 

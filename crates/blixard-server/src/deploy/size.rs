@@ -1,19 +1,63 @@
 //! Checks before building that a deployment will fit into one Raft log entry.
 //!
-//! This module computes an upper bound for the command's size. The proposer enforces the limit.
+//! This module computes an upper bound for the command's size, or a cautious estimate if the command is compressed. The
+//! proposer enforces the limit.
 
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::ports::UnixMillis;
+use blixard_core::ports::consensus::ProposeError;
 use blixard_core::state_machine::command::{Command, Deploy, Envelope, VmDefinition};
 use blixard_core::state_machine::signature::BuilderSignature;
+use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_proto::hint::with_hint;
 use blixard_types::{ClosureRef, DeploymentId, NodeId, Revision, Sha256Hash};
 use tonic::Status;
 
 use super::DeployOrder;
-use crate::{proposer, status};
+use crate::{ProposeFailure, proposer, status};
 
-/// Rejects a deployment whose command would exceed the size limit of a Raft log entry.
-pub(super) fn check(order: &DeployOrder, vms: &[ValidatedVm]) -> Result<(), Status> {
+/// Maximum number of VMs in one deployment. Each replica counts.
+const VMS_MAX: usize = 5000;
+
+const SPLIT_HINT: &str = "deploy the flake in parts with `blixard deploy .#name`";
+
+/// Rejects a deployment of too many VMs.
+pub(super) fn check_count(count: usize) -> Result<(), Status> {
+    if count <= VMS_MAX {
+        return Ok(());
+    }
+    let text = format!("the deployment has {count} VMs, counting each replica; the limit is {VMS_MAX}");
+    Err(with_hint(Status::resource_exhausted(text), SPLIT_HINT))
+}
+
+/// Rejects a deployment whose command would exceed the size limit of a Raft log entry at the active state machine
+/// version.
+pub(super) fn check(
+    order: &DeployOrder,
+    vms: &[ValidatedVm],
+    version: StateMachineVersion,
+) -> Result<(), Status> {
+    match proposer::encode(&largest_entry(order, vms), || version) {
+        Ok(_) => Ok(()),
+        Err(ProposeFailure::Log(ProposeError::TooLarge { size, limit })) => {
+            let count = vms.len();
+            let text = format!(
+                "the definitions of {count} VMs take {size} bytes in the Raft log, and the limit is {limit}"
+            );
+            let hint = if version < StateMachineVersion::V9 {
+                format!(
+                    "upgrade blixardd on every server to deploy up to {VMS_MAX} VMs at once, or {SPLIT_HINT}"
+                )
+            } else {
+                SPLIT_HINT.to_owned()
+            };
+            Err(with_hint(Status::resource_exhausted(text), &hint))
+        }
+        Err(failure) => Err(status::propose(&failure)),
+    }
+}
+
+fn largest_entry(order: &DeployOrder, vms: &[ValidatedVm]) -> Envelope {
     let command = Command::Deploy(Deploy {
         deployment: DeploymentId(order.request.0),
         source: order.id.clone(),
@@ -22,37 +66,44 @@ pub(super) fn check(order: &DeployOrder, vms: &[ValidatedVm]) -> Result<(), Stat
         vms: vms.iter().map(largest).collect(),
         builder: Some(BuilderSignature { node: NodeId(u64::MAX), signature: [u8::MAX; 64] }),
         base_revision: Some(Revision(u64::MAX)),
+        rollout: order.rollout.clone(),
     });
-    let at = UnixMillis(u64::MAX);
-    let envelope = Envelope { request: order.request, at, by: order.by, command };
-    proposer::encode(&envelope).map(drop).map_err(|failure| status::propose(&failure))
+    Envelope { request: order.request, at: UnixMillis(u64::MAX), by: order.by, command }
 }
 
-/// The largest definition that this VM could have once it is built: the numbers that describe its closure are set to
-/// their maximum encoded length.
+/// The largest definition that this VM could have once it is built. The numbers that describe its closure have their
+/// maximum encoded length. Like the real values, they are incompressible, and equal only for equal closures.
 fn largest(vm: &ValidatedVm) -> VmDefinition {
-    let ValidatedVm { vm, drv, out, system, spec } = vm.clone();
-    let hash = Sha256Hash([u8::MAX; 32]);
+    let ValidatedVm { vm, drv, out, system, spec, .. } = vm.clone();
+    let hash = |field: &str| Sha256Hash::of(format!("{field} {out}").as_bytes());
+    let noise = hash("size").0.iter().fold(0, |number: u64, &byte| (number << 8) | u64::from(byte));
     let closure = ClosureRef {
-        root: out,
-        nar_hash: hash,
-        closure_digest: hash,
+        nar_hash: hash("nar"),
+        closure_digest: hash("closure"),
         path_count: u64::MAX,
-        nar_size: u64::MAX,
+        nar_size: noise | (1 << 63),
+        root: out,
     };
     VmDefinition { vm, drv, system, closure, spec }
 }
 
 #[cfg(test)]
 mod tests {
+    use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::ports::nix::{LockedSource, Selection};
-    use blixard_core::state_machine::command::TakeOver;
+    use blixard_core::state_machine::command::{COMMAND_MAX_BYTES, DeployRollout, Outcome, TakeOver};
     use blixard_core::state_machine::principal::Principal;
-    use blixard_proto::encode_envelope;
-    use blixard_types::{RequestId, Spec, StorePath};
+    use blixard_proto::hint::hint_of;
+    use blixard_proto::{decode_outcome, encode_envelope};
+    use blixard_types::spec::Rollout;
+    use blixard_types::{ClusterId, LogPosition, RequestId, Spec, StorePath};
 
     use super::super::{Effect, Unlisted};
     use super::*;
+    use crate::Replica;
+
+    const V8: StateMachineVersion = StateMachineVersion::V8;
+    const V9: StateMachineVersion = StateMachineVersion::V9;
 
     fn store_path(name: &str) -> StorePath {
         format!("/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-{name}").parse().unwrap()
@@ -81,6 +132,7 @@ mod tests {
             effect: Effect::DryRun,
             unlisted: Unlisted::Keep,
             show_trace: false,
+            rollout: DeployRollout::default(),
         }
     }
 
@@ -92,16 +144,114 @@ mod tests {
             out: store_path(&format!("microvm-{name}-{number}")),
             system: "x86_64-linux".to_owned(),
             spec: Spec::minimal(1, 512),
+            rollout: Rollout::default(),
         };
         (0..count).map(vm).collect()
     }
 
     #[test]
-    fn limit_accepts_500_vms_and_rejects_1500() {
-        check(&order(), &admitted(500)).unwrap();
-        let refused = check(&order(), &admitted(1500)).unwrap_err();
+    fn version_8_accepts_500_vms_and_rejects_1500() {
+        check(&order(), &admitted(500), V8).unwrap();
+        let refused = check(&order(), &admitted(1500), V8).unwrap_err();
         assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
         assert!(refused.message().contains("the limit is 983040"), "{}", refused.message());
+        assert!(hint_of(&refused).unwrap().starts_with("upgrade blixardd"));
+    }
+
+    #[test]
+    fn limit_names_number_of_vms() {
+        check_count(5000).unwrap();
+        let refused = check_count(5001).unwrap_err();
+        assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
+        assert_eq!(
+            refused.message(),
+            "the deployment has 5001 VMs, counting each replica; the limit is 5000"
+        );
+    }
+
+    fn noise(seed: &str) -> Sha256Hash {
+        Sha256Hash::of(seed.as_bytes())
+    }
+
+    fn noise_text(seed: &str, digits: &str) -> String {
+        let digit = |byte: &u8| char::from(digits.as_bytes()[usize::from(*byte) % digits.len()]);
+        noise(seed).0.iter().map(digit).collect()
+    }
+
+    /// A NixOS guest with the web profile, and with its own closure, host name and machine ID.
+    fn realistic(number: usize) -> ValidatedVm {
+        let name = format!("customer-portal-{number}");
+        let path = |file: String| {
+            let hash = noise_text(&file, "0123456789abcdfghijklmnpqrsvwxyz");
+            format!("/nix/store/{hash}-microvm-qemu-{file}").parse().unwrap()
+        };
+        let spec = serde_json::json!({
+            "schema": 1,
+            "agent": { "socket": "agent.sock", "transport": "serial" },
+            "canShutdown": true,
+            "health": { "checks": [{ "kind": "http", "path": "/healthz", "port": 80 }] },
+            "hypervisor": "qemu",
+            "identity": { "hostName": name, "machineId": noise_text(&name, "0123456789abcdef") },
+            "network": {},
+            "ports": { "http": { "port": 80 } },
+            "resources": { "memoryMib": 512 << (number % 3), "overheadMib": 1280, "vcpus": 1 + number % 2 },
+        });
+        ValidatedVm {
+            vm: name.parse().unwrap(),
+            drv: path(format!("{name}.drv")),
+            out: path(name.clone()),
+            system: "x86_64-linux".to_owned(),
+            spec: Spec::from_json(&spec).unwrap(),
+            rollout: Rollout::default(),
+        }
+    }
+
+    #[test]
+    fn deployment_of_5000_distinct_vms_is_applied() {
+        let (order, vms) =
+            (DeployOrder { by: None, ..order() }, (0..5000).map(realistic).collect::<Vec<_>>());
+        check(&order, &vms, V9).unwrap();
+        let mut entry = largest_entry(&order, &vms);
+        let estimate = proposer::encode(&entry, || V9).unwrap().len();
+
+        let Command::Deploy(deploy) = &mut entry.command else { panic!("not a deployment") };
+        (entry.at, deploy.builder, deploy.base_revision) = (UnixMillis(5), None, None);
+        for VmDefinition { vm, closure, .. } in &mut deploy.vms {
+            (closure.nar_hash, closure.closure_digest) = (noise(&format!("a{vm}")), noise(&format!("b{vm}")));
+            (closure.path_count, closure.nar_size) =
+                (400 + closure.nar_size % 500, closure.nar_size % (3 << 30));
+        }
+        let bytes = proposer::encode(&entry, || V9).unwrap();
+        assert!(
+            bytes.len() <= estimate && estimate <= COMMAND_MAX_BYTES,
+            "{} and {estimate} bytes",
+            bytes.len()
+        );
+
+        let (replica, position) = (Replica::default(), |index| LogPosition { term: 1, index });
+        let command = Command::InitCluster { cluster: ClusterId([7; 16]), machine_version: V9 };
+        let init = Envelope { request: RequestId([1; 16]), at: entry.at, by: None, command };
+        replica.apply(position(1), &encode_envelope(&init).unwrap()).unwrap();
+        let outcome = decode_outcome(&replica.apply(position(2), &bytes).unwrap()).unwrap();
+        assert!(matches!(outcome, Ok(Outcome::Deployed { .. })), "{outcome:?}");
+        assert_eq!(replica.read(|state| (state.vms.len(), state.specs.len())), (5000, 5000));
+    }
+
+    #[test]
+    fn incompressible_deployment_is_refused() {
+        let mut vms: Vec<_> = (0..500).map(realistic).collect();
+        for one in &mut vms {
+            let label = |key: u32| (key.to_string(), noise(&format!("{} {key}", one.vm)).to_string());
+            one.spec.labels = (0..64).map(label).collect();
+        }
+        let refused = check(&order(), &vms, V9).unwrap_err();
+        assert!(refused.message().starts_with("the definitions of 500 VMs take "), "{}", refused.message());
+    }
+
+    #[test]
+    fn small_entry_is_never_compressed() {
+        let entry = largest_entry(&order(), &admitted(10));
+        assert_eq!(proposer::encode(&entry, || V9).unwrap(), encode_envelope(&entry).unwrap());
     }
 
     #[test]
@@ -118,6 +268,7 @@ mod tests {
                 vms,
                 builder: Some(BuilderSignature { node: NodeId(3), signature: [1; 64] }),
                 base_revision: Some(Revision(9)),
+                rollout: DeployRollout::default(),
             });
             let envelope = Envelope {
                 request: RequestId([5; 16]),

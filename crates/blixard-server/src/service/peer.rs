@@ -15,7 +15,7 @@ use blixard_proto::v1::{AuthorityRequest, AuthorityResponse, NotLeader, ProposeR
 use blixard_proto::v1::{DirectoryRequest, DirectoryResponse, LeaderRequest, LeaderResponse};
 use blixard_proto::v1::{ReadIndexRequest, ReadIndexResponse, RenewRequest, RenewResponse};
 use blixard_proto::v1::{RotationRequest, RotationResponse};
-use blixard_proto::{decode_envelope, directory_to, encode_envelope, node_address, node_name};
+use blixard_proto::{decode_envelope, directory_to, node_address, node_name};
 use blixard_types::{CertificateSerial, NodeId};
 use tonic::{Request, Response, Status};
 
@@ -23,7 +23,7 @@ pub(crate) use rotation::answer_rotation;
 pub(super) use rotation::phase_to;
 
 use crate::bootstrap::{Introduction, introduce};
-use crate::{ProposeFailure, Server, status};
+use crate::{ProposeFailure, Server, proposer, status};
 
 /// The calling node, according to its certificate. Present in the extensions of exactly the requests that arrive over
 /// mutual TLS.
@@ -69,7 +69,9 @@ impl PeerService for PeerApi {
         // Use the leader's clock, so that timestamps do not depend on which server forwarded the command.
         envelope.at = self.server.clock.wall();
         let log = &self.server.log;
-        let result = match log.propose(encode_envelope(&envelope)?).await {
+        let entry = proposer::encode(&envelope, || self.server.replica.read(|state| state.machine_version))
+            .map_err(|failure| Status::invalid_argument(failure.to_string()))?;
+        let result = match log.propose(entry).await {
             // Return the log position of the proposed command itself. The last applied index that the Raft log reports
             // may still be older.
             Ok(applied) => Proposed::Applied(Applied {
