@@ -10,6 +10,7 @@
 //! | [`host`] | operations on a host: run commands, write files, read the journal, crash it, install Blixard |
 //! | [`fixture`] | flakes whose VMs need neither nixpkgs nor a network |
 //! | [`runners`] | generated flakes whose VMs are shell scripts |
+//! | [`tap_guest`] | a web server on the cluster network that needs no hypervisor, and a client for it |
 //! | [`checkouts`] | third-party repositories on a host, and a stand-in for nixpkgs |
 //! | [`package`] | the Debian package |
 //! | [`scenario`] | the end-to-end scenarios and their runner |
@@ -25,6 +26,7 @@ mod process;
 pub mod release;
 pub mod runners;
 pub mod scenario;
+pub mod tap_guest;
 pub mod test_cluster;
 pub mod wait;
 pub mod web_guest;

@@ -27,7 +27,8 @@ const FUNCTION: &str = r#"name: build: script: spec:
       printf '%s\n' "$spec" > $out/share/blixard/spec.json
     '' ];
     inherit script;
-    spec = builtins.toJSON blixard;
+    # As in the guest module, the number of replicas is not part of the closure.
+    spec = builtins.toJSON (removeAttrs blixard [ "replicas" ]);
   } // { inherit blixard; }"#;
 
 /// One VM of a flake.

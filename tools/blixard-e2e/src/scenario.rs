@@ -5,6 +5,7 @@
 
 mod accounts;
 mod bad_input;
+mod canary_revert;
 mod closures;
 mod cluster;
 mod cluster_network;
@@ -24,7 +25,9 @@ mod guest_health;
 mod guest_identity;
 mod hostile_evaluation;
 mod installation;
+mod large_deployment;
 mod local_flake_upload;
+mod manual_rollback;
 mod migration;
 mod nix_adapter;
 mod nix_evaluates;
@@ -37,6 +40,7 @@ mod profiles_boot;
 mod quotas;
 mod real_guest;
 mod remote_access;
+mod rolling_update;
 mod runner;
 mod second_deploy_is_free;
 mod services_gone;
@@ -88,6 +92,10 @@ const UNGROUPED: &[Scenario] = &[
     single_host_deploy::SCENARIO,
     second_deploy_is_free::SCENARIO,
     plan::SCENARIO,
+    manual_rollback::SCENARIO,
+    rolling_update::SCENARIO,
+    canary_revert::SCENARIO,
+    large_deployment::SCENARIO,
     daemon_restart_adopts::SCENARIO,
     vm_lifecycle::SCENARIO,
     real_guest::SCENARIO,

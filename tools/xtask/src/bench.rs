@@ -14,6 +14,7 @@ mod on_host;
 mod outcome;
 mod raft_bytes;
 mod raft_vs_etcd;
+mod rollout;
 mod schedule;
 mod start_storm;
 
@@ -46,6 +47,7 @@ const ALL: &[Bench] = &[
     guest_access::BENCH,
     network::BENCH,
     api::BENCH,
+    rollout::BENCH,
 ];
 
 /// Runs a benchmark, and exits with a failure if it misses a required value.
