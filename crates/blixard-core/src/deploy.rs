@@ -6,6 +6,7 @@ pub mod microvm_nix;
 pub mod older_commit;
 pub mod partition;
 pub mod plan_id;
+pub mod replicas;
 pub mod rollout;
 pub mod spec_diff;
 pub mod validate;

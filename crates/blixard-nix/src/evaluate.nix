@@ -339,6 +339,15 @@ let
   # The `name` of a package called `blixard` is not the flake's name.
   flakeName =
     if (outputs.blixard.type or null) == "derivation" then null else outputs.blixard.name or null;
+
+  # Only strings are valid in `blixard.deployment`, and Nix cannot print every other value as JSON.
+  printable =
+    value:
+    if builtins.isString value then
+      builtins.unsafeDiscardStringContext value
+    else
+      "<${builtins.typeOf value}>";
+  deployment = outputs.blixard.deployment or { };
 in
 {
   inherit provides missing;
@@ -350,6 +359,8 @@ in
       { text = builtins.unsafeDiscardStringContext flakeName; }
     else
       { type = builtins.typeOf flakeName; };
+  deployment =
+    if builtins.isAttrs deployment then builtins.mapAttrs (_: printable) deployment else printable deployment;
   # Names of the other configurations, for hints. Listing them is cheap, but can fail with an error that cannot be
   # caught here, so it is skipped when VMs are selected by name.
   configurations =

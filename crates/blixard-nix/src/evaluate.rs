@@ -17,6 +17,7 @@ use blixard_core::ports::nix::{
 };
 use blixard_core::ports::sandbox::LimitReached;
 use blixard_core::state_machine::state::FlakeName;
+use blixard_types::spec::OnFailure;
 use tokio::sync::{Notify, OnceCell};
 
 use crate::batches::batches;
@@ -48,6 +49,8 @@ pub(crate) struct Evaluation<'a> {
     configurations: OnceCell<Option<Vec<String>>>,
     /// The flake output `blixard.name`, which every process that evaluates VMs prints.
     name: OnceCell<FlakeName>,
+    /// The flake output `blixard.deployment.onFailure`, which the same processes print.
+    on_failure: OnceCell<OnFailure>,
 }
 
 /// Whether to pass `--show-trace`, which costs time and memory.
@@ -86,7 +89,14 @@ impl From<EvaluateError> for Stopped {
 
 impl<'a> Evaluation<'a> {
     pub(crate) fn new(nix: &'a Path, cell: &'a SandboxProfile, call: &'a FlakeCall) -> Self {
-        Self { nix, cell, call, configurations: OnceCell::new(), name: OnceCell::new() }
+        Self {
+            nix,
+            cell,
+            call,
+            configurations: OnceCell::new(),
+            name: OnceCell::new(),
+            on_failure: OnceCell::new(),
+        }
     }
 
     /// Evaluates the selected VMs, and returns them sorted by flake attribute.
@@ -105,7 +115,8 @@ impl<'a> Evaluation<'a> {
         match vms {
             Ok(vms) => {
                 let configurations = if all { self.configurations().await } else { None };
-                Ok(Evaluated { vms, configurations, name: self.name.get().cloned() })
+                let on_failure = self.on_failure.get().copied().unwrap_or_default();
+                Ok(Evaluated { vms, configurations, name: self.name.get().cloned(), on_failure })
             }
             Err(Stopped::Error(error)) => Err(error),
             Err(Stopped::Refused(wanted, nix_log)) => Err(self.diagnose(wanted, &nix_log).await),
@@ -254,7 +265,8 @@ impl<'a> Evaluation<'a> {
     ) -> Result<Vec<EvaluatedVm>, Stopped> {
         match self.print(&describing(wanted), Trace::Short, progress).await {
             Ok(json) => {
-                let Evaluated { vms, configurations, name } = printed::vms(&json)?;
+                let Evaluated { vms, configurations, name, on_failure } = printed::vms(&json)?;
+                let _ = self.on_failure.set(on_failure);
                 if let Some(name) = name {
                     // An earlier batch may have stored the same name.
                     let _ = self.name.set(name);

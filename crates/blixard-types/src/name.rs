@@ -189,6 +189,14 @@ impl VmId {
     pub fn name(&self) -> &VmName {
         &self.name
     }
+
+    /// The ID of a replica of this group: `tenant/name-INDEX`.
+    ///
+    /// # Errors
+    /// Fails if the suffix makes the name too long.
+    pub fn replica(&self, index: u32) -> Result<Self, NameError> {
+        Self::new(self.tenant.clone(), format!("{}-{index}", self.name).parse()?)
+    }
 }
 
 impl fmt::Display for VmId {

@@ -15,6 +15,7 @@ mod network;
 mod parse;
 mod partition;
 mod placement;
+mod rollout;
 mod schedule;
 mod secret;
 mod share;
@@ -38,6 +39,7 @@ pub use parse::{SpecError, SpecProblem};
 pub use placement::{
     Constraint, ConstraintOperator, LABEL_LAN, LABEL_NODE, LABEL_VM, OnPartition, Placement, Strategy,
 };
+pub use rollout::{OnFailure, Promote, Rollout};
 pub use schedule::Schedule;
 pub use share::{Share, ShareProtocol, is_plain_directory};
 pub use units::Unit;
@@ -341,10 +343,12 @@ impl Spec {
     }
 }
 
-/// The JSON schema of [`Spec`], as committed in `docs/reference/spec-v1.schema.json`.
+/// The JSON schema of a [`Spec`] with its [`Rollout`] settings, as committed in `docs/reference/spec-v1.schema.json`.
 #[must_use]
 pub fn json_schema() -> serde_json::Value {
-    schemars::schema_for!(Spec).to_value()
+    let mut schema = schemars::schema_for!(Spec).to_value();
+    rollout::extend_schema(&mut schema);
+    schema
 }
 
 #[cfg(test)]

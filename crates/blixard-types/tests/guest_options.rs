@@ -8,7 +8,7 @@ mod guest_options {
     use std::path::PathBuf;
 
     use blixard_types::Spec;
-    use blixard_types::spec::Unit;
+    use blixard_types::spec::{Rollout, Unit};
     use serde_json::{Map, Value, json};
 
     /// Spec keys that are derived from the runner, and so are not options.
@@ -33,7 +33,7 @@ mod guest_options {
     const ENABLED_BY_OPTION: [&str; 3] = ["agent", "identity", "network"];
 
     /// Options that are shorthands for others, or that have no spec key.
-    const OF_THE_MODULE: [&str; 13] = [
+    const OF_THE_MODULE: [&str; 14] = [
         "agent.enable",
         "agent.package",
         "identity.enable",
@@ -42,6 +42,7 @@ mod guest_options {
         "memory/1",
         "vcpus",
         "task",
+        "reportExitStatus",
         "spec",
         "spec.*",
         "runner",
@@ -258,7 +259,7 @@ mod guest_options {
         for entry in std::fs::read_dir(snapshots()).unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();
             if name.ends_with(".spec.json") {
-                Spec::from_json(&read(&name)).unwrap_or_else(|error| panic!("{name}: {error}"));
+                Rollout::parse_with_spec(&read(&name)).unwrap_or_else(|error| panic!("{name}: {error}"));
                 specs += 1;
             }
         }

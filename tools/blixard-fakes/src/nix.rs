@@ -182,7 +182,12 @@ impl State {
         for fake in &chosen {
             self.store.instantiate(fake);
         }
-        Ok(Evaluated { vms: chosen.into_iter().map(|fake| fake.vm).collect(), configurations, name: None })
+        Ok(Evaluated {
+            vms: chosen.into_iter().map(|fake| fake.vm).collect(),
+            configurations,
+            name: None,
+            on_failure: blixard_types::spec::OnFailure::default(),
+        })
     }
 
     /// Like `--keep-going`: builds as much as possible and returns the first failure.

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use blixard_types::spec::{Claim, Hypervisor, Interface, InterfaceKind, Share, ShareProtocol};
+use blixard_types::spec::{Claim, Hypervisor, Interface, InterfaceKind, Rollout, Share, ShareProtocol};
 use blixard_types::{NameError, Spec, SpecError, StorePath, VmId, VmName};
 use serde_json::Value;
 
@@ -32,6 +32,8 @@ pub struct ValidatedVm {
     /// The Nix platform that the VM is built for, such as `x86_64-linux`.
     pub system: String,
     pub spec: Spec,
+    /// The rollout settings of the VM, or of its group.
+    pub rollout: Rollout,
 }
 
 /// Why a VM cannot be deployed.
@@ -135,6 +137,23 @@ pub enum ValidationProblem {
         other: String,
         vm: VmId,
     },
+    /// The index of a replica makes its name invalid.
+    #[error("blixard.replicas: the name of the last replica is invalid: {0}")]
+    ReplicaName(NameError),
+    /// A VM or group has the name of a replica.
+    #[error("{vm} is also the name of a replica of {other}")]
+    SameAsReplica {
+        /// The flake attribute of the group.
+        other: String,
+        vm: VmId,
+    },
+    /// A replica has the name of a VM or group.
+    #[error("blixard.replicas: the replica {vm} has the same name as {other}")]
+    ReplicaTaken {
+        /// The flake attribute that has the replica's name.
+        other: String,
+        vm: VmId,
+    },
     /// Two VMs claim the same exclusive resource.
     #[error("{claim} is already used by {other}")]
     Claimed {
@@ -157,7 +176,13 @@ impl ValidationProblem {
             }
             Self::Claimed { claim: Claim::VsockCid(_), .. } => ("vsockCid", self.to_string()),
             Self::Claimed { .. } => return Self::MicrovmOption(format!("microvm.interfaces: {self}")),
-            Self::Name(_) | Self::NoSpec | Self::SameVm { .. } | Self::MicrovmOption(_) => return self,
+            Self::Name(_)
+            | Self::NoSpec
+            | Self::SameVm { .. }
+            | Self::ReplicaName(_)
+            | Self::SameAsReplica { .. }
+            | Self::ReplicaTaken { .. }
+            | Self::MicrovmOption(_) => return self,
         };
         Self::MicrovmOption(microvm_nix::describe(key, &problem))
     }
@@ -203,13 +228,37 @@ pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<ValidatedVm>, Vec<Valida
 #[derive(Debug, Default)]
 struct Seen {
     vms: BTreeMap<VmId, String>,
+    /// The number of replicas of each group in `vms`.
+    groups: BTreeMap<VmId, u32>,
     claims: BTreeMap<Claim, String>,
 }
 
 impl Seen {
+    /// Finds a name that both a replica and a flake attribute have.
+    fn replica_conflict(&self, vm: &ValidatedVm) -> Option<ValidationProblem> {
+        if let Some(other) = self.group_with(&vm.vm) {
+            return Some(ValidationProblem::SameAsReplica { other: other.clone(), vm: vm.vm.clone() });
+        }
+        let mut replicas = (0..vm.rollout.replicas?).filter_map(|index| vm.vm.replica(index).ok());
+        let (vm, other) = replicas.find_map(|replica| self.vms.get_key_value(&replica))?;
+        Some(ValidationProblem::ReplicaTaken { other: other.clone(), vm: vm.clone() })
+    }
+
+    /// The flake attribute of the group that has a replica with this name.
+    fn group_with(&self, replica: &VmId) -> Option<&String> {
+        let (name, index) = replica.name().as_str().rsplit_once('-')?;
+        let group = VmId::new(replica.tenant().clone(), name.parse().ok()?).ok()?;
+        let index: u32 = index.parse().ok()?;
+        let is_replica = index < *self.groups.get(&group)? && group.replica(index).ok()? == *replica;
+        self.vms.get(&group).filter(|_| is_replica)
+    }
+
     fn record(&mut self, name: String, vm: ValidatedVm) -> Result<ValidatedVm, Vec<ValidationProblem>> {
         if let Some(other) = self.vms.get(&vm.vm) {
             return Err(vec![ValidationProblem::SameVm { other: other.clone(), vm: vm.vm }]);
+        }
+        if let Some(conflict) = self.replica_conflict(&vm) {
+            return Err(vec![conflict]);
         }
         let claims = vm.spec.claims();
         let taken = claims.iter().filter_map(|claim| Some((claim, self.claims.get(claim)?)));
@@ -221,6 +270,7 @@ impl Seen {
         }
         self.claims.extend(claims.into_iter().map(|claim| (claim, name.clone())));
         self.vms.insert(vm.vm.clone(), name);
+        self.groups.extend(vm.rollout.replicas.map(|replicas| (vm.vm.clone(), replicas)));
         Ok(vm)
     }
 }
@@ -230,22 +280,26 @@ fn admit_one(evaluated: EvaluatedVm) -> Result<ValidatedVm, Vec<ValidationProble
     let name = attribute.parse::<VmName>().map_err(ValidationProblem::from);
     let spec = admit_spec(&spec);
     match (name, spec) {
-        (Ok(name), Ok(spec)) => {
+        (Ok(name), Ok((spec, rollout))) => {
             let vm = VmId::new(spec.tenant.clone(), name).map_err(|error| vec![error.into()])?;
-            Ok(ValidatedVm { vm, drv, out, system, spec })
+            if let Some(replicas) = rollout.replicas {
+                let last = vm.replica(replicas.saturating_sub(1));
+                last.map_err(|error| vec![ValidationProblem::ReplicaName(error)])?;
+            }
+            Ok(ValidatedVm { vm, drv, out, system, spec, rollout })
         }
         (name, spec) => Err(name.err().into_iter().chain(spec.err().into_iter().flatten()).collect()),
     }
 }
 
-fn admit_spec(json: &Value) -> Result<Spec, Vec<ValidationProblem>> {
+fn admit_spec(json: &Value) -> Result<(Spec, Rollout), Vec<ValidationProblem>> {
     if json.is_null() {
         return Err(vec![ValidationProblem::NoSpec]);
     }
-    let spec = Spec::from_json(json).map_err(|error| vec![error.into()])?;
+    let (spec, rollout) = Rollout::parse_with_spec(json).map_err(|error| vec![error.into()])?;
     let mut problems = unsupported(&spec);
     problems.extend(too_large(json));
-    if problems.is_empty() { Ok(spec) } else { Err(problems) }
+    if problems.is_empty() { Ok((spec, rollout)) } else { Err(problems) }
 }
 
 /// Reports a spec that exceeds the size limit. This check is not part of spec parsing, because existing Raft logs may

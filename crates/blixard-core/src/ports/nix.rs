@@ -159,6 +159,9 @@ pub enum EvaluateError {
         /// The quoted value, or its type if it is not a string.
         found: String,
     },
+    /// The flake output `blixard.deployment` is invalid.
+    #[error("the flake output `blixard.deployment` is invalid: {problem}")]
+    InvalidDeployment { problem: String },
     /// Nix reported an evaluation error.
     #[error("evaluation failed: {message}")]
     Failed {
@@ -276,6 +279,8 @@ pub struct Evaluated {
     pub configurations: Option<Vec<String>>,
     /// The flake output `blixard.name`.
     pub name: Option<FlakeName>,
+    /// The flake output `blixard.deployment.onFailure`.
+    pub on_failure: blixard_types::spec::OnFailure,
 }
 
 /// Evaluates flakes in Nix's pure mode. Implementations of this trait run untrusted code.

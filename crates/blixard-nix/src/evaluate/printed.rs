@@ -3,6 +3,7 @@
 use blixard_core::ports::nix::{EvaluateError, Evaluated, EvaluatedVm, FlakeOutput};
 use blixard_core::state_machine::state::FlakeName;
 use blixard_types::StorePath;
+use blixard_types::spec::OnFailure;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -23,6 +24,14 @@ struct Printed<T> {
     vms: Vec<T>,
     /// The flake output `blixard.name`.
     flake_name: Option<PrintedFlakeName>,
+    /// The flake output `blixard.deployment`. Its values are strings, or else their Nix types in angle brackets.
+    deployment: Option<Value>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default, expecting = "an attribute set")]
+struct PrintedDeployment {
+    on_failure: OnFailure,
 }
 
 #[derive(Debug, Deserialize)]
@@ -83,10 +92,14 @@ impl From<PrintedOutput> for FlakeOutput {
 
 /// Parses the evaluated VMs from the JSON output of `evaluate.nix`.
 pub(super) fn vms(json: &[u8]) -> Result<Evaluated, EvaluateError> {
-    let Printed { configurations, vms, flake_name, .. } = parse(json)?;
+    let Printed { configurations, vms, flake_name, deployment, .. } = parse(json)?;
+    let deployment = deployment.map(serde_json::from_value).transpose().map_err(|error| {
+        EvaluateError::InvalidDeployment { problem: blixard_types::text::one_line(&error.to_string()) }
+    })?;
+    let PrintedDeployment { on_failure } = deployment.unwrap_or_default();
     let name = flake_name.map(PrintedFlakeName::check).transpose()?;
     let vms = vms.into_iter().map(PrintedVm::check).collect::<Result<_, _>>()?;
-    Ok(Evaluated { vms, configurations, name })
+    Ok(Evaluated { vms, configurations, name, on_failure })
 }
 
 /// Parses the list of VM names.
@@ -138,6 +151,30 @@ mod tests {
     fn name(printed: &str) -> Result<Option<FlakeName>, String> {
         let json = format!(r#"{{"provides":true,"missing":[],"vms":[],"flakeName":{printed}}}"#);
         vms(json.as_bytes()).map(|evaluated| evaluated.name).map_err(|error| error.to_string())
+    }
+
+    fn on_failure(printed: &str) -> Result<OnFailure, String> {
+        let json = format!(r#"{{"provides":true,"missing":[],"vms":[],"deployment":{printed}}}"#);
+        vms(json.as_bytes()).map(|evaluated| evaluated.on_failure).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn on_failure_defaults_to_revert_vm() {
+        assert_eq!(on_failure("null"), Ok(OnFailure::RevertVm));
+        assert_eq!(on_failure("{}"), Ok(OnFailure::RevertVm));
+        assert_eq!(on_failure(r#"{"onFailure":"revert-all"}"#), Ok(OnFailure::RevertAll));
+    }
+
+    #[test]
+    fn invalid_deployment_output_is_described() {
+        for (printed, problem) in [
+            (r#"{"onFailure":"<bool>"}"#, "`<bool>`, expected `revert-vm` or `revert-all`"),
+            (r#"{"onfailure":"revert-all"}"#, "`onfailure`, expected `onFailure`"),
+            (r#""revert-all""#, "expected an attribute set"),
+        ] {
+            let error = on_failure(printed).unwrap_err();
+            assert!(error.contains("`blixard.deployment`") && error.ends_with(problem), "{error}");
+        }
     }
 
     #[test]

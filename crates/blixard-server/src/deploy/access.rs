@@ -46,7 +46,7 @@ pub(super) async fn check(server: &Server, order: &DeployOrder, found: &Recalled
         order.caller.require(one.vm.tenant(), TenantRole::Deployer)?;
     }
     let defined = found.vms.iter().map(|one| (&one.vm, &one.spec)).collect();
-    let check = |state: &ClusterState| state.check_tenant_limits(&defined);
+    let check = |state: &ClusterState| state.check_limits_after_scaling(&defined, &order.rollout.settings);
     if server.replica.read(check).is_ok() {
         return Ok(());
     }

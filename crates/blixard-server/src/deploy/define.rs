@@ -165,7 +165,7 @@ async fn list(builder: &Builder, outs: Vec<StorePath>) -> Result<Vec<(StorePath,
 }
 
 fn definition(closures: &BTreeMap<StorePath, ClosureRef>, vm: ValidatedVm) -> Result<VmDefinition, Status> {
-    let ValidatedVm { vm, drv, out, system, spec } = vm;
+    let ValidatedVm { vm, drv, out, system, spec, .. } = vm;
     let unlisted = || Status::internal(format!("VM {vm}: the closure of {out} was not listed"));
     let closure = closures.get(&out).cloned().ok_or_else(unlisted)?;
     Ok(VmDefinition { vm, drv, system, closure, spec })

@@ -13,7 +13,7 @@ use blixard_core::ports::nix::{Evaluated, EvaluatedVm, FlakeOutput, NixCommandEr
 use blixard_core::state_machine::command::{COMMAND_MAX_BYTES, CacheEvaluation, Command};
 use blixard_core::state_machine::state::{CachedVm, ClusterState, EvaluationKey, FlakeName};
 use blixard_types::StorePath;
-use serde_json::Value;
+use blixard_types::spec::OnFailure;
 
 use super::DeployOrder;
 use crate::{Builder, ProposeFailure, Server};
@@ -27,6 +27,8 @@ pub(super) struct Recalled {
     pub(super) configurations: Option<Vec<String>>,
     /// The flake output `blixard.name`.
     pub(super) name: Option<FlakeName>,
+    /// The flake output `blixard.deployment.onFailure`.
+    pub(super) on_failure: OnFailure,
 }
 
 /// The evaluation cache key, which covers every input of the evaluation.
@@ -42,19 +44,19 @@ pub(super) async fn lookup(
 ) -> Result<Option<Recalled>, NixCommandError> {
     // Validate the VM specs from the evaluation cache again, because the validation rules may have changed.
     let found = server.replica.read(|state| remembered(state, key));
-    let Some(Evaluated { vms, configurations, name }) = found else { return Ok(None) };
+    let Some(Evaluated { vms, configurations, name, on_failure }) = found else { return Ok(None) };
     let Ok(vms) = admit(vms) else { return Ok(None) };
     let outs = vms.iter().map(|vm| vm.out.clone()).collect();
     let missing: BTreeSet<StorePath> = builder.store.missing(outs).await?.into_iter().collect();
     let of_missing = vms.iter().filter(|vm| missing.contains(&vm.out));
     let drvs: Vec<StorePath> = of_missing.map(|vm| vm.drv.clone()).collect();
     let buildable = drvs.is_empty() || builder.store.missing(drvs).await?.is_empty();
-    Ok(buildable.then_some(Recalled { vms, missing, configurations, name }))
+    Ok(buildable.then_some(Recalled { vms, missing, configurations, name, on_failure }))
 }
 
 fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {
     let vm = |vm: &CachedVm| {
-        let spec: Value = serde_json::to_value(state.specs.get(&vm.spec)?).ok()?;
+        let spec = vm.rollout.to_json_with_spec(state.specs.get(&vm.spec)?).ok()?;
         let CachedVm { attribute, drv, out, system, .. } = vm.clone();
         // The cache does not store `output`, so use a fixed value. It appears only in validation errors, and a cache
         // entry with errors is treated as a miss.
@@ -63,23 +65,30 @@ fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {
     let evaluation = state.evaluations.get(key)?;
     let vms = evaluation.vms.iter().map(vm).collect::<Option<Vec<_>>>()?;
     let configurations = evaluation.configurations.clone();
-    (!vms.is_empty()).then_some(Evaluated { vms, configurations, name: evaluation.name.clone() })
+    let (name, on_failure) = (evaluation.name.clone(), evaluation.on_failure);
+    (!vms.is_empty()).then_some(Evaluated { vms, configurations, name, on_failure })
 }
 
 /// Builds an evaluation cache entry from an evaluation result and the hashes of its validated VM specs.
 pub(super) fn memory(
     key: EvaluationKey,
     attributes: Vec<String>,
-    configurations: Option<Vec<String>>,
-    name: Option<FlakeName>,
-    admitted: &[ValidatedVm],
+    found: &Recalled,
 ) -> Option<CacheEvaluation> {
     let vm = |(attribute, vm): (String, &ValidatedVm)| {
         let (drv, out, system) = (vm.drv.clone(), vm.out.clone(), vm.system.clone());
-        Some(CachedVm { attribute, drv, out, system, spec: vm.spec.digest().ok()? })
+        Some(CachedVm {
+            attribute,
+            drv,
+            out,
+            system,
+            spec: vm.spec.digest().ok()?,
+            rollout: vm.rollout.clone(),
+        })
     };
-    let vms = attributes.into_iter().zip(admitted).map(vm).collect::<Option<_>>()?;
-    Some(CacheEvaluation { key, vms, configurations, name })
+    let vms = attributes.into_iter().zip(&found.vms).map(vm).collect::<Option<_>>()?;
+    let (configurations, name) = (found.configurations.clone(), found.name.clone());
+    Some(CacheEvaluation { key, vms, configurations, name, on_failure: found.on_failure })
 }
 
 /// Stores a flake's result in the evaluation cache. A failure is only logged, because the next deployment can evaluate

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::deploy::dry_run;
 use blixard_core::deploy::older_commit::commit_of;
 use blixard_core::deploy::partition::keep_former_default;
 use blixard_core::deploy::validate::{ValidatedVm, ValidationError, admit};
+use blixard_core::deploy::{dry_run, replicas};
 use blixard_core::ports::nix::{EvaluateError, Evaluated, NixStore, group_vm_errors};
-use blixard_core::state_machine::command::{CacheEvaluation, TakeOver};
+use blixard_core::state_machine::command::{CacheEvaluation, DeployRollout, TakeOver};
 use blixard_core::state_machine::state::{ClusterState, EvaluationKey, NamedFlake};
 use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_core::store::gc_roots::{build_root, upload_root};
@@ -101,7 +101,8 @@ pub(crate) fn builder(server: &Server) -> Result<&Builder, Status> {
 }
 
 /// Returns the deployment's VMs from the evaluation cache or by evaluating the flake, and checks that the policy permits
-/// them and that they fit into one Raft log entry. Records the flake's name in `order`. Builds nothing.
+/// them and that they fit into one Raft log entry. Groups are expanded into their replicas. Records the
+/// flake's name and rollout settings in `order`. Builds nothing.
 pub(super) async fn admitted(
     server: &Server,
     builder: &Builder,
@@ -119,6 +120,12 @@ pub(super) async fn admitted(
             None => evaluate(builder, order, key, events).await?,
         };
     order.named = found.name.clone().map(|name| NamedFlake { name, commit: commit_of(&order.source) });
+    let commit = order.source.rev.clone().or_else(|| order.source.git.as_ref()?.dirty_rev.clone());
+    let settings = replicas::settings(&found.vms);
+    order.rollout = DeployRollout { settings, on_failure: found.on_failure, commit };
+    // This comes before the expansion, which a small flake could otherwise use to allocate millions of VMs.
+    size::check_count(replicas::count(&found.vms))?;
+    found.vms = replicas::expand(found.vms);
     if is_first_attempt {
         access::audit(server, order, &found);
     }
@@ -132,8 +139,10 @@ pub(super) async fn admitted(
     server.replica.read(|state| check_version(state, &found.vms))?;
     crate::service::task::check_schedules(&found.vms, server.clock.wall())?;
     server.replica.read(|state| check_name_version(state, order.named.as_ref()))?;
+    server.replica.read(|state| check_rollout_version(state, &order.rollout))?;
+    check_order(server, &order.rollout, &found.vms).await?;
     check_secrets(server, &found.vms).await?;
-    size::check(order, &found.vms)?;
+    size::check(order, &found.vms, server.replica.read(|state| state.machine_version))?;
     Ok((found, memory))
 }
 
@@ -142,6 +151,29 @@ fn check_name_version(state: &ClusterState, named: Option<&NamedFlake>) -> Resul
     named.map_or(Ok(()), |_| {
         version::require(state, StateMachineVersion::V6, "the flake output `blixard.name`")
     })
+}
+
+/// Rejects rollout settings while some server would ignore them.
+fn check_rollout_version(state: &ClusterState, rollout: &DeployRollout) -> Result<(), Status> {
+    let feature = match rollout.settings.iter().next() {
+        Some((vm, settings)) if settings.replicas.is_some() => format!("VM {vm}: `replicas`"),
+        Some((vm, _)) => format!("VM {vm}: `update.after` or `update.minHealthyMs`"),
+        None if rollout.on_failure.is_default() => return Ok(()),
+        None => "the flake output `blixard.deployment.onFailure`".to_owned(),
+    };
+    version::require(state, StateMachineVersion::V9, &feature)
+}
+
+/// Rejects a cycle or an unknown name in `update.after`, before anything is built. `apply` checks this again.
+async fn check_order(server: &Server, rollout: &DeployRollout, vms: &[ValidatedVm]) -> Result<(), Status> {
+    let defined = vms.iter().map(|one| (&one.vm, &one.spec)).collect();
+    let check = |state: &ClusterState| state.check_order(&defined, &rollout.settings);
+    if server.replica.read(check).is_ok() {
+        return Ok(());
+    }
+    // The named VM may just have been deployed through another server.
+    server.linearize().await?;
+    server.replica.read(check).map_err(|rejection| status::rejection(&rejection))
 }
 
 /// Rejects a VM whose secrets do not exist, before anything is built. `apply` checks this again.
@@ -243,7 +275,7 @@ async fn evaluate(
     {
         emit(events, Event::Message(deploy_event::Message { text: trace.clone() })).await;
     }
-    let Evaluated { vms: evaluated, configurations, name } =
+    let Evaluated { vms: evaluated, configurations, name, on_failure } =
         evaluated.map_err(|error| status::evaluate(&error))?;
     if evaluated.is_empty() {
         let hint = "define at least one `microvms.<name>` output (the README has an example); to remove the last \
@@ -252,10 +284,11 @@ async fn evaluate(
     }
     let attributes = evaluated.iter().map(|vm| vm.attribute.clone()).collect();
     let vms = admit(evaluated).map_err(|problems| refused(&problems))?;
-    let memory = eval_cache::memory(key, attributes, configurations.clone(), name.clone(), &vms);
     let outs = vms.iter().map(|vm| vm.out.clone()).collect();
     let missing = builder.store.missing(outs).await.map_err(|error| status::nix_command(&error))?;
-    Ok((Recalled { vms, missing: missing.into_iter().collect(), configurations, name }, memory))
+    let found = Recalled { vms, missing: missing.into_iter().collect(), configurations, name, on_failure };
+    let memory = eval_cache::memory(key, attributes, &found);
+    Ok((found, memory))
 }
 
 fn refused(problems: &[ValidationError]) -> Status {
@@ -288,7 +321,10 @@ async fn build(
     let outs = vms.iter().map(|vm| vm.out.clone()).collect();
     missing.extend(store.missing(outs).await.map_err(|error| status::nix_command(&error))?);
     emit(events, Event::Building(Building { done: 0, expected: missing.len() as u64 })).await;
-    let drvs = vms.iter().filter(|vm| missing.contains(&vm.out)).map(|vm| vm.drv.clone()).collect();
+    let mut drvs: Vec<_> =
+        vms.iter().filter(|vm| missing.contains(&vm.out)).map(|vm| vm.drv.clone()).collect();
+    // The replicas of a group are adjacent, and have one derivation.
+    drvs.dedup();
     store.build(drvs, sink(events)).await.map_err(|error| status::build(&error))?;
     Ok(missing)
 }
@@ -302,6 +338,7 @@ mod tests {
     use blixard_core::state_machine::signature::NodeKey;
     use blixard_fakes::nix::{FakeFlake, FakeNix, FakeVm, fake_store_path};
     use blixard_proto::v1::DeployEvent;
+    use blixard_types::spec::{OnFailure, Rollout};
     use blixard_types::{RequestId, Spec};
     use futures_util::FutureExt as _;
     use tokio::sync::mpsc;
@@ -342,6 +379,7 @@ mod tests {
             effect: Effect::DryRun,
             unlisted: Unlisted::Keep,
             show_trace: false,
+            rollout: DeployRollout::default(),
         };
         // A full event queue pauses the deployment just before it evaluates the flake.
         let (events, _receiver) = mpsc::channel(1);
@@ -369,6 +407,7 @@ mod tests {
             out: vm.out.clone(),
             system: vm.system.clone(),
             spec: Spec::minimal(1, 512),
+            rollout: Rollout::default(),
         };
         let vms = [&new, &there, &gone].map(admitted);
         let (events, _heard) = mpsc::channel(64);
@@ -391,11 +430,33 @@ mod tests {
     }
 
     #[test]
+    fn rollout_settings_need_version_9() {
+        let at = |machine_version| ClusterState { machine_version, ..ClusterState::default() };
+        let group = ("web".parse().unwrap(), Rollout { replicas: Some(2), ..Rollout::default() });
+        for (rollout, key) in [
+            (DeployRollout { settings: [group].into(), ..DeployRollout::default() }, "`replicas`"),
+            (DeployRollout { on_failure: OnFailure::RevertAll, ..DeployRollout::default() }, "onFailure`"),
+        ] {
+            let refused = check_rollout_version(&at(StateMachineVersion::V8), &rollout).unwrap_err();
+            assert!(refused.message().contains(key), "{refused}");
+            check_rollout_version(&at(StateMachineVersion::V9), &rollout).unwrap();
+        }
+        let plain = DeployRollout { commit: Some("abc".to_owned()), ..DeployRollout::default() };
+        check_rollout_version(&at(StateMachineVersion::V8), &plain).unwrap();
+    }
+
+    #[test]
     fn network_keys_need_version_5() {
         let out: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-web".parse().unwrap();
         let spec = Spec { network: Some(blixard_types::spec::Network::default()), ..Spec::minimal(1, 64) };
-        let vms =
-            [ValidatedVm { vm: "web".parse().unwrap(), drv: out.clone(), out, system: String::new(), spec }];
+        let vms = [ValidatedVm {
+            vm: "web".parse().unwrap(),
+            drv: out.clone(),
+            out,
+            system: String::new(),
+            spec,
+            rollout: Rollout::default(),
+        }];
         let at = |machine_version| {
             check_version(&ClusterState { machine_version, ..ClusterState::default() }, &vms)
         };

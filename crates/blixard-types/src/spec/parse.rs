@@ -302,7 +302,7 @@ fn below(one: &str, other: &str) -> bool {
     within(one, other) || within(other, one)
 }
 
-fn check_schema(json: &Value) -> Result<(), SpecError> {
+pub(super) fn check_schema(json: &Value) -> Result<(), SpecError> {
     let Some(object) = json.as_object() else {
         let problem = SpecProblem::Shape(format!("expected an attribute set, got {}", kind_of(json)));
         return Err(SpecError { key: "spec".to_owned(), problem });

@@ -103,7 +103,7 @@ pub(super) fn milliseconds<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D:
     from.deserialize_any(DURATION)
 }
 
-/// The type of `health.restartAfterMs`, which may also be null.
+/// The type of `health.restartAfterMs` and `update.minHealthyMs`, which may also be null.
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(transparent)]
 #[schemars(inline, description = "")]

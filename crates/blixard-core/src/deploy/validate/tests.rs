@@ -284,3 +284,36 @@ fn hint_for_a_converted_guest_names_the_migration_guide() {
     let hints: Vec<_> = admit(hints.to_vec()).unwrap_err().iter().map(ValidationError::hint).collect();
     assert!(hints[0].contains("plain-microvm-nix.md") && hints[1].contains("schema.json"), "{hints:?}");
 }
+
+fn group(attribute: &str, replicas: u32) -> EvaluatedVm {
+    evaluated(attribute, spec(&json!({ "replicas": replicas })))
+}
+
+#[test]
+fn replica_name_must_not_match_another_attribute() {
+    let single = || evaluated("web-1", spec(&json!({})));
+    assert_eq!(
+        problems(vec![group("web", 2), single()]),
+        "microvms.web-1: default/web-1 is also the name of a replica of microvms.web"
+    );
+    assert_eq!(
+        problems(vec![single(), group("web", 2)]),
+        "microvms.web: blixard.replicas: the replica default/web-1 has the same name as microvms.web-1"
+    );
+    assert!(problems(vec![group("web", 2), group("web-1", 2)]).contains("name of a replica"));
+}
+
+#[test]
+fn name_that_only_resembles_a_replica_is_accepted() {
+    let admitted = admit(vec![group("web", 2), group("web-01", 1), group("web-2", 1)]).unwrap();
+    let replicas: Vec<_> = admitted.iter().map(|one| one.rollout.replicas).collect();
+    assert_eq!(replicas, [Some(2), Some(1), Some(1)]);
+}
+
+#[test]
+fn name_of_last_replica_must_fit() {
+    let name = "a".repeat(61);
+    assert!(admit(vec![group(&name, 10)]).is_ok());
+    let problem = problems(vec![group(&name, 11)]);
+    assert!(problem.contains("last replica is invalid: the VM name has 64 bytes"), "{problem}");
+}

@@ -1,5 +1,7 @@
 //! Adds entries to the evaluation cache.
 
+use blixard_types::spec::{OnFailure, Rollout};
+
 use super::ApplyContext;
 use crate::state_machine::command::{CacheEvaluation, Outcome};
 use crate::state_machine::state::{ClusterState, Evaluation};
@@ -16,17 +18,21 @@ impl ClusterState {
         let mut bytes = remember.configurations.iter().flatten().map(String::len).sum::<usize>();
         let name = remember.name.clone().filter(|_| self.machine_version >= StateMachineVersion::V6);
         bytes += name.as_ref().map_or(0, |name| name.as_str().len());
-        for vm in &remember.vms {
+        let (mut vms, mut on_failure) = (remember.vms.clone(), remember.on_failure);
+        if self.machine_version < StateMachineVersion::V9 {
+            // Older servers do not decode these fields.
+            on_failure = OnFailure::default();
+            for vm in &mut vms {
+                vm.rollout = Rollout::default();
+            }
+        }
+        for vm in &vms {
             let spec = self.specs.get(&vm.spec).and_then(|spec| spec.to_canonical_json().ok());
             let Some(spec) = spec else { return Outcome::Unchanged };
             bytes += vm.bytes(spec.len());
         }
-        let evaluation = Evaluation {
-            vms: remember.vms.clone(),
-            configurations: remember.configurations.clone(),
-            name,
-            bytes,
-        };
+        let evaluation =
+            Evaluation { vms, configurations: remember.configurations.clone(), name, on_failure, bytes };
         if !self.evaluations.remember(remember.key, evaluation) {
             return Outcome::Unchanged;
         }

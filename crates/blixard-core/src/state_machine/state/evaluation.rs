@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use blixard_types::spec::{OnFailure, Rollout};
 use blixard_types::{Sha256Hash, StorePath};
 use serde::{Deserialize, Serialize};
 
@@ -98,6 +99,9 @@ pub struct Evaluation {
     /// The flake's `blixard.name`. Set only from state machine version 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<super::FlakeName>,
+    /// The flake's `blixard.deployment.onFailure`. Set only from state machine version 9.
+    #[serde(default, skip_serializing_if = "OnFailure::is_default")]
+    pub on_failure: OnFailure,
     /// The cached evaluation's size, counted against [`EVALUATIONS_MAX_BYTES`].
     pub bytes: usize,
 }
@@ -116,6 +120,9 @@ pub struct CachedVm {
     pub system: String,
     /// The hash of the VM's spec, under which the cluster state stores the spec.
     pub spec: Sha256Hash,
+    /// The VM's rollout settings. Set only from state machine version 9.
+    #[serde(default, skip_serializing_if = "Rollout::is_default")]
+    pub rollout: Rollout,
 }
 
 impl CachedVm {
@@ -123,7 +130,8 @@ impl CachedVm {
     /// of its spec.
     pub(crate) fn bytes(&self, spec: usize) -> usize {
         let texts = [self.attribute.as_str(), self.drv.as_str(), self.out.as_str(), &self.system];
-        texts.iter().map(|text| text.len()).sum::<usize>() + spec + VM_OVERHEAD
+        let after = self.rollout.after.iter().map(|vm| vm.tenant().as_str().len() + vm.name().as_str().len());
+        texts.iter().map(|text| text.len()).chain(after).sum::<usize>() + spec + VM_OVERHEAD
     }
 }
 

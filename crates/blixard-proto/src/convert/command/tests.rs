@@ -1,14 +1,17 @@
 //! Tests that every command round-trips, and that invalid input is rejected without a panic.
 
+mod size;
+
 use blixard_core::state_machine::command::RotationReport;
 use blixard_core::state_machine::command::{
-    AdmitNode, FenceCommand, MembershipCommand, PlacementCommand, VolumeCommand,
+    AdmitNode, Control, DeployRollout, FenceCommand, MembershipCommand, PlacementCommand, RolloutCommand,
+    VolumeCommand,
 };
 use blixard_core::state_machine::state::{
     Desired, DirectoryUse, Files, HealthStatus, NodeFacts, Preemption, Role, SharedStorage, Sharing,
 };
 use blixard_core::state_machine::state::{HostPolicy, VmReport};
-use blixard_types::spec::{Check, Hypervisor, OnPartition};
+use blixard_types::spec::{Check, Hypervisor, OnPartition, Rollout};
 use blixard_types::{CertificateSerial, ClosureRef, GenerationNumber, Sha256Hash, Spec, StorePath, VmId};
 
 use super::*;
@@ -50,7 +53,16 @@ fn deploy(take_over: TakeOver, vms: Vec<VmDefinition>) -> Command {
     let builder = Some(BuilderSignature { node: NodeId(2), signature: [9; 64] });
     let base_revision = Some(Revision(u64::MAX));
     let (deployment, named) = (DeploymentId([3; 16]), None);
-    Command::Deploy(Deploy { deployment, source, named, take_over, vms, builder, base_revision })
+    Command::Deploy(Deploy {
+        deployment,
+        source,
+        named,
+        take_over,
+        vms,
+        builder,
+        base_revision,
+        rollout: DeployRollout::default(),
+    })
 }
 
 fn remember(attributes: Vec<&str>) -> Command {
@@ -60,13 +72,15 @@ fn remember(attributes: Vec<&str>) -> Command {
         out: store_path("runner"),
         system: "x86_64-linux".to_owned(),
         spec: Sha256Hash::of(attribute.as_bytes()),
+        rollout: Rollout { replicas: (attribute == "web").then_some(3), ..Rollout::default() },
     };
     let key = EvaluationKey(Sha256Hash::of(b"key"));
     let names = || attributes.iter().map(|name| format!("{name}-machine")).collect();
     // The configuration names of some flakes are unknown.
     let configurations = (!attributes.is_empty()).then(names);
+    let on_failure = if attributes.is_empty() { OnFailure::RevertVm } else { OnFailure::RevertAll };
     let vms = attributes.into_iter().map(vm).collect();
-    Command::CacheEvaluation(CacheEvaluation { key, vms, configurations, name: None })
+    Command::CacheEvaluation(CacheEvaluation { key, vms, configurations, name: None, on_failure })
 }
 
 fn reports() -> Vec<VmReport> {
@@ -249,6 +263,13 @@ fn commands() -> Vec<Command> {
     all.extend(crate::convert::secret::examples().map(Command::Secret));
     all.extend(super::access::examples().map(Command::Access));
     all.extend(crate::convert::task::examples().map(Command::Task));
+    let rollouts = [
+        RolloutCommand::Advance,
+        RolloutCommand::Control { deployment: 4, control: Control::Abort },
+        RolloutCommand::Rollback { to: Some(3) },
+        RolloutCommand::RollbackVm { vm: "web".parse().unwrap(), generation: None },
+    ];
+    all.extend(rollouts.map(Command::Rollout));
     all
 }
 
@@ -277,6 +298,7 @@ fn kind(command: &Command) -> usize {
         Command::Secret(_) => 800,
         Command::Access(_) => 900,
         Command::Task(_) => 1000,
+        Command::Rollout(_) => 1100,
         Command::Fence(_) => 18,
         Command::MoveVm { .. } => 19,
         Command::Volume(_) => 240,
@@ -302,7 +324,7 @@ fn kind(command: &Command) -> usize {
 fn every_command_round_trips() {
     let commands = commands();
     let kinds: std::collections::BTreeSet<_> = commands.iter().map(kind).collect();
-    assert_eq!(kinds.len(), 34);
+    assert_eq!(kinds.len(), 35);
     for command in commands {
         let envelope = envelope(command);
         let bytes = encode_envelope(&envelope).unwrap();
@@ -388,6 +410,7 @@ fn command_from_newer_version_is_not_skipped() {
         at_ms: 1,
         by: None,
         command: None,
+        compressed: bytes::Bytes::new(),
     }
     .encode_to_vec();
     bytes.extend([0xc2, 0x01, 0x00]);
@@ -451,49 +474,4 @@ fn random_bytes_are_rejected() {
         let bytes: Vec<u8> = (0..round % 97).map(|_| next()).collect();
         assert!(decode_envelope(&bytes).is_err(), "{bytes:?}");
     }
-}
-
-#[test]
-fn single_vm_deployment_overhead_is_under_1_kib() {
-    let long = |length: usize| "n".repeat(length);
-    // The longest store path name that Nix allows, and the longest VM name without dashes.
-    let vm = format!("{}/{}", long(63), long(63));
-    let one = definition(&vm, &long(211), rich_spec());
-    let spec = one.spec.to_canonical_json().unwrap().len();
-    let whole = encode_envelope(&envelope(deploy(TakeOver::Allow, vec![one]))).unwrap().len();
-    assert!(whole - spec < 1024, "{} bytes beyond the spec", whole - spec);
-}
-
-#[test]
-fn overhead_with_cached_evaluation_is_under_1_kib() {
-    let name = "n".repeat(40);
-    let one = definition(&format!("{name}/{name}"), &name, rich_spec());
-    let spec = one.spec.to_canonical_json().unwrap().len();
-    let remember = Command::CacheEvaluation(CacheEvaluation {
-        name: None,
-        key: EvaluationKey(Sha256Hash::of(b"key")),
-        vms: vec![CachedVm {
-            attribute: name,
-            drv: one.drv.clone(),
-            out: one.closure.root.clone(),
-            system: one.system.clone(),
-            spec: one.spec.digest().unwrap(),
-        }],
-        configurations: None,
-    });
-    let commands = [deploy(TakeOver::Allow, vec![one]), remember];
-    let whole: usize =
-        commands.into_iter().map(|command| encode_envelope(&envelope(command)).unwrap().len()).sum();
-    assert!(whole - spec < 1024, "{} bytes beyond the spec", whole - spec);
-}
-
-#[test]
-fn deployment_of_500_vms_fits_in_one_command() {
-    let name = "n".repeat(40);
-    let vms = (0..500).map(|number| {
-        let vm = format!("{name}/{name}-{number}");
-        definition(&vm, &format!("microvm-qemu-{name}-{number}"), rich_spec())
-    });
-    let size = encode_envelope(&envelope(deploy(TakeOver::Allow, vms.collect()))).unwrap().len();
-    assert!(size <= blixard_core::state_machine::command::COMMAND_MAX_BYTES, "{size} bytes");
 }

@@ -1,10 +1,12 @@
 //! The evaluation cache and the specs that it shares.
 
 use blixard_types::Sha256Hash;
+use blixard_types::spec::{OnFailure, Rollout};
 
 use crate::fixture::{Cluster, delete, spec, store_path};
 use crate::state_machine::command::{CacheEvaluation, Command, Outcome};
 use crate::state_machine::state::{CachedVm, Evaluation, EvaluationKey};
+use crate::state_machine::version::StateMachineVersion;
 
 fn key(name: &str) -> EvaluationKey {
     EvaluationKey(Sha256Hash::of(name.as_bytes()))
@@ -18,12 +20,14 @@ fn remember(name: &str, memory_mib: u64) -> Command {
         out: store_path("web"),
         system: "x86_64-linux".to_owned(),
         spec: spec(memory_mib).digest().unwrap(),
+        rollout: Rollout::default(),
     };
     Command::CacheEvaluation(CacheEvaluation {
         key: key(name),
         vms: vec![vm],
         configurations: None,
         name: None,
+        on_failure: OnFailure::default(),
     })
 }
 
@@ -90,4 +94,21 @@ fn state_without_evaluations_field_is_read() {
     json.as_object_mut().unwrap().remove("evaluations").unwrap();
     let state: crate::state_machine::state::ClusterState = serde_json::from_value(json).unwrap();
     assert_eq!(state, cluster.state);
+}
+
+#[test]
+fn rollout_settings_are_cached_from_version_9() {
+    let stored = |version| {
+        let mut cluster = Cluster::with_hosts(&[]);
+        cluster.deploy("web", "a", spec(100));
+        cluster.state.machine_version = version;
+        let Command::CacheEvaluation(mut evaluation) = remember("flake", 100) else { panic!() };
+        evaluation.on_failure = OnFailure::RevertAll;
+        evaluation.vms[0].rollout.replicas = Some(3);
+        cluster.ok(Command::CacheEvaluation(evaluation));
+        serde_json::to_string(recalled(&cluster, "flake").unwrap()).unwrap()
+    };
+    let (old, new) = (stored(StateMachineVersion::V8), stored(StateMachineVersion::V9));
+    assert!(!old.contains("onFailure") && !old.contains("rollout"), "{old}");
+    assert!(new.contains(r#""onFailure":"revert-all""#) && new.contains(r#""replicas":3"#), "{new}");
 }

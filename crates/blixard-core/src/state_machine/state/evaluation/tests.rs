@@ -58,7 +58,13 @@ fn key_ignores_order_of_names() {
 }
 
 fn entry(number: usize, bytes: usize) -> (EvaluationKey, Evaluation) {
-    let evaluation = Evaluation { vms: Vec::new(), configurations: None, name: None, bytes };
+    let evaluation = Evaluation {
+        vms: Vec::new(),
+        configurations: None,
+        name: None,
+        on_failure: OnFailure::default(),
+        bytes,
+    };
     (EvaluationKey(Sha256Hash::of(&number.to_le_bytes())), evaluation)
 }
 

@@ -1,0 +1,50 @@
+//! The size of encoded deployments.
+
+use super::*;
+
+#[test]
+fn single_vm_deployment_overhead_is_under_1_kib() {
+    let long = |length: usize| "n".repeat(length);
+    // The longest store path name that Nix allows, and the longest VM name without dashes.
+    let vm = format!("{}/{}", long(63), long(63));
+    let one = definition(&vm, &long(211), rich_spec());
+    let spec = one.spec.to_canonical_json().unwrap().len();
+    let whole = encode_envelope(&envelope(deploy(TakeOver::Allow, vec![one]))).unwrap().len();
+    assert!(whole - spec < 1024, "{} bytes beyond the spec", whole - spec);
+}
+
+#[test]
+fn overhead_with_cached_evaluation_is_under_1_kib() {
+    let name = "n".repeat(40);
+    let one = definition(&format!("{name}/{name}"), &name, rich_spec());
+    let spec = one.spec.to_canonical_json().unwrap().len();
+    let remember = Command::CacheEvaluation(CacheEvaluation {
+        name: None,
+        key: EvaluationKey(Sha256Hash::of(b"key")),
+        vms: vec![CachedVm {
+            attribute: name,
+            drv: one.drv.clone(),
+            out: one.closure.root.clone(),
+            system: one.system.clone(),
+            spec: one.spec.digest().unwrap(),
+            rollout: Rollout::default(),
+        }],
+        on_failure: OnFailure::default(),
+        configurations: None,
+    });
+    let commands = [deploy(TakeOver::Allow, vec![one]), remember];
+    let whole: usize =
+        commands.into_iter().map(|command| encode_envelope(&envelope(command)).unwrap().len()).sum();
+    assert!(whole - spec < 1024, "{} bytes beyond the spec", whole - spec);
+}
+
+#[test]
+fn deployment_of_500_vms_fits_in_one_command() {
+    let name = "n".repeat(40);
+    let vms = (0..500).map(|number| {
+        let vm = format!("{name}/{name}-{number}");
+        definition(&vm, &format!("microvm-qemu-{name}-{number}"), rich_spec())
+    });
+    let size = encode_envelope(&envelope(deploy(TakeOver::Allow, vms.collect()))).unwrap().len();
+    assert!(size <= blixard_core::state_machine::command::COMMAND_MAX_BYTES, "{size} bytes");
+}

@@ -1,0 +1,90 @@
+//! Replicas and rolling updates.
+//!
+//! A flake writes these settings inside a VM's spec, as `replicas` and keys of `update`. They are not part of
+//! [`Spec`](super::Spec): hosts never receive them, and changing them restarts nothing.
+
+mod parse;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub(super) use self::parse::extend_schema;
+use crate::VmId;
+
+/// How many replicas of a VM run, and how a deployment replaces them. The serde form is the stored one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct Rollout {
+    /// The number of replicas. `None` is a single VM that has the attribute's own name.
+    pub replicas: Option<u32>,
+    /// How many replicas may be unavailable at once.
+    pub max_parallel: u32,
+    /// How many replicas are updated before all others.
+    pub canary: u32,
+    /// Whether the other replicas follow healthy canaries without approval.
+    pub promote: Promote,
+    /// The value as written. See [`Rollout::min_healthy`].
+    pub min_healthy_ms: Option<u64>,
+    /// The VMs, groups and tasks of the same tenant that are deployed first.
+    pub after: Vec<VmId>,
+}
+
+impl Default for Rollout {
+    fn default() -> Self {
+        Self {
+            replicas: None,
+            max_parallel: 1,
+            canary: 0,
+            promote: Promote::Auto,
+            min_healthy_ms: None,
+            after: Vec::new(),
+        }
+    }
+}
+
+impl Rollout {
+    /// How long an updated VM must stay healthy before the rollout continues, in milliseconds.
+    #[must_use]
+    pub fn min_healthy(&self) -> u64 {
+        self.min_healthy_ms.unwrap_or(if self.replicas.is_some() { 10_000 } else { 0 })
+    }
+
+    /// Whether the flake uses none of these settings for the VM.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// When the remaining replicas follow the canaries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Promote {
+    /// As soon as the canaries have stayed healthy for `minHealthyMs`.
+    #[default]
+    Auto,
+    /// After `blixard deployment promote`.
+    Manual,
+}
+
+/// What a deployment reverts when one of its VMs fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OnFailure {
+    /// Only the failed VM or group.
+    #[default]
+    RevertVm,
+    /// Every service that the deployment has updated.
+    RevertAll,
+}
+
+impl OnFailure {
+    /// Whether this is `revert-vm`.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+#[cfg(test)]
+mod tests;
