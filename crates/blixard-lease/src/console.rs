@@ -6,10 +6,12 @@
 //! ```
 //!
 //! The relay belongs to the VM's unit, so the console does not depend on the daemon. It forwards signals to the runner
-//! and ends as the runner did, so systemd reports the runner's result. See docs/design/guest-agent.md.
+//! and ends as the runner did, so systemd reports the runner's result. If a task's guest reports an exit status, the
+//! relay ends with that status instead. See docs/design/guest-agent.md.
 
 mod client;
 mod history;
+mod task_status;
 
 use std::ffi::{CString, NulError};
 use std::fs::File;
@@ -31,6 +33,7 @@ use rustix::io::{ioctl_fionbio, ioctl_fionread};
 use rustix::process::{DumpableBehavior, WaitOptions, WaitStatus, set_dumpable_behavior, waitpid};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
+use task_status::TaskStatus;
 
 /// The variable that names the VM's runtime directory.
 pub(crate) const ENV_RUNTIME_DIR: &str = "BLIXARD_RUNTIME_DIR";
@@ -54,11 +57,12 @@ pub(crate) struct Relay {
     clients: Vec<Client>,
     /// Input that the terminal has not accepted yet. No client is read until it is empty.
     input: Vec<u8>,
+    task: Option<TaskStatus>,
 }
 
 impl Relay {
-    /// Creates the terminal, the pipe and the socket in `directory`.
-    pub(crate) fn new(directory: &Path) -> io::Result<Self> {
+    /// Creates the terminal, the pipe and the socket in `directory`, for the runner `program`.
+    pub(crate) fn new(directory: &Path, program: &Path) -> io::Result<Self> {
         // The terminal does not control a session, so no input can become a signal.
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let terminal = File::from(openpt(flags)?);
@@ -83,6 +87,7 @@ impl Relay {
             history: History::new(),
             clients: Vec::new(),
             input: Vec::new(),
+            task: TaskStatus::of_runner(program),
         })
     }
 
@@ -98,6 +103,7 @@ impl Relay {
         attributes.set_flags(PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK)?;
         let environment = std::env::vars_os()
             .map(|(name, value)| CString::new([name.as_bytes(), b"=", value.as_bytes()].concat()))
+            .chain(self.task.as_ref().map(|_| Ok(task_status::ENVIRONMENT.to_owned())))
             .collect::<Result<Vec<_>, NulError>>()
             .map_err(|_| nix::Error::EINVAL)?;
         posix_spawn(path.as_c_str(), &files, &attributes, arguments, &environment)
@@ -112,10 +118,14 @@ impl Relay {
                 && let Some(status) = self.handle_signals(runner)
             {
                 self.drain();
-                return end_like(status);
+                let reported = self.task.and_then(|task| task.result(status.exit_status()));
+                return reported.map_or_else(|| end_like(status), ExitCode::from);
             }
             if is_ready(1) {
                 self.copy_output();
+                if self.task.as_ref().is_some_and(TaskStatus::has_rebooted) {
+                    let _ = kill(runner, Signal::SIGKILL);
+                }
             }
             if is_ready(2) {
                 self.copy_echo();
@@ -188,6 +198,9 @@ impl Relay {
         let mut journal = io::stdout().lock();
         let _ = journal.write_all(bytes).and_then(|()| journal.flush());
         self.history.push(bytes);
+        if let Some(task) = &mut self.task {
+            task.read(bytes);
+        }
     }
 
     /// Copies only the bytes that are in the pipe now, because a child of the runner may keep writing.

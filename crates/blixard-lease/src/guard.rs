@@ -119,7 +119,9 @@ pub(crate) fn run(
     may_start(status, start)?;
     identity::write_disk()?;
     let failed = |cause| GuardError::Execute { program: program.to_owned(), cause };
-    match std::env::var_os(ENV_RUNTIME_DIR).map(|directory| Relay::new(Path::new(&directory))) {
+    match std::env::var_os(ENV_RUNTIME_DIR)
+        .map(|directory| Relay::new(Path::new(&directory), Path::new(program)))
+    {
         Some(Ok(relay)) => {
             let runner = relay.spawn(&path, &arguments).map_err(failed)?;
             return Ok(relay.run(runner));
