@@ -1,5 +1,5 @@
-# A task that runs one script, logs to its console, and powers off. If the script fails, the guest reboots instead. The
-# hypervisor then exits with an error, and Blixard retries the task.
+# A task that runs one script, logs to its console, and ends with the script's exit status. Blixard retries a task that
+# has failed.
 {
   config,
   lib,
@@ -8,18 +8,13 @@
 }:
 let
   cfg = config.blixard.profiles.worker;
-  # modules/guest/task.nix adds the device that turns this into an exit status.
-  fail =
-    if config.microvm.qemu.machine == "microvm" then
-      "echo b > /proc/sysrq-trigger"
-    else
-      "printf x | ${lib.getExe' pkgs.coreutils "dd"} of=/dev/port bs=1 seek=244 conv=notrunc";
   end = ''
-    if [ "$SERVICE_RESULT" = success ]; then
-      exec ${lib.getExe' pkgs.systemd "systemctl"} poweroff --no-block
-    fi
-    ${lib.getExe' pkgs.coreutils "sync"}
-    ${fail}
+    case $SERVICE_RESULT in
+      success) status=0 ;;
+      exit-code) status=$EXIT_STATUS ;;
+      *) status=1 ;;
+    esac
+    exec ${lib.getExe' config.system.build.blixardTaskExit "blixard-task-exit"} "$status"
   '';
 in
 {
@@ -33,6 +28,7 @@ in
 
   config = {
     blixard.vm.task = true;
+    blixard.vm.reportExitStatus = lib.mkDefault (import ../modules/guest/has-console.nix { inherit config; });
     # microvm.nix does not wait for the network, but the script may need it.
     systemd.network.wait-online.enable = lib.mkOverride 900 (
       config.blixard.vm.interfaces != [ ] || config.blixard.vm.network.mode == "lan"

@@ -81,11 +81,7 @@ in
   token = says "docs/manual/cluster.md" beta.join.tokenFile;
   overlay = (blixard.overlays.default pkgs pkgs).blixard.drvPath;
   templates = lib.mapAttrs (name: _: template name) blixard.templates;
-  profiles = lib.mapAttrs (
-    name: settings:
-    # Only QEMU reports a task's exit status.
-    lib.genAttrs (if name == "worker" then [ "qemu" ] else hypervisors) (profile name settings)
-  ) profiles;
+  profiles = lib.mapAttrs (name: settings: lib.genAttrs hypervisors (profile name settings)) profiles;
   profiles-on-a-bridge = lib.genAttrs [ "web" "database" ] (
     name:
     lib.genAttrs hypervisors (

@@ -254,6 +254,28 @@ in
     task = true;
     hypervisor = "firecracker";
   } "blixard.vm.task: firecracker on x86_64-linux cannot report the result of a guest";
+  status-of-a-service = ofGuest {
+    reportExitStatus = true;
+  } "blixard.vm.reportExitStatus: only a task";
+  replicas-with-host-name = ofGuest {
+    replicas = 2;
+  } "blixard.vm.replicas: each replica gets its own host name";
+  replicas-of-a-task = ofGuest {
+    replicas = 2;
+    task = true;
+  } "blixard.vm.replicas: a task cannot have replicas";
+  replicas-with-mac-address = ofGuest {
+    replicas = 2;
+    interfaces = [ tap ];
+  } "blixard.vm.replicas: the replicas would share the MAC addresses";
+  replicas-without-identity = ofGuest {
+    replicas = 2;
+    identity.enable = false;
+  } "from the identity disk; set blixard.vm.identity.enable = true";
+  no-replicas = ofGuest { replicas = 0; } "blixard.vm.replicas";
+  canary-without-replicas = ofGuest { update.canary = 1; } "blixard.vm.update.canary: there are more";
+  parallel-without-replicas = ofGuest { update.maxParallel = 2; } "blixard.vm.update.maxParallel: this";
+  promote-without-canary = ofGuest { update.promote = "manual"; } "blixard.vm.update.promote: there is no";
   macvtap = ofGuest {
     interfaces = [ (tap // { kind = "macvtap"; }) ];
   } "blixard.vm.interfaces: the guest module does not support macvtap; to put the VM on the host's LAN, remove the interface and set blixard.vm.network.mode = \"lan\"";

@@ -27,7 +27,10 @@ in
     ${lib.concatMapStrings ({ mountPoint, ... }: mount mountPoint) config.blixard.vm.volumes}
     ${lib.optionalString (config.systemd.services ? blixard-worker) ''
       # Ends the guest as the profile `worker` does on QEMU's machine `microvm`.
-      if (${config.blixard.profiles.worker.script}); then poweroff -f; else echo b > /proc/sysrq-trigger; fi
+      (${config.blixard.profiles.worker.script})
+      status=$?
+      echo "<0>blixard: task exited with status $status." > /dev/kmsg
+      if [ $status = 0 ]; then poweroff -f; else echo b > /proc/sysrq-trigger; fi
     ''}
   '';
 }

@@ -206,6 +206,21 @@ lib.mapAttrs (_: plain) {
   "database.spec.json" = text (spec [ blixard.vmProfiles.database { blixard.vm.ports.sql.port = 5432; } ]);
   "database-bridge.spec.json" = text (profileOnBridge "database" "10.0.0.3");
   "worker.spec.json" = text (profile "worker" { worker.script = "true"; });
+  "replicas.spec.json" = text (spec [
+    blixard.vmProfiles.web
+    {
+      networking.hostName = lib.mkForce "";
+      blixard.vm = {
+        ports.http.port = 80;
+        replicas = 3;
+        update = {
+          canary = 1;
+          minHealthyMs = "30s";
+          after = [ "db" ];
+        };
+      };
+    }
+  ]);
   "builder.spec.json" = text (profile "builder" { builder.authorizedKeys = [ "ssh-ed25519 AAAA" ]; });
   # A Rust test compares these results with those of its own parser.
   "sizes.json" = text (

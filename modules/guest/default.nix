@@ -75,8 +75,10 @@ let
     multiQueue = cfg.network.mode != "none" && (plain.tapMultiQueue or false);
   };
 
+  # The spec that hosts receive.
   spec = {
     schema = 1;
+    update = only [ "rollback" ] cfg.update;
     # `auto` is the default. Older builders do not know that value, but accept a missing key.
     placement =
       if cfg.placement.onPartition == "auto" then
@@ -127,13 +129,18 @@ let
     "kvm"
     "stopTimeoutMs"
     "restart"
-    "update"
     "account"
     "vsockCid"
     "devices"
     "credentials"
     "labels"
   ] cfg;
+
+  # The rollout settings that differ from their defaults. They stay out of the runner, so changing them restarts nothing.
+  isSet = declared: name: value: value != declared.${name}.default;
+  rollout = lib.optionalAttrs (cfg.replicas != null) { inherit (cfg) replicas; } // {
+    update = spec.update // lib.filterAttrs (isSet options.blixard.vm.update) cfg.update;
+  };
 in
 {
   imports = [
@@ -143,12 +150,13 @@ in
     ./host-key.nix
     ./identity.nix
     ./network.nix
+    ./replicas.nix
     ./task.nix
   ];
 
   config = {
     blixard.vm = {
-      inherit spec;
+      spec = spec // rollout;
       kind = lib.mkIf cfg.task "task";
       resources.memoryMib = lib.mkDefault cfg.memory;
       resources.vcpus = lib.mkDefault cfg.vcpus;
@@ -167,7 +175,7 @@ in
             passAsFile = [ "spec" ];
             # This copy is only informative. It shows the former default for `auto`, because another text would change
             # the store path of every runner and restart every guest.
-            spec = builtins.toJSON (lib.recursiveUpdate { placement.onPartition = "stop"; } cfg.spec);
+            spec = builtins.toJSON (lib.recursiveUpdate { placement.onPartition = "stop"; } spec);
             passthru = plain.passthru or { } // {
               blixard = cfg.spec;
             };
@@ -182,6 +190,10 @@ in
             ''
             + lib.optionalString hidesSystem ''
               cp ${contents} $out/share/blixard/contents
+            ''
+            # Makes `blixard-lease` read the status that task.nix prints.
+            + lib.optionalString cfg.reportExitStatus ''
+              : > $out/share/blixard/reports-exit-status
             ''
           );
     };

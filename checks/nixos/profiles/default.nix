@@ -7,7 +7,7 @@
   ...
 }:
 let
-  # Only x86_64 guests can report the result of a task, so tasks fail to evaluate elsewhere.
+  # Tasks have run only on x86_64.
   withTasks = lib.optionalAttrs pkgs.stdenv.hostPlatform.isx86_64;
   settings = {
     minimal = "{ imports = [ blixard.vmProfiles.minimal ]; }";

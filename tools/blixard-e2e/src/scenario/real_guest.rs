@@ -79,7 +79,8 @@ fn generated_units(context: &mut Context) -> anyhow::Result<()> {
 
     let fails = Guest { host, name: "fails" };
     host.run_ok(&["blixard", "deploy", &format!("{flake}#fails")])?;
-    fails.await_status("failed")?;
+    let shown = fails.await_status("failed")?;
+    ensure!(field(&shown, "exitStatus") == 42, "the script's exit status was not reported: {shown}");
     ensure!(
         fails.console_count("the task has started")? == 1,
         "the task failed before its script ran: {}",

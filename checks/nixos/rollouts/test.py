@@ -1,0 +1,55 @@
+import json
+
+REPLICAS = ["web-0", "web-1"]
+
+
+def prepare(name):
+    machine.succeed(f"mkdir -p /root/infra && cp -fL /etc/{name}/flake.nix /root/infra/ && nix flake lock /root/infra")
+
+
+def generations():
+    return [json.loads(machine.succeed(f"blixard vm show -o json {vm}"))["runningGeneration"] for vm in REPLICAS]
+
+
+def read(vm, path):
+    return machine.wait_until_succeeds(f"blixard vm exec {vm} -- cat {path}", timeout=60).strip()
+
+
+def run_while_serving(command):
+    """Runs a command, and fails if the published port does not answer at any time until it ends."""
+    machine.succeed(
+        f"{command} >&2 & pid=$!; "
+        "while kill -0 $pid 2>/dev/null; do curl -sSf --max-time 30 localhost:8080 >/dev/null; sleep 0.5; done; "
+        "wait $pid",
+        timeout=2400,
+    )
+
+
+machine.wait_for_unit("blixardd.service")
+
+with subtest("scaling restarts no replica"):
+    prepare("single")
+    machine.succeed("blixard deploy /root/infra", timeout=1200)
+    boot = read("web-0", "/proc/sys/kernel/random/boot_id")
+    prepare("scaled")
+    machine.succeed("blixard deploy /root/infra", timeout=1200)
+    assert generations() == [1, 1]
+    assert read("web-0", "/proc/sys/kernel/random/boot_id") == boot
+
+with subtest("a cached evaluation keeps the replicas"):
+    machine.succeed("blixard deploy /root/infra")
+    assert generations() == [1, 1]
+    assert read("web-0", "/proc/sys/kernel/random/boot_id") == boot
+
+with subtest("each replica has its own host name and machine ID"):
+    assert [read(vm, "/run/credentials/@system/system.hostname") for vm in REPLICAS] == REPLICAS
+    assert len({read(vm, "/run/credentials/@system/system.machine_id") for vm in REPLICAS}) == 2
+
+with subtest("the published port answers during a rolling update"):
+    prepare("updated")
+    run_while_serving("blixard deploy /root/infra")
+    assert generations() == [2, 2]
+
+with subtest("the published port answers during a rollback"):
+    run_while_serving("blixard rollback")
+    assert generations() == [1, 1]
