@@ -18,7 +18,9 @@ use std::time::Instant;
 
 use blixard_core::ports::UnixMillis;
 use blixard_core::scheduler::{PlacementDecision, Planner};
-use blixard_core::state_machine::command::{Command, Deploy, Envelope, FenceCommand, TakeOver, VmDefinition};
+use blixard_core::state_machine::command::{
+    Command, Deploy, DeployRollout, Envelope, FenceCommand, TakeOver, VmDefinition,
+};
 use blixard_core::state_machine::state::{ClusterState, HostPolicy, NodeFacts, Role, Usage, VmReport};
 use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_types::spec::{Constraint, ConstraintOperator, Strategy};
@@ -129,6 +131,7 @@ fn deploy(cluster: &mut Cluster) {
             vms: vms.to_vec(),
             builder: None,
             base_revision: None,
+            rollout: DeployRollout::default(),
         }));
     }
 }

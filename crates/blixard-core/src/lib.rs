@@ -9,6 +9,7 @@
 //! | [`scheduler`] | placement, preemption, draining, rebalancing and standby copies |
 //! | [`fencing`] | leases, heartbeats, grants and each host's assignments |
 //! | [`host`] | a host's reconcile plan, and its systemd units, shares and images |
+//! | [`rollout`] | which VMs a deployment updates next, and whether they have succeeded |
 //! | [`network`] | the network map, and each host's links, routes, rules and DNS names |
 //! | [`store`] | closure transfers, GC roots and the disk reserve of the Nix store |
 //! | [`access`] | users, roles, quotas, API tokens and the permission table |
@@ -26,6 +27,7 @@ mod fixture;
 pub mod host;
 pub mod network;
 pub mod ports;
+pub mod rollout;
 pub mod scheduler;
 pub mod state_machine;
 pub mod store;

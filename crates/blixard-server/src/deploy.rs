@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use blixard_core::ports::nix::{LockedSource, NixProgress, ProgressSink, Selection};
 use blixard_core::state_machine::apply::KeptSize;
-use blixard_core::state_machine::command::{Command, Deploy, DeployedVm, Outcome, TakeOver};
+use blixard_core::state_machine::command::{Command, Deploy, DeployRollout, DeployedVm, Outcome, TakeOver};
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::signature::{BuilderSignature, statement};
 use blixard_core::state_machine::state::{FlakeIdentity, NamedFlake, SourceId};
@@ -37,6 +37,7 @@ use tonic::Status;
 pub(crate) use self::access::redact;
 use self::define::Defined;
 pub(crate) use self::diff::diff;
+pub(crate) use self::follow::follow;
 pub(crate) use self::prepare::builder;
 use self::prepare::{Prepared, prepare};
 use self::prune::Listed;
@@ -60,6 +61,8 @@ pub(crate) struct DeployOrder {
     pub(crate) effect: Effect,
     pub(crate) unlisted: Unlisted,
     pub(crate) show_trace: bool,
+    /// The flake's rollout settings. The defaults until the flake has been evaluated.
+    pub(crate) rollout: DeployRollout,
 }
 
 impl DeployOrder {
@@ -118,21 +121,33 @@ pub(crate) async fn run(
     // Run the proposal in a background task: the deployment may be committed even if the caller disconnects, so it must
     // not be cancelled.
     let deployed = builds.run_detached(deployed).await;
-    let (deployed, unlisted) =
+    let Accepted { deployed, number, unlisted } =
         deployed.map_err(|_| Status::internal("the deployment task ended unexpectedly"))??;
-    send(events, blixard_proto::accepted(deployment, &deployed)).await;
+    let mut accepted = blixard_proto::accepted(deployment, &deployed);
+    if let Some(deploy_event::Event::Accepted(accepted)) = &mut accepted.event {
+        accepted.number = number;
+    }
+    send(events, accepted).await;
     report_kept_sizes(events, kept_sizes(server, &deployed)).await;
     prune::emit(events, unlisted).await;
     if let Some(memory) = memory {
         eval_cache::remember(server, memory).await;
     }
-    follow::follow(server, &deployed, events).await
+    follow(server, &deployed, events).await
 }
 
 /// The result of evaluating and building a flake.
 struct Built {
     defined: Defined,
     configurations: Option<Vec<String>>,
+}
+
+/// A deployment that is in the replicated state.
+struct Accepted {
+    deployed: Vec<DeployedVm>,
+    /// The number of its record, or 0 if it has none.
+    number: u64,
+    unlisted: Vec<UnlistedVm>,
 }
 
 /// Proposes the built VMs to the Raft log. The GC roots of their builds are kept until the proposal's outcome is known.
@@ -142,7 +157,7 @@ async fn accept(
     order: DeployOrder,
     base_revision: Revision,
     Built { defined, configurations }: Built,
-) -> Result<(Vec<DeployedVm>, Vec<UnlistedVm>), Status> {
+) -> Result<Accepted, Status> {
     let (deployment, take_over) = (DeploymentId(order.request.0), order.take_over);
     let (vms, roots) = defined.into_parts();
     let builder = server.builder.as_ref().map(|builder| BuilderSignature {
@@ -159,8 +174,9 @@ async fn accept(
         vms,
         builder,
         base_revision: Some(base_revision),
+        rollout: order.rollout.clone(),
     });
-    let deployed = match server.proposer().by(order.by).propose(order.request, command).await {
+    let (revision, deployed) = match server.proposer().by(order.by).propose(order.request, command).await {
         Ok(outcome) => own_outcome(outcome, &proposed)?,
         Err(failure) => {
             if failure.may_be_applied() {
@@ -171,15 +187,23 @@ async fn accept(
     };
     roots.settle(&server, deployment, &deployed).await?;
     let listed = Listed { vms: deployed.iter().map(|one| one.vm.clone()).collect(), configurations };
-    let unlisted = prune::run(&server, &order, &listed, base_revision).await;
-    Ok((deployed, unlisted))
+    let record = server.replica.read(|state| {
+        let (&number, record) =
+            state.rollouts.deployments.iter().rev().find(|(_, one)| one.revision == revision)?;
+        Some((number, record.removed.iter().map(prune::scaled_away).collect::<Vec<_>>()))
+    });
+    let (number, mut unlisted) = record.unwrap_or_default();
+    unlisted.extend(prune::run(&server, &order, &listed, base_revision).await);
+    Ok(Accepted { deployed, number, unlisted })
 }
 
 /// A reused request ID returns the outcome of the earlier call. If that call deployed other VMs, the caller's roles were
 /// not checked for their tenants, so they must not be followed or used to prune.
-fn own_outcome(outcome: Outcome, proposed: &[VmId]) -> Result<Vec<DeployedVm>, Status> {
+fn own_outcome(outcome: Outcome, proposed: &[VmId]) -> Result<(Revision, Vec<DeployedVm>), Status> {
     match outcome {
-        Outcome::Deployed { vms, .. } if vms.iter().map(|one| &one.vm).eq(proposed) => Ok(vms),
+        Outcome::Deployed { revision, vms } if vms.iter().map(|one| &one.vm).eq(proposed) => {
+            Ok((revision, vms))
+        }
         _ => Err(Status::already_exists("the request ID was already used by another call")),
     }
 }
@@ -243,7 +267,7 @@ mod tests {
         let vms =
             vec![DeployedVm { vm: own.clone(), generation: GenerationNumber(1), change: VmChange::Added }];
         let outcome = Outcome::Deployed { revision: Revision(1), vms: vms.clone() };
-        assert_eq!(own_outcome(outcome.clone(), &[own]).unwrap(), vms);
+        assert_eq!(own_outcome(outcome.clone(), &[own]).unwrap().1, vms);
         assert_eq!(own_outcome(outcome, &[other]).unwrap_err().code(), tonic::Code::AlreadyExists);
     }
 }

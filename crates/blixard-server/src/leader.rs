@@ -1,4 +1,5 @@
-//! The leader's scheduling loop: proposes placements, and the moves for drains, rebalancing and preemption.
+//! The leader's scheduling loop: proposes placements, the steps of rollouts, and the moves for drains, rebalancing and
+//! preemption.
 //!
 //! The planner's cache is derived from the state, so a new leader continues where the previous one stopped. Rejected
 //! placements and VMs that wait for capacity are planned again when the state changes.
@@ -12,12 +13,13 @@ mod standbys;
 use std::time::Duration;
 
 use blixard_core::ports::UnixMillis;
+use blixard_core::rollout;
 use blixard_core::scheduler::Planner;
 use blixard_core::scheduler::drain;
 use blixard_core::scheduler::preempt::{self, Eviction};
 use blixard_core::scheduler::rebalance::execute;
 use blixard_core::scheduler::rebalance::execute::RebalanceStep;
-use blixard_core::state_machine::command::{Command, PlacementCommand};
+use blixard_core::state_machine::command::{Command, PlacementCommand, RolloutCommand};
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
 
@@ -26,6 +28,9 @@ use crate::Server;
 /// Number of VM placements that are planned and proposed in one batch. Large enough to share one disk sync of the Raft
 /// log, and small enough to keep planning short, because it blocks log entries and lease renewals.
 const PLACEMENTS_PER_ROUND: usize = 64;
+
+/// Delay before a rollout's steps are proposed again, if the state has not changed.
+const ADVANCE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs the tasks of the cluster's leader, until the Raft node stops.
 pub async fn run(server: Server) {
@@ -39,8 +44,9 @@ pub async fn run(server: Server) {
         if server.consensus.raft_status().leads() {
             let next_due = timetable.fire(&server).await;
             let placed = place(&server, &mut planner).await;
+            let rolled = advance_rollouts(&server).await;
             let scanned = standby_scan.scan(&server, &mut planner).await;
-            pause = placed.into_iter().chain(scanned).chain(next_due).min();
+            pause = placed.into_iter().chain(scanned).chain(next_due).chain(rolled).min();
         }
         let again = async {
             match pause {
@@ -81,6 +87,22 @@ async fn place(server: &Server, planner: &mut Planner) -> Option<Duration> {
     let again_at = plan.again_at.into_iter().chain(drained).min();
     // Wait one extra millisecond, so that the time at which the scheduler asked to run again has certainly passed.
     again_at.map(|at| Duration::from_millis(at.since(now) + 1))
+}
+
+/// Proposes the next steps of the deployments in progress. Returns the delay after which more may be due.
+async fn advance_rollouts(server: &Server) -> Option<Duration> {
+    let now = server.clock.wall();
+    let plan = server.replica.read(|state| rollout::plan(state, now));
+    if plan.actions.is_empty() {
+        return plan.again_at.map(|at| Duration::from_millis(at.since(now) + 1));
+    }
+    let proposer = server.proposer();
+    if let Err(failure) =
+        proposer.propose(proposer.fresh_request(), Command::Rollout(RolloutCommand::Advance)).await
+    {
+        tracing::info!(%failure, "cannot advance the deployments");
+    }
+    Some(ADVANCE_RETRY_DELAY)
 }
 
 /// Proposes VM moves away from draining hosts. Returns when to plan again.

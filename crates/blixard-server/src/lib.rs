@@ -96,13 +96,13 @@ impl Server {
     #[must_use]
     pub fn proposer(&self) -> Proposer {
         let (clock, entropy) = (Arc::clone(&self.clock), Arc::clone(&self.entropy));
-        Proposer::new(Arc::clone(&self.consensus), clock, entropy)
+        Proposer::new(Arc::clone(&self.consensus), clock, entropy).with_replica(&self.replica)
     }
 
     /// Returns a handle that proposes commands to the local Raft log. It fails instead of forwarding if this server is
     /// not the leader.
     pub(crate) fn proposer_here(&self) -> Proposer {
         let (clock, entropy) = (Arc::clone(&self.clock), Arc::clone(&self.entropy));
-        Proposer::new(Arc::clone(&self.log), clock, entropy)
+        Proposer::new(Arc::clone(&self.log), clock, entropy).with_replica(&self.replica)
     }
 }

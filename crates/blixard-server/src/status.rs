@@ -1,5 +1,7 @@
 //! Maps domain errors to gRPC statuses, with a hint where the operator can act. Error chains are rendered here.
 
+mod rollout;
+
 use std::error::Error as _;
 use std::fmt::Write as _;
 
@@ -45,6 +47,7 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         Rejection::Secret(rejection) => secret(rejection),
         Rejection::Access(rejection) => access(rejection),
         Rejection::Task(rejection) => crate::service::task::rejection(rejection),
+        Rejection::Rollout(rejection) => rollout::rejection(rejection),
         Rejection::Volume(rejection) => volume(rejection),
         Rejection::StaleSession { .. }
         | Rejection::Overtaken { .. }
@@ -314,6 +317,10 @@ pub(crate) fn evaluate(error: &EvaluateError) -> Status {
         }
         EvaluateError::InvalidName { .. } => {
             with_hint(Status::invalid_argument(text), "use a name such as `blixard.name = \"infra\";`")
+        }
+        EvaluateError::InvalidDeployment { .. } => {
+            let hint = "set `blixard.deployment.onFailure` to \"revert-vm\" or \"revert-all\"";
+            with_hint(Status::invalid_argument(text), hint)
         }
         EvaluateError::NoSuchVm { .. } => {
             with_hint(Status::invalid_argument(text), "run `nix flake show` to list the flake's outputs")

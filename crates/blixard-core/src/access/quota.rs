@@ -140,6 +140,7 @@ impl ClusterState {
     ) -> BTreeMap<TenantName, TenantUse> {
         let mut uses: BTreeMap<TenantName, TenantUse> = BTreeMap::new();
         let others = self.vms.iter().filter(|(id, _)| selected(id.tenant()) && !defined.contains_key(id));
+        let others = others.filter(|(_, vm)| !vm.rollout.surplus);
         let others = others.filter_map(|(id, vm)| Some((id, self.target_spec(vm)?)));
         let new = defined.iter().map(|(id, spec)| (*id, *spec)).filter(|(id, _)| selected(id.tenant()));
         for (id, spec) in others.chain(new) {

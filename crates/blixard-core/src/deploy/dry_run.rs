@@ -12,10 +12,11 @@ use crate::deploy::microvm_nix::LABEL_DECLARED_IN;
 use crate::deploy::spec_diff::{self, SpecChange};
 use crate::deploy::validate::ValidatedVm;
 use crate::ports::UnixMillis;
+use crate::rollout::order::{self, Position};
 use crate::scheduler::{Planner, SchedulePlan, WaitingOn};
 use crate::state_machine::apply::Rejection;
 use crate::state_machine::command::{
-    Command, Deploy, DeployedVm, Envelope, Outcome, TakeOver, VmChange, VmDefinition,
+    Command, Deploy, DeployRollout, DeployedVm, Envelope, Outcome, TakeOver, VmChange, VmDefinition,
 };
 use crate::state_machine::principal::Principal;
 use crate::state_machine::state::{ClusterState, Deletion, Desired, FlakeIdentity, Phase, Run, Vm};
@@ -34,6 +35,9 @@ pub struct VmPreview {
     pub spec_changes: Vec<SpecChange>,
     /// Why the new generation would not be rolled back if it failed.
     pub warnings: Vec<String>,
+    /// The VM's expected position in the rollout, from 1. 0 if it is updated at once, or not at all.
+    pub wave: u32,
+    pub canary: bool,
 }
 
 /// What a deployment would do with a VM.
@@ -58,6 +62,7 @@ pub enum PlannedAction {
 pub struct DryRunOptions<'a> {
     pub take_over: TakeOver,
     pub removed: &'a BTreeSet<VmId>,
+    pub rollout: &'a DeployRollout,
 }
 
 /// Predicts the result of deploying `vms` now.
@@ -81,7 +86,7 @@ pub fn preview<'a>(
 pub fn preview_built<'a>(
     state: &ClusterState,
     flake: impl Into<FlakeIdentity<'a>>,
-    DryRunOptions { take_over, removed }: DryRunOptions<'_>,
+    DryRunOptions { take_over, removed, rollout }: DryRunOptions<'_>,
     vms: Vec<VmDefinition>,
     now: UnixMillis,
 ) -> Result<Vec<VmPreview>, Rejection> {
@@ -97,6 +102,7 @@ pub fn preview_built<'a>(
         vms,
         builder: None,
         base_revision: None,
+        rollout: rollout.clone(),
     });
     let mut position = state.applied;
     position.index += 1;
@@ -108,10 +114,18 @@ pub fn preview_built<'a>(
         Outcome::Deployed { vms, .. } => vms,
         Outcome::Changed { .. } | Outcome::Unchanged | Outcome::Certified { .. } => Vec::new(),
     };
+    let record =
+        after.rollouts.deployments.values().next_back().filter(|one| one.revision == position.revision());
+    let positions = record.map(|record| order::positions(&after, record)).unwrap_or_default();
     after.vms.retain(|vm, _| !removed.contains(vm));
+    after.skip_turns(deployed.iter().map(|one| &one.vm));
     let mut planner = Planner::of(&after);
     let plan = planner.plan(&after, now);
-    Ok(deployed.into_iter().filter_map(|one| forecast(state, &after, &plan, &mut planner, one)).collect())
+    let preview = |one: DeployedVm| {
+        let Position { wave, canary } = positions.get(&one.vm).copied().unwrap_or_default();
+        Some(VmPreview { wave, canary, ..forecast(state, &after, &plan, &mut planner, one)? })
+    };
+    Ok(deployed.into_iter().filter_map(preview).collect())
 }
 
 /// Why a deployed VM is missing from its flake's current list.
@@ -220,7 +234,7 @@ pub fn check_machine<'a>(
 /// Builds the VM definition for a dry run. The VM is not built, so its closure is unknown, and a placeholder that
 /// differs from the current closure stands in for it.
 fn definition(state: &ClusterState, vm: ValidatedVm) -> VmDefinition {
-    let ValidatedVm { vm, drv, out, system, spec } = vm;
+    let ValidatedVm { vm, drv, out, system, spec, .. } = vm;
     let present = state.vms.get(&vm).and_then(Vm::target_generation).map(|generation| &generation.closure);
     let nothing = Sha256Hash([0; 32]);
     let closure = present.filter(|closure| closure.root == out).cloned().unwrap_or(ClosureRef {
@@ -267,7 +281,17 @@ fn forecast(
     let specs = before.vms.get(&id).and_then(|old| before.target_spec(old)).zip(after.target_spec(vm));
     let spec_changes = specs.map(|(old, new)| spec_diff::compare(old, new)).unwrap_or_default();
     let warnings = if change == VmChange::Changed { after.rollback_obstacles(&id) } else { Vec::new() };
-    Some(VmPreview { vm: id, change, before: present, after: generation, action, spec_changes, warnings })
+    Some(VmPreview {
+        vm: id,
+        change,
+        before: present,
+        after: generation,
+        action,
+        spec_changes,
+        warnings,
+        wave: 0,
+        canary: false,
+    })
 }
 
 #[cfg(test)]

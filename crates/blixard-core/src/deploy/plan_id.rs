@@ -4,15 +4,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_types::spec::OnFailure;
 use blixard_types::{Sha256Hash, VmId};
 use serde_json::{Value, json};
 
-use crate::state_machine::command::VmDefinition;
+use crate::state_machine::command::{DeployRollout, VmDefinition};
 use crate::state_machine::state::ClusterState;
 
 /// Returns the ID, as 16 hexadecimal digits, of the plan that deploys `vms` and prunes `removed`.
 #[must_use]
-pub fn plan_id(state: &ClusterState, vms: &[VmDefinition], removed: &BTreeSet<VmId>) -> String {
+pub fn plan_id(
+    state: &ClusterState,
+    vms: &[VmDefinition],
+    removed: &BTreeSet<VmId>,
+    rollout: &DeployRollout,
+) -> String {
     let current = |id: &VmId| {
         let Some(vm) = state.vms.get(id) else { return Value::Null };
         // The revision distinguishes a VM that was deleted and deployed again, whose numbers start at 1 again.
@@ -24,7 +30,12 @@ pub fn plan_id(state: &ClusterState, vms: &[VmDefinition], removed: &BTreeSet<Vm
         (one.vm.to_string(), json!([current(&one.vm), one.closure.closure_digest, one.system, one.spec]))
     });
     let pruned = removed.iter().map(|id| (id.to_string(), json!([current(id)])));
-    let plan = json!(["blixard-plan-v1", deployed.chain(pruned).collect::<BTreeMap<_, _>>()]);
+    let vms: BTreeMap<_, _> = deployed.chain(pruned).collect();
+    let plan = if rollout.settings.is_empty() && rollout.on_failure == OnFailure::default() {
+        json!(["blixard-plan-v1", vms])
+    } else {
+        json!(["blixard-plan-v1", vms, rollout.settings, rollout.on_failure])
+    };
     let hash = Sha256Hash::of(plan.to_string().as_bytes());
     format!("{:016x}", u64::from_be_bytes(hash.0.first_chunk().copied().unwrap_or_default()))
 }
@@ -36,7 +47,12 @@ mod tests {
 
     fn id(cluster: &Cluster, runner: &str, memory_mib: u64, removed: &[&str]) -> String {
         let removed = removed.iter().copied().map(vm).collect();
-        plan_id(&cluster.state, &[definition("web", runner, spec(memory_mib))], &removed)
+        plan_id(
+            &cluster.state,
+            &[definition("web", runner, spec(memory_mib))],
+            &removed,
+            &DeployRollout::default(),
+        )
     }
 
     #[test]

@@ -5,15 +5,18 @@ use std::collections::BTreeMap;
 use blixard_types::{GenerationNumber, NodeId, VmId};
 
 use crate::host::exit::describe_failure;
+use crate::rollout::Wait;
 use crate::scheduler::WaitingOn;
-use crate::state_machine::command::DeployedVm;
+use crate::state_machine::command::{DeployedVm, VmChange};
 use crate::state_machine::state::{
-    ClusterState, HealthStatus, Phase, Preparing, Presence, Rollback, Run, Unplaced, Vm,
+    Cause, ClusterState, HealthStatus, Phase, Preparing, Presence, Rollback, Run, StepPhase, Unplaced, Vm,
 };
 
 /// The rollout stage of one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stage {
+    /// It is not the VM's turn yet. Holds the reason.
+    Waiting(String),
     /// The VM has no host yet. Holds the reason, if known.
     Placing(Option<WaitingOn>),
     /// This host is fetching the VM's Nix closure from other nodes.
@@ -42,7 +45,11 @@ impl Stage {
     /// Whether the deployment stops waiting for this VM.
     pub fn is_final(&self) -> bool {
         match self {
-            Self::Placing(_) | Self::Fetching(_) | Self::Starting(_) | Self::Checking(_) => false,
+            Self::Waiting(_)
+            | Self::Placing(_)
+            | Self::Fetching(_)
+            | Self::Starting(_)
+            | Self::Checking(_) => false,
             Self::Healthy(_)
             | Self::Runs(_)
             | Self::Succeeded
@@ -59,7 +66,8 @@ impl Stage {
     }
 }
 
-/// Returns the rollout stage of each VM of a deployment. `waiting` is the scheduler's latest result.
+/// Returns the rollout stage of each VM of a deployment. `waiting` is the scheduler's latest result, and `turns`
+/// is that of [`crate::rollout::plan`].
 ///
 /// A VM that was rolled back passes through the stages of its earlier generation, and then fails.
 #[must_use]
@@ -67,12 +75,70 @@ pub fn stages(
     state: &ClusterState,
     vms: &[DeployedVm],
     waiting: &BTreeMap<VmId, WaitingOn>,
+    turns: &BTreeMap<VmId, Wait>,
 ) -> Vec<(VmId, Stage)> {
     let stage = |deployed: &DeployedVm| {
+        if let Some(stage) = stage_of_step(state, deployed, waiting, turns) {
+            return stage;
+        }
         let wanted = rollback_of(state, deployed).map_or(deployed.generation, |(_, target)| target);
         after_rollback(state, deployed, stage(state, &deployed.vm, wanted, waiting))
     };
     vms.iter().map(|deployed| (deployed.vm.clone(), stage(deployed))).collect()
+}
+
+/// The stage of a VM whose step says more than its own status does.
+fn stage_of_step(
+    state: &ClusterState,
+    deployed: &DeployedVm,
+    waiting: &BTreeMap<VmId, WaitingOn>,
+    turns: &BTreeMap<VmId, Wait>,
+) -> Option<Stage> {
+    let id = &deployed.vm;
+    let (vm, (_, deployment, step)) = (state.vms.get(id)?, state.latest_step(id)?);
+    let is_past = deployed.change == VmChange::Unchanged && !deployment.is_open() && vm.target == step.after;
+    if step.after != deployed.generation || is_past || rollback_of(state, deployed).is_some() {
+        return None;
+    }
+    let failure = || {
+        step.cause
+            .as_ref()
+            .map(ToString::to_string)
+            .or_else(|| Some(deployment.failure.as_ref()?.to_string()))
+    };
+    let failure = || failure().unwrap_or_default();
+    let live = |generation| stage(state, id, generation, waiting);
+    match (step.phase, step.goal()) {
+        (StepPhase::Waiting, _) => {
+            let reason = turns.get(id).unwrap_or(&Wait::Turn);
+            Some(Stage::Waiting(if step.reverts {
+                format!("to be reverted; {reason}")
+            } else {
+                reason.to_string()
+            }))
+        }
+        (StepPhase::Skipped, _) if step.reverts => {
+            Some(Stage::Failed(format!("not reverted: {}", failure())))
+        }
+        (StepPhase::Skipped, _) => Some(Stage::Failed(format!("not updated: {}", failure()))),
+        (StepPhase::Superseded, _) => Some(Stage::Superseded),
+        (_, None) => Some(Stage::Failed(format!("stopped by the revert: {}", failure()))),
+        (StepPhase::Failed, Some(goal)) if step.reverts => {
+            Some(Stage::Failed(format!("the revert to generation {goal} failed too: {}", failure())))
+        }
+        (_, Some(goal)) if step.reverts => Some(match live(goal) {
+            stage if stage.is_final() => {
+                Stage::Failed(format!("reverted to generation {goal}: {}", failure()))
+            }
+            stage => stage,
+        }),
+        (StepPhase::Failed, _) if step.cause == Some(Cause::Unstable) => Some(Stage::Failed(failure())),
+        (StepPhase::Started { .. } | StepPhase::Healthy { .. }, Some(goal)) if state.min_healthy(id) > 0 => {
+            let Stage::Healthy(node) = live(goal) else { return None };
+            Some(Stage::Checking(node))
+        }
+        _ => None,
+    }
 }
 
 /// If the deployed generation of a VM was rolled back, returns that rollback and the generation that replaces it.

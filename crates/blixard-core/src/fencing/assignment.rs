@@ -192,7 +192,9 @@ impl Index {
         if vm.kill_epoch == Some(vm.last_epoch) {
             return Intent::Kill;
         }
-        let run = vm.target_generation().zip(state.target_spec(vm)).filter(|_| vm.wanted_there());
+        // A withdrawn replica keeps running until its clients have left.
+        let runs = vm.wanted_there() || state.rollouts.withdrawn.contains_key(id);
+        let run = vm.target_generation().zip(state.target_spec(vm)).filter(|_| runs);
         let run = run.filter(|(_, spec)| state.has_volumes(id, spec, host));
         run.map_or(Intent::Stop, |(generation, spec)| {
             let (generation, closure) = (vm.target, generation.closure.clone());

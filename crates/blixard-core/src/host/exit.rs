@@ -15,6 +15,15 @@ const EXITED: &str = "exited with status ";
 
 /// The text between a VM's failure reason and the last lines of the guest's console.
 pub const CONSOLE_TAIL: &str = "; last console output:\n";
+
+/// Maximum length of the failure reason in the record of a run or a deployment, in characters.
+const RECORDED_REASON_MAX: usize = 200;
+
+/// The first line of a failure reason, for records that viewers may read. They may not read a console.
+pub(crate) fn without_console(reason: &str) -> String {
+    let cause = reason.split(CONSOLE_TAIL).next().and_then(|cause| cause.lines().next());
+    cause.unwrap_or_default().chars().take(RECORDED_REASON_MAX).collect()
+}
 /// The text that older hosts put between a VM's failure reason and its last console lines.
 const OLD_CONSOLE_TAIL: &str = "; its console said last:\n";
 

@@ -16,7 +16,7 @@ use blixard_types::{Epoch, NodeId, VmId};
 use crate::ports::UnixMillis;
 use crate::scheduler::standby::moves::Destination;
 use crate::scheduler::{Planner, StandbyChange, WaitingOn};
-use crate::state_machine::state::{ClusterState, Eligibility, Run, Vm};
+use crate::state_machine::state::{Budgets, ClusterState, Eligibility, Run, Vm};
 
 /// The VMs that leave draining hosts now, and those that wait.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -47,6 +47,9 @@ pub enum DrainBlocker {
         /// Why the destination last failed to fetch the closure. The fetch is retried.
         last_error: Option<String>,
     },
+    /// Stopping this replica would exceed its group's `update.maxParallel`.
+    #[error("the drain is waiting for other replicas of the VM to be available")]
+    Replicas,
     /// The VM is being stopped.
     #[error("the VM is stopping")]
     Stopping,
@@ -79,12 +82,20 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> DrainPlan {
     for (id, _) in state.vms.iter().filter(|(_, vm)| is_leaving(vm)) {
         planner.move_away(state, id);
     }
+    let mut budgets = Budgets::default();
     for (node, max_parallel, deadline) in drains {
         let forced = deadline.is_some_and(|deadline| now >= deadline);
         if let Some(deadline) = deadline.filter(|_| !forced) {
             plan.again_at = Some(plan.again_at.map_or(deadline, |at| at.min(deadline)));
         }
-        drain(state, &mut planner, node, if forced { None } else { Some(max_parallel) }, &mut plan);
+        drain(
+            state,
+            &mut planner,
+            &mut budgets,
+            node,
+            if forced { None } else { Some(max_parallel) },
+            &mut plan,
+        );
     }
     plan
 }
@@ -93,6 +104,7 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> DrainPlan {
 fn drain(
     state: &ClusterState,
     planner: &mut Planner,
+    budgets: &mut Budgets,
     node: NodeId,
     at_a_time: Option<u32>,
     plan: &mut DrainPlan,
@@ -118,6 +130,9 @@ fn drain(
             plan.staying.insert(id.clone(), DrainBlocker::Others(on_the_way.clone()));
         } else if let Some(to) = planner.move_away(state, id) {
             match Destination::of(id, vm, to) {
+                Destination::Ready if !budgets.take(state, id) => {
+                    plan.staying.insert(id.clone(), DrainBlocker::Replicas);
+                }
                 Destination::Ready => {
                     plan.moves.push((id.clone(), epoch));
                     on_the_way.push(id.clone());

@@ -20,6 +20,7 @@ mod rejection;
 mod relocation;
 mod retention;
 mod rollback;
+mod rollout;
 mod rotation;
 mod secret;
 mod standby;
@@ -31,6 +32,7 @@ use blixard_types::{DaemonId, LogPosition, NodeId, Revision};
 
 pub use access::AccessRejection;
 pub use rejection::{MembershipRejection, NetworkRejection, Rejection, SecretRejection, VolumeRejection};
+pub use rollout::RolloutRejection;
 pub use task::TaskRejection;
 pub use volume::KeptSize;
 
@@ -110,6 +112,7 @@ impl ClusterState {
             Command::Secret(command) => self.change_secret(command, context),
             Command::Access(command) => self.change_access(command, context),
             Command::Task(command) => self.change_task(command, context),
+            Command::Rollout(command) => self.change_rollout(command, context),
             Command::AnnounceVersion { node, newest } => self.announce_version(*node, *newest, context),
             // Each server compares the hash of its state outside `apply`, so this command changes nothing here.
             Command::CheckDigest { .. } => Ok(Outcome::Unchanged),

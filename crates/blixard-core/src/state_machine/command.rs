@@ -8,6 +8,7 @@ mod fence;
 mod membership;
 mod network;
 mod placement;
+mod rollout;
 mod secret;
 mod task;
 mod volume;
@@ -31,6 +32,7 @@ pub use access::AccessCommand;
 pub use fence::FenceCommand;
 pub use network::NetworkCommand;
 pub use placement::PlacementCommand;
+pub use rollout::{Control, DeployRollout, RolloutCommand};
 pub use secret::SecretCommand;
 pub use task::TaskCommand;
 pub use volume::VolumeCommand;
@@ -143,6 +145,8 @@ pub enum Command {
     Access(AccessCommand),
     /// A command that starts or cancels a run of a task.
     Task(TaskCommand),
+    /// A command that advances, controls or undoes a deployment.
+    Rollout(RolloutCommand),
     /// Carries the hash of the replicated state at an earlier log entry. A server whose own hash differs stops.
     CheckDigest {
         /// The earlier log entry after which the servers compare the hashes of their replicated state.
@@ -186,6 +190,7 @@ impl Command {
             | Self::Fence(_)
             | Self::Network(NetworkCommand::AnnounceTunnel { .. })
             | Self::Task(TaskCommand::Fire { .. })
+            | Self::Rollout(RolloutCommand::Advance)
             | Self::CheckDigest { .. }
             | Self::AnnounceVersion { .. } => Caller::Cluster,
             Self::InitCluster { .. }
@@ -204,6 +209,7 @@ impl Command {
             | Self::Secret(_)
             | Self::Access(_)
             | Self::Task(TaskCommand::Run { .. } | TaskCommand::Cancel { .. })
+            | Self::Rollout(_)
             | Self::Membership(_) => Caller::Caller,
         }
     }
@@ -224,6 +230,8 @@ pub struct Deploy {
     pub builder: Option<BuilderSignature>,
     /// The cluster's revision when the deployment began. `None` skips the check for concurrent deployments.
     pub base_revision: Option<Revision>,
+    /// The replicas and the order. Ignored before state machine version 9.
+    pub rollout: DeployRollout,
 }
 
 /// What a deployment does with a VM that another flake already defines.
@@ -260,6 +268,8 @@ pub struct CacheEvaluation {
     pub configurations: Option<Vec<String>>,
     /// The flake's `blixard.name`. Needs state machine version 6.
     pub name: Option<FlakeName>,
+    /// The flake's `blixard.deployment.onFailure`. Needs state machine version 9.
+    pub on_failure: blixard_types::spec::OnFailure,
 }
 
 /// The result of an accepted command.

@@ -1,6 +1,7 @@
 //! Which generations can be pruned, so that their closures can be garbage collected.
 //!
-//! The target generation, the running one and the rollback target are never pruned.
+//! The target generation, the running one, the rollback target and both sides of a deployment in progress are never
+//! pruned.
 
 use blixard_types::{GenerationNumber, VmId};
 
@@ -10,14 +11,15 @@ use crate::state_machine::state::{ClusterState, Vm};
 #[must_use]
 pub fn forgettable(state: &ClusterState, keep: usize) -> Vec<(VmId, GenerationNumber)> {
     let of = |(id, vm): (&VmId, &Vm)| {
-        let old = of_vm(vm, keep).into_iter().map(|generation| (id.clone(), generation));
+        let sides = [state.revert_point(id), state.open_step(id).map(|step| step.after)];
+        let old = of_vm(vm, sides, keep).into_iter().map(|generation| (id.clone(), generation));
         old.collect::<Vec<_>>()
     };
     state.vms.iter().flat_map(of).collect()
 }
 
-fn of_vm(vm: &Vm, keep: usize) -> Vec<GenerationNumber> {
-    let needed = [Some(vm.target), vm.run.generation(), vm.last_healthy()];
+fn of_vm(vm: &Vm, [before, after]: [Option<GenerationNumber>; 2], keep: usize) -> Vec<GenerationNumber> {
+    let needed = [Some(vm.target), vm.run.generation(), vm.last_healthy(), before, after];
     let needed = |generation: &GenerationNumber| needed.contains(&Some(*generation));
     let newest_first = vm.generations.keys().copied().rev();
     newest_first.skip(keep).filter(|generation| !needed(generation)).collect()

@@ -3,6 +3,7 @@
 //! This module defines its structure and queries. Only [`crate::state_machine::apply`] changes it. All maps are
 //! ordered, so that iteration is deterministic.
 
+mod deployment;
 mod device;
 mod evaluation;
 mod event;
@@ -13,6 +14,7 @@ mod network;
 mod node;
 mod registry;
 mod request;
+mod rollout;
 mod rotation;
 mod secret;
 mod sharing;
@@ -35,6 +37,10 @@ use crate::access::Access;
 use crate::scheduler::rebalance::execute::Rebalancing;
 use crate::state_machine::version::StateMachineVersion;
 
+pub use deployment::{
+    Cause, DEPLOYMENTS_KEPT, Deployment, DeploymentEnd, DeploymentKind, DeploymentResult, Failure,
+    STEPS_KEPT, Step, StepPhase,
+};
 pub use device::{NoDevice, offers};
 pub use evaluation::{CachedVm, EvaluationKey};
 pub use evaluation::{EVALUATIONS_KEPT, EVALUATIONS_MAX_BYTES, Evaluation, EvaluationCache};
@@ -51,6 +57,7 @@ pub use node::{HostPolicy, Shortage};
 pub use registry::{CERTIFICATES_KEPT, REMOVED_REMEMBERED, TOKEN_REMEMBERED_MS, TOKEN_TTL_MAX_MS};
 pub use registry::{PeerStatus, Registry, RemovedNode, TOKENS_MAX, Token, TokenUse};
 pub use request::{REQUESTS_KEPT_MS, REQUESTS_MAX, RequestLog};
+pub use rollout::{Budget, Budgets, RolloutChange, Rollouts, VmRollout};
 pub use rotation::{Rotation, RotationPhase, RotationProgress};
 pub use secret::{SECRETS_MAX, SECRETS_MAX_BYTES, Secret, Secrets};
 pub use sharing::{DirectoryUse, NoShare, ShareRequirement, Sharing};
@@ -112,6 +119,9 @@ pub struct ClusterState {
     /// The policy and the API tokens. Set only from state machine version 7.
     #[serde(default, skip_serializing_if = "Access::is_default")]
     pub access: Access,
+    /// Rollout settings and the records of deployments. Set only from state machine version 9.
+    #[serde(default, skip_serializing_if = "Rollouts::is_default")]
+    pub rollouts: Rollouts,
     /// The VM specs that generations and cached evaluations refer to, keyed by their hash.
     pub specs: BTreeMap<Sha256Hash, Spec>,
     /// Cached results of recent flake evaluations.

@@ -1,7 +1,9 @@
 //! Encodes and decodes Raft log entries.
 
 mod access;
+pub(crate) mod compress;
 mod flake_name;
+mod rollout;
 
 use blixard_core::ports::UnixMillis;
 use blixard_core::state_machine::command::{
@@ -11,6 +13,7 @@ use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::signature::{BuilderSignature, NodeKey};
 use blixard_core::state_machine::state::{CachedVm, EvaluationKey, Files};
 use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_types::spec::OnFailure;
 use blixard_types::{ClusterId, DaemonId, DeploymentId, Epoch, NodeId, RequestId, Revision};
 use prost::Message;
 
@@ -50,6 +53,7 @@ pub fn encode_envelope(envelope: &Envelope) -> Result<Vec<u8>, ConvertError> {
         at_ms: envelope.at.0,
         by: envelope.by.map(principal_to),
         command: Some(command_to(&envelope.command)?),
+        compressed: bytes::Bytes::new(),
     };
     Ok(message.encode_to_vec())
 }
@@ -59,7 +63,7 @@ pub fn encode_envelope(envelope: &Envelope) -> Result<Vec<u8>, ConvertError> {
 /// # Errors
 /// Fails if the version or the command is unknown, or if the bytes are malformed. The server must then stop.
 pub fn decode_envelope(bytes: &[u8]) -> Result<Envelope, ConvertError> {
-    let message = v1::Envelope::decode(bytes).map_err(|error| ConvertError::of("envelope", &error))?;
+    let message = compress::decode(bytes)?;
     if !(VERSION_WITHOUT_PRINCIPAL..=ENVELOPE_VERSION).contains(&message.version) {
         let read = format!("{VERSION_WITHOUT_PRINCIPAL} to {ENVELOPE_VERSION}");
         let problem = format!("unsupported version {}; this server reads versions {read}", message.version);
@@ -158,6 +162,7 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
         Command::Secret(command) => secret_to(command),
         Command::Access(command) => access::access_to(command),
         Command::Task(command) => task_to(command),
+        Command::Rollout(command) => To::Rollout(rollout::command_to(command)?),
         Command::CheckDigest { revision, digest, machine_version } => To::Audit(envelope::Audit {
             revision: revision.0,
             digest: hash_bytes(*digest),
@@ -235,6 +240,7 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
         From::RevokeApiToken(revoke) => access::revoke_token_from(&revoke)?,
         From::RunTask(run) => Command::Task(TaskCommand::Run { vm: vm_id(&run.vm)? }),
         From::CancelTask(cancel) => Command::Task(TaskCommand::Cancel { vm: vm_id(&cancel.vm)? }),
+        From::Rollout(json) => Command::Rollout(rollout::command_from(&json)?),
         From::FireTask(fire) => Command::Task(fire_from(&fire)?),
         From::Audit(audit) => Command::CheckDigest {
             revision: Revision(audit.revision),
@@ -292,6 +298,7 @@ fn deploy_to(deploy: &Deploy) -> Result<envelope::Deploy, ConvertError> {
             .map(|builder| bytes::Bytes::copy_from_slice(&builder.signature))
             .unwrap_or_default(),
         begun: deploy.base_revision.map(|revision| revision.0),
+        rollout: rollout::settings_to(&deploy.rollout)?,
     })
 }
 
@@ -313,6 +320,7 @@ fn deploy_from(deploy: envelope::Deploy) -> Result<Deploy, ConvertError> {
         vms: deploy.vms.into_iter().map(definition).collect::<Result<_, ConvertError>>()?,
         builder: builder_from(deploy.builder, &deploy.signature)?,
         base_revision: deploy.begun.map(Revision),
+        rollout: rollout::settings_from(&deploy.rollout)?,
     })
 }
 
@@ -329,6 +337,11 @@ fn cache_evaluation_to(remember: &CacheEvaluation) -> envelope::RememberEvaluati
         out: vm.out.to_string(),
         system: vm.system.clone(),
         spec_digest: hash_bytes(vm.spec),
+        rollout_json: if vm.rollout.is_default() {
+            String::new()
+        } else {
+            serde_json::json!(vm.rollout).to_string()
+        },
     };
     let key = hash_bytes(remember.key.0);
     envelope::RememberEvaluation {
@@ -337,12 +350,16 @@ fn cache_evaluation_to(remember: &CacheEvaluation) -> envelope::RememberEvaluati
         configurations: remember.configurations.clone().unwrap_or_default(),
         configurations_known: remember.configurations.is_some(),
         name: remember.name.as_ref().map(ToString::to_string),
+        revert_all: remember.on_failure == OnFailure::RevertAll,
     }
 }
 
 fn cache_evaluation_from(remember: envelope::RememberEvaluation) -> Result<CacheEvaluation, ConvertError> {
     let vm = |vm: envelope::RememberedVm| {
+        let rollout = if vm.rollout_json.is_empty() { "{}" } else { &vm.rollout_json };
         Ok(CachedVm {
+            rollout: serde_json::from_str(rollout)
+                .map_err(|error| ConvertError::of("rollout_json", &error))?,
             attribute: vm.attribute,
             drv: store_path("drv", &vm.drv)?,
             out: store_path("out", &vm.out)?,
@@ -355,6 +372,7 @@ fn cache_evaluation_from(remember: envelope::RememberEvaluation) -> Result<Cache
         vms: remember.vms.into_iter().map(vm).collect::<Result<_, ConvertError>>()?,
         configurations: remember.configurations_known.then_some(remember.configurations),
         name: remember.name.as_deref().map(flake_name::name_from).transpose()?,
+        on_failure: if remember.revert_all { OnFailure::RevertAll } else { OnFailure::RevertVm },
     })
 }
 

@@ -113,6 +113,7 @@ fn base_view(event: &Event) -> v1::Event {
         EventKind::SecretSet { secret, version } => with(of("secret-set"), format!("{secret} v{version}")),
         EventKind::SecretDeleted { secret } => with(of("secret-deleted"), secret.to_string()),
         EventKind::Task { vm: id, change } => vm(change.event_name(), id),
+        EventKind::Rollout { vm: id, change } => vm(change.event_name(), id),
         EventKind::PolicyApplied => of("policy-applied"),
         EventKind::ApiTokenCreated { user } => with(of("api-token-created"), format!("for {user}")),
         EventKind::ApiTokenRevoked { user } => with(of("api-token-revoked"), format!("of {user}")),

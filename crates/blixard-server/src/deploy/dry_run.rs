@@ -33,7 +33,7 @@ pub(super) async fn run(server: &Server, mut order: DeployOrder, events: &Events
         let seen = preview(
             state,
             order.flake(),
-            DryRunOptions { take_over: order.take_over, removed: &removed },
+            DryRunOptions { take_over: order.take_over, removed: &removed, rollout: &order.rollout },
             vms,
             now,
         );

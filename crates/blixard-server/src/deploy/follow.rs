@@ -24,6 +24,9 @@ const PLACEMENT_TIMEOUT_MS: u64 = 10_000;
 /// capacity. A VM has 30 s to shut down by default. This also bounds the wait if the stopping VM's host is dead.
 const CAPACITY_TIMEOUT_MS: u64 = 120_000;
 
+/// How long a finished deployment waits for the leader to record its result.
+const RESULT_TIMEOUT_MS: u64 = 5000;
+
 /// How often a deployment's timeouts are checked while the cluster state does not change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -36,7 +39,7 @@ struct Waiting {
     still: StageSince,
 }
 
-pub(super) async fn follow(server: &Server, vms: &[DeployedVm], events: &Events) -> Result<(), Status> {
+pub(crate) async fn follow(server: &Server, vms: &[DeployedVm], events: &Events) -> Result<(), Status> {
     let hosts = UnresponsiveHosts::default();
     tokio::select! {
         biased;
@@ -64,11 +67,11 @@ async fn until_final(
     let mut changes = server.replica.changes();
     let mut told: BTreeMap<VmId, Stage> = BTreeMap::new();
     let mut since = Waiting::default();
-    let mut rolled_back = BTreeSet::new();
+    let (mut rolled_back, mut final_since) = (BTreeSet::new(), None);
     loop {
         changes.mark_unchanged();
         let now = Now { wall: server.clock.wall(), boot: server.clock.boot() };
-        let stages = current(server, vms, now, hosts, &mut since);
+        let (stages, is_due) = current(server, vms, now, hosts, &mut since);
         for text in new_rollbacks(server, vms, &mut rolled_back) {
             emit(events, Event::Message(Message { text })).await;
         }
@@ -78,7 +81,10 @@ async fn until_final(
                 told.insert(vm.clone(), stage.clone());
             }
         }
-        if stages.iter().all(|(_, stage, _)| stage.is_final()) {
+        let is_final = stages.iter().all(|(_, stage, _)| stage.is_final());
+        final_since = final_since.or(Some(now.boot)).filter(|_| is_final);
+        // The leader is about to record the result, which may start a revert.
+        if final_since.is_some_and(|since| !is_due || now.boot.since(since) >= RESULT_TIMEOUT_MS) {
             let good = stages.iter().all(|(_, stage, _)| stage.is_good());
             emit_addresses(server, vms, events).await;
             emit(events, Event::Finished(Finished { good })).await;
@@ -112,13 +118,14 @@ struct Now {
     boot: BootMillis,
 }
 
+/// Also returns whether the leader has a step to take in a deployment of these VMs.
 fn current(
     server: &Server,
     vms: &[DeployedVm],
     Now { wall, boot: now }: Now,
     hosts: &UnresponsiveHosts,
     since: &mut Waiting,
-) -> Vec<(VmId, Stage, DeployEvent)> {
+) -> (Vec<(VmId, Stage, DeployEvent)>, bool) {
     server.replica.read(|state| {
         // Running the scheduler over the whole cluster blocks log entries and lease renewals, so run it only if a VM
         // has no host.
@@ -137,7 +144,9 @@ fn current(
             since.unplaced.clear();
         }
         let wait_limit = if frees_capacity { CAPACITY_TIMEOUT_MS } else { PLACEMENT_TIMEOUT_MS };
-        let stages = stages(state, vms, &waiting);
+        let rollout = blixard_core::rollout::plan(state, wall);
+        let is_due = !rollout.actions.is_empty() && vms.iter().any(|one| state.open_step(&one.vm).is_some());
+        let stages = stages(state, vms, &waiting, &rollout.waiting);
         let mut told = Vec::with_capacity(stages.len());
         for (deployed, (vm, stage)) in vms.iter().zip(stages) {
             let was_final = stage.is_final();
@@ -148,7 +157,7 @@ fn current(
             let event = blixard_proto::stage_reached(state, &vm, &stage);
             told.push((vm, stage, event));
         }
-        told
+        (told, is_due)
     })
 }
 

@@ -37,13 +37,14 @@ pub(super) async fn run(
         server.replica.read(|state| vms.iter().flat_map(|vm| state.kept_sizes(&vm.vm, &vm.spec)).collect());
     // One read, so that the ID describes the same state as the preview.
     let (id, mut planned, closures) = server.replica.read(|state| {
-        let id = plan_id(state, &vms, &removed);
+        let id = plan_id(state, &vms, &removed, &order.rollout);
         let pair = |one: &VmDefinition| {
             let before = state.vms.get(&one.vm).and_then(Vm::target_generation);
             ClosurePair { before: before.map(|before| before.closure.clone()), after: one.closure.clone() }
         };
         let closures: Vec<ClosurePair> = vms.iter().map(pair).collect();
-        let options = DryRunOptions { take_over: order.take_over, removed: &removed };
+        let options =
+            DryRunOptions { take_over: order.take_over, removed: &removed, rollout: &order.rollout };
         let seen = preview_built(state, order.flake(), options, vms, now);
         let seen = seen.map_err(|rejection| status::rejection(&rejection))?;
         Ok::<_, Status>((id, blixard_proto::planned_vms(state, &seen, &BTreeSet::new()), closures))
@@ -70,7 +71,7 @@ pub(super) async fn check(
 ) -> Result<(), Status> {
     server.linearize().await?;
     let (_, removed) = unlisted(server, order, vms, configurations);
-    if server.replica.read(|state| plan_id(state, vms, &removed)) == expected {
+    if server.replica.read(|state| plan_id(state, vms, &removed, &order.rollout)) == expected {
         return Ok(());
     }
     let text = format!("plan {expected} is stale: the flake, the arguments or one of its VMs has changed");

@@ -27,8 +27,16 @@ pub(super) struct Listed {
 
 /// For a dry run, returns what would happen to the VMs that the flake no longer defines.
 pub(super) fn preview_unlisted(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<UnlistedVm> {
+    let surplus = server.replica.read(|state| state.surplus(&listed.vms, &order.rollout.settings));
     let left = left(server, order, listed);
-    left.iter().map(|(vm, absence)| told(order, vm, *absence)).chain(skipped(server, order, listed)).collect()
+    let left =
+        left.iter().filter(|(vm, _)| !surplus.contains(vm)).map(|(vm, absence)| told(order, vm, *absence));
+    surplus.iter().map(scaled_away).chain(left).chain(skipped(server, order, listed)).collect()
+}
+
+/// The report for a VM that a change of `replicas` deletes, with or without pruning.
+pub(super) fn scaled_away(vm: &VmId) -> UnlistedVm {
+    UnlistedVm { vm: vm.to_string(), removed: true, detail: String::new(), kept: false }
 }
 
 /// The VMs that pruning skips because they may belong to another flake: another node deployed them from the same path,

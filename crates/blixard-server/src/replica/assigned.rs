@@ -91,7 +91,7 @@ mod tests {
     use blixard_core::fencing::assignment;
     use blixard_core::ports::UnixMillis;
     use blixard_core::ports::consensus::ReplicatedMachine as _;
-    use blixard_core::state_machine::command::{Deploy, Envelope, TakeOver, VmDefinition};
+    use blixard_core::state_machine::command::{Deploy, DeployRollout, Envelope, TakeOver, VmDefinition};
     use blixard_core::state_machine::state::{Desired, HostPolicy, NodeFacts, Role};
     use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
     use blixard_types::{ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, RequestId};
@@ -130,6 +130,7 @@ mod tests {
             vms: vec![VmDefinition { vm, drv: root, system, closure, spec }],
             builder: None,
             base_revision: None,
+            rollout: DeployRollout::default(),
         })
     }
 

@@ -287,6 +287,7 @@ fn order(
         effect,
         unlisted: if request.prune { Unlisted::Remove } else { Unlisted::Keep },
         show_trace: request.show_trace,
+        rollout: blixard_core::state_machine::command::DeployRollout::default(),
     })
 }
 

@@ -9,7 +9,14 @@ use crate::state_machine::state::{Files, HealthStatus, SourceId};
 
 fn admitted(name: &str, runner: &str, spec: Spec) -> ValidatedVm {
     let (drv, out) = (store_path(&format!("{runner}.drv")), store_path(runner));
-    ValidatedVm { vm: vm(name), drv, out, system: SYSTEM.to_owned(), spec }
+    ValidatedVm {
+        vm: vm(name),
+        drv,
+        out,
+        system: SYSTEM.to_owned(),
+        spec,
+        rollout: blixard_types::spec::Rollout::default(),
+    }
 }
 
 fn previewed(cluster: &Cluster, source: &str, vms: Vec<ValidatedVm>) -> Result<Vec<VmPreview>, Rejection> {
@@ -27,7 +34,11 @@ fn without(
     let seen = preview(
         &cluster.state,
         &source,
-        DryRunOptions { take_over: TakeOver::Refuse, removed },
+        DryRunOptions {
+            take_over: TakeOver::Refuse,
+            removed,
+            rollout: &crate::state_machine::command::DeployRollout::default(),
+        },
         vms,
         UnixMillis(0),
     );

@@ -30,7 +30,7 @@ fn check(before: &[Command], after: &[Command], expected: &Stage, ends: bool, go
         cluster.ok(command.clone());
     }
     let waiting = plan(&cluster.state, UnixMillis(0)).waiting;
-    let reached = stages(&cluster.state, &vms, &waiting);
+    let reached = stages(&cluster.state, &vms, &waiting, &[].into());
     assert_eq!(reached, [(vm("web"), expected.clone())]);
     assert_eq!((expected.is_final(), expected.is_good()), (ends, good), "{expected:?}");
 }
@@ -95,7 +95,7 @@ fn pending_vm_reports_reason() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     let Outcome::Deployed { vms, .. } = cluster.deploy("web", "a", spec(1001)) else { panic!() };
     let waiting = plan(&cluster.state, UnixMillis(0)).waiting;
-    let stages = stages(&cluster.state, &vms, &waiting);
+    let stages = stages(&cluster.state, &vms, &waiting, &[].into());
     assert_eq!(stages, [(vm("web"), Stage::Placing(waiting.get(&vm("web")).cloned()))]);
     assert!(matches!(stages[0].1, Stage::Placing(Some(WaitingOn::Host { .. }))));
     assert_eq!(cluster.vm("web").last_epoch, Epoch(0));
@@ -111,12 +111,12 @@ fn deployment_fails_when_keep_vm_is_on_lost_host() {
     cluster.ok(report(1, "web", 1, running(1, HealthStatus::Healthy)));
     cluster.ok(lost(1));
     let Outcome::Deployed { vms, .. } = cluster.deploy("web", "b", keeps) else { panic!() };
-    let [(_, stage)] = &stages(&cluster.state, &vms, &[].into())[..] else { panic!() };
+    let [(_, stage)] = &stages(&cluster.state, &vms, &[].into(), &[].into())[..] else { panic!() };
     let Stage::Failed(told) = stage else { panic!("{stage:?}") };
     assert!(
         told.contains("its host n1 is lost") && told.contains("`blixard node lost n1 --confirm`"),
         "{told}"
     );
     cluster.ok(back(1));
-    assert_eq!(stages(&cluster.state, &vms, &[].into())[0].1, Stage::Starting(NodeId(1)));
+    assert_eq!(stages(&cluster.state, &vms, &[].into(), &[].into())[0].1, Stage::Starting(NodeId(1)));
 }

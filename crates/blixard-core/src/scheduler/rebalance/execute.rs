@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::scheduler::standby::moves::Destination;
 use crate::scheduler::{Planner, StandbyChange};
-use crate::state_machine::state::{ClusterState, Phase, Run};
+use crate::state_machine::state::{Budgets, ClusterState, Phase, Run};
 
 /// Maximum number of moves in one rebalance, so that they fit into one command.
 pub const MOVES_MAX: usize = 256;
@@ -61,7 +61,7 @@ pub fn next(state: &ClusterState) -> RebalanceStep {
     if on_the_way >= at_a_time {
         return RebalanceStep::Wait;
     }
-    let mut planner = Planner::of(state);
+    let (mut planner, mut budgets) = (Planner::of(state), Budgets::default());
     let (mut moves, mut copies, mut coming) = (Vec::new(), Vec::new(), 0);
     for (id, epoch) in left {
         if moves.len() + coming >= at_a_time - on_the_way {
@@ -70,6 +70,8 @@ pub fn next(state: &ClusterState) -> RebalanceStep {
         let to = planner.would_leave(state, id);
         let Some((vm, to)) = state.vms.get(id).zip(to) else { continue };
         match Destination::of(id, vm, to) {
+            // The move waits until other replicas of its group are available.
+            Destination::Ready if !budgets.take(state, id) => coming += 1,
             Destination::Ready => moves.push((id.clone(), *epoch)),
             // Skip a move whose destination failed to fetch the closure, so that it does not block the other moves.
             Destination::Lacks { last_error: Some(_), .. } => {}

@@ -24,7 +24,10 @@ impl ClusterState {
             let claims: BTreeSet<Claim> = spec.claims();
             if let Some((claim, owner)) = claims.iter().find_map(|claim| {
                 let owner = *owners.get(claim).filter(|owner| **owner != id)?;
-                Some((claim, owner))
+                // The replicas of a group share its published ports.
+                let is_shared =
+                    matches!(claim, Claim::Port(..)) && self.future_unit(owner) == self.future_unit(id);
+                (!is_shared).then_some((claim, owner))
             }) {
                 let (vm, claim, owner) = (id.clone(), claim.stored_text(), owner.clone());
                 return Err(Rejection::Claimed { vm, claim, owner });

@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::{Epoch, GenerationNumber, Revision, Sha256Hash, VmId};
 
-use super::fence::runs_next;
 use super::{ApplyContext, Rejection};
 use crate::state_machine::command::{Deploy, DeployedVm, Outcome, TakeOver, VmChange, VmDefinition};
 use crate::state_machine::principal::Principal;
 use crate::state_machine::signature;
 use crate::state_machine::state::{
     ClusterState, Deletion, Desired, EventKind, Files, FlakeIdentity, GENERATIONS_KEPT, Generation,
-    HealthHistory, InPartition, NamedFlake, Node, Restart, Role, Run, SourceId, Standbys, TaskState,
-    Unplaced, Vm,
+    HealthHistory, InPartition, NamedFlake, Node, Restart, Role, Run, SourceId, Standbys, StepPhase,
+    TaskState, Unplaced, Vm, VmRollout,
 };
 use crate::state_machine::version::StateMachineVersion;
 
@@ -21,30 +20,61 @@ impl ClusterState {
         self.check_deployer(deploy, context.by)?;
         self.check_builder(deploy)?;
         self.check_deploy(deploy)?;
-        self.check_volumes(deploy)?;
-        let defined = deploy.vms.iter().map(|one| (&one.vm, &one.spec)).collect();
-        self.check_tenant_limits(&defined)?;
-        self.check_pinned_growth(&defined)?;
-        self.check_claims(&defined)?;
-        self.check_network(deploy)?;
-        deploy.vms.iter().try_for_each(|one| self.check_secrets(&one.vm, &one.spec))?;
+        let has_rollouts = self.machine_version >= StateMachineVersion::V9;
+        let regrouped = has_rollouts.then(|| self.regrouped(deploy, context)).transpose()?.flatten();
+        let Some((mut next, removed)) = regrouped else {
+            return self.deploy_vms(deploy, Vec::new(), context);
+        };
+        let outcome = next.deploy_vms(deploy, removed, context)?;
+        *self = next;
+        Ok(outcome)
+    }
+
+    /// `removed` has the VMs that scaling has deleted.
+    fn deploy_vms(
+        &mut self,
+        deploy: &Deploy,
+        removed: Vec<VmId>,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        let mut leaving = self.check_definitions(&deploy.vms)?;
         let digests = deploy.vms.iter().map(spec_digest).collect::<Result<Vec<_>, _>>()?;
-        let leaving = self.leaving(deploy, &defined);
         if !leaving.is_empty() {
             let mut then = self.clone();
-            then.define_all(deploy, &digests, context);
+            for one in then.define_all(deploy, &digests, context) {
+                if then.vms.get(&one.vm).is_some_and(|vm| vm.target != one.generation) {
+                    then.set_target(&one.vm, one.generation, context);
+                }
+            }
             then.check_places(&leaving, context)?;
         }
+        let before = self.starting_points(deploy);
         let vms = self.define_all(deploy, &digests, context);
         self.adopt_unnamed(deploy, context);
         self.address_deployed(&vms);
+        leaving.retain(|id| !self.is_rolled(id));
         self.leave_hosts(&leaving, context);
+        if self.machine_version >= StateMachineVersion::V9 {
+            self.record_deploy(deploy, &vms, &before, removed, context);
+        }
         self.drop_unused_specs();
         Ok(Outcome::Deployed { revision: context.revision, vms })
     }
 
+    /// Checks that these definitions can become the targets of their VMs. Returns the VMs that must leave their hosts.
+    pub(super) fn check_definitions(&self, vms: &[VmDefinition]) -> Result<Vec<VmId>, Rejection> {
+        self.check_volumes(vms)?;
+        let defined = vms.iter().map(|one| (&one.vm, &one.spec)).collect();
+        self.check_tenant_limits(&defined)?;
+        self.check_pinned_growth(&defined)?;
+        self.check_claims(&defined)?;
+        self.check_network(vms)?;
+        vms.iter().try_for_each(|one| self.check_secrets(&one.vm, &one.spec))?;
+        Ok(self.leaving(vms, &defined))
+    }
+
     /// The deployment's flake. Its name is ignored before version 6, as it is by servers that cannot read it.
-    fn flake_of<'a>(&self, deploy: &'a Deploy) -> FlakeIdentity<'a> {
+    pub(super) fn flake_of<'a>(&self, deploy: &'a Deploy) -> FlakeIdentity<'a> {
         let named = deploy.named.as_ref().filter(|_| self.machine_version >= StateMachineVersion::V6);
         FlakeIdentity { source: &deploy.source, named }
     }
@@ -161,10 +191,12 @@ impl ClusterState {
         let id = definition.vm.clone();
         let change = if self.vms.contains_key(&id) { VmChange::Changed } else { VmChange::Added };
         let retired = self.retired_epoch;
-        let schedule = self.schedule_of(&id);
-        let rule = self.partition_rule(&definition.spec, self.vms.get(&id).and_then(|vm| vm.run.host()));
+        let is_rolled = self.is_rolled(&id);
+        let group = Some(self.future_unit(&id)).filter(|unit| **unit != id).cloned();
+        let (step, revert_point) = (self.open_step(&id).cloned(), self.revert_point(&id));
         let flake = self.flake_of(deploy);
-        let vm = self.vms.entry(id.clone()).or_insert_with(|| new_vm(deploy, retired));
+        let rollout = VmRollout { group, held: is_rolled, ..VmRollout::default() };
+        let vm = self.vms.entry(id.clone()).or_insert_with(|| Vm { rollout, ..new_vm(deploy, retired) });
         let moved = set_flake(vm, flake, context.by);
         let same =
             |generation: &Generation| generation.closure == definition.closure && generation.spec == spec;
@@ -201,35 +233,33 @@ impl ClusterState {
             }
             return DeployedVm { vm: id, generation, change: VmChange::Unchanged };
         }
-        let number = vm.generations.last_key_value().map_or(GenerationNumber(1), |(last, _)| last.next());
+        let builder = deploy.builder.as_ref().map(|signature| signature.node);
+        let queued = step.as_ref().filter(|step| step.phase == StepPhase::Waiting && !step.reverts);
+        if let Some(number) = queued.map(|step| step.after).filter(|_| is_rolled)
+            && let Some(known) = vm.generations.get_mut(&number).filter(|known| same(known))
+        {
+            // The generation already waits for its turn. This deployment's GC root now protects its closure.
+            (known.builder, known.deployment) = (builder, deploy.deployment);
+            return DeployedVm { vm: id, generation: number, change };
+        }
         let generation = Generation {
             closure: definition.closure.clone(),
             spec,
             drv: definition.drv.clone(),
             system: definition.system.clone(),
             deployment: deploy.deployment,
-            builder: deploy.builder.as_ref().map(|signature| signature.node),
+            builder,
             at: context.at,
             by: context.by,
             revision: context.revision,
             health_history: HealthHistory::None,
         };
-        runs_next(vm, rule);
-        vm.generations.insert(number, generation);
-        (vm.target, vm.preparing, vm.rollback) = (number, None, None);
-        // Failures of earlier generations do not count against a new one.
-        vm.reset_failures();
-        // Never prune the running generation, which holds exclusive resources such as MAC addresses, or the last
-        // healthy one, which a rollback returns to.
-        let needed = [vm.run.generation(), vm.last_healthy()];
-        while vm.generations.len() > GENERATIONS_KEPT
-            && let Some(oldest) = vm.generations.keys().copied().find(|&one| !needed.contains(&Some(one)))
-        {
-            vm.generations.remove(&oldest);
-        }
+        let waits = is_rolled && !vm.rollout.held;
+        let number = add_generation(vm, generation, [waits.then_some(vm.target), revert_point]);
         self.specs.entry(spec).or_insert_with(|| definition.spec.clone());
-        self.grow_volumes(&id, &definition.spec);
-        self.track_generation(&id, schedule.as_ref(), context);
+        if !waits {
+            self.set_target(&id, number, context);
+        }
         self.note(context, EventKind::GenerationAdded { vm: id.clone(), generation: number });
         DeployedVm { vm: id, generation: number, change }
     }
@@ -241,6 +271,25 @@ impl ClusterState {
         let used: BTreeSet<Sha256Hash> = specs.chain(self.evaluations.specs()).collect();
         self.specs.retain(|digest, _| used.contains(digest));
     }
+}
+
+/// Adds a generation and prunes the oldest ones, except those in `kept`.
+fn add_generation(
+    vm: &mut Vm,
+    generation: Generation,
+    kept: [Option<GenerationNumber>; 2],
+) -> GenerationNumber {
+    let number = vm.generations.last_key_value().map_or(GenerationNumber(1), |(last, _)| last.next());
+    vm.generations.insert(number, generation);
+    // Never prune the running generation, which holds exclusive resources such as MAC addresses, or the last healthy
+    // one, which a rollback returns to.
+    let needed = [[vm.run.generation(), vm.last_healthy()], kept].concat();
+    while vm.generations.len() > GENERATIONS_KEPT
+        && let Some(oldest) = vm.generations.keys().copied().find(|&one| !needed.contains(&Some(one)))
+    {
+        vm.generations.remove(&oldest);
+    }
+    number
 }
 
 /// Records the flake that deploys a VM. Returns whether the flake is at another location than before.
@@ -285,5 +334,6 @@ fn new_vm(deploy: &Deploy, last_epoch: Epoch) -> Vm {
         started: None,
         kill_epoch: None,
         task: TaskState::default(),
+        rollout: VmRollout::default(),
     }
 }

@@ -56,6 +56,7 @@ impl ClusterState {
         vm.moves_from = vm.moves_from.filter(|&from| from != node);
         vm.preempted_by = None;
         vm.last_report_sequence = 0;
+        self.restart_step_timer(id, context);
         self.reserve_volumes(id, node, epoch);
         self.allocate_addresses([id]);
         self.note(context, EventKind::Placed { vm: id.clone(), node, epoch });
@@ -241,6 +242,7 @@ impl ClusterState {
         };
         self.note(context, kind);
         self.release_reserved_volumes(id, epoch, &why);
+        self.rollouts.withdrawn.remove(id);
         let Some(vm) = self.vms.get_mut(id) else {
             return Outcome::Unchanged;
         };
@@ -380,6 +382,8 @@ impl ClusterState {
         if !drained && !balanced {
             return Err(Rejection::NotLeaving { vm: id.clone(), node });
         }
+        self.admit_move(id, node, context)?;
+        let vm = self.known_vm(id)?;
         (vm.restart, vm.moves_from, vm.balances) = (vm.restart.asked(), Some(node), !drained);
         self.is_moved(id);
         self.note(context, EventKind::MoveRequested { vm: id.clone(), node });
@@ -418,6 +422,7 @@ impl ClusterState {
     pub(super) fn forget(&mut self, id: &VmId, context: ApplyContext) {
         if let Some(vm) = self.vms.remove(id) {
             self.network.addresses.remove(id);
+            self.forget_rollout(id, vm.rollout.group.as_ref().unwrap_or(id));
             self.retired_epoch = self.retired_epoch.max(vm.last_epoch);
             if vm.files == Files::Discard {
                 self.discard_volumes(id, context);
@@ -428,7 +433,7 @@ impl ClusterState {
     }
 }
 
-/// Resets a failed VM, or a finished or idle task, so that it runs again immediately. Returns whether it did.
+/// Resets a failed or held VM, or a finished or idle task, so that it runs again immediately. Returns whether it did.
 pub(super) fn try_again(vm: &mut Vm) -> bool {
     let over = Run::Unplaced { why: Unplaced::Stopped };
     let again = match &vm.run {
@@ -439,7 +444,8 @@ pub(super) fn try_again(vm: &mut Vm) -> bool {
         vm.reset_failures();
         vm.run = over;
     }
-    std::mem::take(&mut vm.task.idle) || again
+    let was_held = std::mem::take(&mut vm.rollout.held);
+    std::mem::take(&mut vm.task.idle) || was_held || again
 }
 
 /// Whether a host's report announces a VM start that is no longer wanted. Other VMs may have taken the capacity since

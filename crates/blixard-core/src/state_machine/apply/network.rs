@@ -11,7 +11,7 @@ use blixard_types::{NodeAddress, NodeId, Spec, VmId};
 
 use super::{ApplyContext, NetworkRejection, Rejection};
 use crate::network::map::Tunnel;
-use crate::state_machine::command::{Deploy, DeployedVm, NetworkCommand, Outcome, VmChange, VmDefinition};
+use crate::state_machine::command::{DeployedVm, NetworkCommand, Outcome, VmChange, VmDefinition};
 use crate::state_machine::state::{ClusterState, Role, Vm};
 use crate::state_machine::version::StateMachineVersion;
 
@@ -89,7 +89,7 @@ impl ClusterState {
     }
 
     /// Checks that the network can provide the addresses and ports that a deployment's new generations need.
-    pub(super) fn check_network(&self, deploy: &Deploy) -> Result<(), NetworkRejection> {
+    pub(super) fn check_network(&self, vms: &[VmDefinition]) -> Result<(), NetworkRejection> {
         let is_unchanged = |one: &VmDefinition| {
             let target = self.vms.get(&one.vm).and_then(Vm::target_generation);
             target.is_some_and(|target| {
@@ -97,7 +97,7 @@ impl ClusterState {
             })
         };
         let mut added = BTreeSet::new();
-        for one in deploy.vms.iter().filter(|one| one.spec.uses_cluster_network() && !is_unchanged(one)) {
+        for one in vms.iter().filter(|one| one.spec.uses_cluster_network() && !is_unchanged(one)) {
             if self.network.range.is_none() && one.spec.needs_address() {
                 return Err(NetworkRejection::NeedsAddress { vm: one.vm.clone() });
             }

@@ -106,6 +106,7 @@ impl ClusterState {
         let session = Session { daemon, boot: boot.to_owned(), facts, opened: context.revision };
         if node.session.replace(session).is_none_or(|before| before.daemon != daemon) {
             self.daemon_begins(id);
+            self.restart_health_periods(id, context);
         }
         // Emit this event even when the same daemon only updates the node's facts, because the scheduler learns of
         // changes through events.

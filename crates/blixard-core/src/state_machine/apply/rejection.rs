@@ -10,7 +10,7 @@ use blixard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{AccessRejection, TaskRejection};
+use super::{AccessRejection, RolloutRejection, TaskRejection};
 use crate::scheduler::{RefusalReason, WaitingOn};
 use crate::state_machine::principal::Principal;
 use crate::state_machine::state::{REQUESTS_MAX, Role, Roles, Shortage, SourceId, TOKENS_MAX};
@@ -141,6 +141,8 @@ pub enum Rejection {
     Access(#[from] AccessRejection),
     #[error(transparent)]
     Task(#[from] TaskRejection),
+    #[error(transparent)]
+    Rollout(#[from] RolloutRejection),
     /// The deployment is not signed by the node that built it.
     #[error("the deployment is not signed by its builder")]
     NotSigned,

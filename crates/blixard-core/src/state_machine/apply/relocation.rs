@@ -11,14 +11,14 @@ use blixard_types::{NodeId, Spec, VmId};
 
 use super::{ApplyContext, Rejection};
 use crate::scheduler::{self, Planner};
-use crate::state_machine::command::{Deploy, VmDefinition};
+use crate::state_machine::command::VmDefinition;
 use crate::state_machine::state::{ClusterState, EventKind, Restart, Usage, Vm};
 
 impl ClusterState {
     /// The VMs whose new definition cannot run on their current host.
-    pub(super) fn leaving(&self, deploy: &Deploy, defined: &BTreeMap<&VmId, &Spec>) -> Vec<VmId> {
+    pub(super) fn leaving(&self, vms: &[VmDefinition], defined: &BTreeMap<&VmId, &Spec>) -> Vec<VmId> {
         let leaves = |one: &&VmDefinition| !self.stays(defined, &one.vm, &one.system, &one.spec);
-        deploy.vms.iter().filter(leaves).map(|one| one.vm.clone()).collect()
+        vms.iter().filter(leaves).map(|one| one.vm.clone()).collect()
     }
 
     /// Whether a VM can run this spec on its current host. True if it has no host.

@@ -69,16 +69,24 @@ impl ClusterState {
         context.changed()
     }
 
-    /// The newest earlier generation that was healthy, and whether it keeps running in a partition. It must be able to
+    /// The generation that the VM had before its latest deployment, or else the newest earlier one. It must have been
+    /// healthy. The two differ after a manual rollback.
+    fn fallback<'a>(&self, id: &VmId, vm: &'a Vm) -> Option<(GenerationNumber, &'a Generation)> {
+        let step = self.latest_step(id).map(|(_, _, step)| step).filter(|step| step.after == vm.target);
+        let before = step.and_then(|step| vm.generations.get_key_value(&step.before?));
+        let mut earlier = before.into_iter().chain(vm.generations.range(..vm.target).rev());
+        let (&number, found) = earlier.find(|(_, one)| one.health_history == HealthHistory::EverHealthy)?;
+        Some((number, found))
+    }
+
+    /// The generation that the VM is rolled back to, and whether it keeps running in a partition. It must be able to
     /// run on the VM's current host with the existing volumes.
     fn rollback_target(&self, id: &VmId, vm: &Vm) -> Option<(GenerationNumber, InPartition)> {
         let (tried, spec) = (vm.target_generation()?, self.target_spec(vm)?);
         if tried.health_history == HealthHistory::EverHealthy || !spec.update.rollback || !vm.wanted() {
             return None;
         }
-        let was_healthy =
-            |(_, one): &(&GenerationNumber, &Generation)| one.health_history == HealthHistory::EverHealthy;
-        let (&to, before) = vm.generations.range(..vm.target).rev().find(was_healthy)?;
+        let (to, before) = self.fallback(id, vm)?;
         let then = self.specs.get(&before.spec)?;
         // Tasks have no health checks, and volumes do not shrink.
         let alike =

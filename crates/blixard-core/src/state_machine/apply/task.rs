@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::lifecycle::try_again;
 use super::{ApplyContext, Rejection};
-use crate::host::exit::CONSOLE_TAIL;
+use crate::host::exit::without_console;
 use crate::ports::UnixMillis;
 use crate::scheduler::retry_policy;
 use crate::state_machine::command::{Outcome, TaskCommand};
@@ -18,9 +18,6 @@ use crate::state_machine::state::{
     TaskRun, Trigger, Unplaced, Vm,
 };
 use crate::state_machine::version::StateMachineVersion;
-
-/// Maximum length of the failure reason of a run, in characters.
-const REASON_MAX: usize = 200;
 
 /// Why the state machine rejects a command for a task.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -126,7 +123,7 @@ impl ClusterState {
     }
 
     /// The result of a task's latest run, or `None` while it is in progress.
-    fn run_result(&self, vm: &Vm) -> Option<RunResult> {
+    pub(crate) fn run_result(&self, vm: &Vm) -> Option<RunResult> {
         match &vm.run {
             _ if !self.is_task(vm) => Some(RunResult::Cancelled),
             Run::Placed { .. } => None,
@@ -134,10 +131,7 @@ impl ClusterState {
             Run::Unplaced { why: Unplaced::Failed { reason, host_failed: false, .. } }
                 if vm.failures >= retry_policy(self, vm).attempts =>
             {
-                // Viewers may list runs, but may not read a console.
-                let cause = reason.split(CONSOLE_TAIL).next().and_then(|cause| cause.lines().next());
-                let reason = cause.unwrap_or_default().chars().take(REASON_MAX).collect();
-                Some(RunResult::Failed { status: vm.exit_status(), reason })
+                Some(RunResult::Failed { status: vm.exit_status(), reason: without_console(reason) })
             }
             Run::Unplaced { .. } => (!vm.wanted()).then_some(RunResult::Cancelled),
         }

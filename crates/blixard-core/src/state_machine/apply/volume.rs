@@ -9,7 +9,7 @@ use blixard_types::{Epoch, GenerationNumber, NodeId, Spec, VmId, VolumeId, Volum
 use super::lifecycle::try_again;
 use super::task::await_schedule;
 use super::{ApplyContext, Rejection, VolumeRejection as Refused};
-use crate::state_machine::command::{Deploy, Outcome, VmDefinition, VolumeCommand};
+use crate::state_machine::command::{Outcome, VmDefinition, VolumeCommand};
 use crate::state_machine::state::{
     ClusterState, Creation, EventKind, Phase, PinReason, Run, Unplaced, Vm, Volume, VolumeDisposition,
 };
@@ -52,8 +52,8 @@ impl ClusterState {
     }
 
     /// Rejects a deployment that would lose the data of an existing volume.
-    pub(super) fn check_volumes(&self, deploy: &Deploy) -> Result<(), Rejection> {
-        for VmDefinition { vm, spec, .. } in &deploy.vms {
+    pub(super) fn check_volumes(&self, vms: &[VmDefinition]) -> Result<(), Rejection> {
+        for VmDefinition { vm, spec, .. } in vms {
             let Some(records) = self.volumes.get(vm) else { continue };
             for volume in &spec.volumes {
                 let Some(name) = volume.volume_name() else { continue };

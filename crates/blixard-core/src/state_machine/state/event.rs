@@ -7,7 +7,7 @@ use blixard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Desired, Eligibility, Phase, Preemption, Roles, TaskChange};
+use super::{Desired, Eligibility, Phase, Preemption, Roles, RolloutChange, TaskChange};
 use crate::access::UserName;
 use crate::fencing::LeaseTimings;
 use crate::ports::UnixMillis;
@@ -154,6 +154,8 @@ pub enum EventKind {
     ApiTokenRevoked { user: UserName },
     /// A run of a task was started or cancelled, or a due time was skipped during it.
     Task { vm: VmId, change: TaskChange },
+    /// A rollout has queued, withdrawn or updated a VM.
+    Rollout { vm: VmId, change: RolloutChange },
 }
 
 /// What an event is about.
@@ -194,6 +196,7 @@ impl EventKind {
             | Self::Failed { vm, .. }
             | Self::Succeeded { vm, .. }
             | Self::Task { vm, .. }
+            | Self::Rollout { vm, .. }
             | Self::HostLost { vm, .. }
             | Self::DeletionRequested { vm }
             | Self::Deleted { vm }

@@ -130,7 +130,7 @@ impl ClusterState {
     #[must_use]
     pub fn active_schedule(&self, vm: &Vm) -> Option<(&Schedule, UnixMillis)> {
         let until = vm.task.scheduled_until?;
-        let is_active = vm.desired == Desired::Running && vm.deletion == Deletion::Keep;
+        let is_active = vm.desired == Desired::Running && vm.deletion == Deletion::Keep && !vm.rollout.held;
         Some((self.target_spec(vm)?.schedule.as_ref().filter(|_| is_active)?, until))
     }
 }

@@ -19,7 +19,7 @@ use blixard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Standbys, TaskState};
+use super::{Standbys, TaskState, VmRollout};
 use crate::ports::UnixMillis;
 use crate::state_machine::principal::Principal;
 
@@ -110,6 +110,9 @@ pub struct Vm {
     /// The recent runs of a task, and the progress of its schedule. Set only from state machine version 8.
     #[serde(default, skip_serializing_if = "TaskState::is_default")]
     pub task: TaskState,
+    /// The VM's group and its latest deployment. Set only from state machine version 9.
+    #[serde(default, skip_serializing_if = "VmRollout::is_default")]
+    pub rollout: VmRollout,
 }
 
 /// A rollback from a generation that never became healthy.
@@ -180,6 +183,7 @@ impl Vm {
             && self.deletion == Deletion::Keep
             && !self.is_done()
             && !self.task.idle
+            && !self.rollout.held
     }
 
     /// Whether the VM is a task whose target generation has succeeded.

@@ -6,6 +6,7 @@
 //! docs/design/consensus.md).
 
 mod version_8;
+mod version_9;
 
 use blixard_core::access::{AccessCommand, Policy};
 use blixard_core::state_machine::command::SecretCommand;
@@ -13,8 +14,8 @@ use std::fmt::Write as _;
 
 use blixard_core::fencing::Profile;
 use blixard_core::state_machine::command::{
-    AdmitNode, CacheEvaluation, Deploy, FenceCommand, MembershipCommand, NetworkCommand, PlacementCommand,
-    TakeOver, VmDefinition, VolumeCommand,
+    AdmitNode, CacheEvaluation, Deploy, DeployRollout, FenceCommand, MembershipCommand, NetworkCommand,
+    PlacementCommand, TakeOver, VmDefinition, VolumeCommand,
 };
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state::{
@@ -75,6 +76,7 @@ fn deploy(vm: &str, runner: &str, change: impl FnOnce(&mut Spec)) -> Command {
         vms: vec![VmDefinition { vm: vm.parse().unwrap(), drv, system, closure, spec }],
         builder: None,
         base_revision: None,
+        rollout: DeployRollout::default(),
     })
 }
 
@@ -169,7 +171,9 @@ fn instances() -> Vec<Command> {
                 out: store_path("web-1"),
                 system: "x86_64-linux".to_owned(),
                 spec: Spec::minimal(1, 512).digest().unwrap(),
+                rollout: blixard_types::spec::Rollout::default(),
             }],
+            on_failure: blixard_types::spec::OnFailure::default(),
             configurations: None,
             name: None,
         }),

@@ -18,10 +18,8 @@ impl ClusterState {
         if !spec.update.rollback {
             return vec!["no automatic rollback: `update.rollback` is false".to_owned()];
         }
-        let earlier = vm.last_healthy().and_then(|to| {
-            let before = vm.generations.get(&to)?;
-            Some((to, before, self.specs.get(&before.spec)?))
-        });
+        let earlier =
+            self.fallback(id, vm).and_then(|(to, before)| Some((to, before, self.specs.get(&before.spec)?)));
         let Some((to, before, then)) = earlier else {
             return vec!["no automatic rollback: no earlier generation was ever healthy".to_owned()];
         };

@@ -5,7 +5,7 @@ use ed25519_dalek::{Signer as _, SigningKey};
 
 use crate::fixture::{Cluster, SOURCE, closure, definition, register, spec};
 use crate::state_machine::apply::Rejection;
-use crate::state_machine::command::{Command, Deploy, Outcome, TakeOver, VmChange};
+use crate::state_machine::command::{Command, Deploy, DeployRollout, Outcome, TakeOver, VmChange};
 use crate::state_machine::signature::{BuilderSignature, NodeKey, statement};
 use crate::state_machine::state::Role;
 
@@ -36,7 +36,16 @@ fn signed(by: NodeId) -> Deploy {
     let signature = secret(by).sign(&statement(deployment, &vms)).to_bytes();
     let builder = Some(BuilderSignature { node: by, signature });
     let (source, take_over) = (SOURCE.parse().unwrap(), TakeOver::Refuse);
-    Deploy { deployment, source, named: None, take_over, vms, builder, base_revision: None }
+    Deploy {
+        deployment,
+        source,
+        named: None,
+        take_over,
+        vms,
+        builder,
+        base_revision: None,
+        rollout: DeployRollout::default(),
+    }
 }
 
 #[test]

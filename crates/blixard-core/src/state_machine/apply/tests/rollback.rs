@@ -59,7 +59,9 @@ fn unhealthy_generation_rolls_back_to_last_healthy() {
     assert_eq!((target(&cluster), cluster.vm("web").failures), (1, 0));
     cluster.ok(place("web", 1, 2));
     cluster.ok(report(1, "web", 2, running(1, HealthStatus::Healthy)));
-    let [(_, Stage::Failed(told))] = &stages(&cluster.state, &vms, &[].into())[..] else { panic!() };
+    let [(_, Stage::Failed(told))] = &stages(&cluster.state, &vms, &[].into(), &[].into())[..] else {
+        panic!()
+    };
     assert_eq!(told, "rolled back to generation 1: generation 3 did not become healthy: no answer");
 }
 
@@ -95,7 +97,7 @@ fn stage_after_rollback(last: Option<VmReport>) -> Stage {
         cluster.ok(place("web", 1, 2));
         cluster.ok(report(1, "web", 2, one));
     }
-    stages(&cluster.state, &vms, &[].into()).remove(0).1
+    stages(&cluster.state, &vms, &[].into(), &[].into()).remove(0).1
 }
 
 #[test]

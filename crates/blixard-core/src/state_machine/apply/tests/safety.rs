@@ -236,6 +236,7 @@ impl Oracle {
             | Command::Secret(_)
             | Command::Access(_)
             | Command::Task(_)
+            | Command::Rollout(_)
             | Command::AnnounceVersion { .. }
             | Command::RegisterNode { .. }
             | Command::SetDesired { .. }

@@ -152,7 +152,7 @@ fn deployment_waits_for_task_start_not_completion() {
     cluster.ok(place("job", 1, 1));
     for said in [running(1, HealthStatus::Pending), running(1, HealthStatus::Healthy), succeeded(1)] {
         cluster.ok(report(1, "job", 1, said));
-        let stage = stages(&cluster.state, &vms, &[].into()).remove(0).1;
+        let stage = stages(&cluster.state, &vms, &[].into(), &[].into()).remove(0).1;
         reached.push((stage.is_final(), stage.is_good(), stage));
     }
     let node = NodeId(1);

@@ -134,7 +134,7 @@ fn deployment_does_not_run_scheduled_task() {
     attempt(&mut cluster, succeeded());
     let Outcome::Deployed { vms, .. } = cluster.deploy("job", "b", scheduled("0 3 * * *")) else { panic!() };
     assert_eq!((results(&cluster).len(), is_planned(&cluster)), (1, false));
-    assert_eq!(stages(&cluster.state, &vms, &[].into()), [(vm("job"), Stage::Scheduled)]);
+    assert_eq!(stages(&cluster.state, &vms, &[].into(), &[].into()), [(vm("job"), Stage::Scheduled)]);
 }
 
 #[test]

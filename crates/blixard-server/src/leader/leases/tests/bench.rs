@@ -9,7 +9,9 @@ use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, RaftStatu
 use blixard_core::ports::members::{Membership, MembershipError, Progress, StorageUse};
 use blixard_core::ports::{Clock, Entropy, RawMillis, UnixMillis};
 use blixard_core::state_machine::apply::Rejection;
-use blixard_core::state_machine::command::{Command, Deploy, Envelope, TakeOver, VmDefinition};
+use blixard_core::state_machine::command::{
+    Command, Deploy, DeployRollout, Envelope, TakeOver, VmDefinition,
+};
 use blixard_core::state_machine::state::{HostPolicy, NodeFacts, Role};
 use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_pki::KeyFiles;
@@ -126,6 +128,7 @@ impl Bench {
             vms: vec![VmDefinition { vm: vm.clone(), drv: root, system, closure, spec }],
             builder: None,
             base_revision: None,
+            rollout: DeployRollout::default(),
         }));
         vm
     }

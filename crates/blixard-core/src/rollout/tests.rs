@@ -1,0 +1,314 @@
+//! Tests of rollouts, through `apply`, with hosts that do what their assignments say.
+
+mod failures;
+mod groups;
+mod rollbacks;
+
+use blixard_types::spec::{Identity, Network, OnFailure, Port, Promote, Protocol, Rollout, VmKind};
+use blixard_types::{Epoch, GenerationNumber, NodeId, Spec};
+
+use super::*;
+use crate::fencing::assignment::{Intent, assignments_of};
+use crate::fixture::{self, Cluster, definition, failed, report, running, spec, starting, vm};
+use crate::scheduler;
+use crate::state_machine::apply::Rejection;
+use crate::state_machine::command::{
+    Command, Control, Deploy, DeployRollout, NetworkCommand, Outcome, RolloutCommand,
+};
+use crate::state_machine::state::{DeploymentResult, HealthStatus, Phase, Run, VmReport};
+
+const WEB: [&str; 3] = ["web-0", "web-1", "web-2"];
+
+/// One attribute of a flake: its name, runner, spec and rollout settings.
+#[derive(Clone)]
+struct Attribute(&'static str, &'static str, Spec, Rollout);
+
+fn web(runner: &'static str, change: impl FnOnce(&mut Rollout)) -> Attribute {
+    let ports = [("http".to_owned(), Port { port: 80, publish: Some(8080), protocol: Protocol::Tcp })].into();
+    let spec =
+        Spec { identity: Some(Identity::default()), network: Some(Network::default()), ports, ..spec(100) };
+    let mut rollout = Rollout { replicas: Some(3), ..Rollout::default() };
+    change(&mut rollout);
+    Attribute("web", runner, spec, rollout)
+}
+
+fn plain(name: &'static str, runner: &'static str, after: &[&str]) -> Attribute {
+    Attribute(
+        name,
+        runner,
+        spec(100),
+        Rollout { after: after.iter().copied().map(vm).collect(), ..Rollout::default() },
+    )
+}
+
+fn task(name: &'static str, runner: &'static str, after: &[&str]) -> Attribute {
+    let Attribute(name, runner, mut spec, rollout) = plain(name, runner, after);
+    (spec.kind, spec.restart.burst) = (VmKind::Task, 1);
+    Attribute(name, runner, spec, rollout)
+}
+
+fn deployment(attributes: &[Attribute], on_failure: OnFailure) -> Command {
+    let (mut vms, mut rollout) = (Vec::new(), DeployRollout { on_failure, ..DeployRollout::default() });
+    for Attribute(name, runner, spec, settings) in attributes.iter().cloned() {
+        let replicas =
+            settings.replicas.map(|count| (0..count).map(|index| format!("{name}-{index}")).collect());
+        let names: Vec<String> = replicas.unwrap_or_else(|| vec![name.to_owned()]);
+        vms.extend(names.iter().map(|name| definition(name, runner, spec.clone())));
+        rollout.settings.extend((!settings.is_default()).then(|| (vm(name), settings)));
+    }
+    let Command::Deploy(deploy) = fixture::deploy(vms) else { panic!() };
+    Command::Deploy(Deploy { rollout, ..deploy })
+}
+
+/// Three hosts and a leader. A runner named `bad…` fails to start, and one named `flaky…` fails 3 s after it started.
+struct World {
+    cluster: Cluster,
+    /// Each start as `VM:RUNNER`, in order.
+    starts: Vec<String>,
+    /// The lowest number of replicas of `web` that served at one time.
+    least_serving: usize,
+    /// Hosts that do not react.
+    silent: Vec<u64>,
+}
+
+impl World {
+    fn with(attributes: &[Attribute]) -> Self {
+        let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000), (3, 1000)]);
+        cluster.ok(Command::Network(NetworkCommand::Enable {
+            range: blixard_types::network::AddressRange::DEFAULT,
+        }));
+        let mut world = Self { cluster, starts: Vec::new(), least_serving: 0, silent: Vec::new() };
+        world.deploy(attributes);
+        world.pass(60_000);
+        assert_eq!(world.result(1), Some(DeploymentResult::Succeeded));
+        (world.starts, world.least_serving) = (Vec::new(), usize::MAX);
+        world
+    }
+
+    fn deploy(&mut self, attributes: &[Attribute]) -> Outcome {
+        self.cluster.ok(deployment(attributes, OnFailure::RevertVm))
+    }
+
+    fn command(&mut self, command: RolloutCommand) -> Result<Outcome, Rejection> {
+        self.cluster.apply(Command::Rollout(command))
+    }
+
+    fn control(&mut self, deployment: u64, control: Control) -> Result<Outcome, Rejection> {
+        self.command(RolloutCommand::Control { deployment, control })
+    }
+
+    fn result(&self, number: u64) -> Option<DeploymentResult> {
+        self.cluster.state.rollouts.deployments[&number].end.map(|end| end.result)
+    }
+
+    fn runner(&self, name: &str) -> String {
+        let root = self.cluster.vm(name).target_generation().unwrap().closure.root.to_string();
+        root.rsplit('-').next().unwrap().to_owned()
+    }
+
+    fn runners(&self) -> [String; 3] {
+        WEB.map(|name| self.runner(name))
+    }
+
+    fn host(&self, name: &str) -> u64 {
+        self.cluster.vm(name).run.host().unwrap().0
+    }
+
+    fn pass(&mut self, duration_ms: u64) {
+        for _ in 0..duration_ms / 500 {
+            self.cluster.at.0 += 500;
+            self.lead();
+            let serving = self.cluster.state.budget(&vm("web")).serving;
+            self.least_serving = self.least_serving.min(serving);
+            for node in 1..=3 {
+                self.obey(node);
+            }
+        }
+    }
+
+    fn lead(&mut self) {
+        let (now, cluster) = (self.cluster.at, &mut self.cluster);
+        for one in scheduler::plan(&cluster.state, now).placements {
+            cluster.ok(Command::Place { vm: one.vm, node: one.node, epoch: one.epoch });
+        }
+        let drain = scheduler::drain::plan(&cluster.state, now);
+        for (vm, epoch) in drain.moves {
+            cluster.ok(Command::MoveVm { vm, epoch });
+        }
+        for copy in &drain.copies {
+            cluster.copy(copy, None);
+        }
+        if !plan(&cluster.state, now).actions.is_empty() {
+            cluster.ok(Command::Rollout(RolloutCommand::Advance));
+            assert_eq!(plan(&cluster.state, now).actions, [], "one command takes all steps that are due");
+        }
+    }
+
+    /// Takes one step for each VM of a host.
+    fn obey(&mut self, node: u64) {
+        if self.silent.contains(&node) {
+            return;
+        }
+        for (id, assignment) in assignments_of(&self.cluster.state, NodeId(node)).assignments {
+            let (name, state) = (id.to_string().replace("default/", ""), &self.cluster.state);
+            let (record, runner) = (&state.vms[&id], self.runner(&name));
+            let Run::Placed { phase, .. } = &record.run else { continue };
+            let is_old = record.started.is_some_and(|started| self.cluster.at.since(started) >= 3000);
+            let is_running = matches!(phase, Phase::Running { .. });
+            let next = match assignment.intent {
+                Intent::Run(run) if record.run.generation() != Some(run.generation) => {
+                    self.starts.push(format!("{name}:{runner}"));
+                    starting(run.generation.0)
+                }
+                Intent::Run(run)
+                    if runner.starts_with("bad") || (runner.starts_with("flaky") && is_running && is_old) =>
+                {
+                    failed(run.generation.0, "exited with status 1")
+                }
+                Intent::Run(run) if !is_running => running(run.generation.0, HealthStatus::Healthy),
+                Intent::Run(run) if run.spec.kind == VmKind::Task && is_old => {
+                    VmReport::Succeeded { generation: run.generation }
+                }
+                Intent::Run(_) => continue,
+                _ => VmReport::Stopped,
+            };
+            let Epoch(epoch) = assignment.epoch;
+            self.cluster.ok(report(node, &name, epoch, next));
+        }
+    }
+
+    fn wait_of(&self, name: &str) -> Option<Wait> {
+        waiting(&self.cluster.state, self.cluster.at).remove(&vm(name))
+    }
+}
+
+#[test]
+fn replicas_are_replaced_one_at_a_time() {
+    let mut world = World::with(&[web("a", |_| {})]);
+    world.deploy(&[web("b", |_| {})]);
+    assert_eq!((world.wait_of("web-0"), world.wait_of("web-1")), (Some(Wait::Withdrawal), Some(Wait::Turn)));
+    world.pass(WITHDRAW_MS - 500);
+    assert!(world.starts.is_empty(), "the replica runs while its clients leave");
+    // Each replica takes 1 s to start and 10 s to prove itself. Only the first withdrawal adds time.
+    world.pass(500 + 3 * 11_000 - 500);
+    assert_eq!(world.result(2), None);
+    world.pass(500);
+    assert_eq!(world.result(2), Some(DeploymentResult::Succeeded));
+    assert_eq!((world.starts.join(" ").as_str(), world.least_serving), ("web-0:b web-1:b web-2:b", 2));
+}
+
+#[test]
+fn max_parallel_widens_the_waves() {
+    let mut world = World::with(&[web("a", |_| {})]);
+    world.deploy(&[web("b", |rollout| rollout.max_parallel = 2)]);
+    world.pass(5000);
+    assert_eq!(world.runners(), ["b", "b", "a"]);
+    world.pass(25_000);
+    assert_eq!((world.result(2), world.least_serving), (Some(DeploymentResult::Succeeded), 1));
+}
+
+#[test]
+fn manual_canary_waits_for_promotion() {
+    let mut world = World::with(&[web("a", |_| {})]);
+    world.deploy(&[web("b", |rollout| (rollout.canary, rollout.promote) = (1, Promote::Manual))]);
+    assert!(world.control(2, Control::Promote).is_err(), "the canary is not healthy yet");
+    world.pass(60_000);
+    assert_eq!(world.runners(), ["b", "a", "a"]);
+    assert_eq!(world.wait_of("web-1"), Some(Wait::Promotion(2)));
+    assert_eq!(world.cluster.state.budget(&vm("web")).serving, 3);
+    world.control(2, Control::Promote).unwrap();
+    world.pass(30_000);
+    assert_eq!(world.result(2), Some(DeploymentResult::Succeeded));
+}
+
+#[test]
+fn pause_returns_the_withdrawn_replica_to_service() {
+    let mut world = World::with(&[web("a", |_| {})]);
+    world.deploy(&[web("b", |_| {})]);
+    world.control(2, Control::Pause).unwrap();
+    world.pass(60_000);
+    assert_eq!((world.starts.len(), world.least_serving), (0, 3));
+    world.control(2, Control::Resume).unwrap();
+    world.pass(40_000);
+    assert_eq!(world.result(2), Some(DeploymentResult::Succeeded));
+    assert!(world.control(2, Control::Pause).is_err());
+}
+
+#[test]
+fn after_orders_services_and_waits_for_tasks() {
+    let flake = |runner| {
+        [plain("app", runner, &["migrate"]), plain("db", runner, &[]), task("migrate", runner, &["db"])]
+    };
+    let mut world = World::with(&flake("a"));
+    world.deploy(&flake("b"));
+    world.pass(3500);
+    assert_eq!(world.wait_of("app"), Some(Wait::Order(vm("migrate"))));
+    world.pass(10_000);
+    assert_eq!(world.starts, ["db:b", "migrate:b", "app:b"]);
+}
+
+#[test]
+fn order_holds_across_an_unchanged_vm() {
+    let flake =
+        |runner| [plain("app", runner, &["api"]), plain("api", "a", &["db"]), plain("db", runner, &[])];
+    let mut world = World::with(&flake("a"));
+    world.deploy(&flake("b"));
+    assert_eq!(world.wait_of("app"), Some(Wait::Order(vm("db"))));
+}
+
+#[test]
+fn same_flake_joins_the_rollout_in_progress() {
+    let mut world = World::with(&[web("a", |_| {})]);
+    world.deploy(&[web("b", |_| {})]);
+    world.pass(5000);
+    world.deploy(&[web("b", |_| {})]);
+    world.pass(40_000);
+    assert_eq!(world.cluster.state.rollouts.deployments.len(), 2);
+    assert_eq!(WEB.map(|name| world.cluster.vm(name).target), [GenerationNumber(2); 3]);
+}
+
+#[test]
+fn old_flake_cancels_the_rollout_in_progress() {
+    let mut world = World::with(&[web("a", |_| {})]);
+    world.deploy(&[web("b", |_| {})]);
+    world.pass(5000);
+    world.deploy(&[web("a", |_| {})]);
+    world.pass(60_000);
+    assert_eq!(world.starts, ["web-0:b", "web-0:a"]);
+    assert_eq!(
+        [2, 3].map(|number| world.result(number).unwrap()),
+        [DeploymentResult::Superseded, DeploymentResult::Succeeded]
+    );
+}
+
+#[test]
+fn lost_or_silent_host_does_not_block_the_others() {
+    for is_lost in [true, false] {
+        let mut pinned = web("a", |_| {});
+        pinned.2.placement.on_partition = blixard_types::spec::OnPartition::Keep;
+        let mut world = World::with(std::slice::from_ref(&pinned));
+        let node = world.host("web-0");
+        world.silent.push(node);
+        if is_lost {
+            world.cluster.ok(fixture::lost(node));
+        }
+        world.deploy(&[Attribute(pinned.0, "b", pinned.2, pinned.3)]);
+        world.pass(if is_lost { 30_000 } else { 125_000 });
+        assert_eq!((world.starts.join(" ").as_str(), world.least_serving), ("web-1:b web-2:b", 1));
+        assert_eq!(world.result(2), None);
+    }
+}
+
+#[test]
+fn plan_shows_the_waves() {
+    let flake = |runner| {
+        let settings = |one: &mut Rollout| (one.canary, one.max_parallel, one.after) = (1, 2, vec![vm("db")]);
+        [web(runner, settings), plain("db", runner, &[]), plain("other", runner, &[])]
+    };
+    let mut world = World::with(&flake("a"));
+    world.deploy(&flake("b"));
+    let state = &world.cluster.state;
+    let positions = order::positions(state, &state.rollouts.deployments[&2]);
+    let shown = positions.iter().map(|(id, at)| format!("{} {} {}", id.name(), at.wave, at.canary));
+    assert_eq!(shown.collect::<Vec<_>>(), ["db 1 false", "web-0 2 true", "web-1 3 false", "web-2 3 false"]);
+}

@@ -1,0 +1,101 @@
+//! Scaling, the checks of `update.after`, and the budget that drains share.
+
+use super::*;
+use crate::state_machine::command::FenceCommand;
+use crate::state_machine::state::{DEPLOYMENTS_KEPT, Eligibility};
+
+fn refusal(world: &mut World, attributes: &[Attribute]) -> String {
+    let before = (world.cluster.state.vms.clone(), world.cluster.state.rollouts.clone());
+    let refused = world.cluster.apply(deployment(attributes, OnFailure::RevertVm)).unwrap_err();
+    assert_eq!((world.cluster.state.vms.clone(), world.cluster.state.rollouts.clone()), before);
+    refused.to_string()
+}
+
+#[test]
+fn scaling_restarts_nothing() {
+    let mut world = World::with(&[web("a", |_| {})]);
+    world.deploy(&[web("a", |rollout| rollout.replicas = Some(4))]);
+    world.pass(20_000);
+    world.deploy(&[web("a", |rollout| rollout.replicas = Some(2))]);
+    world.pass(WITHDRAW_MS - 500);
+    assert!(world.cluster.vm("web-3").run.host().is_some(), "the replica runs while its clients leave");
+    world.pass(1000);
+    assert_eq!(world.starts, ["web-3:a"]);
+    assert_eq!(world.cluster.state.vms.keys().cloned().collect::<Vec<_>>(), [vm("web-0"), vm("web-1")]);
+}
+
+#[test]
+fn vm_becomes_a_group_with_the_same_port_and_back() {
+    let single = web("a", |rollout| rollout.replicas = None);
+    let mut world = World::with(std::slice::from_ref(&single));
+    world.deploy(&[web("a", |_| {})]);
+    world.pass(20_000);
+    assert_eq!(world.cluster.state.vms.keys().cloned().collect::<Vec<_>>(), WEB.map(vm));
+    world.deploy(&[single]);
+    world.pass(20_000);
+    assert_eq!((world.cluster.state.vms.len(), world.cluster.state.rollouts.settings.len()), (1, 0));
+}
+
+#[test]
+fn vm_with_a_local_volume_is_not_renamed() {
+    let mut single = web("a", |rollout| rollout.replicas = None);
+    single.2.volumes = vec![fixture::volume("data", 10, blixard_types::spec::VolumeKind::Local)];
+    let mut world = World::with(&[single]);
+    assert!(refusal(&mut world, &[web("a", |_| {})]).contains("local volume"));
+}
+
+#[test]
+fn other_vm_cannot_share_the_port_of_a_group() {
+    let mut world = World::with(&[web("a", |_| {})]);
+    let other = Attribute("other", "a", web("a", |_| {}).2, Rollout::default());
+    assert!(refusal(&mut world, &[other]).contains("8080"));
+}
+
+#[test]
+fn quota_counts_replicas_but_not_the_removed_ones() {
+    let mut world = World::with(&[web("a", |_| {})]);
+    world.cluster.ok(fixture::policy(
+        r#"{"tenants":{"default":{"quota":{"memoryMib":300},"allow":{"ports":[8080]}}}}"#,
+    ));
+    assert!(refusal(&mut world, &[web("a", |rollout| rollout.replicas = Some(4))]).contains("quota"));
+    let mut larger = web("b", |rollout| rollout.replicas = Some(2));
+    larger.2.resources.memory_mib = 150;
+    world.deploy(&[larger]);
+    world.pass(30_000);
+    assert_eq!(world.result(2), Some(DeploymentResult::Succeeded));
+}
+
+#[test]
+fn bad_order_is_refused() {
+    let mut world = World::with(&[web("a", |_| {}), plain("app", "a", &["db"]), plain("db", "a", &[])]);
+    let cycle = refusal(&mut world, &[plain("db", "b", &["app"])]);
+    assert_eq!(cycle, "`update.after` has a cycle: default/app after default/db after default/app");
+    assert!(refusal(&mut world, &[plain("db", "b", &["db"])]).contains("cycle"));
+    assert!(refusal(&mut world, &[plain("db", "b", &["typo"])]).contains("neither in this deployment"));
+    assert!(refusal(&mut world, &[plain("db", "b", &["web-1"])]).contains("is a replica"));
+    world.deploy(&[plain("db", "b", &["web"])]);
+}
+
+#[test]
+fn drain_and_rollout_share_the_budget() {
+    let mut world = World::with(&[web("a", |_| {})]);
+    let node = NodeId(world.host("web-2"));
+    world.deploy(&[web("b", |_| {})]);
+    let eligibility = Eligibility::Draining { max_parallel: 3, deadline: None };
+    world.cluster.ok(Command::Fence(FenceCommand::SetEligibility { node, eligibility }));
+    assert!(world.cluster.apply(Command::MoveVm { vm: vm("web-2"), epoch: Epoch(1) }).is_err());
+    world.pass(60_000);
+    assert_eq!((world.result(2), world.least_serving), (Some(DeploymentResult::Succeeded), 2));
+    assert_ne!(world.host("web-2"), node.0);
+}
+
+#[test]
+fn old_records_are_dropped() {
+    let mut world = World::with(&[plain("db", "a", &[])]);
+    for runner in ["b", "a"].into_iter().cycle().take(DEPLOYMENTS_KEPT + 4) {
+        world.deploy(&[plain("db", runner, &[])]);
+        world.pass(1500);
+    }
+    let rollouts = &world.cluster.state.rollouts;
+    assert_eq!((rollouts.deployments.len(), rollouts.forgotten), (DEPLOYMENTS_KEPT, 5));
+}

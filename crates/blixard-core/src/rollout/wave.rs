@@ -1,0 +1,271 @@
+//! Chooses the VMs whose turn it is: by `update.after`, by the canaries, and by the group's budget.
+
+use std::collections::BTreeMap;
+
+use blixard_types::VmId;
+use blixard_types::spec::Promote;
+
+use super::judge::STUCK_MS;
+use super::order::{self, Member};
+use super::{Action, Planner, WITHDRAW_MS, Wait};
+use crate::state_machine::state::{
+    Budget, Cause, Deployment, DeploymentKind, Desired, HealthHistory, HealthStatus, Phase, Run, StepPhase,
+};
+
+/// The steps of one group or VM in one deployment.
+struct Unit<'a, 'm> {
+    number: u64,
+    deployment: &'a Deployment,
+    name: &'a VmId,
+    members: &'m [Member<'a>],
+}
+
+/// Whether a VM or group lets those that come after it start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Readiness {
+    Ready,
+    NotYet,
+    Never,
+}
+
+/// How far the replicas of a group have got, without those that are stopped or unreachable.
+#[derive(Default)]
+struct Progress {
+    active: usize,
+    done: usize,
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn next_waves(&mut self, number: u64, deployment: &'a Deployment) {
+        if deployment.steps.values().all(|step| step.phase != StepPhase::Waiting) {
+            return;
+        }
+        let units = order::units(self.state, deployment);
+        let goes_back = |members: &[Member<'_>]| {
+            deployment.kind != DeploymentKind::Deploy || members.iter().any(|one| one.step.reverts)
+        };
+        // On the way back the order is reversed: an application returns before its database.
+        let mut blocked_by = BTreeMap::new();
+        for (&name, members) in units.iter().filter(|(_, members)| goes_back(members)) {
+            if members.iter().any(|one| !one.step.is_finished() && !self.is_unreachable(one.vm, one.step)) {
+                blocked_by
+                    .extend(order::earlier(self.state, name, &units).into_iter().map(|first| (first, name)));
+            }
+        }
+        let mut known = BTreeMap::new();
+        for (&name, members) in &units {
+            let unit = Unit { number, deployment, name, members };
+            let Some(first) = unit.waiting().next() else { continue };
+            let has_begun = members.iter().any(|one| one.step.phase != StepPhase::Waiting);
+            let blocker = match goes_back(members) {
+                true => blocked_by.get(name).map(|&other| (other, Readiness::NotYet)),
+                false if has_begun => None,
+                false => self.first_blocker(&unit, &units, &mut known),
+            };
+            match blocker {
+                _ if deployment.paused && !first.step.reverts => self.hold(&unit, &Wait::Paused(number)),
+                Some((other, Readiness::Never)) => {
+                    let cause = Cause::Dependency(other.clone());
+                    self.plan.actions.push(Action::Fail(number, first.id.clone(), cause));
+                }
+                Some((other, _)) => self.hold(&unit, &Wait::Order(other.clone())),
+                None if first.vm.rollout.group.is_none() => {
+                    self.plan.actions.push(Action::Start(number, first.id.clone()));
+                }
+                None => self.roll(&unit),
+            }
+        }
+    }
+
+    fn hold(&mut self, unit: &Unit<'a, '_>, wait: &Wait) {
+        self.plan.waiting.extend(unit.waiting().map(|one| (one.id.clone(), wait.clone())));
+    }
+
+    /// `known` caches the readiness of the units in this plan.
+    fn first_blocker(
+        &mut self,
+        unit: &Unit<'a, '_>,
+        units: &order::Units<'a>,
+        known: &mut BTreeMap<&'a VmId, Readiness>,
+    ) -> Option<(&'a VmId, Readiness)> {
+        let blockers = order::earlier(self.state, unit.name, units).into_iter().map(|other| {
+            (
+                other,
+                *known
+                    .entry(other)
+                    .or_insert_with(|| self.readiness(other, unit.deployment, units.get(other))),
+            )
+        });
+        let blockers = blockers.filter(|(_, readiness)| *readiness != Readiness::Ready);
+        blockers.min_by_key(|(_, readiness)| *readiness != Readiness::Never)
+    }
+
+    /// `steps` are the unit's steps in the same deployment, if it has any.
+    fn readiness(
+        &mut self,
+        name: &VmId,
+        deployment: &Deployment,
+        steps: Option<&Vec<Member<'a>>>,
+    ) -> Readiness {
+        let state = self.state;
+        let has_failed = |one: &Member<'_>| {
+            let is_rolled_back = one.step.phase == StepPhase::Superseded
+                && state
+                    .latest_step(one.id)
+                    .is_some_and(|(_, later, _)| later.kind != DeploymentKind::Deploy);
+            one.step.reverts
+                || is_rolled_back
+                || matches!(one.step.phase, StepPhase::Failed | StepPhase::Skipped)
+        };
+        if steps.is_some_and(|steps| steps.iter().any(has_failed)) {
+            return Readiness::Never;
+        }
+        let mut readiness = Readiness::Never;
+        for (id, vm) in state.members_of(name) {
+            let step = state.open_step(id).filter(|step| !step.is_finished());
+            if step.is_some_and(|step| !self.is_unreachable(vm, step)) {
+                return Readiness::NotYet;
+            }
+            let (is_ready, may_become_ready) = if state.is_task(vm) {
+                (vm.is_done(), state.run_result(vm).is_none())
+            } else {
+                (state.runs_healthy(vm), vm.wanted() && self.failure_of(id, vm).is_none())
+            };
+            // A VM without a step has no deadline of its own for finding a host.
+            let lacks_host = vm.run.host().is_none() && !state.is_offline(vm) && vm.failures == 0;
+            let may_become_ready =
+                may_become_ready && !(lacks_host && self.has_passed(deployment.started, 2 * STUCK_MS));
+            if is_ready && step.is_none() {
+                readiness = Readiness::Ready;
+            } else if (may_become_ready || step.is_some()) && readiness == Readiness::Never {
+                readiness = Readiness::NotYet;
+            }
+        }
+        readiness
+    }
+
+    /// Withdraws and replaces the next replicas of a group. A replica is withdrawn during the last moments of its
+    /// predecessor's `minHealthyMs`, so that the withdrawal adds no time.
+    fn roll(&mut self, unit: &Unit<'a, '_>) {
+        let state = self.state;
+        let (now, soon) = (self.turns(unit, 0), self.turns(unit, WITHDRAW_MS));
+        let blocked = unit.waiting().find(|one| now.get(one.id) == Some(&Wait::Budget));
+        if let Some((one, failed)) = blocked.and_then(|one| Some((one, self.failed_replica(unit.name)?))) {
+            self.plan.actions.push(Action::Fail(unit.number, one.id.clone(), Cause::Replica(failed.clone())));
+            return;
+        }
+        for one in unit.waiting() {
+            let turn = |turns: &BTreeMap<&VmId, Wait>| turns.get(one.id).cloned();
+            let must_withdraw = one.step.goal() != Some(one.vm.target) && state.has_clients(one.id, one.vm);
+            let wait = match state.rollouts.withdrawn.get(one.id) {
+                _ if turn(&soon).is_some() && turn(&now).is_some() => turn(&now),
+                Some(&since) => {
+                    self.withdrawn.insert(one.id);
+                    if self.has_passed(since, WITHDRAW_MS) { turn(&now) } else { Some(Wait::Withdrawal) }
+                }
+                None if must_withdraw => {
+                    self.plan.actions.push(Action::Withdraw(one.id.clone()));
+                    Some(Wait::Withdrawal)
+                }
+                None => turn(&now),
+            };
+            match wait {
+                Some(wait) => drop(self.plan.waiting.insert(one.id.clone(), wait)),
+                None => self.plan.actions.push(Action::Start(unit.number, one.id.clone())),
+            }
+        }
+    }
+
+    /// A replica that has failed and that no deployment replaces. It would use the budget indefinitely.
+    fn failed_replica(&self, group: &VmId) -> Option<&'a VmId> {
+        let state = self.state;
+        let mut replicas = state.replicas_of(group).into_iter();
+        let failed = replicas.find(|&(id, vm)| {
+            let is_replaced = state.open_step(id).is_some_and(|step| !step.is_finished());
+            vm.wanted() && !state.is_offline(vm) && !is_replaced && self.failure_of(id, vm).is_some()
+        });
+        failed.map(|(id, _)| id)
+    }
+
+    /// The replicas that must still wait in `ahead_ms`, if nothing but the time changes.
+    fn turns(&mut self, unit: &Unit<'a, '_>, ahead_ms: u64) -> BTreeMap<&'a VmId, Wait> {
+        let state = self.state;
+        let (Progress { mut active, done }, mut budget) = self.progress(unit, ahead_ms);
+        let is_absent = |one: &Member<'_>| state.is_offline(one.vm) || one.vm.desired == Desired::Stopped;
+        let candidates = unit.waiting().filter(|one| !is_absent(one)).count();
+        let canaries = order::canaries(state, unit.deployment, unit.name, unit.members);
+        let canaries = canaries.min(active + done + candidates);
+        let is_manual =
+            state.rollouts.settings.get(unit.name).is_some_and(|one| one.promote == Promote::Manual);
+        let is_approved = !is_manual || canaries == 0 || unit.deployment.promoted.contains(unit.name);
+        let gate = match (done >= canaries, is_approved) {
+            (true, true) => None,
+            (true, false) => Some(Wait::Promotion(unit.number)),
+            (false, _) => Some(Wait::Canary),
+        };
+        let mut queue: Vec<_> = unit.waiting().collect();
+        queue.sort_by_key(|one| (state.runs_healthy(one.vm), !state.rollouts.withdrawn.contains_key(one.id)));
+        let mut waits = BTreeMap::new();
+        for one in queue {
+            let is_harmless = !state.runs_healthy(one.vm) || one.step.goal() == Some(one.vm.target);
+            let wait = match &gate {
+                Some(wait) if is_absent(one) || active + done >= canaries => Some(wait.clone()),
+                _ if is_absent(one) => None,
+                _ if is_recovering(one) => Some(Wait::Budget),
+                _ if is_harmless => None,
+                _ if active >= budget.limit => Some(Wait::Turn),
+                _ => (!budget.take()).then_some(Wait::Budget),
+            };
+            match wait {
+                Some(wait) => drop(waits.insert(one.id, wait)),
+                None => active += usize::from(!is_absent(one)),
+            }
+        }
+        waits
+    }
+
+    /// Also returns the group's budget, as it would be if this deployment had withdrawn no replica.
+    fn progress(&mut self, unit: &Unit<'a, '_>, ahead_ms: u64) -> (Progress, Budget) {
+        let (state, mut progress) = (self.state, Progress::default());
+        let mut budget = state.budget(unit.name);
+        for &Member { id, vm, step } in unit.members.iter().filter(|one| one.vm.wanted()) {
+            match step.phase {
+                _ if state.is_offline(vm) => {}
+                _ if self.is_unreachable(vm, step) => {
+                    budget.unavailable = budget.unavailable.saturating_sub(1);
+                    budget.offline += 1;
+                }
+                StepPhase::Waiting if state.runs_healthy(vm) && !state.serves(id, vm) => {
+                    budget.unavailable = budget.unavailable.saturating_sub(1);
+                    budget.serving += 1;
+                }
+                StepPhase::Healthy { since, .. }
+                    if self.has_passed(since, self.min_healthy(id, step).saturating_sub(ahead_ms)) =>
+                {
+                    progress.done += 1;
+                }
+                StepPhase::Started { .. } | StepPhase::Healthy { .. } => progress.active += 1,
+                StepPhase::Done => progress.done += 1,
+                StepPhase::Waiting | StepPhase::Failed | StepPhase::Skipped | StepPhase::Superseded => {}
+            }
+        }
+        (progress, budget)
+    }
+}
+
+/// Whether a replica will probably be healthy again in a moment, as after a restart of its host's daemon.
+fn is_recovering(Member { vm, step, .. }: &Member<'_>) -> bool {
+    let pending = Phase::Running { generation: vm.target, health: HealthStatus::Pending };
+    let was_healthy =
+        vm.target_generation().is_some_and(|one| one.health_history == HealthHistory::EverHealthy);
+    was_healthy
+        && step.goal() != Some(vm.target)
+        && step.cause.is_none()
+        && matches!(&vm.run, Run::Placed { phase, .. } if *phase == pending)
+}
+
+impl<'a, 'm> Unit<'a, 'm> {
+    fn waiting(&self) -> impl Iterator<Item = &'m Member<'a>> + use<'a, 'm> {
+        self.members.iter().filter(|one| one.step.phase == StepPhase::Waiting)
+    }
+}

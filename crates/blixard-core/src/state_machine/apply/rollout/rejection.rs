@@ -1,0 +1,60 @@
+//! Why a deployment with replicas or an order, or a command for a deployment, is rejected.
+
+use blixard_types::{GenerationNumber, VmId};
+use serde::{Deserialize, Serialize};
+
+/// Why the state machine rejects a rollout or a rollback.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", tag = "rollout")]
+#[expect(missing_docs, reason = "the fields are named in each message")]
+pub enum RolloutRejection {
+    #[error("replicas, rolling updates and rollbacks need state machine version 9")]
+    Unsupported,
+    #[error("`update.after` has a cycle: {}", cycle_text(.cycle))]
+    Cycle { cycle: Vec<VmId> },
+    #[error("VM {vm}: `update.after` names {after}, which is neither in this deployment nor in the cluster")]
+    UnknownPrerequisite { vm: VmId, after: VmId },
+    #[error("VM {vm}: `update.after` names {after}, which is a replica")]
+    ReplicaAsPrerequisite { vm: VmId, after: VmId },
+    #[error("VM {vm}: `update.after` names {after}, which has a schedule, so a deployment does not run it")]
+    ScheduledPrerequisite { vm: VmId, after: VmId },
+    #[error(
+        "adding or removing `replicas` replaces VM {vm} with a VM of another name, but it has a local volume"
+    )]
+    RenamesVolume { vm: VmId },
+    #[error("stopping VM {vm} would leave too few replicas of its group available")]
+    Budget { vm: VmId },
+    #[error("deployment {number} does not exist, or is no longer kept")]
+    Unknown { number: u64 },
+    #[error("deployment {number} has already ended")]
+    Ended { number: u64 },
+    #[error("deployment {number} is paused")]
+    Paused { number: u64 },
+    #[error("deployment {number} has no healthy canary that waits for promotion")]
+    NoCanary { number: u64 },
+    #[error("deployment {number} has not succeeded, so the VMs cannot return to it")]
+    NotSucceeded { number: u64 },
+    #[error("there is no deployment to undo")]
+    NoDeployment,
+    #[error(
+        "undoing deployment {number} would change nothing: it was reverted, or changed no existing service"
+    )]
+    NothingToUndo { number: u64 },
+    #[error("the VMs are already as deployment {number} left them")]
+    AlreadyThere { number: u64 },
+    #[error("VM {vm} has no earlier generation that was healthy")]
+    NoEarlierGeneration { vm: VmId },
+    #[error("VM {vm} has no generation {generation}; it never existed, or is no longer kept")]
+    UnknownGeneration { vm: VmId, generation: GenerationNumber },
+    #[error("VM {vm} is already at generation {generation}")]
+    AlreadyAt { vm: VmId, generation: GenerationNumber },
+}
+
+/// Maximum number of names that the message of a cycle shows.
+const CYCLE_SHOWN: usize = 10;
+
+fn cycle_text(cycle: &[VmId]) -> String {
+    let names = cycle.iter().take(CYCLE_SHOWN).map(ToString::to_string);
+    let more = (cycle.len() > CYCLE_SHOWN).then(|| "…".to_owned());
+    names.chain(more).collect::<Vec<_>>().join(" after ")
+}

@@ -1,0 +1,54 @@
+//! The commands for rollouts and rollbacks. They need state machine version 9.
+
+use std::collections::BTreeMap;
+
+use blixard_types::spec::{OnFailure, Rollout};
+use blixard_types::{GenerationNumber, VmId};
+use serde::{Deserialize, Serialize};
+
+/// How a deployment is rolled out.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct DeployRollout {
+    /// The settings that differ from the default, by the name of the flake's attribute. For a group, the deployment
+    /// has one definition for each replica.
+    pub settings: BTreeMap<VmId, Rollout>,
+    pub on_failure: OnFailure,
+    /// The Git revision of the flake, for the record. Servers before version 9 ignore it.
+    pub commit: Option<String>,
+}
+
+/// A command that advances, controls or undoes a deployment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum RolloutCommand {
+    /// Takes the steps that [`crate::rollout::plan`] finds due at the command's time. The leader proposes it.
+    Advance,
+    Control {
+        deployment: u64,
+        control: Control,
+    },
+    /// Returns a flake's VMs to the generations that they had after deployment `to`. Without `to`, undoes the latest
+    /// deployment that the caller may change. The outcome is `Deployed`.
+    Rollback {
+        to: Option<u64>,
+    },
+    /// Returns a VM or a group to a generation, by default the previous one that was healthy. The outcome is
+    /// `Deployed`.
+    RollbackVm {
+        vm: VmId,
+        generation: Option<GenerationNumber>,
+    },
+}
+
+/// An operator's request for a deployment in progress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Control {
+    /// Approves the canaries.
+    Promote,
+    Pause,
+    Resume,
+    /// Returns the updated VMs to their previous generations. A second abort ends that revert.
+    Abort,
+}

@@ -1,0 +1,43 @@
+//! The gRPC codes and hints for rejected rollouts and rollbacks.
+
+use blixard_core::state_machine::apply::RolloutRejection;
+use blixard_proto::hint::with_hint;
+use tonic::{Code, Status};
+
+pub(super) fn rejection(rejection: &RolloutRejection) -> Status {
+    use RolloutRejection as Why;
+    let hint = match rejection {
+        Why::Unsupported => "upgrade all servers; `blixard cluster status` shows their versions".to_owned(),
+        Why::Cycle { .. } => "remove one of these names from `update.after`".to_owned(),
+        Why::UnknownPrerequisite { .. } => "correct the name, or deploy both VMs together".to_owned(),
+        Why::ReplicaAsPrerequisite { .. } => "name its group instead".to_owned(),
+        Why::ScheduledPrerequisite { .. } => "name a service, or a task without `schedule`".to_owned(),
+        Why::RenamesVolume { vm } => format!(
+            "copy the data with `blixard vm cp` if you need it, run `blixard vm delete {vm}`, and deploy again"
+        ),
+        Why::Budget { .. } => "wait until the other replicas are healthy".to_owned(),
+        Why::Paused { number } => format!("run `blixard deployment resume {number}` first"),
+        Why::NoCanary { number } | Why::Ended { number } => {
+            format!("`blixard deployment show {number}` shows its status")
+        }
+        Why::Unknown { .. } | Why::NoDeployment => {
+            "run `blixard deployment list` to see the deployments".to_owned()
+        }
+        Why::NotSucceeded { .. } | Why::NothingToUndo { .. } | Why::AlreadyThere { .. } => {
+            "choose a succeeded deployment from `blixard deployment list`, and run `blixard rollback --to N`"
+                .to_owned()
+        }
+        Why::NoEarlierGeneration { vm } | Why::UnknownGeneration { vm, .. } | Why::AlreadyAt { vm, .. } => {
+            format!("`blixard vm history {vm}` lists its generations")
+        }
+    };
+    let code = match rejection {
+        Why::Cycle { .. }
+        | Why::UnknownPrerequisite { .. }
+        | Why::ReplicaAsPrerequisite { .. }
+        | Why::ScheduledPrerequisite { .. } => Code::InvalidArgument,
+        Why::Unknown { .. } | Why::UnknownGeneration { .. } => Code::NotFound,
+        _ => Code::FailedPrecondition,
+    };
+    with_hint(Status::new(code, rejection.to_string()), &hint)
+}
