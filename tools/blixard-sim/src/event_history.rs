@@ -13,6 +13,8 @@ use blixard_proto::v1::Event;
 use blixard_server::Replica;
 use blixard_types::{Epoch, NodeId, Revision, VmId};
 
+use crate::budget::BudgetCheck;
+use crate::invariants::InvariantChecker;
 use crate::server::value_in;
 
 /// Strips the node name, which is resolved when the event is read and may change.
@@ -34,11 +36,12 @@ struct Inner {
     over: BTreeMap<VmId, Epoch>,
     /// The newest epoch of any deleted VM.
     retired: Epoch,
+    budget: BudgetCheck,
 }
 
 impl EventHistory {
-    /// Records the replica's events that are not yet in the history.
-    pub(crate) fn look(&self, replica: &Replica) {
+    /// Records the replica's events that are not yet in the history, and checks the unavailability budget.
+    pub(crate) fn look(&self, replica: &Replica, invariants: &InvariantChecker) {
         let mut inner = self.lock();
         replica.read(|state| {
             let newest = state.applied.revision();
@@ -52,6 +55,9 @@ impl EventHistory {
             inner.up_to = newest;
             inner.over = state.vms.iter().map(|(id, vm)| (id.clone(), newest_ended(vm))).collect();
             inner.retired = state.retired_epoch;
+            if let Some(violation) = inner.budget.look(state) {
+                invariants.violate(violation);
+            }
         });
     }
 
@@ -78,6 +84,11 @@ impl EventHistory {
         let inner = self.lock();
         let removed = inner.events.iter().filter(|event| event.kind == "node-removed");
         removed.filter_map(|event| event.node.map(NodeId)).collect()
+    }
+
+    /// Returns how often a rollout or a drain stopped a serving replica.
+    pub(crate) fn replica_stops(&self) -> usize {
+        self.lock().budget.stops
     }
 
     /// Returns the number of events of this kind.

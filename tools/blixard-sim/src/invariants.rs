@@ -69,6 +69,8 @@ pub enum Violation {
     EpochTwice { vm: String, epoch: u64, nodes: [NodeId; 2] },
     /// A placement was started after the log had ended it.
     RunsAfterEpochEnded { vm: String, epoch: u64, node: NodeId },
+    /// More replicas of a group were stopped on purpose at one time than `update.maxParallel` allows.
+    OverBudget { replicas: Vec<String> },
     /// All faults were healed, but writes still fail or the nodes do not converge.
     Stuck { waiting_for: String },
 }
@@ -128,6 +130,9 @@ impl fmt::Display for Violation {
             }
             Self::RunsAfterEpochEnded { vm, epoch, node } => {
                 write!(out, "node {node} started VM {vm} at epoch {epoch}, which had ended")
+            }
+            Self::OverBudget { replicas } => {
+                write!(out, "the replicas {} were stopped together", replicas.join(", "))
             }
             Self::Stuck { waiting_for } => {
                 write!(out, "no progress after all faults were healed: {waiting_for}")

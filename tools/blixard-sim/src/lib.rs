@@ -19,6 +19,7 @@
 //! | `executions` | checks that no VM runs twice or after its placement has ended |
 //! | [`history`], [`linear`] | what clients observed, and whether it is linearizable |
 
+mod budget;
 pub mod disk;
 mod event_history;
 mod executions;

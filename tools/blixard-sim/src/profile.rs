@@ -45,6 +45,8 @@ pub struct FaultProfile {
     pub faults: Vec<(Fault, u64)>,
     /// What runs on the nodes.
     pub program: Program,
+    /// Whether one VM of the workload has replicas, and is updated by rollouts.
+    pub has_replicas: bool,
     /// A rule that is broken on purpose.
     pub broken: Option<BrokenRule>,
 }
@@ -140,6 +142,8 @@ pub enum BrokenRule {
     IgnoresResume,
     /// Every VM is treated like one with `onPartition = "replace"`.
     ReplacesEveryVm,
+    /// A rollout replaces all replicas at once.
+    ExceedsBudget,
 }
 
 impl FaultProfile {
@@ -175,6 +179,7 @@ impl FaultProfile {
             Self::renewal(),
             Self::fencing(),
             Self::outages(),
+            Self::rollouts(),
         ]
     }
 
@@ -189,6 +194,7 @@ impl FaultProfile {
             pause: (80, 600),
             faults: faults.to_vec(),
             program: Program::Registers,
+            has_replicas: false,
             broken: None,
         }
     }
@@ -255,6 +261,11 @@ impl FaultProfile {
     pub fn outages() -> Self {
         let faults = vec![(Stop, 5), (CutOff, 5), (CutAll, 1), (Daemon, 1), (Crash, 1), (Heal, 4)];
         Self { name: "outages", faults, ..Self::fencing() }
+    }
+
+    /// Like `cluster`, while the replicas of a group are updated one by one.
+    pub fn rollouts() -> Self {
+        Self { name: "rollouts", has_replicas: true, ..Self::cluster() }
     }
 
     /// Members are added and removed, with network faults and crashes.

@@ -69,6 +69,8 @@ pub struct Report {
     pub executions: u64,
     /// Number of times a host was declared lost.
     pub hosts_lost: usize,
+    /// How often a rollout or a drain stopped a serving replica.
+    pub replica_stops: usize,
     /// Number of workload requests that were accepted.
     pub desired_state_requests: u64,
     /// Duration in simulated time.
@@ -133,6 +135,7 @@ pub fn run(profile: &FaultProfile, seed: u64) -> Report {
         compacted: shared.received.compacted(),
         executions: shared.executions.count(),
         hosts_lost: shared.event_history.count("node-lost"),
+        replica_stops: shared.event_history.replica_stops(),
         desired_state_requests: shared.workload.granted(),
         elapsed: simulation.sim.elapsed(),
     }
@@ -188,7 +191,7 @@ impl Simulation {
         self.shared.time.set(now);
         self.step_machines();
         for (_, replica) in checks::replicas(&self.shared) {
-            self.shared.event_history.look(&replica);
+            self.shared.event_history.look(&replica, &self.shared.invariants);
         }
         for id in self.shared.nodes() {
             if self.restarts.contains_key(&id) {

@@ -20,6 +20,7 @@ use blixard_types::{NodeId, VmId};
 use bytes::Bytes;
 use tonic::{Code, Status};
 
+use crate::budget;
 use crate::profile::BrokenRule;
 use crate::rng::SeededRng;
 use crate::server::Channels;
@@ -159,7 +160,7 @@ pub(crate) async fn run(shared: Shared, me: NodeId) -> turmoil::Result {
     }
     workload.renew().await;
     workload.retry_until_accepted(&UserRequest::Deploy((1..=VMS).collect())).await;
-    for vm in 1..=VMS {
+    for vm in (1..=VMS).filter(|&vm| !workload.is_group(vm)) {
         workload.retry_until_accepted(&UserRequest::Run(vm)).await;
     }
     shared.event("workload: all VMs are set to run");
@@ -191,6 +192,9 @@ impl Workload {
         }
         Some(match self.rng.below(100) {
             0..=29 => UserRequest::Deploy((1..=VMS).filter(|_| self.rng.chance(500)).collect()),
+            // A user may stop any number of replicas, so the group gets only requests that share its budget.
+            30..=54 if self.is_group(vm) => UserRequest::Deploy(vec![vm]),
+            55..=76 if self.is_group(vm) => UserRequest::Drain(node),
             30..=44 => UserRequest::Restart(vm),
             45..=54 => UserRequest::Stop(vm),
             55..=69 => UserRequest::Run(vm),
@@ -198,6 +202,10 @@ impl Workload {
             77..=84 => UserRequest::Drain(node),
             _ => UserRequest::Open(node),
         })
+    }
+
+    fn is_group(&self, vm: u64) -> bool {
+        self.shared.profile.has_replicas && vm == budget::GROUP
     }
 
     /// Removes a server once the new machine has joined.
@@ -278,6 +286,7 @@ impl Workload {
                 },
             });
             crate::outages::adapt_spec(&self.shared.profile, *vm, &mut spec);
+            budget::adapt_spec(&self.shared.profile, *vm, &mut spec);
             FakeVm::version(&name(*vm), &version.to_string(), spec)
         });
         let flake = FakeFlake::Vms(flake.collect());

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use blixard_core::state_machine::state::{ClusterState, Desired, HealthStatus, Phase, Run};
 
 use super::checks;
+use crate::budget::REPLICAS;
 use crate::machine::Executed;
 use crate::shared::Shared;
 use crate::workload::VMS;
@@ -19,7 +20,8 @@ pub(super) fn settled(shared: &Shared) -> Result<(), String> {
 
 fn matches_state(shared: &Shared, state: &ClusterState) -> Result<(), String> {
     let defined = state.vms.len() as u64;
-    if defined != VMS {
+    let expected = if shared.profile.has_replicas { VMS - 1 + REPLICAS } else { VMS };
+    if defined != expected {
         return Err(format!("{defined} VMs are defined"));
     }
     for (id, vm) in &state.vms {
@@ -36,8 +38,11 @@ fn matches_state(shared: &Shared, state: &ClusterState) -> Result<(), String> {
             return Err(format!("{id} is recorded as running on node {node}, but is not running there"));
         }
     }
+    if let Some((number, _)) = state.rollouts.deployments.iter().find(|(_, one)| one.is_open()) {
+        return Err(format!("deployment {number} has not ended"));
+    }
     let executed: usize = shared.sim_machines.values().map(|machine| machine.running().len()).sum();
-    if executed as u64 == VMS { Ok(()) } else { Err(format!("{executed} VMs are running")) }
+    if executed as u64 == expected { Ok(()) } else { Err(format!("{executed} VMs are running")) }
 }
 
 /// Describes any problem with the hosts or the workload. Empty unless the nodes are hosts.

@@ -1,6 +1,6 @@
 //! Despite crashes and partitions, every VM runs on at most one host at a time, and finally on its assigned host.
 
-use blixard_sim::{BrokenRule, Fault, FaultProfile, run};
+use blixard_sim::{BrokenRule, Fault, FaultProfile, Violation, run};
 
 use super::run_clean;
 
@@ -32,4 +32,13 @@ fn no_host_is_lost_after_all_links_were_down() {
     // The control: a leader that assumes a quorum counts the outage against the other hosts.
     let assumes = profile.breaking(BrokenRule::GrantsUnasked);
     assert!((1..=5).any(|seed| run(&assumes, seed).hosts_lost > 0));
+}
+
+#[test]
+fn rollouts_and_drains_keep_the_unavailability_budget() {
+    let reports = run_clean(&FaultProfile::rollouts(), 1..=2);
+    let stops: usize = reports.iter().map(|report| report.replica_stops).sum();
+    assert!(stops >= 6, "too few replicas were stopped: {stops}");
+    let exceeded = run(&FaultProfile::rollouts().breaking(BrokenRule::ExceedsBudget), 1).violations;
+    assert!(exceeded.iter().any(|one| matches!(one, Violation::OverBudget { .. })), "{exceeded:?}");
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::Context as _;
 use blixard_core::ports::consensus::Consensus as _;
 use blixard_core::ports::{BootMillis, Clock, Entropy, RawMillis, UnixMillis};
-use blixard_core::state_machine::command::{Command, Deploy, TakeOver, VmDefinition};
+use blixard_core::state_machine::command::{Command, Deploy, DeployRollout, TakeOver, VmDefinition};
 use blixard_core::state_machine::state::{ClusterState, Role};
 use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_pki::KeyFiles;
@@ -213,8 +213,16 @@ pub(crate) async fn define(server: &Server, count: u64, spec: &Spec) -> anyhow::
             (first..last).map(|number| definition(number, spec.clone())).collect::<anyhow::Result<_>>()?;
         let (deployment, source) = (DeploymentId([7; 16]), "git+https://example.org/machines".parse()?);
         let take_over = TakeOver::Refuse;
-        let deploy =
-            Deploy { deployment, source, named: None, take_over, vms, builder: None, base_revision: None };
+        let deploy = Deploy {
+            deployment,
+            source,
+            named: None,
+            take_over,
+            vms,
+            builder: None,
+            base_revision: None,
+            rollout: DeployRollout::default(),
+        };
         propose(server, Command::Deploy(deploy)).await?;
     }
     Ok(())

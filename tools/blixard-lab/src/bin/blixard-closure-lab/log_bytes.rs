@@ -1,7 +1,9 @@
 //! Measures the Raft log size of a deployed VM.
 
 use blixard_core::ports::UnixMillis;
-use blixard_core::state_machine::command::{Command, Deploy, Envelope, TakeOver, VmDefinition};
+use blixard_core::state_machine::command::{
+    Command, Deploy, DeployRollout, Envelope, TakeOver, VmDefinition,
+};
 use blixard_core::state_machine::signature::BuilderSignature;
 use blixard_proto::encode_envelope;
 use blixard_types::{
@@ -37,6 +39,7 @@ pub(crate) fn measure(paths: u32) -> anyhow::Result<usize> {
         vms: vec![vm],
         builder: Some(BuilderSignature { node: NodeId(1), signature: [1; 64] }),
         base_revision: Some(Revision(1 << 40)),
+        rollout: DeployRollout::default(),
     });
     let at = UnixMillis(1_700_000_000_000);
     Ok(encode_envelope(&Envelope { request: RequestId([2; 16]), at, by: None, command })?.len() - without)
