@@ -137,7 +137,8 @@ impl ClusterState {
             return Err(if exists { Rejection::BeingDeleted { vm } } else { Rejection::UnknownVm { vm } });
         };
         // After an earlier rollback, the generation before the latest deployment is not the next lower one.
-        let step = self.latest_step(first).map(|(_, _, step)| step).filter(|step| step.after == vm.target);
+        let step = self.latest_step(first).filter(|(_, record, _)| record.kind == DeploymentKind::Deploy);
+        let step = step.map(|(_, _, step)| step).filter(|step| step.after == vm.target);
         let before = step.and_then(|step| step.before).filter(|before| *before < vm.target);
         let before = before.and_then(|before| vm.generations.get_key_value(&before));
         let mut earlier = before.into_iter().chain(vm.generations.range(..vm.target).rev());
