@@ -303,13 +303,20 @@ fn deploy_to(deploy: &Deploy) -> Result<envelope::Deploy, ConvertError> {
 }
 
 fn deploy_from(deploy: envelope::Deploy) -> Result<Deploy, ConvertError> {
+    // The replicas of a group are adjacent, so their spec is parsed once.
+    let mut previous: Option<(String, blixard_types::Spec)> = None;
     let definition = |vm: envelope::VmDefinition| {
+        let spec = match &previous {
+            Some((json, spec)) if *json == vm.spec => spec.clone(),
+            _ => spec_from(&vm.spec)?,
+        };
+        previous = Some((vm.spec, spec.clone()));
         Ok(VmDefinition {
             vm: vm_id(&vm.vm)?,
             drv: store_path("drv", &vm.drv)?,
             system: vm.system,
             closure: closure_from(vm.closure)?,
-            spec: spec_from(&vm.spec)?,
+            spec,
         })
     };
     Ok(Deploy {

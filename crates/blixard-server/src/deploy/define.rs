@@ -101,7 +101,9 @@ impl Roots {
         deployed: &[DeployedVm],
     ) -> Result<(), Status> {
         let Some(builder) = &server.builder else { return Ok(()) };
-        let made = |vm: &VmId| deployed.iter().any(|one| one.vm == *vm && one.change != VmChange::Unchanged);
+        let changed = deployed.iter().filter(|one| one.change != VmChange::Unchanged);
+        let changed: BTreeSet<&VmId> = changed.map(|one| &one.vm).collect();
+        let made = |vm: &VmId| changed.contains(vm);
         let lost = self.rooted.into_iter().filter(|(vm, _)| !made(vm));
         let roots: Vec<_> = server.replica.read(|state| {
             let of = |vm: &VmId| Some(state.vms.get(vm)?.target_generation()?.deployment);

@@ -38,7 +38,7 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let mut leaving = self.check_definitions(&deploy.vms)?;
-        let digests = deploy.vms.iter().map(spec_digest).collect::<Result<Vec<_>, _>>()?;
+        let digests = spec_digests(&deploy.vms)?;
         if !leaving.is_empty() {
             let mut then = self.clone();
             for one in then.define_all(deploy, &digests, context) {
@@ -301,8 +301,15 @@ fn set_flake(vm: &mut Vm, flake: FlakeIdentity<'_>, by: Option<Principal>) -> bo
     std::mem::replace(&mut vm.source, flake.source.clone()) != *flake.source || other_node
 }
 
-fn spec_digest(definition: &VmDefinition) -> Result<Sha256Hash, Rejection> {
-    definition.spec.digest().map_err(|_| Rejection::SpecEncoding { vm: definition.vm.clone() })
+/// The hash of each VM's spec. The replicas of a group are adjacent, so their spec is hashed once.
+fn spec_digests(vms: &[VmDefinition]) -> Result<Vec<Sha256Hash>, Rejection> {
+    let mut digests = Vec::with_capacity(vms.len());
+    for alike in vms.chunk_by(|one, next| one.spec == next.spec) {
+        let Some(VmDefinition { vm, spec, .. }) = alike.first() else { continue };
+        let digest = spec.digest().map_err(|_| Rejection::SpecEncoding { vm: vm.clone() })?;
+        digests.extend(std::iter::repeat_n(digest, alike.len()));
+    }
+    Ok(digests)
 }
 
 fn new_vm(deploy: &Deploy, last_epoch: Epoch) -> Vm {
