@@ -80,6 +80,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     n2.shell("nft flush ruleset")?;
     n2.await_success("curl -sS --max-time 2 localhost:8080")?;
 
+    // The restarts paused failover. A host that dies before its lease has a deadline again is not declared lost.
+    super::failover::status::await_armed(n1)?;
     n3.kill()?;
     n1.await_success(&format!("blixard vm list | grep -w db | grep -w healthy | grep -vw {}", n3.name()))?;
     ensure!(Shell::of(n1, DB)?.address == db.address, "the failover changed the address");

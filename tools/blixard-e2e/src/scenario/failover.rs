@@ -27,7 +27,7 @@ mod quorum_lost;
 mod rebalance;
 mod runners;
 mod scheduled_task;
-mod status;
+pub(super) mod status;
 mod story;
 mod switch_reboot;
 mod task;

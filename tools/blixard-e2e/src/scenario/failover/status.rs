@@ -22,7 +22,7 @@ pub(super) fn lists(failover: &Value, key: &str, host: &Host) -> bool {
 }
 
 /// Waits until every host would be declared lost after its heartbeat timeout.
-pub(super) fn await_armed(queried: &Host) -> anyhow::Result<()> {
+pub(crate) fn await_armed(queried: &Host) -> anyhow::Result<()> {
     wait::until("failover to be armed on every host", LIMIT, || {
         let failover = match failover(queried) {
             Ok(failover) => failover,
