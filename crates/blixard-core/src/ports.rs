@@ -15,6 +15,7 @@ pub mod host_network;
 pub mod journal;
 pub mod lease_watchdog;
 pub mod members;
+pub mod meter;
 pub mod networks;
 pub mod nix;
 pub mod peer;

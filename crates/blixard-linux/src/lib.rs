@@ -1,6 +1,8 @@
-//! Manages the Linux host resources that VMs use: tap interfaces, PCI devices and volume images.
+//! Manages the Linux host resources that VMs use: tap interfaces, PCI devices and volume images. Also measures
+//! resource use.
 
 mod account;
+pub mod meter;
 pub mod pci;
 pub mod tap;
 pub mod volume;

@@ -6,7 +6,7 @@
 //! A tap gets its final name only after it is marked, so that a crash never leaves a tap that looks foreign.
 
 mod command;
-mod link;
+pub(crate) mod link;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -227,6 +227,8 @@ pub(crate) fn resources(unit: &TransientUnit) -> Vec<Setting> {
     vec![
         ("MemoryMax", unit.memory_max.into()),
         ("TasksMax", unit.tasks_max.into()),
+        // Enables the io controller, for the disk metrics.
+        ("IOAccounting", true.into()),
         // The OOM killer must kill the whole VM, not a part of it.
         ("OOMPolicy", "kill".into()),
         // systemd ignores the two CPU settings below if the CPU controller is not delegated.

@@ -5,6 +5,7 @@ pub mod devices;
 pub mod host_network;
 pub mod journal;
 pub mod lease_watchdog;
+pub mod meter;
 pub mod networks;
 pub mod nix;
 pub mod peers;

@@ -46,6 +46,12 @@ pub fn identity_values(vm: &VmId, attachment: Attachment) -> Vec<(&'static str, 
     }
 }
 
+/// The name of a VM's network namespace in `/run/netns`.
+#[must_use]
+pub fn namespace_name(vm: &VmId) -> String {
+    format!("blixard-{}.{}", vm.tenant(), vm.name())
+}
+
 /// The commands that create and remove a VM's namespace. `lan` is the host's interface for guests on the LAN.
 pub fn namespace(
     vm: &VmId,
@@ -56,7 +62,7 @@ pub fn namespace(
     if !has_tap(spec) {
         return Ok(None);
     }
-    let name = format!("blixard-{}.{}", vm.tenant(), vm.name());
+    let name = namespace_name(vm);
     let mut setup = vec![
         words(&format!("ip netns add {name}")),
         words(&format!("ip -n {name} link set lo up")),

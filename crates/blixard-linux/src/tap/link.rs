@@ -43,13 +43,18 @@ pub(crate) fn mark(vm: &VmId) -> String {
     format!("{MARK}{vm}")
 }
 
+/// The VM that an interface's alias names.
+pub(crate) fn owner(alias: &str) -> Option<VmId> {
+    alias.strip_prefix(MARK)?.parse().ok()
+}
+
 /// Parses the interface list that `ip` prints. On a host without interfaces, `ip` prints nothing or empty objects.
 pub(crate) fn parse(json: &str) -> Result<Vec<Link>, NetworkError> {
     let json = if json.trim().is_empty() { "[]" } else { json };
     let printed: Vec<Printed> =
         serde_json::from_str(json).map_err(|cause| NetworkError::List { reason: cause.to_string() })?;
     let link = |one: Printed| {
-        let vm = one.ifalias.as_deref().and_then(|alias| alias.strip_prefix(MARK)?.parse().ok());
+        let vm = one.ifalias.as_deref().and_then(owner);
         let kind = one.linkinfo.and_then(|info| info.info_kind).unwrap_or_default();
         Some(Link { name: one.ifname?, kind, vm })
     };
