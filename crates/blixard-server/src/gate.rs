@@ -7,6 +7,7 @@
 mod caller;
 mod identity;
 mod limits;
+mod observer;
 mod record;
 mod redact;
 mod refused_object;
@@ -31,11 +32,13 @@ use tower::ServiceExt as _;
 pub use caller::{Caller, is_root_or_declared_admin};
 pub(crate) use identity::token_id;
 pub use identity::{ApiClient, LOGIN, LocalLogin};
+pub use observer::CallObserver;
 
 use crate::audit::AuditResult;
 use crate::{LocalUser, Server};
 use identity::{Credential, Identity};
 use limits::{Account, Limits};
+use observer::ObservedCall;
 use record::Record;
 use watched::{Validity, Watched};
 
@@ -60,6 +63,7 @@ pub struct Gate {
     server: Arc<Server>,
     limits: Arc<Limits>,
     fixed_limit: Option<RateLimit>,
+    observer: Option<Arc<dyn CallObserver>>,
 }
 
 /// Services behind the gate.
@@ -73,13 +77,19 @@ pub struct Guarded {
 impl Gate {
     #[must_use]
     pub fn new(server: Server) -> Self {
-        Self { server: Arc::new(server), limits: Arc::default(), fixed_limit: None }
+        Self { server: Arc::new(server), limits: Arc::default(), fixed_limit: None, observer: None }
     }
 
     /// Uses `limit` instead of the policy's rate limits. For benchmarks.
     #[must_use]
     pub fn with_rate_limit(self, limit: RateLimit) -> Self {
         Self { fixed_limit: Some(limit), ..self }
+    }
+
+    /// Reports every call to `observer`.
+    #[must_use]
+    pub fn with_observer(self, observer: Arc<dyn CallObserver>) -> Self {
+        Self { observer: Some(observer), ..self }
     }
 
     /// Puts the gate in front of a listener's services.
@@ -163,9 +173,13 @@ impl Gate {
     }
 
     async fn serve(self, call: Call, routes: Routes, mut request: Request<Body>) -> Response<Body> {
+        let observed = ObservedCall::begin(self.observer.clone(), call.method);
         let identity = match self.admit(&call).await {
             Ok(identity) => identity,
-            Err(refusal) => return self.refuse(&call, refusal, request.into_body()).await.into_http(),
+            Err(refusal) => {
+                observed.refused(refusal.status.code());
+                return self.refuse(&call, refusal, request.into_body()).await.into_http();
+            }
         };
         if identity.principal.is_some()
             && let Some(client) = request.extensions().get::<ApiClient>()
@@ -180,7 +194,7 @@ impl Gate {
         if let Some(validity) = &validity {
             request = request.map(|body| Body::new(Watched::request(body, validity.clone())));
         }
-        let pending = watched::Pending::new(self.server, caller);
+        let pending = watched::Pending::new(self.server, caller, observed);
         let Ok(response) = routes.oneshot(request).await;
         pending.respond(response, validity)
     }

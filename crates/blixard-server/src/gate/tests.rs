@@ -222,3 +222,49 @@ async fn texts_name_only_the_callers_tenants() {
     );
     assert_eq!(redact(&Grants::admin()), text);
 }
+
+#[derive(Default)]
+struct Observations(std::sync::Mutex<Vec<String>>);
+
+impl CallObserver for Observations {
+    fn responded(&self, method: &'static Method, _: Duration) {
+        self.0.lock().unwrap().push(format!("{} responded", method.action));
+    }
+
+    fn finished(&self, method: &'static Method, code: Code) {
+        self.0.lock().unwrap().push(format!("{} {code:?}", method.action));
+    }
+
+    fn rate_limited(&self) {
+        self.0.lock().unwrap().push("rate limited".to_owned());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn observer_gets_one_result_per_call() {
+    let (bench, token) = cluster();
+    let observations = Arc::new(Observations::default());
+    let seen = || std::mem::take(&mut *observations.0.lock().unwrap());
+    let mut guarded = guarded(&bench, Listener::Api);
+    guarded.gate = guarded.gate.with_observer(observations.clone());
+    let mut client = VmServiceClient::new(guarded.clone());
+    let get = |vm: &str| GetVmRequest { vm: vm.to_owned(), stale: true };
+
+    client.get(with_token(&token, get("shop/web"))).await.unwrap();
+    assert_eq!(seen(), ["vm show responded", "vm show Ok"]);
+    client.get(with_token(&token, get("bank/db"))).await.unwrap_err();
+    assert_eq!(seen(), ["vm show responded", "vm show PermissionDenied"]);
+    client.get(get("shop/web")).await.unwrap_err();
+    assert_eq!(seen(), ["vm show Unauthenticated"]);
+
+    let watch = WatchRequest { after_revision: Some(0), ..WatchRequest::default() };
+    let events = ClusterServiceClient::new(guarded).watch(with_token(&token, watch)).await.unwrap();
+    assert_eq!(seen(), ["events responded"]);
+    drop(events);
+    assert_eq!(seen(), ["events Cancelled"]);
+
+    while client.get(with_token(&token, get("shop/web"))).await.is_ok() {
+        seen();
+    }
+    assert_eq!(seen(), ["rate limited", "vm show ResourceExhausted"]);
+}

@@ -15,6 +15,7 @@ use tonic::codegen::http::{HeaderMap, Response};
 use tonic::{Code, Status};
 
 use super::identity::Credential;
+use super::observer::ObservedCall;
 use super::{Caller, Gate};
 use crate::Server;
 use crate::audit::AuditResult;
@@ -46,15 +47,17 @@ impl Validity {
 pub(super) struct Pending {
     server: Arc<Server>,
     caller: Caller,
+    observed: ObservedCall,
 }
 
 impl Pending {
-    pub(super) const fn new(server: Arc<Server>, caller: Caller) -> Self {
-        Self { server, caller }
+    pub(super) const fn new(server: Arc<Server>, caller: Caller, observed: ObservedCall) -> Self {
+        Self { server, caller, observed }
     }
 
     /// A call that fails before its first message has its status in the headers. Any other has it in the trailers.
     pub(super) fn respond(self, mut response: Response<Body>, validity: Option<Validity>) -> Response<Body> {
+        self.observed.responded();
         if self.finish(response.headers_mut()) {
             return response;
         }
@@ -64,6 +67,7 @@ impl Pending {
     /// Audits and redacts the status in `headers`. Returns whether there is one.
     fn finish(&self, headers: &mut HeaderMap) -> bool {
         let Some(code) = headers.get(Status::GRPC_STATUS) else { return false };
+        self.observed.finished(Code::from_bytes(code.as_bytes()));
         if code == "0" {
             self.end(AuditResult::Ok, "");
         } else if let Some(status) = Status::from_header_map(headers) {
@@ -137,6 +141,7 @@ impl Watched {
     fn close(&mut self, status: Status) -> Result<Frame<Bytes>, Status> {
         (self.body, self.validity) = (Body::empty(), None);
         let Some(response) = &self.response else { return Err(status) };
+        response.observed.finished(status.code());
         response.end(AuditResult::Cancelled, status.message());
         let mut trailers = HeaderMap::new();
         set_status(&mut trailers, &status);
