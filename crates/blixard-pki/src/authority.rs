@@ -18,7 +18,7 @@ use time::{Duration, OffsetDateTime};
 
 use crate::credentials::SigningRequest;
 use crate::name::{cluster_domain, node_dns_name};
-use crate::peer::PeerIdentity;
+use crate::peer::{PeerIdentity, instant};
 
 /// Validity of the CA certificate, chosen to exceed the lifetime of the hardware.
 const AUTHORITY_LIFETIME: Duration = Duration::days(20 * 365);
@@ -35,6 +35,7 @@ pub struct Root {
     certificate: CertificateDer<'static>,
     /// The hash of the CA's name.
     name: Sha256Hash,
+    not_after: UnixMillis,
 }
 
 /// The bytes given as the CA certificate are not an X.509 certificate.
@@ -49,11 +50,19 @@ impl Root {
     /// Fails if the bytes are not exactly one X.509 certificate.
     pub fn new(der: Vec<u8>) -> Result<Self, RootError> {
         use x509_parser::prelude::FromDer as _;
-        let name = match x509_parser::prelude::X509Certificate::from_der(&der) {
-            Ok(([], parsed)) => Sha256Hash::of(parsed.subject().as_raw()),
+        let (name, not_after) = match x509_parser::prelude::X509Certificate::from_der(&der) {
+            Ok(([], parsed)) => {
+                (Sha256Hash::of(parsed.subject().as_raw()), instant(parsed.validity().not_after.timestamp()))
+            }
             _ => return Err(RootError),
         };
-        Ok(Self { certificate: der.into(), name })
+        Ok(Self { certificate: der.into(), name, not_after })
+    }
+
+    /// When the CA certificate expires.
+    #[must_use]
+    pub fn not_after(&self) -> UnixMillis {
+        self.not_after
     }
 
     pub(crate) fn certificate(&self) -> &CertificateDer<'static> {

@@ -70,6 +70,6 @@ fn serial(raw: &[u8]) -> Option<CertificateSerial> {
     Some(CertificateSerial(u64::from_be_bytes(number)))
 }
 
-fn instant(seconds: i64) -> UnixMillis {
+pub(crate) fn instant(seconds: i64) -> UnixMillis {
     UnixMillis(u64::try_from(seconds).unwrap_or_default().saturating_mul(1000))
 }

@@ -242,6 +242,19 @@ impl ClusterState {
         self.specs.get(&vm.generations.get(&vm.run.generation()?)?.spec)
     }
 
+    /// The [`usage`](Self::usage) of all hosts that have VMs or volumes, computed in one pass.
+    pub fn usage_by_host(&self) -> BTreeMap<NodeId, Usage> {
+        let vms = self.vms.iter().filter_map(|(id, vm)| Some((vm.run.host()?, self.taken_by(id, vm))));
+        let abandoned = self.abandoned.values().flatten().map(|(_, image)| image);
+        let images = self.volumes.values().flat_map(BTreeMap::values).chain(abandoned);
+        let images = images.map(|image| (image.node, Usage { disk_mib: image.size_mib, ..Usage::default() }));
+        let mut hosts: BTreeMap<NodeId, Usage> = BTreeMap::new();
+        for (host, usage) in vms.chain(images) {
+            hosts.entry(host).and_modify(|sum| *sum = sum.and(usage)).or_insert(usage);
+        }
+        hosts
+    }
+
     /// The total usage of a host's VMs and volume images.
     pub fn usage(&self, host: NodeId) -> Usage {
         let placed = self.vms.iter().filter(|(_, vm)| vm.run.host() == Some(host));

@@ -36,6 +36,8 @@ const LAYERS: &[(&str, Layer)] = &[
     ("blixard-guest", Layer::Adapter),
     ("blixard-server", Layer::Service),
     ("blixard-host", Layer::Service),
+    ("blixard-metrics", Layer::Service),
+    ("blixard-web", Layer::Service),
     ("blixardd", Layer::App),
     ("blixard-cli", Layer::App),
     ("blixard-lease", Layer::App),

@@ -1,0 +1,129 @@
+//! The metrics that a server derives from its copy of the cluster state.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use blixard_core::access::QuotaResource;
+use blixard_core::ports::members::Progress;
+use blixard_core::state_machine::state::{
+    ClusterState, Departure, DeploymentResult, Eligibility, Presence, Role,
+};
+use blixard_proto::v1::VmStatus;
+use blixard_proto::vm_status;
+use blixard_types::NodeId;
+
+use crate::Samples;
+use crate::samples::vm_labels;
+
+const MIB: u64 = 1 << 20;
+
+/// `down` has the nodes that are lost or do not respond. `replication` is empty unless this server leads.
+pub fn samples(state: &ClusterState, down: &BTreeSet<NodeId>, replication: &[Progress]) -> Samples {
+    let mut out = Samples::default();
+    out.gauge("failover_paused", "Whether failover is paused.").add(&[], state.pause.is_some());
+    for progress in replication {
+        out.gauge("raft_lag_entries", "Log entries that the server lacks.")
+            .add(&[("node", &state.name_of(progress.member.node))], progress.lag);
+    }
+    nodes(&mut out, state, down);
+    vms(&mut out, state, down);
+    deployments(&mut out, state);
+    quotas(&mut out, state);
+    out
+}
+
+fn nodes(out: &mut Samples, state: &ClusterState, down: &BTreeSet<NodeId>) {
+    let usage = state.usage_by_host();
+    for (id, node) in &state.nodes {
+        let (name, is_lost) = (("node", node.name.as_str()), node.presence != Presence::Present);
+        out.gauge("node_up", "Whether the node responds.").add(&[name], !is_lost && !down.contains(id));
+        out.gauge("node_lost", "Whether the node has been declared lost.").add(&[name], is_lost);
+        let Some(session) = node.session.as_ref().filter(|_| node.roles.contains(&Role::Host)) else {
+            continue;
+        };
+        let is_open = node.eligibility == Eligibility::Open && node.departure == Departure::NotRequested;
+        out.gauge("node_schedulable", "Whether the host accepts new VMs.").add(&[name], is_open && !is_lost);
+        let (capacity, used) = (session.facts.capacity(), usage.get(id).copied().unwrap_or_default());
+        for (resource, capacity, used) in [
+            (QuotaResource::Vcpus, Some(capacity.vcpus), used.vcpus),
+            (QuotaResource::Memory, Some(capacity.memory_mib), used.memory_mib),
+            (QuotaResource::Disk, capacity.disk_mib, used.disk_mib),
+        ] {
+            let (resource, convert) = base_unit(resource);
+            let labels = &[name, ("resource", resource)];
+            out.gauge("node_capacity", "The host's capacity for VMs.").add(labels, capacity.map(&convert));
+            out.gauge("node_allocated", "Capacity that is allocated.").add(labels, convert(used));
+        }
+    }
+}
+
+fn vms(out: &mut Samples, state: &ClusterState, down: &BTreeSet<NodeId>) {
+    for (id, vm) in &state.vms {
+        let labels @ [tenant, name] = vm_labels(id);
+        let (status, _) = vm_status(state, id, vm, None, None);
+        let text = status.as_str_name().trim_start_matches("VM_STATUS_").to_ascii_lowercase();
+        out.gauge("vm_status", "The VM's current status.").add(&[tenant, name, ("status", &text)], 1);
+        let is_healthy =
+            status == VmStatus::Healthy && vm.run.host().is_some_and(|host| !down.contains(&host));
+        out.gauge("vm_healthy", "Whether a service that is meant to run is healthy.")
+            .add(&labels, (vm.wanted() && !state.is_task(vm)).then_some(is_healthy));
+        out.gauge("vm_failures", "Consecutive failed starts.").add(&labels, u64::from(vm.tries()));
+        let Some(resources) = state.target_spec(vm).map(|spec| spec.resources) else { continue };
+        out.gauge("vm_vcpus", "The VM's vCPUs.").add(&labels, u64::from(resources.vcpus));
+        out.gauge("vm_memory_limit_bytes", "The VM's memory, including the overhead.")
+            .add(&labels, (resources.memory_mib + resources.overhead_mib).saturating_mul(MIB));
+    }
+}
+
+fn deployments(out: &mut Samples, state: &ClusterState) {
+    const HELP: &str = "Recorded deployments.";
+    let all = state.rollouts.deployments.values();
+    let open = all.clone().filter(|one| one.is_open());
+    for (status, paused) in [("running", false), ("paused", true)] {
+        let count = open.clone().filter(|one| one.paused == paused).count();
+        out.gauge("deployments", HELP).add(&[("status", status)], count as u64);
+    }
+    out.gauge("deployment_oldest_start_timestamp_seconds", "When the oldest unfinished deployment began.")
+        .add(&[], open.map(|one| one.started).min());
+    for (status, result) in [
+        ("succeeded", DeploymentResult::Succeeded),
+        ("failed", DeploymentResult::Failed),
+        ("reverted", DeploymentResult::Reverted),
+        ("aborted", DeploymentResult::Aborted),
+        ("superseded", DeploymentResult::Superseded),
+    ] {
+        let ends = all.clone().filter_map(|one| one.end).filter(|end| end.result == result);
+        out.gauge("deployments", HELP).add(&[("status", status)], ends.clone().count() as u64);
+        out.gauge(
+            "deployment_last_end_timestamp_seconds",
+            "When the latest deployment with this result ended.",
+        )
+        .add(&[("status", status)], ends.map(|end| end.at).max());
+    }
+}
+
+fn quotas(out: &mut Samples, state: &ClusterState) {
+    for (tenant, used) in state.tenant_use() {
+        let declared = state.access.policy.as_ref().and_then(|policy| policy.tenants.get(&tenant));
+        for resource in QuotaResource::ALL {
+            let (name, convert) = base_unit(resource);
+            let labels = &[("tenant", tenant.as_str()), ("resource", name)];
+            out.gauge("quota_used", "The tenant's use.").add(labels, convert(used.of(resource)));
+            out.gauge("quota_limit", "The tenant's quota.")
+                .add(labels, declared.and_then(|one| one.quota.of(resource)).map(convert));
+        }
+    }
+}
+
+/// A resource's label, and the conversion of its amounts to the label's unit.
+fn base_unit(resource: QuotaResource) -> (&'static str, impl Fn(u64) -> u64) {
+    let (label, factor) = match resource {
+        QuotaResource::Vms => ("vms", 1),
+        QuotaResource::Vcpus => ("vcpus", 1),
+        QuotaResource::Memory => ("memory_bytes", MIB),
+        QuotaResource::Disk => ("disk_bytes", MIB),
+    };
+    (label, move |amount: u64| amount.saturating_mul(factor))
+}

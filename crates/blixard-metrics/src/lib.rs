@@ -1,0 +1,40 @@
+//! A node's resource use and its Prometheus metrics. docs/reference/metrics.md lists them.
+//!
+//! Events are counted in a [`Registry`] that the daemon passes in. All other values are read from a [`Source`] at each
+//! scrape, so the series of a deleted VM or node disappear with it. The host agent is measured by wrapping its ports.
+//!
+//! Out of scope: reading the kernel's files, and accepting connections.
+
+#![expect(clippy::cast_precision_loss, reason = "Prometheus samples and rates are floating-point numbers")]
+
+mod api;
+pub mod cluster;
+mod endpoint;
+mod lease;
+pub mod node;
+mod samples;
+mod targets;
+#[cfg(test)]
+mod testing;
+mod token;
+mod transfers;
+mod units;
+mod usage;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use api::ApiMetrics;
+pub use endpoint::{Endpoint, Sources};
+pub use lease::MeteredWatchdog;
+pub use prometheus_client::registry::Registry;
+pub use samples::{Samples, Source};
+pub use targets::{ListNodes, Targets};
+pub use token::{Token, TokenError};
+pub use transfers::MeteredFetcher;
+pub use units::MeteredUnits;
+pub use usage::UsageMonitor;
+
+/// Ignores poisoning: a wrong measurement is better than a panic in the host agent.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

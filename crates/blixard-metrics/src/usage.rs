@@ -1,0 +1,100 @@
+//! `HostMonitoringService`: the current resource use of a host and its VMs, and an hour of history.
+
+mod history;
+mod rates;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use blixard_core::ports::meter::Meter;
+use blixard_core::ports::{BoxFuture, Clock};
+use blixard_proto::v1::host_monitoring_service_server::{HostMonitoringService, HostMonitoringServiceServer};
+use blixard_proto::v1::{HostUsageRequest, HostUsageResponse, UsageHistory, UsageHistoryRequest};
+use blixard_types::VmId;
+use tonic::{Request, Response, Status};
+
+use crate::{MeteredUnits, Samples, Source, lock, node};
+use history::History;
+use rates::{Interval, Measurement};
+
+/// How long a response is reused, so that the number of viewers does not add load.
+const REUSED_MS: u64 = 1000;
+/// The longest interval whose average counts as current.
+const INTERVAL_MAX_MS: u64 = 6000;
+/// The time between the two measurements of a call that has no recent predecessor.
+const FIRST_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Measures a node.
+pub struct UsageMonitor {
+    meter: Arc<dyn Meter>,
+    units: Arc<MeteredUnits>,
+    clock: Arc<dyn Clock>,
+    latest: tokio::sync::Mutex<Option<(Measurement, HostUsageResponse)>>,
+    history: Mutex<History>,
+}
+
+impl UsageMonitor {
+    pub fn new(meter: Arc<dyn Meter>, units: Arc<MeteredUnits>, clock: Arc<dyn Clock>) -> Self {
+        Self { meter, units, clock, latest: tokio::sync::Mutex::default(), history: Mutex::default() }
+    }
+
+    pub fn service(self: Arc<Self>) -> HostMonitoringServiceServer<Self> {
+        HostMonitoringServiceServer::from_arc(self)
+    }
+
+    /// Records the history until dropped.
+    pub async fn run(self: Arc<Self>) {
+        let mut from = self.measure().await;
+        loop {
+            tokio::time::sleep(history::INTERVAL).await;
+            let to = self.measure().await;
+            lock(&self.history).record(to.at, Interval { from: &from, to: &to }.vms());
+            from = to;
+        }
+    }
+
+    async fn measure(&self) -> Measurement {
+        let readings = self.meter.read(self.units.loaded()).await;
+        Measurement { at: self.clock.boot(), wall: self.clock.wall(), readings }
+    }
+
+    async fn current(&self) -> HostUsageResponse {
+        let mut latest = self.latest.lock().await;
+        let now = self.clock.boot();
+        let from = match &*latest {
+            Some((last, response)) if now.since(last.at) < REUSED_MS => return response.clone(),
+            Some((last, _)) if now.since(last.at) <= INTERVAL_MAX_MS => last.clone(),
+            _ => {
+                let first = self.measure().await;
+                tokio::time::sleep(FIRST_INTERVAL).await;
+                first
+            }
+        };
+        let to = self.measure().await;
+        let response = Interval { from: &from, to: &to }.response();
+        *latest = Some((to, response.clone()));
+        response
+    }
+}
+
+#[tonic::async_trait]
+impl HostMonitoringService for UsageMonitor {
+    async fn usage(&self, _: Request<HostUsageRequest>) -> Result<Response<HostUsageResponse>, Status> {
+        Ok(Response::new(self.current().await))
+    }
+
+    async fn history(&self, request: Request<UsageHistoryRequest>) -> Result<Response<UsageHistory>, Status> {
+        let vm = request.get_ref().vm.parse::<VmId>();
+        let vm = vm.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let samples = lock(&self.history).of(&vm, self.clock.boot(), self.clock.wall());
+        Ok(Response::new(UsageHistory { samples }))
+    }
+}
+
+impl Source for UsageMonitor {
+    fn collect(&self) -> BoxFuture<'_, Samples> {
+        Box::pin(async { node::resources(&self.measure().await.readings) })
+    }
+}

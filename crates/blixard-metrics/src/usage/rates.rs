@@ -1,0 +1,69 @@
+//! Computes rates from two measurements.
+
+use std::collections::BTreeMap;
+
+use blixard_core::ports::meter::{Readings, VmReading};
+use blixard_core::ports::{BootMillis, UnixMillis};
+use blixard_proto::v1::{HostUsageResponse, UsageSample};
+use blixard_types::VmId;
+
+#[derive(Clone)]
+pub(super) struct Measurement {
+    pub(super) at: BootMillis,
+    pub(super) wall: UnixMillis,
+    pub(super) readings: Readings,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Interval<'a> {
+    pub(super) from: &'a Measurement,
+    pub(super) to: &'a Measurement,
+}
+
+impl<'a> Interval<'a> {
+    /// `None` also if the counter was reset.
+    fn per_second(self, from: Option<u64>, to: Option<u64>) -> Option<u64> {
+        to?.checked_sub(from?)?.saturating_mul(1000).checked_div(self.to.at.since(self.from.at))
+    }
+
+    pub(super) fn vms(self) -> impl Iterator<Item = (&'a VmId, UsageSample)> {
+        self.to.readings.vms.iter().map(move |(vm, to)| {
+            let from = self.from.readings.vms.get(vm);
+            let rate = |of: fn(&VmReading) -> Option<u64>| self.per_second(from.and_then(of), of(to));
+            let sample = UsageSample {
+                at_ms: self.to.wall.0,
+                cpu_cores: rate(|one| one.cpu_micros).map(cores),
+                memory_bytes: to.memory_bytes,
+                disk_read_bytes_per_second: rate(|one| one.disk_read_bytes),
+                disk_written_bytes_per_second: rate(|one| one.disk_written_bytes),
+                network_received_bytes_per_second: rate(|one| one.network_received_bytes),
+                network_sent_bytes_per_second: rate(|one| one.network_sent_bytes),
+            };
+            (vm, sample)
+        })
+    }
+
+    pub(super) fn response(self) -> HostUsageResponse {
+        let vms: BTreeMap<_, _> = self.vms().map(|(vm, sample)| (vm.to_string(), sample)).collect();
+        let sum = |of: fn(&UsageSample) -> Option<u64>| {
+            vms.values().filter_map(of).reduce(u64::saturating_add).or(vms.is_empty().then_some(0))
+        };
+        let (from, to) = (self.from.readings.machine, self.to.readings.machine);
+        // The kernel counts in ticks of 10 ms, so a short interval can exceed the number of CPUs.
+        let cpus = to.cpus.map_or(f64::INFINITY, |cpus| cpus as f64);
+        let host = UsageSample {
+            at_ms: self.to.wall.0,
+            cpu_cores: self.per_second(from.cpu_micros, to.cpu_micros).map(|rate| cores(rate).min(cpus)),
+            memory_bytes: to.memory_used_bytes,
+            disk_read_bytes_per_second: sum(|one| one.disk_read_bytes_per_second),
+            disk_written_bytes_per_second: sum(|one| one.disk_written_bytes_per_second),
+            network_received_bytes_per_second: sum(|one| one.network_received_bytes_per_second),
+            network_sent_bytes_per_second: sum(|one| one.network_sent_bytes_per_second),
+        };
+        HostUsageResponse { host: Some(host), vms }
+    }
+}
+
+fn cores(micros_per_second: u64) -> f64 {
+    micros_per_second as f64 / 1e6
+}
