@@ -116,3 +116,33 @@ fn real_kernel_files_are_parsed() {
     assert!((1..reading.memory_size_bytes.unwrap()).contains(&reading.memory_used_bytes.unwrap()));
     assert!(process::resident_bytes(Path::new("/proc/self"), SharedPages::Count) > Some(1 << 20));
 }
+
+#[test]
+#[allow(clippy::disallowed_methods, reason = "the process stands in for a hypervisor")]
+fn disk_io_of_another_account_needs_no_ptrace_capability() {
+    use std::os::unix::fs::MetadataExt as _;
+    use std::os::unix::process::CommandExt as _;
+    use std::process::{Command, Stdio};
+
+    use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
+
+    if !rustix::process::geteuid().is_root() || !Path::new("/proc/self/io").exists() {
+        return eprintln!("skipped: needs root and I/O accounting");
+    }
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", "echo; read line"]).uid(65534).gid(65534);
+    let mut child = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+    let directory = PathBuf::from(format!("/proc/{}", child.id()));
+    let restricted = std::thread::spawn(move || {
+        let mut sets = capabilities(None).unwrap();
+        sets.effective.remove(CapabilitySet::SYS_PTRACE);
+        set_capabilities(None, sets).unwrap();
+        assert_eq!(text(&directory.join("io")).unwrap_err().kind(), io::ErrorKind::PermissionDenied);
+        assert!(process::disk_bytes(&directory).is_some());
+        let created = tempfile::tempfile().unwrap().metadata().unwrap();
+        assert_eq!((created.uid(), created.gid(), capabilities(None).unwrap()), (0, 0, sets));
+    });
+    restricted.join().unwrap();
+    child.wait().unwrap();
+}
