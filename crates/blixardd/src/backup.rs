@@ -3,9 +3,11 @@
 mod encryption;
 mod format;
 mod install;
+mod last;
 mod restore;
 mod service;
 
+pub(crate) use last::LastBackup;
 pub(crate) use restore::{RestoreError, RestoreOptions, restore};
 pub(crate) use service::BackupApi;
 

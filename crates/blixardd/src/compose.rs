@@ -11,6 +11,7 @@ mod leftovers;
 mod live_join;
 mod log;
 mod member;
+mod metrics;
 mod nix;
 mod remote_api;
 mod server;

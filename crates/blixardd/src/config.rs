@@ -7,9 +7,12 @@ mod excerpt;
 mod fencing;
 mod limits;
 mod log_filter;
+mod metrics;
 mod network;
+mod traces;
 mod transfer;
 mod units;
+mod web;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -43,6 +46,9 @@ pub(crate) struct Config {
     pub(crate) transfer: Transfer,
     pub(crate) cache: Cache,
     pub(crate) network: network::Network,
+    pub(crate) metrics: metrics::Metrics,
+    pub(crate) tracing: traces::Tracing,
+    pub(crate) web: web::Web,
     pub(crate) log: Log,
 }
 
@@ -318,7 +324,10 @@ impl Config {
         if let Some(path) = self.host.lease_command.as_ref().filter(|path| !path.is_absolute()) {
             return Some(("host.lease_command", format!("{} is not an absolute path", path.display())));
         }
-        if let Some(problem) = directories::problem(self) {
+        if let Some(problem) = self.tracing.problem() {
+            return Some(problem);
+        }
+        if let Some(problem) = directories::problem(self).or_else(|| metrics::problem(self)) {
             return Some(problem);
         }
         if let Some(device) = self.host.devices.iter().find(|device| !is_pci_address(device)) {

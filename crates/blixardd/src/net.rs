@@ -6,6 +6,7 @@ mod connection_limit;
 pub(crate) mod incoming;
 pub(crate) mod join;
 pub(crate) mod local;
+pub(crate) mod metrics_listener;
 pub(crate) mod servers;
 pub(crate) mod socket;
 pub(crate) mod write_passthrough;

@@ -12,6 +12,7 @@ use blixard_server::{Replica, Server, is_root_or_declared_admin};
 use blixard_types::chain;
 use tonic::{Extensions, Request, Response, Status};
 
+use super::LastBackup;
 use super::encryption::{EncryptionError, encrypt};
 use super::format::{Backup, Header, StoredAuthority};
 
@@ -20,7 +21,10 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 type Chunks = tokio_stream::Iter<std::vec::IntoIter<Result<CreateBackupResponse, Status>>>;
 
-pub(crate) struct BackupApi(pub(crate) Server);
+pub(crate) struct BackupApi {
+    pub(crate) server: Server,
+    pub(crate) last_backup: LastBackup,
+}
 
 #[tonic::async_trait]
 impl BackupService for BackupApi {
@@ -28,7 +32,7 @@ impl BackupService for BackupApi {
 
     async fn create_backup(&self, request: Request<CreateBackupRequest>) -> Result<Response<Chunks>, Status> {
         check_root(request.extensions())?;
-        let server = &self.0;
+        let server = &self.server;
         server.consensus.linearize().await.map_err(|error| {
             let status = Status::unavailable(format!("cannot create a consistent backup: {error}"));
             with_hint(status, "check the servers with `blixard cluster status`")
@@ -38,7 +42,11 @@ impl BackupService for BackupApi {
         let recipients = request.into_inner().recipients;
         let has_key = server.replica.read(|state| state.secrets.key.is_some());
         let key = if has_key { Some(server.cluster_key().await?) } else { None };
-        let work = move || create(&replica, authority.as_deref(), key.as_deref(), created, &recipients);
+        let last_backup = self.last_backup.clone();
+        let work = move || {
+            create(&replica, authority.as_deref(), key.as_deref(), created, &recipients)
+                .inspect(|_| last_backup.record(replica.read(|state| state.identity), created))
+        };
         let (summary, file) = tokio::task::spawn_blocking(work).await.map_err(|error| internal(&error))??;
         tracing::info!(revision = summary.revision, "created a backup");
         let mut summary = Some(summary);

@@ -20,7 +20,8 @@ use tonic::transport::server::Router;
 
 use super::RunError;
 use super::live_join::LocalApi;
-use crate::backup::BackupApi;
+use super::metrics::UsageService;
+use crate::backup::{BackupApi, LastBackup};
 use crate::net::cluster::{self, Incoming, StateGate, Tls, calling_node, servers_only};
 use crate::net::incoming::incoming;
 use crate::net::socket::{SocketAccess, admit_root};
@@ -39,6 +40,8 @@ pub(super) struct Apis {
     pub(super) stores: StoreService,
     pub(super) agent: Option<Host>,
     pub(super) state_dir: PathBuf,
+    pub(super) usage: UsageService,
+    pub(super) last_backup: LastBackup,
 }
 
 impl Apis {
@@ -58,13 +61,17 @@ impl Apis {
             .add_service(services.task)
             .add_service(services.access)
             .add_service(services.audit)
+            .add_service(services.monitoring)
             .add_service(stores)
     }
 
     /// Also the services for users that act on this node itself, which other nodes do not forward.
     pub(super) fn for_direct_users(&self, server: &Server, local_api: Arc<LocalApi>) -> Routes {
         self.for_users()
-            .add_service(BackupServiceServer::new(BackupApi(server.clone())))
+            .add_service(BackupServiceServer::new(BackupApi {
+                server: server.clone(),
+                last_backup: self.last_backup.clone(),
+            }))
             .add_service(LocalServiceServer::from_arc(local_api))
             .add_service(import::service(self.agent.clone()))
     }
@@ -72,7 +79,7 @@ impl Apis {
 
 /// Serves the API to root and the members of `api.group` on the local Unix socket.
 pub(super) async fn local(
-    Apis { gate, services, agent, state_dir, .. }: Apis,
+    Apis { gate, services, agent, state_dir, usage, .. }: Apis,
     for_users: Routes,
     listener: tokio::net::UnixListener,
     access: SocketAccess,
@@ -85,6 +92,7 @@ pub(super) async fn local(
         .add_service(services.secret_peer)
         .add_service(InterceptedService::new(guest::service(guests), admit_root))
         .add_service(InterceptedService::new(network.service(), admit_root))
+        .add_service(InterceptedService::new(usage, admit_root))
         .add_service(console::service(Arc::new(Journalctl::new("journalctl")), &state_dir));
     tonic::transport::Server::builder()
         .layer(InterceptorLayer::new(move |request| access.admit(request)))
@@ -113,7 +121,7 @@ pub(super) async fn cluster(
     tracing::info!(%address, "listening for other nodes");
     let (Incoming { members, unauthenticated }, accept) = cluster::incoming(listener, made.clone(), peers);
     let for_users = apis.for_users();
-    let Apis { gate, services, agent, state_dir, .. } = apis;
+    let Apis { gate, services, agent, state_dir, usage, .. } = apis;
     let (guests, network) = agent.map(|host| (host.guests, host.network)).unwrap_or_default();
     let consoles = console::service(Arc::new(Journalctl::new("journalctl")), &state_dir);
     let servers_only = servers_only(Arc::clone(&server.replica));
@@ -125,6 +133,7 @@ pub(super) async fn cluster(
         .add_service(closures.service())
         .add_service(InterceptedService::new(blixard_peer::service(Arc::new(raft)), servers_only.clone()))
         .add_service(InterceptedService::new(network.service(), servers_only.clone()))
+        .add_service(InterceptedService::new(usage, servers_only.clone()))
         .add_service(InterceptedService::new(guest::service(guests), servers_only.clone()))
         .add_service(InterceptedService::new(consoles, servers_only));
     let members = blixard_peer::configure_server(tonic::transport::Server::builder())

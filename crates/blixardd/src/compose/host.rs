@@ -16,6 +16,7 @@ use blixard_proto::v1::deploy_service_server::DeployServiceServer;
 use blixard_proto::v1::deployment_service_server::DeploymentServiceServer;
 use blixard_proto::v1::guest_service_server::GuestServiceServer;
 use blixard_proto::v1::local_service_server::LocalServiceServer;
+use blixard_proto::v1::monitoring_service_server::MonitoringServiceServer;
 use blixard_proto::v1::network_service_server::NetworkServiceServer;
 use blixard_proto::v1::placement_service_server::PlacementServiceServer;
 use blixard_proto::v1::secret_service_server::SecretServiceServer;
@@ -37,6 +38,7 @@ use tonic_reflection::server::{v1, v1alpha};
 
 use super::agent::{AgentDeps, agent};
 use super::live_join::LocalApi;
+use super::metrics::{NodeMetrics, UsageService};
 use super::nix::nix;
 use super::shutdown::Shutdown;
 use super::{RunError, background, log};
@@ -89,9 +91,10 @@ async fn serve(config: &Config, member: NodeFile, shutdown: &Shutdown) -> Result
     let nix = nix(config, &systemd);
     let mut parts: JoinSet<Result<(), RunError>> = JoinSet::new();
     let (listener, socket_access) = listen(&config.api.socket, &config.api.group)?;
-    let services = PeerServices::of(config, &nix, &clock, &node_directory);
-    let serving_keyring = Arc::clone(&keyring);
     let name = node_name(config.node.name.clone())?;
+    let mut metrics = NodeMetrics::new(config, &name, &keyring, &systemd);
+    let services = PeerServices::of(config, &nix, &clock, &node_directory, metrics.usage_service());
+    let serving_keyring = Arc::clone(&keyring);
     let here = Here { name: name.clone(), address: config.cluster.address().cloned() };
     let (follower, mut has_tls) = (servers.clone(), tls.subscribe());
     parts.spawn(background(async move {
@@ -106,6 +109,8 @@ async fn serve(config: &Config, member: NodeFile, shutdown: &Shutdown) -> Result
     }
     let access = Arc::new(servers.clone());
     let host = agent(config, AgentDeps { node, servers: access, mesh, systemd, nix, clock })?;
+    let (host, nodes) = (metrics.add_host(host), node_directory.clone());
+    parts.spawn(background(metrics.run(node, Arc::new(move || nodes.directory()))));
     let address = config.cluster.listen.clone();
     parts.spawn(peers(serving_keyring, node_directory, services, host.clone(), address, tls));
     parts.spawn(local(servers, LocalApi::new(config, None), host.clone(), listener, socket_access));
@@ -143,6 +148,7 @@ async fn local(
         .add_service(Forwarded::<StoreServiceServer<()>>::to(servers))
         .add_service(Forwarded::<AccessServiceServer<()>>::to(servers))
         .add_service(Forwarded::<AuditServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<MonitoringServiceServer<()>>::to(servers))
         .add_service(Forwarded::<HealthServer<()>>::to(servers))
         .add_service(Forwarded::<v1::ServerReflectionServer<()>>::to(servers))
         .add_service(Forwarded::<v1alpha::ServerReflectionServer<()>>::to(servers))
@@ -157,6 +163,7 @@ async fn local(
 struct PeerServices {
     closures: ClosureServer,
     store: StoreServiceServer<HostStoreApi>,
+    usage: UsageService,
     state_dir: PathBuf,
 }
 
@@ -166,12 +173,14 @@ impl PeerServices {
         nix: &Arc<NixCli>,
         clock: &Arc<dyn Clock>,
         node_directory: &NodeDirectoryCache,
+        usage: UsageService,
     ) -> Self {
         let (limits, clock) = (config.transfer.serve(), Arc::clone(clock));
         let closures = ClosureServer::new(nix.clone(), clock, limits, cluster::caller);
         let node_directory = node_directory.clone();
         Self {
             closures,
+            usage,
             store: host_store_service(nix.clone(), move |node| node_directory.is_server(node)),
             state_dir: config.host.state_dir.clone(),
         }
@@ -207,6 +216,7 @@ async fn peers(
         .layer(InterceptorLayer::new(calling_node))
         .add_service(services.closures.service())
         .add_service(services.store)
+        .add_service(InterceptedService::new(services.usage, servers_only.clone()))
         .add_service(InterceptedService::new(host.network.service(), servers_only.clone()))
         .add_service(InterceptedService::new(guest::service(host.guests), servers_only.clone()))
         .add_service(InterceptedService::new(consoles, servers_only))

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use blixard_closure::{ClosureServer, FileSigner};
+use blixard_core::cluster::directory::Directory;
 use blixard_core::state_machine::state::Role;
 use blixard_nix::NixCli;
 use blixard_pki::KeyFiles;
 use blixard_raft::{NodeStopped, RaftNode};
 use blixard_server::roots::BuildsInFlight;
-use blixard_server::{AuditLog, Gate, Listener, Services, access_service};
+use blixard_server::{AuditLog, Listener, Services, access_service};
 use blixard_server::{Builder, Forwarding, Keyring, LeaseManagerHandle, Replica, Server};
 use blixard_server::{
     bootstrap, fetch_authority, leader, roots, run_certificate_renewal, services, store_service,
@@ -20,9 +21,11 @@ use tokio::task::JoinSet;
 
 use super::agent::{AgentDeps, agent};
 use super::live_join::LocalApi;
+use super::metrics::NodeMetrics;
 use super::nix::nix;
 use super::shutdown::Shutdown;
 use super::{Next, RunError, api, background, log, member, remote_api, standard_services};
+use crate::backup::LastBackup;
 use crate::binary_cache::BinaryCache;
 use crate::config::Config;
 use crate::disk::DataDisk;
@@ -107,20 +110,25 @@ async fn serve(
     };
     let mut parts: JoinSet<Result<(), RunError>> = JoinSet::new();
     let (listener, socket_access) = listen(&config.api.socket, &config.api.group)?;
+    let mut metrics = NodeMetrics::new(config, &name, &server.keyring, &systemd);
     let host = config.node.roles.contains(&Role::Host).then(|| {
         let (mesh, clock) = (access.mesh.clone(), Arc::clone(&server.clock));
         let (servers, nix) = (Arc::new(access), nix.clone());
         agent(config, AgentDeps { node, servers, mesh, systemd, nix, clock })
     });
-    let host = host.transpose()?;
+    let host = host.transpose()?.map(|host| metrics.add_host(host));
     let apis = api::Apis {
-        gate: Gate::new(server.clone()),
+        gate: metrics.add_server(&server),
         standard: standard_services::create(Arc::clone(&server.consensus))?,
         services: made,
         stores: store_service(&server, nix.clone()),
         agent: host.clone(),
         state_dir: config.host.state_dir.clone(),
+        usage: metrics.usage_service(),
+        last_backup: LastBackup::below(&config.storage.data_dir),
     };
+    let replica = Arc::clone(&server.replica);
+    parts.spawn(background(metrics.run(node, Arc::new(move || replica.read(Directory::of)))));
     let for_users = apis.for_direct_users(&server, local_api);
     if let Some(address) = &config.api.listen {
         let guarded = apis.gate.guard(Listener::Api, for_users.clone());
@@ -145,19 +153,8 @@ async fn serve(
         parts.spawn(shutdown.clone().run_agent(host));
     }
     parts.spawn(shutdown.clone().guard_quorum(server.clone()));
-    for duty in [
-        Box::pin(leader::run(server.clone())) as std::pin::Pin<Box<dyn Future<Output = ()> + Send>>,
-        Box::pin(leader::members::run(server.clone())),
-        Box::pin(leader::leases::run(server.clone(), asks, config.fencing.timings())),
-        Box::pin(leader::digest_check::run(server.clone())),
-        Box::pin(blixard_server::follow_cluster_key(server.clone())),
-        Box::pin(blixard_server::follow_audit(server.clone())),
-    ] {
-        parts.spawn(run_until_stopped(duty));
-    }
-    parts.spawn(run_until_stopped(stopped(Arc::clone(&server.log))));
-    parts.spawn(background(run_certificate_renewal(server.clone())));
-    parts.spawn(background(fetch_authority(server.clone())));
+    parts.spawn(run_until_stopped(leader::leases::run(server.clone(), asks, config.fencing.timings())));
+    spawn_duties(&mut parts, &server);
     parts.spawn(background(bootstrap::announce(server.clone(), name, roles)));
     // The task that removes unneeded GC roots returns immediately on a node that is not a builder, which must not stop
     // the daemon.
@@ -168,6 +165,22 @@ async fn serve(
         Some(ended) => ended?,
         None => Ok(()),
     }
+}
+
+/// Starts the tasks that depend only on the server.
+fn spawn_duties(parts: &mut JoinSet<Result<(), RunError>>, server: &Server) {
+    for duty in [
+        Box::pin(leader::run(server.clone())) as std::pin::Pin<Box<dyn Future<Output = ()> + Send>>,
+        Box::pin(leader::members::run(server.clone())),
+        Box::pin(leader::digest_check::run(server.clone())),
+        Box::pin(blixard_server::follow_cluster_key(server.clone())),
+        Box::pin(blixard_server::follow_audit(server.clone())),
+    ] {
+        parts.spawn(run_until_stopped(duty));
+    }
+    parts.spawn(run_until_stopped(stopped(Arc::clone(&server.log))));
+    parts.spawn(background(run_certificate_renewal(server.clone())));
+    parts.spawn(background(fetch_authority(server.clone())));
 }
 
 /// The identity of this node, and its gRPC channels to the other nodes.

@@ -16,7 +16,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_reflection::server::{Builder, Error};
 
 /// The services that reflection lists. The others are for nodes.
-const LISTED: [&str; 14] = [
+const LISTED: [&str; 15] = [
     health_server::SERVICE_NAME,
     v1::access_service_server::SERVICE_NAME,
     v1::audit_service_server::SERVICE_NAME,
@@ -24,6 +24,7 @@ const LISTED: [&str; 14] = [
     v1::deploy_service_server::SERVICE_NAME,
     v1::deployment_service_server::SERVICE_NAME,
     v1::guest_service_server::SERVICE_NAME,
+    v1::monitoring_service_server::SERVICE_NAME,
     v1::network_service_server::SERVICE_NAME,
     v1::placement_service_server::SERVICE_NAME,
     v1::secret_service_server::SERVICE_NAME,

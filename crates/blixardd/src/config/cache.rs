@@ -17,7 +17,7 @@ pub(crate) struct Cache {
     pub(crate) token_file: Option<PathBuf>,
 }
 
-fn address<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SocketAddr>, D::Error> {
+pub(super) fn address<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SocketAddr>, D::Error> {
     let text = String::deserialize(from)?;
     let wrong =
         |_| serde::de::Error::custom(format!("{text:?} is not an IP address and port such as 0.0.0.0:5000"));

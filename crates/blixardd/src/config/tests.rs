@@ -57,6 +57,9 @@ fn reference_file_shows_every_key_and_default() {
     expected.transfer.fetch_bytes_per_s = Some(50_000_000);
     expected.transfer.send_bytes_per_s = Some(50_000_000);
     expected.api.listen = Some("[::]:7443".parse().unwrap());
+    expected.metrics.listen = Some("[::]:9440".parse().unwrap());
+    expected.metrics.token_file = Some("/etc/blixard/metrics-token".into());
+    expected.tracing.endpoint = Some("http://127.0.0.1:4317".to_owned());
     expected.cache.listen = Some("0.0.0.0:5000".parse().unwrap());
     expected.cache.key_name = Some("cache.example.org-1".to_owned());
     expected.cache.token_file = Some("/etc/blixard/cache-token".into());
@@ -64,7 +67,7 @@ fn reference_file_shows_every_key_and_default() {
     assert_eq!(parse(documented).unwrap(), Config::default());
     // Update this count when adding a key to the reference file.
     let keys = text.lines().filter(|line| line.contains(" = ") && !line.starts_with('#')).count();
-    assert_eq!(keys, 62);
+    assert_eq!(keys, 65);
 }
 
 #[test]
@@ -135,7 +138,7 @@ fn errors_name_file_key_and_reason() {
         => invalid configuration blixardd.toml: node.naem: unknown field `naem`, expected one of `name`, `roles`, `labels`
     [nodes]
     name = "a"
-        => invalid configuration blixardd.toml: nodes: unknown field `nodes`, expected one of `node`, `storage`, `api`, `cluster`, `fencing`, `host`, `nix`, `sources`, `evaluation`, `builder`, `transfer`, `cache`, `network`, `log`
+        => invalid configuration blixardd.toml: nodes: unknown field `nodes`, expected one of `node`, `storage`, `api`, `cluster`, `fencing`, `host`, `nix`, `sources`, `evaluation`, `builder`, `transfer`, `cache`, `network`, `metrics`, `tracing`, `web`, `log`
     [node]
     name = "A/b"
         => invalid configuration blixardd.toml: node.name: the node name "A/b" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
@@ -374,5 +377,18 @@ fn api_listener_needs_a_server_and_its_own_port() {
     ] {
         let error = parse(&format!("{listen}{other}")).unwrap_err();
         assert!(error.contains("api.listen") && error.contains(reason), "{error}");
+    }
+}
+
+#[test]
+fn invalid_metrics_settings_are_rejected() {
+    for (text, expected) in [
+        ("metrics.listen = ':9440'", "metrics.listen: \":9440\" is not an IP address and port"),
+        ("metrics.listen = '[::]:0'", "metrics.listen: port 0"),
+        ("metrics.token_file = 'token'", "metrics.token_file: token is not an absolute path"),
+        ("metrics.listen = '[::]:7443'\napi.listen = 'n1:7443'", "`api.listen` already uses port 7443"),
+    ] {
+        let error = parse(text).unwrap_err();
+        assert!(error.contains(expected), "{error}");
     }
 }

@@ -7,6 +7,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_host::{AccessError, ServerAccess};
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_proto::v1::host_guest_service_client::HostGuestServiceClient;
+use blixard_proto::v1::host_monitoring_service_client::HostMonitoringServiceClient;
 use blixard_proto::v1::host_network_service_client::HostNetworkServiceClient;
 use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
@@ -68,6 +69,16 @@ impl ConsoleAccess for LocalNode {
         Box::pin(async {
             let channel = self.channel().await.map_err(|error| Status::unavailable(error.to_string()))?;
             Ok(HostGuestServiceClient::new(channel))
+        })
+    }
+
+    fn monitoring_of(
+        &self,
+        _node: NodeId,
+    ) -> BoxFuture<'_, Result<HostMonitoringServiceClient<Channel>, Status>> {
+        Box::pin(async {
+            let channel = self.channel().await.map_err(|error| Status::unavailable(error.to_string()))?;
+            Ok(HostMonitoringServiceClient::new(channel))
         })
     }
 

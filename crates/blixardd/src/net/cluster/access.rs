@@ -10,6 +10,7 @@ use blixard_core::ports::consensus::SharedConsensus;
 use blixard_host::{AccessError, ServerAccess};
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_proto::v1::host_guest_service_client::HostGuestServiceClient;
+use blixard_proto::v1::host_monitoring_service_client::HostMonitoringServiceClient;
 use blixard_proto::v1::host_network_service_client::HostNetworkServiceClient;
 use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
@@ -73,6 +74,17 @@ impl ConsoleAccess for ClusterAccess {
             return self.local.guests_of(node);
         }
         Box::pin(std::future::ready(Ok(HostGuestServiceClient::new(self.mesh.dial_bulk(node)))))
+    }
+
+    /// Uses the shared connection, because `top` polls every host.
+    fn monitoring_of(
+        &self,
+        node: NodeId,
+    ) -> BoxFuture<'_, Result<HostMonitoringServiceClient<Channel>, Status>> {
+        if node == self.local.node {
+            return self.local.monitoring_of(node);
+        }
+        Box::pin(std::future::ready(Ok(HostMonitoringServiceClient::new(self.mesh.channel_to(node)))))
     }
 
     fn network_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostNetworkServiceClient<Channel>, Status>> {

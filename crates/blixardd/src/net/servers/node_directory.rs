@@ -95,6 +95,11 @@ impl NodeDirectoryCache {
         self.inspect(|known| known.digest.clone())
     }
 
+    /// The cached list of nodes, which is empty until a server has sent one.
+    pub(crate) fn directory(&self) -> Directory {
+        self.inspect(|known| known.directory.clone().unwrap_or_default())
+    }
+
     /// The servers and their addresses.
     pub(super) fn servers(&self) -> Vec<(NodeId, NodeAddress)> {
         let listed = self.inspect(|known| {

@@ -1,0 +1,57 @@
+//! The time of this server's last backup, which is stored so that the backup age survives a restart.
+
+use std::path::{Path, PathBuf};
+
+use blixard_core::ports::UnixMillis;
+use blixard_core::state_machine::state::Identity;
+use serde::{Deserialize, Serialize};
+
+use crate::file;
+
+const VERSION: u32 = 1;
+
+#[derive(Debug, Clone)]
+pub(crate) struct LastBackup(PathBuf);
+
+#[derive(Serialize, Deserialize)]
+struct OnDisk {
+    version: u32,
+    of: Option<Identity>,
+    created: UnixMillis,
+}
+
+impl LastBackup {
+    pub(crate) fn below(data_dir: &Path) -> Self {
+        Self(data_dir.join("last-backup.json"))
+    }
+
+    /// A failure is only logged, because a full disk must not prevent a backup.
+    pub(super) fn record(&self, of: Option<Identity>, created: UnixMillis) {
+        if let Err(error) = file::write(&self.0, &OnDisk { version: VERSION, of, created }) {
+            tracing::warn!(%error, file = %self.0.display(), "cannot record the time of the backup");
+        }
+    }
+
+    /// A backup from before this node joined its cluster, or from before a recovery, does not count.
+    pub(crate) fn read(&self, of: Option<Identity>) -> Option<UnixMillis> {
+        let stored: OnDisk = file::read(&self.0, VERSION).ok()??;
+        (stored.of == of).then_some(stored.created)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_types::{ClusterId, Incarnation};
+
+    use super::*;
+
+    #[test]
+    fn backup_time_is_kept_for_its_own_cluster() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let open = || LastBackup::below(data_dir.path());
+        let cluster = |id| Some(Identity { cluster: ClusterId([id; 16]), incarnation: Incarnation(1) });
+        assert_eq!(open().read(cluster(1)), None);
+        open().record(cluster(1), UnixMillis(7));
+        assert_eq!((open().read(cluster(1)), open().read(cluster(2))), (Some(UnixMillis(7)), None));
+    }
+}

@@ -1,0 +1,95 @@
+//! Assembles a node's measurements and its Prometheus endpoint.
+
+mod sources;
+
+use std::sync::Arc;
+
+use blixard_host::Host;
+use blixard_linux::meter::KernelMeter;
+use blixard_metrics::node::FileSystems;
+use blixard_metrics::{
+    ApiMetrics, ListNodes, MeteredFetcher, MeteredUnits, MeteredWatchdog, Sources, Targets, UsageMonitor,
+};
+use blixard_proto::v1::host_monitoring_service_server::HostMonitoringServiceServer;
+use blixard_server::{Gate, Keyring, Server};
+use blixard_systemd::Systemd;
+use blixard_types::{NodeId, NodeName, STORE_DIR};
+use futures_util::future::{OptionFuture, join};
+
+use crate::backup::LastBackup;
+use crate::config::Config;
+use crate::net::metrics_listener;
+use crate::system::SystemClock;
+use sources::{ApiObserver, ClusterSource, DaemonSource, ServerSource};
+
+pub(super) type UsageService = HostMonitoringServiceServer<UsageMonitor>;
+
+/// Collects the sources of metrics while the daemon is assembled.
+pub(super) struct NodeMetrics<'a> {
+    config: &'a Config,
+    sources: Sources,
+    units: Arc<MeteredUnits>,
+    usage: Arc<UsageMonitor>,
+}
+
+impl<'a> NodeMetrics<'a> {
+    pub(super) fn new(
+        config: &'a Config,
+        name: &NodeName,
+        keyring: &Arc<Keyring>,
+        systemd: &Arc<Systemd>,
+    ) -> Self {
+        let (meter, clock) = (Arc::new(KernelMeter::default()), Arc::new(SystemClock));
+        let units = Arc::new(MeteredUnits::new(systemd.clone(), clock.clone()));
+        let usage = Arc::new(UsageMonitor::new(meter.clone(), units.clone(), clock));
+        let directories = vec![
+            ("store", STORE_DIR.to_owned()),
+            ("data", config.storage.data_dir.display().to_string()),
+            ("state", config.host.state_dir.display().to_string()),
+        ];
+        let mut sources = Sources::new(name.clone());
+        sources.local = vec![
+            Arc::new(DaemonSource(Arc::clone(keyring))),
+            Arc::new(FileSystems { meter, directories }),
+            usage.clone(),
+            units.clone(),
+        ];
+        Self { config, sources, units, usage }
+    }
+
+    /// Adds a host's metrics, and returns the host with the ports that record them.
+    pub(super) fn add_host(&mut self, host: Host) -> Host {
+        let watchdog = Arc::new(MeteredWatchdog::new(host.watchdog, Arc::clone(&host.clock)));
+        let closures = Arc::new(MeteredFetcher::register(host.closures, &mut self.sources.registry));
+        self.sources.local.push(watchdog.clone());
+        Host { units: self.units.clone(), watchdog, closures, ..host }
+    }
+
+    /// Adds a server's metrics, and returns the gate that counts its calls.
+    pub(super) fn add_server(&mut self, server: &Server) -> Gate {
+        let last_backup = LastBackup::below(&self.config.storage.data_dir);
+        self.sources.local.push(Arc::new(ServerSource { server: server.clone(), last_backup }));
+        self.sources.cluster.push(Arc::new(ClusterSource(server.clone())));
+        let calls = ApiMetrics::register(&mut self.sources.registry);
+        Gate::new(server.clone()).with_observer(Arc::new(ApiObserver(calls)))
+    }
+
+    pub(super) fn usage_service(&self) -> UsageService {
+        Arc::clone(&self.usage).service()
+    }
+
+    /// Records the VMs' history, and serves the metrics if `metrics.listen` is set.
+    pub(super) fn run(self, here: NodeId, nodes: ListNodes) -> impl Future<Output = ()> + use<> {
+        let Self { config, sources, usage, .. } = self;
+        let serving = config.metrics.listen.map(|listen| {
+            metrics_listener::serve(
+                sources,
+                Targets { here, listen, nodes },
+                config.metrics.token_file.clone(),
+            )
+        });
+        async move {
+            join(usage.run(), OptionFuture::from(serving)).await;
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Reads the values for metrics from a node's keys and from its server.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use blixard_core::access::methods::Method;
+use blixard_core::ports::BoxFuture;
+use blixard_metrics::node::{DaemonStatus, ServerStatus};
+use blixard_metrics::{ApiMetrics, Samples, Source, cluster};
+use blixard_server::{CallObserver, Keyring, Server, down_nodes};
+use tokio::time::timeout;
+use tonic::Code;
+
+use crate::backup::LastBackup;
+
+/// How long a scrape waits for a quorum. It covers an election.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+
+async fn blocking<T: Default + Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    tokio::task::spawn_blocking(work).await.unwrap_or_default()
+}
+
+pub(super) struct DaemonSource(pub(super) Arc<Keyring>);
+
+impl Source for DaemonSource {
+    fn collect(&self) -> BoxFuture<'_, Samples> {
+        let keyring = Arc::clone(&self.0);
+        Box::pin(blocking(move || {
+            let certificate_expiry =
+                keyring.credentials().borrow().as_ref().map(|own| own.identity().not_after);
+            let ca_expiry = keyring.files().root().ok().flatten().map(|root| root.not_after());
+            DaemonStatus { version: env!("CARGO_PKG_VERSION"), certificate_expiry, ca_expiry }.samples()
+        }))
+    }
+}
+
+pub(super) struct ServerSource {
+    pub(super) server: Server,
+    pub(super) last_backup: LastBackup,
+}
+
+impl Source for ServerSource {
+    fn collect(&self) -> BoxFuture<'_, Samples> {
+        let (server, file) = (&self.server, self.last_backup.clone());
+        Box::pin(async move {
+            let identity = server.replica.read(|state| state.identity);
+            let (read, storage, last_backup) = tokio::join!(
+                timeout(QUORUM_TIMEOUT, server.consensus.linearize_by_lease()),
+                server.membership.storage(),
+                blocking(move || file.read(identity)),
+            );
+            let (raft, has_quorum) = (server.log.raft_status(), matches!(read, Ok(Ok(_))));
+            ServerStatus { raft, has_quorum, storage: storage.ok(), last_backup }.samples()
+        })
+    }
+}
+
+pub(super) struct ClusterSource(pub(super) Server);
+
+impl Source for ClusterSource {
+    fn collect(&self) -> BoxFuture<'_, Samples> {
+        Box::pin(async {
+            let (down, replica) = (down_nodes(&self.0).await, Arc::clone(&self.0.replica));
+            let replication = self.0.membership.progress().unwrap_or_default();
+            blocking(move || replica.read(|state| cluster::samples(state, &down, &replication))).await
+        })
+    }
+}
+
+pub(super) struct ApiObserver(pub(super) ApiMetrics);
+
+impl CallObserver for ApiObserver {
+    fn responded(&self, method: &'static Method, latency: Duration) {
+        self.0.responded(method, latency);
+    }
+
+    fn finished(&self, method: &'static Method, code: Code) {
+        self.0.finished(method, code);
+    }
+
+    fn rate_limited(&self) {
+        self.0.rate_limited();
+    }
+}
