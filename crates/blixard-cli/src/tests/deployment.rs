@@ -13,6 +13,8 @@ use super::{NOW_MS, blixard};
 
 fn script() -> Script {
     let step = |vm: &str, generation_before, status: DeploymentStepStatus, reason: &str| DeploymentStep {
+        wave: 0,
+        canary: false,
         vm: vm.to_owned(),
         generation_before,
         generation: 2,

@@ -64,9 +64,19 @@ pub(crate) fn canaries(
     name: &VmId,
     members: &[Member<'_>],
 ) -> usize {
-    let is_update = deployment.kind == DeploymentKind::Deploy
-        && members.iter().any(|one| one.step.before.is_some())
-        && members.iter().all(|one| !one.step.reverts);
+    let reverts = members.iter().any(|one| one.step.reverts);
+    if reverts { 0 } else { initial_canaries(state, deployment, name, members) }
+}
+
+/// The number of a group's canaries before any revert.
+fn initial_canaries(
+    state: &ClusterState,
+    deployment: &Deployment,
+    name: &VmId,
+    members: &[Member<'_>],
+) -> usize {
+    let is_update =
+        deployment.kind == DeploymentKind::Deploy && members.iter().any(|one| one.step.before.is_some());
     state.rollouts.settings.get(name).filter(|_| is_update).map_or(0, |settings| settings.canary as usize)
 }
 
@@ -100,23 +110,76 @@ pub(crate) fn sorted<'a>(settings: &BTreeMap<&'a VmId, &'a Rollout>) -> Result<V
 /// The expected positions of the VMs of a deployment that has just been accepted.
 #[must_use]
 pub fn positions(state: &ClusterState, deployment: &Deployment) -> BTreeMap<VmId, Position> {
-    let units = units(state, deployment);
-    let (mut positions, mut last_waves) = (BTreeMap::new(), BTreeMap::<&VmId, u32>::new());
-    for name in sorted(&state.rollouts.settings.iter().collect()).unwrap_or_default() {
-        let settings = state.rollouts.settings.get(name).cloned().unwrap_or_default();
-        let mut wave =
-            settings.after.iter().filter_map(|other| last_waves.get(other)).max().map_or(0, |last| *last);
-        let mut members = units.get(name).cloned().unwrap_or_default();
-        let canaries = canaries(state, deployment, name, &members);
+    assign_waves(state, deployment, |name, members| {
         let serves = |one: &Member<'_>| one.step.phase == StepPhase::Waiting && state.runs_healthy(one.vm);
-        members.sort_by_key(serves);
+        let mut turns: Vec<_> = members.iter().map(|one| Turn { id: one.id, serves: serves(one) }).collect();
+        turns.sort_by_key(|turn| turn.serves);
+        Queue { canaries: canaries(state, deployment, name, members), turns }
+    })
+}
+
+/// The positions of the VMs of a deployment at any stage. They equal [`positions`] if all replicas were healthy at the
+/// start. A record stores neither that health nor the settings, so this assumes the former and uses today's settings.
+#[must_use]
+pub fn recorded_positions(state: &ClusterState, deployment: &Deployment) -> BTreeMap<VmId, Position> {
+    assign_waves(state, deployment, |name, members| {
+        let served = |one: &Member<'_>| one.step.before.is_some() && one.vm.wanted();
+        let is_untouched = |one: &Member<'_>| {
+            !one.step.reverts && matches!(one.step.phase, StepPhase::Waiting | StepPhase::Skipped)
+        };
+        let mut members = members.to_vec();
+        members.sort_by_key(|one| (is_untouched(one), served(one)));
+        Queue {
+            canaries: initial_canaries(state, deployment, name, &members),
+            turns: members.iter().map(|one| Turn { id: one.id, serves: served(one) }).collect(),
+        }
+    })
+}
+
+/// The VMs of one unit in the order of their updates.
+struct Queue<'a> {
+    canaries: usize,
+    turns: Vec<Turn<'a>>,
+}
+
+struct Turn<'a> {
+    id: &'a VmId,
+    /// Whether the update stops a serving replica, and is therefore limited by `update.maxParallel`.
+    serves: bool,
+}
+
+fn assign_waves<'a>(
+    state: &'a ClusterState,
+    deployment: &'a Deployment,
+    queue: impl Fn(&VmId, &[Member<'a>]) -> Queue<'a>,
+) -> BTreeMap<VmId, Position> {
+    let (units, all_settings) = (units(state, deployment), &state.rollouts.settings);
+    let mut names = sorted(&all_settings.iter().collect()).unwrap_or_default();
+    // A rollback reverses the order of the units.
+    let goes_back = deployment.kind != DeploymentKind::Deploy;
+    if goes_back {
+        names.reverse();
+    }
+    let mut predecessors = BTreeMap::<&VmId, Vec<&VmId>>::new();
+    for (name, settings) in all_settings {
+        for other in &settings.after {
+            let (first, second) = if goes_back { (name, other) } else { (other, name) };
+            predecessors.entry(second).or_default().push(first);
+        }
+    }
+    let (mut positions, mut last_waves) = (BTreeMap::new(), BTreeMap::<&VmId, u32>::new());
+    for name in names {
+        let max_parallel = all_settings.get(name).map_or(1, |settings| settings.max_parallel);
+        let earlier = predecessors.get(name).into_iter().flatten();
+        let mut wave = earlier.filter_map(|other| last_waves.get(other)).max().map_or(0, |last| *last);
+        let Queue { canaries, turns } = queue(name, units.get(name).map_or(&[], Vec::as_slice));
         let mut size = 0;
-        for (index, one) in members.iter().enumerate() {
-            if index == 0 || index == canaries || (size >= settings.max_parallel && serves(one)) {
+        for (index, turn) in turns.iter().enumerate() {
+            if index == 0 || index == canaries || (size >= max_parallel && turn.serves) {
                 (wave, size) = (wave + 1, 0);
             }
             size += 1;
-            positions.insert(one.id.clone(), Position { wave, canary: index < canaries });
+            positions.insert(turn.id.clone(), Position { wave, canary: index < canaries });
         }
         last_waves.insert(name, wave);
     }

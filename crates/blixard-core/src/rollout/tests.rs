@@ -312,3 +312,35 @@ fn plan_shows_the_waves() {
     let shown = positions.iter().map(|(id, at)| format!("{} {} {}", id.name(), at.wave, at.canary));
     assert_eq!(shown.collect::<Vec<_>>(), ["db 1 false", "web-0 2 true", "web-1 3 false", "web-2 3 false"]);
 }
+
+fn ordered_flake(runner: &'static str) -> [Attribute; 2] {
+    [web(runner, |one| (one.canary, one.after) = (1, vec![vm("db")])), plain("db", runner, &[])]
+}
+
+#[test]
+fn record_keeps_the_waves_of_its_plan() {
+    for (runner, result) in [("b", DeploymentResult::Succeeded), ("flaky", DeploymentResult::Failed)] {
+        let mut world = World::with(&ordered_flake("a"));
+        let ([web, _], [_, db]) = (ordered_flake(runner), ordered_flake("b"));
+        world.deploy(&[web, db]);
+        let planned = order::positions(&world.cluster.state, &world.cluster.state.rollouts.deployments[&2]);
+        for _ in 0..120 {
+            world.pass(500);
+            let state = &world.cluster.state;
+            assert_eq!(order::recorded_positions(state, &state.rollouts.deployments[&2]), planned);
+        }
+        assert_eq!(world.result(2), Some(result));
+    }
+}
+
+#[test]
+fn waves_of_a_rollback_reverse_the_units() {
+    let mut world = World::with(&ordered_flake("a"));
+    world.deploy(&ordered_flake("b"));
+    world.pass(60_000);
+    world.command(RolloutCommand::Rollback { to: None }).unwrap();
+    let state = &world.cluster.state;
+    let positions = order::recorded_positions(state, &state.rollouts.deployments[&3]);
+    let shown = positions.iter().map(|(id, at)| format!("{} {} {}", id.name(), at.wave, at.canary));
+    assert_eq!(shown.collect::<Vec<_>>(), ["db 4 false", "web-0 1 false", "web-1 2 false", "web-2 3 false"]);
+}

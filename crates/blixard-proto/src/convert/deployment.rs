@@ -85,6 +85,8 @@ fn step_view(vm: &VmId, step: &Step, wait: Option<&Wait>) -> v1::DeploymentStep 
     };
     let wait = wait.filter(|_| step.phase == StepPhase::Waiting).map(ToString::to_string);
     v1::DeploymentStep {
+        wave: 0,
+        canary: false,
         vm: vm.to_string(),
         generation_before: step.before.map(|number| number.0),
         generation: step.after.0,

@@ -168,7 +168,14 @@ impl DeploymentApi {
                 return Err(denied(&format!("deployment {number} has no VM of your tenants")));
             }
             let waiting = rollout::waiting(state, self.server.clock.wall());
-            Ok(Response::new(view(state, caller, number, record, &waiting)))
+            let mut view = view(state, caller, number, record, &waiting);
+            let positions = rollout::order::recorded_positions(state, record);
+            for step in &mut view.steps {
+                if let Some(position) = step.vm.parse::<VmId>().ok().and_then(|vm| positions.get(&vm)) {
+                    (step.wave, step.canary) = (position.wave, position.canary);
+                }
+            }
+            Ok(Response::new(view))
         })
     }
 
@@ -206,7 +213,10 @@ impl DeploymentApi {
 }
 
 /// The records with a VM of the caller's tenants, newest first.
-fn visible<'a>(state: &'a ClusterState, caller: &'a Caller) -> impl Iterator<Item = (u64, &'a Deployment)> {
+pub(super) fn visible<'a>(
+    state: &'a ClusterState,
+    caller: &'a Caller,
+) -> impl Iterator<Item = (u64, &'a Deployment)> {
     let records = state.rollouts.deployments.iter().rev().map(|(number, record)| (*number, record));
     records.filter(move |(_, record)| record.vms().any(|vm| caller.sees(vm.tenant())))
 }
@@ -262,7 +272,7 @@ fn audit_object<'a>(caller: &Caller, vms: impl Iterator<Item = &'a VmId>) -> Str
     tenants.iter().map(|tenant| format!("{tenant}/*")).collect::<Vec<_>>().join(", ")
 }
 
-fn view(
+pub(super) fn view(
     state: &ClusterState,
     caller: &Caller,
     number: u64,
