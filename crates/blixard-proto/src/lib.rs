@@ -32,7 +32,7 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 pub use blixard_core::ports::nix::SourcePosition;
 pub use convert::ConvertError;
 pub use convert::closure::{ManifestReader, closure_from, fetch_closure, manifest_parts, manifest_request};
-pub use convert::cluster::{node_state, node_view, role_name};
+pub use convert::cluster::{HostLoad, host_loads, node_state, node_view, node_view_with, role_name};
 pub use convert::command::compress::{UNCOMPRESSED_MAX_BYTES, compress_envelope};
 pub use convert::command::{ENVELOPE_VERSION, decode_envelope, encode_envelope};
 pub use convert::deploy::{accepted, locked_source, offered_source, planned, planned_vms, stage_reached};
@@ -50,6 +50,6 @@ pub use convert::outcome::{OutcomeError, decode_outcome, encode_outcome};
 pub use convert::placement::{preemption, rebalance_view};
 pub use convert::secret::secret_id;
 pub use convert::task::task_run_view;
-pub use convert::vm::{desired, explanation_view, vm_view, vm_view_at};
+pub use convert::vm::{desired, explanation_view, vm_status, vm_view, vm_view_at};
 pub use convert::volume::volume_view;
 pub use convert::{node_address, node_name, random_id, roles_from as roles, vm_id, volume_id};

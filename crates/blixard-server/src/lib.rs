@@ -35,6 +35,7 @@ use blixard_types::{NodeAddress, NodeId};
 pub use audit::{AuditLog, follow_audit};
 pub use election::{leader_other_than, succession};
 pub use forward::{Forwarding, PeerChannels};
+pub use gate::CallObserver;
 pub use gate::{ApiClient, Caller, Gate, Guarded, LOGIN, Listener, LocalLogin, is_root_or_declared_admin};
 pub use keyring::{Keyring, fetch_authority, run_certificate_renewal, run_certificate_renewal_with};
 pub use keyring::{RotationServers, TrustError, follow_cluster_key, follow_rotation};
@@ -45,7 +46,7 @@ pub use replica::{Changes, NoMoreChanges, Replica, StateDigest};
 pub use service::console::ConsoleAccess;
 pub use service::failover::{pause_before_shutdown, resume_after_restart};
 pub use service::{Bounded, CallingNode, HostStoreApi, PeerCertificate, Services, StoreService};
-pub use service::{access_service, host_store_service, services, store_service};
+pub use service::{access_service, down_nodes, host_store_service, services, store_service};
 
 /// The components of a server.
 #[derive(Clone)]

@@ -10,6 +10,7 @@ pub(crate) mod failover;
 mod guest;
 mod host;
 mod join;
+mod monitoring;
 mod network;
 mod peer;
 mod placement;
@@ -35,6 +36,7 @@ use blixard_proto::v1::deployment_service_server::DeploymentServiceServer;
 use blixard_proto::v1::guest_service_server::GuestServiceServer;
 use blixard_proto::v1::host_service_server::HostServiceServer;
 use blixard_proto::v1::join_service_server::JoinServiceServer;
+use blixard_proto::v1::monitoring_service_server::MonitoringServiceServer;
 use blixard_proto::v1::network_service_server::NetworkServiceServer;
 use blixard_proto::v1::peer_service_server::PeerServiceServer;
 use blixard_proto::v1::placement_service_server::PlacementServiceServer;
@@ -59,6 +61,7 @@ use crate::status;
 pub use bounded::Bounded;
 pub(crate) use cluster::admission_action;
 pub(crate) use guest::session_action;
+pub use monitoring::down_nodes;
 pub use peer::{CallingNode, PeerCertificate};
 pub(crate) use peer::{answer_rotation, certify, no_key};
 pub use store::{HostStoreApi, host_store_service};
@@ -84,6 +87,7 @@ pub struct Services {
     pub host: HostServiceServer<host::HostApi>,
     /// The gRPC service that machines call to join the cluster.
     pub join: JoinServiceServer<join::JoinApi>,
+    pub monitoring: Bounded<MonitoringServiceServer<monitoring::MonitoringApi>>,
     pub network: Bounded<NetworkServiceServer<network::NetworkApi>>,
     /// The gRPC service that other nodes call.
     pub peer: Bounded<PeerServiceServer<peer::PeerApi>>,
@@ -142,6 +146,10 @@ pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn Conso
             network: network::feed::MapFeed::default(),
         }),
         join: JoinServiceServer::new(join::JoinApi { server: server.clone() }),
+        monitoring: Bounded(MonitoringServiceServer::new(monitoring::MonitoringApi::new(
+            server.clone(),
+            Arc::clone(&consoles),
+        ))),
         network: Bounded(NetworkServiceServer::new(network::NetworkApi {
             server: server.clone(),
             hosts: Arc::clone(&consoles),

@@ -52,7 +52,7 @@ pub(super) fn nodes() -> ListNodesResponse {
         state: NodeState::Joining.into(),
         ..Node::default()
     };
-    ListNodesResponse { nodes: vec![first, second], revision: 42, incarnation: 1 }
+    ListNodesResponse { nodes: vec![first, second], revision: 42, incarnation: 1, now_ms: None }
 }
 
 fn status() -> StatusResponse {

@@ -1,22 +1,50 @@
 //! Converts nodes to their client API form.
 
-use blixard_core::state_machine::state::{ClusterState, Departure, Eligibility, Node, Presence};
+use std::collections::BTreeMap;
+
+use blixard_core::state_machine::state::{ClusterState, Departure, Eligibility, Node, Presence, Usage};
 use blixard_types::NodeId;
 
 use super::{facts_to, role_to};
 use crate::v1;
 
+/// The VMs and volumes on one host.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct HostLoad {
+    /// The number of placed VMs.
+    pub vms: u64,
+    /// The allocated resources.
+    pub used: Usage,
+}
+
+/// The loads of all hosts that have VMs or volumes. The cost does not grow with the number of hosts.
+#[must_use]
+pub fn host_loads(state: &ClusterState) -> BTreeMap<NodeId, HostLoad> {
+    let used = state.usage_by_host().into_iter();
+    let mut loads: BTreeMap<_, _> = used.map(|(host, used)| (host, HostLoad { vms: 0, used })).collect();
+    for host in state.vms.values().filter_map(|vm| vm.run.host()) {
+        loads.entry(host).or_default().vms += 1;
+    }
+    loads
+}
+
 /// Converts a node to its client API form.
 #[must_use]
 pub fn node_view(state: &ClusterState, id: NodeId, node: &Node) -> v1::Node {
-    let used = state.usage(id);
+    node_view_with(state, id, node, host_loads(state).remove(&id).unwrap_or_default())
+}
+
+/// Like [`node_view`], for lists, which call [`host_loads`] only once.
+#[must_use]
+pub fn node_view_with(state: &ClusterState, id: NodeId, node: &Node, load: HostLoad) -> v1::Node {
+    let HostLoad { vms, used } = load;
     v1::Node {
         id: id.0,
         name: node.name.to_string(),
         roles: node.roles.iter().map(|&role| role_to(role).into()).collect(),
         state: listed_state(state, node).into(),
         facts: node.session.as_ref().map(|session| facts_to(&session.facts)),
-        vms: state.vms.values().filter(|vm| vm.run.host() == Some(id)).count() as u64,
+        vms,
         used_memory_mib: used.memory_mib,
         used_vcpus: used.vcpus,
         used_disk_mib: used.disk_mib,

@@ -61,7 +61,7 @@ pub fn vm_view_at(
     waiting: Option<&WaitingOn>,
     now: Option<UnixMillis>,
 ) -> Result<v1::Vm, ConvertError> {
-    let (status, reason) = status(state, id, vm, waiting, now);
+    let (status, reason) = vm_status(state, id, vm, waiting, now);
     let node = vm.run.host().or(vm.last_host).and_then(|id| state.nodes.get(&id));
     let closure_locations = closure_locations(state, id, vm);
     let name = |node: &NodeId| state.nodes.get(node).map(|node| node.name.to_string());
@@ -116,7 +116,7 @@ pub fn explanation_view(
     let waiting = explanation.waiting.as_ref();
     v1::ExplainVmResponse {
         vm: id.to_string(),
-        status: status(state, id, vm, waiting, None).0.into(),
+        status: vm_status(state, id, vm, waiting, None).0.into(),
         node: name(explanation.host),
         waiting_on: waiting.map(ToString::to_string).unwrap_or_default(),
         best: name(explanation.best),
@@ -210,7 +210,9 @@ fn discard_reason(state: &ClusterState, id: &VmId, vm: &Vm) -> String {
     )
 }
 
-fn status(
+/// Returns a VM's status and its reason. `waiting` and `now` are as for [`vm_view_at`], and affect only the reason.
+#[must_use]
+pub fn vm_status(
     state: &ClusterState,
     id: &VmId,
     vm: &Vm,

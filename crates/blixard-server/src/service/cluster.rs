@@ -10,10 +10,10 @@ mod watch;
 
 use std::sync::Arc;
 
+use blixard_core::ports::consensus::RaftStatus;
 use blixard_core::ports::members::{Member, MemberRole};
-use blixard_proto::node_view;
 use blixard_proto::v1::cluster_service_server::ClusterService;
-use blixard_proto::v1::{Admission, FailoverStatus, NodeState, SetFailoverRequest};
+use blixard_proto::v1::{Admission, FailoverStatus, Node, NodeState, SetFailoverRequest};
 use blixard_proto::v1::{CreateTokenRequest, CreateTokenResponse, InitRequest, InitResponse};
 use blixard_proto::v1::{DeclareLostRequest, DeclareLostResponse, SetAdmissionRequest, SetAdmissionResponse};
 use blixard_proto::v1::{ListNodesRequest, ListNodesResponse, RemoveNodeRequest, RemoveNodeResponse};
@@ -22,10 +22,12 @@ use blixard_proto::v1::{
     MemberRole as ShownRole, StatusRequest, StatusResponse, WatchRequest, WatchResponse,
 };
 use blixard_proto::v1::{RotateCaRequest, RotateCaResponse};
+use blixard_proto::{host_loads, node_view_with};
 use blixard_types::{NodeId, NodeName};
 use tonic::{Request, Response, Status};
 
 pub(super) use change::find;
+pub(super) use watch::visible as visible_event;
 
 use super::{ResponseStream, answers};
 use crate::{Caller, Server};
@@ -45,6 +47,26 @@ fn shown_role(members: &Arc<[Member]>, node: NodeId) -> Option<ShownRole> {
         MemberRole::Learner => ShownRole::Learner,
         MemberRole::Voter => ShownRole::Voter,
     })
+}
+
+/// Adds a node's Raft role to its view, and hides other tenants' names.
+pub(super) fn listed_node(mut view: Node, raft_status: &RaftStatus, caller: &Caller) -> Node {
+    let id = NodeId(view.id);
+    view.member = shown_role(&raft_status.members, id).map(Into::into);
+    // A node normally becomes ready when its host agent connects. A server without the `host` role has no
+    // agent, so it counts as ready once it is a Raft member.
+    if view.member.is_some() && view.state() == NodeState::Joining {
+        view.state = NodeState::Ready.into();
+    }
+    if let Some(terms) = view.facts.as_mut().and_then(|facts| facts.terms.as_mut()) {
+        for tenant in &mut terms.tenants {
+            if tenant.parse().is_ok_and(|tenant| !caller.sees(&tenant)) {
+                "(another tenant)".clone_into(tenant);
+            }
+        }
+    }
+    view.leads = raft_status.leader == Some(id);
+    view
 }
 
 /// The name of a `SetAdmission` call in the audit log.
@@ -89,28 +111,16 @@ impl ClusterService for ClusterApi {
         }
         let raft_status = self.server.log.raft_status();
         let mut response = self.server.replica.read(|state| {
+            let loads = host_loads(state);
             let nodes = state.nodes.iter().map(|(&id, node)| {
-                let mut view = node_view(state, id, node);
-                view.member = shown_role(&raft_status.members, id).map(Into::into);
-                // A node normally becomes ready when its host agent connects. A server without the `host` role has no
-                // agent, so it counts as ready once it is a Raft member.
-                if view.member.is_some() && view.state() == NodeState::Joining {
-                    view.state = NodeState::Ready.into();
-                }
-                if let Some(terms) = view.facts.as_mut().and_then(|facts| facts.terms.as_mut()) {
-                    for tenant in &mut terms.tenants {
-                        if tenant.parse().is_ok_and(|tenant| !caller.sees(&tenant)) {
-                            "(another tenant)".clone_into(tenant);
-                        }
-                    }
-                }
-                view.leads = raft_status.leader == Some(id);
-                view
+                let load = loads.get(&id).copied().unwrap_or_default();
+                listed_node(node_view_with(state, id, node, load), &raft_status, &caller)
             });
             ListNodesResponse {
                 nodes: nodes.collect(),
                 revision: state.applied.revision().0,
                 incarnation: state.incarnation().0,
+                now_ms: Some(self.server.clock.wall().0),
             }
         });
         self.add_last_seen(&mut response.nodes, stale).await;

@@ -138,7 +138,7 @@ fn read(state: &ClusterState, caller: &Caller, cursor: Cursor) -> Read {
 }
 
 /// An event as the caller may see it. Other users than admins see the events of their tenants and of the nodes.
-fn visible(state: &ClusterState, caller: &Caller, event: Event) -> Option<Event> {
+pub(in crate::service) fn visible(state: &ClusterState, caller: &Caller, event: Event) -> Option<Event> {
     if caller.grants().admin {
         return Some(event);
     }

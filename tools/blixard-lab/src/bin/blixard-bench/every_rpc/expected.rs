@@ -79,6 +79,7 @@ pub(super) fn cases(objects: &Objects) -> Vec<Case> {
     let groups = [
         standard(),
         reads(),
+        monitoring(),
         tasks(),
         deployments(),
         admin(objects),
@@ -161,6 +162,27 @@ fn reads() -> Vec<Case> {
         .failing(Code::NotFound),
         case("VmService/Explain", Viewer, Object, &v1::ExplainVmRequest { vm: vm(), stale: false }),
         case("SecretService/HostKey", Viewer, Object, &v1::HostKeyRequest { vm: vm() }),
+    ]
+}
+
+fn monitoring() -> Vec<Case> {
+    use Level::Viewer;
+    use Scope::{Cluster, FilteredList, List, Object};
+    let overview = v1::OverviewRequest { search: TENANT.to_owned(), ..Default::default() };
+    let search = v1::SearchVmsRequest { search: TENANT.to_owned(), ..Default::default() };
+    let usage = v1::UsageRequest { tenant: TENANT.to_owned(), ..Default::default() };
+    let events = v1::RecentEventsRequest { vm: VM.to_owned(), ..Default::default() };
+    vec![
+        case("MonitoringService/Health", Viewer, Cluster, &()),
+        case("MonitoringService/Overview", Viewer, List, &()),
+        case("MonitoringService/Overview", Viewer, List, &overview),
+        case("MonitoringService/SearchVms", Viewer, List, &()),
+        case("MonitoringService/SearchVms", Viewer, List, &search),
+        case("MonitoringService/Usage", Viewer, List, &()),
+        case("MonitoringService/Usage", Viewer, FilteredList, &usage),
+        case("MonitoringService/History", Viewer, Object, &v1::UsageHistoryRequest { vm: VM.to_owned() }),
+        case("MonitoringService/RecentEvents", Viewer, List, &()),
+        case("MonitoringService/RecentEvents", Viewer, FilteredList, &events),
     ]
 }
 
@@ -255,11 +277,12 @@ fn admin(objects: &Objects) -> Vec<Case> {
 
 /// Methods for other daemons, or for root on the socket. No API token opens them.
 fn daemon() -> Vec<Case> {
-    let services: [(&str, &[&str]); 12] = [
+    let services: [(&str, &[&str]); 13] = [
         ("AuditPeerService", &["Follow"]),
         ("ClosureService", &["Manifest", "Fetch"]),
         ("ConsoleService", &["Lines", "StateDir"]),
         ("HostGuestService", &["Session", "Journal"]),
+        ("HostMonitoringService", &["Usage", "History"]),
         ("HostNetworkService", &["Inspect"]),
         ("HostService", &["Attend", "WatchNetwork", "AnnounceTunnel"]),
         ("JoinService", &["Join"]),

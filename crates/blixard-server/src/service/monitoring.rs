@@ -1,0 +1,124 @@
+//! `MonitoringService`: the cluster's health, and the resources that its VMs and hosts use.
+//!
+//! [`probe`] observes the quorum and the other nodes. Responses are functions of that observation and of this server's
+//! copy of the state, so no method needs a quorum.
+
+mod events;
+mod health;
+mod liveness;
+mod overview;
+mod page;
+mod probe;
+#[cfg(test)]
+mod tests;
+mod usage;
+mod view;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use blixard_core::access::TenantRole;
+use blixard_core::scheduler::Planner;
+use blixard_proto::v1::monitoring_service_server::MonitoringService;
+use blixard_proto::v1::{
+    ClusterHealth, ClusterHealthRequest, OverviewRequest, OverviewResponse, RecentEventsRequest,
+    RecentEventsResponse, SearchVmsRequest, SearchVmsResponse, UsageHistory, UsageHistoryRequest,
+    UsageRequest, UsageResponse,
+};
+use blixard_proto::vm_id;
+use blixard_types::NodeId;
+use tonic::{Request, Response, Status};
+
+use super::console::ConsoleAccess;
+use crate::{Caller, Server};
+use probe::Prober;
+use view::ClusterView;
+
+/// The nodes that are lost or do not respond. This probes other nodes, and takes up to a second if one is dead.
+pub async fn down_nodes(server: &Server) -> BTreeSet<NodeId> {
+    let observed = Prober::default().observe(server).await;
+    server.replica.read(|state| {
+        let lost = state.nodes.iter().filter(|(_, node)| view::is_lost(state, node)).map(|(id, _)| id);
+        lost.chain(&observed.silent).copied().collect()
+    })
+}
+
+#[derive(Clone)]
+pub struct MonitoringApi {
+    server: Server,
+    hosts: Arc<dyn ConsoleAccess>,
+    prober: Arc<Prober>,
+    /// Explains why VMs are pending. It is kept while there are any, because building it visits every VM.
+    planner: Arc<Mutex<Option<Planner>>>,
+}
+
+impl MonitoringApi {
+    pub(super) fn new(server: Server, hosts: Arc<dyn ConsoleAccess>) -> Self {
+        Self { server, hosts, prober: Arc::default(), planner: Arc::default() }
+    }
+
+    async fn read<T>(&self, caller: &Caller, respond: impl FnOnce(&ClusterView<'_>) -> T) -> T {
+        let observed = self.prober.observe(&self.server).await;
+        let (raft, now) = (self.server.log.raft_status(), self.server.clock.wall());
+        let mut planner = self.planner.lock().unwrap_or_else(PoisonError::into_inner);
+        self.server.replica.read(|state| {
+            let has_pending = state.vms.values().any(|vm| vm.run.host().is_none() && vm.wanted());
+            *planner = has_pending.then(|| planner.take().unwrap_or_else(|| Planner::of(state)));
+            let waiting =
+                planner.as_mut().map(|planner| planner.plan(state, now).waiting).unwrap_or_default();
+            drop(planner);
+            respond(&ClusterView { state, caller, observed: &observed, raft: &raft, waiting, now })
+        })
+    }
+}
+
+#[tonic::async_trait]
+impl MonitoringService for MonitoringApi {
+    async fn health(
+        &self,
+        request: Request<ClusterHealthRequest>,
+    ) -> Result<Response<ClusterHealth>, Status> {
+        let caller = self.server.caller(&request)?;
+        Ok(Response::new(self.read(&caller, health::health).await))
+    }
+
+    async fn overview(
+        &self,
+        request: Request<OverviewRequest>,
+    ) -> Result<Response<OverviewResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        self.read(&caller, |view| overview::nodes(view, &request)).await.map(Response::new)
+    }
+
+    async fn search_vms(
+        &self,
+        request: Request<SearchVmsRequest>,
+    ) -> Result<Response<SearchVmsResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        self.read(&caller, |view| overview::vms(view, &request)).await.map(Response::new)
+    }
+
+    async fn usage(&self, request: Request<UsageRequest>) -> Result<Response<UsageResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        let rows = self.read(&caller, |view| usage::rows(view, &request)).await?;
+        Ok(Response::new(usage::measure(&*self.hosts, rows).await))
+    }
+
+    async fn history(&self, request: Request<UsageHistoryRequest>) -> Result<Response<UsageHistory>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        let vm = vm_id(&request.vm)?;
+        caller.require_on(&vm, TenantRole::Viewer)?;
+        match self.read(&caller, |view| usage::host_of(view, &vm)).await? {
+            Some(host) => usage::history(&*self.hosts, &host, &vm).await.map(Response::new),
+            None => Ok(Response::new(UsageHistory::default())),
+        }
+    }
+
+    async fn recent_events(
+        &self,
+        request: Request<RecentEventsRequest>,
+    ) -> Result<Response<RecentEventsResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        self.server.replica.read(|state| events::recent(state, &caller, &request)).map(Response::new)
+    }
+}

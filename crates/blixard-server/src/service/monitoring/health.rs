@@ -1,0 +1,149 @@
+//! The cluster's totals, and the problems that need attention.
+
+use std::cmp::Reverse;
+
+use blixard_core::rollout;
+use blixard_core::state_machine::state::{Deployment, FlakeIdentity, Node};
+use blixard_proto::v1::problem::Subject;
+use blixard_proto::v1::{ClusterHealth, DeploymentRecord, DeploymentStatus, Problem, Severity, VmStatus};
+use blixard_types::NodeId;
+
+use super::view::{Allocations, ClusterView, VmRow, is_lost};
+use crate::service::deployment;
+
+const PROBLEMS_MAX: usize = 50;
+/// A failed deployment stops being a problem after a day. Deploying the previous flake after a revert changes nothing
+/// and adds no record, so the failure may remain the latest record indefinitely.
+pub(super) const FAILURE_SHOWN_MS: u64 = 24 * 3_600_000;
+
+pub(super) fn health(view: &ClusterView<'_>) -> ClusterHealth {
+    let state = view.state;
+    let (used, mut total) = (state.usage_by_host(), Allocations::default());
+    for (id, node) in state.nodes.iter().filter(|(_, node)| !is_lost(view.state, node)) {
+        total.add(node, used.get(id).copied().unwrap_or_default());
+    }
+    let vms: Vec<_> = view.vms().collect();
+    let is_healthy = |row: &&VmRow<'_>| {
+        !row.host_down
+            && (row.status == VmStatus::Healthy || row.status == VmStatus::Running && state.is_task(row.vm))
+    };
+    let is_idle = |row: &&VmRow<'_>| matches!(row.status, VmStatus::Stopped | VmStatus::Succeeded);
+    let (problems, problems_total) = problems(view, &vms);
+    ClusterHealth {
+        stale: view.observed.stale.clone().unwrap_or_default(),
+        leader: view.raft.leader.map(|leader| state.name_of(leader)).unwrap_or_default(),
+        nodes: state.nodes.len() as u64,
+        nodes_down: state.nodes.keys().filter(|id| view.is_down(**id)).count() as u64,
+        vms: vms.len() as u64,
+        vms_healthy: vms.iter().filter(is_healthy).count() as u64,
+        vms_idle: vms.iter().filter(is_idle).count() as u64,
+        memory_mib: Some(total.memory_mib),
+        vcpus: Some(total.vcpus),
+        disk_mib: Some(total.disk_mib),
+        problems,
+        problems_total,
+        revision: state.applied.revision().0,
+    }
+}
+
+/// Returns the most severe problems, and the number of all. At each severity, likely causes precede their effects.
+fn problems(view: &ClusterView<'_>, vms: &[VmRow<'_>]) -> (Vec<Problem>, u64) {
+    let mut problems: Vec<_> = quorum_problem(view).into_iter().chain(failover_problem(view)).collect();
+    problems.extend(view.state.nodes.iter().filter_map(|(id, node)| node_problem(view, *id, node)));
+    problems.extend(deployment_problems(view));
+    let mut affected: Vec<_> = vms.iter().filter_map(|row| Some((row.problem?, row))).collect();
+    let total = problems.len() + affected.len();
+    affected.sort_by_key(|(severity, _)| Reverse(*severity));
+    problems.extend(
+        affected.into_iter().take(PROBLEMS_MAX).map(|(severity, row)| vm_problem(view, severity, row)),
+    );
+    problems.sort_by_key(|problem| Reverse(problem.severity));
+    problems.truncate(PROBLEMS_MAX);
+    (problems, total as u64)
+}
+
+fn problem(severity: Severity, subject: Option<Subject>, summary: String, command: &str) -> Problem {
+    Problem { severity: severity.into(), subject, summary, command: format!("blixard {command}") }
+}
+
+fn with_reason(summary: &str, reason: &str) -> String {
+    if reason.is_empty() { summary.to_owned() } else { format!("{summary}: {reason}") }
+}
+
+fn quorum_problem(view: &ClusterView<'_>) -> Option<Problem> {
+    Some(problem(Severity::Critical, None, view.observed.stale.clone()?, "cluster status"))
+}
+
+fn failover_problem(view: &ClusterView<'_>) -> Option<Problem> {
+    let pause = view.state.pause.as_ref()?;
+    let (cause, command) = if pause.by_operator {
+        ("by an operator".to_owned(), "cluster failover resume")
+    } else {
+        let servers: Vec<_> = pause.for_servers.iter().map(|server| view.state.name_of(*server)).collect();
+        (format!("for the restart of {}", servers.join(", ")), "cluster status")
+    };
+    let summary = format!("failover is paused {cause}, so the VMs of a dead host are not moved");
+    Some(problem(Severity::Warning, None, summary, command))
+}
+
+fn node_problem(view: &ClusterView<'_>, id: NodeId, node: &Node) -> Option<Problem> {
+    let subject = || Some(Subject::Node(node.name.to_string()));
+    if view.is_down(id) {
+        let summary = if is_lost(view.state, node) { "is lost" } else { "does not respond" };
+        // `node show` needs a quorum.
+        let command = if view.observed.stale.is_some() {
+            "cluster status".to_owned()
+        } else {
+            format!("node show {}", node.name)
+        };
+        return Some(problem(Severity::Critical, subject(), summary.to_owned(), &command));
+    }
+    let (severity, free_mib) = (view.disk_problem(id)?, view.observed.free_bytes.get(&id)? >> 20);
+    let summary = format!("has only {free_mib} MiB free on the disk of its Raft log");
+    Some(problem(severity, subject(), summary, "gc"))
+}
+
+fn vm_problem(view: &ClusterView<'_>, severity: Severity, row: &VmRow<'_>) -> Problem {
+    let (summary, command) = match row.status {
+        VmStatus::Failed => ("has failed", "show"),
+        VmStatus::Unhealthy => ("is unhealthy", "show"),
+        _ => ("cannot be placed", "explain"),
+    };
+    let (subject, command) = (Subject::Vm(row.id.to_string()), format!("vm {command} {}", row.id));
+    problem(severity, Some(subject), with_reason(summary, &view.reason(row)), &command)
+}
+
+/// The deployments that wait for an operator or are being reverted, and each flake's latest one if it has failed.
+fn deployment_problems(view: &ClusterView<'_>) -> Vec<Problem> {
+    let (state, caller) = (view.state, view.caller);
+    let waiting = rollout::waiting(state, view.now);
+    let is_recent_failure = |record: &Deployment| {
+        record.failure.is_some()
+            && record.end.is_some_and(|end| view.now.since(end.at) < FAILURE_SHOWN_MS)
+            && record.steps.values().any(|step| !step.deleted)
+    };
+    let (mut newer, mut problems) = (Vec::<FlakeIdentity<'_>>::new(), Vec::new());
+    for (number, record) in deployment::visible(state, caller) {
+        if record.is_open()
+            || is_recent_failure(record) && !newer.iter().any(|flake| flake.matches(record.flake()))
+        {
+            problems.extend(deployment_problem(&deployment::view(state, caller, number, record, &waiting)));
+        }
+        newer.push(record.flake());
+    }
+    problems
+}
+
+fn deployment_problem(record: &DeploymentRecord) -> Option<Problem> {
+    let (summary, command) = match record.status() {
+        DeploymentStatus::Paused => ("is paused", "resume"),
+        DeploymentStatus::AwaitingPromotion => ("has healthy canaries and awaits promotion", "promote"),
+        DeploymentStatus::Reverting => ("is being reverted", "show"),
+        DeploymentStatus::Reverted => ("has failed and was reverted", "show"),
+        DeploymentStatus::Failed => ("has failed", "show"),
+        _ => return None,
+    };
+    let (subject, command) =
+        (Subject::Deployment(record.number), format!("deployment {command} {}", record.number));
+    Some(problem(Severity::Warning, Some(subject), with_reason(summary, &record.reason), &command))
+}

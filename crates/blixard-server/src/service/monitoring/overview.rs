@@ -1,0 +1,95 @@
+//! Pages of nodes and of VMs. Problems come first, and names order the rest.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use blixard_core::state_machine::state::Node;
+use blixard_proto::v1::{
+    NodeOverview, OverviewRequest, OverviewResponse, SearchVmsRequest, SearchVmsResponse, VmStatus,
+};
+use blixard_proto::{HostLoad, host_loads, node_view_with};
+use blixard_types::NodeId;
+use tonic::Status;
+
+use super::page::{Search, page};
+use super::view::{Allocations, ClusterView, VmRow};
+use crate::service::cluster::{find, listed_node};
+
+const VMS_PER_NODE: usize = 24;
+
+struct NodeRow<'a> {
+    id: NodeId,
+    node: &'a Node,
+    /// The matching VMs.
+    vms: Vec<VmRow<'a>>,
+}
+
+pub(super) fn nodes(view: &ClusterView<'_>, request: &OverviewRequest) -> Result<OverviewResponse, Status> {
+    let search = Search::new(&request.search)?;
+    let mut placed = BTreeMap::<_, Vec<_>>::new();
+    for row in view.vms() {
+        placed.entry(row.vm.run.host()).or_default().push(row);
+    }
+    let mut rows = Vec::new();
+    for (&id, node) in &view.state.nodes {
+        let (mut vms, is_match) = (placed.remove(&Some(id)).unwrap_or_default(), node_matches(&search, node));
+        vms.retain(|row| is_match || search.occurs_in(row.id));
+        if is_match || !vms.is_empty() {
+            rows.push(NodeRow { id, node, vms });
+        }
+    }
+    rows.sort_by_cached_key(|row| {
+        let problem = row.vms.iter().filter_map(|vm| vm.problem).chain(view.disk_problem(row.id)).max();
+        (Reverse((view.is_down(row.id), problem)), &row.node.name)
+    });
+    let (total, loads) = (rows.len() as u64, host_loads(view.state));
+    let nodes = page(rows, request.offset, request.limit)
+        .map(|row| node_overview(view, loads.get(&row.id).copied().unwrap_or_default(), row));
+    Ok(OverviewResponse { nodes: nodes.collect(), total })
+}
+
+fn node_matches(search: &Search, node: &Node) -> bool {
+    let mut labels = node.session.iter().flat_map(|session| &session.facts.policy.labels);
+    search.occurs_in(&node.name)
+        || labels.any(|(key, value)| search.occurs_in(&format_args!("{key}={value}")))
+}
+
+fn node_overview(
+    view: &ClusterView<'_>,
+    load: HostLoad,
+    NodeRow { id, node, mut vms }: NodeRow<'_>,
+) -> NodeOverview {
+    let mut allocations = Allocations::default();
+    allocations.add(node, load.used);
+    vms.sort_by_key(|row| Reverse(row.problem));
+    NodeOverview {
+        node: Some(listed_node(node_view_with(view.state, id, node, load), view.raft, view.caller)),
+        down: view.is_down(id),
+        vms: vms.iter().take(VMS_PER_NODE).map(|row| view.summary(row)).collect(),
+        vms_total: vms.len() as u64,
+        memory_mib: Some(allocations.memory_mib),
+        vcpus: Some(allocations.vcpus),
+        disk_mib: Some(allocations.disk_mib),
+    }
+}
+
+pub(super) fn vms(view: &ClusterView<'_>, request: &SearchVmsRequest) -> Result<SearchVmsResponse, Status> {
+    let search = Search::new(&request.search)?;
+    let host = (!request.node.is_empty()).then(|| find(view.state, &request.node)).transpose()?;
+    let status = VmStatus::from_str_name(&format!("VM_STATUS_{}", search.as_str().to_uppercase()));
+    let address = search.as_str().parse::<Ipv4Addr>().ok();
+    let matches = |row: &VmRow<'_>| {
+        search.occurs_in(row.id)
+            || status == Some(row.status)
+            || address.is_some() && view.state.address_in_use(row.id) == address
+    };
+    let mut rows: Vec<_> =
+        view.vms().filter(|row| host.is_none() || row.vm.run.host() == host).filter(matches).collect();
+    rows.sort_by_key(|row| Reverse(row.urgency()));
+    let total = rows.len() as u64;
+    Ok(SearchVmsResponse {
+        vms: page(rows, request.offset, request.limit).map(|row| view.summary(&row)).collect(),
+        total,
+    })
+}

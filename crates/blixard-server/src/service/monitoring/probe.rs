@@ -1,0 +1,135 @@
+//! Observes the facts that are not replicated: the quorum, silent nodes, and the servers' free disk space.
+//!
+//! Rounds run on demand, so a cluster that no client watches sends no probes. Concurrent callers share one round.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use blixard_core::ports::BootMillis;
+use blixard_core::state_machine::state::Role;
+use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
+use blixard_proto::v1::{ListNodesRequest, StatusRequest};
+use blixard_types::NodeId;
+use futures_util::future::join_all;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::liveness::{Liveness, Round};
+use crate::{Server, status};
+
+const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
+/// A shorter timeout for a node that is already silent, so that a dead node does not delay every response by a second.
+const SILENT_NODE_TIMEOUT: Duration = Duration::from_millis(350);
+/// How long an observation is reused.
+const MAX_AGE: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Observation {
+    /// Why this server's state may be out of date.
+    pub(super) stale: Option<String>,
+    pub(super) silent: BTreeSet<NodeId>,
+    /// The free space on the disk of the Raft log, for each server that reported it.
+    pub(super) free_bytes: BTreeMap<NodeId, u64>,
+}
+
+#[derive(Default)]
+pub(super) struct Prober(Mutex<Rounds>);
+
+#[derive(Default)]
+struct Rounds {
+    liveness: Liveness,
+    latest: Option<(Instant, Arc<Observation>)>,
+}
+
+/// A node's response to a probe.
+struct Reply {
+    free_bytes: Option<u64>,
+}
+
+impl Prober {
+    pub(super) async fn observe(&self, server: &Server) -> Arc<Observation> {
+        let mut rounds = self.0.lock().await;
+        if let Some((_, observed)) = rounds.latest.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE) {
+            return Arc::clone(observed);
+        }
+        let observed = Arc::new(round(server, &mut rounds.liveness).await);
+        rounds.latest = Some((Instant::now(), Arc::clone(&observed)));
+        observed
+    }
+}
+
+async fn round(server: &Server, liveness: &mut Liveness) -> Observation {
+    let (started, deadline, silent) =
+        (server.clock.boot(), Instant::now() + ROUND_TIMEOUT, liveness.silent());
+    let probe_in_time = |node: NodeId| {
+        let limit = if silent.contains(&node) { SILENT_NODE_TIMEOUT } else { ROUND_TIMEOUT };
+        let deadline = deadline.min(Instant::now() + limit);
+        async move { (node, timeout_at(deadline, probe(server, node)).await.ok().flatten()) }
+    };
+    let servers: Vec<NodeId> = server.replica.read(|state| {
+        state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server)).map(|(id, _)| *id).collect()
+    });
+    let others = async {
+        let heartbeats = timeout(ROUND_TIMEOUT / 2, heartbeats(server)).await.ok().flatten();
+        for &(node, at) in heartbeats.iter().flatten() {
+            liveness.record_heartbeat(node, at);
+        }
+        let suspects = server.replica.read(|state| liveness.suspects(state, started));
+        (heartbeats.is_some(), join_all(suspects.into_iter().map(probe_in_time)).await)
+    };
+    let (stale, servers, (has_heartbeats, others)) =
+        tokio::join!(staleness(server), join_all(servers.into_iter().map(probe_in_time)), others);
+    let probes = servers.iter().chain(&others).map(|(node, reply)| (*node, reply.is_some())).collect();
+    let round = Round { started, probes, has_heartbeats: has_heartbeats && stale.is_none() };
+    server.replica.read(|state| liveness.record_round(state, &round));
+    let free_bytes = servers.into_iter().filter_map(|(node, reply)| Some((node, reply?.free_bytes?)));
+    // A server reports 0 if it cannot read its free space.
+    Observation {
+        stale,
+        silent: liveness.silent(),
+        free_bytes: free_bytes.filter(|(_, free)| *free > 0).collect(),
+    }
+}
+
+async fn staleness(server: &Server) -> Option<String> {
+    match timeout(ROUND_TIMEOUT, server.linearize()).await {
+        Ok(Ok(())) => None,
+        Ok(Err(status)) => Some(status::first_line(&status)),
+        Err(_) if server.log.raft_status().leader.is_some() => {
+            Some(format!("no quorum confirmed the leader within {} s", ROUND_TIMEOUT.as_secs()))
+        }
+        Err(_) => Some("no quorum: the cluster has no leader".to_owned()),
+    }
+}
+
+/// When the leader last received each host's heartbeat. `None` without a reachable leader.
+async fn heartbeats(server: &Server) -> Option<Vec<(NodeId, BootMillis)>> {
+    let leader = server.log.raft_status().leader?;
+    if leader == server.node {
+        let nodes: Vec<NodeId> = server.replica.read(|state| state.nodes.keys().copied().collect());
+        return Some(
+            nodes.into_iter().filter_map(|node| Some((node, server.leases.last_heartbeat(node)?))).collect(),
+        );
+    }
+    let mut client = ClusterServiceClient::new(server.peers.channel(leader).await.ok()?);
+    let listed = client.list_nodes(ListNodesRequest { stale: true }).await.ok()?.into_inner();
+    // Ages are computed with the leader's clock, because this server's may differ by more than a few heartbeats.
+    let (leader_now_ms, now) = (listed.now_ms.unwrap_or(server.clock.wall().0), server.clock.boot());
+    let local = |seen_ms| BootMillis(now.0.saturating_sub(leader_now_ms.saturating_sub(seen_ms)));
+    Some(listed.nodes.iter().filter_map(|node| Some((NodeId(node.id), local(node.last_seen_ms?)))).collect())
+}
+
+async fn probe(server: &Server, node: NodeId) -> Option<Reply> {
+    if node == server.node {
+        return Some(Reply { free_bytes: Some(server.disk.free_bytes()) });
+    }
+    let mut client = ClusterServiceClient::new(server.peers.channel(node).await.ok()?);
+    match client.status(StatusRequest { members: false, digest: false, stale: true }).await {
+        Ok(status) => {
+            Some(Reply { free_bytes: status.into_inner().storage.map(|storage| storage.free_bytes) })
+        }
+        // A node that is not a server rejects the request, which counts as a response.
+        Err(status) => status::is_remote(&status).then_some(Reply { free_bytes: None }),
+    }
+}

@@ -1,0 +1,136 @@
+//! Tests of the calls to other nodes: probes and measurements.
+
+use std::time::Duration;
+
+use blixard_core::ports::BootMillis;
+use blixard_core::state_machine::state::Role;
+use blixard_proto::v1::console_service_client::ConsoleServiceClient;
+use blixard_proto::v1::host_monitoring_service_client::HostMonitoringServiceClient;
+use blixard_proto::v1::host_monitoring_service_server::{HostMonitoringService, HostMonitoringServiceServer};
+use blixard_proto::v1::{HostUsageRequest, HostUsageResponse, UsageSample};
+use futures_util::future::BoxFuture;
+use tokio_stream::wrappers::TcpListenerStream;
+use tonic::transport::{Channel, Endpoint};
+
+use super::super::liveness::{Liveness, PROBES_MAX, Round};
+use super::*;
+
+/// n2 runs an older version. n3 is behind this channel, and never responds without one.
+struct Hosts(Option<Channel>);
+
+impl ConsoleAccess for Hosts {
+    fn of(&self, _: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
+        Box::pin(std::future::pending())
+    }
+
+    fn monitoring_of(
+        &self,
+        node: NodeId,
+    ) -> BoxFuture<'_, Result<HostMonitoringServiceClient<Channel>, Status>> {
+        Box::pin(async move {
+            match (node, &self.0) {
+                (NodeId(2), _) => Err(Status::unimplemented("")),
+                (_, Some(channel)) => Ok(HostMonitoringServiceClient::new(channel.clone())),
+                (_, None) => std::future::pending().await,
+            }
+        })
+    }
+}
+
+/// A host that also reports VMs that are not placed on it.
+struct Meter;
+
+#[tonic::async_trait]
+impl HostMonitoringService for Meter {
+    async fn usage(&self, _: Request<HostUsageRequest>) -> Result<Response<HostUsageResponse>, Status> {
+        let vms = ["blog/web", "shop/db", "shop/deleted"].map(|vm| (vm.to_owned(), UsageSample::default()));
+        Ok(Response::new(HostUsageResponse { host: Some(UsageSample::default()), vms: vms.into() }))
+    }
+
+    async fn history(&self, _: Request<UsageHistoryRequest>) -> Result<Response<UsageHistory>, Status> {
+        Ok(Response::new(UsageHistory { samples: vec![UsageSample::default()] }))
+    }
+}
+
+#[tokio::test]
+async fn measurements_come_only_from_the_host_of_a_vm() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = Endpoint::from_shared(format!("http://{}", listener.local_addr().unwrap())).unwrap();
+    let server = tonic::transport::Server::builder().add_service(HostMonitoringServiceServer::new(Meter));
+    let mut tasks = tokio::task::JoinSet::new();
+    tasks.spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+    let (inputs, hosts) = (Inputs::of(&two_tenants()), Hosts(Some(endpoint.connect_lazy())));
+    let usage = usage::measure(&hosts, usage::rows(&inputs.view(), &UsageRequest::default()).unwrap()).await;
+    let vms: Vec<_> = usage.vms.iter().map(|vm| (vm.vm.as_str(), vm.sample.is_some())).collect();
+    assert_eq!(vms, [("blog/web", false), ("shop/db", true)]);
+    for (vm, expected) in [("shop/db", Ok(1)), ("blog/web", Err(Code::FailedPrecondition))] {
+        let vm = vm.parse().unwrap();
+        let host = usage::host_of(&inputs.view(), &vm).unwrap().unwrap();
+        let history = usage::history(&hosts, &host, &vm).await;
+        assert_eq!(history.map(|history| history.samples.len()).map_err(|status| status.code()), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn older_or_dead_host_is_a_row_with_an_error() {
+    let mut inputs = Inputs::of(&two_tenants());
+    let errors = async |inputs: &Inputs, nodes: &[&str]| {
+        let request =
+            UsageRequest { nodes: nodes.iter().map(ToString::to_string).collect(), tenant: String::new() };
+        let usage = usage::measure(&Hosts(None), usage::rows(&inputs.view(), &request).unwrap()).await;
+        usage.nodes.into_iter().map(|node| node.error).collect::<Vec<_>>()
+    };
+    assert_eq!(
+        errors(&inputs, &[]).await,
+        ["the host runs an older version of Blixard; upgrade it", "the host did not respond within 2 s"]
+    );
+    inputs.observed.silent.insert(NodeId(3));
+    assert_eq!(errors(&inputs, &["n1", "n3"]).await, ["the node is not a host", "the host is down"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn health_without_quorum_names_the_dead_server_within_a_second() {
+    let bench = two_tenants();
+    let (node, name) = (NodeId(7), "n7".parse().unwrap());
+    bench.log.append(Command::RegisterNode { node, name, roles: [Role::Server].into() });
+    bench.log.led_by(None, 2).await;
+    let (api, caller) =
+        (MonitoringApi::new(bench.server.clone(), Arc::new(Hosts(None))), Caller::unrestricted());
+    let both = async { tokio::join!(api.read(&caller, health::health), api.read(&caller, health::health)) };
+    let (health, _) = tokio::time::timeout(Duration::from_millis(1100), both).await.unwrap();
+    let summaries: Vec<_> = health.problems.iter().map(|problem| problem.summary.as_str()).collect();
+    assert_eq!(summaries, ["no quorum: the cluster has no leader", "does not respond"]);
+    assert_eq!(down_nodes(&bench.server).await, [node].into());
+}
+
+#[tokio::test]
+async fn silence_needs_evidence_and_ends_with_any_contact() {
+    let (state, mut liveness) = (Inputs::of(&two_tenants()).state, Liveness::default());
+    liveness.record_heartbeat(NodeId(2), BootMillis(0));
+    liveness.record_heartbeat(NodeId(3), BootMillis(0));
+    let mut silent = |at, has_heartbeats, probes: &[(u64, bool)]| {
+        let probes = probes.iter().map(|&(node, responded)| (NodeId(node), responded)).collect();
+        liveness.record_round(&state, &Round { started: BootMillis(at), probes, has_heartbeats });
+        liveness.silent().iter().map(|node| node.0).collect::<Vec<_>>()
+    };
+    assert!(silent(3000, true, &[(2, false)]).is_empty(), "the heartbeats are recent");
+    assert_eq!(silent(4000, false, &[(2, false)]), [2], "no heartbeat is due without a leader");
+    assert_eq!(silent(5000, false, &[]), [2]);
+    assert_eq!(silent(6000, true, &[(2, true)]), [3]);
+}
+
+#[tokio::test]
+async fn suspects_take_turns() {
+    let (mut state, mut liveness) = (Inputs::of(&two_tenants()).state, Liveness::default());
+    let mut host = state.nodes[&NodeId(2)].clone();
+    host.address = Some("127.0.0.1:7440".parse().unwrap());
+    state.nodes.extend((100..200).map(|id| (NodeId(id), host.clone())));
+    let (started, mut sizes) = (BootMillis(1), Vec::new());
+    for _ in 0..2 {
+        let suspects = liveness.suspects(&state, started);
+        sizes.push(suspects.len());
+        let probes = suspects.into_iter().map(|node| (node, false)).collect();
+        liveness.record_round(&state, &Round { started, probes, has_heartbeats: false });
+    }
+    assert_eq!((sizes, liveness.silent().len()), (vec![PROBES_MAX; 2], 100));
+}
