@@ -18,6 +18,7 @@ pub(crate) mod rotate_ca;
 pub(crate) mod secret;
 pub(crate) mod selector;
 pub(crate) mod task;
+pub(crate) mod top;
 pub(crate) mod vm;
 pub(crate) mod volume;
 
@@ -36,6 +37,7 @@ use self::node::NodeCommand;
 use self::plan::PlanArgs;
 use self::secret::SecretCommand;
 use self::task::TaskCommand;
+use self::top::TopArgs;
 use self::vm::{ListArgs, LogsArgs, VmCommand};
 use self::volume::VolumeCommand;
 use crate::context::Origin;
@@ -174,6 +176,11 @@ pub(crate) enum Command {
     /// Show a summary of the cluster.
     #[command(after_help = "Example:\n  blixard status -o json")]
     Status,
+    /// Show the CPU, memory, disk and network use of VMs or hosts.
+    ///
+    /// On a terminal, the table is refreshed until you press Ctrl-C. CPU is in cores. Disk and network are in bytes per
+    /// second. It also works without a quorum.
+    Top(TopArgs),
     /// Show the use and the quotas of tenants.
     #[command(subcommand)]
     Tenant(TenantCommand),

@@ -35,6 +35,7 @@ mod status;
 mod targets;
 mod task;
 mod token;
+pub(crate) mod top;
 mod vm;
 mod volume;
 
@@ -88,6 +89,11 @@ pub(crate) async fn run(cli: Cli, environment: &mut Environment<'_>) -> Result<u
         && Box::pin(guest::console::run(&target, &vm.vm, environment)).await?
     {
         return Ok(SUCCESS);
+    }
+    if let Command::Top(args) = &cli.command
+        && let Some(terminal) = top::live_terminal(&cli, args, environment)
+    {
+        return Box::pin(top::live(&target, args, terminal, environment)).await.map(|()| SUCCESS);
     }
     match &cli.command {
         Command::Vm(VmCommand::Guest(command)) => guest::run(&cli, &target, command, environment).await,
@@ -204,6 +210,7 @@ async fn dispatch(session: &mut Session<'_, '_>, command: Command) -> Result<(),
         Command::Watch(filter) => events::watch(session, &filter).await,
         Command::Gc(args) => gc::run(session, &args).await,
         Command::Status => status::run(session).await,
+        Command::Top(args) => Box::pin(top::once(session, &args)).await,
         Command::Tenant(TenantCommand::List) => access::tenants(session).await,
         Command::Token(command) => access::token(session, command).await,
         Command::Whoami => access::whoami(session).await,

@@ -20,6 +20,7 @@ pub(crate) mod table;
 pub(crate) mod task;
 pub(crate) mod text;
 pub(crate) mod token;
+pub(crate) mod top;
 pub(crate) mod units;
 pub(crate) mod volume;
 

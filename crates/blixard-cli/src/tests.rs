@@ -33,6 +33,7 @@ mod reference;
 mod screen;
 mod several;
 mod terminal;
+mod top;
 mod unlisted;
 mod upload;
 mod vm;

@@ -1,0 +1,159 @@
+//! `blixard top`: the resource use of VMs or hosts, as one table or redrawn in place.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use blixard_proto::v1::monitoring_service_client::MonitoringServiceClient;
+use blixard_proto::v1::{ClusterHealthRequest, UsageRequest};
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Status};
+
+use super::clients::RESPONSE_MAX;
+use super::progress::{Area, Reporter, clip};
+use super::{Session, call, write_names};
+use crate::args::Cli;
+use crate::args::top::TopArgs;
+use crate::connect::{Channel, Target, connect};
+use crate::error::{ErrorKind, Failure};
+use crate::output::style::Terminal;
+use crate::output::top::{Top, text};
+use crate::output::{Format, Out, OutputFormat, json, one_line, sanitize, utc};
+use crate::run::Environment;
+
+/// The daemon responds within 8 s even if its hosts do not. After this time, the connection counts as lost.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(12);
+
+pub(super) async fn once(session: &mut Session<'_, '_>, args: &TopArgs) -> Result<(), Failure> {
+    let top = read(session.channel.clone(), args).await?;
+    if session.format == Format::Json {
+        return json::write(session.out, &top);
+    }
+    session.reporter.line(text::summary(&top));
+    for warning in text::warnings(&top) {
+        session.reporter.warning(warning);
+    }
+    if session.quiet {
+        return write_names(session.out, top.names().into_iter());
+    }
+    Ok(text::table(session.out, &top, usize::MAX)?)
+}
+
+/// The terminal for a live table, or `None` if the command prints one result.
+pub(super) fn live_terminal(cli: &Cli, args: &TopArgs, environment: &Environment<'_>) -> Option<Terminal> {
+    let is_live = !args.once && !cli.quiet && cli.output() == OutputFormat::Table;
+    environment.out_terminal.filter(|terminal| is_live && terminal.can_redraw)
+}
+
+/// Redraws the table until Ctrl-C. No terminal mode stays changed between frames, so a kill leaves none behind.
+pub(crate) async fn live(
+    target: &Target,
+    args: &TopArgs,
+    terminal: Terminal,
+    environment: &mut Environment<'_>,
+) -> Result<(), Failure> {
+    let channel = connect(target).await?;
+    let top = read(channel.clone(), args).await?;
+    let link = Link { target: target.without_prompts(), channel: Some(channel) };
+    let reporter = Reporter::new(&mut *environment.out, Some(terminal));
+    let mut display = Display { reporter, terminal, now_ms: environment.now_ms };
+    tokio::select! {
+        biased;
+        () = environment.interrupt.as_mut() => Ok(()),
+        Err(failure) = refresh(link, args, top, &mut display) => Err(failure),
+    }
+}
+
+async fn refresh(
+    mut link: Link,
+    args: &TopArgs,
+    mut top: Top,
+    display: &mut Display<'_>,
+) -> Result<Infallible, Failure> {
+    let (mut read_at_ms, mut outage) = ((display.now_ms)(), None);
+    loop {
+        display.draw(&top, outage.take())?;
+        sleep(args.interval).await;
+        let timed_out = |_| Err(Failure::new(ErrorKind::Unreachable, "blixardd does not respond"));
+        match Box::pin(timeout(REFRESH_TIMEOUT, link.read(args))).await.unwrap_or_else(timed_out) {
+            Ok(next) => (top, read_at_ms) = (next, (display.now_ms)()),
+            Err(failure) if failure.kind == ErrorKind::Unreachable => {
+                outage = Some(format!(
+                    "retrying; last update at {}: {}",
+                    utc(read_at_ms),
+                    one_line(&failure.message())
+                ));
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+}
+
+/// A connection that is opened again after it has broken.
+struct Link {
+    target: Target,
+    channel: Option<Channel>,
+}
+
+impl Link {
+    async fn read(&mut self, args: &TopArgs) -> Result<Top, Failure> {
+        let channel = match self.channel.take() {
+            Some(channel) => channel,
+            None => connect(&self.target).await?,
+        };
+        let result = read(channel.clone(), args).await;
+        self.channel = result.as_ref().err().is_none_or(Failure::is_temporary).then_some(channel);
+        result
+    }
+}
+
+async fn read(channel: Channel, args: &TopArgs) -> Result<Top, Failure> {
+    let mut client = MonitoringServiceClient::new(channel).max_decoding_message_size(RESPONSE_MAX);
+    let tenant = args.tenant.as_ref().map(ToString::to_string).unwrap_or_default();
+    let health = client.health(call(ClusterHealthRequest {})).await.map_err(failure)?;
+    let usage =
+        client.usage(call(UsageRequest { nodes: args.node.clone(), tenant })).await.map_err(failure)?;
+    Ok(Top::new(health.into_inner(), usage.into_inner(), args))
+}
+
+fn failure(status: Status) -> Failure {
+    if status.code() != Code::Unimplemented {
+        return status.into();
+    }
+    Failure::new(ErrorKind::Refused, "this daemon does not support `blixard top`")
+        .hint("upgrade blixardd on this node and on every server")
+}
+
+struct Display<'a> {
+    reporter: Reporter<'a>,
+    terminal: Terminal,
+    now_ms: fn() -> u64,
+}
+
+impl Display<'_> {
+    fn draw(&mut self, top: &Top, outage: Option<String>) -> Result<(), Failure> {
+        let Some(area) = self.reporter.area() else { return Ok(()) };
+        let mut lines = vec![text::summary(top)];
+        lines.extend(
+            outage.into_iter().chain(text::warnings(top)).map(|warning| format!("warning: {warning}")),
+        );
+        lines.push(String::new());
+        // The heading and the footer take one row each.
+        let total = top.names().len();
+        let (shown, mut table) = (area.rows.saturating_sub(lines.len() + 2).min(total), Vec::new());
+        let out =
+            &mut Out { to: &mut table, terminal: Some(self.terminal), wide: false, now_ms: self.now_ms };
+        text::table(out, top, shown)?;
+        lines.extend(String::from_utf8_lossy(&table).lines().map(str::to_owned));
+        lines.push(format!("{shown} of {total} shown; press Ctrl-C to quit"));
+        self.reporter.block(lines.iter().map(|line| fit(line, area)).collect());
+        Ok(())
+    }
+}
+
+/// A line that is too long loses its end and its colours.
+fn fit(line: &str, area: Area) -> String {
+    let plain = sanitize::line(line, false);
+    // Tables use the terminal's last column, which is safe because a block is written without line wrapping.
+    let clipped = clip(&plain, area.columns + 1);
+    if clipped.len() == plain.len() { sanitize::line(line, true) } else { clipped.to_owned() }
+}

@@ -1,0 +1,238 @@
+//! `blixard top`.
+
+use std::io::{self, Write};
+use std::path::Path;
+use std::time::Duration;
+
+use blixard_proto::v1::monitoring_service_server::{MonitoringService, MonitoringServiceServer};
+use blixard_proto::v1::{self, NodeUsage, UsageSample, VmStatus, VmUsage};
+use tokio::net::UnixListener;
+use tokio::sync::{oneshot, watch};
+use tokio_stream::wrappers::UnixListenerStream;
+use tonic::{Request, Response, Status};
+
+use super::daemon::{Daemon, Script};
+use super::{Run, blixard_with, environment, screen};
+use crate::args::{Command, top::TopArgs};
+use crate::command::top::live;
+use crate::connect::Target;
+use crate::output::style::Terminal;
+
+/// The host `a` runs two VMs of `shop`. The host `b` is down.
+struct Cluster;
+
+type Reply<T> = Result<Response<T>, Status>;
+
+#[tonic::async_trait]
+impl MonitoringService for Cluster {
+    async fn health(&self, _: Request<v1::ClusterHealthRequest>) -> Reply<v1::ClusterHealth> {
+        let (subject, summary) =
+            (Some(v1::problem::Subject::Node("b".into())), "is\n\u{1b}]0;x\u{7}lost".into());
+        let problems = vec![v1::Problem { subject, summary, ..Default::default() }];
+        let health = v1::ClusterHealth { problems, problems_total: 1, ..Default::default() };
+        Ok(Response::new(v1::ClusterHealth {
+            nodes: 2,
+            nodes_down: 1,
+            vms: 4,
+            vms_healthy: 2,
+            vms_idle: 1,
+            ..health
+        }))
+    }
+
+    async fn usage(&self, request: Request<v1::UsageRequest>) -> Reply<v1::UsageResponse> {
+        let sample = |cores, mib: u64, sent| UsageSample {
+            cpu_cores: Some(cores),
+            memory_bytes: Some(mib << 20),
+            network_received_bytes_per_second: Some(0),
+            network_sent_bytes_per_second: Some(sent),
+            ..UsageSample::default()
+        };
+        let status = VmStatus::Healthy.into();
+        let vm = |vm: &str, node: &str, sample| VmUsage {
+            vm: vm.into(),
+            node: node.into(),
+            status,
+            sample,
+            vcpus: 2,
+            memory_mib: 768,
+        };
+        let mut vms = vec![
+            vm("blog/web", "b", None),
+            vm("shop/db", "a", Some(sample(0.12, 700, 10))),
+            vm("shop/web", "a", Some(sample(1.5, 301, 1536))),
+        ];
+        let v1::UsageRequest { nodes, tenant } = request.into_inner();
+        vms.retain(|vm| vm.vm.starts_with(&tenant) && (nodes.is_empty() || nodes.contains(&vm.node)));
+        let node = |name: &str, vms| NodeUsage {
+            node: name.into(),
+            cpus: 8,
+            memory_mib: 4096,
+            vms,
+            ..Default::default()
+        };
+        let nodes = vec![
+            NodeUsage { sample: Some(sample(2.0, 2000, 1546)), ..node("a", 2) },
+            NodeUsage { error: "the host is down".into(), ..node("b", 1) },
+        ];
+        Ok(Response::new(v1::UsageResponse { nodes, vms }))
+    }
+
+    async fn overview(&self, _: Request<v1::OverviewRequest>) -> Reply<v1::OverviewResponse> {
+        Err(Status::internal("unexpected call"))
+    }
+
+    async fn search_vms(&self, _: Request<v1::SearchVmsRequest>) -> Reply<v1::SearchVmsResponse> {
+        Err(Status::internal("unexpected call"))
+    }
+
+    async fn history(&self, _: Request<v1::UsageHistoryRequest>) -> Reply<v1::UsageHistory> {
+        Err(Status::internal("unexpected call"))
+    }
+
+    async fn recent_events(&self, _: Request<v1::RecentEventsRequest>) -> Reply<v1::RecentEventsResponse> {
+        Err(Status::internal("unexpected call"))
+    }
+}
+
+/// Serves [`Cluster`] until `until` has completed, and then closes all connections.
+async fn serve(socket: &Path, until: impl Future<Output = ()>) {
+    let incoming = UnixListenerStream::new(UnixListener::bind(socket).unwrap());
+    let router = tonic::transport::Server::builder().add_service(MonitoringServiceServer::new(Cluster));
+    router.serve_with_incoming_shutdown(incoming, until).await.unwrap();
+    std::fs::remove_file(socket).unwrap();
+}
+
+async fn top(words: &str, terminal: Option<Terminal>) -> Run {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("socket");
+    let run = blixard_with(&socket, words, |environment| {
+        (environment.out_terminal, environment.interrupt) = (terminal, Box::pin(async {}));
+    });
+    tokio::select! {
+        biased;
+        () = serve(&socket, std::future::pending()) => panic!("the daemon stopped"),
+        ran = run => ran,
+    }
+}
+
+fn small_terminal() -> Terminal {
+    Terminal { rows: || 8, ..Terminal::new(|| 46, Some("xterm".as_ref()), None) }
+}
+
+#[tokio::test]
+async fn pipe_gets_one_table_with_the_busiest_first() {
+    insta::assert_snapshot!(top("top", None).await, @"
+    NAME       STATUS    NODE   CPU      MEMORY        DISK R/W   NET IN/OUT
+    shop/web   healthy   a      1.50/2   301/768 MiB   -          0B/1.5K
+    shop/db    healthy   a      0.12/2   700/768 MiB   -          0B/10B
+    blog/web   healthy   b      -        -             -          -
+    --- stderr
+    1/2 nodes up, 2/3 VMs healthy, 1 problem: b is lost
+    warning: b: the host is down
+    --- exit 0
+    ");
+    insta::assert_snapshot!(top("top nodes", None).await.out, @"
+    NAME   VMS   CPU      MEMORY          DISK R/W   NET IN/OUT
+    a      2     2.00/8   2000/4096 MiB   -          0B/1.5K
+    b      1     -        -               -          -
+    ");
+}
+
+#[tokio::test]
+async fn flags_sort_and_filter_the_rows() {
+    for (flags, names) in [
+        ("--sort memory", "shop/db shop/web blog/web "),
+        ("--sort network", "shop/web shop/db blog/web "),
+        ("--sort name", "blog/web shop/db shop/web "),
+        ("--node b", "blog/web "),
+        ("nodes --tenant blog", "b "),
+    ] {
+        assert_eq!(top(&format!("top -q {flags}"), None).await.out.replace('\n', " "), names, "{flags}");
+    }
+}
+
+#[tokio::test]
+async fn json_has_null_for_missing_measurements() {
+    let json = top("top --json", None).await.json();
+    assert_eq!(json["vms"][0]["memoryUsedBytes"], 301 << 20);
+    assert_eq!(json["vms"][2].get("cpuCores"), Some(&serde_json::Value::Null));
+    assert_eq!(json["nodes"][1]["error"], "the host is down");
+    assert_eq!(json["health"]["problems"][0]["node"], "b");
+}
+
+#[tokio::test]
+async fn terminal_is_live_unless_one_result_is_requested() {
+    for (flag, is_live) in
+        [("", true), ("--once", false), ("--json", false), ("-q", false), ("-o wide", false)]
+    {
+        let ran = top(&format!("top {flag}"), Some(small_terminal())).await;
+        assert_eq!((ran.code, ran.out.is_empty()), (0, is_live), "{ran}");
+    }
+}
+
+#[tokio::test]
+async fn older_daemon_gets_an_upgrade_hint() {
+    insta::assert_snapshot!(Daemon::start(Script::default()).blixard("top").await, @"
+    --- stderr
+    error: this daemon does not support `blixard top`
+    hint: upgrade blixardd on this node and on every server
+    --- exit 6
+    ");
+}
+
+#[tokio::test]
+async fn short_interval_is_rejected() {
+    let ran = top("top --interval 10ms", None).await;
+    assert!(ran.code == 2 && ran.err.contains("at least 1s"), "{ran}");
+}
+
+struct Recorder(watch::Sender<String>);
+
+impl Write for Recorder {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.send_modify(|text| text.push_str(str::from_utf8(bytes).unwrap()));
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn live_table_fits_and_survives_a_daemon_restart() {
+    let (dir, terminal) = (tempfile::tempdir().unwrap(), small_terminal());
+    let socket = dir.path().join("socket");
+    let ((sender, output), (interrupt, interrupted)) = (watch::channel(String::new()), oneshot::channel());
+    let shown = || screen::replay(&output.borrow(), terminal);
+    let until = async |text: &str| {
+        output.clone().wait_for(|output| screen::replay(output, terminal).contains(text)).await.unwrap();
+    };
+    let daemon = async {
+        serve(&socket, until("2 of 3 shown")).await;
+        until("retrying").await;
+        insta::assert_snapshot!(shown(), @"
+        1/2 nodes up, 2/3 VMs healthy, 1 problem: b is
+        warning: retrying; last update at 2025-11-24T0
+        warning: b: the host is down
+
+        NAME      STATUS   NODE  CPU     MEMORY      D
+        shop/web  healthy  a     1.50/2  301/768 M…  -
+        1 of 3 shown; press Ctrl-C to quit
+        ");
+        serve(&socket, until("2 of 3 shown")).await;
+        interrupt.send(()).unwrap();
+    };
+    let client = async {
+        let (mut out, mut err) = (Recorder(sender), Vec::new());
+        let mut environment = environment(&mut out, &mut err);
+        environment.interrupt = Box::pin(async { interrupted.await.unwrap() });
+        let cli = crate::usage::parse(&["blixard".into(), "top".into()], None).unwrap();
+        let Command::Top(args) = cli.command else { panic!() };
+        let args = TopArgs { interval: Duration::ZERO, ..args };
+        live(&Target::Socket(socket.clone()), &args, terminal, &mut environment).await.unwrap();
+    };
+    tokio::join!(biased; daemon, client);
+    assert_eq!(shown(), "");
+}
