@@ -8,8 +8,10 @@ mod deploy_overhead;
 mod failover;
 mod grants;
 mod guest_access;
+mod helper;
 mod idle_cost;
 mod network;
+mod observability;
 mod on_host;
 mod outcome;
 mod raft_bytes;
@@ -48,6 +50,7 @@ const ALL: &[Bench] = &[
     network::BENCH,
     api::BENCH,
     rollout::BENCH,
+    observability::BENCH,
 ];
 
 /// Runs a benchmark, and exits with a failure if it misses a required value.

@@ -14,6 +14,7 @@ mod api_calls;
 mod api_client;
 mod api_gate;
 mod attend;
+mod dashboard;
 mod every_rpc;
 mod failover;
 mod idle;
@@ -74,6 +75,8 @@ enum Command {
     NetworkLeader(idle::Cluster),
     /// Follow that leader's network map for each host, and print the received changes for each line on standard input
     NetworkWatch(network_watch::Arguments),
+    /// Run a leader with the dashboard, and time a list of its VMs for each line on standard input
+    Dashboard(idle::Cluster),
     /// Time reads and writes with and without the gate, and print the results as JSON
     ApiGate(api_gate::Arguments),
     /// Call a daemon's TLS listener at a fixed rate, and print the results as JSON
@@ -105,6 +108,7 @@ async fn run(command: Command) -> anyhow::Result<()> {
         Command::Attend(arguments) => attend::run(arguments).await,
         Command::NetworkLeader(cluster) => Box::pin(network_leader::run(cluster)).await,
         Command::NetworkWatch(arguments) => network_watch::run(arguments).await,
+        Command::Dashboard(cluster) => Box::pin(dashboard::run(cluster)).await,
         Command::ApiGate(arguments) => Box::pin(api_gate::run(arguments)).await,
         Command::ApiCalls(arguments) => api_calls::run(arguments).await,
         Command::EveryRpc(arguments) => Box::pin(every_rpc::run(arguments)).await,

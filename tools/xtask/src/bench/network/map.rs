@@ -3,10 +3,9 @@
 //! Three processes of `blixard-bench` take part: the leader, the hosts' heartbeats, and the hosts' map streams. Each
 //! round moves one VM while the streams are open, and one while their process does not exist.
 
-use std::io::{BufRead as _, BufReader, Write as _};
 use std::ops::Range;
 use std::path::Path;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
@@ -16,6 +15,7 @@ use serde::Deserialize;
 use super::Size;
 use crate::bench::Outcome;
 use crate::bench::grants::{HostResults, Waits};
+use crate::bench::helper::Helper;
 use crate::bench::outcome::{Better, Limit, NO_LIMIT, Rounds};
 use crate::step;
 
@@ -66,40 +66,6 @@ struct Observed {
     without_streams: Vec<Range<u64>>,
     /// While all hosts fetch the whole map at once.
     opening: Vec<Range<u64>>,
-}
-
-/// A child process that answers each line on its standard input with one line. It is killed when dropped.
-struct Helper {
-    name: &'static str,
-    child: Child,
-    output: BufReader<ChildStdout>,
-}
-
-impl Helper {
-    fn start(name: &'static str, command: &mut Command) -> anyhow::Result<Self> {
-        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut child = child.with_context(|| format!("cannot start {name}"))?;
-        let output = BufReader::new(child.stdout.take().context("the process has no standard output")?);
-        Ok(Self { name, child, output })
-    }
-
-    fn line(&mut self) -> anyhow::Result<String> {
-        let mut line = String::new();
-        ensure!(self.output.read_line(&mut line)? > 0, "the process of {} has exited", self.name);
-        Ok(line.trim_end().to_owned())
-    }
-
-    fn request(&mut self) -> anyhow::Result<String> {
-        writeln!(self.child.stdin.as_mut().context("the process has no standard input")?)?;
-        self.line()
-    }
-}
-
-impl Drop for Helper {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 pub(super) fn measure(
