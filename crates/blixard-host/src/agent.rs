@@ -17,6 +17,7 @@ mod sleep_inhibitor;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod traces;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -135,6 +136,7 @@ struct Agent {
     /// Signals a forced stop to each running graceful shutdown.
     shutdowns: BTreeMap<VmId, Arc<Notify>>,
     monitors: Monitors,
+    traces: traces::Traces,
     observation: Observation,
     observing: JoinSet<observe::Seen>,
     again_at: Option<Instant>,
@@ -175,6 +177,7 @@ impl Agent {
             starts: BTreeMap::new(),
             shutdowns: BTreeMap::new(),
             monitors: Monitors::default(),
+            traces: traces::Traces::default(),
             observation: Observation::due(),
             observing: JoinSet::new(),
             again_at: None,
@@ -315,6 +318,7 @@ impl Agent {
     }
 
     fn begin(&mut self, vm: VmId, action: Action, now: BootMillis) {
+        self.traces.on_action(&vm, &action, self.gate.assignments());
         let host = self.host.clone();
         if matches!(action, Action::Start { .. } | Action::Stop(_) | Action::Shutdown { .. }) {
             self.observation.act(vm.clone());
@@ -409,6 +413,7 @@ impl Agent {
     }
 
     fn on_done(&mut self, done: Done) {
+        self.traces.on_done(&done, self.gate.assignments());
         let now = self.host.clock.boot();
         match done {
             Done::Started { vm, epoch, generation, under } => {

@@ -41,6 +41,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Events that the stream to the leader delivers to the host agent.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly every event is a message")]
 pub(crate) enum LinkEvent {
     /// A stream to the leader is open, and the host has identified itself. The sender writes to the stream.
     Up(mpsc::Sender<HostMessage>),

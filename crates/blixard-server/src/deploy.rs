@@ -19,6 +19,7 @@ mod plan;
 mod prepare;
 mod prune;
 mod size;
+mod trace;
 mod unresponsive_hosts;
 
 use std::sync::Arc;
@@ -41,6 +42,7 @@ pub(crate) use self::follow::follow;
 pub(crate) use self::prepare::builder;
 use self::prepare::{Prepared, prepare};
 use self::prune::Listed;
+use self::trace::Stage;
 use crate::Server;
 use crate::gate::Caller;
 use crate::roots::{BuildGuard, BuildsInFlight};
@@ -110,14 +112,21 @@ pub(crate) async fn run(
     // The request ID doubles as the deployment ID, which makes a retried call idempotent.
     let deployment = DeploymentId(order.request.0);
     let guard = builds.begin(deployment);
-    server.linearize().await?;
+    let root = Stage::root(&order);
+    root.check(server.linearize().await)?;
     let base_revision = server.replica.read(|state| state.applied.revision());
     let Prepared { defined, configurations, memory } =
-        prepare(server, deployment, &mut order, events).await?;
+        root.check(prepare(server, deployment, &mut order, events).await)?;
     if let Effect::ApplyPlan(id) = &order.effect {
-        plan::check(server, &order, &defined.vms, configurations.clone(), id).await?;
+        root.check(plan::check(server, &order, &defined.vms, configurations.clone(), id).await)?;
     }
-    let deployed = accept(server.clone(), guard, order, base_revision, Built { defined, configurations });
+    let commit = Stage::begin(&order, "commit");
+    let proposal = accept(server.clone(), guard, order, base_revision, Built { defined, configurations });
+    let (replica, tasks) = (Arc::clone(&server.replica), builds.clone());
+    let deployed = async move {
+        let accepted = root.check(commit.end(proposal.await));
+        accepted.inspect(|accepted| root.end_with_record(accepted.number, replica, &tasks))
+    };
     // Run the proposal in a background task: the deployment may be committed even if the caller disconnects, so it must
     // not be cancelled.
     let deployed = builds.run_detached(deployed).await;

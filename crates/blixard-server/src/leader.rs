@@ -12,6 +12,7 @@ mod standbys;
 
 use std::time::Duration;
 
+use blixard_core::fencing::assignment::trace::{TRACE_TARGET, deployment_of};
 use blixard_core::ports::UnixMillis;
 use blixard_core::rollout;
 use blixard_core::scheduler::Planner;
@@ -20,8 +21,11 @@ use blixard_core::scheduler::preempt::{self, Eviction};
 use blixard_core::scheduler::rebalance::execute;
 use blixard_core::scheduler::rebalance::execute::RebalanceStep;
 use blixard_core::state_machine::command::{Command, PlacementCommand, RolloutCommand};
+use blixard_types::{NodeId, VmId};
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
+use tracing::field::{Empty, display};
+use tracing::{Level, Span};
 
 use crate::Server;
 
@@ -71,10 +75,12 @@ async fn place(server: &Server, planner: &mut Planner) -> Option<Duration> {
         let proposer = proposer.clone();
         async move {
             let (vm, node, epoch) = (placement.vm.clone(), placement.node, placement.epoch);
+            let span = placement_span(server, &vm, node);
             let command = Command::Place { vm, node, epoch };
             match proposer.propose(proposer.fresh_request(), command).await {
                 Ok(_) => tracing::info!(vm = %placement.vm, %node, %epoch, "placed VM"),
                 Err(failure) => {
+                    span.record("error", display(&failure));
                     tracing::info!(vm = %placement.vm, %node, %epoch, %failure, "cannot place VM");
                 }
             }
@@ -87,6 +93,18 @@ async fn place(server: &Server, planner: &mut Planner) -> Option<Duration> {
     let again_at = plan.again_at.into_iter().chain(drained).min();
     // Wait one extra millisecond, so that the time at which the scheduler asked to run again has certainly passed.
     again_at.map(|at| Duration::from_millis(at.since(now) + 1))
+}
+
+/// Begins the span of a placement, if it is part of a deployment.
+fn placement_span(server: &Server, vm: &VmId, node: NodeId) -> Span {
+    if !tracing::span_enabled!(target: TRACE_TARGET, Level::TRACE) {
+        return Span::none();
+    }
+    let span = server.replica.read(|state| {
+        let (deployment, host) = (deployment_of(state, vm)?, &state.nodes.get(&node)?.name);
+        Some(tracing::trace_span!(target: TRACE_TARGET, "place", %deployment, %vm, %host, error = Empty))
+    });
+    span.unwrap_or_else(Span::none)
 }
 
 /// Proposes the next steps of the deployments in progress. Returns the delay after which more may be due.

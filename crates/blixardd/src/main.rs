@@ -15,6 +15,7 @@ mod net;
 mod notify;
 mod recover;
 mod system;
+mod traces;
 
 use std::error::Error;
 use std::io::Write as _;
@@ -23,7 +24,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use tracing_subscriber::EnvFilter;
 
 use crate::compose::Next;
 use crate::config::Config;
@@ -93,9 +93,7 @@ fn main() -> ExitCode {
     if let Some(Part::Recover(arguments)) = arguments.part {
         return recover::main(&config, &arguments);
     }
-    let filter = EnvFilter::new(filter);
-    // Log without timestamps and colours, because the systemd journal adds timestamps and does not handle colours.
-    tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).without_time().init();
+    traces::init(&config, &filter);
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return fail(&error, 1),

@@ -5,13 +5,16 @@
 
 mod index;
 mod standby;
+pub mod trace;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use blixard_types::network::AddressRange;
 use blixard_types::spec::{Account, NetworkMode};
-use blixard_types::{ClosureRef, Epoch, GenerationNumber, NodeId, Sha256Hash, Spec, VmId, VolumeName};
+use blixard_types::{
+    ClosureRef, DeploymentId, Epoch, GenerationNumber, NodeId, Sha256Hash, Spec, VmId, VolumeName,
+};
 
 use crate::state_machine::state::{ClusterState, Creation, Presence, Run, Vm, Volume, VolumeDisposition};
 
@@ -32,6 +35,8 @@ pub struct AssignmentSet {
     /// The volumes that the host must delete. Each has the epoch (placement number) in which it was created, which
     /// distinguishes it from later volumes with the same name.
     pub deleted_volumes: BTreeMap<VmId, BTreeMap<VolumeName, Epoch>>,
+    /// The deployment in progress for each VM that has one. The host uses it only as a trace ID.
+    pub deployments: BTreeMap<VmId, DeploymentId>,
 }
 
 impl AssignmentSet {
@@ -183,6 +188,7 @@ impl Index {
             {
                 let intent = self.intent(state, id, vm, host);
                 set.assignments.insert(id.clone(), Assignment { epoch, intent });
+                set.deployments.extend(trace::deployment_of(state, id).map(|one| (id.clone(), one)));
             }
         }
         set

@@ -124,6 +124,7 @@ impl Agent {
         // The next heartbeat was scheduled for the previous lease's duration, and may be too late for a shorter lease.
         self.heartbeat_at = self.heartbeat_at.min(tokio::time::Instant::now() + self.lease.heartbeat_every());
         self.feed();
+        self.traces.on_grant(self.gate.assignments());
         let refused = std::mem::take(&mut self.refused);
         for vm in refused {
             self.set_work(&vm, blixard_core::host::reconcile::Work::Idle);

@@ -9,7 +9,9 @@ use blixard_core::fencing::assignment::{
 use blixard_core::fencing::assignment::{VolumeInstance, WantedClosure};
 use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat, HostTimings, RunningVm};
 use blixard_core::state_machine::state::{Creation, NodeFacts, VmReport};
-use blixard_types::{DaemonId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, VmId, VolumeName};
+use blixard_types::{
+    DaemonId, DeploymentId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, VmId, VolumeName,
+};
 
 use super::{
     ConvertError, closure_from, closure_to, facts_from, facts_to, random_id, report_from, report_to,
@@ -176,12 +178,17 @@ fn set_to(set: &AssignmentSet) -> Result<v1::AssignmentSet, ConvertError> {
         };
         volumes.iter().map(one).collect::<Vec<_>>()
     };
+    let deployment = |(vm, id): (&VmId, &DeploymentId)| v1::VmDeployment {
+        vm: vm.to_string(),
+        deployment_id: bytes::Bytes::copy_from_slice(&id.0),
+    };
     Ok(v1::AssignmentSet {
         assignments: set.assignments.iter().map(assignment_to).collect::<Result<_, _>>()?,
         retained: set.retained.iter().map(retained).collect(),
         discarded: set.discarded.iter().map(discarded).collect(),
         deleted_volumes: set.deleted_volumes.iter().flat_map(deleted).collect(),
         copies: set.copies.iter().map(copy_to).collect(),
+        deployments: set.deployments.iter().map(deployment).collect(),
     })
 }
 
@@ -251,7 +258,12 @@ fn set_from(set: v1::AssignmentSet) -> Result<AssignmentSet, ConvertError> {
         let of_vm = deleted_volumes.entry(vm_id(&gone.vm)?).or_default();
         of_vm.insert(volume_name(&gone.name)?, Epoch(gone.epoch));
     }
+    // An invalid trace ID is ignored, because rejecting the grant would cost the host its lease.
+    let deployment = |one: &v1::VmDeployment| {
+        Some((vm_id(&one.vm).ok()?, DeploymentId(random_id("deployment_id", &one.deployment_id).ok()?)))
+    };
     Ok(AssignmentSet {
+        deployments: set.deployments.iter().filter_map(deployment).collect(),
         deleted_volumes,
         copies: set.copies.into_iter().map(copy_from).collect::<Result<_, _>>()?,
         assignments: set

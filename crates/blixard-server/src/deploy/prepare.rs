@@ -20,6 +20,7 @@ use tonic::Status;
 
 use super::define::{Defined, define};
 use super::eval_cache::{self, Recalled, lookup};
+use super::trace::Stage;
 use super::{DeployOrder, Events, access, emit, older_commit, sink, size};
 use crate::roots::{BuildsInFlight, UploadGuard};
 use crate::service::version;
@@ -43,13 +44,15 @@ pub(super) async fn prepare(
     let store = builder.store.as_ref();
     let mut first = true;
     loop {
+        let stage = Stage::begin(order, "evaluate");
         let (Recalled { vms, missing, configurations, .. }, memory) =
-            admitted(server, builder, order, first, events).await?;
+            stage.end(admitted(server, builder, order, first, events).await)?;
         server.replica.read(|state| check_machine(state, order, &vms))?;
         if first {
             older_commit::warn(server, order, &vms, events).await;
         }
-        match build(store, deployment, &vms, missing, events).await {
+        let stage = Stage::begin(order, "build");
+        match stage.end(build(store, deployment, &vms, missing, events).await) {
             Ok(built) => {
                 let defined = define(server, builder, deployment, vms, &built).await?;
                 return Ok(Prepared { defined, configurations, memory });

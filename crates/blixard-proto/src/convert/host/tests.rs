@@ -76,6 +76,7 @@ fn set() -> AssignmentSet {
         copies: BTreeMap::from([(vm("copied"), copy(None)), (vm("wanted"), copy(Some(run(1))))]),
         discarded: BTreeMap::from([(vm("gone"), Epoch(4))]),
         deleted_volumes: [(vm("old"), [("data".parse().unwrap(), Epoch(3))].into())].into(),
+        deployments: [(vm("web"), DeploymentId([7; 16]))].into(),
     }
 }
 
