@@ -49,6 +49,14 @@ in
   mkCluster = import ../modules/cluster { inherit lib; };
 
   /**
+    Files for Prometheus and Grafana: `services.prometheus.ruleFiles = [ blixard.lib.monitoring.alertRules ];`
+  */
+  monitoring = {
+    alertRules = ../modules/monitoring/alerts.yml;
+    grafanaDashboard = ../modules/monitoring/grafana-dashboard.json;
+  };
+
+  /**
     `apps.<system>.deploy` for a flake with VMs: `apps = blixard.lib.deployApps self;`
 
     Arguments after `--` are passed on to `blixard deploy`: `nix run .#deploy -- --show-trace`. In the flake's own directory, the app deploys that directory, which keeps its

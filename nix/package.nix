@@ -22,6 +22,8 @@ let
       (lib.fileset.fileFilter (file: !file.hasExt "snap") ../crates)
       ../docs/reference/blixardd.toml
       ../docs/reference/spec-v1.schema.json
+      ../modules/monitoring/alerts.yml
+      ../modules/monitoring/grafana-dashboard.json
       ../proto
       # Cargo reads the manifest of every workspace member.
       ../tools
@@ -66,6 +68,7 @@ rustPlatform.buildRustPackage {
       --fish <($out/bin/blixard completions fish) \
       --zsh <($out/bin/blixard completions zsh)
     install -Dm644 docs/reference/blixardd.toml docs/reference/spec-v1.schema.json -t $out/share/doc/blixard
+    install -Dm644 modules/monitoring/{alerts.yml,grafana-dashboard.json} -t $out/share/blixard
   '';
 
   meta = {

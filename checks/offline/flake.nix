@@ -23,8 +23,12 @@
     unbuildable = import ./unbuildable.nix inputs;
     # Each must build.
     built = import ./built.nix inputs;
-    # The tests of expected.nix and expected-rollouts.nix that fail.
-    failures = import ./expected.nix inputs ++ import ./expected-rollouts.nix inputs;
+    # The tests of expected*.nix that fail.
+    failures = builtins.concatMap (file: import file inputs) [
+      ./expected.nix
+      ./expected-monitoring.nix
+      ./expected-rollouts.nix
+    ];
     # Each must evaluate without an error.
     evaluated = import ./evaluated.nix inputs;
   };

@@ -128,6 +128,23 @@ in
       }
     ];
   }) "services.blixard.bridge.enable: the bridge requires systemd-networkd";
+  no-metrics-to-open = ofNode { metrics.openFirewall = true; } "metrics.openFirewall: the metrics are disabled";
+  token-without-metrics = ofNode { metrics.tokenFile = "/run/token"; } "metrics.tokenFile: the metrics are disabled";
+  metrics-on-a-name = ofNode { metrics.listen = "localhost:9440"; } "IP address and port";
+  hidden-metrics-token = ofNode {
+    metrics.enable = true;
+    metrics.tokenFile = "/root/token";
+  } "the daemon cannot read /home, /root or /tmp";
+  collector-with-tls = ofNode { tracing.endpoint = "https://127.0.0.1:4317"; } "OTLP/gRPC without TLS";
+  dashboard-on-a-host = ofNode {
+    roles = [ "host" ];
+    web.enable = true;
+  } "only a server serves the dashboard";
+  url-without-dashboard = ofNode { web.url = "https://blixard.example.org"; } "the dashboard is disabled";
+  dashboard-without-url = ofNode {
+    web.enable = true;
+    web.listen = "[::]:7480";
+  } "needs its public origin";
   nothing-to-open = ofNode { openFirewall = true; } "services.blixard.openFirewall: Blixard listens on no port";
   bridge-without-host = ofNode {
     roles = [ "server" ];

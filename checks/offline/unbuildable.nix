@@ -11,5 +11,6 @@ in
   misspelt-key = case { cluster.advertize = "alpha:7440"; } "cluster.advertize";
   misspelt-table = case { evalution.time_limit_s = 5; } "evalution";
   invalid-duration = case { builder.timeout_s = "4GiB"; } "builder.timeout_s: invalid value \"4GiB\"";
+  collector-without-port = case { tracing.endpoint = "http://127.0.0.1"; } "has no valid port";
   invalid-value = case { storage.data_dir = "blixard"; } "storage.data_dir: blixard is not an absolute path";
 }

@@ -48,6 +48,8 @@ let
     };
 in
 {
+  imports = [ ./monitoring-options.nix ];
+
   options.services.blixard = {
     enable = lib.mkEnableOption "Blixard, which deploys VMs from a Nix flake";
 
@@ -292,6 +294,17 @@ in
             log_max_mib = key (size types.ints.positive) "Maximum size of all build logs of one deployment, in MiB.";
             max_jobs = key types.ints.positive "Maximum number of concurrent builds.";
             cores = key types.ints.positive "Number of cores that each build may use.";
+          };
+          metrics = table {
+            listen = key types.str "Address of the Prometheus metrics. `services.blixard.metrics` sets it.";
+            token_file = key types.str "File with the bearer token for the metrics. `services.blixard.metrics` sets it.";
+          };
+          tracing = table {
+            endpoint = key types.str "URL of the OTLP/gRPC collector. `services.blixard.tracing` sets it.";
+          };
+          web = table {
+            listen = key types.str "Address of the dashboard. `services.blixard.web` sets it.";
+            url = key types.str "Public origin of the dashboard. `services.blixard.web` sets it.";
           };
           log = table {
             filter = key types.str "Log levels by module, such as `info,blixard_host=debug`.";

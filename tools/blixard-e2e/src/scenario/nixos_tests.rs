@@ -25,12 +25,13 @@ struct Test {
     machines: &'static [&'static str],
 }
 
-const TESTS: [Test; 9] = [
+const TESTS: [Test; 10] = [
     Test { name: "network", machines: &["machine"] },
     Test { name: "single-host", machines: &["machine"] },
     Test { name: "plain-microvm-nix", machines: &["machine"] },
     Test { name: "upgrade", machines: &["machine"] },
     Test { name: "rollouts", machines: &["machine"] },
+    Test { name: "monitoring", machines: &["machine"] },
     Test { name: "profiles", machines: &["machine"] },
     Test { name: "cluster", machines: &["alpha", "beta", "gamma"] },
     Test { name: "ssh-context", machines: &["server", "laptop"] },

@@ -24,12 +24,14 @@ const CONFIG: &str = "/etc/blixard/blixardd.toml";
 /// With the same version installed, dpkg runs the same steps as for a newer one.
 const INSTALL: [&str; 3] = ["dpkg", "--install", PACKAGE];
 
-const DOCUMENTATION: [&str; 6] = [
+const DOCUMENTATION: [&str; 8] = [
     "/usr/share/man/man1/blixard.1.gz",
     "/usr/share/man/man1/blixard-deploy.1.gz",
     "/usr/share/bash-completion/completions/blixard",
     "/usr/share/fish/vendor_completions.d/blixard.fish",
     "/usr/share/zsh/vendor-completions/_blixard",
+    "/usr/share/blixard/alerts.yml",
+    "/usr/share/blixard/grafana-dashboard.json",
     "/usr/share/doc/blixard/blixardd.toml",
 ];
 

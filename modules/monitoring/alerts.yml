@@ -1,0 +1,156 @@
+# Prometheus alert rules for Blixard. Test them with `promtool test rules alerts-test.yml`.
+#
+# Each cluster needs its own job, whose name starts with `blixard`. Every server exports the cluster's metrics, so the
+# rules aggregate them. A server without a leader has old values, which `blixard_raft_has_leader == 1` excludes.
+groups:
+  - name: blixard
+    rules:
+      - alert: BlixardNodeDown
+        expr: min by (job, node) (blixard_node_up and on (job, instance) blixard_raft_has_leader == 1) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: Node {{ $labels.node }} is lost or does not respond.
+          description: Run `blixard node show {{ $labels.node }}`.
+
+      - alert: BlixardNoLeader
+        expr: max by (job) (blixard_raft_has_leader) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: No server has a leader.
+          description: Run `blixard cluster status`, and start a majority of the servers.
+
+      - alert: BlixardClusterUnreachable
+        expr: max by (job) (up{job=~"blixard.*"}) == 0 or absent(up{job=~"blixard.*"})
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: Prometheus cannot scrape any node.
+          description: Check the nodes, the token, and that the job name starts with `blixard`.
+
+      - alert: BlixardScrapeFailing
+        expr: up{job=~"blixard.*"} == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Prometheus cannot scrape {{ $labels.instance }}.
+          description: Check `metrics.listen`, the token and the firewall on that node.
+
+      - alert: BlixardFrequentElections
+        expr: max by (job) (changes(blixard_raft_term[15m])) > 3
+        labels: { severity: warning }
+        annotations:
+          summary: The servers held more than three elections in 15 minutes.
+          description: Check their disks and network, or use the fencing profile `relaxed`.
+
+      - alert: BlixardServerLagging
+        expr: max by (job, node) (blixard_raft_lag_entries) > 1000
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Server {{ $labels.node }} is more than 1000 log entries behind.
+          description: Run `blixard cluster status`.
+
+      - alert: BlixardLeaseExpired
+        expr: sum by (job, node) (increase(blixard_lease_expirations_total[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The lease of host {{ $labels.node }} expired, which stops its VMs.
+          description: Check its connection to the servers.
+
+      - alert: BlixardFailoverPaused
+        expr: max by (job) (blixard_failover_paused and on (job, instance) blixard_raft_has_leader == 1) == 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: Failover has been paused for an hour.
+          description: Run `blixard cluster failover resume` after the maintenance.
+
+      - alert: BlixardVmUnhealthy
+        expr: max by (job, tenant, vm) (blixard_vm_healthy and on (job, instance) blixard_raft_has_leader == 1) == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: VM {{ $labels.tenant }}/{{ $labels.vm }} should run, but is not healthy.
+          description: Run `blixard vm show {{ $labels.tenant }}/{{ $labels.vm }}`.
+
+      - alert: BlixardTaskFailed
+        expr: >-
+          max by (job, tenant, vm) (blixard_vm_status{status="failed"} and on (job, instance) blixard_raft_has_leader == 1)
+          unless on (job, tenant, vm) blixard_vm_healthy
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Task {{ $labels.tenant }}/{{ $labels.vm }} has failed.
+          description: Run `blixard vm logs {{ $labels.tenant }}/{{ $labels.vm }}`.
+
+      - alert: BlixardVmRestarting
+        expr: sum by (job, tenant, vm) (increase(blixard_vm_restarts_total[15m])) > 3
+        labels: { severity: warning }
+        annotations:
+          summary: VM {{ $labels.tenant }}/{{ $labels.vm }} restarted more than three times in 15 minutes.
+          description: Run `blixard vm logs {{ $labels.tenant }}/{{ $labels.vm }}`.
+
+      - alert: BlixardDeploymentFailed
+        expr: time() - max by (job) (blixard_deployment_last_end_timestamp_seconds{status=~"failed|reverted"}) < 900
+        labels: { severity: warning }
+        annotations:
+          summary: A deployment failed in the last 15 minutes.
+          description: Run `blixard deployment list`.
+
+      - alert: BlixardDeploymentStuck
+        expr: >-
+          time() - min by (job) (blixard_deployment_oldest_start_timestamp_seconds and on (job, instance) blixard_raft_has_leader == 1)
+          > 3600
+        labels: { severity: warning }
+        annotations:
+          summary: A deployment has been in progress for an hour.
+          description: Run `blixard deployment list`. It may be paused, or wait for a promotion.
+
+      - alert: BlixardTransfersFailing
+        expr: sum by (job, node) (increase(blixard_transfers_total{result="failed"}[15m])) > 3
+        labels: { severity: warning }
+        annotations:
+          summary: Host {{ $labels.node }} repeatedly fails to fetch closures.
+          description: Run `journalctl -u blixardd` on that host.
+
+      - alert: BlixardDiskFilling
+        expr: min by (job, node) (blixard_node_filesystem_available_bytes / blixard_node_filesystem_size_bytes) < 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: A file system of node {{ $labels.node }} is more than 90% full.
+          description: Run `blixard gc`, or add disk space.
+
+      - alert: BlixardQuotaNearlyUsed
+        expr: max by (job, tenant, resource) (blixard_quota_used / blixard_quota_limit) > 0.9
+        for: 15m
+        labels: { severity: info }
+        annotations:
+          summary: Tenant {{ $labels.tenant }} uses more than 90% of its quota of {{ $labels.resource }}.
+          description: Run `blixard tenant list`.
+
+      - alert: BlixardApiRefusals
+        expr: sum by (job, reason) (rate(blixard_api_refusals_total[5m])) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The API refuses more than one call per second as {{ $labels.reason }}.
+          description: Run `blixard audit`.
+
+      - alert: BlixardCertificateExpiring
+        expr: min by (job, node, certificate) (blixard_certificate_expiry_timestamp_seconds) - time() < 30 * 86400
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: The {{ $labels.certificate }} certificate of {{ $labels.node }} expires within 30 days.
+          description: Look for failed renewals in its journal. `blixard cluster rotate-ca` replaces the CA.
+
+      - alert: BlixardBackupOld
+        expr: time() - max by (job) (max_over_time(blixard_backup_last_timestamp_seconds[2d])) > 2 * 86400
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: The cluster has had no backup for two days.
+          description: Run `blixard cluster backup` regularly.
