@@ -8,6 +8,7 @@ mod bad_input;
 mod canary_revert;
 mod closures;
 mod cluster;
+mod cluster_health;
 mod cluster_network;
 mod daemon_restart_adopts;
 mod every_rpc;
@@ -33,6 +34,7 @@ mod nix_adapter;
 mod nix_evaluates;
 mod nixos_tests;
 mod no_capacity;
+mod observability;
 mod orphan_cleanup;
 mod plain_microvm_nix;
 mod plan;
@@ -108,6 +110,8 @@ const UNGROUPED: &[Scenario] = &[
     cluster_network::SCENARIO,
     cluster_network::lan::SCENARIO,
     generic_client::SCENARIO,
+    observability::SCENARIO,
+    cluster_health::SCENARIO,
     quotas::SCENARIO,
     every_rpc::SCENARIO,
     tenant_isolation::SCENARIO,

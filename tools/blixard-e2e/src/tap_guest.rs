@@ -3,7 +3,7 @@
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
-const SERVER: &str = "/usr/local/lib/tap-server.pl";
+pub(crate) const SERVER: &str = "/usr/local/lib/tap-server.pl";
 const CLIENT: &str = "/usr/local/lib/tap-client.pl";
 const REQUEST_LOG: &str = "/run/requests";
 

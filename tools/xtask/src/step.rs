@@ -73,8 +73,15 @@ pub(crate) fn build_blixard(workspace: &Workspace) -> anyhow::Result<()> {
 ///
 /// Building with `--workspace` gives libraries the same features as in all other tests, so they are not compiled twice.
 pub(crate) fn build_for_scenarios(workspace: &Workspace) -> anyhow::Result<()> {
-    let programs =
-        ["blixardd", "blixard", "blixard-lease", "blixard-guest", "blixard-bench", "blixard-closure-lab"];
+    let programs = [
+        "blixardd",
+        "blixard",
+        "blixard-lease",
+        "blixard-guest",
+        "blixard-bench",
+        "blixard-closure-lab",
+        "blixard-otlp-receiver",
+    ];
     let mut words = vec!["build", "--workspace", "--test", "real_systemd", "--test", "real_nix"];
     words.extend(programs.into_iter().flat_map(|program| ["--bin", program]));
     cargo(workspace, &words, &[])
