@@ -1,0 +1,150 @@
+//! The changes that the dashboard can make. Each is one API call, and has an equivalent command.
+
+use blixard_proto::v1::{
+    Admission, CancelTaskRequest, ControlDeploymentRequest, DeployEvent, Desired, RestartVmRequest,
+    RollbackRequest, RollbackVmRequest, RunTaskRequest, SetAdmissionRequest, SetDesiredRequest, deploy_event,
+};
+use blixard_types::{NodeName, VmId};
+use tonic::{Response, Status, Streaming};
+
+use crate::Api;
+
+#[derive(Debug)]
+pub(crate) enum Action {
+    Start(VmId),
+    Stop(VmId),
+    Restart(VmId),
+    RollBackVm(VmId, u64),
+    RunTask(VmId),
+    CancelTask(VmId),
+    Cordon(NodeName),
+    Uncordon(NodeName),
+    Drain(NodeName),
+    Promote(u64),
+    Pause(u64),
+    Resume(u64),
+    Abort(u64),
+    RollBackTo(u64),
+}
+
+impl Action {
+    /// Parses the part of a path after `actions/`. Names are validated, so the command needs no quoting.
+    pub(crate) fn parse(path: &str) -> Option<Self> {
+        // The API takes 0 for "the current deployment".
+        let number = |text: &str| text.parse().ok().filter(|&number| number > 0);
+        let (verb, subject) = path.split_once('/')?;
+        Some(match verb {
+            "start" => Self::Start(subject.parse().ok()?),
+            "stop" => Self::Stop(subject.parse().ok()?),
+            "restart" => Self::Restart(subject.parse().ok()?),
+            "rollback-vm" => {
+                let (vm, generation) = subject.rsplit_once('/')?;
+                Self::RollBackVm(vm.parse().ok()?, number(generation)?)
+            }
+            "run" => Self::RunTask(subject.parse().ok()?),
+            "cancel" => Self::CancelTask(subject.parse().ok()?),
+            "cordon" => Self::Cordon(subject.parse().ok()?),
+            "uncordon" => Self::Uncordon(subject.parse().ok()?),
+            "drain" => Self::Drain(subject.parse().ok()?),
+            "promote" => Self::Promote(number(subject)?),
+            "pause" => Self::Pause(number(subject)?),
+            "resume" => Self::Resume(number(subject)?),
+            "abort" => Self::Abort(number(subject)?),
+            "rollback" => Self::RollBackTo(number(subject)?),
+            _ => return None,
+        })
+    }
+
+    pub(crate) fn command(&self) -> String {
+        match self {
+            Self::Start(vm) => format!("blixard vm start {vm}"),
+            Self::Stop(vm) => format!("blixard vm stop {vm}"),
+            Self::Restart(vm) => format!("blixard vm restart {vm}"),
+            Self::RollBackVm(vm, generation) => format!("blixard vm rollback {vm} {generation}"),
+            Self::RunTask(vm) => format!("blixard task run {vm}"),
+            Self::CancelTask(vm) => format!("blixard task cancel {vm}"),
+            Self::Cordon(node) => format!("blixard node cordon {node}"),
+            Self::Uncordon(node) => format!("blixard node uncordon {node}"),
+            Self::Drain(node) => format!("blixard node drain {node}"),
+            Self::Promote(number) => format!("blixard deployment promote {number}"),
+            Self::Pause(number) => format!("blixard deployment pause {number}"),
+            Self::Resume(number) => format!("blixard deployment resume {number}"),
+            Self::Abort(number) => format!("blixard deployment abort {number}"),
+            Self::RollBackTo(number) => format!("blixard rollback --to {number}"),
+        }
+    }
+
+    /// Starts the change without waiting for its end. Returns the page that shows its progress.
+    pub(crate) async fn run(&self, api: &Api) -> Result<String, Status> {
+        let desire = |vm: &VmId, desired: Desired| SetDesiredRequest {
+            vm: vm.to_string(),
+            desired: desired.into(),
+            ..Default::default()
+        };
+        let admit = |node: &NodeName, admission: Admission| SetAdmissionRequest {
+            node: node.to_string(),
+            admission: admission.into(),
+            max_parallel: (admission == Admission::Draining).into(),
+            ..Default::default()
+        };
+        let control = |&number: &u64| ControlDeploymentRequest { number, ..Default::default() };
+        match self {
+            Self::Start(vm) => drop(api.vms().set_desired(desire(vm, Desired::Running)).await?),
+            Self::Stop(vm) => drop(api.vms().set_desired(desire(vm, Desired::Stopped)).await?),
+            Self::Restart(vm) => {
+                api.vms().restart(RestartVmRequest { vm: vm.to_string(), ..Default::default() }).await?;
+            }
+            Self::RunTask(vm) => {
+                api.tasks().run(RunTaskRequest { vm: vm.to_string(), ..Default::default() }).await?;
+            }
+            Self::CancelTask(vm) => {
+                api.tasks().cancel(CancelTaskRequest { vm: vm.to_string(), ..Default::default() }).await?;
+            }
+            Self::Cordon(node) => drop(api.cluster().set_admission(admit(node, Admission::Cordoned)).await?),
+            Self::Uncordon(node) => drop(api.cluster().set_admission(admit(node, Admission::Open)).await?),
+            Self::Drain(node) => drop(api.cluster().set_admission(admit(node, Admission::Draining)).await?),
+            Self::Promote(number) => drop(api.deployments().promote(control(number)).await?),
+            Self::Pause(number) => drop(api.deployments().pause(control(number)).await?),
+            Self::Resume(number) => drop(api.deployments().resume(control(number)).await?),
+            Self::Abort(number) => drop(api.deployments().abort(control(number)).await?),
+            Self::RollBackVm(vm, generation) => {
+                let request = RollbackVmRequest {
+                    vm: vm.to_string(),
+                    generation: Some(*generation),
+                    ..Default::default()
+                };
+                return page_of_rollback(api.deployments().rollback_vm(request).await?).await;
+            }
+            Self::RollBackTo(number) => {
+                let request = RollbackRequest { to: Some(*number), ..Default::default() };
+                return page_of_rollback(api.deployments().rollback(request).await?).await;
+            }
+        }
+        Ok(self.subject_page())
+    }
+
+    pub(crate) fn subject_page(&self) -> String {
+        match self {
+            Self::Start(vm) | Self::Stop(vm) | Self::Restart(vm) | Self::RollBackVm(vm, _) => {
+                format!("vms/{vm}")
+            }
+            Self::RunTask(vm) | Self::CancelTask(vm) => format!("vms/{vm}/runs"),
+            Self::Cordon(node) | Self::Uncordon(node) | Self::Drain(node) => format!("nodes/{node}"),
+            Self::Promote(number)
+            | Self::Pause(number)
+            | Self::Resume(number)
+            | Self::Abort(number)
+            | Self::RollBackTo(number) => format!("deployments/{number}"),
+        }
+    }
+}
+
+async fn page_of_rollback(events: Response<Streaming<DeployEvent>>) -> Result<String, Status> {
+    let mut events = events.into_inner();
+    while let Some(DeployEvent { event }) = events.message().await? {
+        if let Some(deploy_event::Event::Accepted(accepted)) = event {
+            return Ok(format!("deployments/{}", accepted.number));
+        }
+    }
+    Err(Status::unavailable("the rollback was not confirmed; check the list of deployments"))
+}

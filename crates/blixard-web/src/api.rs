@@ -1,0 +1,80 @@
+//! The dashboard's connection to the gRPC API.
+
+use std::task::{Context, Poll};
+
+use axum::http::header::AUTHORIZATION;
+use axum::http::{HeaderValue, Request, Response};
+use blixard_proto::v1;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, StdError};
+use tower::util::BoxCloneSyncService;
+use tower::{Service, ServiceExt as _};
+
+/// Maximum size in bytes of a response. The lists of volumes and tasks are not paged by the server.
+const RESPONSE_MAX: usize = 64 << 20;
+
+/// A gRPC channel, or a server's own services behind their middleware.
+#[derive(Clone)]
+pub struct Api {
+    service: BoxCloneSyncService<Request<Body>, Response<Body>, Status>,
+    authorization: Option<HeaderValue>,
+}
+
+macro_rules! clients {
+    ($($name:ident: $module:ident::$client:ident,)*) => {$(
+        pub(crate) fn $name(&self) -> v1::$module::$client<Self> {
+            v1::$module::$client::new(self.clone()).max_decoding_message_size(RESPONSE_MAX)
+        }
+    )*};
+}
+
+impl Api {
+    pub fn new<S>(service: S) -> Self
+    where
+        S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + Sync + 'static,
+        S::Error: Into<StdError>,
+        S::Future: Send,
+    {
+        let service = service.map_err(|error| Status::from_error(error.into()));
+        Self { service: BoxCloneSyncService::new(service), authorization: None }
+    }
+
+    /// The same connection, with an API token in each call.
+    pub(crate) fn with_token(&self, token: &str) -> Result<Self, Status> {
+        let mut value = HeaderValue::try_from(format!("Bearer {}", token.trim()))
+            .map_err(|_| Status::unauthenticated("the token contains control characters"))?;
+        value.set_sensitive(true);
+        Ok(Self { service: self.service.clone(), authorization: Some(value) })
+    }
+
+    clients! {
+        access: access_service_client::AccessServiceClient,
+        audit: audit_service_client::AuditServiceClient,
+        cluster: cluster_service_client::ClusterServiceClient,
+        deploy: deploy_service_client::DeployServiceClient,
+        deployments: deployment_service_client::DeploymentServiceClient,
+        guests: guest_service_client::GuestServiceClient,
+        monitoring: monitoring_service_client::MonitoringServiceClient,
+        tasks: task_service_client::TaskServiceClient,
+        vms: vm_service_client::VmServiceClient,
+        volumes: volume_service_client::VolumeServiceClient,
+    }
+}
+
+impl Service<Request<Body>> for Api {
+    type Response = Response<Body>;
+    type Error = Status;
+    type Future = BoxFuture<Response<Body>, Status>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        if let Some(value) = &self.authorization {
+            request.headers_mut().insert(AUTHORIZATION, value.clone());
+        }
+        Box::pin(self.service.clone().oneshot(request))
+    }
+}

@@ -1,0 +1,96 @@
+//! The confirmation of an action. With JavaScript it is shown as a dialog, and otherwise as a page.
+
+use axum::extract::{Path, Request};
+use axum::http::StatusCode;
+use axum::response::Redirect;
+use maud::html;
+use tonic::Status;
+
+use super::{Context, Page, PageResult, Visit, no_such_page};
+use crate::action::Action;
+use crate::view::widget;
+use crate::{error, login};
+
+pub(super) async fn ask(visit: Context, Path(path): Path<String>) -> PageResult {
+    Ok(form(&visit, &Action::parse(&path).ok_or_else(no_such_page)?, None))
+}
+
+pub(super) async fn run(
+    visit: Context,
+    Path(path): Path<String>,
+    request: Request,
+) -> Result<Redirect, Page> {
+    let action = Action::parse(&path).ok_or_else(|| error::page(&no_such_page()))?;
+    let failed = |status| form(&visit, &action, Some(&status));
+    visit.session.check_form(request).await.map_err(failed)?;
+    Ok(login::redirect(&visit.url, &action.run(visit.api()).await.map_err(failed)?))
+}
+
+fn form(visit: &Visit, action: &Action, error: Option<&Status>) -> Page {
+    let (verb, object, effect) = describe(action);
+    let content = html! {
+        form.card.panel data-part method="post" action={ "." (visit.location) } {
+            h1 #question { (verb) " " (object) "?" }
+            p.muted { (effect) }
+            (widget::command(&action.command()))
+            @if let Some(error) = error { (widget::error(error)) }
+            input type="hidden" name="csrf" value=(visit.session.csrf.as_str());
+            .actions {
+                a.button href=(action.subject_page()) data-close autofocus { "Back" }
+                button.button.primary { (verb) }
+            }
+        }
+    };
+    Page {
+        status: error.map_or(StatusCode::OK, error::http_status),
+        is_live: false,
+        ..Page::new(verb, content)
+    }
+}
+
+/// The verb, the object and the effect of an action.
+fn describe(action: &Action) -> (&'static str, String, &'static str) {
+    let deployment = |number| format!("deployment {number}");
+    match action {
+        Action::Start(vm) => ("Start", vm.to_string(), "The VM is placed on a host and boots."),
+        Action::Stop(vm) => {
+            ("Stop", vm.to_string(), "The guest shuts down, and stays stopped until you start it.")
+        }
+        Action::Restart(vm) => ("Restart", vm.to_string(), "The guest shuts down, and is scheduled again."),
+        Action::RollBackVm(vm, generation) => (
+            "Roll back",
+            format!("{vm} to generation {generation}"),
+            "The VM restarts with that generation. Volumes are not restored. The next deployment applies the flake again.",
+        ),
+        Action::RunTask(vm) => ("Run", vm.to_string(), "A new run of the task starts."),
+        Action::CancelTask(vm) => {
+            ("Cancel the run", format!("of {vm}"), "The guest shuts down, and the run is not retried.")
+        }
+        Action::Cordon(node) => {
+            ("Cordon", node.to_string(), "The node gets no new VMs. Its current VMs keep running.")
+        }
+        Action::Uncordon(node) => {
+            ("Uncordon", node.to_string(), "The node accepts VMs again, and its drain ends.")
+        }
+        Action::Drain(node) => (
+            "Drain",
+            node.to_string(),
+            "The node's VMs restart on other hosts, one at a time. A VM that has a local volume or fits nowhere else stays.",
+        ),
+        Action::Promote(number) => {
+            ("Promote", deployment(number), "The canaries are approved, and the other replicas are updated.")
+        }
+        Action::Pause(number) => ("Pause", deployment(number), "No further VM is updated until you resume."),
+        Action::Resume(number) => ("Resume", deployment(number), "The remaining VMs are updated."),
+        Action::Abort(number) => (
+            "Abort",
+            deployment(number),
+            "The updated VMs return to their previous generations. If they are already returning, that stops.",
+        ),
+        Action::RollBackTo(number) => (
+            "Roll back",
+            format!("to deployment {number}"),
+            "The flake's VMs return to the generations that they had after it. Volumes are not restored. The next deployment applies the flake again.",
+        ),
+    }
+}

@@ -1,0 +1,168 @@
+//! The list of deployments, and the waves and changes of one.
+
+use axum::extract::Path;
+use blixard_proto::v1::{
+    DeploymentRecord, DeploymentStatus, DeploymentStep, GetDeploymentRequest, ListDeploymentsRequest,
+};
+use maud::{Markup, html};
+use tonic::Status;
+
+use super::{Context, Page, PageResult, Visit};
+use crate::view::format::{self, message};
+use crate::view::status;
+use crate::view::widget::{self, action, cells, optional, vm_link, vm_name};
+
+/// Newest first.
+async fn records(visit: &Visit) -> Result<Vec<DeploymentRecord>, Status> {
+    let request = ListDeploymentsRequest { stale: true, ..Default::default() };
+    Ok(visit.api().deployments().list(request).await?.into_inner().deployments)
+}
+
+fn flake(record: &DeploymentRecord) -> &str {
+    if record.flake_name.is_empty() { &record.source } else { &record.flake_name }
+}
+
+fn kind(record: &DeploymentRecord) -> String {
+    format::word(record.kind().as_str_name(), "DEPLOYMENT_KIND_")
+}
+
+fn progress(record: &DeploymentRecord) -> Markup {
+    html! {
+        .meter {
+            span { (record.vms_done) " of " (record.vms) }
+            progress aria-label="VMs done" value=(record.vms_done) max=(record.vms.max(1)) {}
+        }
+    }
+}
+
+pub(super) async fn list(visit: Context) -> PageResult {
+    let all = records(&visit).await?;
+    let text = |one: &DeploymentRecord| {
+        format!(
+            "#{} {} {} {} {}",
+            one.number,
+            flake(one),
+            one.commit,
+            one.by,
+            status::deployment(one.status()).text
+        )
+    };
+    let (shown, total) = visit.listing.select(&all, text);
+    let rows = shown.iter().map(|one| {
+        cells![
+            html! { a.name href={ "deployments/" (one.number) } { "#" (one.number) " " (kind(one)) } },
+            status::deployment(one.status()),
+            progress(one),
+            flake(one),
+            format::commit(&one.commit),
+            one.by,
+            format::time(one.started_at_ms),
+        ]
+    });
+    let table = widget::table(["Deployment", "Status", "VMs done", "Flake", "Commit", "By", "Started"], rows);
+    let content = html! {
+        (widget::heading("Deployments", "blixard deployment list"))
+        (visit.listing.search_box("Search by flake, commit, user or status"))
+        (visit.listing.results(total, &table, &widget::empty("No deployments yet", super::vm::FIRST_DEPLOYMENT)))
+    };
+    Ok(Page::new("Deployments", content))
+}
+
+pub(super) async fn show(visit: Context, Path(number): Path<u64>) -> PageResult {
+    let mut record =
+        visit.api().deployments().get(GetDeploymentRequest { number, stale: true }).await?.into_inner();
+    record.steps.sort_by_key(|step| step.wave.max(1));
+    let all = records(&visit).await?;
+    let (steps, total) = visit
+        .listing
+        .select(&record.steps, |step| format!("{} {}", step.vm, status::step(step.status()).text));
+    let took = record.ended_at_ms.map(|end| format::duration(end.saturating_sub(record.started_at_ms)));
+    let title = format!("Deployment {}", record.number);
+    let content = html! {
+        header.heading {
+            a.parent href="deployments" { "Deployments" }
+            h1 { (title) } (status::deployment(record.status()))
+            .actions { (actions(&record, &all)) }
+        }
+        @if !record.reason.is_empty() { .notice.bad { (message(&record.reason)) } }
+        (widget::facts(&[
+            ("VMs done", &progress(&record)),
+            ("Kind", &kind(&record)),
+            ("Flake", &flake(&record)),
+            ("Commit", &format::commit(&record.commit)),
+            ("By", &record.by),
+            ("Started", &format::time(record.started_at_ms)),
+            ("Took", &optional(took)),
+            ("Deleted replicas", &record.removed.join(", ")),
+        ]))
+        .toolbar #waves { h2 { "Waves" } (visit.listing.search_box("Search by VM or status")) }
+        (visit.listing.results(total, &waves(&steps), &widget::empty("No waves", "This deployment started no VM.")))
+        (changes(&steps))
+    };
+    Ok(Page::new(title, content))
+}
+
+/// Rollbacks name their target, so that a deployment made after the page was drawn cannot change what they restore.
+fn actions(record: &DeploymentRecord, all: &[DeploymentRecord]) -> Markup {
+    let (number, status) = (record.number, record.status());
+    let shares_tenant =
+        |one: &DeploymentRecord| one.tenants.iter().any(|tenant| record.tenants.contains(tenant));
+    let mut related = all
+        .iter()
+        .filter(|one| flake(one) == flake(record) && (one.source == record.source || shares_tenant(one)));
+    let is_latest = related.next().is_none_or(|latest| latest.number == number);
+    let target = if is_latest {
+        related.find(|one| one.status() == DeploymentStatus::Succeeded).map(|one| one.number)
+    } else {
+        (status == DeploymentStatus::Succeeded).then_some(number)
+    };
+    html! {
+        @if record.ended_at_ms.is_none() {
+            @if status == DeploymentStatus::AwaitingPromotion { (action("Promote", "promote", number)) }
+            @if status == DeploymentStatus::Paused { (action("Resume", "resume", number)) }
+            @if status == DeploymentStatus::Running { (action("Pause", "pause", number)) }
+            (action("Abort", "abort", number))
+        } @else if let Some(target) = target {
+            (action(&format!("Roll back to #{target}"), "rollback", target))
+        }
+    }
+}
+
+fn waves(steps: &[&DeploymentStep]) -> Markup {
+    html! {
+        ol.card.waves {
+            @for wave in steps.chunk_by(|one, next| one.wave.max(1) == next.wave.max(1)) {
+                li {
+                    h3 { "Wave " (wave.first().map_or(1, |step| step.wave.max(1))) }
+                    ul {
+                        @for step in wave {
+                            li {
+                                span { (vm_link(&step.vm)) @if step.canary { " " span.tag { "canary" } } }
+                                span { (status::step(step.status())) }
+                                span.muted {
+                                    @if let Some(before) = step.generation_before { "generation " (before) " → " (step.generation) }
+                                    @else { "new" }
+                                    @if !step.reason.is_empty() { " · " (message(&step.reason)) }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Comparing closures runs Nix, so the browser loads each diff once, when it is unfolded.
+fn changes(steps: &[&DeploymentStep]) -> Markup {
+    let changed = steps.iter().filter_map(|step| Some((step, step.generation_before?)));
+    html! {
+        @for (index, (step, before)) in changed.enumerate() {
+            @if index == 0 { h2 { "Changes" } }
+            details.card id={ "changes-" (step.vm) } data-keep open[index == 0] {
+                summary { (vm_name(&step.vm)) }
+                a data-load href={ "vms/" (step.vm) "/diff?from=" (before) "&to=" (step.generation) } { "Show the changes" }
+            }
+        }
+    }
+}

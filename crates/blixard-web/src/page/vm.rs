@@ -1,0 +1,135 @@
+//! The list of VMs, and the heading and tabs that the pages of one VM share.
+
+pub(super) mod access;
+pub(super) mod generations;
+pub(super) mod placement;
+pub(super) mod summary;
+
+use std::sync::Arc;
+
+use axum::RequestPartsExt as _;
+use axum::extract::{FromRequestParts, Path};
+use axum::http::request::Parts;
+use blixard_proto::v1::{Desired, GetVmRequest, SearchVmsRequest, Vm, VmStatus};
+use maud::{Markup, html};
+use serde_json::Value;
+use tonic::Status;
+
+use super::{Context, Page, PageResult, Visit, no_such_page, node};
+use crate::error::PageError;
+use crate::view::format::{mebibytes, message};
+use crate::view::listing::PAGE_SIZE;
+use crate::view::status::{self, BAD, badge};
+use crate::view::widget::{self, action, cells, node_link, vm_link, vm_name};
+
+pub(super) const FIRST_DEPLOYMENT: &str =
+    "Define a VM under `microvms` in your flake, and run `nix run .#deploy`.";
+
+pub(super) async fn list(visit: Context) -> PageResult {
+    let table = table(&visit, "", &widget::empty("No VMs yet", FIRST_DEPLOYMENT)).await?;
+    let search = visit.listing.search_box("Search by name, status or address");
+    Ok(Page::new("VMs", html! { (widget::heading("VMs", "blixard vm list")) (search) (table) }))
+}
+
+/// The VMs on a node, or all VMs if `node` is empty.
+pub(super) async fn table(visit: &Visit, node: &str, empty: &Markup) -> Result<Markup, Status> {
+    let (search, offset) = (visit.listing.search.clone(), visit.listing.offset());
+    let request = SearchVmsRequest { search, node: node.to_owned(), offset, limit: PAGE_SIZE };
+    let found = visit.api().monitoring().search_vms(request).await?.into_inner();
+    let rows = found.vms.iter().map(|vm| {
+        let size = format!("{} vCPU · {}", vm.vcpus, mebibytes(vm.memory_mib));
+        cells![
+            vm_link(&vm.vm),
+            status::vm_summary(vm),
+            node_link(&vm.node),
+            vm.generation,
+            size,
+            vm.address,
+            message(&vm.reason)
+        ]
+    });
+    let table = widget::table(["VM", "Status", "Node", "Generation", "Size", "Address", "Detail"], rows);
+    Ok(visit.listing.results(found.total, &table, empty))
+}
+
+/// The VM that a request's path names.
+pub(crate) struct VmPage {
+    pub(super) visit: Arc<Visit>,
+    pub(super) vm: Vm,
+    /// Untyped, so that the known parts of a newer daemon's spec are still shown.
+    spec: Value,
+    is_host_down: bool,
+}
+
+impl FromRequestParts<()> for VmPage {
+    type Rejection = PageError;
+
+    async fn from_request_parts(parts: &mut Parts, (): &()) -> Result<Self, PageError> {
+        let (visit, Path((tenant, name))): (Context, Path<(String, String)>) =
+            parts.extract().await.map_err(|_| no_such_page())?;
+        let vm = visit
+            .api()
+            .vms()
+            .get(GetVmRequest { vm: format!("{tenant}/{name}"), stale: true })
+            .await?
+            .into_inner();
+        let may_be_down = visit.health.nodes_down > 0 && vm.running_generation.is_some();
+        let is_host_down = may_be_down && node::find(&visit, &vm.node).await.is_ok_and(|host| host.down);
+        Ok(Self {
+            spec: serde_json::from_str(&vm.spec).unwrap_or_default(),
+            vm,
+            visit: visit.0,
+            is_host_down,
+        })
+    }
+}
+
+impl VmPage {
+    fn spec(&self, pointer: &str) -> &Value {
+        self.spec.pointer(pointer).unwrap_or(&Value::Null)
+    }
+
+    fn has_agent(&self) -> bool {
+        !self.spec("/agent").is_null()
+    }
+
+    fn is_task(&self) -> bool {
+        self.spec("/kind") == "task"
+    }
+
+    fn actions(&self) -> Markup {
+        let vm = &self.vm;
+        html! {
+            @if vm.desired() == Desired::Stopped {
+                (action("Start", "start", &vm.vm))
+            } @else {
+                @if !self.is_task() { (action("Restart", "restart", &vm.vm)) }
+                @else if vm.finished || vm.status() == VmStatus::Stopped { (action("Run", "run", &vm.vm)) }
+                @else { (action("Cancel run", "cancel", &vm.vm)) }
+                (action("Stop", "stop", &vm.vm))
+            }
+        }
+    }
+
+    /// Puts the content of a tab below the VM's heading. `command` is the equivalent one, without the VM's name.
+    pub(super) fn tab(&self, current: &str, command: &str, content: &Markup) -> Page {
+        let (vm, name) = (&self.vm, vm_name(&self.vm.vm));
+        let status = if self.is_host_down { badge(BAD, "host down") } else { status::vm(vm.status()) };
+        let tabs = ["Summary", "Runs", "Logs", "Terminal", "Generations", "Placement"];
+        let content = html! {
+            header.heading { a.parent href="vms" { "VMs" } h1 { (name) } (status) .actions { (self.actions()) } }
+            @if !vm.reason.is_empty() { .notice.(status.tone) { (message(&vm.reason)) } }
+            .tabs {
+                nav aria-label="Pages of this VM" {
+                    @for tab in tabs.into_iter().filter(|&tab| tab != "Runs" || self.is_task()) {
+                        a href={ "vms/" (vm.vm) @if tab != "Summary" { "/" (tab.to_lowercase()) } }
+                            aria-current=[(tab == current).then_some("page")] { (tab) }
+                    }
+                }
+                (widget::command(&format!("{command} {name}")))
+            }
+            (content)
+        };
+        Page::new(format!("{name} · {current}"), content)
+    }
+}

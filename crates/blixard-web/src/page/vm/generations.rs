@@ -1,0 +1,91 @@
+//! A VM's generations, and the differences between two of them.
+
+use axum::extract::Query;
+use blixard_proto::v1::{ClosureDiff, DiffRequest, DiffResponse};
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use super::VmPage;
+use crate::page::Page;
+use crate::view::format::{self, bytes};
+use crate::view::status::{self, BUSY, GOOD, IDLE, badge};
+use crate::view::widget::{self, action, cells, optional, vm_name};
+
+pub(crate) async fn list(page: VmPage) -> Page {
+    let vm = &page.vm;
+    let mut generations: Vec<_> = vm.generations.iter().collect();
+    generations.sort_by_key(|one| std::cmp::Reverse(one.number));
+    let oldest = generations.last().map(|one| one.number);
+    let rows = generations.iter().map(|one| {
+        let state = html! {
+            @if vm.running_generation == Some(one.number) { (badge(GOOD, "running")) }
+            @else if vm.generation == one.number { (badge(BUSY, "target")) }
+            @else { (badge(IDLE, "inactive")) }
+        };
+        let verb = if one.number < vm.generation { "Roll back" } else { "Restore" };
+        let actions = html! {
+            .actions {
+                @if oldest != Some(one.number) { a.button href={ "vms/" (vm.vm) "/diff?to=" (one.number) } { "Changes" } }
+                @if one.number != vm.generation { (action(verb, "rollback-vm", format!("{}/{}", vm.vm, one.number))) }
+            }
+        };
+        let size = one.closure.as_ref().map(|closure| bytes(closure.nar_size));
+        cells![one.number, state, format::time(one.at_ms), one.by, optional(size), actions]
+    });
+    let table = widget::table(["Generation", "Status", "Deployed", "By", "Closure", "Actions"], rows);
+    page.tab("Generations", "blixard vm history", &table)
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Range {
+    from: Option<u64>,
+    to: Option<u64>,
+}
+
+pub(crate) async fn diff(page: VmPage, Query(Range { from, to }): Query<Range>) -> Page {
+    let diff = page.visit.api().deploy().diff(DiffRequest { vm: page.vm.vm.clone(), from, to }).await;
+    let diff = diff.map_or_else(|status| widget::error(&status), |diff| changes(diff.get_ref()));
+    // Generations do not change, and comparing them runs Nix.
+    Page {
+        is_live: false,
+        ..page.tab("Generations", "blixard vm history", &html! { .stack data-part { (diff) } })
+    }
+}
+
+fn changes(diff: &DiffResponse) -> Markup {
+    let settings = diff.spec_changes.iter().map(|one| {
+        [html! { code { (one.key) } }, html! { del { (one.before) } }, html! { ins { (one.after) } }]
+    });
+    html! {
+        .toolbar {
+            h3 { "Generation " (diff.from) " → " (diff.to) }
+            (widget::command(&format!("blixard vm diff {} {} {}", vm_name(&diff.vm), diff.from, diff.to)))
+        }
+        @if diff.spec_changes.is_empty() { p.muted { "The spec is unchanged." } }
+        @else { (widget::table(["Setting", "Before", "After"], settings)) }
+        (optional(diff.closure.as_ref().map(closure_changes)))
+    }
+}
+
+fn closure_changes(diff: &ClosureDiff) -> Markup {
+    let packages = diff.packages.iter().map(|one| {
+        let size = format!("{} → {}", bytes(one.size_before), bytes(one.size));
+        cells![
+            one.name,
+            status::change(one.change()),
+            one.versions_before.join(", "),
+            one.versions.join(", "),
+            size
+        ]
+    });
+    let units = diff.units.iter().map(|one| cells![one.name, status::change(one.change())]);
+    html! {
+        @if !diff.packages.is_empty() { (widget::table(["Package", "Change", "Before", "After", "Size"], packages)) }
+        @if !diff.units.is_empty() { (widget::table(["systemd unit", "Change"], units)) }
+        p.muted {
+            "Closure: " @if let Some(before) = diff.size_before { (bytes(before)) " → " } (bytes(diff.size))
+            @if diff.rebuilt > 0 { " · packages rebuilt at the same version: " (diff.rebuilt) }
+            @if !diff.note.is_empty() { " · " (format::message(&diff.note)) }
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Why a VM is on its host, or on none.
+
+use blixard_proto::v1::ExplainVmRequest;
+use blixard_proto::v1::node_verdict::{Merit, Verdict};
+use maud::html;
+
+use super::VmPage;
+use crate::page::{PageResult, node};
+use crate::view::format::{mebibytes, message};
+use crate::view::status::{BUSY, GOOD, IDLE, badge};
+use crate::view::widget::{self, cells, node_link};
+
+pub(crate) async fn show(page: VmPage) -> PageResult {
+    let (listing, request) = (&page.visit.listing, ExplainVmRequest { vm: page.vm.vm.clone(), stale: true });
+    let mut why = page.visit.api().vms().explain(request).await?.into_inner();
+    why.verdicts.sort_by_key(|one| one.name != why.node);
+    let (verdicts, total) = listing.select(&why.verdicts, |one| one.name.clone());
+    let rows = verdicts.iter().filter_map(|one| {
+        Some(match one.verdict.as_ref()? {
+            Verdict::Refusal(reason) => {
+                cells![node_link(&one.name), badge(IDLE, "not eligible"), "", message(reason)]
+            }
+            Verdict::Merit(merit) => {
+                let verdict =
+                    if one.name == why.node { badge(GOOD, "current host") } else { badge(BUSY, "eligible") };
+                cells![node_link(&one.name), verdict, merit.points, reasons(merit)]
+            }
+        })
+    });
+    let content = html! {
+        .toolbar #choice {
+            p {
+                @if why.node.is_empty() { "The VM is on no host. " } @else { "The VM is on " (node_link(&why.node)) ". " }
+                @if why.best.is_empty() { "No node is eligible now." }
+                @else if why.best == why.node { "The scheduler would choose it again." }
+                @else { "The scheduler would now choose " (node_link(&why.best)) "." }
+            }
+            (listing.search_box("Search nodes"))
+        }
+        (listing.results(total, &widget::table(["Node", "Verdict", "Score", "Detail"], rows), &node::none()))
+    };
+    Ok(page.tab("Placement", "blixard vm explain", &content))
+}
+
+fn reasons(merit: &Merit) -> String {
+    let points = [
+        ("preferred labels", merit.preference),
+        ("affinity", merit.affinity),
+        ("anti-affinity", merit.anti_affinity),
+        ("other replicas", merit.replicas),
+        ("previous host", merit.history),
+    ];
+    let points = points.into_iter().filter(|&(_, points)| points != 0);
+    let mut reasons: Vec<_> = points.map(|(name, points)| format!("{name} {points:+}")).collect();
+    reasons.push(format!("{} free", mebibytes(merit.free_memory_mib)));
+    reasons.extend(merit.has_closure.then(|| "has the closure".to_owned()));
+    reasons.join(" · ")
+}

@@ -1,0 +1,93 @@
+//! A VM's facts, charts and recent events.
+
+use std::collections::BTreeMap;
+
+use blixard_proto::v1::UsageHistoryRequest;
+use maud::{Markup, html};
+
+use super::VmPage;
+use crate::error::within;
+use crate::page::{PART_TIMEOUT, PageResult, activity};
+use crate::view::widget::{self, node_link, optional};
+use crate::view::{chart, format};
+
+pub(crate) async fn show(page: VmPage) -> PageResult {
+    let memory_mib = page.spec("/resources/memoryMib").as_u64().unwrap_or_default();
+    let charts = charts(&page, memory_mib).await;
+    let events = activity::recent(&page.visit, &page.vm.vm, "").await?;
+    let content = html! {
+        (facts(&page, memory_mib))
+        (charts)
+        (events)
+        details.card #spec {
+            summary { "Spec " span.muted { "· to change it, edit the flake and deploy" } }
+            pre { (format!("{:#}", page.spec)) }
+        }
+    };
+    Ok(page.tab("Summary", "blixard vm show", &content))
+}
+
+async fn charts(page: &VmPage, memory_mib: u64) -> Markup {
+    if page.is_host_down {
+        return widget::empty("No measurements", "The VM's host does not respond.");
+    }
+    let request = UsageHistoryRequest { vm: page.vm.vm.clone() };
+    match within(PART_TIMEOUT, page.visit.api().monitoring().history(request)).await {
+        // A VM's first sample has no rates.
+        Ok(history) => match history.get_ref().samples.as_slice() {
+            [] | [_] => {
+                widget::empty("No measurements", "Charts appear once the VM has run for half a minute.")
+            }
+            [_, samples @ ..] => chart::usage(samples, memory_mib),
+        },
+        Err(status) => widget::error(&status),
+    }
+}
+
+fn facts(page: &VmPage, memory_mib: u64) -> Markup {
+    let vm = &page.vm;
+    let labels: BTreeMap<String, String> =
+        serde_json::from_value(page.spec("/labels").clone()).unwrap_or_default();
+    let running = vm.running_generation.filter(|&running| running != vm.generation);
+    let ports = html! {
+        @for port in &vm.ports {
+            div { (port.name) " " (port.port) @if let Some(publish) = port.publish { ", published on " (publish) } }
+        }
+    };
+    widget::facts(&[
+        ("Node", &node_link(&vm.node)),
+        ("Started", &optional((vm.started_at_ms > 0).then(|| format::time(vm.started_at_ms)))),
+        (
+            "Generation",
+            &html! { (vm.generation) @if let Some(running) = running { " (running " (running) ")" } },
+        ),
+        ("Size", &format!("{} vCPU · {}", page.spec("/resources/vcpus"), format::mebibytes(memory_mib))),
+        ("Health checks", &health_checks(page)),
+        ("Failures", &optional((vm.failures > 0).then_some(vm.failures))),
+        ("Exit status", &optional(vm.exit_status)),
+        ("Address", &vm.address),
+        ("DNS name", &vm.dns_name),
+        ("Ports", &ports),
+        (
+            "Replica of",
+            &html! { @if !vm.group.is_empty() { a href={ "vms?q=" (vm.group) "-" } { (vm.group) } } },
+        ),
+        ("Flake", if vm.flake_name.is_empty() { &vm.source } else { &vm.flake_name }),
+        ("Commit", &format::commit(&vm.flake_commit)),
+        ("Labels", &widget::labels(&labels)),
+    ])
+}
+
+fn health_checks(page: &VmPage) -> Markup {
+    let checks = page.spec("/health/checks").as_array().map(Vec::as_slice).unwrap_or_default();
+    html! {
+        @if page.has_agent() { div { "guest agent" } } @else if checks.is_empty() { "process only" }
+        @for check in checks {
+            div {
+                @for value in ["kind", "port", "path"].iter().filter_map(|key| check.get(key)) {
+                    (value.as_str().map_or_else(|| value.to_string(), str::to_owned)) " "
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! The list of volumes.
+
+use blixard_proto::v1::{ListVolumesRequest, Volume, VolumeState};
+use maud::html;
+
+use super::{Context, Page, PageResult};
+use crate::view::format::mebibytes;
+use crate::view::status::{BAD, BUSY, Badge, GOOD, IDLE, WARNING, badge};
+use crate::view::widget::{self, cells, node_link, vm_name};
+
+pub(super) async fn list(visit: Context) -> PageResult {
+    let request = ListVolumesRequest { stale: true, ..Default::default() };
+    let all = visit.api().volumes().list(request).await?.into_inner().volumes;
+    let (shown, total) =
+        visit.listing.select(&all, |one| format!("{} {} {}", one.volume, one.node, status(one).text));
+    let rows = shown.iter().map(|one| {
+        let name = html! {
+            @if let Some((vm, _)) = one.volume.split_once(':').filter(|_| one.wanted) {
+                a.name href={ "vms/" (vm) } { (vm_name(&one.volume)) }
+            } @else {
+                (vm_name(&one.volume))
+            }
+        };
+        cells![name, status(one), node_link(&one.node), mebibytes(one.size_mib), one.image]
+    });
+    let table = widget::table(["Volume", "Status", "Node", "Size", "Image"], rows);
+    let empty = widget::empty("No volumes", "Give a VM a disk with `blixard.vm.volumes` in your flake.");
+    let content = html! {
+        (widget::heading("Volumes", "blixard volume list"))
+        (visit.listing.search_box("Search by name, node or status"))
+        (visit.listing.results(total, &table, &empty))
+    };
+    Ok(Page::new("Volumes", content))
+}
+
+fn status(volume: &Volume) -> Badge {
+    match volume.state() {
+        VolumeState::Deleting => badge(BUSY, "deleting"),
+        VolumeState::GivenUp => badge(WARNING, "abandoned"),
+        _ if volume.host_lost => badge(BAD, "host lost"),
+        VolumeState::Promised => badge(BUSY, "reserved"),
+        _ if volume.in_use => badge(GOOD, "in use"),
+        _ if volume.wanted => badge(IDLE, "not in use"),
+        _ => badge(WARNING, "in no VM's spec"),
+    }
+}

@@ -1,0 +1,85 @@
+//! Each action shows its command, and makes the same call as that command.
+
+use blixard_proto::v1::*;
+
+use super::{Client, Message, Status};
+
+/// Confirms an action, and returns the request that `method` received.
+async fn confirm<T: Message + Default>(action: &str, command: &str, method: &str) -> T {
+    let (mut client, path) = (Client::signed_in().await, format!("/actions/{action}"));
+    client.shows(&path, &format!("<code>blixard {command}</code>")).await;
+    let form = client.own_form().await;
+    client.post(&path, &form).await;
+    client.api.received(method).unwrap()
+}
+
+#[tokio::test]
+async fn vm_actions_match_their_commands() {
+    for (verb, desired) in [("start", Desired::Running), ("stop", Desired::Stopped)] {
+        let request: SetDesiredRequest =
+            confirm(&format!("{verb}/a/b"), &format!("vm {verb} a/b"), "VmService/SetDesired").await;
+        assert_eq!((request.vm.as_str(), request.desired(), request.force), ("a/b", desired, false));
+    }
+    assert_eq!(
+        confirm::<RestartVmRequest>("restart/a/b", "vm restart a/b", "VmService/Restart").await.vm,
+        "a/b"
+    );
+    assert_eq!(confirm::<RunTaskRequest>("run/a/b", "task run a/b", "TaskService/Run").await.vm, "a/b");
+    assert_eq!(
+        confirm::<CancelTaskRequest>("cancel/a/b", "task cancel a/b", "TaskService/Cancel").await.vm,
+        "a/b"
+    );
+    let request: RollbackVmRequest =
+        confirm("rollback-vm/a/b/4", "vm rollback a/b 4", "DeploymentService/RollbackVm").await;
+    assert_eq!((request.vm.as_str(), request.generation), ("a/b", Some(4)));
+}
+
+#[tokio::test]
+async fn node_actions_match_their_commands() {
+    for (verb, admission) in
+        [("cordon", Admission::Cordoned), ("uncordon", Admission::Open), ("drain", Admission::Draining)]
+    {
+        let request: SetAdmissionRequest =
+            confirm(&format!("{verb}/n1"), &format!("node {verb} n1"), "ClusterService/SetAdmission").await;
+        assert_eq!(
+            (request.node.as_str(), request.admission(), request.deadline_in_ms),
+            ("n1", admission, None)
+        );
+    }
+}
+
+#[tokio::test]
+async fn deployment_actions_match_their_commands() {
+    for name in ["Promote", "Pause", "Resume", "Abort"] {
+        let (verb, method) = (name.to_lowercase(), format!("DeploymentService/{name}"));
+        let request: ControlDeploymentRequest =
+            confirm(&format!("{verb}/7"), &format!("deployment {verb} 7"), &method).await;
+        assert_eq!(request.number, 7);
+    }
+    assert_eq!(
+        confirm::<RollbackRequest>("rollback/7", "rollback --to 7", "DeploymentService/Rollback").await.to,
+        Some(7)
+    );
+}
+
+#[tokio::test]
+async fn crafted_link_cannot_put_text_into_a_command() {
+    let mut client = Client::signed_in().await;
+    for action in ["stop/web;reboot", "drain/$(id)", "drain/--help", "abort/0", "delete/web"] {
+        assert_eq!(client.get(&format!("/actions/{action}")).await.status(), 404, "{action}");
+    }
+    client.shows("/vms/a/b/logs?unit=x;reboot", "<code>blixard vm logs -f </code>").await;
+}
+
+#[tokio::test]
+async fn refusal_shows_its_cause_and_hint() {
+    let mut client = Client::signed_in().await;
+    client.api.fails(
+        "VmService/Restart",
+        blixard_proto::hint::with_hint(Status::permission_denied("needs a role"), "run `x`"),
+    );
+    let form = client.own_form().await;
+    let response = client.post("/actions/restart/web", &form).await;
+    assert_eq!(response.status(), 403);
+    assert!(response.body().contains("needs a role") && response.body().contains("run <code>x</code>"));
+}

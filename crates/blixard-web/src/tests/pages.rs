@@ -1,0 +1,155 @@
+//! The contents of pages.
+
+use blixard_proto::v1::*;
+
+use super::{Client, FakeApi, Status};
+
+/// A protobuf message with some fields set.
+macro_rules! message {
+    ($name:ident { $($field:ident $(: $value:expr)?),* $(,)? }) => {
+        $name { $($field: { $(let $field = $value;)? $field.into() },)* ..Default::default() }
+    };
+}
+
+fn fill_with(api: &FakeApi, text: &str) {
+    let spec = serde_json::json!({ "labels": { text: text } }).to_string();
+    api.returns(
+        "VmService/Get",
+        &message!(Vm { vm: "a/b", spec, generations: [message!(Generation { by: text })] }),
+    );
+    api.returns("VmService/Logs", &message!(LogLine { text, at_ms: u64::MAX }));
+    api.returns("GuestService/Journal", &message!(GuestJournalEntry { text }));
+    let verdict = message!(NodeVerdict { verdict: node_verdict::Verdict::Refusal(text.to_owned()) });
+    api.returns("VmService/Explain", &message!(ExplainVmResponse { verdicts: [verdict] }));
+    let closure = message!(ClosureDiff {
+        packages: [message!(PackageChange { name: text })],
+        units: [message!(UnitChange { name: text })]
+    });
+    api.returns(
+        "DeployService/Diff",
+        &message!(DiffResponse { closure, spec_changes: [message!(SpecChange { after: text })] }),
+    );
+    api.returns(
+        "MonitoringService/Health",
+        &message!(ClusterHealth { problems: vec![message!(Problem { summary: text }); 6] }),
+    );
+    let vms = [message!(VmSummary { vm: text, reason: text })];
+    let node = message!(Node { name: "n1", facts: message!(NodeFacts { version: text }) });
+    let nodes = vec![message!(NodeOverview { node, vms: vms.clone() })];
+    api.returns("MonitoringService/Overview", &OverviewResponse { nodes, total: 1 });
+    api.returns("MonitoringService/SearchVms", &SearchVmsResponse { vms: vms.into(), total: 1 });
+    api.returns(
+        "MonitoringService/RecentEvents",
+        &RecentEventsResponse { events: vec![message!(Event { detail: text })], total: 1 },
+    );
+    api.returns(
+        "AuditService/List",
+        &message!(ListAuditResponse { calls: [message!(AuditedCall { detail: text })] }),
+    );
+    api.returns(
+        "VolumeService/List",
+        &message!(ListVolumesResponse { volumes: [message!(Volume { image: text })] }),
+    );
+    let task = message!(TaskInfo { vm: "a/b", cron: text, runs: [message!(TaskRun { reason: text })] });
+    api.returns("TaskService/List", &ListTasksResponse { tasks: vec![task] });
+    let record =
+        message!(DeploymentRecord { source: text, steps: [message!(DeploymentStep { reason: text })] });
+    api.returns("DeploymentService/Get", &record);
+    api.returns("DeploymentService/List", &ListDeploymentsResponse { deployments: vec![record] });
+}
+
+#[tokio::test]
+async fn untrusted_text_stays_text_on_every_page() {
+    let mut client = Client::signed_in().await;
+    fill_with(&client.api, "\"><xss>\u{202e}");
+    let sections = [
+        "",
+        "vms",
+        "vms?q=%22%3E%3Cxss%3E",
+        "nodes",
+        "nodes/n1",
+        "deployments",
+        "deployments/1",
+        "volumes",
+        "tasks",
+        "events",
+        "audit",
+    ];
+    let tabs = ["", "/logs", "/logs?unit=a", "/generations", "/diff", "/placement", "/runs"];
+    for path in
+        sections.map(|path| format!("/{path}")).into_iter().chain(tabs.map(|tab| format!("/vms/a/b{tab}")))
+    {
+        let page = client.get(&path).await.into_body();
+        assert!(
+            page.contains("&quot;&gt;&lt;xss&gt;") && !page.contains("<xss") && !page.contains('\u{202e}'),
+            "{path}: {page}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn log_lines_lose_escape_sequences_and_excess_length() {
+    let mut client = Client::signed_in().await;
+    fill_with(&client.api, &format!("\x1b]0;title\x07\x1b[32m{}", "é".repeat(3000)));
+    client.shows("/vms/a/b/logs", &format!("<span>{}…</span>", "é".repeat(2000))).await;
+}
+
+#[tokio::test]
+async fn paging_keeps_the_search() {
+    let mut client = Client::signed_in().await;
+    client.api.returns("MonitoringService/SearchVms", &message!(SearchVmsResponse { total: 100_u64 }));
+    client.shows("/vms?q=a%26b&page=2", r#"href="./vms?q=a%26b&amp;page=3">Next"#).await;
+    let request: SearchVmsRequest = client.api.received("MonitoringService/SearchVms").unwrap();
+    assert_eq!((request.search.as_str(), request.offset, request.limit), ("a&b", 48, 48));
+    client.shows("/vms?page=3", "97–100 of 100").await;
+    client.shows("/vms?page=-1", "1–48 of 100").await;
+    client.shows("/vms?page=4294967295", "Go to the last page").await;
+}
+
+#[tokio::test]
+async fn page_is_polled_after_an_outage_but_not_after_a_refusal() {
+    let mut client = Client::signed_in().await;
+    for (method, path) in [("VmService/Logs", "/vms/a/b/logs"), ("MonitoringService/Health", "/")] {
+        for (error, is_live) in
+            [(Status::unavailable("the cause"), true), (Status::permission_denied("the cause"), false)]
+        {
+            client.api.fails(method, error);
+            let page = client.get(path).await.into_body();
+            assert!(page.contains("the cause") && page.contains("data-live") == is_live, "{page}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn vm_on_a_dead_host_is_not_shown_as_healthy() {
+    let mut client = Client::signed_in().await;
+    let nodes = [("n10", false), ("n1", true)]
+        .map(|(name, down)| message!(NodeOverview { node: message!(Node { name }), down }));
+    client.api.returns("MonitoringService/Overview", &OverviewResponse { nodes: nodes.into(), total: 2 });
+    client.api.returns("MonitoringService/Health", &message!(ClusterHealth { nodes_down: 1_u64 }));
+    client.api.returns(
+        "VmService/Get",
+        &message!(Vm { node: "n1", status: VmStatus::Healthy, running_generation: 1_u64 }),
+    );
+    client.shows("/vms/a/b", "host down").await;
+}
+
+#[tokio::test]
+async fn rollback_targets_the_last_success_of_the_same_flake() {
+    use DeploymentStatus::{Failed, Succeeded};
+    let mut client = Client::signed_in().await;
+    let records = [(4_u64, "a", Succeeded), (3, "b", Succeeded), (2, "a", Failed), (1, "a", Succeeded)].map(
+        |(number, source, status)| message!(DeploymentRecord { number, source, status, ended_at_ms: 1_u64 }),
+    );
+    client.api.returns("DeploymentService/List", &ListDeploymentsResponse { deployments: records.to_vec() });
+    for (record, target) in records.iter().zip([Some("1"), None, None, Some("1")]) {
+        client.api.returns("DeploymentService/Get", record);
+        let page = client.get("/deployments/9").await.into_body();
+        assert_eq!(
+            page.split_once("actions/rollback/").map(|(_, rest)| &rest[..1]),
+            target,
+            "{}",
+            record.number
+        );
+    }
+}
