@@ -22,6 +22,7 @@ enum Layer {
 
 /// The layer of each crate. A crate that is missing here is reported.
 const LAYERS: &[(&str, Layer)] = &[
+    ("base2histogram", Layer::Types),
     ("blixard-types", Layer::Types),
     ("blixard-core", Layer::Core),
     ("blixard-raft", Layer::Adapter),
