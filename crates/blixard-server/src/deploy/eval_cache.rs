@@ -6,16 +6,17 @@
 //! ```
 //! This module decides when an entry is usable and what a new entry contains. The state machine evicts entries.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::deploy::validate::{ValidatedVm, admit};
 use blixard_core::ports::nix::{Evaluated, EvaluatedVm, FlakeOutput, NixCommandError};
 use blixard_core::state_machine::command::{COMMAND_MAX_BYTES, CacheEvaluation, Command};
 use blixard_core::state_machine::state::{CachedVm, ClusterState, EvaluationKey, FlakeName};
+use blixard_core::store::gc_roots::build_root;
 use blixard_types::StorePath;
 use blixard_types::spec::OnFailure;
 
-use super::DeployOrder;
+use super::{DeployOrder, Effect};
 use crate::{Builder, ProposeFailure, Server};
 
 /// A cached flake evaluation that a deployment can reuse.
@@ -41,17 +42,38 @@ pub(super) async fn lookup(
     server: &Server,
     builder: &Builder,
     key: EvaluationKey,
+    effect: &Effect,
 ) -> Result<Option<Recalled>, NixCommandError> {
     // Validate the VM specs from the evaluation cache again, because the validation rules may have changed.
     let found = server.replica.read(|state| remembered(state, key));
     let Some(Evaluated { vms, configurations, name, on_failure }) = found else { return Ok(None) };
     let Ok(vms) = admit(vms) else { return Ok(None) };
-    let outs = vms.iter().map(|vm| vm.out.clone()).collect();
+    // Starting Nix is most of the daemon's time for an unchanged flake. A preview trusts the GC roots instead. A
+    // deployment always asks Nix, so that it rebuilds a runner that was removed in spite of its root.
+    let present = match effect {
+        Effect::Plan | Effect::DryRun => rooted_runners(server, builder).await,
+        Effect::Real | Effect::ApplyPlan(_) => BTreeSet::new(),
+    };
+    let outs = vms.iter().map(|vm| &vm.out).filter(|out| !present.contains(out)).cloned().collect();
     let missing: BTreeSet<StorePath> = builder.store.missing(outs).await?.into_iter().collect();
     let of_missing = vms.iter().filter(|vm| missing.contains(&vm.out));
     let drvs: Vec<StorePath> = of_missing.map(|vm| vm.drv.clone()).collect();
     let buildable = drvs.is_empty() || builder.store.missing(drvs).await?.is_empty();
     Ok(buildable.then_some(Recalled { vms, missing, configurations, name, on_failure }))
+}
+
+/// The runners of deployed VMs that still have the GC root of their build on this node.
+async fn rooted_runners(server: &Server, builder: &Builder) -> BTreeSet<StorePath> {
+    let mut roots: BTreeMap<_, _> = builder.store.roots().await.into_iter().flatten().collect();
+    server.replica.read(|state| {
+        let rooted = state.vms.iter().filter_map(|(id, vm)| {
+            let generation = vm.target_generation()?;
+            roots
+                .remove(&build_root(generation.deployment, id))
+                .filter(|path| *path == generation.closure.root)
+        });
+        rooted.collect()
+    })
 }
 
 fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {

@@ -114,14 +114,16 @@ pub(super) async fn admitted(
     events: &Events,
 ) -> Result<(Recalled, Option<CacheEvaluation>), Status> {
     let key = eval_cache::key(builder, order);
-    let (mut found, mut memory) =
-        match lookup(server, builder, key).await.map_err(|error| status::nix_command(&error))? {
-            Some(recalled) => {
-                emit(events, Event::Recalled(deploy_event::Recalled {})).await;
-                (recalled, None)
-            }
-            None => evaluate(builder, order, key, events).await?,
-        };
+    let (mut found, mut memory) = match lookup(server, builder, key, &order.effect)
+        .await
+        .map_err(|error| status::nix_command(&error))?
+    {
+        Some(recalled) => {
+            emit(events, Event::Recalled(deploy_event::Recalled {})).await;
+            (recalled, None)
+        }
+        None => evaluate(builder, order, key, events).await?,
+    };
     order.named = found.name.clone().map(|name| NamedFlake { name, commit: commit_of(&order.source) });
     let commit = order.source.rev.clone().or_else(|| order.source.git.as_ref()?.dirty_rev.clone());
     let settings = replicas::settings(&found.vms);

@@ -97,6 +97,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.run_ok(&["nix-collect-garbage", "--option", "keep-derivations", "false"])?;
     unchanged(host, flake, &vms).context("after the derivations were garbage-collected")?;
 
+    ensure!(!plan_queries_runners(host, flake)?, "a plan asked Nix about runners that have a GC root");
     lost_roots_are_recreated(host, flake, &vms)?;
 
     let vms = one_guest_changes(host, flake, &vms)?;
@@ -105,12 +106,19 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     derivations_are_collected_before_their_build(host, flake)
 }
 
+fn plan_queries_runners(host: &Host, flake: &str) -> anyhow::Result<bool> {
+    calls(host)?;
+    host.run_ok(&["blixard", "plan", flake])?;
+    Ok(calls(host)?.lines().any(|call| call.contains("--check-validity") && call.contains("sleeper-1")))
+}
+
 /// If the builder's roots are deleted, a deployment recreates them without a new generation.
 fn lost_roots_are_recreated(host: &Host, flake: &str, vms: &Vms) -> anyhow::Result<()> {
     let roots = || host.look(&format!("find {ROOTS}/builds -type l | sort"));
     let before = roots()?;
     ensure!(before.lines().count() == vms.len(), "expected one root per VM: {before}");
     host.shell(&format!("find {ROOTS}/builds -type l -delete"))?;
+    ensure!(plan_queries_runners(host, flake)?, "a plan trusted runners that have no GC root");
     deploy(host, flake)?.reports_unchanged(vms)?;
     let after = wait::until("the roots to be restored", SETTLE_LIMIT, || {
         let after = roots()?;
