@@ -194,6 +194,7 @@ async fn accept(
             return Err(status::propose(&failure));
         }
     };
+    order.caller.committed();
     roots.settle(&server, deployment, &deployed).await?;
     let listed = Listed { vms: deployed.iter().map(|one| one.vm.clone()).collect(), configurations };
     let record = server.replica.read(|state| {

@@ -108,6 +108,13 @@ impl Caller {
         }
     }
 
+    /// Records that the change has been made, so that the call is not audited as cancelled if the caller disconnects.
+    pub(crate) fn committed(&self) {
+        if let Some(record) = self.record() {
+            record.committed();
+        }
+    }
+
     /// Leaves the audit entry to the server that the call is forwarded to.
     pub fn delegate(&self) {
         if let Some(record) = self.record() {

@@ -26,6 +26,8 @@ pub(super) struct Record {
 struct Draft {
     /// Whether the call is audited even if it is not refused.
     audited: bool,
+    /// Whether the change is in the Raft log, so that it continues without the caller.
+    is_committed: bool,
     /// The call's ID, from its first entry on.
     call: Option<[u8; 16]>,
     /// Replaces the principal's name.
@@ -43,8 +45,15 @@ impl Record {
         token: Option<Sha256Hash>,
     ) -> Self {
         let (object, detail) = (String::new(), String::new());
-        let draft =
-            Draft { audited: method.audited, call: None, who: None, action: method.action, object, detail };
+        let draft = Draft {
+            audited: method.audited,
+            is_committed: false,
+            call: None,
+            who: None,
+            action: method.action,
+            object,
+            detail,
+        };
         Self { server, by, token, draft: Mutex::new(Some(draft)) }
     }
 
@@ -88,6 +97,10 @@ impl Record {
         self.edit(|draft| draft.audited = draft.call.is_some());
     }
 
+    pub(super) fn committed(&self) {
+        self.edit(|draft| draft.is_committed = true);
+    }
+
     /// Writes no further entry.
     pub(super) fn discard(&self) {
         self.draft().take();
@@ -98,7 +111,8 @@ impl Record {
         let draft = self.draft().take();
         if let Some(mut draft) = draft.filter(|draft| draft.audited || matches!(result, AuditResult::Refused))
         {
-            self.write(&mut draft, result, error);
+            let only_stopped_waiting = draft.is_committed && matches!(result, AuditResult::Cancelled);
+            self.write(&mut draft, if only_stopped_waiting { AuditResult::Ok } else { result }, error);
         }
     }
 

@@ -192,6 +192,7 @@ impl DeploymentApi {
             Outcome::Deployed { revision, vms } if vms.iter().all(is_own) => (revision, vms),
             _ => return Err(Status::already_exists("the request ID was already used by another call")),
         };
+        caller.committed();
         let mut accepted = blixard_proto::accepted(DeploymentId(request.0), &vms);
         if let Some(Event::Accepted(accepted)) = &mut accepted.event {
             accepted.number = self.server.replica.read(|state| {
