@@ -46,7 +46,7 @@ pub use replica::{Changes, NoMoreChanges, Replica, StateDigest};
 pub use service::console::ConsoleAccess;
 pub use service::failover::{pause_before_shutdown, resume_after_restart};
 pub use service::{Bounded, CallingNode, HostStoreApi, PeerCertificate, Services, StoreService};
-pub use service::{access_service, down_nodes, host_store_service, services, store_service};
+pub use service::{DownNodes, access_service, host_store_service, services, store_service};
 
 /// The components of a server.
 #[derive(Clone)]

@@ -61,7 +61,7 @@ use crate::status;
 pub use bounded::Bounded;
 pub(crate) use cluster::admission_action;
 pub(crate) use guest::session_action;
-pub use monitoring::down_nodes;
+pub use monitoring::DownNodes;
 pub use peer::{CallingNode, PeerCertificate};
 pub(crate) use peer::{answer_rotation, certify, no_key};
 pub use store::{HostStoreApi, host_store_service};

@@ -15,7 +15,7 @@ mod usage;
 mod view;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::access::TenantRole;
 use blixard_core::scheduler::Planner;
@@ -27,6 +27,7 @@ use blixard_proto::v1::{
 };
 use blixard_proto::vm_id;
 use blixard_types::NodeId;
+use tokio::sync::Mutex;
 use tonic::{Request, Response, Status};
 
 use super::console::ConsoleAccess;
@@ -34,13 +35,19 @@ use crate::{Caller, Server};
 use probe::Prober;
 use view::ClusterView;
 
-/// The nodes that are lost or do not respond. This probes other nodes, and takes up to a second if one is dead.
-pub async fn down_nodes(server: &Server) -> BTreeSet<NodeId> {
-    let observed = Prober::default().observe(server).await;
-    server.replica.read(|state| {
-        let lost = state.nodes.iter().filter(|(_, node)| view::is_lost(state, node)).map(|(id, _)| id);
-        lost.chain(&observed.silent).copied().collect()
-    })
+/// Finds the nodes that are lost or do not respond. Keep it between calls: each probes only some of the silent hosts.
+#[derive(Default)]
+pub struct DownNodes(Prober);
+
+impl DownNodes {
+    /// Takes up to a second if a node is dead.
+    pub async fn find(&self, server: &Server) -> BTreeSet<NodeId> {
+        let observed = self.0.observe(server).await;
+        server.replica.read(|state| {
+            let lost = state.nodes.iter().filter(|(_, node)| view::is_lost(state, node)).map(|(id, _)| id);
+            lost.chain(&observed.silent).copied().collect()
+        })
+    }
 }
 
 #[derive(Clone)]
@@ -57,18 +64,33 @@ impl MonitoringApi {
         Self { server, hosts, prober: Arc::default(), planner: Arc::default() }
     }
 
-    async fn read<T>(&self, caller: &Caller, respond: impl FnOnce(&ClusterView<'_>) -> T) -> T {
+    /// Responses visit every VM. They are computed one at a time on a blocking thread, so that they cannot delay leases.
+    async fn read<T: Send + 'static>(
+        &self,
+        caller: Caller,
+        respond: impl FnOnce(&ClusterView<'_>) -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
         let observed = self.prober.observe(&self.server).await;
         let (raft, now) = (self.server.log.raft_status(), self.server.clock.wall());
-        let mut planner = self.planner.lock().unwrap_or_else(PoisonError::into_inner);
-        self.server.replica.read(|state| {
-            let has_pending = state.vms.values().any(|vm| vm.run.host().is_none() && vm.wanted());
-            *planner = has_pending.then(|| planner.take().unwrap_or_else(|| Planner::of(state)));
-            let waiting =
-                planner.as_mut().map(|planner| planner.plan(state, now).waiting).unwrap_or_default();
-            drop(planner);
-            respond(&ClusterView { state, caller, observed: &observed, raft: &raft, waiting, now })
-        })
+        let mut planner = Arc::clone(&self.planner).lock_owned().await;
+        let replica = Arc::clone(&self.server.replica);
+        let response = tokio::task::spawn_blocking(move || {
+            replica.read(|state| {
+                let has_pending = state.vms.values().any(|vm| vm.run.host().is_none() && vm.wanted());
+                *planner = has_pending.then(|| planner.take().unwrap_or_else(|| Planner::of(state)));
+                let waiting =
+                    planner.as_mut().map(|planner| planner.plan(state, now).waiting).unwrap_or_default();
+                respond(&ClusterView {
+                    state,
+                    caller: &caller,
+                    observed: &observed,
+                    raft: &raft,
+                    waiting,
+                    now,
+                })
+            })
+        });
+        response.await.map_err(|_| Status::internal("the monitoring task ended unexpectedly"))?
     }
 }
 
@@ -79,7 +101,7 @@ impl MonitoringService for MonitoringApi {
         request: Request<ClusterHealthRequest>,
     ) -> Result<Response<ClusterHealth>, Status> {
         let caller = self.server.caller(&request)?;
-        Ok(Response::new(self.read(&caller, health::health).await))
+        self.read(caller, |view| Ok(health::health(view))).await.map(Response::new)
     }
 
     async fn overview(
@@ -87,7 +109,7 @@ impl MonitoringService for MonitoringApi {
         request: Request<OverviewRequest>,
     ) -> Result<Response<OverviewResponse>, Status> {
         let (request, caller) = self.server.called(request)?;
-        self.read(&caller, |view| overview::nodes(view, &request)).await.map(Response::new)
+        self.read(caller, move |view| overview::nodes(view, &request)).await.map(Response::new)
     }
 
     async fn search_vms(
@@ -95,12 +117,12 @@ impl MonitoringService for MonitoringApi {
         request: Request<SearchVmsRequest>,
     ) -> Result<Response<SearchVmsResponse>, Status> {
         let (request, caller) = self.server.called(request)?;
-        self.read(&caller, |view| overview::vms(view, &request)).await.map(Response::new)
+        self.read(caller, move |view| overview::vms(view, &request)).await.map(Response::new)
     }
 
     async fn usage(&self, request: Request<UsageRequest>) -> Result<Response<UsageResponse>, Status> {
         let (request, caller) = self.server.called(request)?;
-        let rows = self.read(&caller, |view| usage::rows(view, &request)).await?;
+        let rows = self.read(caller, move |view| usage::rows(view, &request)).await?;
         Ok(Response::new(usage::measure(&*self.hosts, rows).await))
     }
 
@@ -108,7 +130,8 @@ impl MonitoringService for MonitoringApi {
         let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
         caller.require_on(&vm, TenantRole::Viewer)?;
-        match self.read(&caller, |view| usage::host_of(view, &vm)).await? {
+        let id = vm.clone();
+        match self.read(caller, move |view| usage::host_of(view, &id)).await? {
             Some(host) => usage::history(&*self.hosts, &host, &vm).await.map(Response::new),
             None => Ok(Response::new(UsageHistory::default())),
         }

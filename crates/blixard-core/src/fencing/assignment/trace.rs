@@ -11,6 +11,8 @@ use crate::state_machine::state::{ClusterState, DeploymentKind, StepPhase};
 pub const TRACE_TARGET: &str = "blixard_trace";
 /// The name of the span that is the parent of a deployment's other spans.
 pub const ROOT_SPAN: &str = "deploy";
+/// Limits the search for a deployment's ID, which delays lease grants. If it fails, the VM's update is not traced.
+const OTHER_STEPS_MAX: usize = 32;
 
 /// The deployment in progress that has begun to update the VM. `None` for a rollback.
 ///
@@ -23,7 +25,7 @@ pub fn deployment_of(state: &ClusterState, vm: &VmId) -> Option<DeploymentId> {
         return None;
     }
     // Only generations store the ID. The VM's own may be from an earlier deployment that this one continues.
-    record.steps.iter().find_map(|(id, step)| {
+    std::iter::once((vm, step)).chain(record.steps.iter().take(OTHER_STEPS_MAX)).find_map(|(id, step)| {
         let generation = state.vms.get(id)?.generations.get(&step.after)?;
         (generation.revision == record.revision).then_some(generation.deployment)
     })

@@ -7,7 +7,7 @@ use blixard_core::access::methods::Method;
 use blixard_core::ports::BoxFuture;
 use blixard_metrics::node::{DaemonStatus, ServerStatus};
 use blixard_metrics::{ApiMetrics, Samples, Source, cluster};
-use blixard_server::{CallObserver, Keyring, Server, down_nodes};
+use blixard_server::{CallObserver, DownNodes, Keyring, Server};
 use tokio::time::timeout;
 use tonic::Code;
 
@@ -55,12 +55,12 @@ impl Source for ServerSource {
     }
 }
 
-pub(super) struct ClusterSource(pub(super) Server);
+pub(super) struct ClusterSource(pub(super) Server, pub(super) DownNodes);
 
 impl Source for ClusterSource {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         Box::pin(async {
-            let (down, replica) = (down_nodes(&self.0).await, Arc::clone(&self.0.replica));
+            let (down, replica) = (self.1.find(&self.0).await, Arc::clone(&self.0.replica));
             let replication = self.0.membership.progress().unwrap_or_default();
             blocking(move || replica.read(|state| cluster::samples(state, &down, &replication))).await
         })

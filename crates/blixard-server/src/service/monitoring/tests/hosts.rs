@@ -96,11 +96,16 @@ async fn health_without_quorum_names_the_dead_server_within_a_second() {
     bench.log.led_by(None, 2).await;
     let (api, caller) =
         (MonitoringApi::new(bench.server.clone(), Arc::new(Hosts(None))), Caller::unrestricted());
-    let both = async { tokio::join!(api.read(&caller, health::health), api.read(&caller, health::health)) };
-    let (health, _) = tokio::time::timeout(Duration::from_millis(1100), both).await.unwrap();
+    let both = async {
+        tokio::try_join!(
+            api.read(caller.clone(), |view| Ok(health::health(view))),
+            api.read(caller.clone(), |view| Ok(health::health(view)))
+        )
+    };
+    let (health, _) = tokio::time::timeout(Duration::from_millis(1100), both).await.unwrap().unwrap();
     let summaries: Vec<_> = health.problems.iter().map(|problem| problem.summary.as_str()).collect();
     assert_eq!(summaries, ["no quorum: the cluster has no leader", "does not respond"]);
-    assert_eq!(down_nodes(&bench.server).await, [node].into());
+    assert_eq!(DownNodes::default().find(&bench.server).await, [node].into());
 }
 
 #[tokio::test]
