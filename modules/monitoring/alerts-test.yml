@@ -128,7 +128,7 @@ tests:
       - { series: 'blixard_vm_healthy{instance="a", tenant="shop", vm="web"}', values: '0x90' }
       - { series: 'blixard_vm_healthy{instance="b", tenant="shop", vm="web"}', values: '0x90' }
       - { series: 'blixard_vm_healthy{instance="a", tenant="shop", vm="db"}', values: '1x90' }
-      - { series: 'blixard_vm_healthy{instance="cut-off", tenant="shop", vm="db"}', values: '0x90' }
+      - { series: 'blixard_vm_healthy{instance="cut-off", tenant="shop", vm="web"}', values: '1x90' }
     alert_rule_test:
       - { alertname: BlixardVmUnhealthy, eval_time: 4m, exp_alerts: [] }
       - alertname: BlixardVmUnhealthy
@@ -284,3 +284,18 @@ tests:
             exp_annotations:
               summary: The cluster has had no backup for two days.
               description: Run `blixard cluster backup` regularly.
+
+  # Every server is dead, and a host is still scraped.
+  - interval: 1m
+    input_series:
+      - { series: 'blixard_build_info{instance="host"}', values: '1x20' }
+      - { series: 'blixard_vm_restarts_total{vm="thrice"}', values: '1x10 2 3 4x7' }
+    alert_rule_test:
+      - { alertname: BlixardVmRestarting, eval_time: 14m, exp_alerts: [] }
+      - alertname: BlixardNoLeader
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: No server has a leader.
+              description: Run `blixard cluster status`, and start a majority of the servers.

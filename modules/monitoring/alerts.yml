@@ -14,7 +14,8 @@ groups:
           description: Run `blixard node show {{ $labels.node }}`.
 
       - alert: BlixardNoLeader
-        expr: max by (job) (blixard_raft_has_leader) == 0
+        # This also fires if only hosts are left, which do not export the first metric.
+        expr: max by (job) (blixard_raft_has_leader or blixard_build_info * 0) == 0
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -86,7 +87,8 @@ groups:
           description: Run `blixard vm logs {{ $labels.tenant }}/{{ $labels.vm }}`.
 
       - alert: BlixardVmRestarting
-        expr: sum by (job, tenant, vm) (increase(blixard_vm_restarts_total[15m])) > 3
+        # `increase` extrapolates, so three events give slightly more than 3.
+        expr: sum by (job, tenant, vm) (increase(blixard_vm_restarts_total[15m])) > 3.5
         labels: { severity: warning }
         annotations:
           summary: VM {{ $labels.tenant }}/{{ $labels.vm }} restarted more than three times in 15 minutes.
@@ -109,7 +111,8 @@ groups:
           description: Run `blixard deployment list`. It may be paused, or wait for a promotion.
 
       - alert: BlixardTransfersFailing
-        expr: sum by (job, node) (increase(blixard_transfers_total{result="failed"}[15m])) > 3
+        # `increase` extrapolates, so three events give slightly more than 3.
+        expr: sum by (job, node) (increase(blixard_transfers_total{result="failed"}[15m])) > 3.5
         labels: { severity: warning }
         annotations:
           summary: Host {{ $labels.node }} repeatedly fails to fetch closures.
