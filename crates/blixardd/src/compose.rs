@@ -17,6 +17,7 @@ mod remote_api;
 mod server;
 mod shutdown;
 mod standard_services;
+mod web;
 
 use blixard_closure::SignerError;
 use blixard_core::ports::units::UnitError;

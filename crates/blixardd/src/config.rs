@@ -333,6 +333,9 @@ impl Config {
         if let Some(device) = self.host.devices.iter().find(|device| !is_pci_address(device)) {
             return Some(("host.devices", format!("{device:?} is not a PCI address such as 0000:01:00.0")));
         }
+        if let Some(problem) = web::problem(self) {
+            return Some(problem);
+        }
         if self.node.roles.is_empty() {
             return Some(("node.roles", "must contain at least one role".to_owned()));
         }

@@ -24,7 +24,7 @@ use super::live_join::LocalApi;
 use super::metrics::NodeMetrics;
 use super::nix::nix;
 use super::shutdown::Shutdown;
-use super::{Next, RunError, api, background, log, member, remote_api, standard_services};
+use super::{Next, RunError, api, background, log, member, remote_api, standard_services, web};
 use crate::backup::LastBackup;
 use crate::binary_cache::BinaryCache;
 use crate::config::Config;
@@ -105,7 +105,7 @@ async fn serve(
     let access = ClusterAccess { local, log: Arc::clone(&server.log), mesh };
     let builds = BuildsInFlight::default();
     let made = Services {
-        access: access_service(&server, config.api.listen.clone()),
+        access: access_service(&server, config.token_address()),
         ..services(&server, builds.clone(), Arc::new(access.clone()))
     };
     let mut parts: JoinSet<Result<(), RunError>> = JoinSet::new();
@@ -139,6 +139,10 @@ async fn serve(
             remote_api::listen(address).await?,
             certificate,
         ));
+    }
+    if let Some(address) = config.web.listen {
+        let guarded = apis.gate.guard(Listener::Api, for_users.clone());
+        parts.spawn(background(web::serve(address, config.web.url.clone(), guarded)));
     }
     parts.spawn(api::local(apis.clone(), for_users, listener, socket_access));
     let serve = config.transfer.serve();

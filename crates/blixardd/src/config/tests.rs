@@ -57,6 +57,8 @@ fn reference_file_shows_every_key_and_default() {
     expected.transfer.fetch_bytes_per_s = Some(50_000_000);
     expected.transfer.send_bytes_per_s = Some(50_000_000);
     expected.api.listen = Some("[::]:7443".parse().unwrap());
+    expected.web.listen = Some("127.0.0.1:7480".parse().unwrap());
+    expected.web.url = Some("https://blixard.example.org".parse().unwrap());
     expected.metrics.listen = Some("[::]:9440".parse().unwrap());
     expected.metrics.token_file = Some("/etc/blixard/metrics-token".into());
     expected.tracing.endpoint = Some("http://127.0.0.1:4317".to_owned());
@@ -67,7 +69,7 @@ fn reference_file_shows_every_key_and_default() {
     assert_eq!(parse(documented).unwrap(), Config::default());
     // Update this count when adding a key to the reference file.
     let keys = text.lines().filter(|line| line.contains(" = ") && !line.starts_with('#')).count();
-    assert_eq!(keys, 65);
+    assert_eq!(keys, 67);
 }
 
 #[test]
