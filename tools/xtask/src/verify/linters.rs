@@ -1,5 +1,5 @@
-//! Runs the linters for the languages other than Rust: ruff and mypy for Python, shellcheck for shell scripts and
-//! actionlint for GitHub workflows.
+//! Runs the linters for the languages other than Rust: ruff and mypy for Python, shellcheck for shell scripts,
+//! actionlint for GitHub workflows, and Biome and tsc for the dashboard.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read as _};
@@ -26,6 +26,8 @@ enum FileKind {
     PythonTest,
     Shell,
     Workflow,
+    JavaScript,
+    Css,
 }
 
 struct Linter {
@@ -34,7 +36,7 @@ struct Linter {
     kinds: &'static [FileKind],
 }
 
-const LINTERS: [Linter; 4] = [
+const LINTERS: [Linter; 6] = [
     Linter {
         program: "ruff",
         arguments: &["check", "--quiet", "--no-cache"],
@@ -47,6 +49,25 @@ const LINTERS: [Linter; 4] = [
     },
     Linter { program: "shellcheck", arguments: &[], kinds: &[FileKind::Shell] },
     Linter { program: "actionlint", arguments: &[], kinds: &[FileKind::Workflow] },
+    Linter {
+        program: "biome",
+        arguments: &["ci", "--error-on-warnings"],
+        kinds: &[FileKind::JavaScript, FileKind::Css],
+    },
+    Linter {
+        program: "tsc",
+        arguments: &[
+            "--noEmit",
+            "--allowJs",
+            "--checkJs",
+            "--strict",
+            "--target",
+            "es2022",
+            "--module",
+            "preserve",
+        ],
+        kinds: &[FileKind::JavaScript],
+    },
 ];
 
 /// Runs each linter on its files, and names those that failed or are not installed.
@@ -72,11 +93,16 @@ pub(super) fn check(workspace: &Workspace) -> anyhow::Result<()> {
 fn run(workspace: &Workspace, linter: &Linter, paths: &[&str]) -> anyhow::Result<()> {
     let Linter { program, arguments, .. } = linter;
     // `.ci/install-linters` puts the pinned versions there.
-    let pinned = workspace.target().join("linters/bin");
+    let prefix = workspace.target().join("linters");
+    let pinned = prefix.join("bin");
     let inherited = std::env::var_os("PATH").unwrap_or_default();
     let search_path = std::env::join_paths([pinned].into_iter().chain(std::env::split_paths(&inherited)))?;
     let mut command = Command::new(program);
     command.args(*arguments).args(paths).env("PATH", search_path).current_dir(workspace.root());
+    if prefix.exists() {
+        // conda-forge's `tsc` finds its files through this variable.
+        command.env("CONDA_PREFIX", prefix);
+    }
     match command.status() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => anyhow::bail!("{program} failed ({status})"),
@@ -95,7 +121,7 @@ fn first_line(path: &Path) -> anyhow::Result<String> {
 }
 
 fn classify(path: &str, first_line: &str) -> Option<FileKind> {
-    if EXEMPT.contains(&path) {
+    if EXEMPT.contains(&path) || path.contains("/vendor/") {
         return None;
     }
     let name = path.rsplit('/').next().unwrap_or(path);
@@ -109,6 +135,8 @@ fn classify(path: &str, first_line: &str) -> Option<FileKind> {
         (Some("py"), _) | (_, Some("python" | "python3")) => Some(FileKind::PythonSource),
         (Some("sh" | "bash"), _) | (_, Some("sh" | "bash" | "dash")) => Some(FileKind::Shell),
         (Some("yml" | "yaml"), _) if path.starts_with(".github/workflows/") => Some(FileKind::Workflow),
+        (Some("js"), _) => Some(FileKind::JavaScript),
+        (Some("css"), _) => Some(FileKind::Css),
         _ => None,
     }
 }
@@ -126,6 +154,8 @@ mod tests {
             (".ci/run", "#!/usr/bin/env bash", Some(FileKind::Shell)),
             ("debian/postinst", "#!/bin/sh -e", Some(FileKind::Shell)),
             (".github/workflows/nixos.yml", "", Some(FileKind::Workflow)),
+            ("assets/live.js", "", Some(FileKind::JavaScript)),
+            ("assets/vendor/xterm.js", "", None),
             ("src/lib.rs", "#![no_std]", None),
             ("checks/offline/driver.py", "", None),
         ] {
