@@ -101,6 +101,18 @@ impl Host {
         process::attach(&self.enter(&[&term], argv)?, &self.shown(argv))
     }
 
+    /// Starts `blixard ui` on the host, but on this machine's network, and returns its link. It ends with the host.
+    pub fn open_dashboard(&self) -> anyhow::Result<String> {
+        let script = "setsid --fork blixard ui --no-open </dev/null >/run/dashboard-link 2>&1";
+        let mut argv = self.enter(&[], &["sh", "-c", script])?;
+        argv.retain(|argument| argument != "--net");
+        process::capture(&argv, script, &[])?.ok()?;
+        Ok(self
+            .await_success("cat /run/dashboard-link >&2; grep ^http /run/dashboard-link")?
+            .trim()
+            .to_owned())
+    }
+
     /// Writes a file on the host, creating its parent directories.
     pub fn write(&self, path: &str, bytes: impl AsRef<[u8]>, mode: u32) -> anyhow::Result<()> {
         let script =

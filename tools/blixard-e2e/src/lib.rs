@@ -17,6 +17,7 @@
 //!
 //! All calls block. A scenario reads from top to bottom, and waits by polling with a deadline.
 
+mod browser;
 pub mod checkouts;
 pub mod fixture;
 pub mod host;

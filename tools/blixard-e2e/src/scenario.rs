@@ -11,6 +11,7 @@ mod cluster;
 mod cluster_health;
 mod cluster_network;
 mod daemon_restart_adopts;
+mod dashboard;
 mod every_rpc;
 pub mod failover;
 mod flake_app_deploys;
@@ -111,6 +112,7 @@ const UNGROUPED: &[Scenario] = &[
     cluster_network::lan::SCENARIO,
     generic_client::SCENARIO,
     observability::SCENARIO,
+    dashboard::SCENARIO,
     cluster_health::SCENARIO,
     quotas::SCENARIO,
     every_rpc::SCENARIO,

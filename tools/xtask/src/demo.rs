@@ -24,6 +24,7 @@ pub(crate) fn demo(keep: bool) -> anyhow::Result<ExitCode> {
         println!("the host is still up");
         testhost::explain();
         shown?;
+        println!("dashboard:     {} (the link works once)", host.open_dashboard()?);
     } else {
         shown.and(test_cluster.end())?;
     }

@@ -33,6 +33,7 @@ const LONG: &[&str] = &[
     "daemon_hung",
     "daemon_killed_mid_import",
     "daemon_restart_short",
+    "dashboard",
     "drain",
     "failover_paused",
     "fence_under_load",

@@ -43,8 +43,16 @@ fn is_debian(release: &str) -> bool {
 
 /// Installs the packages of missing programs.
 pub(super) fn install_missing(log_line: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
+    install_programs(&PROGRAMS, log_line)
+}
+
+/// Like [`install_missing`], for other pairs of a program and its package.
+pub(crate) fn install_programs(
+    programs: &[(&str, &str)],
+    log_line: &mut dyn FnMut(&str),
+) -> anyhow::Result<()> {
     let mut missing: Vec<&str> =
-        PROGRAMS.iter().filter(|(program, _)| !is_installed(program)).map(|(_, package)| *package).collect();
+        programs.iter().filter(|(program, _)| !is_installed(program)).map(|(_, package)| *package).collect();
     missing.dedup();
     if missing.is_empty() {
         return Ok(());

@@ -1,0 +1,285 @@
+//! The dashboard in headless Chromium: as an admin through `blixard ui`, and with tokens through `web.listen`.
+//!
+//! Screenshots of each page in light, dark and phone layouts are left in `target/e2e/dashboard/`.
+
+use std::path::PathBuf;
+
+use anyhow::ensure;
+
+use super::cluster::{Kind, bootstrap_config, join};
+use super::{Context, Needs, Scenario};
+use crate::browser::{Browser, ENTER, TAB};
+use crate::host::Host;
+use crate::runners::{self, Runner};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "dashboard",
+    shows: "in a browser: a killed host turns red, the terminal runs a command, a viewer is refused, and logs stay text",
+    needs: Needs::Blixard,
+    run,
+};
+
+const HOSTILE: &str = "<script>window.injected = 1</script>";
+const WEB: &str = "http://127.0.0.1:7480";
+const POLICY: &str = r#"{ outputs = _: { blixard.cluster = {
+  tenants = { shop = { }; ops = { }; };
+  users = { viewer.roles.shop = "viewer"; deployer.roles.shop = "deployer"; };
+}; }; }"#;
+
+struct Test<'a> {
+    browser: Browser<'a>,
+    server: &'a Host,
+    screenshots: PathBuf,
+}
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    Browser::install()?;
+    let (binaries, screenshots) = (context.binaries()?, context.workspace.target().join("e2e/dashboard"));
+    std::fs::create_dir_all(&screenshots)?;
+    let [server, second, third] = context.test_cluster(3)?.hosts() else {
+        anyhow::bail!("expected three hosts")
+    };
+    let settings = "[web]\nlisten = \"127.0.0.1:7480\"\n";
+    server.install_blixard_with(&binaries, &(bootstrap_config(server, Kind::AllRoles) + settings))?;
+    server.run_ok(&["blixard", "cluster", "init"])?;
+    join(second, &binaries, server, Kind::Host)?;
+    join(third, &binaries, server, Kind::Host)?;
+    server.await_success("[ $(blixard node list | grep -cw ready) = 3 ]")?;
+    server.write("/srv/policy/flake.nix", POLICY, 0o644)?;
+    server.run_ok(&["blixard", "cluster", "apply", "/srv/policy"])?;
+
+    let test = Test { browser: Browser::start(server)?, server, screenshots };
+    test.link_works_once()?;
+    server.run_ok(&["blixard", "deploy", flake(server, 512)?])?;
+    test.guest_text_stays_text()?;
+    test.terminal_runs_a_command()?;
+    test.canary_is_promoted_and_rolled_back()?;
+    test.search_and_actions_work_by_keyboard()?;
+    test.other_pages_show_the_cluster()?;
+    test.killed_host_turns_red(third)?;
+    test.page_recovers_from_outages()?;
+    test.tokens_have_their_roles()?;
+    let errors = test.browser.errors()?;
+    ensure!(errors.is_empty(), "the browser reported errors: {errors:#?}");
+    Ok(())
+}
+
+fn flake(server: &Host, web_mib: u32) -> anyhow::Result<&'static str> {
+    let spec = |tenant: &str, mib: u32, rest: &str| {
+        format!(
+            r#"tenant = "{tenant}"; resources = {{ vcpus = 1; memoryMib = {mib}; overheadMib = 16; }}; {rest}"#
+        )
+    };
+    let on = |node| {
+        format!(
+            r#"placement.constraints = [ {{ label = "blixard/node"; operator = "in"; values = [ "{node}" ]; }} ];"#
+        )
+    };
+    let web = spec(
+        "shop",
+        web_mib,
+        r#"replicas = 3; update = { canary = 1; promote = "manual"; minHealthyMs = 0; };"#,
+    );
+    let api = spec(
+        "shop",
+        1024,
+        &format!(r#"agent.transport = "serial"; labels.note = "{HOSTILE}"; {}"#, on("n2")),
+    );
+    let db = spec(
+        "shop",
+        2048,
+        &(on("n3") + r#"volumes = [ { name = "data"; image = "data.img"; sizeMib = 64; } ];"#),
+    );
+    let (small, task) =
+        (spec("ops", 768, ""), spec("ops", 256, r#"kind = "task"; schedule.cron = "0 3 29 2 *";"#));
+    let script = format!(r"printf '\033[32mready\033[0m\n{HOSTILE}\n'; {}", Runner::agent("").script);
+    let mut vms = vec![
+        Runner::sleeper("web").with_spec(&web),
+        Runner { script: &script, ..Runner::agent("api").with_spec(&api) },
+        Runner::sleeper("db").with_spec(&db),
+        Runner { script: "true", ..Runner::sleeper("backup").with_spec(&task) },
+    ];
+    vms.extend(["dns", "git", "grafana", "mail", "wiki"].map(|name| Runner::sleeper(name).with_spec(&small)));
+    runners::write(server, &vms)
+}
+
+impl Test<'_> {
+    /// Saves the current page in each layout, and checks that it needs no sideways scrolling.
+    fn capture(&self, name: &str) -> anyhow::Result<()> {
+        for (layout, width, scheme) in
+            [("phone", 390, "light"), ("dark", 1340, "dark"), ("light", 1340, "light")]
+        {
+            self.browser.emulate(width, 800, scheme)?;
+            self.browser.await_true("document.documentElement.scrollWidth <= innerWidth")?;
+            self.browser.screenshot(&self.screenshots.join(format!("{name}-{layout}.png")))?;
+        }
+        Ok(())
+    }
+
+    fn visit(&self, page: &str, expected: &str) -> anyhow::Result<()> {
+        self.browser.open(page)?;
+        self.browser.await_text("main", expected)
+    }
+
+    /// Clicks an action's button, and confirms it in the dialog, which must show `command`.
+    fn act(&self, action: &str, command: &str) -> anyhow::Result<()> {
+        self.browser.click(&format!("a[href='actions/{action}']"))?;
+        self.browser.await_text("dialog[open] code", command)?;
+        self.browser.click("dialog .primary")
+    }
+
+    fn link_works_once(&self) -> anyhow::Result<()> {
+        self.server
+            .shell("systemd-run --quiet --unit=ui --property=StandardOutput=file:/run/link blixard ui")?;
+        let link = self.server.await_success("grep ^http /run/link")?;
+        self.visit(link.trim(), "No VMs yet")?;
+        let again = self.server.run_ok(&["curl", "-si", link.trim()])?;
+        ensure!(again.starts_with("HTTP/1.1 401") && !again.contains("set-cookie"), "{again}");
+        self.capture("empty")
+    }
+
+    fn guest_text_stays_text(&self) -> anyhow::Result<()> {
+        for page in ["vms/shop/api", "vms/shop/api/logs"] {
+            self.visit(page, HOSTILE)?;
+            self.browser.await_true("!window.injected && !document.querySelector('main script')")?;
+        }
+        self.capture("logs")
+    }
+
+    /// The terminal waits for a click, because its page is not opened from the dashboard.
+    fn open_terminal(&self, status: &str) -> anyhow::Result<()> {
+        self.visit("vms/shop/api/terminal", "Not connected")?;
+        self.browser.click("#connect")?;
+        self.browser.await_text("#terminal-status", status)
+    }
+
+    fn terminal_runs_a_command(&self) -> anyhow::Result<()> {
+        self.open_terminal("Connected")?;
+        // The output is many times what may be in flight to the browser.
+        self.browser.press(&format!("seq 200000; echo answer-$((6 * 7)){ENTER}"))?;
+        self.browser.await_text("#terminal", "answer-42")?;
+        self.capture("terminal")?;
+        self.browser.press(&format!("exit 3{ENTER}"))?;
+        self.browser.await_text("#terminal-status", "exited with status 3")?;
+        self.browser.click("a[href$='console=true']")?;
+        self.browser.await_text("#terminal", "ready")
+    }
+
+    fn canary_is_promoted_and_rolled_back(&self) -> anyhow::Result<()> {
+        self.server.run_ok(&["blixard", "deploy", "--no-wait", flake(self.server, 640)?])?;
+        self.visit("deployments/2", "awaiting promotion")?;
+        self.browser.await_text(".waves", "Wave 3")?;
+        self.browser.await_text("details ins", "640")?;
+        self.capture("deployment")?;
+        self.visit("./", "Deployment 2")?;
+        self.capture("overview")?;
+        self.browser.click("#problems a[href='deployments/2']")?;
+        self.act("promote/2", "blixard deployment promote 2")?;
+        self.act("rollback/1", "blixard rollback --to 1")?;
+        self.browser.await_text("h1", "Deployment 3")?;
+        self.browser.await_text(".heading .badge", "succeeded")?;
+        let audited = self.server.shell("blixard audit | grep -wE 'deploy|rollback'")?;
+        ensure!(
+            audited.matches(" ok").count() == 3,
+            "not every accepted change is audited as ok:\n{audited}"
+        );
+        self.visit("vms/shop/web-2", "512 MiB")
+    }
+
+    fn search_and_actions_work_by_keyboard(&self) -> anyhow::Result<()> {
+        self.visit("nodes", "n3")?;
+        self.browser.press("/n2")?;
+        self.browser.await_true("document.querySelectorAll('tbody tr').length == 1")?;
+        self.browser.press(&format!("{TAB}{TAB}{ENTER}"))?;
+        self.browser.await_text("dialog[open]", "blixard node cordon n2")?;
+        self.capture("confirm")?;
+        self.browser.press(&format!("{TAB}{ENTER}"))?;
+        self.browser.await_text(".heading .badge", "cordoned")?;
+        self.capture("node")?;
+        self.act("drain/n2", "blixard node drain n2")?;
+        self.browser.await_text(".heading .badge", "draining")?;
+        self.act("uncordon/n2", "blixard node uncordon n2")?;
+        self.browser.await_text(".heading .badge", "ready")
+    }
+
+    fn other_pages_show_the_cluster(&self) -> anyhow::Result<()> {
+        self.browser.open("tasks")?;
+        self.act("run/ops/backup", "blixard task run ops/backup")?;
+        self.browser.await_text("td", "succeeded")?;
+        for (page, expected) in [
+            ("vms", "ops/wiki"),
+            ("vms/shop/api", " cores"),
+            ("vms/shop/db/placement", "not eligible"),
+            ("vms/shop/web-0/generations", "Restore"),
+            ("deployments", "#3 rollback"),
+            ("nodes", "leader"),
+            ("volumes", "shop/db:data"),
+            ("tasks", "0 3 29 2 *"),
+            ("events", "ops/backup"),
+            ("audit", "deployment promote"),
+            ("vms/shop/missing", "Not found"),
+        ] {
+            self.visit(page, expected)?;
+            self.capture(page.rsplit('/').next().unwrap_or(page))?;
+        }
+        Ok(())
+    }
+
+    fn killed_host_turns_red(&self, host: &Host) -> anyhow::Result<()> {
+        let is_red = r"(([red, green]) => red > 3 * green)(getComputedStyle(document.querySelector('#node-n3')).borderColor.match(/\d+/g))";
+        self.browser.open("./")?;
+        self.browser.await_true(&format!("(window.isSameDocument = true) && !{is_red}"))?;
+        host.kill()?;
+        self.browser.await_true(&format!("window.isSameDocument && {is_red}"))?;
+        self.browser.await_text("#node-n3 .badge", "lost")?;
+        self.capture("host-down")
+    }
+
+    fn page_recovers_from_outages(&self) -> anyhow::Result<()> {
+        self.server.run_ok(&["systemctl", "stop", "blixardd"])?;
+        self.browser.await_text("main", "The cluster is not available")?;
+        self.server.run_ok(&["systemctl", "start", "blixardd"])?;
+        self.browser.await_true("window.isSameDocument && document.querySelector('#node-n1')")?;
+        self.server.run_ok(&["systemctl", "stop", "ui"])?;
+        self.browser.await_text("#offline:not([hidden])", "out of date")
+    }
+
+    /// Signs in on the way to a VM's page.
+    fn sign_in(&self, user: &str) -> anyhow::Result<()> {
+        let token = self.server.run_ok(&["blixard", "token", "create", user])?.trim().to_owned();
+        self.visit(&format!("{WEB}/vms/shop/api"), "API token")?;
+        self.capture("login")?;
+        self.browser.press(&format!("{token}{ENTER}"))?;
+        self.browser.await_text(".heading .badge", "healthy")
+    }
+
+    fn tokens_have_their_roles(&self) -> anyhow::Result<()> {
+        self.sign_in("viewer")?;
+        self.act("stop/shop/api", "blixard vm stop shop/api")?;
+        self.browser.await_text("main [role=alert]", "viewer is not allowed to do this")?;
+        self.capture("refused")?;
+        self.server.await_success("blixard audit --user viewer | grep shop/api | grep refused")?;
+        self.server.shell("blixard vm list | grep shop/api | grep -w healthy")?;
+        self.open_terminal("not allowed")?;
+        for page in ["vms/shop/api/logs", "vms/ops/wiki"] {
+            self.visit(page, "not allowed")?;
+        }
+        for page in ["./", "vms", "nodes/n1", "deployments/1", "tasks", "events", "audit"] {
+            self.browser.open(page)?;
+            self.browser.await_true(
+                "document.querySelector('#search') && !document.body.innerHTML.match(/ops.(dns|backup)/)",
+            )?;
+        }
+        self.browser.click(".account button")?;
+        self.browser.await_text("h1", "Sign in")?;
+
+        self.sign_in("deployer")?;
+        self.open_terminal("Connected")?;
+        self.browser.press(&format!("echo answer-$((6 * 7)){ENTER}"))?;
+        self.browser.await_text("#terminal", "answer-42")?;
+        self.server
+            .shell("blixard token revoke $(blixard token list | grep -w deployer | cut -d ' ' -f 1)")?;
+        self.browser.await_text("#terminal-status", "Disconnected")?;
+        self.visit("./", "the token was revoked")
+    }
+}
