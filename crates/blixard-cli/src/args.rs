@@ -19,6 +19,7 @@ pub(crate) mod secret;
 pub(crate) mod selector;
 pub(crate) mod task;
 pub(crate) mod top;
+pub(crate) mod ui;
 pub(crate) mod vm;
 pub(crate) mod volume;
 
@@ -38,6 +39,7 @@ use self::plan::PlanArgs;
 use self::secret::SecretCommand;
 use self::task::TaskCommand;
 use self::top::TopArgs;
+use self::ui::UiArgs;
 use self::vm::{ListArgs, LogsArgs, VmCommand};
 use self::volume::VolumeCommand;
 use crate::context::Origin;
@@ -181,6 +183,11 @@ pub(crate) enum Command {
     /// On a terminal, the table is refreshed until you press Ctrl-C. CPU is in cores. Disk and network are in bytes per
     /// second. It also works without a quorum.
     Top(TopArgs),
+    /// Open the web dashboard.
+    ///
+    /// Serves the dashboard on this machine until you press Ctrl-C, and prints a link that works once. The dashboard uses
+    /// the current context, and has your roles.
+    Ui(UiArgs),
     /// Show the use and the quotas of tenants.
     #[command(subcommand)]
     Tenant(TenantCommand),

@@ -36,6 +36,7 @@ mod targets;
 mod task;
 mod token;
 pub(crate) mod top;
+mod ui;
 mod vm;
 mod volume;
 
@@ -152,6 +153,10 @@ async fn run_formatted(cli: Cli, target: &Target, environment: &mut Environment<
                     session.channel.wait_for_rate_limit();
                     deploy::run(session, args.into(), &environment.nix, environment.interrupt.as_mut()).await
                 }
+                Command::Ui(args) => {
+                    announce(session, target);
+                    Box::pin(ui::run(session, target, &args)).await
+                }
                 Command::Rollback(args) => {
                     announce(session, target);
                     deploy::rollback::flake(session, &args, environment.interrupt.as_mut()).await
@@ -219,6 +224,7 @@ async fn dispatch(session: &mut Session<'_, '_>, command: Command) -> Result<(),
         Command::Deploy(_)
         | Command::Plan(_)
         | Command::Rollback(_)
+        | Command::Ui(_)
         | Command::Secret(_)
         | Command::Volume(VolumeCommand::Import(_))
         | Command::Doctor { .. }

@@ -18,7 +18,7 @@ pub(crate) enum ApiTokenCommand {
     /// Create and print an API token for a user.
     ///
     /// The token contains the servers' addresses and the hash of their key, so a client needs nothing else. It is shown
-    /// only once. This command needs the role `admin`, and `api.listen` in the daemon's configuration.
+    /// only once. This command needs the role `admin`, and `api.listen` or `web.listen` in the daemon's configuration.
     #[command(after_help = CREATE_HELP)]
     Create(CreateTokenArgs),
     /// List your API tokens, or all of them if you are an admin.

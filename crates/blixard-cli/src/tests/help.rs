@@ -36,6 +36,7 @@ async fn help_lists_commands_and_exit_codes() {
       gc           Collect garbage in each node's whole Nix store
       status       Show a summary of the cluster
       top          Show the CPU, memory, disk and network use of VMs or hosts
+      ui           Open the web dashboard
       tenant       Show the use and the quotas of tenants
       token        Create, list and revoke API tokens
       whoami       Show your user name and roles
