@@ -1,13 +1,14 @@
 //! Fetches closures from peers into the local store.
 //!
 //! ```text
-//! manifest (any peer, verified) ─▶ importer lists missing paths ─▶ check free space
+//! manifest (any peer, verified) ─▶ importer lists missing paths ─▶ check free space ─▶ large files, in blocks
 //!   ─▶ all peers in parallel, from one queue ─▶ importer verifies and unpacks ─▶ register ─▶ hold
 //! ```
 //! The importer is the privileged process that writes to the store. Memory is bounded: each peer has an HTTP/2 flow
 //! control window, a few chunks wait for the importer, and back-pressure reaches the sender's disk. Out of scope:
 //! `blixard_core::store::transfer` decides which peer is asked for which path, and when a peer is dropped.
 
+mod delta;
 mod manifest;
 mod peer;
 mod session;
@@ -17,9 +18,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
+use blixard_core::ports::nix::NixStore;
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_core::store::transfer::{PeerFault, RateLimiter};
-use blixard_types::{ClosureRef, NodeId};
+use blixard_types::{ClosureRef, NodeId, VmId};
 use tonic::transport::Channel;
 
 use crate::import::client::ImporterCommand;
@@ -44,6 +46,7 @@ async fn connect(access: &dyn PeerAccess, node: NodeId) -> Result<Channel, PeerF
 #[derive(Clone)]
 pub struct Fetcher {
     peers: Arc<dyn PeerAccess>,
+    store: Arc<dyn NixStore>,
     importer: ImporterCommand,
     clock: Arc<dyn Clock>,
     limits: FetchLimits,
@@ -56,18 +59,20 @@ impl Fetcher {
     #[must_use]
     pub fn new(
         peers: Arc<dyn PeerAccess>,
+        store: Arc<dyn NixStore>,
         importer: ImporterCommand,
         clock: Arc<dyn Clock>,
         limits: FetchLimits,
     ) -> Self {
         let pace = limits.bytes_per_s.map(|rate| Arc::new(Mutex::new(RateLimiter::new(rate))));
-        Self { peers, importer, clock, limits, pace, turn: Arc::default() }
+        Self { peers, store, importer, clock, limits, pace, turn: Arc::default() }
     }
 }
 
 impl ClosureFetcher for Fetcher {
     fn fetch(
         &self,
+        vm: VmId,
         closure: ClosureRef,
         peers: Vec<NodeId>,
         progress: FetchProgress,
@@ -79,7 +84,7 @@ impl ClosureFetcher for Fetcher {
             let _turn = self.turn.lock().await;
             let (manifest, honest) = manifest::fetch(self.peers.as_ref(), &closure, &peers).await?;
             let peers = honest.into_iter().take(self.limits.peers).collect();
-            session::run(self, closure, manifest, peers, &progress).await
+            session::run(self, &vm, closure, manifest, peers, &progress).await
         })
     }
 }

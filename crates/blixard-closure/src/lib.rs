@@ -3,6 +3,7 @@
 //! The core crate decides which closure is needed, which peers have it, what may be served and what fits. A path counts
 //! as present only once Nix has registered it.
 
+mod block_file;
 mod cache;
 mod fetch;
 #[cfg(feature = "fuzzing")]

@@ -5,7 +5,11 @@
 //!                                         ¼ being parsed and written to the importer
 //! ```
 
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use blixard_core::ports::Clock;
+use blixard_core::store::transfer::RateLimiter;
 
 use crate::nar::CHUNK;
 
@@ -15,6 +19,15 @@ pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(10);
 /// A request for store paths is retried if a peer has not started serving after this long. A peer at its upload limit
 /// queues callers, so this is several minutes.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_mins(5);
+
+/// Waits until the rate limit, if there is one, allows `bytes` more.
+pub(crate) async fn throttle(limiter: Option<&Mutex<RateLimiter>>, clock: &dyn Clock, bytes: usize) {
+    let Some(limiter) = limiter else { return };
+    let wait = limiter.lock().unwrap_or_else(PoisonError::into_inner).take(bytes as u64, clock.boot());
+    if wait > 0 {
+        tokio::time::sleep(Duration::from_millis(wait)).await;
+    }
+}
 
 /// Limits for fetching closures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +64,11 @@ impl FetchLimits {
     #[must_use]
     pub fn window(&self) -> u32 {
         u32::try_from(self.share() / 2).unwrap_or(i32::MAX as u32).min(i32::MAX as u32)
+    }
+
+    /// Number of outstanding requests for blocks per peer. Their responses fill the window.
+    pub(crate) fn block_requests(&self) -> usize {
+        self.window() as usize / CHUNK
     }
 
     /// Number of chunks queued per peer between the network and the importer.

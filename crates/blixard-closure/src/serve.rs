@@ -3,6 +3,7 @@
 //! Streams manifests and NARs within concurrency and rate limits. The enclosing server authenticates peers, and the
 //! core crate decides what may be served.
 
+pub(crate) mod blocks;
 mod packer;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -13,6 +14,7 @@ use std::task::{Context, Poll};
 use blixard_core::ports::Clock;
 use blixard_core::ports::nix::NixStore;
 use blixard_core::store::transfer::{RateLimiter, may_serve};
+use blixard_proto::v1::block_service_server::BlockServiceServer;
 use blixard_proto::v1::closure_service_server::{ClosureService, ClosureServiceServer};
 use blixard_proto::v1::{FetchRequest, ManifestPart, ManifestRequest, NarPart, fetch_request};
 use blixard_proto::{closure_from, manifest_parts};
@@ -69,6 +71,12 @@ impl ClosureServer {
     #[must_use]
     pub fn service(self) -> ClosureServiceServer<Self> {
         ClosureServiceServer::new(self)
+    }
+
+    /// The service for large files, which shares this server's limits.
+    #[must_use]
+    pub fn block_service(&self) -> BlockServiceServer<Self> {
+        BlockServiceServer::new(self.clone())
     }
 
     /// Returns the closure's manifest, if the closure may be served.

@@ -1,5 +1,6 @@
 //! Decisions about the Nix store: closure transfer, garbage collector roots and the disk reserve.
 
+pub mod delta;
 pub mod disk_reserve;
 pub mod gc_roots;
 pub mod transfer;

@@ -46,7 +46,7 @@ pub(crate) async fn prepare(host: Host, vm: VmId, wanted: WantedClosure, fetches
 async fn try_fetch(host: &Host, vm: &VmId, wanted: &WantedClosure) -> Result<(), String> {
     let WantedClosure { generation, closure, sources } = wanted;
     let begun = host.clock.boot();
-    let fetched = host.closures.fetch(closure.clone(), sources.clone(), progress(vm)).await;
+    let fetched = host.closures.fetch(vm.clone(), closure.clone(), sources.clone(), progress(vm)).await;
     let took_ms = host.clock.boot().since(begun);
     let held = fetched.map_err(|error| chain(&error))?;
     let rooted = keep(host, vm, *generation, closure).await?;

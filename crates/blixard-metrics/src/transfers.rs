@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::store::transfer::Progress;
-use blixard_types::{ClosureRef, NodeId};
+use blixard_types::{ClosureRef, NodeId, VmId};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -51,6 +51,7 @@ impl Drop for ActiveFetch<'_> {
 impl ClosureFetcher for MeteredFetcher {
     fn fetch(
         &self,
+        vm: VmId,
         closure: ClosureRef,
         peers: Vec<NodeId>,
         progress: FetchProgress,
@@ -64,7 +65,7 @@ impl ClosureFetcher for MeteredFetcher {
         Box::pin(async move {
             self.active.inc();
             let mut fetch = ActiveFetch { active: &self.active, result: &self.cancelled };
-            let held = self.inner.fetch(closure, peers, Arc::new(count)).await;
+            let held = self.inner.fetch(vm, closure, peers, Arc::new(count)).await;
             fetch.result = if held.is_ok() { &self.succeeded } else { &self.failed };
             drop(fetch);
             held
@@ -85,6 +86,7 @@ mod tests {
     impl ClosureFetcher for TwoSteps {
         fn fetch(
             &self,
+            _: VmId,
             _: ClosureRef,
             peers: Vec<NodeId>,
             progress: FetchProgress,
@@ -103,7 +105,7 @@ mod tests {
     async fn each_fetch_counts_once_with_its_bytes() {
         let mut registry = Registry::default();
         let fetcher = MeteredFetcher::register(Arc::new(TwoSteps), &mut registry);
-        let fetch = |peers| fetcher.fetch(closure(), peers, Arc::new(|_| ()));
+        let fetch = |peers| fetcher.fetch("web".parse().unwrap(), closure(), peers, Arc::new(|_| ()));
         let get = |series: &str| Scraped::of_registry(&registry).get(series);
         fetch(vec![NodeId(2)]).await.unwrap();
         fetch(vec![]).await.unwrap_err();

@@ -137,6 +137,7 @@ const UNGROUPED: &[Scenario] = &[
     nix_adapter::SCENARIO,
     closures::remote_host_fetches::SCENARIO,
     closures::corrupt_peer::SCENARIO,
+    closures::delta_transfer::SCENARIO,
     closures::daemon_killed_mid_import::SCENARIO,
     closures::gc_during_fetch::SCENARIO,
     closures::peer_dies_mid_transfer::SCENARIO,

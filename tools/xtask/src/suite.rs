@@ -34,6 +34,7 @@ const LONG: &[&str] = &[
     "daemon_killed_mid_import",
     "daemon_restart_short",
     "dashboard",
+    "delta_transfer",
     "drain",
     "failover_paused",
     "fence_under_load",

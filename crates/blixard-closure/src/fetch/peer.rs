@@ -2,7 +2,7 @@
 //! is dropped.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::store::transfer::{NextRequest, PeerFault, PeerIndex, PeerRetry, WINDOW_PATHS};
@@ -16,7 +16,7 @@ use tonic::{Status, Streaming};
 
 use super::session::Session;
 use super::stream::{self, StreamEnd};
-use crate::limits::{ANSWER_MAX, STALLED_AFTER};
+use crate::limits::{ANSWER_MAX, STALLED_AFTER, throttle};
 use crate::nar::parse::Chunk;
 
 /// Fetches store paths from one peer until the closure is complete or the peer is excluded for failing.
@@ -116,7 +116,7 @@ async fn receive(
                 let part = part.map_err(|status| broken(&status))?;
                 let part = part.ok_or_else(|| PeerFault::Broken("the peer closed the stream".to_owned()))?;
                 let chunk = expected.take(session, part)?;
-                keep_pace(session, chunk.data.len()).await;
+                throttle(session.pace.as_deref(), session.clock.as_ref(), chunk.data.len()).await;
                 if chunks.send(chunk).await.is_err() {
                     return Ok(());
                 }
@@ -173,14 +173,6 @@ fn ask(
             NextRequest::Full | NextRequest::Nothing => return More::Perhaps,
             NextRequest::Done => return More::Never,
         }
-    }
-}
-
-async fn keep_pace(session: &Session, bytes: usize) {
-    let Some(pace) = &session.pace else { return };
-    let wait = pace.lock().unwrap_or_else(PoisonError::into_inner).take(bytes as u64, session.clock.boot());
-    if wait > 0 {
-        tokio::time::sleep(Duration::from_millis(wait)).await;
     }
 }
 

@@ -6,10 +6,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use blixard_core::ports::Clock;
 use blixard_core::ports::closure::{FetchError, FetchProgress, HeldClosure};
 use blixard_core::store::transfer::{PeerIndex, RateLimiter, Transfer, check_capacity};
-use blixard_types::{ClosureRef, Manifest, NodeId, PathRecord};
+use blixard_types::{ClosureRef, Manifest, NodeId, PathRecord, VmId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::delta::Delta;
 use super::{Fetcher, PeerAccess, peer};
 use crate::import::client::{FrameWriter, Import, Pipe};
 use crate::import::{Answer, Order};
@@ -60,6 +61,7 @@ impl Session {
 
 pub(super) async fn run(
     fetcher: &Fetcher,
+    vm: &VmId,
     closure: ClosureRef,
     manifest: Arc<Manifest>,
     nodes: Vec<NodeId>,
@@ -69,7 +71,7 @@ pub(super) async fn run(
     let begun = Import::begin(&fetcher.importer, closure.clone(), Arc::clone(&manifest)).await;
     let mut import = begun.map_err(failed)?;
     let missing = missing(&mut import, &manifest).await?;
-    let transfer = Transfer::new(missing, nodes.len());
+    let transfer = Transfer::new(missing.iter().copied(), nodes.len());
     progress(transfer.progress());
     let session = Arc::new(Session {
         closure,
@@ -83,6 +85,8 @@ pub(super) async fn run(
         refusals: Mutex::default(),
         changes: watch::Sender::new(0),
     });
+    let delta = Delta { session: &session, store: fetcher.store.as_ref(), vm, nodes: &nodes, progress };
+    delta.run(&mut import, &missing).await?;
     receive(&session, &mut import, &nodes, progress).await?;
     register(&mut import).await?;
     Ok(HeldClosure(Box::new(import)))
@@ -164,7 +168,7 @@ async fn register(import: &mut Import) -> Result<(), FetchError> {
     }
 }
 
-fn unexpected(answer: Option<Answer>) -> FetchError {
+pub(super) fn unexpected(answer: Option<Answer>) -> FetchError {
     let reason = match answer {
         Some(Answer::Failed { reason }) => reason,
         Some(answer) => format!("unexpected response from the importer: {answer}"),

@@ -17,7 +17,7 @@ const PIPE: u64 = MIB;
 /// Bytes that a peer has produced but not sent: its buffers and the in-memory connection.
 const UNSENT: u64 = MIB;
 
-struct Monotonic;
+pub(super) struct Monotonic;
 
 impl Clock for Monotonic {
     fn wall(&self) -> UnixMillis {
@@ -35,7 +35,7 @@ impl Clock for Monotonic {
 }
 
 /// A closure whose paths are files of `bytes` zeros.
-fn closure(paths: u32, bytes: u64) -> Manifest {
+pub(super) fn closure(paths: u32, bytes: u64) -> Manifest {
     let record = |number: u32| PathRecord {
         path: format!("/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-{number:04}").parse().unwrap(),
         nar_hash: Sha256Hash::of(&number.to_le_bytes()),
@@ -52,12 +52,18 @@ fn path(number: u32) -> blixard_types::StorePath {
 fn fetcher(peers: &Arc<Peers>, importer: &str, limits: FetchLimits) -> Fetcher {
     let importer = ["sh", "-c", importer].map(OsString::from).to_vec();
     let access: Arc<dyn PeerAccess> = Arc::clone(peers) as Arc<dyn PeerAccess>;
-    Fetcher::new(access, ImporterCommand(importer), Arc::new(Monotonic), limits)
+    Fetcher::new(
+        access,
+        Arc::new(blixard_fakes::nix::FakeNix::new()),
+        ImporterCommand(importer),
+        Arc::new(Monotonic),
+        limits,
+    )
 }
 
 async fn fetch(fetcher: &Fetcher, manifest: &Manifest, nodes: u64) -> Result<HeldClosure, FetchError> {
     let nodes = (1..=nodes).map(NodeId).collect();
-    fetcher.fetch(manifest.closure_ref().unwrap(), nodes, Arc::new(|_| {})).await
+    fetcher.fetch("web".parse().unwrap(), manifest.closure_ref().unwrap(), nodes, Arc::new(|_| {})).await
 }
 
 async fn until(what: &str, mut there: impl FnMut() -> bool) {

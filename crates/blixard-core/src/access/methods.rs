@@ -87,6 +87,7 @@ pub static METHODS: &[Method] = &[
     internal("/blixard.v1.JoinService/Join"),
     internal("/blixard.v1.ClosureService/Manifest"),
     internal("/blixard.v1.ClosureService/Fetch"),
+    internal("/blixard.v1.BlockService/Read"),
     internal("/blixard.v1.ConsoleService/Lines"),
     internal("/blixard.v1.ConsoleService/StateDir"),
     internal("/blixard.v1.HostGuestService/Session"),

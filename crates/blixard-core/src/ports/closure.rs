@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use blixard_types::{ClosureRef, NodeId};
+use blixard_types::{ClosureRef, NodeId, VmId};
 
 use super::BoxFuture;
 use crate::store::transfer::{InsufficientCapacity, PeerFault, Progress};
@@ -45,9 +45,11 @@ fn list(faults: &[(NodeId, PeerFault)]) -> String {
 
 /// Fetches closures into the local store.
 pub trait ClosureFetcher: Send + Sync + 'static {
-    /// Fetches the missing paths of a closure from `peers`, which are in order of preference.
+    /// Fetches the missing paths of a closure from `peers`, which are in order of preference. Large files reuse
+    /// the blocks of an earlier generation of `vm`.
     fn fetch(
         &self,
+        vm: VmId,
         closure: ClosureRef,
         peers: Vec<NodeId>,
         progress: FetchProgress,

@@ -59,6 +59,16 @@ pub enum PeerRetry {
     Dropped,
 }
 
+impl PeerRetry {
+    /// `failures` counts the peer's consecutive failures, including this one.
+    pub fn after(fault: &PeerFault, failures: u32) -> Self {
+        if matches!(fault, PeerFault::Lied(_)) || failures >= TRIES {
+            return Self::Dropped;
+        }
+        Self::Again { after_ms: PAUSE_MS * u64::from(failures) }
+    }
+}
+
 /// Which store path to request next from a peer, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NextRequest {
@@ -195,11 +205,11 @@ impl Transfer {
         }
         state.asked_bytes = 0;
         state.broken += 1;
-        if matches!(fault, PeerFault::Lied(_)) || state.broken >= TRIES {
+        let retry = PeerRetry::after(&fault, state.broken);
+        if retry == PeerRetry::Dropped {
             state.dropped = Some(fault);
-            return PeerRetry::Dropped;
         }
-        PeerRetry::Again { after_ms: PAUSE_MS * u64::from(state.broken) }
+        retry
     }
 
     /// If every peer was dropped before the transfer finished, returns their faults.

@@ -43,6 +43,7 @@ impl ServerAccess for Stub {
 impl ClosureFetcher for Stub {
     fn fetch(
         &self,
+        _: VmId,
         _: ClosureRef,
         _: Vec<NodeId>,
         _: FetchProgress,

@@ -126,5 +126,5 @@ fn fetcher(config: &Config, deps: &AgentDeps) -> std::io::Result<Arc<Fetcher>> {
     let importer = importer::command(std::env::current_exe()?, &config.nix.store_command);
     let limits = config.transfer.fetch();
     let peers = Arc::new(ClosureAccess::new(deps.node, deps.mesh.clone(), limits));
-    Ok(Arc::new(Fetcher::new(peers, importer, Arc::clone(&deps.clock), limits)))
+    Ok(Arc::new(Fetcher::new(peers, deps.nix.clone(), importer, Arc::clone(&deps.clock), limits)))
 }

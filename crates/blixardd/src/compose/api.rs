@@ -130,6 +130,7 @@ pub(super) async fn cluster(
         .add_service(services.peer)
         .add_service(services.secret_peer)
         .add_service(services.audit_peer)
+        .add_service(closures.block_service())
         .add_service(closures.service())
         .add_service(InterceptedService::new(blixard_peer::service(Arc::new(raft)), servers_only.clone()))
         .add_service(InterceptedService::new(network.service(), servers_only.clone()))

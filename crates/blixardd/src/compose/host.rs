@@ -214,6 +214,7 @@ async fn peers(
     let consoles = console::service(Arc::new(Journalctl::new("journalctl")), &services.state_dir);
     let members = blixard_peer::configure_server(tonic::transport::Server::builder())
         .layer(InterceptorLayer::new(calling_node))
+        .add_service(services.closures.block_service())
         .add_service(services.closures.service())
         .add_service(services.store)
         .add_service(InterceptedService::new(services.usage, servers_only.clone()))

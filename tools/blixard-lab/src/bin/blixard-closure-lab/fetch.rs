@@ -53,7 +53,7 @@ pub(crate) async fn run(arguments: FetchArguments) -> anyhow::Result<ExitCode> {
         limits.memory = memory_mib << 20;
     }
     let peers = Peers { addresses: peers, window: limits.window() };
-    let fetcher = Fetcher::new(Arc::new(peers), importer, Arc::new(MachineClock), limits);
+    let fetcher = Fetcher::new(Arc::new(peers), store(), importer, Arc::new(MachineClock), limits);
     let show_progress = arguments.progress;
     let progress: FetchProgress = Arc::new(move |progress| {
         if show_progress {
@@ -61,7 +61,7 @@ pub(crate) async fn run(arguments: FetchArguments) -> anyhow::Result<ExitCode> {
         }
     });
     let path = closure.root.clone();
-    match fetcher.fetch(closure, nodes, progress).await {
+    match fetcher.fetch("lab".parse()?, closure, nodes, progress).await {
         Ok(held) => {
             if let Some(root) = arguments.root {
                 // As in the daemon: a symlink alone does not protect a path from a collection that is already running.

@@ -3,8 +3,11 @@
 use std::pin::Pin;
 
 use blixard_closure::ClosureServer;
+use blixard_proto::v1::block_service_server::BlockService;
 use blixard_proto::v1::closure_service_server::ClosureService;
-use blixard_proto::v1::{FetchRequest, ManifestPart, ManifestRequest, NarPart, PathRecord};
+use blixard_proto::v1::{
+    BlockRequest, BlockResponse, FetchRequest, ManifestPart, ManifestRequest, NarPart, PathRecord,
+};
 use clap::ValueEnum;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
@@ -12,8 +15,12 @@ use tonic::{Request, Response, Status, Streaming};
 /// The corruption to apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Lie {
-    /// A NAR with one flipped bit.
+    /// A NAR with one flipped bit, and blocks with flipped bits.
     Flip,
+    /// Blocks with flipped bits, but correct NARs.
+    FlipBlock,
+    /// No `BlockService`, as on an older node.
+    NoBlocks,
     /// A NAR that ends early.
     Truncate,
     /// A NAR with extra trailing bytes.
@@ -83,6 +90,27 @@ impl ClosureService for Liar {
     }
 }
 
+#[tonic::async_trait]
+impl BlockService for Liar {
+    type ReadStream = Parts<BlockResponse>;
+
+    async fn read(
+        &self,
+        request: Request<Streaming<BlockRequest>>,
+    ) -> Result<Response<Self::ReadStream>, Status> {
+        let flips = matches!(self.lie, Lie::Flip | Lie::FlipBlock);
+        let responses = self.honest.read(request).await?.into_inner().map_ok(move |response| {
+            let mut data = response.data.to_vec();
+            // A broken compressed frame would be noticed before the NAR hash is checked.
+            if let Some(byte) = data.first_mut().filter(|_| flips && !response.compressed) {
+                *byte ^= 1;
+            }
+            BlockResponse { data: data.into(), ..response }
+        });
+        Ok(Response::new(Box::pin(responses)))
+    }
+}
+
 fn change_manifest(lie: Lie, records: &mut Vec<PathRecord>) {
     let Some(first) = records.first_mut() else { return };
     match lie {
@@ -145,7 +173,9 @@ impl Corrupter {
             Lie::DotDot if begins => whole(file_called("..")),
             Lie::Slash if begins => whole(file_called("../../../etc/evil")),
             Lie::Nul if begins => whole(file_called("a\0b")),
-            Lie::Flip | Lie::Longer | Lie::ExtraPath | Lie::WrongHash | Lie::PathOutside => vec![part],
+            Lie::Flip | Lie::FlipBlock | Lie::Longer | Lie::ExtraPath | Lie::WrongHash | Lie::PathOutside => {
+                vec![part]
+            }
             // Drop the remaining parts of the replaced NAR.
             _ => Vec::new(),
         }

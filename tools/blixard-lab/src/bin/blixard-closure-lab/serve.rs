@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use blixard_closure::{ClosureServer, ServeLimits};
+use blixard_proto::v1::block_service_server::BlockServiceServer;
 use blixard_proto::v1::closure_service_server::ClosureServiceServer;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
@@ -33,29 +34,21 @@ pub(crate) async fn run(arguments: ServeArguments) -> anyhow::Result<()> {
     let end = async move {
         terminate.recv().await;
     };
-    let server = Server::builder();
-    let listen = arguments.listen;
-    let served = async {
-        match arguments.lie {
-            None => serve(server, honest.service(), listen).await,
-            Some(lie) => serve(server, ClosureServiceServer::new(Liar { honest, lie }), listen).await,
+    let mut server = Server::builder();
+    let router = match arguments.lie {
+        None => server.add_service(honest.block_service()).add_service(honest.service()),
+        Some(Lie::NoBlocks) => server.add_service(honest.service()),
+        Some(lie) => {
+            let liar = Arc::new(Liar { honest, lie });
+            server
+                .add_service(BlockServiceServer::from_arc(Arc::clone(&liar)))
+                .add_service(ClosureServiceServer::from_arc(liar))
         }
     };
     tokio::select! {
-        served = served => served?,
+        served = router.serve(arguments.listen) => served?,
         () = end => {}
     }
     println!("peak {} KiB", peak_memory_kib()?);
     Ok(())
-}
-
-async fn serve<S>(
-    mut server: Server,
-    service: ClosureServiceServer<S>,
-    listen: SocketAddr,
-) -> Result<(), tonic::transport::Error>
-where
-    S: blixard_proto::v1::closure_service_server::ClosureService,
-{
-    server.add_service(service).serve(listen).await
 }

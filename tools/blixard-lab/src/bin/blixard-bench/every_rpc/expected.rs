@@ -277,8 +277,9 @@ fn admin(objects: &Objects) -> Vec<Case> {
 
 /// Methods for other daemons, or for root on the socket. No API token opens them.
 fn daemon() -> Vec<Case> {
-    let services: [(&str, &[&str]); 13] = [
+    let services: [(&str, &[&str]); 14] = [
         ("AuditPeerService", &["Follow"]),
+        ("BlockService", &["Read"]),
         ("ClosureService", &["Manifest", "Fetch"]),
         ("ConsoleService", &["Lines", "StateDir"]),
         ("HostGuestService", &["Session", "Journal"]),

@@ -1,0 +1,155 @@
+//! Fetches a closure's large files in blocks, from all peers at once, and reuses the blocks of a local base file.
+//!
+//! The importer checks each result against its NAR hash. After any failure, the remaining paths are left to the
+//! transfer of whole NARs, in which a peer that sends wrong data can be identified.
+
+mod base;
+mod pool;
+mod rebuild;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::sync::Arc;
+
+use blixard_core::ports::closure::{FetchError, FetchProgress};
+use blixard_core::ports::nix::NixStore;
+use blixard_core::store::delta::FILE_BYTES_MIN;
+use blixard_core::store::transfer::{PathIndex, PeerIndex};
+use blixard_proto::v1::block_request::{Describe, Request};
+use blixard_types::{NodeId, PathRecord, VmId};
+use futures_util::future::try_join_all;
+use tokio::sync::mpsc;
+
+use super::session::{Session, unexpected};
+use crate::import::client::{FrameWriter, Import};
+use crate::import::{Answer, Order};
+use crate::nar::parse::Piece;
+use base::Base;
+use pool::{Link, Pool};
+
+/// The stream to the importer. The peers' streams are numbered from 0.
+const STREAM_ID: u8 = u8::MAX;
+/// A file's NAR is at most this many bytes larger than the file.
+const NAR_OVERHEAD_MAX: u64 = 160;
+
+#[derive(Debug, thiserror::Error)]
+enum DeltaError {
+    #[error("the peers failed, or one of them does not serve blocks")]
+    NoPeers,
+    #[error("a peer sent invalid data: {0}")]
+    Invalid(String),
+    #[error("cannot rebuild the file: {0}")]
+    Local(#[from] io::Error),
+    #[error(transparent)]
+    Importer(FetchError),
+}
+
+#[derive(Debug, Clone, Copy)]
+struct RemoteFile {
+    path: PathIndex,
+    size: u64,
+    executable: bool,
+}
+
+pub(super) struct Delta<'a> {
+    pub(super) session: &'a Session,
+    pub(super) store: &'a dyn NixStore,
+    pub(super) vm: &'a VmId,
+    pub(super) nodes: &'a [NodeId],
+    pub(super) progress: &'a FetchProgress,
+}
+
+impl Delta<'_> {
+    /// Imports the large files among the missing paths. Fails only if the importer does.
+    pub(super) async fn run(
+        &self,
+        import: &mut Import,
+        missing: &[(PathIndex, u64)],
+    ) -> Result<(), FetchError> {
+        let large: Vec<_> =
+            missing.iter().filter(|(_, size)| *size >= FILE_BYTES_MIN).map(|(path, _)| *path).collect();
+        if large.is_empty() {
+            return Ok(());
+        }
+        match self.fetch_files(import, large).await {
+            Err(DeltaError::Importer(error)) => return Err(error),
+            Err(error) => {
+                tracing::warn!(vm = %self.vm, %error, "cannot fetch in blocks; fetching whole paths")
+            }
+            Ok(()) => {}
+        }
+        Ok(())
+    }
+
+    async fn fetch_files(&self, import: &mut Import, paths: Vec<PathIndex>) -> Result<(), DeltaError> {
+        let Session { closure, access, clock, pace, limits, .. } = self.session;
+        let link = Link {
+            closure: closure.clone(),
+            access: Arc::clone(access),
+            clock: Arc::clone(clock),
+            pace: pace.clone(),
+        };
+        let pool = Pool::start(link, self.nodes, limits.block_requests());
+        let described =
+            try_join_all(paths.iter().map(|&path| pool.call(path, Request::Describe(Describe {})))).await?;
+        for (path, described) in paths.into_iter().zip(described) {
+            let Some((size, record)) = described.file_size.zip(self.session.record(path)) else { continue };
+            if record.nar_size.abs_diff(size) > NAR_OVERHEAD_MAX {
+                return Err(DeltaError::Invalid(format!("{} does not have {size} bytes", record.path)));
+            }
+            self.fetch_file(
+                &pool,
+                import,
+                RemoteFile { path, size, executable: described.executable },
+                record,
+            )
+            .await?;
+            self.session.transfer().landed(PeerIndex(STREAM_ID.into()), path);
+            (self.progress)(self.session.transfer().progress());
+        }
+        Ok(())
+    }
+
+    async fn fetch_file(
+        &self,
+        pool: &Pool,
+        import: &mut Import,
+        file: RemoteFile,
+        record: &PathRecord,
+    ) -> Result<(), DeltaError> {
+        let base = Base::find(self.store, self.vm, record).await.map(Arc::new);
+        let (parts, queue) = mpsc::channel(1);
+        let (mut writer, source) = (FrameWriter::new(import.pipe.clone(), STREAM_ID), base.clone());
+        let writing = tokio::task::spawn_blocking(move || {
+            writer.put(Order::Begin(file.path))?;
+            writer.put(Order::Piece(Piece::File {
+                name: b"",
+                executable: file.executable,
+                size: file.size,
+            }))?;
+            let written = rebuild::assemble(file.size, source.as_deref(), queue, |data| {
+                writer.put(Order::Piece(Piece::Data(data)))
+            });
+            writer.put(if written.is_ok() { Order::End } else { Order::Abort })?;
+            writer.flush().and(written)
+        });
+        let before = pool.received_bytes();
+        let downloaded = rebuild::download(pool, file, base.as_deref(), parts).await;
+        let written = writing.await.map_err(io::Error::other)?;
+        downloaded?;
+        // If the importer has exited, its last response has the cause.
+        if let Some(error) = written.err().filter(|error| error.kind() != io::ErrorKind::BrokenPipe) {
+            return Err(error.into());
+        }
+        match import.answers.recv().await {
+            Some(Answer::Landed { .. }) => {}
+            Some(Answer::Refused { reason, .. }) => return Err(DeltaError::Invalid(reason)),
+            other => return Err(DeltaError::Importer(unexpected(other))),
+        }
+        let (received_bytes, base) =
+            (pool.received_bytes() - before, base.as_ref().map(|base| base.path.display().to_string()));
+        tracing::info!(path = %record.path, bytes = file.size, received_bytes, base, "fetched a file in blocks");
+        Ok(())
+    }
+}

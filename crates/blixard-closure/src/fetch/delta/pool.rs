@@ -1,0 +1,186 @@
+//! Spreads requests for blocks over the peers. They share one queue, so a faster peer takes more of it. If a connection
+//! breaks, only its unanswered requests are repeated.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use blixard_core::ports::Clock;
+use blixard_core::store::delta::{BLOCK_BYTES, LinkSpeed};
+use blixard_core::store::transfer::{PathIndex, PeerFault, PeerRetry, RateLimiter};
+use blixard_proto::manifest_request;
+use blixard_proto::v1::block_request::Request;
+use blixard_proto::v1::block_service_client::BlockServiceClient;
+use blixard_proto::v1::{BlockRequest, BlockResponse};
+use blixard_types::{ClosureRef, NodeId};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::{Code, Status};
+
+use super::DeltaError;
+use crate::fetch::{PeerAccess, connect};
+use crate::limits::{ANSWER_MAX, STALLED_AFTER, throttle};
+use crate::nar::CHUNK;
+use crate::serve::blocks::payload_bytes;
+
+/// How to reach the closure on its peers.
+pub(super) struct Link {
+    pub(super) closure: ClosureRef,
+    pub(super) access: Arc<dyn PeerAccess>,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) pace: Option<Arc<Mutex<RateLimiter>>>,
+}
+
+struct Call {
+    request: BlockRequest,
+    reply: oneshot::Sender<BlockResponse>,
+}
+
+struct Shared {
+    link: Link,
+    calls: mpsc::UnboundedSender<Call>,
+    queue: tokio::sync::Mutex<mpsc::UnboundedReceiver<Call>>,
+    usable_peers: watch::Sender<usize>,
+    received_bytes: AtomicU64,
+}
+
+/// Dropping the pool closes its streams, which frees the peers' upload slots.
+pub(super) struct Pool {
+    shared: Arc<Shared>,
+    /// The number of requests that the peers work on at once.
+    pub(super) capacity: usize,
+    _peers: JoinSet<()>,
+}
+
+impl Pool {
+    pub(super) fn start(link: Link, nodes: &[NodeId], per_peer: usize) -> Self {
+        let (calls, queue) = mpsc::unbounded_channel();
+        let usable_peers = watch::Sender::new(nodes.len());
+        let shared =
+            Arc::new(Shared { link, calls, queue: queue.into(), usable_peers, received_bytes: 0.into() });
+        let peer = |&node| Peer {
+            shared: Arc::clone(&shared),
+            node,
+            window: per_peer,
+            pending: VecDeque::new(),
+            failures: 0,
+        };
+        let peers = nodes.iter().map(peer).map(Peer::run).collect();
+        Self { shared, capacity: per_peer * nodes.len(), _peers: peers }
+    }
+
+    /// The response is not compressed, and has the requested number of hashes or blocks.
+    pub(super) async fn call(&self, path: PathIndex, request: Request) -> Result<BlockResponse, DeltaError> {
+        let (reply, response) = oneshot::channel();
+        let _ =
+            self.shared.calls.send(Call { request: BlockRequest { path, request: Some(request) }, reply });
+        let mut usable_peers = self.shared.usable_peers.subscribe();
+        tokio::select! {
+            biased;
+            response = response => response.map_err(|_| DeltaError::NoPeers),
+            _ = usable_peers.wait_for(|&count| count == 0) => Err(DeltaError::NoPeers),
+        }
+    }
+
+    pub(super) fn received_bytes(&self) -> u64 {
+        self.shared.received_bytes.load(Ordering::Relaxed)
+    }
+}
+
+struct Peer {
+    shared: Arc<Shared>,
+    node: NodeId,
+    window: usize,
+    pending: VecDeque<Call>,
+    /// Since the last response.
+    failures: u32,
+}
+
+impl Peer {
+    async fn run(mut self) {
+        while let Err(fault) = self.stream().await {
+            for call in self.pending.drain(..) {
+                let _ = self.shared.calls.send(call);
+            }
+            self.failures += 1;
+            tracing::info!(node = %self.node, %fault, "the stream of blocks failed");
+            let PeerRetry::Again { after_ms } = PeerRetry::after(&fault, self.failures) else {
+                return self.shared.usable_peers.send_modify(|count| *count = count.saturating_sub(1));
+            };
+            tokio::time::sleep(Duration::from_millis(after_ms)).await;
+        }
+        // The older peer may be the only one that responds, so the others are not awaited.
+        self.shared.usable_peers.send_replace(0);
+    }
+
+    /// Works on the queue until the stream fails. Returns `Ok` if the peer's version does not serve blocks.
+    async fn stream(&mut self) -> Result<(), PeerFault> {
+        let Shared { link, queue, received_bytes, .. } = &*self.shared;
+        let broken = |status: Status| PeerFault::Broken(status.message().to_owned());
+        let silent = |_| PeerFault::Broken("the peer does not respond".to_owned());
+        let (requests, outgoing) = mpsc::unbounded_channel();
+        let _ = requests.send(BlockRequest {
+            path: 0,
+            request: manifest_request(&link.closure).closure.map(Request::Closure),
+        });
+        let channel = connect(link.access.as_ref(), self.node).await?;
+        let mut client = BlockServiceClient::new(channel).max_decoding_message_size(CHUNK + 1024);
+        // No call is taken before the peer has granted an upload slot.
+        let mut responses = match timeout(ANSWER_MAX, client.read(UnboundedReceiverStream::new(outgoing)))
+            .await
+            .map_err(silent)?
+        {
+            Err(status) if status.code() == Code::Unimplemented => return Ok(()),
+            opened => opened.map_err(broken)?.into_inner(),
+        };
+        let (mut speed, mut waiting_since) = (LinkSpeed::default(), Instant::now());
+        loop {
+            tokio::select! {
+                Some(mut call) = async { queue.lock().await.recv().await }, if self.pending.len() < self.window => {
+                    if let Some(Request::Blocks(blocks)) = &mut call.request.request {
+                        blocks.compress = speed.gains_from_compression();
+                    }
+                    if self.pending.is_empty() {
+                        waiting_since = Instant::now();
+                    }
+                    let _ = requests.send(call.request.clone());
+                    self.pending.push_back(call);
+                }
+                response = timeout_at(waiting_since + STALLED_AFTER, responses.message()), if !self.pending.is_empty() => {
+                    let response = response.map_err(silent)?.map_err(broken)?;
+                    let response = response.ok_or_else(|| PeerFault::Broken("the peer closed the stream".to_owned()))?;
+                    received_bytes.fetch_add(payload_bytes(&response) as u64, Ordering::Relaxed);
+                    throttle(link.pace.as_deref(), link.clock.as_ref(), payload_bytes(&response)).await;
+                    if !response.data.is_empty() {
+                        speed.record(response.data.len(), waiting_since.elapsed());
+                    }
+                    deliver(&mut self.pending, response)?;
+                    (self.failures, waiting_since) = (0, Instant::now());
+                }
+            }
+        }
+    }
+}
+
+/// Completes the oldest call, unless the response does not fit its request.
+fn deliver(pending: &mut VecDeque<Call>, mut response: BlockResponse) -> Result<(), PeerFault> {
+    let (hashes, bytes) = match pending.front().and_then(|call| call.request.request.as_ref()) {
+        Some(Request::Hashes(hashes)) => (hashes.count as usize, 0),
+        Some(Request::Blocks(blocks)) => (0, blocks.numbers.len() * BLOCK_BYTES),
+        _ => (0, 0),
+    };
+    if std::mem::take(&mut response.compressed) {
+        let invalid = |error| PeerFault::Lied(format!("cannot decompress blocks: {error}"));
+        response.data = zstd::bulk::decompress(&response.data, bytes).map_err(invalid)?.into();
+    }
+    if (response.hashes.len(), response.data.len()) != (hashes, bytes) {
+        return Err(PeerFault::Lied("a response does not have the requested size".to_owned()));
+    }
+    if let Some(call) = pending.pop_front() {
+        let _ = call.reply.send(response);
+    }
+    Ok(())
+}

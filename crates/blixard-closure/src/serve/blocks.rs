@@ -1,0 +1,120 @@
+//! `BlockService`: serves the hashes and blocks of the store paths that are regular files.
+
+use std::io;
+use std::path::Path;
+
+use blixard_core::store::delta::{BLOCKS_PER_REQUEST, HASHES_PER_REQUEST};
+use blixard_proto::closure_from;
+use blixard_proto::v1::block_request::{Blocks, Hashes, Request as Kind};
+use blixard_proto::v1::block_service_server::BlockService;
+use blixard_proto::v1::{BlockRequest, BlockResponse};
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::ClosureServer;
+use crate::block_file::BlockFile;
+use crate::limits::throttle;
+
+const ZSTD_LEVEL: i32 = 1;
+
+#[tonic::async_trait]
+impl BlockService for ClosureServer {
+    type ReadStream = BoxStream<'static, Result<BlockResponse, Status>>;
+
+    async fn read(
+        &self,
+        request: Request<Streaming<BlockRequest>>,
+    ) -> Result<Response<Self::ReadStream>, Status> {
+        let caller = (self.caller)(request.extensions());
+        let mut requests = request.into_inner();
+        let Some(Kind::Closure(closure)) = requests.message().await?.and_then(|first| first.request) else {
+            return Err(Status::invalid_argument("the first message must specify the closure"));
+        };
+        let manifest = self.manifest_of(&closure_from(Some(closure))?).await?;
+        let (slot, server) = (self.turn(caller).await?, self.clone());
+        let responses = requests.and_then(move |BlockRequest { path, request }| {
+            let _held_until_the_stream_ends = &slot;
+            let (file, server) =
+                (manifest.records().get(path as usize).map(|one| one.path.clone()), server.clone());
+            async move {
+                let file =
+                    file.ok_or_else(|| Status::out_of_range(format!("path index {path} is out of range")))?;
+                let read = move || {
+                    respond(file.as_path(), request)
+                        .map_err(|error| Status::unavailable(format!("{file}: {error}")))
+                };
+                let response = tokio::task::spawn_blocking(read)
+                    .await
+                    .map_err(|_| Status::internal("reading blocks failed"))??;
+                throttle(server.pace.as_deref(), server.clock.as_ref(), payload_bytes(&response)).await;
+                Ok(response)
+            }
+        });
+        Ok(Response::new(responses.boxed()))
+    }
+}
+
+pub(crate) fn payload_bytes(response: &BlockResponse) -> usize {
+    response.data.len() + size_of_val(response.hashes.as_slice())
+}
+
+pub(crate) fn respond(path: &Path, request: Option<Kind>) -> io::Result<BlockResponse> {
+    let mut response = BlockResponse::default();
+    match (request, BlockFile::open(path)?) {
+        (Some(Kind::Describe(_)), None) => {}
+        (Some(Kind::Describe(_)), Some(file)) => {
+            (response.file_size, response.executable) = (Some(file.size), file.executable)
+        }
+        (Some(Kind::Hashes(Hashes { first, count })), Some(file)) if count <= HASHES_PER_REQUEST => {
+            response.hashes = file.hashes(first..first.saturating_add(count))?;
+        }
+        (Some(Kind::Blocks(Blocks { numbers, compress })), Some(file))
+            if numbers.len() <= BLOCKS_PER_REQUEST =>
+        {
+            let mut data = Vec::new();
+            file.read(&numbers, &mut data)?;
+            let packed = compress.then(|| zstd::bulk::compress(&data, ZSTD_LEVEL)).transpose()?;
+            let packed = packed.filter(|packed| packed.len() < data.len());
+            (response.compressed, response.data) = (packed.is_some(), packed.unwrap_or(data).into());
+        }
+        _ => return Err(io::Error::new(io::ErrorKind::InvalidInput, "invalid request for blocks")),
+    }
+    Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_proto::v1::block_request::Describe;
+
+    use super::*;
+
+    fn blocks(numbers: &[u32]) -> Kind {
+        Kind::Blocks(Blocks { numbers: numbers.to_vec(), compress: false })
+    }
+
+    #[test]
+    fn symbolic_link_is_not_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let link = dir.path().join("link");
+        std::fs::write(dir.path().join("secret"), "key").unwrap();
+        std::os::unix::fs::symlink("secret", &link).unwrap();
+        assert_eq!(respond(&link, Some(Kind::Describe(Describe {}))).unwrap().file_size, None);
+        respond(&link, Some(blocks(&[0]))).unwrap_err();
+    }
+
+    #[test]
+    fn requests_past_a_limit_are_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(5000 * 4096).unwrap();
+        assert_eq!(respond(file.path(), Some(blocks(&[4999; 64]))).unwrap().data.len(), 64 * 4096);
+        for request in [
+            blocks(&[0; 65]),
+            blocks(&[4999, 5000]),
+            blocks(&[u32::MAX]),
+            Kind::Hashes(Hashes { first: 0, count: 4097 }),
+        ] {
+            assert_eq!(respond(file.path(), Some(request)).unwrap_err().kind(), io::ErrorKind::InvalidInput);
+        }
+    }
+}

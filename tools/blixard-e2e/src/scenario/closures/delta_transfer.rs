@@ -1,0 +1,111 @@
+//! Deploys VMs whose closures contain an image, and counts the bytes that their host receives. Faulty peers are tested
+//! with `blixard-closure-lab`.
+
+use anyhow::{Context as _, ensure};
+
+use super::{LAB, Lab, ROOT};
+use crate::host::Host;
+use crate::runners::{self, Runner};
+use crate::scenario::cluster::{Kind, bootstrap_config, join};
+use crate::scenario::{Context, Needs, Scenario};
+
+pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
+    name: "delta_transfer",
+    shows: "a host fetches only an image's new blocks, and survives a corrupt base and a lying, older or dying peer",
+    needs: Needs::Blixard,
+    run,
+};
+
+const IMAGE_BYTES: u64 = 24 << 20;
+const RECEIVED: &str = "/sys/class/net/host0/statistics/rx_bytes";
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    let binaries = context.binaries()?;
+    let hosts = context.test_cluster(2)?.hosts().to_vec();
+    let [builder, host] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };
+    builder.install_blixard_with(&binaries, &bootstrap_config(builder, Kind::Builds))?;
+    builder.run_ok(&["blixard", "cluster", "init"])?;
+    join(host, &binaries, builder, Kind::Host)?;
+    builder.await_success("blixard node list | grep -w n2 | grep -w ready")?;
+    // Builds can read /usr. Base64 is a quarter larger than its compressed form.
+    builder
+        .shell(&format!("head -c {} /dev/urandom | base64 -w 0 > /usr/share/noise", IMAGE_BYTES / 4 * 3))?;
+    deployments(builder, host)?;
+
+    for one in &hosts {
+        one.copy_in(&binaries.closure_lab, LAB, 0o755)?;
+        one.shell("systemctl stop blixardd; rm -rf /nix/var/nix/gcroots/blixard")?;
+    }
+    let root = builder.run_ok(&["nix-store", "--add", "/usr/share/noise"])?.trim().to_owned();
+    builder.shell(&format!("mkdir -p $(dirname {ROOT}); ln -s {root} {ROOT}"))?;
+    let reference = builder.run_ok(&[LAB, "reference", &root])?.trim().to_owned();
+    let lab = Lab { hosts, root, reference };
+    falls_back_to_whole_paths(&lab)?;
+    resumes_and_compresses(&lab)
+}
+
+fn received(host: &Host) -> anyhow::Result<u64> {
+    Ok(host.run_ok(&["cat", RECEIVED])?.trim().parse()?)
+}
+
+/// Deploys a VM whose image has `prefix` new blocks in front. Returns the percentage of the image that was received.
+fn deploy(builder: &Host, host: &Host, name: &str, prefix: u32) -> anyhow::Result<u64> {
+    let build = format!(
+        "export PATH=/usr/bin; head -c {} /dev/urandom | cat - /usr/share/noise > $out",
+        prefix * 4096
+    );
+    let image = format!(
+        r#"derivation {{ name = "{name}-{prefix}.img"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ "-ec" "{build}" ]; }}"#
+    );
+    let (script, before) = (format!("exec sleep infinity < ${{{image}}}"), received(host)?);
+    runners::deploy(builder, &[Runner { script: &script, ..Runner::sleeper(name) }])?;
+    let sum = format!("sha256sum /nix/store/*-{name}-{prefix}.img");
+    ensure!(host.shell(&sum)? == builder.shell(&sum)?, "the host has another image than the builder");
+    Ok((received(host)? - before) * 100 / IMAGE_BYTES)
+}
+
+fn deployments(builder: &Host, host: &Host) -> anyhow::Result<()> {
+    for (name, prefix, expected) in [("web", 1, 70..110), ("web", 2, 0..3), ("other", 3, 0..3)] {
+        let percent = deploy(builder, host, name, prefix)?;
+        ensure!(expected.contains(&percent), "{percent} % of the image {name}-{prefix} was sent");
+    }
+    host.shell("cd /nix/store; base=$(echo *-web-2.img); cp $base /root/intact; dd if=/dev/zero of=$base bs=1M count=6 conv=notrunc")?;
+    let percent = deploy(builder, host, "web", 4)?;
+    ensure!((15..30).contains(&percent), "a quarter of the base is corrupt, and {percent} % was sent");
+    host.shell("cp /root/intact /nix/store/*-web-2.img").map(drop)
+}
+
+fn falls_back_to_whole_paths(lab: &Lab) -> anyhow::Result<()> {
+    let liar = Lab::serve(lab.source(0)?, 7000, "--lie flip")?;
+    let refused = lab.fetch(&[&liar], "")?;
+    let is_named = refused.stdout.contains("not fetched")
+        && refused.stdout.contains("node 1: the peer sent invalid data");
+    ensure!(is_named, "{}", refused.unexpected("did not name the lying peer"));
+    lab.target()?.run_ok(&["test", "!", "-e", &lab.root])?;
+    for (port, lie, cause) in
+        [(7001, "flip-block", "sent invalid data"), (7002, "no-blocks", "does not serve blocks")]
+    {
+        let fetched = lab.fetch(&[&Lab::serve(lab.source(0)?, port, &format!("--lie {lie}"))?], "")?;
+        ensure!(fetched.stderr.contains(cause), "{}", fetched.unexpected("did not fall back"));
+        lab.await_no_process()?;
+        lab.check_complete().context(lie)?;
+        lab.forget()?;
+    }
+    Ok(())
+}
+
+fn resumes_and_compresses(lab: &Lab) -> anyhow::Result<()> {
+    let (source, target) = (lab.source(0)?, lab.target()?);
+    let (first, second) =
+        (Lab::serve(source, 7003, "--rate 1500000")?, Lab::serve(source, 7004, "--rate 1500000")?);
+    let before = received(target)?;
+    lab.start_fetch(&[&first, &second], "--memory-mib 6")?;
+    target.await_success(&format!("[ $(<{RECEIVED}) -gt {} ]", before + IMAGE_BYTES / 4))?;
+    super::signal(source, "lab-7003", "KILL")?;
+    let printed = lab.fetched()?;
+    let percent = (received(target)? - before) * 100 / IMAGE_BYTES;
+    let has_resumed =
+        printed.contains("the stream of blocks failed") && printed.contains("fetched a file in blocks");
+    ensure!(has_resumed && percent < 90, "{percent} % was sent:\n{printed}");
+    lab.check_complete()
+}
