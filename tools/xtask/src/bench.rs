@@ -40,6 +40,7 @@ const ALL: &[Bench] = &[
     closure::COPY,
     closure::SMALL,
     closure::RTT,
+    closure::update::BENCH,
     raft_bytes::BENCH,
     schedule::BENCH,
     start_storm::BENCH,

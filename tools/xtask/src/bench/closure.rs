@@ -6,6 +6,7 @@
 //! deleted, the source data is read into the page cache, and the disks are synced.
 
 mod far;
+pub(super) mod update;
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -168,6 +169,10 @@ echo $(( ${EPOCHREALTIME/./} - ${begun/./} )); cat /tmp/timed.log >&2"#;
 impl Setup<'_> {
     fn ours(&self, round: u32) -> anyhow::Result<Ours> {
         self.empty_store(&format!("ours-{round}"))?;
+        self.fetch()
+    }
+
+    fn fetch(&self) -> anyhow::Result<Ours> {
         let address = format!("{}:{OURS}", self.address);
         let command = format!("{LAB} fetch --closure '{}' --peer {address}", self.reference);
         let (seconds, printed) = self.timed(&command)?;
