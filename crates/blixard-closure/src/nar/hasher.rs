@@ -3,23 +3,30 @@
 //! The token order follows `dump` in Nix's `src/libutil/archive.cc`. The caller checks that names are valid and sorted.
 
 use blixard_types::Sha256Hash;
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 const MAGIC: &[u8] = b"nix-archive-1";
 const ZEROS: [u8; 8] = [0; 8];
 
 /// Hashes the tokens of one NAR and counts their bytes.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct NarHasher {
-    hash: Sha256,
+    /// ring's assembly is faster than the sha2 crate on CPUs without SHA instructions.
+    hash: Context,
     size: u64,
     /// For each open file or directory of the NAR, whether it has a name.
     named: Vec<bool>,
 }
 
+impl std::fmt::Debug for NarHasher {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("NarHasher").field("size", &self.size).finish_non_exhaustive()
+    }
+}
+
 impl NarHasher {
     pub(crate) fn new() -> Self {
-        let mut hasher = Self { hash: Sha256::new(), size: 0, named: Vec::new() };
+        let mut hasher = Self { hash: Context::new(&SHA256), size: 0, named: Vec::new() };
         hasher.token(MAGIC);
         hasher
     }
@@ -73,7 +80,9 @@ impl NarHasher {
     }
 
     pub(crate) fn finish(self) -> Sha256Hash {
-        Sha256Hash(self.hash.finalize().into())
+        let mut hash = [0; 32];
+        hash.copy_from_slice(self.hash.finish().as_ref());
+        Sha256Hash(hash)
     }
 
     fn open(&mut self, name: Option<&[u8]>) {
