@@ -75,7 +75,7 @@ impl Delta<'_> {
         match self.fetch_files(import, large).await {
             Err(DeltaError::Importer(error)) => return Err(error),
             Err(error) => {
-                tracing::warn!(vm = %self.vm, %error, "cannot fetch in blocks; fetching whole paths")
+                tracing::warn!(vm = %self.vm, %error, "cannot fetch in blocks; fetching whole paths");
             }
             Ok(()) => {}
         }

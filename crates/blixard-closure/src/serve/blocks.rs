@@ -64,7 +64,7 @@ pub(crate) fn respond(path: &Path, request: Option<Kind>) -> io::Result<BlockRes
     match (request, BlockFile::open(path)?) {
         (Some(Kind::Describe(_)), None) => {}
         (Some(Kind::Describe(_)), Some(file)) => {
-            (response.file_size, response.executable) = (Some(file.size), file.executable)
+            (response.file_size, response.executable) = (Some(file.size), file.executable);
         }
         (Some(Kind::Hashes(Hashes { first, count })), Some(file)) if count <= HASHES_PER_REQUEST => {
             response.hashes = file.hashes(first..first.saturating_add(count))?;
