@@ -18,7 +18,7 @@ use blixard_proto::v1::block_service_server::BlockServiceServer;
 use blixard_proto::v1::closure_service_server::{ClosureService, ClosureServiceServer};
 use blixard_proto::v1::{FetchRequest, ManifestPart, ManifestRequest, NarPart, fetch_request};
 use blixard_proto::{closure_from, manifest_parts};
-use blixard_types::{ClosureRef, Manifest, NodeId, Sha256Hash};
+use blixard_types::{ClosureRef, Manifest, NodeId};
 use futures_util::Stream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -36,8 +36,8 @@ const PARTS_QUEUED: usize = 4;
 /// Returns the calling node from the request extensions that authentication has set.
 pub type Caller = fn(&Extensions) -> Option<NodeId>;
 
-/// Manifests by digest, newest first.
-type Manifests = VecDeque<(Sha256Hash, Arc<Manifest>)>;
+/// Manifests by closure, newest first.
+type Manifests = VecDeque<(ClosureRef, Arc<Manifest>)>;
 
 /// Serves the closures that have a GC root on this node.
 #[derive(Clone)]
@@ -86,7 +86,7 @@ impl ClosureServer {
         if !may_serve(&roots, &closure.root) {
             return Err(Status::not_found(format!("{} has no GC root on this node", closure.root)));
         }
-        if let Some(manifest) = self.cached_manifest(closure.closure_digest) {
+        if let Some(manifest) = self.cached_manifest(closure) {
             return Ok(manifest);
         }
         let listed = self.store.closure(closure.root.clone()).await;
@@ -98,14 +98,15 @@ impl ClosureServer {
             )));
         }
         let mut kept = self.manifests.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.push_front((closure.closure_digest, Arc::clone(&manifest)));
+        kept.push_front((closure.clone(), Arc::clone(&manifest)));
         kept.truncate(MANIFESTS_KEPT);
         Ok(manifest)
     }
 
-    fn cached_manifest(&self, digest: Sha256Hash) -> Option<Arc<Manifest>> {
+    /// The root must match too, because the GC root was checked for it.
+    fn cached_manifest(&self, closure: &ClosureRef) -> Option<Arc<Manifest>> {
         let kept = self.manifests.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.iter().find(|(of, _)| *of == digest).map(|(_, manifest)| Arc::clone(manifest))
+        kept.iter().find(|(of, _)| of == closure).map(|(_, manifest)| Arc::clone(manifest))
     }
 
     /// Waits for an upload slot. The per-node slot is taken first, so that one node cannot starve others.

@@ -6,7 +6,7 @@ use blixard_core::store::gc_roots::generation_root;
 use blixard_fakes::nix::FakeNix;
 use blixard_proto::fetch_closure;
 use blixard_proto::v1::closure_service_client::ClosureServiceClient;
-use blixard_types::{GenerationNumber, PathRecord, StorePath};
+use blixard_types::{GenerationNumber, PathRecord, Sha256Hash, StorePath};
 use futures_util::stream;
 use hyper_util::rt::TokioIo;
 use tokio_stream::wrappers::ReceiverStream;
@@ -118,4 +118,21 @@ async fn total_upload_limit_is_enforced() {
     drop(second);
     waiting.join_next().await.unwrap().unwrap();
     drop(first);
+}
+
+#[tokio::test]
+async fn cached_manifest_is_not_served_under_another_root() {
+    let (nix, mut closures) = (FakeNix::new(), Vec::new());
+    for name in ["a", "b"] {
+        let path = blixard_fakes::nix::fake_store_path(name);
+        nix.add_path(&path, &[], &[]);
+        nix.add_root(generation_root(&name.parse().unwrap(), GenerationNumber(1)), path.clone())
+            .await
+            .unwrap();
+        closures.push(nix.closure(path).await.unwrap().closure_ref().unwrap());
+    }
+    let server = ClosureServer::new(Arc::new(nix), Arc::new(NoClock), ServeLimits::default(), |_| None);
+    server.manifest_of(&closures[1]).await.unwrap();
+    let mixed = ClosureRef { root: closures[0].root.clone(), ..closures[1].clone() };
+    assert_eq!(server.manifest_of(&mixed).await.unwrap_err().code(), tonic::Code::NotFound);
 }
