@@ -1,6 +1,7 @@
 //! `update`: sends a guest's store image to a host that has its previous generation, compared with `nix copy`.
 
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use blixard_e2e::Workspace;
@@ -46,7 +47,8 @@ fn prepare<'a>(workspace: &Workspace, test_cluster: &'a TestCluster) -> anyhow::
             .args(["-r", "bin", "lib"])
             .arg(source.see("/scratch/extra")?),
     )?;
-    let images = source.shell(include_str!("update.sh"))?;
+    let images =
+        source.run_within(Duration::from_mins(30), &["bash", "-c", include_str!("update.sh")], &[])?.ok()?;
     let (old, new) = images.trim().split_once('\n').context("expected two images")?;
     let address = source.address();
     source.shell(&format!(
