@@ -1,7 +1,7 @@
-//! Spreads requests for blocks over the peers. They share one queue, so a faster peer takes more of it. If a connection
-//! breaks, only its unanswered requests are repeated.
+//! Spreads requests for blocks over the peers. They share one queue. If a connection breaks, only its
+//! unanswered requests are repeated.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -26,6 +26,10 @@ use crate::limits::{ANSWER_MAX, STALLED_AFTER, throttle};
 use crate::nar::CHUNK;
 use crate::serve::blocks::payload_bytes;
 
+/// Blocks are written in order, so the slowest peer sets the pace of all. A peer gets no more requests while its
+/// responses take this many times longer than another's.
+const SLOWNESS_MAX: u32 = 4;
+
 /// How to reach the closure on its peers.
 pub(super) struct Link {
     pub(super) closure: ClosureRef,
@@ -44,7 +48,25 @@ struct Shared {
     calls: mpsc::UnboundedSender<Call>,
     queue: tokio::sync::Mutex<mpsc::UnboundedReceiver<Call>>,
     usable_peers: watch::Sender<usize>,
+    /// The moving average of the time per response, for each connected peer that has sent blocks.
+    response_times: watch::Sender<BTreeMap<NodeId, Duration>>,
     received_bytes: AtomicU64,
+}
+
+impl Shared {
+    async fn next_call(&self, node: NodeId) -> Option<Call> {
+        let keeps_up = |times: &BTreeMap<NodeId, Duration>| {
+            times.get(&node).is_none_or(|&own| times.values().all(|&other| own <= other * SLOWNESS_MAX))
+        };
+        drop(self.response_times.subscribe().wait_for(keeps_up).await);
+        self.queue.lock().await.recv().await
+    }
+
+    fn record_response(&self, node: NodeId, waited: Duration) {
+        self.response_times.send_modify(|times| {
+            times.entry(node).and_modify(|average| *average = (*average * 3 + waited) / 4).or_insert(waited);
+        });
+    }
 }
 
 /// Dropping the pool closes its streams, which frees the peers' upload slots.
@@ -59,8 +81,14 @@ impl Pool {
     pub(super) fn start(link: Link, nodes: &[NodeId], per_peer: usize) -> Self {
         let (calls, queue) = mpsc::unbounded_channel();
         let usable_peers = watch::Sender::new(nodes.len());
-        let shared =
-            Arc::new(Shared { link, calls, queue: queue.into(), usable_peers, received_bytes: 0.into() });
+        let shared = Arc::new(Shared {
+            link,
+            calls,
+            queue: queue.into(),
+            usable_peers,
+            response_times: watch::Sender::default(),
+            received_bytes: 0.into(),
+        });
         let peer = |&node| Peer {
             shared: Arc::clone(&shared),
             node,
@@ -105,6 +133,7 @@ impl Peer {
             for call in self.pending.drain(..) {
                 let _ = self.shared.calls.send(call);
             }
+            self.shared.response_times.send_if_modified(|times| times.remove(&self.node).is_some());
             self.failures += 1;
             tracing::info!(node = %self.node, %fault, "the stream of blocks failed");
             let PeerRetry::Again { after_ms } = PeerRetry::after(&fault, self.failures) else {
@@ -118,7 +147,7 @@ impl Peer {
 
     /// Works on the queue until the stream fails. Returns `Ok` if the peer's version does not serve blocks.
     async fn stream(&mut self) -> Result<(), PeerFault> {
-        let Shared { link, queue, received_bytes, .. } = &*self.shared;
+        let Shared { link, received_bytes, .. } = &*self.shared;
         let broken = |status: Status| PeerFault::Broken(status.message().to_owned());
         let silent = |_| PeerFault::Broken("the peer does not respond".to_owned());
         let (requests, outgoing) = mpsc::unbounded_channel();
@@ -139,7 +168,7 @@ impl Peer {
         let (mut speed, mut waiting_since) = (LinkSpeed::default(), Instant::now());
         loop {
             tokio::select! {
-                Some(mut call) = async { queue.lock().await.recv().await }, if self.pending.len() < self.window => {
+                Some(mut call) = self.shared.next_call(self.node), if self.pending.len() < self.window => {
                     if let Some(Request::Blocks(blocks)) = &mut call.request.request {
                         blocks.compress = speed.gains_from_compression();
                     }
@@ -156,6 +185,7 @@ impl Peer {
                     throttle(link.pace.as_deref(), link.clock.as_ref(), payload_bytes(&response)).await;
                     if !response.data.is_empty() {
                         speed.record(response.data.len(), waiting_since.elapsed());
+                        self.shared.record_response(self.node, waiting_since.elapsed());
                     }
                     deliver(&mut self.pending, response)?;
                     (self.failures, waiting_since) = (0, Instant::now());

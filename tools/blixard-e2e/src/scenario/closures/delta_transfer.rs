@@ -41,6 +41,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let reference = builder.run_ok(&[LAB, "reference", &root])?.trim().to_owned();
     let lab = Lab { hosts, root, reference };
     falls_back_to_whole_paths(&lab)?;
+    avoids_a_slow_peer(&lab)?;
     resumes_and_compresses(&lab)
 }
 
@@ -92,6 +93,16 @@ fn falls_back_to_whole_paths(lab: &Lab) -> anyhow::Result<()> {
         lab.forget()?;
     }
     Ok(())
+}
+
+fn avoids_a_slow_peer(lab: &Lab) -> anyhow::Result<()> {
+    let source = lab.source(0)?;
+    let (fast, slow) = (Lab::serve(source, 7005, "")?, Lab::serve(source, 7006, "--rate 200000")?);
+    lab.fetch(&[&slow, &fast], "--memory-mib 6")?.ok()?;
+    let read = source.shell("sed -n 's/^rchar: //p' /proc/$(systemctl show -P MainPID lab-7006)/io")?;
+    ensure!(read.trim().parse::<u64>()? < IMAGE_BYTES / 3, "the slow peer read {read} bytes");
+    lab.await_no_process()?;
+    lab.forget()
 }
 
 fn resumes_and_compresses(lab: &Lab) -> anyhow::Result<()> {
