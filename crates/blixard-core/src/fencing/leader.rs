@@ -127,6 +127,13 @@ impl LeaderLeases {
         now.since(self.quorum_at).saturating_add(timings.tick_ms) > timings.lease_ms / 4
     }
 
+    /// How long heartbeats are collected before the next quorum round: 1 ms for every 40 nodes, and at most a 40th of
+    /// the heartbeat interval. A round costs more CPU time than a grant, on every server.
+    #[must_use]
+    pub fn round_pause_ms(state: &ClusterState) -> u64 {
+        (state.nodes.len() as u64).min(state.fencing.timings.heartbeat_ms) / 40
+    }
+
     /// Decides whether to renew a host's lease in reply to a heartbeat that was received at `received`. `state` must
     /// include the read index of a quorum round that started after that. Returns the lease duration, or `None` for no
     /// deadline.

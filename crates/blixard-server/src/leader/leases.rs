@@ -129,6 +129,8 @@ struct LeaseManager {
     /// heartbeat starts another before the next tick. This avoids a busy loop when attempts fail immediately, as during
     /// a leadership transfer.
     round_done: bool,
+    /// Until then, heartbeats stay in their queue, so that one round serves many.
+    paused_until: Option<Instant>,
     duties: Duties,
     watch: ClockWatch,
     trust: Trust,
@@ -150,6 +152,7 @@ pub async fn run(server: Server, asks: LeaseRequests, timings: Option<LeaseTimin
         waiting,
         rounds,
         round_done,
+        paused_until: None,
         duties,
         watch,
         trust,
@@ -163,7 +166,13 @@ pub async fn run(server: Server, asks: LeaseRequests, timings: Option<LeaseTimin
                 manager.tick();
                 tick_at = Instant::now() + manager.tick_every();
             }
-            ask = asks.recv() => match ask {
+            () = tokio::time::sleep_until(manager.paused_until.unwrap_or(tick_at)), if manager.paused_until.is_some() => {
+                manager.paused_until = None;
+                for ask in std::iter::from_fn(|| asks.try_recv().ok()).take(QUEUE_CAPACITY) {
+                    manager.receive(ask);
+                }
+            }
+            ask = asks.recv(), if manager.paused_until.is_none() => match ask {
                 Some(ask) => manager.receive(ask),
                 None => return,
             },
@@ -220,6 +229,10 @@ impl LeaseManager {
         let idle = self.waiting.is_empty() && (!is_due || self.round_done);
         if !self.rounds.is_empty() || idle {
             return;
+        }
+        let pause_ms = self.server.replica.read(LeaderLeases::round_pause_ms);
+        if pause_ms > 0 && !self.waiting.is_empty() {
+            self.paused_until = Some(Instant::now() + Duration::from_millis(pause_ms));
         }
         let (asks, log) = (std::mem::take(&mut self.waiting), self.server.log.clone());
         self.rounds.push(Box::pin(async move {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use blixard_core::fencing::GrantDenied;
 use blixard_core::fencing::assignment::AssignmentSet;
-use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat};
+use blixard_core::fencing::grant::{Grant, GrantContent};
 use blixard_core::ports::consensus::LinearizeError;
 use blixard_core::state_machine::apply::Rejection;
 use blixard_core::state_machine::command::Command;
@@ -113,8 +113,8 @@ async fn attend(
                     if renewals.is_empty() && server.replica.read(|state| lacks_version(state, &newest)) {
                         renewals.push(renew_session(server.proposer(), newest.clone()));
                     }
-                    let leases = server.leases.clone();
-                    asked.push(async move { (leases.ask(heartbeat.clone(), received).await, heartbeat) });
+                    let (leases, n, holds) = (server.leases.clone(), heartbeat.n, heartbeat.holds);
+                    asked.push(async move { (leases.ask(heartbeat, received).await, n, holds) });
                 }
                 Some(Some(host_message::Message::Report(report))) => {
                     let (proposer, hello) = (server.proposer(), hello.clone());
@@ -131,9 +131,9 @@ async fn attend(
                 }
                 Some(None) => return Err(Status::invalid_argument("expected a heartbeat or a report")),
             },
-            (answer, heartbeat) = asked.select_next_some() => {
+            (answer, n, holds) = asked.select_next_some() => {
                 if let Some(granting) = answered(answer)? {
-                    let grant = grant(&heartbeat, granting, &mut granted);
+                    let grant = grant(n, holds, granting, &mut granted);
                     send(&outgoing, server_message::Message::Grant(encode_grant(&grant)?)).await?;
                     let before = std::mem::replace(&mut notified, Notified::Nothing);
                     if before == Notified::MoreSince && assignments_changed(granted.as_ref(), &server, &hello) {
@@ -269,16 +269,21 @@ fn answered(answer: Result<Granting, NotGranted>) -> Result<Option<Granting>, St
     }
 }
 
-fn grant(heartbeat: &Heartbeat, granting: Granting, granted: &mut Option<Granted>) -> Grant {
+fn grant(
+    n: u64,
+    holds: Option<(Incarnation, Revision)>,
+    granting: Granting,
+    granted: &mut Option<Granted>,
+) -> Grant {
     let Granting { term, incarnation, revision, lease_ms, pace, set } = granting;
-    let held = granted.as_ref().filter(|last| heartbeat.holds == Some(last.stamp) && last.set == set);
+    let held = granted.as_ref().filter(|last| holds == Some(last.stamp) && last.set == set);
     let content = if held.is_some() {
         GrantContent::Unchanged
     } else {
         GrantContent::Whole(AssignmentSet::clone(&set))
     };
     *granted = Some(Granted { stamp: (incarnation, revision), set, has_deadline: lease_ms.is_some() });
-    Grant { n: heartbeat.n, term, incarnation, revision, lease_ms, pace, content }
+    Grant { n, term, incarnation, revision, lease_ms, pace, content }
 }
 
 async fn propose_report(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use blixard_core::fencing::Profile;
 use blixard_core::state_machine::command::{Command, FenceCommand};
-use blixard_core::state_machine::state::Presence;
+use blixard_core::state_machine::state::{Presence, Role};
 use blixard_types::NodeId;
 
 use super::*;
@@ -64,6 +64,25 @@ async fn one_round_serves_all_waiting_heartbeats() {
         assert_eq!(lease(&asked.answer().await.unwrap()), Some(L));
     }
     assert_eq!(bench.log.rounds_begun() - before, 2, "one round for the first heartbeat, one for the rest");
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_cluster_collects_heartbeats_between_rounds() {
+    let bench = Bench::leading().await;
+    for number in 100..500 {
+        let (node, name) = (NodeId(number), format!("n{number}").parse().unwrap());
+        bench.log.append(Command::RegisterNode { node, name, roles: [Role::Host].into() });
+    }
+    assert_eq!(lease(&bench.granted(HOST).await), Some(L));
+    let before = bench.log.rounds_begun();
+    let asked = [bench.ask(OPEN).await, bench.ask(HOST).await];
+    assert_eq!(bench.log.rounds_begun(), before);
+    tokio::time::advance(Duration::from_millis(11)).await;
+    bench.log.end_round(Ok(())).await;
+    for asked in asked {
+        assert_eq!(lease(&asked.answer().await.unwrap()), Some(L));
+    }
+    assert_eq!(bench.log.rounds_begun(), before + 1);
 }
 
 #[tokio::test(start_paused = true)]
