@@ -24,6 +24,7 @@ use blixard_core::store::transfer::{PeerFault, RateLimiter};
 use blixard_types::{ClosureRef, NodeId, VmId};
 use tonic::transport::Channel;
 
+use crate::Downloads;
 use crate::import::client::ImporterCommand;
 use crate::limits::FetchLimits;
 
@@ -53,6 +54,7 @@ pub struct Fetcher {
     pace: Option<Arc<Mutex<RateLimiter>>>,
     /// Serializes closure imports, because two of them would both create the store paths that they share.
     turn: Arc<tokio::sync::Mutex<()>>,
+    downloads: Option<Downloads>,
 }
 
 impl Fetcher {
@@ -65,7 +67,14 @@ impl Fetcher {
         limits: FetchLimits,
     ) -> Self {
         let pace = limits.bytes_per_s.map(|rate| Arc::new(Mutex::new(RateLimiter::new(rate))));
-        Self { peers, store, importer, clock, limits, pace, turn: Arc::default() }
+        Self { peers, store, importer, clock, limits, pace, turn: Arc::default(), downloads: None }
+    }
+
+    /// Relays large files between the hosts that fetch them at the same time. Pass `None` if other nodes cannot reach
+    /// this one.
+    #[must_use]
+    pub fn relaying(self, downloads: Option<Downloads>) -> Self {
+        Self { downloads, ..self }
     }
 }
 

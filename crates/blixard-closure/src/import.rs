@@ -21,6 +21,22 @@ use blixard_core::store::disk_reserve::Space;
 
 use crate::nar::parse::Piece;
 
+/// The stream of the files that are fetched in blocks. The peers' streams are numbered from 0.
+pub(crate) const BLOCKS_STREAM: u8 = u8::MAX;
+
+/// Follows a store path's name until the importer has verified it.
+pub(crate) fn unfinished_suffix(stream_id: u8) -> String {
+    format!(".tmp-{stream_id}")
+}
+
+/// A range of bytes of a store path that is a regular file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Extent<'a> {
+    pub(crate) basename: &'a [u8],
+    pub(crate) offset: u64,
+    pub(crate) length: u64,
+}
+
 /// A response of the importer, sent as one line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Answer {
@@ -109,6 +125,8 @@ pub(crate) enum Order<'a> {
     Begin(u32),
     /// A piece of the current path's NAR.
     Piece(Piece<'a>),
+    /// Takes the next bytes of the current file from another store path.
+    Copy(Extent<'a>),
     /// Completes the store path that is being imported.
     End,
     /// Discards the store path that is being imported.

@@ -5,6 +5,7 @@
 
 mod block_file;
 mod cache;
+mod downloads;
 mod fetch;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
@@ -15,6 +16,7 @@ mod nar;
 mod serve;
 
 pub use cache::{Cache, CacheOptions};
+pub use downloads::Downloads;
 pub use fetch::{Fetcher, PeerAccess};
 pub use import::client::ImporterCommand;
 pub use import::root::{ImporterError, ImporterOptions, isolate, run as run_importer};

@@ -5,6 +5,7 @@
 
 pub(crate) mod blocks;
 mod packer;
+mod relay;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
@@ -13,6 +14,7 @@ use std::task::{Context, Poll};
 
 use blixard_core::ports::Clock;
 use blixard_core::ports::nix::NixStore;
+use blixard_core::store::relay::RelayChains;
 use blixard_core::store::transfer::{RateLimiter, may_serve};
 use blixard_proto::v1::block_service_server::BlockServiceServer;
 use blixard_proto::v1::closure_service_server::{ClosureService, ClosureServiceServer};
@@ -25,6 +27,7 @@ use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
+use crate::Downloads;
 use crate::limits::ServeLimits;
 use packer::{Packer, Work};
 
@@ -51,6 +54,8 @@ pub struct ClosureServer {
     /// Limits the concurrent closure uploads to each node. The map has at most one entry per node of the cluster.
     of_nodes: Arc<Mutex<BTreeMap<NodeId, Arc<Semaphore>>>>,
     pace: Option<Arc<Mutex<RateLimiter>>>,
+    downloads: Downloads,
+    chains: Arc<Mutex<RelayChains>>,
 }
 
 impl ClosureServer {
@@ -62,6 +67,8 @@ impl ClosureServer {
             manifests: Arc::default(),
             caller,
             limits,
+            downloads: Downloads::default(),
+            chains: Arc::default(),
             of_nodes: Arc::default(),
             uploads: Arc::new(Semaphore::new(limits.uploads.max(1))),
             pace: limits.bytes_per_s.map(|rate| Arc::new(Mutex::new(RateLimiter::new(rate)))),
@@ -71,6 +78,12 @@ impl ClosureServer {
     #[must_use]
     pub fn service(self) -> ClosureServiceServer<Self> {
         ClosureServiceServer::new(self)
+    }
+
+    /// The closures that this server relays. Pass them to [`crate::Fetcher::relaying`].
+    #[must_use]
+    pub fn downloads(&self) -> Downloads {
+        self.downloads.clone()
     }
 
     /// The service for large files, which shares this server's limits.

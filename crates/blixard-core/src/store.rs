@@ -3,4 +3,5 @@
 pub mod delta;
 pub mod disk_reserve;
 pub mod gc_roots;
+pub mod relay;
 pub mod transfer;

@@ -6,6 +6,7 @@
 mod base;
 mod pool;
 mod rebuild;
+mod relay;
 #[cfg(test)]
 mod tests;
 
@@ -23,13 +24,12 @@ use tokio::sync::mpsc;
 
 use super::session::{Session, unexpected};
 use crate::import::client::{FrameWriter, Import};
-use crate::import::{Answer, Order};
+use crate::import::{Answer, BLOCKS_STREAM, Order};
 use crate::nar::parse::Piece;
 use base::Base;
 use pool::{Link, Pool};
+use relay::Sources;
 
-/// The stream to the importer. The peers' streams are numbered from 0.
-const STREAM_ID: u8 = u8::MAX;
 /// A file's NAR is at most this many bytes larger than the file.
 const NAR_OVERHEAD_MAX: u64 = 160;
 
@@ -58,6 +58,7 @@ pub(super) struct Delta<'a> {
     pub(super) vm: &'a VmId,
     pub(super) nodes: &'a [NodeId],
     pub(super) progress: &'a FetchProgress,
+    pub(super) relays: bool,
 }
 
 impl Delta<'_> {
@@ -89,6 +90,7 @@ impl Delta<'_> {
             access: Arc::clone(access),
             clock: Arc::clone(clock),
             pace: pace.clone(),
+            is_relay: false,
         };
         let pool = Pool::start(link, self.nodes, limits.block_requests());
         let described =
@@ -105,7 +107,7 @@ impl Delta<'_> {
                 record,
             )
             .await?;
-            self.session.transfer().landed(PeerIndex(STREAM_ID.into()), path);
+            self.session.transfer().landed(PeerIndex(BLOCKS_STREAM.into()), path);
             (self.progress)(self.session.transfer().progress());
         }
         Ok(())
@@ -119,8 +121,10 @@ impl Delta<'_> {
         record: &PathRecord,
     ) -> Result<(), DeltaError> {
         let base = Base::find(self.store, self.vm, record).await.map(Arc::new);
+        let relay = if self.relays { pool.offer_relay(file.path).await? } else { None };
+        let sources = Sources::new(pool, relay);
         let (parts, queue) = mpsc::channel(1);
-        let (mut writer, source) = (FrameWriter::new(import.pipe.clone(), STREAM_ID), base.clone());
+        let (mut writer, source) = (FrameWriter::new(import.pipe.clone(), BLOCKS_STREAM), base.clone());
         let writing = tokio::task::spawn_blocking(move || {
             writer.put(Order::Begin(file.path))?;
             writer.put(Order::Piece(Piece::File {
@@ -128,14 +132,12 @@ impl Delta<'_> {
                 executable: file.executable,
                 size: file.size,
             }))?;
-            let written = rebuild::assemble(file.size, source.as_deref(), queue, |data| {
-                writer.put(Order::Piece(Piece::Data(data)))
-            });
+            let written = rebuild::assemble(file.size, source.as_deref(), queue, |order| writer.put(order));
             writer.put(if written.is_ok() { Order::End } else { Order::Abort })?;
             writer.flush().and(written)
         });
-        let before = pool.received_bytes();
-        let downloaded = rebuild::download(pool, file, base.as_deref(), parts).await;
+        let before = sources.received_bytes();
+        let downloaded = rebuild::download(&sources, file, base.as_deref(), parts).await;
         let written = writing.await.map_err(io::Error::other)?;
         downloaded?;
         // If the importer has exited, its last response has the cause.
@@ -148,8 +150,8 @@ impl Delta<'_> {
             other => return Err(DeltaError::Importer(unexpected(other))),
         }
         let (received_bytes, base) =
-            (pool.received_bytes() - before, base.as_ref().map(|base| base.path.display().to_string()));
-        tracing::info!(path = %record.path, bytes = file.size, received_bytes, base, "fetched a file in blocks");
+            (sources.received_bytes() - before, base.as_ref().map(|base| base.path.display().to_string()));
+        tracing::info!(path = %record.path, bytes = file.size, received_bytes, base, relay = relay.map(|node| node.0), "fetched a file in blocks");
         Ok(())
     }
 }

@@ -73,6 +73,7 @@ pub(super) async fn run(
     let missing = missing(&mut import, &manifest).await?;
     let transfer = Transfer::new(missing.iter().copied(), nodes.len());
     progress(transfer.progress());
+    let download = fetcher.downloads.as_ref().map(|all| all.add(closure.clone(), Arc::clone(&manifest)));
     let session = Arc::new(Session {
         closure,
         manifest,
@@ -85,11 +86,18 @@ pub(super) async fn run(
         refusals: Mutex::default(),
         changes: watch::Sender::new(0),
     });
-    let delta = Delta { session: &session, store: fetcher.store.as_ref(), vm, nodes: &nodes, progress };
+    let delta = Delta {
+        session: &session,
+        store: fetcher.store.as_ref(),
+        vm,
+        nodes: &nodes,
+        progress,
+        relays: download.is_some(),
+    };
     delta.run(&mut import, &missing).await?;
     receive(&session, &mut import, &nodes, progress).await?;
     register(&mut import).await?;
-    Ok(HeldClosure(Box::new(import)))
+    Ok(HeldClosure(Box::new((import, download))))
 }
 
 /// Returns the closure's paths that the Nix store lacks, or an error if they do not fit on its disk.

@@ -115,7 +115,8 @@ impl FrameWriter {
     /// Buffers a command, and writes the buffer when it is full. Blocks if the importer is behind.
     pub(crate) fn put(&mut self, order: Order<'_>) -> io::Result<()> {
         frame::put(&mut self.waiting, self.stream_id, order);
-        if self.waiting.len() >= RUN { self.flush() } else { Ok(()) }
+        // A copy is a short frame, but much work for the importer.
+        if self.waiting.len() >= RUN || matches!(order, Order::Copy(_)) { self.flush() } else { Ok(()) }
     }
 
     pub(crate) fn flush(&mut self) -> io::Result<()> {

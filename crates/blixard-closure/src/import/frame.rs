@@ -4,7 +4,7 @@
 
 use std::io::{self, Read};
 
-use super::Order;
+use super::{Extent, Order};
 use crate::nar::parse::Piece;
 
 /// Maximum size of one message to the importer. It fits the metadata of a store path that refers to 60,000 others.
@@ -27,6 +27,9 @@ pub(crate) fn put(out: &mut Vec<u8>, stream_id: u8, order: Order<'_>) {
         Order::Piece(Piece::Symlink { name, target }) => {
             let length = u32::try_from(name.len()).unwrap_or(u32::MAX);
             frame(out, b'l', stream_id, &[&length.to_le_bytes(), name, target]);
+        }
+        Order::Copy(Extent { basename, offset, length }) => {
+            frame(out, b'C', stream_id, &[&offset.to_le_bytes(), &length.to_le_bytes(), basename]);
         }
         Order::End => frame(out, b'e', stream_id, &[]),
         Order::Abort => frame(out, b'a', stream_id, &[]),
@@ -85,6 +88,15 @@ fn parse(kind: u8, payload: &[u8]) -> Option<Order<'_>> {
             let (length, rest) = payload.split_first_chunk::<4>()?;
             let (name, target) = rest.split_at_checked(u32::from_le_bytes(*length).try_into().ok()?)?;
             Some(Order::Piece(Piece::Symlink { name, target }))
+        }
+        b'C' => {
+            let (offset, rest) = payload.split_first_chunk()?;
+            let (length, basename) = rest.split_first_chunk()?;
+            Some(Order::Copy(Extent {
+                basename,
+                offset: u64::from_le_bytes(*offset),
+                length: u64::from_le_bytes(*length),
+            }))
         }
         b'e' => nothing(Order::End),
         b'a' => nothing(Order::Abort),

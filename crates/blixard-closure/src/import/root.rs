@@ -132,7 +132,8 @@ fn receive(
     while let Some((stream_id, order)) = frame::read(input, &mut buffer).map_err(ImporterError::Pipe)? {
         let landing = match order {
             Order::Begin(path) => places.begin(stream_id, path),
-            Order::Piece(piece) => places.piece(stream_id, piece),
+            Order::Piece(piece) => places.unpack(stream_id, |unpacker| unpacker.take(piece)),
+            Order::Copy(extent) => places.unpack(stream_id, |unpacker| unpacker.copy(extent)),
             Order::End => places.end(stream_id),
             Order::Abort => places.abort(stream_id),
             Order::Register => {

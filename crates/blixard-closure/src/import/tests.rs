@@ -15,6 +15,7 @@ fn frames_round_trip() {
         Order::Piece(Piece::File { name: b"a", executable: true, size: u64::MAX }),
         Order::Piece(Piece::Data(b"bytes")),
         Order::Piece(Piece::Symlink { name: b"n", target: b"target" }),
+        Order::Copy(Extent { basename: b"base", offset: 1 << 40, length: 3 }),
         Order::End,
         Order::Abort,
         Order::Register,

@@ -5,15 +5,17 @@
 //! compares the hash.
 
 use std::fs::File;
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::FileExt as _;
 
 use blixard_types::Sha256Hash;
 use rustix::fs::{AtFlags, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT};
 
-use super::DEPTH_MAX;
 use super::hasher::NarHasher;
 use super::parse::Piece;
+use super::{CHUNK, DEPTH_MAX};
+use crate::import::Extent;
 
 /// Maximum length of a file name, and of a symlink target (`PATH_MAX` without its NUL).
 const NAME_MAX: usize = 255;
@@ -85,6 +87,32 @@ impl<'a> Unpacker<'a> {
         Ok(())
     }
 
+    /// Appends a part of another store file to the current file. `io::copy` uses `copy_file_range`, which shares the
+    /// blocks on a file system with reflinks.
+    pub(crate) fn copy(
+        &mut self,
+        Extent { basename, offset, length }: Extent<'_>,
+    ) -> Result<(), UnpackError> {
+        let open = self.file.as_mut().ok_or_else(|| bad("data outside a file"))?;
+        let start = open.size - open.left;
+        open.left =
+            open.left.checked_sub(length).ok_or_else(|| bad("more data than the file's declared size"))?;
+        let copied = open_base(self.store, basename, offset)
+            .and_then(|base| io::copy(&mut base.take(length), &mut open.file));
+        // The base may have been collected or damaged. A refusal makes the daemon fetch the whole path instead.
+        if copied.ok() != Some(length) {
+            return Err(bad(&format!("cannot copy {length} bytes from {:?}", shown(basename))));
+        }
+        // The copy is hashed instead of the base, which could change meanwhile.
+        let mut buffer = Vec::new();
+        for at in (0..length).step_by(CHUNK) {
+            buffer.resize(usize::try_from(length - at).map_or(CHUNK, |left| left.min(CHUNK)), 0);
+            open.file.read_exact_at(&mut buffer, start + at).map_err(UnpackError::Write)?;
+            self.hasher.data(&buffer);
+        }
+        self.end_file_if_full()
+    }
+
     /// Returns the NAR hash and size, or an error if the tree is incomplete.
     pub(crate) fn finish(self) -> Result<(Sha256Hash, u64), UnpackError> {
         if !self.complete {
@@ -129,7 +157,7 @@ impl<'a> Unpacker<'a> {
         let (parent, own) = self.place(name);
         // The umask is 0, so the file has its final mode from the start.
         let mode = Mode::from_raw_mode(if executable { 0o555 } else { 0o444 });
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let fd = rustix::fs::openat(parent, own, flags, mode).map_err(write)?;
         self.hasher.start_file(some(name), executable, size);
         self.file = Some(OpenFile { file: File::from(fd), size, left: size });
@@ -202,6 +230,20 @@ impl<'a> Unpacker<'a> {
     }
 }
 
+/// Opens a regular file directly in the store.
+fn open_base(store: &OwnedFd, name: &[u8], offset: u64) -> io::Result<File> {
+    if !is_name(name) {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let mut file = File::from(rustix::fs::openat(store, name, flags, Mode::empty())?);
+    if !file.metadata()?.is_file() {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    file.seek(SeekFrom::Start(offset))?;
+    Ok(file)
+}
+
 fn is_name(name: &[u8]) -> bool {
     let special = name == b"." || name == b"..";
     (1..=NAME_MAX).contains(&name.len()) && !special && !name.contains(&b'/') && !name.contains(&0)
@@ -228,5 +270,48 @@ fn stored_times() -> Timestamps {
     Timestamps {
         last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
         last_modification: Timespec { tv_sec: 1, tv_nsec: 0 },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Unpacks a file of five bytes, whose middle three come from `middle`.
+    fn unpack(
+        middle: impl FnOnce(&mut Unpacker<'_>) -> Result<(), UnpackError>,
+    ) -> Result<(Sha256Hash, Vec<u8>), UnpackError> {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("base"), "0123456789").unwrap();
+        std::os::unix::fs::symlink("base", dir.path().join("link")).unwrap();
+        let store = File::open(dir.path()).unwrap().into();
+        let mut unpacker = Unpacker::new(&store, "new", 1000);
+        unpacker.take(Piece::File { name: b"", executable: false, size: 5 })?;
+        unpacker.take(Piece::Data(b"a"))?;
+        middle(&mut unpacker)?;
+        unpacker.take(Piece::Data(b"z"))?;
+        Ok((unpacker.finish()?.0, std::fs::read(dir.path().join("new")).unwrap()))
+    }
+
+    #[test]
+    fn copied_extent_equals_the_same_bytes_as_data() {
+        let copied = unpack(|unpacker| unpacker.copy(Extent { basename: b"base", offset: 4, length: 3 }));
+        assert_eq!(copied.unwrap(), unpack(|unpacker| unpacker.take(Piece::Data(b"456"))).unwrap());
+    }
+
+    #[test]
+    fn extent_outside_a_store_file_is_refused() {
+        for (name, offset, length) in [
+            ("link", 0, 3),
+            ("./base", 0, 3),
+            ("gone", 0, 3),
+            ("base", 8, 3),
+            ("base", 0, 5),
+            ("base", u64::MAX, 3),
+        ] {
+            let copied =
+                unpack(|unpacker| unpacker.copy(Extent { basename: name.as_bytes(), offset, length }));
+            assert!(matches!(copied, Err(UnpackError::Bad(_))), "{name} {offset} {length}: {copied:?}");
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! `BlockService`: serves the hashes and blocks of the store paths that are regular files.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use blixard_core::store::delta::{BLOCKS_PER_REQUEST, HASHES_PER_REQUEST};
 use blixard_proto::closure_from;
@@ -13,6 +13,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::ClosureServer;
+use super::relay::{Membership, open_with_blocks};
 use crate::block_file::BlockFile;
 use crate::limits::throttle;
 
@@ -28,31 +29,48 @@ impl BlockService for ClosureServer {
     ) -> Result<Response<Self::ReadStream>, Status> {
         let caller = (self.caller)(request.extensions());
         let mut requests = request.into_inner();
-        let Some(Kind::Closure(closure)) = requests.message().await?.and_then(|first| first.request) else {
+        let Some(BlockRequest { request: Some(Kind::Closure(closure)), partial, .. }) =
+            requests.message().await?
+        else {
             return Err(Status::invalid_argument("the first message must specify the closure"));
         };
-        let manifest = self.manifest_of(&closure_from(Some(closure))?).await?;
+        let closure = closure_from(Some(closure))?;
+        let manifest = match self.downloads.manifest(&closure).filter(|_| partial) {
+            Some(manifest) => manifest,
+            None => self.manifest_of(&closure).await?,
+        };
+        let mut membership = Membership::new(&self.chains);
         let (slot, server) = (self.turn(caller).await?, self.clone());
-        let responses = requests.and_then(move |BlockRequest { path, request }| {
+        let responses = requests.and_then(move |BlockRequest { path, request, offer_relay, .. }| {
             let _held_until_the_stream_ends = &slot;
+            let relay = caller
+                .filter(|_| offer_relay)
+                .and_then(|caller| membership.join((closure.closure_digest, path), caller));
             let (file, server) =
                 (manifest.records().get(path as usize).map(|one| one.path.clone()), server.clone());
             async move {
                 let file =
                     file.ok_or_else(|| Status::out_of_range(format!("path index {path} is out of range")))?;
-                let read = move || {
-                    respond(file.as_path(), request)
-                        .map_err(|error| Status::unavailable(format!("{file}: {error}")))
-                };
-                let response = tokio::task::spawn_blocking(read)
+                let response = read(file.as_path().to_owned(), request, partial)
                     .await
-                    .map_err(|_| Status::internal("reading blocks failed"))??;
+                    .map_err(|error| Status::unavailable(format!("{file}: {error}")))?;
                 throttle(server.pace.as_deref(), server.clock.as_ref(), payload_bytes(&response)).await;
-                Ok(response)
+                Ok(BlockResponse { relay: relay.map(|node| node.0), ..response })
             }
         });
         Ok(Response::new(responses.boxed()))
     }
+}
+
+async fn read(path: PathBuf, request: Option<Kind>, partial: bool) -> io::Result<BlockResponse> {
+    let reading = match &request {
+        Some(Kind::Blocks(blocks)) if partial => {
+            let file = open_with_blocks(&path, &blocks.numbers).await?;
+            tokio::task::spawn_blocking(move || respond_from(file, request))
+        }
+        _ => tokio::task::spawn_blocking(move || respond(&path, request)),
+    };
+    reading.await?
 }
 
 pub(crate) fn payload_bytes(response: &BlockResponse) -> usize {
@@ -60,8 +78,12 @@ pub(crate) fn payload_bytes(response: &BlockResponse) -> usize {
 }
 
 pub(crate) fn respond(path: &Path, request: Option<Kind>) -> io::Result<BlockResponse> {
+    respond_from(BlockFile::open(path)?, request)
+}
+
+fn respond_from(file: Option<BlockFile>, request: Option<Kind>) -> io::Result<BlockResponse> {
     let mut response = BlockResponse::default();
-    match (request, BlockFile::open(path)?) {
+    match (request, file) {
         (Some(Kind::Describe(_)), None) => {}
         (Some(Kind::Describe(_)), Some(file)) => {
             (response.file_size, response.executable) = (Some(file.size), file.executable);

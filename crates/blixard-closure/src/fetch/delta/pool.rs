@@ -10,7 +10,7 @@ use blixard_core::ports::Clock;
 use blixard_core::store::delta::{BLOCK_BYTES, LinkSpeed};
 use blixard_core::store::transfer::{PathIndex, PeerFault, PeerRetry, RateLimiter};
 use blixard_proto::manifest_request;
-use blixard_proto::v1::block_request::Request;
+use blixard_proto::v1::block_request::{Describe, Request};
 use blixard_proto::v1::block_service_client::BlockServiceClient;
 use blixard_proto::v1::{BlockRequest, BlockResponse};
 use blixard_types::{ClosureRef, NodeId};
@@ -30,12 +30,18 @@ use crate::serve::blocks::payload_bytes;
 /// responses take this many times longer than another's.
 const SLOWNESS_MAX: u32 = 4;
 
+/// The sources have everything that a relay has, so a busy or unreachable relay is not worth a long wait.
+const RELAY_OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// How to reach the closure on its peers.
+#[derive(Clone)]
 pub(super) struct Link {
     pub(super) closure: ClosureRef,
     pub(super) access: Arc<dyn PeerAccess>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) pace: Option<Arc<Mutex<RateLimiter>>>,
+    /// Whether the peer may still be fetching the closure.
+    pub(super) is_relay: bool,
 }
 
 struct Call {
@@ -74,6 +80,7 @@ pub(super) struct Pool {
     shared: Arc<Shared>,
     /// The number of requests that the peers work on at once.
     pub(super) capacity: usize,
+    per_peer: usize,
     _peers: JoinSet<()>,
 }
 
@@ -97,14 +104,38 @@ impl Pool {
             failures: 0,
         };
         let peers = nodes.iter().map(peer).map(Peer::run).collect();
-        Self { shared, capacity: per_peer * nodes.len(), _peers: peers }
+        Self { shared, capacity: per_peer * nodes.len(), per_peer, _peers: peers }
+    }
+
+    pub(super) fn for_relay(&self, node: NodeId) -> Self {
+        Self::start(Link { is_relay: true, ..self.shared.link.clone() }, &[node], self.per_peer)
+    }
+
+    /// Fails all unanswered and later calls.
+    pub(super) fn abandon(&self) {
+        self.shared.usable_peers.send_replace(0);
+    }
+
+    /// Offers to relay a file, and returns the host that relays it to this one.
+    pub(super) async fn offer_relay(&self, path: PathIndex) -> Result<Option<NodeId>, DeltaError> {
+        let request = Some(Request::Describe(Describe {}));
+        Ok(self
+            .send(BlockRequest { path, request, offer_relay: true, partial: false })
+            .await?
+            .relay
+            .map(NodeId))
     }
 
     /// The response is not compressed, and has the requested number of hashes or blocks.
     pub(super) async fn call(&self, path: PathIndex, request: Request) -> Result<BlockResponse, DeltaError> {
+        self.send(BlockRequest { path, request: Some(request), ..BlockRequest::default() }).await
+    }
+
+    async fn send(&self, request: BlockRequest) -> Result<BlockResponse, DeltaError> {
         let (reply, response) = oneshot::channel();
-        let _ =
-            self.shared.calls.send(Call { request: BlockRequest { path, request: Some(request) }, reply });
+        if *self.shared.usable_peers.borrow() > 0 {
+            let _ = self.shared.calls.send(Call { request, reply });
+        }
         let mut usable_peers = self.shared.usable_peers.subscribe();
         tokio::select! {
             biased;
@@ -136,7 +167,12 @@ impl Peer {
             self.shared.response_times.send_if_modified(|times| times.remove(&self.node).is_some());
             self.failures += 1;
             tracing::info!(node = %self.node, %fault, "the stream of blocks failed");
-            let PeerRetry::Again { after_ms } = PeerRetry::after(&fault, self.failures) else {
+            let retry = if self.shared.link.is_relay {
+                PeerRetry::Dropped
+            } else {
+                PeerRetry::after(&fault, self.failures)
+            };
+            let PeerRetry::Again { after_ms } = retry else {
                 return self.shared.usable_peers.send_modify(|count| *count = count.saturating_sub(1));
             };
             tokio::time::sleep(Duration::from_millis(after_ms)).await;
@@ -152,13 +188,16 @@ impl Peer {
         let silent = |_| PeerFault::Broken("the peer does not respond".to_owned());
         let (requests, outgoing) = mpsc::unbounded_channel();
         let _ = requests.send(BlockRequest {
-            path: 0,
             request: manifest_request(&link.closure).closure.map(Request::Closure),
+            partial: link.is_relay,
+            ..BlockRequest::default()
         });
-        let channel = connect(link.access.as_ref(), self.node).await?;
+        let open_timeout = if link.is_relay { RELAY_OPEN_TIMEOUT } else { ANSWER_MAX };
+        let channel =
+            timeout(open_timeout, connect(link.access.as_ref(), self.node)).await.map_err(silent)??;
         let mut client = BlockServiceClient::new(channel).max_decoding_message_size(CHUNK + 1024);
         // No call is taken before the peer has granted an upload slot.
-        let mut responses = match timeout(ANSWER_MAX, client.read(UnboundedReceiverStream::new(outgoing)))
+        let mut responses = match timeout(open_timeout, client.read(UnboundedReceiverStream::new(outgoing)))
             .await
             .map_err(silent)?
         {

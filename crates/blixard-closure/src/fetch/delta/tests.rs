@@ -15,6 +15,7 @@ use tonic::{Response, Status, Streaming};
 use super::*;
 use crate::PeerAccess;
 use crate::fetch::tests::{Monotonic, closure};
+use crate::nar::unpack::Unpacker;
 use crate::serve::blocks::respond;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -80,12 +81,22 @@ fn blocks(numbers: impl IntoIterator<Item = u32>) -> Vec<u8> {
 
 /// Checks that `new` arrives intact, and returns the bytes that were received for it.
 async fn transfer(old: Option<&[u8]>, new: &[u8], peers: &[Behaviour]) -> Result<u64, DeltaError> {
+    transfer_with_relay(old, new, peers, None).await
+}
+
+/// The result does not count the bytes from the relay.
+async fn transfer_with_relay(
+    old: Option<&[u8]>,
+    new: &[u8],
+    peers: &[Behaviour],
+    relay: Option<Behaviour>,
+) -> Result<u64, DeltaError> {
     let dir = tempfile::tempdir().unwrap();
     let write =
         |name, data| std::fs::write(dir.path().join(name), data).map(|()| dir.path().join(name)).unwrap();
     let base = old.map(|old| Arc::new(Base::open(&write("old", old)).unwrap().unwrap()));
     let (mut servers, mut channels) = (JoinSet::new(), Vec::new());
-    for &behaviour in peers {
+    for &behaviour in peers.iter().chain(&relay) {
         let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         channels.push(
             Channel::from_shared(format!("http://{}", incoming.local_addr().unwrap()))
@@ -101,17 +112,25 @@ async fn transfer(old: Option<&[u8]>, new: &[u8], peers: &[Behaviour]) -> Result
         access: Arc::new(channels),
         clock: Arc::new(Monotonic),
         pace: None,
+        is_relay: false,
     };
     let (pool, file) =
         (Pool::start(link, &nodes, 2), RemoteFile { path: 0, size: new.len() as u64, executable: false });
     let ((parts, queue), source) = (mpsc::channel(1), base.clone());
+    let store = std::fs::File::open(dir.path()).unwrap().into();
     let rebuilt = tokio::task::spawn_blocking(move || {
-        let mut out = Vec::new();
-        rebuild::assemble(file.size, source.as_deref(), queue, |data| io::Write::write_all(&mut out, data))
-            .map(|()| out)
+        let mut unpacker = Unpacker::new(&store, "rebuilt", u64::MAX);
+        unpacker.take(Piece::File { name: b"", executable: false, size: file.size }).unwrap();
+        rebuild::assemble(file.size, source.as_deref(), queue, |order| match order {
+            Order::Copy(extent) => unpacker.copy(extent).map_err(io::Error::other),
+            Order::Piece(piece) => unpacker.take(piece).map_err(io::Error::other),
+            other => panic!("{other:?}"),
+        })
     });
-    rebuild::download(&pool, file, base.as_deref(), parts).await?;
-    assert!(rebuilt.await.unwrap()? == new, "the rebuilt file differs");
+    let sources = Sources::new(&pool, relay.map(|_| NodeId(peers.len() as u64)));
+    rebuild::download(&sources, file, base.as_deref(), parts).await?;
+    rebuilt.await.unwrap()?;
+    assert!(std::fs::read(dir.path().join("rebuilt")).unwrap() == new, "the rebuilt file differs");
     Ok(pool.received_bytes())
 }
 
@@ -152,5 +171,22 @@ async fn other_peer_replaces_a_faulty_or_busy_one() {
 async fn transfer_ends_without_a_usable_peer() {
     for peers in [[Truncates, Inflates], [Busy, Older]] {
         assert!(matches!(transfer(None, &blocks(0..10), &peers).await, Err(DeltaError::NoPeers)));
+    }
+}
+
+#[tokio::test]
+async fn long_run_may_end_in_the_padding_of_the_base() {
+    let data = blocks((0..20).rev());
+    assert_eq!(transfer(Some(&data[..data.len() - 9]), &data, &[Honest]).await.unwrap(), 20 * 8);
+}
+
+#[tokio::test]
+async fn source_sends_only_what_the_relay_does_not() {
+    for (relay, from_source) in [(Honest, 0), (Disconnects, 64), (Truncates, 128), (Older, 128), (Busy, 128)]
+    {
+        assert_eq!(
+            transfer_with_relay(None, &blocks(0..128), &[Honest], Some(relay)).await.unwrap() / 4096,
+            from_source
+        );
     }
 }

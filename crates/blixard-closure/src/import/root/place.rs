@@ -14,7 +14,7 @@ use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
 use rustix::mount::{MountFlags, MountPropagationFlags};
 
 use super::leftover;
-use crate::nar::parse::Piece;
+use crate::import::unfinished_suffix;
 use crate::nar::unpack::{UnpackError, Unpacker};
 
 pub(super) const STORE: &str = "/nix/store";
@@ -104,11 +104,15 @@ impl<'a> Places<'a> {
         Ok(Landing::InProgress)
     }
 
-    pub(super) fn piece(&mut self, stream_id: u8, piece: Piece<'_>) -> Result<Landing, PlaceError> {
+    pub(super) fn unpack(
+        &mut self,
+        stream_id: u8,
+        step: impl FnOnce(&mut Unpacker<'a>) -> Result<(), UnpackError>,
+    ) -> Result<Landing, PlaceError> {
         let state =
             self.streams.get_mut(&stream_id).ok_or(PlaceError::Order("received data outside a path"))?;
         let StreamState::Making { path, record, unpacker } = state else { return Ok(Landing::InProgress) };
-        match unpacker.take(piece) {
+        match step(unpacker) {
             Ok(()) => Ok(Landing::InProgress),
             Err(UnpackError::Write(cause)) => Err(PlaceError::Write(cause)),
             Err(UnpackError::Bad(reason)) => {
@@ -192,7 +196,7 @@ impl<'a> Places<'a> {
 /// The temporary name of a store path that is being unpacked. It starts with the path's hash part, so the path's
 /// temporary root also protects the unfinished tree.
 fn unfinished_name(stream_id: u8, record: &PathRecord) -> String {
-    format!("{}.tmp-{stream_id}", record.path.basename())
+    format!("{}{}", record.path.basename(), unfinished_suffix(stream_id))
 }
 
 fn unfinished(stream_id: u8, record: &PathRecord) -> PathBuf {

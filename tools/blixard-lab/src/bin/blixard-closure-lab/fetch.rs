@@ -1,19 +1,22 @@
 //! Fetches a closure from peers that are given by address.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use blixard_closure::{FetchLimits, Fetcher, ImporterCommand, PeerAccess};
+use blixard_closure::{
+    ClosureServer, Downloads, FetchLimits, Fetcher, ImporterCommand, PeerAccess, ServeLimits,
+};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::closure::{ClosureFetcher as _, FetchProgress};
 use blixard_core::ports::nix::RootName;
 use blixard_types::{ClosureRef, NodeId};
 use clap::Args;
-use tonic::transport::{Channel, Endpoint};
+use tokio::sync::oneshot;
+use tonic::transport::{Channel, Endpoint, Server};
 
 use crate::store::{MachineClock, peak_memory_kib, store};
 
@@ -37,13 +40,32 @@ pub(crate) struct FetchArguments {
     /// GC root to create after the fetch, under gcroots/blixard.
     #[arg(long)]
     root: Option<PathBuf>,
+    /// Relay large files at this address. All hosts must use the same port.
+    #[arg(long)]
+    relay: Option<SocketAddr>,
     /// Print every progress update.
     #[arg(long)]
     progress: bool,
 }
 
-/// Fetches the closure, adds the GC root and prints the result.
+/// A relay exits only when the hosts that read from it have finished.
 pub(crate) async fn run(arguments: FetchArguments) -> anyhow::Result<ExitCode> {
+    let Some(address) = arguments.relay else { return fetch(arguments, None).await };
+    let server =
+        ClosureServer::new(store(), Arc::new(MachineClock), ServeLimits::default(), crate::serve::caller);
+    let (fetching, ended) = oneshot::channel::<()>();
+    let router = Server::builder().add_service(server.block_service());
+    let (served, code) =
+        tokio::join!(router.serve_with_shutdown(address, async { drop(ended.await) }), async {
+            let _fetching = fetching;
+            fetch(arguments, Some(server.downloads())).await
+        });
+    served?;
+    code
+}
+
+/// Fetches the closure, adds the GC root and prints the result.
+async fn fetch(arguments: FetchArguments, downloads: Option<Downloads>) -> anyhow::Result<ExitCode> {
     let closure: ClosureRef = serde_json::from_str(&arguments.closure)?;
     let peers: BTreeMap<NodeId, SocketAddr> = (1..).map(NodeId).zip(arguments.peers).collect();
     let nodes = peers.keys().copied().collect();
@@ -52,8 +74,9 @@ pub(crate) async fn run(arguments: FetchArguments) -> anyhow::Result<ExitCode> {
     if let Some(memory_mib) = arguments.memory_mib {
         limits.memory = memory_mib << 20;
     }
-    let peers = Peers { addresses: peers, window: limits.window() };
-    let fetcher = Fetcher::new(Arc::new(peers), store(), importer, Arc::new(MachineClock), limits);
+    let peers = Peers { addresses: peers, window: limits.window(), relay: arguments.relay };
+    let fetcher =
+        Fetcher::new(Arc::new(peers), store(), importer, Arc::new(MachineClock), limits).relaying(downloads);
     let show_progress = arguments.progress;
     let progress: FetchProgress = Arc::new(move |progress| {
         if show_progress {
@@ -82,12 +105,14 @@ pub(crate) async fn run(arguments: FetchArguments) -> anyhow::Result<ExitCode> {
 struct Peers {
     addresses: BTreeMap<NodeId, SocketAddr>,
     window: u32,
+    relay: Option<SocketAddr>,
 }
 
 impl PeerAccess for Peers {
     fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, String>> {
         Box::pin(async move {
-            let address = self.addresses.get(&node).ok_or("no such node")?;
+            let relay = || Some((Ipv4Addr::from_bits(node.0.try_into().ok()?), self.relay?.port()).into());
+            let address = self.addresses.get(&node).copied().or_else(relay).ok_or("no such node")?;
             let endpoint =
                 Endpoint::from_shared(format!("http://{address}")).map_err(|error| error.to_string())?;
             let endpoint =

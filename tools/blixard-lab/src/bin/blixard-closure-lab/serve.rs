@@ -1,14 +1,16 @@
 //! Serves closures over plain TCP.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use blixard_closure::{ClosureServer, ServeLimits};
 use blixard_proto::v1::block_service_server::BlockServiceServer;
 use blixard_proto::v1::closure_service_server::ClosureServiceServer;
+use blixard_types::NodeId;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::transport::Server;
+use tonic::transport::server::TcpConnectInfo;
 
 use crate::lie::{Liar, Lie};
 use crate::store::{MachineClock, peak_memory_kib, store};
@@ -26,10 +28,16 @@ pub(crate) struct ServeArguments {
     lie: Option<Lie>,
 }
 
+/// Without certificates, a caller's IPv4 address is its node ID.
+pub(crate) fn caller(extensions: &tonic::Extensions) -> Option<NodeId> {
+    let IpAddr::V4(address) = extensions.get::<TcpConnectInfo>()?.remote_addr()?.ip() else { return None };
+    Some(NodeId(address.to_bits().into()))
+}
+
 /// Serves until SIGTERM, then prints the peak memory use.
 pub(crate) async fn run(arguments: ServeArguments) -> anyhow::Result<()> {
     let limits = ServeLimits { bytes_per_s: arguments.rate, ..ServeLimits::default() };
-    let honest = ClosureServer::new(store(), Arc::new(MachineClock), limits, |_| None);
+    let honest = ClosureServer::new(store(), Arc::new(MachineClock), limits, caller);
     let mut terminate = signal(SignalKind::terminate())?;
     let end = async move {
         terminate.recv().await;
