@@ -127,6 +127,8 @@ in
           };
           storage = table {
             data_dir = key types.str "Absolute path of the directory for the Raft log and the node's identity.";
+            keep_generations = key (types.ints.between 1 10) "Number of generations that each VM keeps for rollbacks. 10 if null. Set the same value on every server.";
+            gc_below_mib = key (size types.ints.unsigned) "Free space of the Nix store, in MiB, below which the node deletes the closures that Blixard no longer needs. 10 GiB if null; 0 turns this off.";
           };
           api = table {
             socket = key types.str "Absolute path of the Unix socket for local clients.";
@@ -281,10 +283,11 @@ in
             nix_conf_file = key types.str "Absolute path of a nix.conf for fetching inputs, for example with `access-tokens`. Give it as a string. Only root needs to read the file.";
           };
           evaluation = table {
-            time_limit_s = key (duration types.ints.positive) "Timeout for one evaluation, in seconds.";
+            jobs = key (types.ints.between 1 256) "Number of Nix processes that evaluate one flake at once. If null, one per core, at most 8, as far as the available memory allows.";
+            time_limit_s = key (duration types.ints.positive) "Timeout for evaluating one batch of VMs, in seconds.";
             output_max_mib = key (size types.ints.positive) "Maximum output of one evaluation, in MiB.";
             user = key types.str "System user that evaluates flakes. If null, each evaluation gets a dynamic user.";
-            memory_max_mib = key (size types.ints.positive) "Memory limit of one evaluation, in MiB.";
+            memory_max_mib = key (size types.ints.positive) "Memory limit of each Nix process of an evaluation, in MiB.";
             allow_network = key types.bool "Whether evaluation may use the network, for `builtins.fetchGit` and the like. False if null.";
             allow_import_from_derivation = key types.bool "Whether a flake may build derivations while it is evaluated (import from derivation). True if null.";
           };

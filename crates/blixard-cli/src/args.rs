@@ -242,7 +242,7 @@ pub(crate) enum Command {
 
 const GC_HELP: &str = "\
 Examples:
-  blixard gc --dry-run   show how much space would be freed
+  blixard gc --dry-run   show how much space is kept, and how much would be freed
   blixard gc --keep 3    keep three generations of each VM, then collect
   blixard gc --node n2   collect the store of one node";
 

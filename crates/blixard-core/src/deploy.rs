@@ -1,5 +1,6 @@
 //! The decisions of a deployment, from an evaluated flake to running VMs: validation, dry runs, plans and progress.
 
+pub mod batches;
 pub mod closure_diff;
 pub mod dry_run;
 pub mod microvm_nix;

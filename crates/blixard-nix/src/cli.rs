@@ -1,18 +1,19 @@
 //! Implements the core's traits for Nix operations with the Nix command line. Each method delegates to another module
 //! of this crate.
 
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
+use blixard_core::deploy::batches::{BatchHistory, BatchSizer};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, Evaluated, FlakeEvaluator, Garbage, GarbageCollector,
-    GuestContents, LockedSource, NixCommandError, NixStore, ProgramError, ProgressSink, RootError, RootName,
-    Selection, Sharing,
+    GuestContents, LockedSource, NixCommandError, NixStore, PartialSink, ProgramError, ProgressSink,
+    RootError, RootName, Selection, Sharing,
 };
 use blixard_core::ports::sandbox::{Limits, Network, Sandbox};
 use blixard_core::ports::sources::{ContentSource, IncomingSource, TakeError, UploadSpool};
-use blixard_types::{Manifest, Sha256Hash, StorePath};
+use blixard_types::{Manifest, STORE_DIR, Sha256Hash, StorePath};
 
 use crate::build::Client;
 use crate::caches::Caches;
@@ -64,9 +65,11 @@ pub struct SourceLimits {
 /// Limits for one flake evaluation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EvaluationLimits {
-    /// Timeout of one flake evaluation, in seconds.
+    /// Maximum number of concurrent Nix processes. By default it depends on the cores and the available memory.
+    pub jobs: Option<usize>,
+    /// Timeout of one Nix process, in seconds.
     pub time_s: u64,
-    /// Memory limit of one flake evaluation, in bytes.
+    /// Memory limit of one Nix process, in bytes.
     pub memory_max: u64,
     /// Maximum size in bytes of an evaluation's result, and of its messages.
     pub output_max: u64,
@@ -98,6 +101,7 @@ impl Default for SourceLimits {
 impl Default for EvaluationLimits {
     fn default() -> Self {
         Self {
+            jobs: None,
             time_s: 300,
             memory_max: 4096 << 20,
             output_max: 16 << 20,
@@ -146,6 +150,7 @@ pub struct NixCli {
     fetching: SandboxProfile,
     evaluation: SandboxProfile,
     evaluation_limits: EvaluationLimits,
+    batch_history: Arc<Mutex<BatchHistory>>,
     client: SandboxProfile,
     builds: BuildLimits,
 }
@@ -192,6 +197,7 @@ impl NixCli {
             fetching: SandboxProfile { conf: options.fetch_conf, ..cell("fetch", Network::Host, fetching) },
             evaluation: cell("evaluate", network, evaluation),
             evaluation_limits: options.evaluation,
+            batch_history: Arc::default(),
             client: cell("build", Network::None, client),
             builds: options.builds,
         }
@@ -207,6 +213,14 @@ impl NixCli {
 
     fn queries(&self) -> StoreQueries<'_> {
         StoreQueries::new(&self.nix_store)
+    }
+
+    async fn delete_closures(&self, released: Vec<StorePath>) -> Result<Garbage, NixCommandError> {
+        if released.is_empty() {
+            return Ok(Garbage::default());
+        }
+        let (paths, garbage) = garbage::own_dead(self.queries(), self.roots.path(), &[], released).await?;
+        self.queries().delete_all(&paths).await.map(|()| garbage)
     }
 
     async fn flake_call(&self, source: LockedSource) -> Result<FlakeCall, NixCommandError> {
@@ -232,15 +246,33 @@ impl FlakeEvaluator for NixCli {
         selection: Selection,
         progress: ProgressSink,
     ) -> BoxFuture<'_, Result<Evaluated, EvaluateError>> {
+        self.evaluate_in_batches(source.path.to_string(), source, selection, progress, &drop)
+    }
+
+    fn evaluate_in_batches<'a>(
+        &'a self,
+        flake_id: String,
+        source: LockedSource,
+        selection: Selection,
+        progress: ProgressSink,
+        partial: PartialSink<'a>,
+    ) -> BoxFuture<'a, Result<Evaluated, EvaluateError>> {
         Box::pin(async move {
+            let history = || self.batch_history.lock().unwrap_or_else(PoisonError::into_inner);
+            let fresh =
+                BatchSizer::new(evaluate::jobs(&self.evaluation_limits), self.evaluation.limits.time_ms);
+            let sizer = history().recall(&flake_id, fresh);
             let call = self.flake_call(source).await?;
             let progress = evaluate::filtered(progress, call.caches.clone());
             let mut fetcher = Fetcher::new(&self.nix, &self.fetching, self.queries());
             // Each flake input is fetched at most once, so the loop ends.
             let mut unfetched = call.inputs.clone();
             loop {
-                let evaluation = Evaluation::new(&self.nix, &self.evaluation, &call);
+                let evaluation = Evaluation::new(&self.nix, &self.evaluation, &call, sizer, partial);
                 let result = evaluation.run(selection.clone(), &progress).await;
+                if result.is_ok() {
+                    history().remember(flake_id.clone(), *evaluation.sizer());
+                }
                 let Err(EvaluateError::MissingInput { path, .. }) = &result else { return result };
                 let Some(at) = unfetched.iter().position(|input| input.path == *path) else { return result };
                 fetcher.fetch(&unfetched.swap_remove(at), &progress).await?;
@@ -359,10 +391,23 @@ impl GarbageCollector for NixCli {
     }
 
     fn collect_own(&self) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
+        Box::pin(self.delete_closures(self.released.list()))
+    }
+
+    fn collect_stale(&self) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
+        Box::pin(self.delete_closures(self.released.stale()))
+    }
+
+    fn kept_bytes(&self, without: Vec<RootName>) -> BoxFuture<'_, Option<u64>> {
         Box::pin(async move {
-            let (paths, garbage) =
-                garbage::own_dead(self.queries(), self.roots.path(), &[], self.released.list()).await?;
-            self.queries().delete_all(&paths).await.map(|()| garbage)
+            let roots = self.roots.list().await.ok()?.into_iter().filter(|(name, _)| !without.contains(name));
+            let kept =
+                garbage::kept_bytes(self.queries(), roots.map(|(name, path)| (name.0, path)).collect());
+            kept.await.inspect_err(|error| tracing::warn!(%error, "cannot measure the kept closures")).ok()
         })
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        space(Path::new(STORE_DIR)).ok().map(|space| space.free)
     }
 }

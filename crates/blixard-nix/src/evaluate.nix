@@ -10,6 +10,8 @@
   ask,
   # Whether to return full descriptions or only names.
   describe,
+  # The most attributes to describe, or null for all. The others are listed in `rest`.
+  first ? null,
 }:
 outputs:
 let
@@ -29,6 +31,9 @@ let
     else
       of "microvms" name;
   asked = if ask == null then all else map settle ask;
+  count = builtins.length asked;
+  taken = if first != null && first < count then first else count;
+  slice = start: end: builtins.genList (index: builtins.elemAt asked (start + index)) (end - start);
 
   isThere =
     { output, name }: if output == "microvms" then microvms ? ${name} else configurations ? ${name};
@@ -365,11 +370,12 @@ in
   # caught here, so it is skipped when VMs are selected by name.
   configurations =
     if provides && describe && ask == null then builtins.attrNames configurations else null;
+  rest = slice taken count;
   vms =
     if missing != [ ] then
       [ ]
     else if describe then
-      builtins.concatMap descriptions asked
+      builtins.concatMap descriptions (slice 0 taken)
     else
       asked;
 }

@@ -1,36 +1,41 @@
 //! Evaluates the VMs of a flake.
 //!
-//! Decides how many VMs share a Nix process, and finds the VMs that cause a failure. Out of scope: validating specs.
+//! Runs Nix, and finds the VMs that cause a failure. Out of scope: validating specs.
 
 mod call;
 mod expression;
 mod messages;
 mod outcome;
+mod parallel;
 mod printed;
 
 use std::path::Path;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use blixard_core::deploy::batches::BatchSizer;
 use blixard_core::ports::nix::{
     BuildError, EvaluateError, Evaluated, EvaluatedVm, FlakeOutput, NixCommandError, NixProgress,
-    ProgressSink, Selection,
+    PartialSink, ProgressSink, Selection,
 };
 use blixard_core::ports::sandbox::LimitReached;
 use blixard_core::state_machine::state::FlakeName;
 use blixard_types::spec::OnFailure;
 use tokio::sync::{Notify, OnceCell};
+use tokio::time::Instant;
 
-use crate::batches::batches;
 use crate::build::disk_runs_out;
 use crate::command::SandboxProfile;
 use crate::internal_json::Interpreter;
 use crate::outputs;
 use crate::upload_spool::space;
-use expression::{CONFIGURATIONS, Wanted, describing, naming};
+use expression::{Batch, CONFIGURATIONS, Wanted, describing, naming};
 use outcome::{Culprit, NO_MESSAGE, Search};
 
 pub(crate) use call::{FlakeCall, fingerprint};
 pub(crate) use messages::filtered;
+pub(crate) use parallel::jobs;
 
 /// Maximum number of failing VMs to report. A few are enough to show a shared error.
 const CULPRITS_MAX: usize = 5;
@@ -39,13 +44,16 @@ const CULPRITS_MAX: usize = 5;
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Evaluates the selected VMs of one flake.
-#[derive(Debug)]
 pub(crate) struct Evaluation<'a> {
     nix: &'a Path,
     cell: &'a SandboxProfile,
     call: &'a FlakeCall,
-    /// The names of the flake's `nixosConfigurations`, if the flake can list them. Set by the process that evaluates
-    /// all VMs, or else by a separate one.
+    sizer: Mutex<BatchSizer>,
+    partial: PartialSink<'a>,
+    /// The size of all results so far. The output limit applies to their sum.
+    result_bytes: AtomicU64,
+    /// The names of the flake's `nixosConfigurations`, if the flake can list them. Set by the first process of an
+    /// evaluation of all VMs, or else by a separate one.
     configurations: OnceCell<Option<Vec<String>>>,
     /// The flake output `blixard.name`, which every process that evaluates VMs prints.
     name: OnceCell<FlakeName>,
@@ -88,11 +96,20 @@ impl From<EvaluateError> for Stopped {
 }
 
 impl<'a> Evaluation<'a> {
-    pub(crate) fn new(nix: &'a Path, cell: &'a SandboxProfile, call: &'a FlakeCall) -> Self {
+    pub(crate) fn new(
+        nix: &'a Path,
+        cell: &'a SandboxProfile,
+        call: &'a FlakeCall,
+        sizer: BatchSizer,
+        partial: PartialSink<'a>,
+    ) -> Self {
         Self {
             nix,
             cell,
             call,
+            sizer: sizer.into(),
+            partial,
+            result_bytes: 0.into(),
             configurations: OnceCell::new(),
             name: OnceCell::new(),
             on_failure: OnceCell::new(),
@@ -106,11 +123,11 @@ impl<'a> Evaluation<'a> {
         progress: &ProgressSink,
     ) -> Result<Evaluated, EvaluateError> {
         let all = selection == Selection::All;
-        let mut vms = self.with_timeout(selection, progress).await;
+        let mut vms = self.vms(selection, progress).await;
         if matches!(vms, Err(Stopped::Refused(None, _)))
             && let Some(names) = self.without_configurations().await
         {
-            vms = self.with_timeout(Selection::Named(names), progress).await;
+            vms = self.vms(Selection::Named(names), progress).await;
         }
         match vms {
             Ok(vms) => {
@@ -120,19 +137,6 @@ impl<'a> Evaluation<'a> {
             }
             Err(Stopped::Error(error)) => Err(error),
             Err(Stopped::Refused(wanted, nix_log)) => Err(self.diagnose(wanted, &nix_log).await),
-        }
-    }
-
-    /// Applies one timeout to all processes of the evaluation.
-    async fn with_timeout(
-        &self,
-        selection: Selection,
-        progress: &ProgressSink,
-    ) -> Result<Vec<EvaluatedVm>, Stopped> {
-        let time_ms = self.cell.limits.time_ms;
-        match tokio::time::timeout(Duration::from_millis(time_ms), self.vms(selection, progress)).await {
-            Ok(vms) => vms,
-            Err(_) => Err(EvaluateError::TimeLimit { seconds: time_ms / 1000 }.into()),
         }
     }
 
@@ -160,7 +164,7 @@ impl<'a> Evaluation<'a> {
 
     async fn vms(&self, selection: Selection, progress: &ProgressSink) -> Result<Vec<EvaluatedVm>, Stopped> {
         let mut vms = match selection {
-            Selection::All => self.together(None, progress).await?,
+            Selection::All => self.all(progress).await?,
             Selection::Named(names) => self.wanted(None, names, progress).await?,
             Selection::Mixed { named, configurations } => {
                 let mut vms = self.wanted(None, named, progress).await?;
@@ -176,10 +180,7 @@ impl<'a> Evaluation<'a> {
                 self.wanted(Some(FlakeOutput::Configurations), names, progress).await?
             }
         };
-        vms.sort_by(|a, b| a.attribute.cmp(&b.attribute));
-        for vm in &vms {
-            outputs::check_made_by(vm).await?;
-        }
+        vms.sort_by(|a, b| (&a.attribute, a.output.name()).cmp(&(&b.attribute, b.output.name())));
         Ok(vms)
     }
 
@@ -197,91 +198,47 @@ impl<'a> Evaluation<'a> {
             let output = output.unwrap_or(FlakeOutput::Microvms);
             return Err(EvaluateError::NoSuchVm { output, attribute }.into());
         }
-        let wanted: Vec<Wanted> = names.into_iter().map(|name| Wanted { output, name }).collect();
-        let texts: Vec<String> = wanted.iter().map(Wanted::nix).collect();
-        let mut vms = Vec::new();
-        let mut rest = wanted.as_slice();
-        for batch in batches(&texts, String::as_str) {
-            let (these, others) = rest.split_at(batch.len());
-            vms.extend(self.together(Some(these), progress).await?);
-            rest = others;
-        }
-        Ok(vms)
+        self.in_batches(names.into_iter().map(|name| Wanted { output, name }).collect(), progress).await
     }
 
-    /// Evaluates the given VMs, or all if `None`. Uses one process, which shares common work, unless it runs out of
-    /// memory.
-    async fn together(
-        &self,
-        wanted: Option<&[Wanted]>,
-        progress: &ProgressSink,
-    ) -> Result<Vec<EvaluatedVm>, Stopped> {
-        let mib = match self.in_one_process(wanted, progress).await {
-            Err(Stopped::Error(EvaluateError::MemoryLimit { mib, .. })) => mib,
-            result => return result,
-        };
-        let wanted = match wanted {
-            Some(wanted) => wanted.to_vec(),
-            None => self.list().await?,
-        };
-        match wanted.as_slice() {
-            [] | [_] => Err(too_large(mib, wanted.first())),
-            several => self.in_batches(several, progress).await,
-        }
-    }
-
-    /// Evaluates VMs in batches, halving the batch size whenever memory runs out.
-    async fn in_batches(
-        &self,
-        wanted: &[Wanted],
-        progress: &ProgressSink,
-    ) -> Result<Vec<EvaluatedVm>, Stopped> {
-        let mut vms = Vec::new();
-        let mut rest = wanted;
-        let mut most = wanted.len().div_ceil(2);
-        while !rest.is_empty() {
-            let (part, others) = rest.split_at(most.min(rest.len()));
-            match self.in_one_process(Some(part), progress).await {
-                Err(Stopped::Error(EvaluateError::MemoryLimit { mib, .. })) if part.len() == 1 => {
-                    return Err(too_large(mib, part.first()));
-                }
-                // Nix ran out of memory, so halve the batch size. Keep it for later batches, because the VMs of one
-                // flake need similar amounts of memory.
-                Err(Stopped::Error(EvaluateError::MemoryLimit { .. })) => most = part.len().div_ceil(2),
-                evaluated => {
-                    vms.extend(evaluated?);
-                    rest = others;
-                }
-            }
-        }
-        Ok(vms)
-    }
-
-    /// Evaluates the given VMs, or all if `None`, in one process.
+    /// Returns the batch's VMs, and the names of those that a first batch has left out.
     async fn in_one_process(
         &self,
-        wanted: Option<&[Wanted]>,
+        batch: Batch<'_>,
         progress: &ProgressSink,
-    ) -> Result<Vec<EvaluatedVm>, Stopped> {
-        match self.print(&describing(wanted), Trace::Short, progress).await {
-            Ok(json) => {
-                let Evaluated { vms, configurations, name, on_failure } = printed::vms(&json)?;
-                let _ = self.on_failure.set(on_failure);
-                if let Some(name) = name {
-                    // An earlier batch may have stored the same name.
-                    let _ = self.name.set(name);
-                }
-                if configurations.is_some() {
-                    // Ignore the error if the names of the `nixosConfigurations` are already stored, because they are
-                    // the same each time.
-                    let _ = self.configurations.set(configurations);
-                }
-                Ok(vms)
-            }
-            Err(Failure::Command(error)) => Err(command_error(error).into()),
-            Err(Failure::Builder(error)) => Err(error.into()),
-            Err(Failure::Flake(nix_log)) => Err(Stopped::Refused(wanted.map(<[Wanted]>::to_vec), nix_log)),
+    ) -> Result<(Vec<EvaluatedVm>, Vec<Wanted>), Stopped> {
+        let (named, size) = match batch {
+            Batch::First(size) => (None, size),
+            Batch::Named(wanted) => (Some(wanted), wanted.len()),
+        };
+        let begun = Instant::now();
+        let json =
+            self.print(&describing(batch), Trace::Short, progress).await.map_err(
+                |failure| match failure {
+                    Failure::Command(error) => command_error(error).into(),
+                    Failure::Builder(error) => error.into(),
+                    Failure::Flake(nix_log) => Stopped::Refused(named.map(<[Wanted]>::to_vec), nix_log),
+                },
+            )?;
+        let (bytes, limit) = (json.len() as u64, self.cell.limits.stdout_max);
+        if self.result_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > limit {
+            return Err(EvaluateError::OutputLimit { mib: limit >> 20 }.into());
         }
+        let (Evaluated { vms, configurations, name, on_failure }, rest) = printed::vms(&json)?;
+        self.sizer()
+            .finished(size.min(vms.len()), begun.elapsed().as_millis().try_into().unwrap_or(u64::MAX));
+        // Every batch prints the same values, so only the first ones are stored.
+        let _ = self.on_failure.set(on_failure);
+        if let Some(name) = name {
+            let _ = self.name.set(name);
+        }
+        if configurations.is_some() {
+            let _ = self.configurations.set(configurations);
+        }
+        for vm in &vms {
+            outputs::check_made_by(vm).await?;
+        }
+        Ok((vms, rest))
     }
 
     /// After evaluating several VMs in one process has failed, finds the failing VMs and their errors. On timeout,
@@ -324,7 +281,7 @@ impl<'a> Evaluation<'a> {
 
     /// Evaluates one VM and returns its error, if any.
     async fn alone(&self, wanted: &Wanted) -> Result<Option<Culprit>, EvaluateError> {
-        let apply = describing(Some(std::slice::from_ref(wanted)));
+        let apply = describing(Batch::Named(std::slice::from_ref(wanted)));
         match self.print(&apply, Trace::Full, &silent()).await {
             Ok(_) => Ok(None),
             Err(Failure::Command(error)) => Err(command_error(error)),
@@ -342,7 +299,7 @@ impl<'a> Evaluation<'a> {
     /// Evaluates one VM again without `--show-trace`, for errors that are too long to parse. The trace of a stack
     /// overflow has 10,000 frames.
     async fn alone_without_trace(&self, wanted: &Wanted) -> Result<Culprit, EvaluateError> {
-        let apply = describing(Some(std::slice::from_ref(wanted)));
+        let apply = describing(Batch::Named(std::slice::from_ref(wanted)));
         let attribute = wanted.attribute();
         match self.print(&apply, Trace::Short, &silent()).await {
             Err(Failure::Flake(nix_log)) => Ok(Culprit::new(Some(attribute.clone()), &nix_log, self.call)
@@ -424,7 +381,7 @@ impl<'a> Evaluation<'a> {
 fn command_error(error: NixCommandError) -> EvaluateError {
     match error {
         NixCommandError::Limit { limit: LimitReached::Time(limit), .. } => {
-            EvaluateError::TimeLimit { seconds: limit / 1000 }
+            EvaluateError::TimeLimit { seconds: limit / 1000, vm: None }
         }
         NixCommandError::Limit { limit: LimitReached::Memory(limit), .. } => {
             EvaluateError::MemoryLimit { mib: limit >> 20, vm: None }
@@ -434,11 +391,6 @@ fn command_error(error: NixCommandError) -> EvaluateError {
         }
         other => EvaluateError::Command(other),
     }
-}
-
-/// The error for a single VM that exceeds the memory limit.
-fn too_large(mib: u64, vm: Option<&Wanted>) -> Stopped {
-    EvaluateError::MemoryLimit { mib, vm: vm.map(Wanted::attribute) }.into()
 }
 
 fn silent() -> ProgressSink {

@@ -100,6 +100,14 @@ async fn dead_paths(
     Ok((dead, targets))
 }
 
+/// The size of the closures of these GC roots.
+pub(crate) async fn kept_bytes(
+    queries: StoreQueries<'_>,
+    roots: Vec<(String, StorePath)>,
+) -> Result<u64, NixCommandError> {
+    bytes(queries, requisites(queries, roots).await?.into_iter().collect()).await
+}
+
 async fn requisites(
     queries: StoreQueries<'_>,
     roots: Vec<(String, StorePath)>,

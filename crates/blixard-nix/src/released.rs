@@ -5,23 +5,38 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 
-use blixard_core::ports::nix::NixCommandError;
+use blixard_core::ports::nix::{NixCommandError, RootName};
+use blixard_core::store::gc_roots::generation_of;
 use blixard_types::StorePath;
 
 use crate::batches::batches;
 use crate::query::StoreQueries;
+
+const STALE_AFTER: Duration = Duration::from_hours(1);
 
 /// The directory that records the store paths whose GC roots Blixard has removed. If `None`, nothing is recorded.
 #[derive(Debug, Clone)]
 pub(crate) struct ReleasedPaths(pub(crate) Option<PathBuf>);
 
 impl ReleasedPaths {
-    pub(crate) fn add(&self, path: &StorePath) -> io::Result<()> {
+    pub(crate) fn add(&self, root: &RootName, path: &StorePath) -> io::Result<()> {
         let Some(dir) = &self.0 else { return Ok(()) };
         fs::create_dir_all(dir)?;
-        fs::write(dir.join(path.basename()), "")
+        let record = fs::File::create(dir.join(path.basename()))?;
+        // A deleted generation is stale at once.
+        if generation_of(root).is_some() { record.set_modified(UNIX_EPOCH) } else { Ok(()) }
+    }
+
+    /// Like [`Self::list`], without the sources and builds that were released recently.
+    pub(crate) fn stale(&self) -> Vec<StorePath> {
+        self.list().into_iter().filter(|path| self.age(path) >= Some(STALE_AFTER)).collect()
+    }
+
+    fn age(&self, path: &StorePath) -> Option<Duration> {
+        self.0.as_ref()?.join(path.basename()).metadata().ok()?.modified().ok()?.elapsed().ok()
     }
 
     /// Lists the store paths whose GC roots Blixard has removed, and drops the records of those that are no longer in
@@ -70,4 +85,21 @@ async fn closure(
         sorted.extend(queries.requisites(batch).await?.into_iter().filter(|path| seen.insert(path.clone())));
     }
     Ok(sorted)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_generation_is_stale_at_once() {
+        let (dir, path) = (tempfile::tempdir().unwrap(), blixard_fakes::nix::fake_store_path("web"));
+        let released = ReleasedPaths(Some(dir.path().to_owned()));
+        for (root, is_stale) in
+            [("uploads/1/web", false), ("vms/shop/web/1", true), ("builds/1/shop/web", false)]
+        {
+            released.add(&RootName(root.to_owned()), &path).unwrap();
+            assert_eq!(released.age(&path) >= Some(STALE_AFTER), is_stale, "{root}");
+        }
+    }
 }

@@ -66,7 +66,7 @@ impl RootsDir {
 
     /// Removes a GC root's symlink and any directories that become empty, and records the root's target.
     pub(crate) async fn release(&self, name: RootName, released: ReleasedPaths) -> Result<(), RootError> {
-        self.change("remove", name, move |dir, root| remove(dir, root, &released)).await
+        self.change("remove", name.clone(), move |dir, root| remove(dir, &name, root, &released)).await
     }
 
     /// Lists all GC root symlinks, sorted by name.
@@ -160,7 +160,7 @@ fn add(dir: &Path, root: &RootFile, path: &StorePath) -> io::Result<PathBuf> {
     Ok(within)
 }
 
-fn remove(dir: &Path, root: &RootFile, released: &ReleasedPaths) -> io::Result<()> {
+fn remove(dir: &Path, name: &RootName, root: &RootFile, released: &ReleasedPaths) -> io::Result<()> {
     let Reached::Dir(within) = reach(dir, &root.dirs)? else {
         return Ok(());
     };
@@ -170,7 +170,7 @@ fn remove(dir: &Path, root: &RootFile, released: &ReleasedPaths) -> io::Result<(
         // Record the root's target if possible, but remove the root even if the disk is too full for that. A garbage
         // collection of the whole store still finds an unrecorded path.
         if let Ok(Some(path)) = target(&link) {
-            let _ = released.add(&path);
+            let _ = released.add(name, &path);
         }
         remove_file(&link)?;
         sync(&within)?;

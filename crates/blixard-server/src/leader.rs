@@ -7,6 +7,7 @@
 pub mod digest_check;
 pub mod leases;
 pub mod members;
+pub mod retention;
 mod schedules;
 mod standbys;
 

@@ -6,6 +6,7 @@
 //! Out of scope: the implementation of the log, running Nix, the host agent, and the rules in `blixard-core`.
 
 mod audit;
+pub mod auto_gc;
 pub mod bootstrap;
 mod deploy;
 mod election;

@@ -9,6 +9,7 @@ mod limits;
 mod log_filter;
 mod metrics;
 mod network;
+mod storage;
 mod traces;
 mod transfer;
 mod units;
@@ -27,6 +28,7 @@ pub(crate) use cluster::Cluster;
 pub(crate) use directories::{SharedDirectory, uses};
 pub(crate) use fencing::Fencing;
 pub(crate) use limits::{Builder, Evaluation, Sources};
+pub(crate) use storage::Storage;
 pub(crate) use transfer::Transfer;
 
 /// The configuration file. Unknown keys are rejected.
@@ -61,14 +63,6 @@ pub(crate) struct Node {
     pub(crate) roles: Roles,
     /// Labels of this node, which the placement constraints of VMs are matched against.
     pub(crate) labels: BTreeMap<String, String>,
-}
-
-/// The `[storage]` table of the configuration file.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub(crate) struct Storage {
-    /// Directory for the replicated log, its checkpoints, and the node's identity.
-    pub(crate) data_dir: PathBuf,
 }
 
 /// The `[api]` table of the configuration file.
@@ -170,12 +164,6 @@ impl Default for Node {
     fn default() -> Self {
         let roles = [Role::Server, Role::Host, Role::Builder].into();
         Self { name: None, roles, labels: BTreeMap::new() }
-    }
-}
-
-impl Default for Storage {
-    fn default() -> Self {
-        Self { data_dir: "/var/lib/blixard".into() }
     }
 }
 
@@ -324,7 +312,7 @@ impl Config {
         if let Some(path) = self.host.lease_command.as_ref().filter(|path| !path.is_absolute()) {
             return Some(("host.lease_command", format!("{} is not an absolute path", path.display())));
         }
-        if let Some(problem) = self.tracing.problem() {
+        if let Some(problem) = self.tracing.problem().or_else(|| self.storage.problem()) {
             return Some(problem);
         }
         if let Some(problem) = directories::problem(self).or_else(|| metrics::problem(self)) {
@@ -376,6 +364,7 @@ fn describe_types(refusal: &str) -> String {
         // Every 16-bit setting is a port.
         ("expected u16", "expected a port number from 1 to 65535"),
         ("expected u32", "expected a whole number from 0 to 4294967295"),
+        ("expected usize", "expected a whole number"),
         ("expected u64", "expected a whole number, 0 or more"),
     ];
     names.iter().fold(refusal.to_owned(), |text, (name, words)| text.replace(name, words))

@@ -2,6 +2,7 @@
 
 pub mod accounts;
 pub mod devices;
+pub mod garbage;
 pub mod host_network;
 pub mod journal;
 pub mod lease_watchdog;

@@ -46,6 +46,9 @@ struct Store {
     /// Number of garbage paths in this node's Nix store; null if they could not be counted.
     paths: Option<u64>,
     bytes: Option<u64>,
+    /// The size of the closures that Blixard still keeps; null if it is unknown.
+    kept_bytes: Option<u64>,
+    free_bytes: Option<u64>,
     /// Number of GC roots that still exist although their VM generations were deleted.
     roots_left: u64,
     /// Why garbage collection on this node failed; null if it succeeded.
@@ -93,6 +96,8 @@ fn collected(answer: CollectGarbageResponse, args: &GcArgs) -> Collected {
         node: store.node,
         paths: (!store.uncounted).then_some(store.paths),
         bytes: (!store.uncounted).then_some(store.bytes),
+        kept_bytes: store.kept_bytes,
+        free_bytes: store.free_bytes,
         roots_left: store.roots_left,
         failed: json::some(store.failed),
     });
@@ -112,20 +117,23 @@ fn write(out: &mut Out<'_>, collected: &Collected) -> std::io::Result<()> {
     for Forgotten { vm, generation, nar_size, .. } in forgotten {
         writeln!(out, "{forgets} generation {generation} of {vm} (closure of {})", size(*nar_size))?;
     }
-    let mut table = Table::new(["NODE", removes, "SIZE", "NOTE"]);
+    let mut table = Table::new(["NODE", removes, "SIZE", "KEPT", "FREE", "NOTE"]);
     for store in stores {
         table.row(match &store.failed {
-            Some(reason) => [store.node.clone(), NOTHING.to_owned(), NOTHING.to_owned(), one_line(reason)],
+            Some(reason) => [store.node.as_str(), NOTHING, NOTHING, NOTHING, NOTHING, &one_line(reason)]
+                .map(str::to_owned),
             None => [
                 store.node.clone(),
                 or_nothing(store.paths.map(|paths| count(paths, "path"))),
                 or_nothing(store.bytes.map(size)),
+                or_nothing(store.kept_bytes.map(size)),
+                or_nothing(store.free_bytes.map(size)),
                 note(store),
             ],
         });
     }
     if stores.len() > 1 {
-        table.row(["all".to_owned(), count(*paths, "path"), size(*bytes), String::new()]);
+        table.row(["all", &count(*paths, "path"), &size(*bytes), "", "", ""].map(str::to_owned));
     }
     table.write(out)
 }
@@ -167,7 +175,15 @@ mod tests {
     use super::*;
 
     fn store(node: &str, paths: u64, bytes: u64) -> Store {
-        Store { node: node.to_owned(), paths: Some(paths), bytes: Some(bytes), roots_left: 0, failed: None }
+        Store {
+            node: node.to_owned(),
+            paths: Some(paths),
+            bytes: Some(bytes),
+            kept_bytes: Some(6 << 30),
+            free_bytes: Some(9 << 30),
+            roots_left: 0,
+            failed: None,
+        }
     }
 
     fn shown(collected: &Collected) -> String {
@@ -195,10 +211,10 @@ mod tests {
         };
         insta::assert_snapshot!(shown(&collected), @"
         would delete generation 3 of shop/web (closure of 5.0 MiB)
-        NODE   WOULD REMOVE   SIZE      NOTE
-        a      7 paths        1.5 GiB
-        b      1 path         1 B
-        c      -              -         node 3 cannot be reached
+        NODE   WOULD REMOVE   SIZE      KEPT      FREE      NOTE
+        a      7 paths        1.5 GiB   6.0 GiB   9.0 GiB
+        b      1 path         1 B       6.0 GiB   9.0 GiB
+        c      -              -         -         -         node 3 cannot be reached
         all    8 paths        1.5 GiB
         exit 3
         error: cannot preview garbage collection on c
@@ -209,8 +225,8 @@ mod tests {
         collected.stores[0].roots_left = 2;
         insta::assert_snapshot!(shown(&collected), @"
         deleted generation 3 of shop/web (closure of 5.0 MiB)
-        NODE   REMOVED   SIZE      NOTE
-        a      7 paths   1.5 GiB   2 deleted generations still have GC roots
+        NODE   REMOVED   SIZE      KEPT      FREE      NOTE
+        a      7 paths   1.5 GiB   6.0 GiB   9.0 GiB   2 deleted generations still have GC roots
         exit 8
         error: deleted generations still have GC roots on a
         hint: run `blixard gc --node a` again once its daemon has removed the roots
@@ -218,13 +234,13 @@ mod tests {
         collected.stores[0].roots_left = 0;
         collected.forgotten.clear();
         insta::assert_snapshot!(shown(&collected), @"
-        NODE   REMOVED   SIZE      NOTE
-        a      7 paths   1.5 GiB
+        NODE   REMOVED   SIZE      KEPT      FREE      NOTE
+        a      7 paths   1.5 GiB   6.0 GiB   9.0 GiB
         ");
         (collected.stores[0].paths, collected.stores[0].bytes) = (None, None);
         insta::assert_snapshot!(shown(&collected), @"
-        NODE   REMOVED   SIZE   NOTE
-        a      -         -      collected, but the freed space could not be measured
+        NODE   REMOVED   SIZE   KEPT      FREE      NOTE
+        a      -         -      6.0 GiB   9.0 GiB   collected, but the freed space could not be measured
         ");
     }
 }

@@ -1,6 +1,6 @@
 //! Validates the VMs that a flake evaluated to: names, specs, and features that this version supports.
 //!
-//! All problems of all VMs are reported together, before anything is built.
+//! All problems of all VMs are reported together, before they are built.
 
 use std::collections::BTreeMap;
 use std::path::Path;

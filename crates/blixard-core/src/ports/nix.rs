@@ -1,5 +1,6 @@
 //! Nix: evaluating flakes, building, and querying the local store.
 
+mod garbage;
 mod guest_contents;
 mod restriction;
 mod vm_errors;
@@ -13,6 +14,7 @@ use super::BoxFuture;
 use super::sandbox::LimitReached;
 use crate::state_machine::state::{FlakeName, FlakeNameError};
 
+pub use garbage::{Garbage, GarbageCollector};
 pub use guest_contents::{GuestContents, ListedPath};
 pub use restriction::Restriction;
 pub use vm_errors::group_vm_errors;
@@ -188,8 +190,8 @@ pub enum EvaluateError {
     #[error(transparent)]
     Build(BuildError),
     /// The evaluation timed out.
-    #[error("the evaluation was stopped: it took longer than {seconds} s")]
-    TimeLimit { seconds: u64 },
+    #[error("the evaluation{} was stopped: it took longer than {seconds} s", of(.vm.as_deref()))]
+    TimeLimit { seconds: u64, vm: Option<String> },
     /// The evaluation exceeded its memory limit.
     #[error("the evaluation{} was stopped: it needed more than {mib} MiB of memory", of(.vm.as_deref()))]
     MemoryLimit {
@@ -283,15 +285,39 @@ pub struct Evaluated {
     pub on_failure: blixard_types::spec::OnFailure,
 }
 
+/// What an evaluation knows before it has finished.
+#[derive(Debug, Clone, PartialEq)]
+pub enum PartialResult {
+    /// The flake defines at least this many VMs.
+    Counted(usize),
+    /// These VMs can be built while others are evaluated. A VM may be reported twice, or never.
+    Evaluated(Vec<EvaluatedVm>),
+}
+
+/// Receives the partial results of an evaluation, and must not block.
+pub type PartialSink<'a> = &'a (dyn Fn(PartialResult) + Send + Sync);
+
 /// Evaluates flakes in Nix's pure mode. Implementations of this trait run untrusted code.
 pub trait FlakeEvaluator: Send + Sync + 'static {
-    /// Evaluates the selected VMs together. Afterwards their derivations are in the store.
+    /// Evaluates the selected VMs. Afterwards their derivations are in the store.
     fn evaluate(
         &self,
         source: LockedSource,
         selection: Selection,
         progress: ProgressSink,
     ) -> BoxFuture<'_, Result<Evaluated, EvaluateError>>;
+
+    /// Like `evaluate`, with partial results. The flake's ID must outlast its edits: batch sizes are remembered under it.
+    fn evaluate_in_batches<'a>(
+        &'a self,
+        _flake_id: String,
+        source: LockedSource,
+        selection: Selection,
+        progress: ProgressSink,
+        _partial: PartialSink<'a>,
+    ) -> BoxFuture<'a, Result<Evaluated, EvaluateError>> {
+        self.evaluate(source, selection, progress)
+    }
 
     /// The store paths of the flake's locked inputs, whether or not the store has them. Empty if the lock file
     /// cannot be read.
@@ -401,30 +427,6 @@ pub enum Sharing {
     Shared,
     /// The existing GC root does not protect the store path. Use [`NixStore::add_roots`] instead.
     NotHeld,
-}
-
-/// Store paths that no GC root reaches.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Garbage {
-    pub paths: u64,
-    /// The total NAR size of the unreachable store paths, in bytes.
-    pub bytes: u64,
-}
-
-/// The local store's garbage collector.
-pub trait GarbageCollector: Send + Sync + 'static {
-    /// The store paths that Nix could collect as garbage if these Blixard GC roots were removed.
-    fn dead(&self, without: Vec<RootName>) -> BoxFuture<'_, Result<Garbage, NixCommandError>>;
-
-    /// Runs a garbage collection.
-    fn collect(&self) -> BoxFuture<'_, Result<(), NixCommandError>>;
-
-    /// Like `dead`, but measures only the garbage in the closures of paths that have or had a Blixard GC root.
-    fn own_dead(&self, without: Vec<RootName>) -> BoxFuture<'_, Result<Garbage, NixCommandError>>;
-
-    /// Deletes the unreachable store paths in closures that have or had a Blixard GC root, and no others. `own_dead`
-    /// measures the same paths.
-    fn collect_own(&self) -> BoxFuture<'_, Result<Garbage, NixCommandError>>;
 }
 
 /// The local Nix store.

@@ -9,7 +9,7 @@ use blixard_types::{Sha256Hash, StorePath, nix_string};
 use serde_json::{Map, Value, json};
 
 use super::Trace;
-use super::expression::{CONFIGURATIONS, describing};
+use super::expression::{CONFIGURATIONS, naming};
 use crate::caches::Caches;
 use crate::cli::{BuildLimits, EvaluationLimits};
 use crate::command::NixCommand;
@@ -38,7 +38,7 @@ pub(crate) struct FlakeCall {
 /// leaves out the version of Nix, because a result from another version remains valid.
 pub(crate) fn fingerprint(limits: &EvaluationLimits) -> Sha256Hash {
     let (settings, network) = (settings(limits).join("\n"), limits.allow_network);
-    let text = format!("{settings}\n{network}\n{OUTPUTS}\n{}\n{CONFIGURATIONS}", describing(None));
+    let text = format!("{settings}\n{network}\n{OUTPUTS}\n{}\n{CONFIGURATIONS}", naming());
     Sha256Hash::of(text.as_bytes())
 }
 

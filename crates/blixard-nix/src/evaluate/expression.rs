@@ -30,25 +30,29 @@ impl Wanted {
     }
 }
 
-/// Returns the source of a Nix function that evaluates the given VMs of a flake, or all if `None`.
-pub(super) fn describing(wanted: Option<&[Wanted]>) -> String {
-    applied(wanted, true)
+/// The VMs that one Nix process evaluates.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Batch<'a> {
+    /// At most this many of the flake's VMs. The process lists the others.
+    First(usize),
+    Named(&'a [Wanted]),
+}
+
+/// Returns the source of a Nix function that evaluates a batch.
+pub(super) fn describing(batch: Batch<'_>) -> String {
+    let arguments = match batch {
+        Batch::First(count) => format!("ask = null; first = {count};"),
+        Batch::Named(wanted) => {
+            let wanted: Vec<String> = wanted.iter().map(Wanted::nix).collect();
+            format!("ask = [ {} ];", wanted.join(" "))
+        }
+    };
+    format!("({EVALUATE}) {{ describe = true; {arguments} }}")
 }
 
 /// Returns the source of a Nix function that lists the names of a flake's VMs.
 pub(super) fn naming() -> String {
-    applied(None, false)
-}
-
-fn applied(wanted: Option<&[Wanted]>, describe: bool) -> String {
-    let ask = match wanted {
-        None => "null".to_owned(),
-        Some(wanted) => {
-            let wanted: Vec<String> = wanted.iter().map(Wanted::nix).collect();
-            format!("[ {} ]", wanted.join(" "))
-        }
-    };
-    format!("({EVALUATE}) {{ describe = {describe}; ask = {ask}; }}")
+    format!("({EVALUATE}) {{ describe = false; ask = null; }}")
 }
 
 /// Formats an attribute path such as `microvms.<name>`, quoting the name if needed.

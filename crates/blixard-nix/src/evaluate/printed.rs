@@ -22,6 +22,9 @@ struct Printed<T> {
     configurations: Option<Vec<String>>,
     /// The evaluated VMs. Empty if any requested VM is missing.
     vms: Vec<T>,
+    /// The VMs that are left to other processes.
+    #[serde(default)]
+    rest: Vec<PrintedName>,
     /// The flake output `blixard.name`.
     flake_name: Option<PrintedFlakeName>,
     /// The flake output `blixard.deployment`. Its values are strings, or else their Nix types in angle brackets.
@@ -90,22 +93,28 @@ impl From<PrintedOutput> for FlakeOutput {
     }
 }
 
-/// Parses the evaluated VMs from the JSON output of `evaluate.nix`.
-pub(super) fn vms(json: &[u8]) -> Result<Evaluated, EvaluateError> {
-    let Printed { configurations, vms, flake_name, deployment, .. } = parse(json)?;
+/// Parses the evaluated VMs, and the names of the remaining ones, from the JSON output of `evaluate.nix`.
+pub(super) fn vms(json: &[u8]) -> Result<(Evaluated, Vec<Wanted>), EvaluateError> {
+    let Printed { configurations, vms, rest, flake_name, deployment, .. } = parse(json)?;
     let deployment = deployment.map(serde_json::from_value).transpose().map_err(|error| {
         EvaluateError::InvalidDeployment { problem: blixard_types::text::one_line(&error.to_string()) }
     })?;
     let PrintedDeployment { on_failure } = deployment.unwrap_or_default();
     let name = flake_name.map(PrintedFlakeName::check).transpose()?;
     let vms = vms.into_iter().map(PrintedVm::check).collect::<Result<_, _>>()?;
-    Ok(Evaluated { vms, configurations, name, on_failure })
+    Ok((Evaluated { vms, configurations, name, on_failure }, wanted(rest)))
 }
 
 /// Parses the list of VM names.
 pub(super) fn names(json: &[u8]) -> Result<Vec<Wanted>, EvaluateError> {
-    let wanted = |name: PrintedName| Wanted { output: Some(name.output.into()), name: name.name };
-    Ok(parse(json)?.vms.into_iter().map(wanted).collect())
+    Ok(wanted(parse(json)?.vms))
+}
+
+fn wanted(names: Vec<PrintedName>) -> Vec<Wanted> {
+    names
+        .into_iter()
+        .map(|PrintedName { output, name }| Wanted { output: Some(output.into()), name })
+        .collect()
 }
 
 fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<Printed<T>, EvaluateError> {
@@ -150,12 +159,12 @@ mod tests {
 
     fn name(printed: &str) -> Result<Option<FlakeName>, String> {
         let json = format!(r#"{{"provides":true,"missing":[],"vms":[],"flakeName":{printed}}}"#);
-        vms(json.as_bytes()).map(|evaluated| evaluated.name).map_err(|error| error.to_string())
+        vms(json.as_bytes()).map(|(evaluated, _)| evaluated.name).map_err(|error| error.to_string())
     }
 
     fn on_failure(printed: &str) -> Result<OnFailure, String> {
         let json = format!(r#"{{"provides":true,"missing":[],"vms":[],"deployment":{printed}}}"#);
-        vms(json.as_bytes()).map(|evaluated| evaluated.on_failure).map_err(|error| error.to_string())
+        vms(json.as_bytes()).map(|(evaluated, _)| evaluated.on_failure).map_err(|error| error.to_string())
     }
 
     #[test]

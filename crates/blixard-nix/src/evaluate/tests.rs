@@ -1,14 +1,15 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use blixard_core::deploy::batches::BatchSizer;
 use blixard_core::ports::nix::{EvaluateError, FlakeOutput, LockedSource, NixCommandError, Selection};
 use blixard_core::ports::sandbox::{LimitReached, Limits, Network};
 use blixard_fakes::sandbox::ChildProcesses;
 
-use super::expression::{Wanted, describing};
+use super::expression::{Batch, Wanted, describing};
 use super::outcome::{Culprit, Search, failed};
 use super::printed;
-use super::{Evaluation, FlakeCall, Stopped, Trace, command_error, silent};
+use super::{Evaluation, FlakeCall, Trace, command_error, silent};
 use crate::command::{Line, SandboxProfile};
 use crate::internal_json::Interpreter;
 
@@ -41,6 +42,10 @@ fn cell() -> SandboxProfile {
     };
     let sandbox = Arc::new(ChildProcesses);
     SandboxProfile { sandbox, purpose: "evaluate", network: Network::None, conf: None, limits }
+}
+
+fn evaluation<'a>(nix: &'a Path, cell: &'a SandboxProfile, call: &'a FlakeCall) -> Evaluation<'a> {
+    Evaluation::new(nix, cell, call, BatchSizer::new(1, cell.limits.time_ms), &drop)
 }
 
 fn wanted(name: &str) -> Wanted {
@@ -106,10 +111,10 @@ fn attributes_of_self_are_data_and_never_code() {
 #[test]
 fn names_are_quoted_as_nix_strings() {
     let plain = Wanted { output: Some(FlakeOutput::Configurations), name: "\" ]".to_owned() };
-    let apply = describing(Some(&[wanted("a b"), plain]));
+    let apply = describing(Batch::Named(&[wanted("a b"), plain]));
     let asked = r#"[ { output = null; name = "a b"; } { output = "nixosConfigurations"; name = "\" ]"; } ]"#;
     assert!(apply.ends_with(&format!(") {{ describe = true; ask = {asked}; }}")), "{apply}");
-    assert!(describing(None).ends_with(") { describe = true; ask = null; }"));
+    assert!(describing(Batch::First(4)).ends_with(") { describe = true; ask = null; first = 4; }"));
 }
 
 #[test]
@@ -161,7 +166,7 @@ fn missing_output_and_missing_vm_are_distinct_errors() {
 #[test]
 fn configuration_names_are_parsed() {
     let json = r#"{"provides":true,"missing":[],"configurations":["alpha","web"],"vms":[]}"#;
-    let names = printed::vms(json.as_bytes()).unwrap().configurations.unwrap();
+    let names = printed::vms(json.as_bytes()).unwrap().0.configurations.unwrap();
     assert_eq!(names, ["alpha", "web"]);
 }
 
@@ -212,7 +217,7 @@ const FULL: &str = "echo 'GC Warning: Out of Memory! Heap size: 9 MiB. Returning
 async fn with_nix(script: &str, cell: &SandboxProfile) -> EvaluateError {
     let dir = tempfile::tempdir().unwrap();
     let (nix, source) = (program(&dir, script), source());
-    Evaluation::new(&nix, cell, &source).run(Selection::All, &silent()).await.unwrap_err()
+    evaluation(&nix, cell, &source).run(Selection::All, &silent()).await.unwrap_err()
 }
 
 #[tokio::test]
@@ -224,47 +229,68 @@ async fn full_heap_while_listing_names_no_vm() {
     assert_eq!(std::fs::read_to_string(calls.path()).unwrap(), "x\nx\n");
 }
 
-/// Evaluates `a` to `e` with a fake Nix that has memory for two VMs, and for none that match the shell pattern `never`.
-/// Returns the evaluated names or the error, and the VMs requested from each process.
-async fn with_little_memory(never: &str) -> (String, String) {
+/// Evaluates `a` to `e` with a fake Nix, which runs the shell `cases` on the requested names. Its results have no VMs,
+/// because those need real derivations. Returns the error, if any, and the VMs requested from each process.
+async fn in_batches(jobs: usize, cases: &str) -> (Option<String>, String) {
     let dir = tempfile::tempdir().unwrap();
-    let calls = dir.path().join("calls");
     let names = ["a", "b", "c", "d", "e"].map(|name| format!(r#"{{"output":"microvms","name":"{name}"}}"#));
-    let vm = format!(
-        r#"{{"output":"microvms","name":"&","system":"x","spec":null,"drv":"{DRV}","out":"{OUT}"}},"#
-    );
     let script = format!(
-        r#"case "$*" in *"describe = false"*)
-          echo '{{"provides":true,"missing":[],"vms":[{names}]}}'; exit 0 ;;
+        r#"cd {dir}; case "$*" in
+          *"describe = false"*) echo '{{"provides":true,"missing":[],"vms":[{names}]}}'; exit 0 ;;
+          *"describe = true"*) ;;
+          *) exit 1 ;;
         esac
         asked=$(printf %s "$*" | grep -o '"microvms"; name = "[a-e]"' | cut -d '"' -f 4 | tr -d '\n')
-        echo "$asked" >> {calls}
-        case "$asked" in '' | ???* | {never}) {FULL} ;; esac
-        vms=$(printf %s "$asked" | sed 's|.|{vm}|g')
-        echo '{{"provides":true,"missing":[],"vms":['"${{vms%,}}"']}}'"#,
+        printf '%s ' "${{asked:=first}}" >> calls
+        case "$asked" in first) {FULL} ;; {cases} esac
+        echo '{{"provides":true,"missing":[],"vms":[]}}'"#,
         names = names.join(","),
-        calls = calls.display(),
+        dir = dir.path().display(),
     );
     let (nix, cell, source) = (program(&dir, &script), cell(), source());
-    let evaluated = match Evaluation::new(&nix, &cell, &source).together(None, &silent()).await {
-        Ok(vms) => vms.into_iter().map(|vm| vm.attribute).collect(),
-        Err(Stopped::Error(error)) => error.to_string(),
-        Err(refused) => panic!("{refused:?}"),
-    };
-    (evaluated, std::fs::read_to_string(calls).unwrap())
+    let evaluation = Evaluation::new(&nix, &cell, &source, BatchSizer::new(jobs, 60_000), &drop);
+    let error = evaluation.run(Selection::All, &silent()).await.err().map(|error| error.to_string());
+    (error, std::fs::read_to_string(dir.path().join("calls")).unwrap())
 }
 
 #[tokio::test]
 async fn memory_limit_splits_evaluation_into_batches() {
-    let (evaluated, calls) = with_little_memory("none").await;
-    assert_eq!((evaluated.as_str(), calls.as_str()), ("abcde", "\nabc\nab\ncd\ne\n"));
+    assert_eq!(in_batches(1, "").await, (None, "first ab cd e ".to_owned()));
 }
 
 #[tokio::test]
 async fn vm_exceeding_memory_limit_alone_is_named() {
-    let (evaluated, calls) = with_little_memory("*d*").await;
-    assert_eq!(evaluated, "the evaluation of microvms.d was stopped: it needed more than 1024 MiB of memory");
-    assert_eq!(calls, "\nabc\nab\ncd\nc\nd\n");
+    let (error, calls) = in_batches(1, &format!("*d*) {FULL} ;;")).await;
+    assert_eq!(
+        error.unwrap(),
+        "the evaluation of microvms.d was stopped: it needed more than 1024 MiB of memory"
+    );
+    assert_eq!(calls, "first ab cd c d ");
+}
+
+#[tokio::test]
+async fn slow_batch_does_not_hold_up_the_others() {
+    let cases = "ab) mkfifo gate; read line < gate ;; e) mkfifo gate; echo > gate ;;";
+    let (error, calls) = in_batches(2, cases).await;
+    assert_eq!((error, calls.split_whitespace().count()), (None, 4), "{calls}");
+}
+
+#[tokio::test]
+async fn output_limit_applies_to_all_batches_together() {
+    let (error, calls) = in_batches(1, "*) printf '%600000s' '' ;;").await;
+    assert_eq!(error.unwrap(), "the evaluation was stopped: it printed more than 1 MiB");
+    assert_eq!(calls, "first ab cd ");
+}
+
+#[tokio::test]
+async fn errors_of_later_batches_are_reported_too() {
+    let cases =
+        r#"*c* | e) echo '@nix {"action":"msg","level":0,"msg":"x","raw_msg":"typo"}' >&2; exit 1 ;;"#;
+    let error = in_batches(1, cases).await.0.unwrap();
+    assert!(
+        error.contains("microvms.c") && error.contains("microvms.e") && !error.contains("microvms.d"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -276,7 +302,7 @@ async fn joint_error_is_reported_when_search_times_out() {
     let nix_log =
         nix_log(r#"@nix {"action":"msg","level":0,"msg":"x","raw_msg":"undefined variable 'pkgz'"}"#);
     let wanted = Some(vec![wanted("a"), wanted("b")]);
-    let error = Evaluation::new(&nix, &short, &source).diagnose(wanted, &nix_log).await;
+    let error = evaluation(&nix, &short, &source).diagnose(wanted, &nix_log).await;
     assert_eq!(error.to_string(), "evaluation failed: undefined variable 'pkgz'");
 }
 
@@ -287,7 +313,7 @@ async fn endless_output_and_runtime_hit_their_limits() {
     let mut short = cell();
     short.limits.time_ms = 1_000;
     let error = with_nix("exec sleep 1000", &short).await;
-    assert!(matches!(error, EvaluateError::TimeLimit { seconds: 1 }), "{error:?}");
+    assert!(matches!(error, EvaluateError::TimeLimit { seconds: 1, vm: None }), "{error:?}");
 }
 
 #[tokio::test]
@@ -324,7 +350,7 @@ async fn vms_are_selected_by_name_if_listing_fails() {
             esac"#
         );
         let (nix, cell, source) = (program(&dir, &script), cell(), source());
-        assert_eq!(Evaluation::new(&nix, &cell, &source).without_configurations().await, names);
+        assert_eq!(evaluation(&nix, &cell, &source).without_configurations().await, names);
     }
 }
 

@@ -1,10 +1,11 @@
-//! Checks a deployment against the policy before anything is built. `apply` checks it again.
+//! Checks a deployment against the policy before its VMs are built. `apply` checks it again.
 //!
 //! The tenants of a deployment are known only after evaluation, so the middleware cannot check them.
 
 use std::collections::BTreeSet;
 
 use blixard_core::access::TenantRole;
+use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::state_machine::state::ClusterState;
 use blixard_proto::v1::DeployEvent;
 use blixard_proto::v1::deploy_event::Event;
@@ -40,11 +41,13 @@ fn audit_object(vms: &BTreeSet<VmId>) -> String {
     names.join(", ")
 }
 
+pub(super) fn check_roles(caller: &Caller, vms: &[ValidatedVm]) -> Result<(), Status> {
+    vms.iter().try_for_each(|one| caller.require(one.vm.tenant(), TenantRole::Deployer))
+}
+
 /// Checks the caller's role in each tenant, and then each tenant's `allow` and quota.
 pub(super) async fn check(server: &Server, order: &DeployOrder, found: &Recalled) -> Result<(), Status> {
-    for one in &found.vms {
-        order.caller.require(one.vm.tenant(), TenantRole::Deployer)?;
-    }
+    check_roles(&order.caller, &found.vms)?;
     let defined = found.vms.iter().map(|one| (&one.vm, &one.spec)).collect();
     let check = |state: &ClusterState| state.check_limits_after_scaling(&defined, &order.rollout.settings);
     if server.replica.read(check).is_ok() {

@@ -17,7 +17,7 @@ use crate::{Server, status};
 
 pub(super) async fn run(server: &Server, mut order: DeployOrder, events: &Events) -> Result<(), Status> {
     let (Recalled { vms, missing, configurations, .. }, _) =
-        admitted(server, builder(server)?, &mut order, true, events).await?;
+        admitted(server, builder(server)?, &mut order, true, None, events).await?;
     let unbuilt = vms.iter().filter(|vm| missing.contains(&vm.out)).map(|vm| vm.vm.clone());
     let builds: BTreeSet<VmId> = unbuilt.collect();
     let listed = Listed { vms: vms.iter().map(|vm| vm.vm.clone()).collect(), configurations };

@@ -5,21 +5,25 @@ use std::collections::BTreeSet;
 
 use blixard_core::deploy::older_commit::commit_of;
 use blixard_core::deploy::partition::keep_former_default;
-use blixard_core::deploy::validate::{ValidatedVm, ValidationError, admit};
+use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::deploy::{dry_run, replicas};
-use blixard_core::ports::nix::{EvaluateError, Evaluated, NixStore, group_vm_errors};
+use blixard_core::ports::nix::NixStore;
 use blixard_core::state_machine::command::{CacheEvaluation, DeployRollout, TakeOver};
-use blixard_core::state_machine::state::{ClusterState, EvaluationKey, NamedFlake};
+use blixard_core::state_machine::state::{ClusterState, NamedFlake};
 use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_core::store::gc_roots::{build_root, upload_root};
 use blixard_proto::hint::with_hint;
-use blixard_proto::v1::deploy_event::{self, Building, Evaluating, Event};
+use blixard_proto::v1::deploy_event::{self, Building, Event};
 use blixard_types::spec::OnPartition;
 use blixard_types::{DeploymentId, StorePath, UploadId};
+use futures_util::FutureExt as _;
+use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::define::{Defined, define};
+use super::early_build::{Batches, EarlyBuild};
 use super::eval_cache::{self, Recalled, lookup};
+use super::evaluate::evaluate;
 use super::trace::Stage;
 use super::{DeployOrder, Events, access, emit, older_commit, sink, size};
 use crate::roots::{BuildsInFlight, UploadGuard};
@@ -45,14 +49,30 @@ pub(super) async fn prepare(
     let mut first = true;
     loop {
         let stage = Stage::begin(order, "evaluate");
-        let (Recalled { vms, missing, configurations, .. }, memory) =
-            stage.end(admitted(server, builder, order, first, events).await)?;
+        let (batches, evaluated) = mpsc::unbounded_channel();
+        let early = EarlyBuild { server, store, caller: order.caller.clone(), deployment, events };
+        let early = early.run(evaluated).boxed().shared();
+        let found = tokio::select! {
+            biased;
+            found = admitted(server, builder, order, first, Some(batches), events) => found,
+            never = early.clone().then(|_| std::future::pending()) => never,
+        };
+        let (Recalled { vms, missing, configurations, .. }, memory) = stage.end(found)?;
         server.replica.read(|state| check_machine(state, order, &vms))?;
         if first {
             older_commit::warn(server, order, &vms, events).await;
         }
         let stage = Stage::begin(order, "build");
-        match stage.end(build(store, deployment, &vms, missing, events).await) {
+        let building = async {
+            // The current early build may take long, and the existing runners must survive it.
+            if !missing.is_empty() && early.clone().now_or_never().is_none() {
+                reserve_roots(store, deployment, &vms).await?;
+            }
+            let mut built = early.await?;
+            built.extend(build(store, deployment, &vms, &missing - &built, events).await?);
+            Ok(built)
+        };
+        match stage.end(building.await) {
             Ok(built) => {
                 let defined = define(server, builder, deployment, vms, &built).await?;
                 return Ok(Prepared { defined, configurations, memory });
@@ -111,6 +131,7 @@ pub(super) async fn admitted(
     builder: &Builder,
     order: &mut DeployOrder,
     is_first_attempt: bool,
+    batches: Option<Batches>,
     events: &Events,
 ) -> Result<(Recalled, Option<CacheEvaluation>), Status> {
     let key = eval_cache::key(builder, order);
@@ -122,7 +143,7 @@ pub(super) async fn admitted(
             emit(events, Event::Recalled(deploy_event::Recalled {})).await;
             (recalled, None)
         }
-        None => evaluate(builder, order, key, events).await?,
+        None => evaluate(builder, order, key, batches, events).await?,
     };
     order.named = found.name.clone().map(|name| NamedFlake { name, commit: commit_of(&order.source) });
     let commit = order.source.rev.clone().or_else(|| order.source.git.as_ref()?.dirty_rev.clone());
@@ -169,7 +190,7 @@ fn check_rollout_version(state: &ClusterState, rollout: &DeployRollout) -> Resul
     version::require(state, StateMachineVersion::V9, &feature)
 }
 
-/// Rejects a cycle or an unknown name in `update.after`, before anything is built. `apply` checks this again.
+/// Rejects a cycle or an unknown name in `update.after`, before the main build. `apply` checks this again.
 async fn check_order(server: &Server, rollout: &DeployRollout, vms: &[ValidatedVm]) -> Result<(), Status> {
     let defined = vms.iter().map(|one| (&one.vm, &one.spec)).collect();
     let check = |state: &ClusterState| state.check_order(&defined, &rollout.settings);
@@ -181,7 +202,7 @@ async fn check_order(server: &Server, rollout: &DeployRollout, vms: &[ValidatedV
     server.replica.read(check).map_err(|rejection| status::rejection(&rejection))
 }
 
-/// Rejects a VM whose secrets do not exist, before anything is built. `apply` checks this again.
+/// Rejects a VM whose secrets do not exist, before the main build. `apply` checks this again.
 async fn check_secrets(server: &Server, vms: &[ValidatedVm]) -> Result<(), Status> {
     let Some(user) = vms.iter().find(|vm| vm.spec.has_secret_keys()) else { return Ok(()) };
     // The secret may just have been set through another server.
@@ -234,82 +255,18 @@ pub(super) fn check_machine(
     checked.map_err(|rejection| status::rejection(&rejection))
 }
 
-/// Checks that the flake's source in the Nix store has the hash that the caller sent, so that exactly the caller's
-/// source is evaluated.
-async fn check_source(builder: &Builder, order: &DeployOrder) -> Result<(), Status> {
-    let path = &order.source.path;
-    let found = builder.store.nar_hash(path.clone()).await.map_err(|error| status::nix_command(&error))?;
-    match found {
-        Some(hash) if hash == order.source.nar_hash => Ok(()),
-        Some(hash) => {
-            let wanted = order.source.nar_hash;
-            let text = format!("source {path} has hash {hash} on the builder, but was locked with {wanted}");
-            Err(Status::failed_precondition(text))
-        }
-        None => Err(absent("source", path)),
-    }
-}
-
-async fn check_lock(builder: &Builder, order: &DeployOrder) -> Result<(), Status> {
-    let lock = order.source.lock.iter().cloned().collect();
-    let missing = builder.store.missing(lock).await.map_err(|error| status::nix_command(&error))?;
-    match missing.first() {
-        None => Ok(()),
-        Some(lock) => Err(absent("lock file", lock)),
-    }
-}
-
-fn absent(what: &str, path: &StorePath) -> Status {
-    let text = format!("the {what} {path} is not in the builder's store");
-    with_hint(Status::failed_precondition(text), "run `blixard deploy` again to upload the missing path")
-}
-
-async fn evaluate(
-    builder: &Builder,
-    order: &DeployOrder,
-    key: EvaluationKey,
-    events: &Events,
-) -> Result<(Recalled, Option<CacheEvaluation>), Status> {
-    check_source(builder, order).await?;
-    check_lock(builder, order).await?;
-    emit(events, Event::Evaluating(Evaluating {})).await;
-    let (source, selection) = (order.source.clone(), order.selection.clone());
-    let evaluated = builder.evaluator.evaluate(source, selection, sink(events)).await;
-    if let Err(EvaluateError::Failed { trace, .. }) = &evaluated
-        && order.show_trace
-    {
-        emit(events, Event::Message(deploy_event::Message { text: trace.clone() })).await;
-    }
-    let Evaluated { vms: evaluated, configurations, name, on_failure } =
-        evaluated.map_err(|error| status::evaluate(&error))?;
-    if evaluated.is_empty() {
-        let hint = "define at least one `microvms.<name>` output (the README has an example); to remove the last \
-             VM, run `blixard vm delete`";
-        return Err(with_hint(Status::invalid_argument("the flake's `microvms` is empty"), hint));
-    }
-    let attributes = evaluated.iter().map(|vm| vm.attribute.clone()).collect();
-    let vms = admit(evaluated).map_err(|problems| refused(&problems))?;
-    let outs = vms.iter().map(|vm| vm.out.clone()).collect();
-    let missing = builder.store.missing(outs).await.map_err(|error| status::nix_command(&error))?;
-    let found = Recalled { vms, missing: missing.into_iter().collect(), configurations, name, on_failure };
-    let memory = eval_cache::memory(key, attributes, &found);
-    Ok((found, memory))
-}
-
-fn refused(problems: &[ValidationError]) -> Status {
-    let errors = problems.iter().map(|error| {
-        // The code below relies on a validation error being displayed as `ATTRIBUTE: PROBLEM`.
-        let (whole, problem) = (error.to_string(), error.problem.to_string());
-        let attribute = whole.strip_suffix(&format!(": {problem}")).unwrap_or(&error.attribute);
-        (attribute.to_owned(), problem)
-    });
-    let hint = problems.first().map_or("", ValidationError::hint);
-    with_hint(Status::invalid_argument(group_vm_errors(errors)), hint)
+async fn reserve_roots(
+    store: &dyn NixStore,
+    deployment: DeploymentId,
+    vms: &[ValidatedVm],
+) -> Result<(), Status> {
+    let roots = vms.iter().map(|vm| (build_root(deployment, &vm.vm), vm.out.clone())).collect();
+    store.reserve_roots(roots).await.map_err(|error| status::root(&error))
 }
 
 /// Builds the missing runners (the packages that start the VMs) and returns their paths. Adds GC roots for all runners
 /// first, because a build may take hours and garbage collection would remove the existing ones.
-async fn build(
+pub(super) async fn build(
     store: &dyn NixStore,
     deployment: DeploymentId,
     vms: &[ValidatedVm],
@@ -319,8 +276,7 @@ async fn build(
     if missing.is_empty() {
         return Ok(missing);
     }
-    let roots = vms.iter().map(|vm| (build_root(deployment, &vm.vm), vm.out.clone())).collect();
-    store.reserve_roots(roots).await.map_err(|error| status::root(&error))?;
+    reserve_roots(store, deployment, vms).await?;
     // Check again which VM packages are missing, because some may have been garbage-collected before their GC roots
     // were added.
     let outs = vms.iter().map(|vm| vm.out.clone()).collect();
@@ -345,8 +301,6 @@ mod tests {
     use blixard_proto::v1::DeployEvent;
     use blixard_types::spec::{OnFailure, Rollout};
     use blixard_types::{RequestId, Spec};
-    use futures_util::FutureExt as _;
-    use tokio::sync::mpsc;
 
     use super::*;
     use crate::deploy::{Effect, Unlisted, run};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use blixard_closure::Fetcher;
+use blixard_closure::{Downloads, Fetcher};
 use blixard_core::host::unit::HostLayout;
 use blixard_core::ports::{Clock, Entropy as _};
 use blixard_core::state_machine::state::NodeFacts;
@@ -37,6 +37,8 @@ pub(super) struct AgentDeps {
     pub(super) systemd: Arc<Systemd>,
     pub(super) nix: Arc<NixCli>,
     pub(super) clock: Arc<dyn Clock>,
+    /// Lets the node's closure server relay what this host is fetching.
+    pub(super) downloads: Downloads,
 }
 
 pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> {
@@ -126,5 +128,6 @@ fn fetcher(config: &Config, deps: &AgentDeps) -> std::io::Result<Arc<Fetcher>> {
     let importer = importer::command(std::env::current_exe()?, &config.nix.store_command);
     let limits = config.transfer.fetch();
     let peers = Arc::new(ClosureAccess::new(deps.node, deps.mesh.clone(), limits));
-    Ok(Arc::new(Fetcher::new(peers, deps.nix.clone(), importer, Arc::clone(&deps.clock), limits)))
+    let fetcher = Fetcher::new(peers, deps.nix.clone(), importer, Arc::clone(&deps.clock), limits);
+    Ok(Arc::new(fetcher.relaying(config.cluster.listen.is_some().then(|| deps.downloads.clone()))))
 }

@@ -24,7 +24,7 @@ use blixard_proto::v1::store_service_server::StoreServiceServer;
 use blixard_proto::v1::task_service_server::TaskServiceServer;
 use blixard_proto::v1::vm_service_server::VmServiceServer;
 use blixard_proto::v1::volume_service_server::VolumeServiceServer;
-use blixard_server::{CallingNode, HostStoreApi, Keyring, host_store_service};
+use blixard_server::{CallingNode, HostStoreApi, Keyring, auto_gc, host_store_service};
 use blixard_systemd::{Journalctl, Systemd};
 use blixard_types::NodeAddress;
 use futures_util::StreamExt as _;
@@ -107,8 +107,9 @@ async fn serve(config: &Config, member: NodeFile, shutdown: &Shutdown) -> Result
     if let Some(cache) = BinaryCache::of(config, name.as_str(), nix.clone(), signer) {
         parts.spawn(background(cache.serve()));
     }
-    let access = Arc::new(servers.clone());
-    let host = agent(config, AgentDeps { node, servers: access, mesh, systemd, nix, clock })?;
+    parts.spawn(background(auto_gc::run(nix.clone(), nix.clone(), config.storage.gc_below_bytes())));
+    let (access, downloads) = (Arc::new(servers.clone()), services.closures.downloads());
+    let host = agent(config, AgentDeps { node, servers: access, mesh, systemd, nix, clock, downloads })?;
     let (host, nodes) = (metrics.add_host(host), node_directory.clone());
     parts.spawn(background(metrics.run(node, Arc::new(move || nodes.directory()))));
     let address = config.cluster.listen.clone();

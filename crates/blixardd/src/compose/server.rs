@@ -9,7 +9,7 @@ use blixard_nix::NixCli;
 use blixard_pki::KeyFiles;
 use blixard_raft::{NodeStopped, RaftNode};
 use blixard_server::roots::BuildsInFlight;
-use blixard_server::{AuditLog, Listener, Services, access_service};
+use blixard_server::{AuditLog, Listener, Services, access_service, auto_gc};
 use blixard_server::{Builder, Forwarding, Keyring, LeaseManagerHandle, Replica, Server};
 use blixard_server::{
     bootstrap, fetch_authority, leader, roots, run_certificate_renewal, services, store_service,
@@ -111,10 +111,12 @@ async fn serve(
     let mut parts: JoinSet<Result<(), RunError>> = JoinSet::new();
     let (listener, socket_access) = listen(&config.api.socket, &config.api.group)?;
     let mut metrics = NodeMetrics::new(config, &name, &server.keyring, &systemd);
+    let serve = config.transfer.serve();
+    let closures = ClosureServer::new(nix.clone(), Arc::clone(&server.clock), serve, cluster::caller);
     let host = config.node.roles.contains(&Role::Host).then(|| {
         let (mesh, clock) = (access.mesh.clone(), Arc::clone(&server.clock));
         let (servers, nix) = (Arc::new(access), nix.clone());
-        agent(config, AgentDeps { node, servers, mesh, systemd, nix, clock })
+        agent(config, AgentDeps { node, servers, mesh, systemd, nix, clock, downloads: closures.downloads() })
     });
     let host = host.transpose()?.map(|host| metrics.add_host(host));
     let apis = api::Apis {
@@ -145,8 +147,6 @@ async fn serve(
         parts.spawn(background(web::serve(address, config.web.url.clone(), guarded)));
     }
     parts.spawn(api::local(apis.clone(), for_users, listener, socket_access));
-    let serve = config.transfer.serve();
-    let closures = ClosureServer::new(nix.clone(), Arc::clone(&server.clock), serve, cluster::caller);
     let listen_on = config.cluster.listen.clone();
     parts.spawn(api::cluster(server.clone(), apis, closures, raft.clone(), listen_on, tls));
     if let Some(cache) = BinaryCache::of(config, name.as_str(), nix.clone(), signer) {
@@ -159,6 +159,8 @@ async fn serve(
     parts.spawn(shutdown.clone().guard_quorum(server.clone()));
     parts.spawn(run_until_stopped(leader::leases::run(server.clone(), asks, config.fencing.timings())));
     spawn_duties(&mut parts, &server);
+    parts.spawn(background(leader::retention::run(server.clone(), config.storage.keep_generations)));
+    parts.spawn(background(auto_gc::run(nix.clone(), nix.clone(), config.storage.gc_below_bytes())));
     parts.spawn(background(bootstrap::announce(server.clone(), name, roles)));
     // The task that removes unneeded GC roots returns immediately on a node that is not a builder, which must not stop
     // the daemon.

@@ -8,6 +8,8 @@ use serde::Deserialize;
 /// The lowest allowed memory limit for a flake evaluation. Nix needs this much to start.
 const MEMORY_MIN_MIB: u64 = 128;
 
+const JOBS_MAX: usize = 256;
+
 /// Upper bound for settings in MiB. It keeps the conversion to bytes from overflowing.
 const MIB_MAX: u64 = 1 << 40;
 
@@ -27,6 +29,8 @@ pub(crate) struct Sources {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Evaluation {
+    /// Maximum number of concurrent Nix processes.
+    pub(crate) jobs: Option<usize>,
     pub(crate) time_limit_s: u64,
     pub(crate) memory_max_mib: u64,
     /// Maximum size of a flake evaluation's result and messages, in MiB.
@@ -65,6 +69,7 @@ impl Default for Sources {
 impl Default for Evaluation {
     fn default() -> Self {
         Self {
+            jobs: None,
             time_limit_s: 300,
             memory_max_mib: 4096,
             output_max_mib: 16,
@@ -105,6 +110,7 @@ impl Sources {
 impl Evaluation {
     pub(crate) fn limits(&self) -> EvaluationLimits {
         EvaluationLimits {
+            jobs: self.jobs,
             time_s: self.time_limit_s,
             memory_max: self.memory_max_mib << 20,
             output_max: self.output_max_mib << 20,
@@ -116,6 +122,11 @@ impl Evaluation {
     /// Validates these settings. Returns the first invalid configuration key and the reason.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
         let at_least = |least: u64| format!("must be at least {least}");
+        if self.jobs.is_some_and(|jobs| !(1..=JOBS_MAX).contains(&jobs)) {
+            let reason =
+                format!("must be between 1 and {JOBS_MAX}; omit it to choose by cores and available memory");
+            return Some(("evaluation.jobs", reason));
+        }
         if self.time_limit_s == 0 {
             return Some(("evaluation.time_limit_s", at_least(1)));
         }

@@ -57,6 +57,7 @@ fn reference_file_shows_every_key_and_default() {
     expected.transfer.fetch_bytes_per_s = Some(50_000_000);
     expected.transfer.send_bytes_per_s = Some(50_000_000);
     expected.api.listen = Some("[::]:7443".parse().unwrap());
+    expected.evaluation.jobs = Some(4);
     expected.web.listen = Some("127.0.0.1:7480".parse().unwrap());
     expected.web.url = Some("https://blixard.example.org".parse().unwrap());
     expected.metrics.listen = Some("[::]:9440".parse().unwrap());
@@ -69,7 +70,7 @@ fn reference_file_shows_every_key_and_default() {
     assert_eq!(parse(documented).unwrap(), Config::default());
     // Update this count when adding a key to the reference file.
     let keys = text.lines().filter(|line| line.contains(" = ") && !line.starts_with('#')).count();
-    assert_eq!(keys, 67);
+    assert_eq!(keys, 70);
 }
 
 #[test]
@@ -392,5 +393,16 @@ fn invalid_metrics_settings_are_rejected() {
     ] {
         let error = parse(text).unwrap_err();
         assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn generations_and_jobs_must_be_in_range() {
+    for (key, max) in [("storage.keep_generations", 10), ("evaluation.jobs", 256)] {
+        parse(&format!("{key} = {max}")).unwrap();
+        for value in [0, max + 1] {
+            let error = format!("{:?}", parse(&format!("{key} = {value}")).unwrap_err());
+            assert!(error.contains(key) && error.contains(&format!("between 1 and {max}")), "{error}");
+        }
     }
 }

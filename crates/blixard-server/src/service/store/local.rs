@@ -46,6 +46,7 @@ impl OwnStore {
             left = self.wait_for_roots(&roots).await?;
             Vec::new()
         };
+        let kept_bytes = self.collector.kept_bytes(without.clone()).await;
         let removed = match scope {
             Scope::WholeStore => remove(self.collector.as_ref(), without, request.dry_run).await,
             Scope::OnlyBlixard if request.dry_run => self.collector.own_dead(without).await.map(Some),
@@ -54,7 +55,14 @@ impl OwnStore {
         let removed = removed.map_err(|error| status::nix_command(&error))?;
         let Garbage { paths, bytes } = removed.unwrap_or_default();
         let roots_left = left.len() as u64;
-        Ok(CollectStoreResponse { paths, bytes, roots_left, uncounted: removed.is_none() })
+        Ok(CollectStoreResponse {
+            paths,
+            bytes,
+            roots_left,
+            uncounted: removed.is_none(),
+            kept_bytes,
+            free_bytes: self.collector.free_bytes(),
+        })
     }
 
     /// Which of the given GC roots exist on this node.
@@ -163,44 +171,16 @@ impl HostStoreApi {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU32, Ordering};
-
-    use blixard_core::ports::BoxFuture;
+    use blixard_fakes::garbage::FakeCollector;
 
     use super::*;
 
-    /// A store with too much garbage to measure.
-    #[derive(Default)]
-    struct TooMuch {
-        collected: AtomicU32,
-    }
-
-    impl GarbageCollector for TooMuch {
-        fn dead(&self, _: Vec<RootName>) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
-            let (command, reason) = ("nix-store --gc".to_owned(), "more than 3 bytes".to_owned());
-            Box::pin(async { Err(NixCommandError::Unexpected { command, reason }) })
-        }
-
-        fn collect(&self) -> BoxFuture<'_, Result<(), NixCommandError>> {
-            self.collected.fetch_add(1, Ordering::Relaxed);
-            Box::pin(async { Ok(()) })
-        }
-
-        fn own_dead(&self, without: Vec<RootName>) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
-            self.dead(without)
-        }
-
-        fn collect_own(&self) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
-            self.dead(Vec::new())
-        }
-    }
-
     #[tokio::test]
     async fn garbage_is_collected_when_measuring_fails() {
-        let store = TooMuch::default();
+        let store = FakeCollector::default();
         remove(&store, Vec::new(), true).await.unwrap_err();
-        assert_eq!(store.collected.load(Ordering::Relaxed), 0, "a dry run removes nothing");
+        assert!(store.collections().is_empty(), "a dry run removes nothing");
         assert_eq!(remove(&store, Vec::new(), false).await.unwrap(), None);
-        assert_eq!(store.collected.load(Ordering::Relaxed), 1);
+        assert_eq!(store.collections(), ["whole"]);
     }
 }

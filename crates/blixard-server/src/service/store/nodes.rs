@@ -71,8 +71,17 @@ impl StoreApi {
 
 fn row(node: String, collected: Result<CollectStoreResponse, Status>) -> StoreGarbage {
     match collected {
-        Ok(CollectStoreResponse { paths, bytes, roots_left, uncounted }) => {
-            StoreGarbage { node, paths, bytes, roots_left, failed: String::new(), uncounted }
+        Ok(CollectStoreResponse { paths, bytes, roots_left, uncounted, kept_bytes, free_bytes }) => {
+            StoreGarbage {
+                node,
+                paths,
+                bytes,
+                roots_left,
+                failed: String::new(),
+                uncounted,
+                kept_bytes,
+                free_bytes,
+            }
         }
         Err(status) => {
             let failed = status::first_line(&status);
@@ -94,7 +103,8 @@ mod tests {
     fn failed_node_gets_row_with_reason() {
         let failed = row("b".to_owned(), Err(Status::unavailable("it is gone\nand more")));
         assert_eq!((failed.node.as_str(), failed.failed.as_str(), failed.paths), ("b", "it is gone", 0));
-        let done = CollectStoreResponse { paths: 3, bytes: 9, roots_left: 1, uncounted: false };
+        let done =
+            CollectStoreResponse { paths: 3, bytes: 9, roots_left: 1, ..CollectStoreResponse::default() };
         let row = row("a".to_owned(), Ok(done));
         assert_eq!((row.paths, row.bytes, row.roots_left, row.failed.as_str()), (3, 9, 1, ""));
     }

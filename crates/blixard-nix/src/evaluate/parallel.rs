@@ -1,0 +1,136 @@
+//! Runs the batches of an evaluation concurrently. `blixard_core::deploy::batches` chooses their sizes.
+
+use std::collections::BTreeMap;
+use std::sync::{MutexGuard, PoisonError};
+
+use blixard_core::deploy::batches::{BatchSizer, default_jobs};
+use blixard_core::ports::nix::{EvaluateError, EvaluatedVm, NixProgress, PartialResult, ProgressSink};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+
+use super::expression::{Batch, Wanted};
+use super::{Evaluation, Stopped};
+use crate::batches::batches;
+use crate::cli::EvaluationLimits;
+
+/// The number of Nix processes that an evaluation may run at once.
+pub(crate) fn jobs(limits: &EvaluationLimits) -> usize {
+    limits.jobs.unwrap_or_else(|| {
+        let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        default_jobs(cores, available_bytes(&meminfo).unwrap_or(0), limits.memory_max)
+    })
+}
+
+fn available_bytes(meminfo: &str) -> Option<u64> {
+    let value = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
+    value.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
+}
+
+impl Evaluation<'_> {
+    pub(crate) fn sizer(&self) -> MutexGuard<'_, BatchSizer> {
+        self.sizer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Evaluates all VMs. The first process also lists those that it leaves to others.
+    pub(super) async fn all(&self, progress: &ProgressSink) -> Result<Vec<EvaluatedVm>, Stopped> {
+        let size = self.sizer().first();
+        let (mut vms, rest) = match self.in_one_process(Batch::First(size), progress).await {
+            Err(Stopped::Error(error)) if is_limit(&error) => {
+                let wanted = self.list().await?;
+                self.shrink(wanted.get(..size).unwrap_or(&wanted), error, progress)?;
+                (Vec::new(), wanted)
+            }
+            first => first?,
+        };
+        (self.partial)(PartialResult::Counted(vms.len() + rest.len()));
+        self.report(&vms, rest.len());
+        vms.extend(self.in_batches(rest, progress).await?);
+        Ok(vms)
+    }
+
+    /// The first failure stops the other processes.
+    pub(super) async fn in_batches(
+        &self,
+        mut waiting: Vec<Wanted>,
+        progress: &ProgressSink,
+    ) -> Result<Vec<EvaluatedVm>, Stopped> {
+        let (mut processes, mut running, mut vms) = (FuturesUnordered::new(), BTreeMap::new(), Vec::new());
+        let mut started = 0_usize;
+        loop {
+            while !waiting.is_empty() && running.len() < self.sizer().jobs() {
+                let batch = self.take_batch(&mut waiting);
+                started += 1;
+                running.insert(started, batch.clone());
+                processes.push(async move {
+                    (started, self.in_one_process(Batch::Named(&batch), progress).await)
+                });
+            }
+            let Some((number, result)) = processes.next().await else { return Ok(vms) };
+            let batch = running.remove(&number).unwrap_or_default();
+            match result {
+                Ok((evaluated, _)) => {
+                    self.report(&evaluated, waiting.len() + running.values().map(Vec::len).sum::<usize>());
+                    vms.extend(evaluated);
+                }
+                Err(Stopped::Error(error)) => {
+                    self.shrink(&batch, error, progress)?;
+                    waiting.splice(..0, batch);
+                }
+                // The other unfinished VMs may have errors too.
+                Err(Stopped::Refused(_, nix_log)) => {
+                    let suspects = batch.into_iter().chain(running.into_values().flatten()).chain(waiting);
+                    return Err(Stopped::Refused(Some(suspects.collect()), nix_log));
+                }
+            }
+        }
+    }
+
+    /// The names of a batch must also fit on a command line.
+    fn take_batch(&self, waiting: &mut Vec<Wanted>) -> Vec<Wanted> {
+        let texts: Vec<_> = waiting.iter().take(self.sizer().next(waiting.len())).map(Wanted::nix).collect();
+        let size = batches(&texts, String::as_str).first().map_or(0, |fitting| fitting.len());
+        waiting.drain(..size).collect()
+    }
+
+    fn report(&self, vms: &[EvaluatedVm], unfinished: usize) {
+        if !vms.is_empty() && self.sizer().is_slow(unfinished) {
+            (self.partial)(PartialResult::Evaluated(vms.to_vec()));
+        }
+    }
+
+    /// Makes later batches smaller than one that has failed. Returns the error if that cannot help.
+    fn shrink(
+        &self,
+        batch: &[Wanted],
+        mut error: EvaluateError,
+        progress: &ProgressSink,
+    ) -> Result<(), EvaluateError> {
+        match &mut error {
+            EvaluateError::MemoryLimit { .. } if batch.len() > 1 => {
+                self.sizer().ran_out_of_memory(batch.len());
+            }
+            EvaluateError::TimeLimit { .. } if batch.len() > 1 => self.sizer().timed_out(),
+            EvaluateError::MemoryLimit { vm, .. } | EvaluateError::TimeLimit { vm, .. } => {
+                *vm = batch.first().map(Wanted::attribute);
+                return Err(error);
+            }
+            _ => return Err(error),
+        }
+        progress(NixProgress::Message { text: format!("{error}; retrying with fewer VMs at a time") });
+        Ok(())
+    }
+}
+
+fn is_limit(error: &EvaluateError) -> bool {
+    matches!(error, EvaluateError::MemoryLimit { .. } | EvaluateError::TimeLimit { .. })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn available_memory_is_read_in_bytes() {
+        assert_eq!(super::available_bytes("MemFree:  1 kB\nMemAvailable:    3 kB\n"), Some(3072));
+        assert_eq!(super::available_bytes("MemFree:  1 kB\n"), None);
+    }
+}

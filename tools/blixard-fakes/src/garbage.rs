@@ -1,0 +1,59 @@
+//! A garbage collector that records its collections, and cannot measure garbage.
+
+use std::sync::{Mutex, PoisonError};
+
+use blixard_core::ports::BoxFuture;
+use blixard_core::ports::nix::{Garbage, GarbageCollector, NixCommandError, RootName};
+
+#[derive(Debug, Default)]
+pub struct FakeCollector {
+    free_bytes: u64,
+    collections: Mutex<Vec<&'static str>>,
+}
+
+impl FakeCollector {
+    pub fn with_free_bytes(free_bytes: u64) -> Self {
+        Self { free_bytes, ..Self::default() }
+    }
+
+    /// The scope of each collection so far: `whole`, `own` or `stale`.
+    pub fn collections(&self) -> Vec<&'static str> {
+        self.collections.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn record<T: Default>(&self, scope: &'static str) -> BoxFuture<'_, Result<T, NixCommandError>> {
+        self.collections.lock().unwrap_or_else(PoisonError::into_inner).push(scope);
+        Box::pin(async { Ok(T::default()) })
+    }
+}
+
+impl GarbageCollector for FakeCollector {
+    fn dead(&self, _: Vec<RootName>) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
+        let (command, reason) = ("nix-store --gc".to_owned(), "more than 3 bytes".to_owned());
+        Box::pin(async { Err(NixCommandError::Unexpected { command, reason }) })
+    }
+
+    fn collect(&self) -> BoxFuture<'_, Result<(), NixCommandError>> {
+        self.record("whole")
+    }
+
+    fn own_dead(&self, without: Vec<RootName>) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
+        self.dead(without)
+    }
+
+    fn collect_own(&self) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
+        self.record("own")
+    }
+
+    fn collect_stale(&self) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
+        self.record("stale")
+    }
+
+    fn kept_bytes(&self, _: Vec<RootName>) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(async { None })
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        Some(self.free_bytes)
+    }
+}
