@@ -15,7 +15,10 @@ in
     `mkMicrovms { } { web = { imports = [ blixard.vmProfiles.web ]; }; }`
 
     The first argument accepts `nixpkgs` (default: Blixard's), `system` (default: "x86_64-linux"),
-    `modules` (added to every VM) and `specialArgs`.
+    `modules` (added to every VM), `specialArgs` and `sharePackages`.
+
+    With `sharePackages = true`, the VMs that set no `nixpkgs.*` option of their own use one package set. Such options
+    in `modules` must then be the same for every VM.
   */
   mkMicrovms =
     {
@@ -23,21 +26,25 @@ in
       system ? "x86_64-linux",
       modules ? [ ],
       specialArgs ? { },
+      sharePackages ? false,
     }:
     let
       machine =
-        name: module:
+        name: ownModules:
         nixpkgs.lib.nixosSystem {
           inherit system specialArgs;
           modules = [
             self.nixosModules.guest
             { networking.hostName = lib.mkDefault name; }
-            module
           ]
+          ++ ownModules
           ++ modules;
         };
+      # `modules` may set options that only the VMs' own modules declare.
+      template = machine "template" [ { _module.check = false; } ];
+      sharing = lib.optional sharePackages (import ./share-packages.nix template);
     in
-    lib.mapAttrs (name: module: (machine name module).config.blixard.vm.runner);
+    lib.mapAttrs (name: module: (machine name ([ module ] ++ sharing)).config.blixard.vm.runner);
 
   /**
     Checks the value of a flake's output `blixard.cluster`, and fills in its defaults.

@@ -28,6 +28,7 @@
       ./expected.nix
       ./expected-monitoring.nix
       ./expected-rollouts.nix
+      ./expected-sharing.nix
     ];
     # Each must evaluate without an error.
     evaluated = import ./evaluated.nix inputs;

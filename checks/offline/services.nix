@@ -16,7 +16,7 @@ in
   blixard.vm.vcpus = 1;
   # Only guests with ports need the cluster network.
   blixard.vm.interfaces = lib.mkIf (config.blixard.vm.ports == { }) (lib.mkDefault [ ]);
-  microvm.shares = [
+  microvm.shares = lib.mkIf (!config.blixard.vm.shareHostStore) [
     {
       tag = "ro-store";
       source = "/nix/store";

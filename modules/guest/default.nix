@@ -148,6 +148,7 @@ in
     ./agent.nix
     ./assertions.nix
     ./host-key.nix
+    ./host-store.nix
     ./identity.nix
     ./network.nix
     ./replicas.nix

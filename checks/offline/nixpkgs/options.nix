@@ -152,6 +152,8 @@ in
       flake.setFlakeRegistry = bool;
       flake.setNixPath = bool;
       overlays = list types.raw;
+      hostPlatform = lib.mkOption { type = types.raw; };
+      buildPlatform = withDefault types.raw config.nixpkgs.hostPlatform;
     };
 
     security.virtualisation.flushL1DataCache = string;
