@@ -48,6 +48,8 @@ pub enum Fixture {
     GuestUnits,
     /// Three real guests of two tenants on the cluster network.
     Network,
+    /// Runners that are expensive to evaluate, and cannot be built.
+    Heavy,
     /// A flake without VMs.
     Empty,
 }
@@ -71,6 +73,7 @@ impl Fixture {
             Self::RealGuest => "real-guest",
             Self::GuestUnits => "guest-units",
             Self::Network => "network",
+            Self::Heavy => "heavy",
             Self::Empty => "empty",
         }
     }
@@ -112,6 +115,7 @@ pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
         | Fixture::Profiles
         | Fixture::RealGuest
         | Fixture::GuestUnits
+        | Fixture::Heavy
         | Fixture::Empty => {}
     }
     Ok(there)

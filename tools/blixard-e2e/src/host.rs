@@ -224,11 +224,14 @@ impl Host {
     /// Returns the command line that runs `argv` on the host.
     fn enter(&self, environment: &[&str], argv: &[&str]) -> anyhow::Result<Vec<String>> {
         let leader = self.leader().with_context(|| format!("{} is down", self.name))?.to_string();
+        let coverage =
+            std::env::var_os("BLIXARD_COVERAGE_DIR").map(|_| "LLVM_PROFILE_FILE=/dev/coverage/%m%c.profraw");
         let namespaces = ["--mount", "--uts", "--ipc", "--net", "--pid", "--cgroup", "--root", "--wd"];
         Ok([
             &["nsenter", "--target", &leader],
             &namespaces[..],
             &["--", "env", "--ignore-environment", "--chdir=/root", PATH, "HOME=/root", "LANG=C.UTF-8"],
+            coverage.as_slice(),
             environment,
             argv,
         ]

@@ -1,4 +1,4 @@
-//! The last release of Blixard, built from this repository's history for upgrade tests.
+//! The last release of Blixard, built from this repository's history for upgrade tests and benchmarks.
 //!
 //! The source and the programs are cached in `target/release-<commit>`.
 
@@ -27,15 +27,26 @@ const UNITS: [(&str, &str); 4] = [
 #[derive(Debug)]
 pub struct Release {
     directory: PathBuf,
+    programs: PathBuf,
 }
 
 impl Release {
     /// Builds the release unless it is cached. The first build takes minutes.
     pub fn build(workspace: &Workspace) -> anyhow::Result<Self> {
-        let release = Self { directory: workspace.target().join(format!("release-{COMMIT}")) };
-        if !release.directory.join("bin").exists() {
+        Self::cached(workspace, "bin", false)
+    }
+
+    /// Like [`Self::build`], with optimizations and the release's own `blixard-bench`.
+    pub fn build_optimized(workspace: &Workspace) -> anyhow::Result<Self> {
+        Self::cached(workspace, "bin-release", true)
+    }
+
+    fn cached(workspace: &Workspace, programs: &str, optimized: bool) -> anyhow::Result<Self> {
+        let directory = workspace.target().join(format!("release-{COMMIT}"));
+        let release = Self { programs: directory.join(programs), directory };
+        if !release.programs.exists() {
             release.extract(workspace)?;
-            release.compile()?;
+            release.compile(optimized)?;
         }
         Ok(release)
     }
@@ -54,34 +65,39 @@ impl Release {
         process::run(&["tar", "--extract", "--file", &archive, "--directory", &source]).map(drop)
     }
 
-    fn compile(&self) -> anyhow::Result<()> {
+    fn compile(&self, optimized: bool) -> anyhow::Result<()> {
         let (manifest, target) = (self.path("source/Cargo.toml"), self.path("target"));
         let packages = ["-p", "blixardd", "-p", "blixard-cli", "-p", "blixard-lease"];
         let build = ["cargo", "build", "--locked", "--manifest-path", &manifest, "--target-dir", &target];
-        process::run(&[&["env", "CARGO_INCREMENTAL=0"][..], &build, &packages].concat())?;
-        // `bin` marks a finished build, so it appears atomically.
+        let (extra, built) = if optimized {
+            (&["--release", "-p", "blixard-bench"][..], "target/release")
+        } else {
+            (&[][..], "target/debug")
+        };
+        process::run(&[&["env", "CARGO_INCREMENTAL=0"][..], &build, &packages, extra].concat())?;
+        // The directory marks a finished build, so it appears atomically.
         let staging = self.directory.join("bin.new");
         fs::create_dir_all(&staging)?;
-        for program in PROGRAMS {
-            fs::copy(self.directory.join("target/debug").join(program), staging.join(program))?;
+        for program in PROGRAMS.into_iter().chain(optimized.then_some("blixard-bench")) {
+            fs::copy(self.directory.join(built).join(program), staging.join(program))?;
         }
-        fs::rename(&staging, self.directory.join("bin"))?;
+        fs::rename(&staging, &self.programs)?;
         fs::remove_dir_all(&target).with_context(|| format!("cannot remove {target}"))
     }
 
     /// The release's `blixard` command.
     pub fn cli(&self) -> PathBuf {
-        self.directory.join("bin/blixard")
+        self.program("blixard")
+    }
+
+    pub fn program(&self, name: &str) -> PathBuf {
+        self.programs.join(name)
     }
 
     /// Installs the release's programs and units on a host, and starts them.
     pub fn install(&self, host: &Host, config: &str) -> anyhow::Result<()> {
         for program in PROGRAMS {
-            host.copy_in(
-                &self.directory.join("bin").join(program),
-                &format!("/usr/local/bin/{program}"),
-                0o755,
-            )?;
+            host.copy_in(&self.program(program), &format!("/usr/local/bin/{program}"), 0o755)?;
         }
         for (directory, unit) in UNITS {
             let file = self.directory.join("source").join(directory).join(unit);

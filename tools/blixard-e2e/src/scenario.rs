@@ -37,6 +37,7 @@ mod nixos_tests;
 mod no_capacity;
 mod observability;
 mod orphan_cleanup;
+mod parallel_evaluation;
 mod plain_microvm_nix;
 mod plan;
 mod profiles_boot;
@@ -120,6 +121,7 @@ const UNGROUPED: &[Scenario] = &[
     no_capacity::SCENARIO,
     orphan_cleanup::SCENARIO,
     hostile_evaluation::SCENARIO,
+    parallel_evaluation::SCENARIO,
     bad_input::SCENARIO,
     nix_evaluates::SCENARIO,
     plain_microvm_nix::SCENARIO,
@@ -138,6 +140,8 @@ const UNGROUPED: &[Scenario] = &[
     closures::remote_host_fetches::SCENARIO,
     closures::corrupt_peer::SCENARIO,
     closures::delta_transfer::SCENARIO,
+    closures::relay_transfer::SCENARIO,
+    closures::disk_use::SCENARIO,
     closures::daemon_killed_mid_import::SCENARIO,
     closures::gc_during_fetch::SCENARIO,
     closures::peer_dies_mid_transfer::SCENARIO,

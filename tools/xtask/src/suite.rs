@@ -35,6 +35,7 @@ const LONG: &[&str] = &[
     "daemon_restart_short",
     "dashboard",
     "delta_transfer",
+    "disk_use",
     "drain",
     "failover_paused",
     "fence_under_load",
@@ -54,6 +55,7 @@ const LONG: &[&str] = &[
     "large_deployment",
     "leader_and_host_die_together",
     "leader_kill",
+    "local_flake_upload",
     "manual_rollback",
     "minority_partition",
     "named_flake",
@@ -63,6 +65,7 @@ const LONG: &[&str] = &[
     "observability",
     "one_becomes_three",
     "orphan_cleanup",
+    "parallel_evaluation",
     "peer_dies_mid_transfer",
     "plan",
     "profiles_boot",
@@ -70,11 +73,13 @@ const LONG: &[&str] = &[
     "quotas",
     "real_guest_units",
     "rebalance",
+    "relay_transfer",
     "remote_access",
     "removed_node_certificate",
     "rolling_update",
     "server_disk_full",
     "services_gone",
+    "shares",
     "store_full",
     "switch_reboot",
     "task",
@@ -161,7 +166,7 @@ fn run_scenarios(workspace: &Workspace, scenarios: &[Scenario], lanes: usize) ->
     Ok(ExitCode::SUCCESS)
 }
 
-fn has_nextest() -> bool {
+pub(crate) fn has_nextest() -> bool {
     let output = Command::new("cargo-nextest").args(["nextest", "--version"]).output();
     output.is_ok_and(|output| output.status.success())
 }

@@ -4,8 +4,10 @@
 pub(super) mod corrupt_peer;
 pub(super) mod daemon_killed_mid_import;
 pub(super) mod delta_transfer;
+pub(super) mod disk_use;
 pub(super) mod gc_during_fetch;
 pub(super) mod peer_dies_mid_transfer;
+pub(super) mod relay_transfer;
 pub(super) mod remote_host_fetches;
 pub(super) mod store_full;
 pub(super) mod transfer_limits;

@@ -25,7 +25,8 @@ struct Test {
     machines: &'static [&'static str],
 }
 
-const TESTS: [Test; 10] = [
+const TESTS: [Test; 11] = [
+    Test { name: "updates", machines: &["builder", "host"] },
     Test { name: "network", machines: &["machine"] },
     Test { name: "single-host", machines: &["machine"] },
     Test { name: "plain-microvm-nix", machines: &["machine"] },
@@ -111,6 +112,8 @@ fn stand_in(host: &Host, machine: &str, test: &Test, binaries: &Binaries) -> any
     // The module checks its configuration with this program.
     host.copy_in(&binaries.blixardd, "/usr/local/bin/blixardd", 0o755)?;
     host.place_guest_agent(binaries)?;
+    // The module puts it next to the daemon, in the system profile.
+    host.run_ok(&["ln", "-sf", "/usr/libexec/virtiofsd", "/usr/local/bin"])?;
     let etc = build("etc")?;
     host.run_ok(&["ln", "-s", &build("system")?, "/run/current-system"])?;
     // Build the closures on every machine, so that they survive the loss of another.

@@ -21,9 +21,14 @@ launch() {
     mkdir -p "$CGROUPS/$host" && echo 0 >"$CGROUPS/$host/cgroup.procs" || exit 1
     mount -t overlay overlay -o "lowerdir=$IMAGE,upperdir=$directory/upper,workdir=$directory/work" "$directory/root" || exit 1
     export SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1
+    # `cargo xtask coverage` collects profiles below /dev, which stays writable in sandboxed units.
+    local coverage=()
+    if [[ -n ${BLIXARD_COVERAGE_DIR:-} ]]; then
+        coverage=("--bind=$BLIXARD_COVERAGE_DIR:/dev/coverage" "systemd.setenv=LLVM_PROFILE_FILE=/dev/coverage/%m%c.profraw")
+    fi
     exec systemd-nspawn --quiet --directory="$directory/root" --boot --machine="$host" --register=no \
         --keep-unit --network-bridge=br0 --capability=all --resolv-conf=off --timezone=off \
-        --link-journal=no --console=pipe
+        --link-journal=no --console=pipe "${coverage[@]}"
 }
 export -f launch
 

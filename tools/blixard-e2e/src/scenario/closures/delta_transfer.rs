@@ -4,7 +4,7 @@
 use anyhow::{Context as _, ensure};
 
 use super::{LAB, Lab, ROOT};
-use crate::host::Host;
+use crate::host::{Binaries, Host};
 use crate::runners::{self, Runner};
 use crate::scenario::cluster::{Kind, bootstrap_config, join};
 use crate::scenario::{Context, Needs, Scenario};
@@ -16,22 +16,40 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     run,
 };
 
-const IMAGE_BYTES: u64 = 24 << 20;
+pub(super) const IMAGE_BYTES: u64 = 24 << 20;
 const RECEIVED: &str = "/sys/class/net/host0/statistics/rx_bytes";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(2)?.hosts().to_vec();
     let [builder, host] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };
-    builder.install_blixard_with(&binaries, &bootstrap_config(builder, Kind::Builds))?;
-    builder.run_ok(&["blixard", "cluster", "init"])?;
-    join(host, &binaries, builder, Kind::Host)?;
-    builder.await_success("blixard node list | grep -w n2 | grep -w ready")?;
-    // Builds can read /usr. Base64 is a quarter larger than its compressed form.
-    builder
-        .shell(&format!("head -c {} /dev/urandom | base64 -w 0 > /usr/share/noise", IMAGE_BYTES / 4 * 3))?;
+    form_cluster(&hosts, &binaries, "")?;
     deployments(builder, host)?;
 
+    let lab = into_lab(hosts, &binaries)?;
+    falls_back_to_whole_paths(&lab)?;
+    avoids_a_slow_peer(&lab)?;
+    resumes_and_compresses(&lab)
+}
+
+/// The first host builds, with these additional settings. The others only run VMs.
+pub(super) fn form_cluster(hosts: &[Host], binaries: &Binaries, settings: &str) -> anyhow::Result<()> {
+    let (builder, others) = hosts.split_first().context("no hosts")?;
+    builder.install_blixard_with(binaries, &(bootstrap_config(builder, Kind::Builds) + settings))?;
+    builder.run_ok(&["blixard", "cluster", "init"])?;
+    for host in others {
+        join(host, binaries, builder, Kind::Host)?;
+        builder.await_success(&format!("blixard node list | grep -w {} | grep -w ready", host.name()))?;
+    }
+    // Builds can read /usr. Base64 is a quarter larger than its compressed form.
+    builder
+        .shell(&format!("head -c {} /dev/urandom | base64 -w 0 > /usr/share/noise", IMAGE_BYTES / 4 * 3))
+        .map(drop)
+}
+
+/// Stops the daemons, and adds an image to the first host.
+pub(super) fn into_lab(hosts: Vec<Host>, binaries: &Binaries) -> anyhow::Result<Lab> {
+    let builder = hosts.first().context("no hosts")?;
     for one in &hosts {
         one.copy_in(&binaries.closure_lab, LAB, 0o755)?;
         one.shell("systemctl stop blixardd; rm -rf /nix/var/nix/gcroots/blixard")?;
@@ -39,18 +57,14 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let root = builder.run_ok(&["nix-store", "--add", "/usr/share/noise"])?.trim().to_owned();
     builder.shell(&format!("mkdir -p $(dirname {ROOT}); ln -s {root} {ROOT}"))?;
     let reference = builder.run_ok(&[LAB, "reference", &root])?.trim().to_owned();
-    let lab = Lab { hosts, root, reference };
-    falls_back_to_whole_paths(&lab)?;
-    avoids_a_slow_peer(&lab)?;
-    resumes_and_compresses(&lab)
+    Ok(Lab { hosts, root, reference })
 }
 
 fn received(host: &Host) -> anyhow::Result<u64> {
     Ok(host.run_ok(&["cat", RECEIVED])?.trim().parse()?)
 }
 
-/// Deploys a VM whose image has `prefix` new blocks in front. Returns the percentage of the image that was received.
-fn deploy(builder: &Host, host: &Host, name: &str, prefix: u32) -> anyhow::Result<u64> {
+pub(super) fn script_with_image(name: &str, prefix: u32) -> String {
     let build = format!(
         "export PATH=/usr/bin; head -c {} /dev/urandom | cat - /usr/share/noise > $out",
         prefix * 4096
@@ -58,7 +72,12 @@ fn deploy(builder: &Host, host: &Host, name: &str, prefix: u32) -> anyhow::Resul
     let image = format!(
         r#"derivation {{ name = "{name}-{prefix}.img"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ "-ec" "{build}" ]; }}"#
     );
-    let (script, before) = (format!("exec sleep infinity < ${{{image}}}"), received(host)?);
+    format!("exec sleep infinity < ${{{image}}}")
+}
+
+/// Deploys a VM whose image has `prefix` new blocks in front. Returns the percentage of the image that was received.
+pub(super) fn deploy(builder: &Host, host: &Host, name: &str, prefix: u32) -> anyhow::Result<u64> {
+    let (script, before) = (script_with_image(name, prefix), received(host)?);
     runners::deploy(builder, &[Runner { script: &script, ..Runner::sleeper(name) }])?;
     let sum = format!("sha256sum /nix/store/*-{name}-{prefix}.img");
     ensure!(host.shell(&sum)? == builder.shell(&sum)?, "the host has another image than the builder");

@@ -1,0 +1,50 @@
+//! Deploys one new image to three hosts at once, and counts the bytes that its builder sends.
+
+use anyhow::{Context as _, ensure};
+
+use super::Lab;
+use super::delta_transfer::{IMAGE_BYTES, form_cluster, into_lab, script_with_image};
+use crate::host::Host;
+use crate::runners::{self, Runner};
+use crate::scenario::{Context, Needs, Scenario};
+
+pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
+    name: "relay_transfer",
+    shows: "hosts that fetch one image relay it to each other, and bypass a slow host",
+    needs: Needs::Blixard,
+    run,
+};
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    let binaries = context.binaries()?;
+    let hosts = context.test_cluster(4)?.hosts().to_vec();
+    form_cluster(&hosts, &binaries, "[transfer]\nsend_bytes_per_s = 1000000\n")?;
+    let (builder, others) = hosts.split_first().context("no hosts")?;
+    let (script, before) = (script_with_image("web", 1), sent(builder)?);
+    runners::deploy(
+        builder,
+        &[Runner { script: &script, ..Runner::sleeper("web").with_spec("replicas = 3;") }],
+    )?;
+    let percent = (sent(builder)? - before) * 100 / IMAGE_BYTES;
+    ensure!(percent < 150, "the builder sent {percent} % of the image");
+    for host in others {
+        host.shell("nix-store --verify-path /nix/store/*-web-1.img")?;
+    }
+    bypasses_a_slow_relay(&into_lab(hosts, &binaries)?)
+}
+
+fn sent(host: &Host) -> anyhow::Result<u64> {
+    Ok(host.run_ok(&["cat", "/sys/class/net/host0/statistics/tx_bytes"])?.trim().parse()?)
+}
+
+fn bypasses_a_slow_relay(lab: &Lab) -> anyhow::Result<()> {
+    let (source, slow) = (Lab::serve(lab.source(0)?, 7000, "")?, lab.source(1)?);
+    let relay = |host: &Host| format!("--relay {}:7001", host.address());
+    slow.shell(&format!("systemd-run {} --rate 100000", lab.fetch_command(&[&source], &relay(slow))))?;
+    let unfinished = format!("test -s {}.tmp-255", lab.root);
+    slow.await_success(&unfinished)?;
+    let fetched = lab.fetch(&[&source], &relay(lab.target()?))?;
+    ensure!(fetched.stderr.contains("relay"), "{}", fetched.unexpected("used no relay"));
+    slow.shell(&unfinished).context("the fast host waited for the slow one")?;
+    lab.check_complete()
+}

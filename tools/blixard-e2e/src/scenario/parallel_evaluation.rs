@@ -1,0 +1,70 @@
+//! Deploys flakes whose VMs are slow to evaluate. They wait in an import from derivation, which needs no CPU time.
+
+use anyhow::{Context as _, ensure};
+
+use super::{Context, Needs, Scenario};
+use crate::host::Host;
+use crate::runners::{self, Runner};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "parallel_evaluation",
+    shows: "VMs are evaluated in parallel and built meanwhile, and the time limit applies to each batch",
+    needs: Needs::Blixard,
+    run,
+};
+
+/// Builds can read /usr.
+const WAITS: &str = "until [ -e /usr/share/go ]; do sleep 0.2; done";
+const TWO_EVALUATORS: &str =
+    "[ $(systemctl list-units --no-legend 'blixard-confined-*evaluate*' | wc -l) = 2 ]";
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    let host = &context.host()?;
+    let config = format!("[node]\nname = \"{}\"\n[evaluation]\njobs = 2\n", host.name());
+    host.install_blixard_with(&context.binaries()?, &config)?;
+
+    let flake = write(host, &["sleep 2", "sleep 2", "sleep 2", "sleep 2", WAITS, WAITS])?;
+    let is_built = "test -x /nix/store/*-microvm-d/bin/microvm-run";
+    deploy_once(host, flake, &format!("{is_built} && {TWO_EVALUATORS}"))
+        .context("building while evaluating")?;
+    host.shell("[ $(blixard vm list | grep -cw healthy) = 6 ]")?;
+    // The first batch of an unknown flake would take all four.
+    deploy_once(host, write(host, &[WAITS; 4])?, TWO_EVALUATORS)
+        .context("remembering that the flake is slow")?;
+
+    host.shell("echo 'time_limit_s = 20' >> /etc/blixard/blixardd.toml; systemctl restart blixardd")?;
+    host.run_ok(&["blixard", "deploy", write(host, &["sleep 6"; 4])?]).context("splitting a slow batch")?;
+    let refused = host.run(&["blixard", "deploy", write(host, &["true", "sleep 1000"])?])?;
+    let is_named =
+        refused.stderr.contains("the evaluation of microvms.b was stopped: it took longer than 20 s");
+    ensure!(is_named, "{}", refused.unexpected("did not name the slow VM"));
+    Ok(())
+}
+
+/// Writes a flake with one VM for each command, which its evaluation runs.
+fn write(host: &Host, commands: &[&str]) -> anyhow::Result<&'static str> {
+    let spec = |(name, command)| {
+        let script = format!("PATH=/usr/bin; {command}; echo {{}} > $out");
+        (
+            name,
+            format!(
+                r#"labels = import (derivation {{ name = "{name}"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ "-c" "{script}" ]; }});"#
+            ),
+        )
+    };
+    let specs: Vec<_> = ["a", "b", "c", "d", "e", "f"].into_iter().zip(commands).map(spec).collect();
+    runners::write(
+        host,
+        &specs.iter().map(|(name, spec)| Runner::sleeper(name).with_spec(spec)).collect::<Vec<_>>(),
+    )
+}
+
+/// Lets the waiting evaluations finish once the shell `condition` holds.
+fn deploy_once(host: &Host, flake: &str, condition: &str) -> anyhow::Result<()> {
+    host.shell(&format!(
+        "blixard deploy {flake} >/run/deploy.log 2>&1 & pid=$!; trap 'cat /run/deploy.log >&2' EXIT
+         until {condition}; do kill -0 $pid; [ $SECONDS -lt 120 ]; sleep 0.5; done
+         touch /usr/share/go; wait $pid; rm /usr/share/go"
+    ))
+    .map(drop)
+}
