@@ -5,6 +5,7 @@
 mod api;
 mod closure;
 mod deploy_overhead;
+mod evaluation;
 mod failover;
 mod grants;
 mod guest_access;
@@ -18,6 +19,7 @@ mod raft_bytes;
 mod raft_vs_etcd;
 mod rollout;
 mod schedule;
+mod servers;
 mod start_storm;
 
 use std::process::ExitCode;
@@ -41,6 +43,9 @@ const ALL: &[Bench] = &[
     closure::SMALL,
     closure::RTT,
     closure::update::BENCH,
+    closure::update::LARGE,
+    evaluation::BENCH,
+    evaluation::LARGE,
     raft_bytes::BENCH,
     schedule::BENCH,
     start_storm::BENCH,

@@ -11,6 +11,7 @@
 )]
 
 mod bench;
+mod coverage;
 mod demo;
 mod lanes;
 mod nix;
@@ -63,6 +64,8 @@ enum Command {
         #[arg(long, hide = true)]
         ready: bool,
     },
+    /// Report the line coverage of each shipped crate; needs the LLVM tools of the compiler's version
+    Coverage(coverage::Arguments),
     /// Run cluster simulations with many seeds; see `cargo xtask sim -- --help`
     Sim {
         /// Arguments for the simulator: --seeds, --minutes, --profile, --seed, --broken
@@ -101,6 +104,7 @@ fn main() -> ExitCode {
         Command::E2e { list: true, .. } => Ok(suite::list()),
         Command::E2e { scenarios, ready: true, .. } => suite::e2e_here(&scenarios),
         Command::E2e { scenarios, jobs, .. } => suite::e2e(&scenarios, jobs),
+        Command::Coverage(arguments) => coverage::run(&arguments),
         Command::Sim { arguments } => suite::sim(&arguments),
         Command::Testhost(command) => testhost::run(command),
         Command::Demo { keep } => demo::demo(keep),

@@ -30,6 +30,8 @@ const VMS: u32 = 20;
 const ROUNDS: u32 = 5;
 const SETTLE_LIMIT: Duration = Duration::from_mins(3);
 
+const CONFIG: &str = "[metrics]\nlisten = \"127.0.0.1:9440\"\n[web]\nlisten = \"127.0.0.1:7480\"\n[host]\ncpu_overcommit = 20\n";
+
 const SCRIPT: &str = r#"#!/bin/bash
 # What a person would write: build all, start each, be sure that it is up.
 set -euo pipefail
@@ -79,7 +81,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
 }
 
 fn measure(host: &Host, binaries: &Binaries) -> anyhow::Result<Outcome> {
-    host.install_blixard(binaries)?;
+    host.install_blixard_with(binaries, CONFIG)?;
     host.write("/usr/local/bin/peer", SCRIPT, 0o755)?;
     host.run_ok(&["bash", "-euc", ACCOUNTS, "accounts", &VMS.to_string()])?;
     let flake = fixture::prepare(host, Fixture::Sleepers(VMS))?;
@@ -95,13 +97,14 @@ fn measure(host: &Host, binaries: &Binaries) -> anyhow::Result<Outcome> {
         rounds.push(round);
     }
     ours(host, &flake)?;
+    host.shell("curl -fsS 127.0.0.1:9440/metrics; curl -sS 127.0.0.1:7480; sleep 3")?;
     let memory = resident_megabytes(host)?;
     let mut outcome = Outcome::new(BENCH.name, ROUNDS);
     let seconds = |metric, pairs, must, goal| Rounds { metric, unit: "s", pairs, must, goal };
     outcome.add_rounds(&seconds("deploy of 20 new VMs", firsts(&rounds), 1.5, 1.0));
     outcome.add_rounds(&seconds("deploy of 20 unchanged VMs", repeats(&rounds), 0.5, 0.2));
-    let memory = Limit { metric: "RSS of the daemon, 20 VMs, idle", unit: "MB", ours: memory, must: 60.0 };
-    outcome.add_limit(&memory, Better::Lower);
+    let memory = Limit { metric: "RSS of the daemon, 20 VMs, idle", unit: "MB", ours: memory, must: 45.0 };
+    outcome.add_aim(&memory, 30.0, Better::Lower);
     Ok(outcome)
 }
 

@@ -2,16 +2,18 @@
 //!
 //! The leader is a process built from the production crates, with its log on disk. A second process simulates the hosts
 //! and sends their heartbeats over loopback, without TLS. Ten thousand VMs are placed on them. The leader's CPU time
-//! per second comes from the kernel. There is no comparable peer.
+//! per second comes from the kernel. The baseline is the same benchmark at the first release.
 
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::Context as _;
 use blixard_e2e::Workspace;
+use blixard_e2e::release::Release;
 use serde::Deserialize;
 
 use super::grants::{HostResults, Waits};
-use super::outcome::{Better, Limit};
+use super::outcome::{Better, Limit, Rounds, alternate, median};
 use super::{Bench, Outcome};
 use crate::step;
 
@@ -21,6 +23,7 @@ pub(super) const BENCH: Bench = Bench {
     run,
 };
 
+const ROUNDS: u32 = 3;
 const HOSTS: &str = "1000";
 const VMS: &str = "10000";
 const LISTEN: &str = "127.0.0.1:27440";
@@ -32,6 +35,13 @@ const MEMORY_MIB: f64 = 400.0;
 const P99_MS: f64 = 100.0;
 /// Half the heartbeat interval, so that no host comes close to lease expiry, even with the fast timings.
 const LONGEST_MS: f64 = 500.0;
+const LIMITS: [(&str, &str, f64); 5] = [
+    ("CPU time per second", "ms", CPU_MS),
+    ("memory", "MiB", MEMORY_MIB),
+    ("p99 from a heartbeat to its grant", "ms", P99_MS),
+    ("p99 while VMs are placed", "ms", P99_MS),
+    ("maximum grant latency", "ms", LONGEST_MS),
+];
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -46,12 +56,34 @@ struct LeaderResults {
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     step::cargo(workspace, &["build", "--release", "--bin", "blixard-bench"], &[])?;
     let program = workspace.target().join("release/blixard-bench");
+    let release = step::step("building the first release", || Release::build_optimized(workspace))?;
+    let baseline = release.program("blixard-bench");
+    let rounds = alternate(ROUNDS, || measure(workspace, &program), || measure(workspace, &baseline))?;
+    let mut outcome = Outcome::new(BENCH.name, ROUNDS);
+    let pairs = rounds.iter().map(|(ours, baseline)| (ours[0], baseline[0])).collect();
+    outcome.add_rounds(&Rounds {
+        metric: "CPU time / first release",
+        unit: "ms",
+        pairs,
+        must: 0.6,
+        goal: 0.3,
+    });
+    for (index, (metric, unit, must)) in LIMITS.into_iter().enumerate() {
+        let ours = median(rounds.iter().filter_map(|(ours, _)| ours.get(index).copied()).collect())
+            .context("no rounds")?;
+        outcome.add_limit(&Limit { metric, unit, ours, must }, Better::Lower);
+    }
+    Ok(outcome)
+}
+
+/// Returns a figure for each of [`LIMITS`].
+fn measure(workspace: &Workspace, program: &Path) -> anyhow::Result<[f64; 5]> {
     let data = workspace.target().join("bench-idle-cost");
     if data.exists() {
         std::fs::remove_dir_all(&data).context("cannot remove the data of an earlier run")?;
     }
-    let leader = Command::new(&program)
-        .args(["attended", "--listen", LISTEN, "--hosts", HOSTS, "--vms", VMS, "--dir"])
+    let leader = Command::new(program)
+        .args(["attended", "--listen", LISTEN, "--hosts", HOSTS, "--vms", VMS, "--seconds", "10", "--dir"])
         .arg(&data)
         .stdout(Stdio::piped())
         .spawn()
@@ -63,7 +95,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
             Err(error) => Seen::Instead(error.to_string()),
         })
     })?;
-    let hosts = Command::new(&program)
+    let hosts = Command::new(program)
         .args(["attend", &format!("http://{LISTEN}"), "--hosts", HOSTS])
         .stdout(Stdio::piped())
         .spawn()
@@ -94,15 +126,5 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
         let [half, most, longest] = [50, 99, 100].map(|percent| waits.at(percent));
         step::say(&format!("grant latency {when}: p50 {half:.1}, p99 {most:.1}, max {longest:.1} ms"));
     }
-    let mut outcome = Outcome::new(BENCH.name, 1);
-    for (metric, unit, ours, must) in [
-        ("CPU time per second", "ms", of_leader.cpu_ms, CPU_MS),
-        ("memory", "MiB", of_leader.memory_mib, MEMORY_MIB),
-        ("p99 from a heartbeat to its grant", "ms", all.at(99), P99_MS),
-        ("p99 while VMs are placed", "ms", busy.at(99), P99_MS),
-        ("maximum grant latency", "ms", all.at(100), LONGEST_MS),
-    ] {
-        outcome.add_limit(&Limit { metric, unit, ours, must }, Better::Lower);
-    }
-    Ok(outcome)
+    Ok([of_leader.cpu_ms, of_leader.memory_mib, all.at(99), busy.at(99), all.at(100)])
 }

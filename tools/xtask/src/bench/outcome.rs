@@ -60,6 +60,9 @@ struct Row {
     better: Better,
     /// Whether the result is at least as good as `must`.
     pass: bool,
+    /// The row has no limit, so it cannot fail.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    information: bool,
 }
 
 impl Outcome {
@@ -87,6 +90,7 @@ impl Outcome {
             goal: *goal,
             better,
             pass: ratio.is_some_and(|ratio| better.reaches(ratio, *must)),
+            information: better.is_no_limit(*must),
         });
     }
 
@@ -99,7 +103,18 @@ impl Outcome {
     pub(crate) fn add_aim(&mut self, limit: &Limit<'_>, goal: f64, better: Better) {
         let Limit { metric, unit, ours, must } = *limit;
         let (metric, unit, pass) = (metric.to_owned(), unit.to_owned(), better.reaches(ours, must));
-        self.rows.push(Row { metric, unit, ours, peer: None, ratio: None, must, goal, better, pass });
+        self.rows.push(Row {
+            metric,
+            unit,
+            ours,
+            peer: None,
+            ratio: None,
+            must,
+            goal,
+            better,
+            pass,
+            information: better.is_no_limit(must),
+        });
     }
 
     /// Returns whether there is at least one metric and all metrics pass.
@@ -112,16 +127,18 @@ impl Outcome {
         let mut table = format!("{} ({} rounds)\n", self.bench, self.rounds);
         for row in &self.rows {
             let ratio = row.ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"));
-            let verdict = if row.pass { "pass" } else { "FAIL" };
+            let verdict = if row.information && row.pass {
+                "(information)".to_owned()
+            } else {
+                format!("(must {}, goal {})  {}", row.must, row.goal, if row.pass { "pass" } else { "FAIL" })
+            };
             // Writing to a `String` cannot fail.
             let peer = row.peer.map_or_else(|| "-".to_owned(), |peer| format!("{peer:.2}"));
             let _ = writeln!(
                 table,
-                "{:<32} ours {:>10.2} {unit}  peer {peer:>10} {unit}  ratio {ratio} (must {}, goal {})  {verdict}",
+                "{:<32} ours {:>10.2} {unit}  peer {peer:>10} {unit}  ratio {ratio} {verdict}",
                 row.metric,
                 row.ours,
-                row.must,
-                row.goal,
                 unit = row.unit,
             );
         }
@@ -130,6 +147,10 @@ impl Outcome {
 }
 
 impl Better {
+    fn is_no_limit(self, must: f64) -> bool {
+        self.reaches(0.0, must) && self.reaches(NO_LIMIT, must)
+    }
+
     /// Returns whether a value is at least as good as `must`. NaN never is.
     fn reaches(self, figure: f64, must: f64) -> bool {
         match self {
@@ -141,6 +162,19 @@ impl Better {
 
 /// The limit of a value that is only reported.
 pub(crate) const NO_LIMIT: f64 = f64::INFINITY;
+
+/// Measures Blixard and its peer once per round. Blixard goes first in every other round.
+pub(crate) fn alternate<T>(
+    rounds: u32,
+    mut ours: impl FnMut() -> anyhow::Result<T>,
+    mut peer: impl FnMut() -> anyhow::Result<T>,
+) -> anyhow::Result<Vec<(T, T)>> {
+    let round = |number: u32| {
+        let first = (number % 2 == 1).then(&mut peer).transpose()?;
+        Ok((ours()?, first.map_or_else(&mut peer, Ok)?))
+    };
+    (0..rounds).map(round).collect()
+}
 
 /// Returns the median: for an even count, the mean of the two middle values.
 pub(crate) fn median(mut figures: Vec<f64>) -> Option<f64> {
@@ -224,6 +258,19 @@ mod tests {
                 r#""peer":null,"ratio":null,"must":60.0,"goal":60.0,"better":"lower","pass":true}]}"#
             )
         );
+    }
+
+    #[test]
+    fn row_that_cannot_fail_is_information() {
+        for (must, better, end) in [
+            (0.0, Better::Higher, "(information)\n"),
+            (NO_LIMIT, Better::Lower, "(information)\n"),
+            (0.0, Better::Lower, "pass\n"),
+        ] {
+            let mut outcome = Outcome::new("", 1);
+            outcome.add_limit(&Limit { metric: "", unit: "", ours: 0.0, must }, better);
+            assert!(outcome.table().ends_with(end), "{}", outcome.table());
+        }
     }
 
     #[test]

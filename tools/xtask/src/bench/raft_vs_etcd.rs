@@ -3,11 +3,12 @@
 //! Each side runs three processes on loopback, with logs on the same disk, fsync on and TLS off. One load generator
 //! uses etcd's API with both: each caller writes 300 bytes to the leader, waits for the response and repeats. The sides
 //! alternate, and the order changes each round. The Blixard node uses the production crates (`blixard-raft`,
-//! `blixard-peer`) with an in-memory table.
+//! `blixard-peer`) with an in-memory table. The rows "with TLS" use real daemons instead; see [`tls`].
 
 mod etcd;
 mod group;
 mod ours;
+mod tls;
 
 use std::path::Path;
 
@@ -89,7 +90,8 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     if dir.exists() {
         std::fs::remove_dir_all(&dir).context("cannot remove the data of an earlier run")?;
     }
-    let outcome = measure(&tool, &etcd, &dir)?;
+    let mut outcome = measure(&tool, &etcd, &dir)?;
+    tls::measure(workspace, &etcd, Plan::chosen(), &mut outcome)?;
     std::fs::remove_dir_all(&dir).context("cannot remove the data of the run")?;
     Ok(outcome)
 }

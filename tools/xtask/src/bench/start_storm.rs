@@ -2,7 +2,7 @@
 //!
 //! The runners only sleep. The daemon is started while no unit runs, and is granted all of them. The baseline
 //! (`crates/blixard-systemd/examples/bare_starts.rs`) runs without the daemon and makes bare `StartTransientUnit` calls
-//! with the same settings and concurrency, on one connection. The two alternate. Each rate comes from systemd's
+//! with the same settings and concurrency, on one connection. The first release runs on a second host. Each rate comes from systemd's
 //! timestamps, from the first unit that began starting to the last that became active.
 
 use std::time::Duration;
@@ -12,21 +12,22 @@ use blixard_e2e::Workspace;
 use blixard_e2e::fixture::{self, Fixture};
 use blixard_e2e::host::{Binaries, Host};
 use blixard_e2e::image::Image;
+use blixard_e2e::release::Release;
 use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 use blixard_e2e::wait::{self, Seen};
 
-use super::outcome::{Better, Rounds};
+use super::outcome::{Better, Rounds, alternate};
 use super::{Bench, Outcome};
 use crate::step;
 
 pub(super) const BENCH: Bench = Bench {
     name: "start-storm",
-    measures: "200 VMs on one host: units started per second, compared with bare StartTransientUnit calls",
+    measures: "200 VMs on one host: units started per second, compared with the first release and bare StartTransientUnit calls",
     run,
 };
 
 const VMS: usize = 200;
-const ROUNDS: u32 = 5;
+const ROUNDS: u32 = 3;
 const LIMIT: Duration = Duration::from_mins(3);
 const BARE: &str = "/usr/local/bin/bare-starts";
 
@@ -36,55 +37,52 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     step::cargo(workspace, &bare, &[])?;
     step::say("profile: release (as shipped); VMs: health.activeForMs = 0");
     let image = Image::ready(workspace, &mut step::say)?;
-    let test_cluster = TestCluster::start(workspace, &image, 1, Lifetime::Attached)?;
-    let outcome = measure(workspace, test_cluster.host(0)?, &Binaries::released(workspace)?);
+    let test_cluster = TestCluster::start(workspace, &image, 2, Lifetime::Attached)?;
+    let outcome =
+        measure(workspace, test_cluster.host(0)?, test_cluster.host(1)?, &Binaries::released(workspace)?);
     outcome.and_then(|outcome| test_cluster.end().map(|()| outcome))
 }
 
-fn measure(workspace: &Workspace, host: &Host, binaries: &Binaries) -> anyhow::Result<Outcome> {
+fn measure(
+    workspace: &Workspace,
+    host: &Host,
+    old_host: &Host,
+    binaries: &Binaries,
+) -> anyhow::Result<Outcome> {
     // Each VM requests a core, as mostly idle guests do.
     let config = format!("[node]\nname = \"{}\"\n[host]\ncpu_overcommit = 200\n", host.name());
+    step::step("building the first release", || Release::build_optimized(workspace))?
+        .install(old_host, &config)?;
     host.install_blixard_with(binaries, &config)?;
     host.copy_in(&workspace.target().join("release/examples/bare_starts"), BARE, 0o755)?;
-    step::step("deploying 200 VMs", || deploy(host))?;
+    step::step("deploying 200 VMs", || [host, old_host].into_iter().try_for_each(deploy))?;
     let runner = host.run_ok(&["sh", "-c", "ls -d /nix/store/*-microvm-sleeper-1"])?;
     let program = format!("{}/bin/microvm-run", runner.trim());
-    let mut pairs = Vec::new();
-    for number in 0..ROUNDS {
-        let ours_first = number.is_multiple_of(2);
-        let (mut of_ours, mut of_peer) = (0.0, 0.0);
-        for ours_now in [ours_first, !ours_first] {
-            if ours_now {
-                of_ours = ours(host)?;
-            } else {
-                of_peer = peer(host, &program)?;
-            }
-        }
-        step::say(&format!("round {number}: ours {of_ours:.0}/s, bare calls {of_peer:.0}/s"));
-        pairs.push((of_ours, of_peer));
-    }
     let mut outcome = Outcome::new(BENCH.name, ROUNDS);
-    let rounds =
-        Rounds { metric: "units started per second, of 200", unit: "1/s", pairs, must: 0.8, goal: 1.0 };
-    outcome.add_figures(&rounds, Better::Higher);
+    for (metric, pairs, must, goal) in [
+        ("starts / bare calls", alternate(ROUNDS, || ours(host), || peer(host, &program))?, 0.8, 1.0),
+        ("starts / first release", alternate(ROUNDS, || ours(host), || ours(old_host))?, 1.3, 3.0),
+    ] {
+        step::say(&format!("{metric}: {pairs:.1?}"));
+        outcome.add_figures(&Rounds { metric, unit: "1/s", pairs, must, goal }, Better::Higher);
+    }
     Ok(outcome)
 }
 
 fn deploy(host: &Host) -> anyhow::Result<()> {
     let flake = fixture::prepare(host, Fixture::Sleepers(u32::try_from(VMS)?))?;
-    host.run_ok(&["blixard", "deploy", &flake]).map(drop)
+    host.run_ok(&["blixard", "deploy", &flake])?;
+    quiet(host)
 }
 
 /// Measures the daemon starting its assigned VMs.
 fn ours(host: &Host) -> anyhow::Result<f64> {
-    quiet(host)?;
     host.run_ok(&["systemctl", "start", "blixardd"])?;
     rate(host, "default")
 }
 
 /// Measures the bare calls, with nothing observing the units.
 fn peer(host: &Host, program: &str) -> anyhow::Result<f64> {
-    quiet(host)?;
     host.run_ok(&[BARE, &VMS.to_string(), program])?;
     rate(host, "bare")
 }
@@ -98,7 +96,7 @@ fn quiet(host: &Host) -> anyhow::Result<()> {
     })
 }
 
-/// Waits until all units of a tenant are active, and returns the starts per second.
+/// Waits until all units of a tenant are active, stops them, and returns the starts per second.
 fn rate(host: &Host, tenant: &str) -> anyhow::Result<f64> {
     // Poll the cgroup tree during the starts: querying 200 units would slow systemd down.
     let slice = host.see(&format!("/sys/fs/cgroup/blixard.slice/blixard-{tenant}.slice"))?;
@@ -118,6 +116,7 @@ fn rate(host: &Host, tenant: &str) -> anyhow::Result<f64> {
             Seen::Instead(format!("{active} of {}", units.len()))
         })
     })?;
+    quiet(host)?;
     let begun = spans.iter().map(|(begun, _)| *begun).min().context("no units")?;
     let active = spans.iter().map(|(_, active)| *active).max().context("no units")?;
     ensure!(active > begun, "the last unit became active at {active}, not after the first start at {begun}");

@@ -1,9 +1,16 @@
-//! A client of the TLS API listener.
+//! TLS clients of the API listener and of etcd.
+
+use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use blixard_pki::{AccessToken, api_client};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
@@ -38,4 +45,23 @@ pub(crate) async fn connect(token: &AccessToken) -> anyhow::Result<Channel> {
     });
     let channel = Endpoint::from_static("http://blixard").connect_with_connector(connector).await;
     channel.with_context(|| format!("cannot connect to {address}"))
+}
+
+/// Connects to a server whose certificate is in the PEM file `ca`.
+pub(crate) async fn connect_trusting(ca: &Path, endpoint: &Endpoint) -> anyhow::Result<Channel> {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(ca)?)?;
+    let mut config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    let tls = TlsConnector::from(Arc::new(config));
+    let address: std::net::SocketAddr = endpoint.uri().authority().context("no address")?.as_str().parse()?;
+    let connector = tower::service_fn(move |_| {
+        let tls = tls.clone();
+        async move {
+            let stream = TcpStream::connect(address).await?;
+            stream.set_nodelay(true)?;
+            tls.connect(address.ip().into(), stream).await.map(TokioIo::new)
+        }
+    });
+    Ok(endpoint.connect_with_connector(connector).await?)
 }

@@ -1,14 +1,18 @@
 //! Closed-loop load: each caller writes, waits for the response and writes again.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use blixard_pki::AccessToken;
 use bytes::Bytes;
 use clap::Args;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::api_calls::Call;
+use crate::api_client::{self, Bearer};
 use crate::etcd::kv_client::KvClient;
 use crate::etcd::maintenance_client::MaintenanceClient;
 use crate::etcd::{PutRequest, StatusRequest};
@@ -19,8 +23,14 @@ const CALLERS_PER_CONNECTION: usize = 64;
 #[derive(Args)]
 pub(crate) struct Arguments {
     /// Target, as http://host:port
-    #[arg(long)]
+    #[arg(long, default_value = "")]
     endpoint: String,
+    /// Connect with TLS, and trust the certificate in this PEM file
+    #[arg(long)]
+    ca: Option<PathBuf>,
+    /// Instead of writing keys, start the VM `load` through the daemon of this API token
+    #[arg(long)]
+    token_file: Option<PathBuf>,
     /// Number of concurrent callers
     #[arg(long)]
     callers: usize,
@@ -68,9 +78,15 @@ pub(crate) fn endpoint(address: &str) -> anyhow::Result<Endpoint> {
 
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     ensure!(arguments.callers > 0, "--callers must be at least 1");
+    let token = arguments.token_file.as_ref().map(std::fs::read_to_string).transpose()?;
+    let token = token.map(|text| text.parse::<AccessToken>()).transpose()?;
     let mut channels = Vec::new();
     for _ in 0..arguments.callers.div_ceil(CALLERS_PER_CONNECTION) {
-        channels.push(endpoint(&arguments.endpoint)?.connect().await.context("cannot connect")?);
+        channels.push(match (&token, &arguments.ca) {
+            (Some(token), _) => api_client::connect(token).await?,
+            (None, Some(ca)) => api_client::connect_trusting(ca, &endpoint(&arguments.endpoint)?).await?,
+            (None, None) => endpoint(&arguments.endpoint)?.connect().await.context("cannot connect")?,
+        });
     }
     let begun = Instant::now();
     let from = begun + Duration::from_millis(arguments.warm_ms);
@@ -78,6 +94,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let mut callers = JoinSet::new();
     for (caller, channel) in (0..arguments.callers).zip(channels.iter().cycle()) {
         let plan = Plan {
+            bearer: token.as_ref().map_or(Ok(None), api_client::bearer)?,
             value: Bytes::from(vec![b'v'; arguments.value]),
             next: caller as u64,
             step: arguments.callers as u64,
@@ -86,7 +103,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
             from,
             until,
         };
-        callers.spawn(call(KvClient::new(channel.clone()), plan));
+        callers.spawn(call(channel.clone(), plan));
     }
     let mut seen = Seen::default();
     while let Some(of_one) = callers.join_next().await {
@@ -119,6 +136,7 @@ fn quantile(sorted: &[u32], percent: usize) -> u32 {
 }
 
 struct Plan {
+    bearer: Bearer,
     value: Bytes,
     next: u64,
     step: u64,
@@ -128,7 +146,8 @@ struct Plan {
     until: Instant,
 }
 
-async fn call(mut client: KvClient<Channel>, mut plan: Plan) -> Seen {
+async fn call(channel: Channel, mut plan: Plan) -> Seen {
+    let mut client = KvClient::new(channel.clone());
     let mut seen = Seen::default();
     loop {
         let begun = Instant::now();
@@ -136,7 +155,11 @@ async fn call(mut client: KvClient<Channel>, mut plan: Plan) -> Seen {
             return seen;
         }
         let key = format!("key-{:012}", plan.next % plan.keys).into();
-        let answer = client.put(PutRequest { key, value: plan.value.clone() }).await;
+        let answer = if plan.bearer.is_some() {
+            Call::Write.send(channel.clone(), &plan.bearer, "load".to_owned()).await
+        } else {
+            client.put(PutRequest { key, value: plan.value.clone() }).await.map(drop)
+        };
         let ended = Instant::now();
         match answer {
             Err(_) => {
@@ -145,9 +168,9 @@ async fn call(mut client: KvClient<Channel>, mut plan: Plan) -> Seen {
                 tokio::task::yield_now().await;
                 continue;
             }
-            Ok(_) if !plan.fill && ended > plan.until => {}
-            Ok(_) if ended < plan.from => seen.early += 1,
-            Ok(_) => {
+            Ok(()) if !plan.fill && ended > plan.until => {}
+            Ok(()) if ended < plan.from => seen.early += 1,
+            Ok(()) => {
                 seen.latencies.push(u32::try_from((ended - begun).as_micros()).unwrap_or(u32::MAX));
             }
         }

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::Size;
 use crate::bench::Outcome;
 use crate::bench::outcome::{Better, Limit, NO_LIMIT, Rounds};
+use crate::bench::servers::{cluster_status, form_cluster, leader_address};
 
 /// `flooder` has the default rate limit.
 const POLICY: &str = r#"{ outputs = _: { blixard.cluster = {
@@ -53,23 +54,8 @@ impl Calls {
 
 /// Forms a cluster with one VM on each server, and gives the client tokens for the leader.
 pub(super) fn prepare(servers: &[Host], client: &Host, binaries: &Binaries) -> anyhow::Result<()> {
-    let (first, others) = servers.split_first().context("no servers")?;
-    let config = |host: &Host| {
-        format!(
-            "[node]\nname = \"{name}\"\n[api]\nlisten = \"{address}:7443\"\n\
-             [cluster]\nlisten = \"{address}:7440\"\nadvertise = \"{address}:7440\"\n",
-            name = host.name(),
-            address = host.address(),
-        )
-    };
-    first.install_blixard_with(binaries, &config(first))?;
-    first.run_ok(&["blixard", "cluster", "init"])?;
-    for host in others {
-        let token = first.run_ok(&["blixard", "cluster", "token", "create"])?;
-        host.write("/etc/blixard/join", token.trim(), 0o600)?;
-        host.install_blixard_with(binaries, &(config(host) + "join_file = \"/etc/blixard/join\"\n"))?;
-    }
-    first.await_success(&format!("[ $(blixard node list | grep -cw ready) = {} ]", servers.len()))?;
+    let first = servers.first().context("no servers")?;
+    form_cluster(servers, binaries)?;
 
     let pinned = |host: &Host| {
         let constraint =
@@ -85,10 +71,7 @@ pub(super) fn prepare(servers: &[Host], client: &Host, binaries: &Binaries) -> a
 
     first.write("/root/policy/flake.nix", POLICY, 0o644)?;
     first.run_ok(&["blixard", "cluster", "apply", "/root/policy"])?;
-    let status = cluster_status(first)?;
-    let leader =
-        servers.iter().find(|host| status.get("leader").and_then(Value::as_str) == Some(host.name()));
-    let address = format!("{}:7443", leader.context("the cluster has no leader")?.address());
+    let address = leader_address(servers)?;
     for user in ["flooder", "other"] {
         let token = first.run_ok(&["blixard", "token", "create", user, "--address", &address])?;
         client.write(&format!("/root/{user}.token"), token, 0o600)?;
@@ -159,10 +142,6 @@ fn round(client: &Host, size: &Size, flooded: bool) -> anyhow::Result<[Calls; 2]
     let results = [Calls::read(client, "reads")?, Calls::read(client, "writes")?];
     ensure!(results.iter().all(|calls| calls.limited == 0), "the other user was rate-limited");
     Ok(results)
-}
-
-fn cluster_status(host: &Host) -> anyhow::Result<Value> {
-    Ok(serde_json::from_str(&host.run_ok(&["blixard", "cluster", "status", "-o", "json"])?)?)
 }
 
 fn term(host: &Host) -> anyhow::Result<u32> {

@@ -1,15 +1,16 @@
 //! `update`: sends a guest's store image to a host that has its previous generation, compared with `nix copy`.
 
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use blixard_e2e::Workspace;
+use blixard_e2e::host::Host;
 use blixard_e2e::image::Image;
 use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 
 use super::{LAB, MEMORY_MIB, OURS, ROOT, Setup, THEIRS, WebServer};
-use crate::bench::outcome::{Better, Limit, Rounds};
+use crate::bench::outcome::{Better, Limit, Rounds, alternate};
 use crate::bench::{Bench, Outcome};
 use crate::step;
 
@@ -19,23 +20,29 @@ pub(in crate::bench) const BENCH: Bench = Bench {
     run,
 };
 
+pub(in crate::bench) const LARGE: Bench = Bench {
+    name: "update-large",
+    measures: "time and memory to send a changed image of 6 GiB, compared with one of 0.6 GiB",
+    run: run_large,
+};
+
 const ROUNDS: u32 = 3;
 const IMAGE_MB_MIN: f64 = 500.0 * 1.048_576;
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     step::cargo(workspace, &["build", "--release", "--bin", "blixard-closure-lab"], &[])?;
     let image = Image::ready(workspace, &mut step::say)?;
-    let test_cluster = TestCluster::start(workspace, &image, 2, Lifetime::Attached)?;
+    let test_cluster = TestCluster::start(workspace, &image, 4, Lifetime::Attached)?;
     let setup = step::step("building two images", || prepare(workspace, &test_cluster))?;
     let web = WebServer::start(setup.source, setup.address)?;
-    let outcome = compare(&setup)?;
+    let outcome = compare(&setup, test_cluster.hosts())?;
     drop(web);
     test_cluster.end().map(|()| outcome)
 }
 
 fn prepare<'a>(workspace: &Workspace, test_cluster: &'a TestCluster) -> anyhow::Result<Setup<'a>> {
     let (source, target) = (test_cluster.host(0)?, test_cluster.host(1)?);
-    for host in [source, target] {
+    for host in test_cluster.hosts() {
         host.copy_in(&workspace.target().join("release/blixard-closure-lab"), LAB, 0o755)?;
         host.shell(&format!("mkdir -p /scratch/extra $(dirname {ROOT})"))?;
     }
@@ -61,7 +68,7 @@ fn prepare<'a>(workspace: &Workspace, test_cluster: &'a TestCluster) -> anyhow::
     Ok(Setup { source, target, address, root: new.to_owned(), reference })
 }
 
-fn compare(setup: &Setup<'_>) -> anyhow::Result<Outcome> {
+fn compare(setup: &Setup<'_>, hosts: &[Host]) -> anyhow::Result<Outcome> {
     let Setup { source, target, address, root, .. } = setup;
     let megabytes = |script: &str| anyhow::Ok(source.shell(script)?.trim().parse::<f64>()? / 1e6);
     let sent = || megabytes("cat /sys/class/net/host0/statistics/tx_bytes");
@@ -104,8 +111,76 @@ fn compare(setup: &Setup<'_>) -> anyhow::Result<Outcome> {
             goal,
         });
     }
+    let pairs = first_transfers(setup, hosts)?;
+    outcome.add_rounds(&Rounds {
+        metric: "three hosts: relayed / direct",
+        unit: "s",
+        pairs,
+        must: 0.5,
+        goal: 0.37,
+    });
     for (metric, ours) in
         [("peak memory of the fetcher", memory), ("peak memory of the server", setup.serving_memory()?)]
+    {
+        outcome.add_limit(&Limit { metric, unit: "MiB", ours, must: MEMORY_MIB }, Better::Lower);
+    }
+    Ok(outcome)
+}
+
+/// The time until all other hosts have the image, without a base: with relaying, and each from the builder.
+fn first_transfers(setup: &Setup<'_>, hosts: &[Host]) -> anyhow::Result<Vec<(f64, f64)>> {
+    let Setup { address, reference, root, .. } = setup;
+    for host in hosts {
+        host.shell("tc qdisc replace dev host0 root tbf rate 300mbit burst 128kb latency 50ms")?;
+    }
+    let targets = hosts.get(1..).context("no hosts")?;
+    let transfer = |relays: bool| {
+        for host in targets {
+            host.await_success(&format!("rm -f {ROOT}; nix-store --gc; test ! -e {root}; sync"))?;
+        }
+        let fetch = |host: &Host| {
+            let relay = if relays { format!("--relay {}:{OURS}", host.address()) } else { String::new() };
+            host.shell(&format!("{LAB} fetch --closure '{reference}' --peer {address}:{OURS} {relay}"))
+                .map(drop)
+        };
+        let begun = Instant::now();
+        std::thread::scope(|scope| {
+            let fetches: Vec<_> = targets.iter().map(|host| scope.spawn(|| fetch(host))).collect();
+            fetches.into_iter().try_for_each(|fetch| fetch.join().ok().context("a fetch panicked")?)
+        })?;
+        Ok(begun.elapsed().as_secs_f64())
+    };
+    alternate(ROUNDS, || transfer(true), || transfer(false))
+}
+
+/// The images are random data, and the new one has 1 % more in front. Needs 30 GiB of disk space.
+fn run_large(workspace: &Workspace) -> anyhow::Result<Outcome> {
+    step::cargo(workspace, &["build", "--release", "--bin", "blixard-closure-lab"], &[])?;
+    let image = Image::ready(workspace, &mut step::say)?;
+    let measure = |mib: u32| {
+        let test_cluster = TestCluster::start(workspace, &image, 2, Lifetime::Attached)?;
+        let (source, target) = (test_cluster.host(0)?, test_cluster.host(1)?);
+        let add_image = |host: &Host, new_mib: u32| {
+            host.copy_in(&workspace.target().join("release/blixard-closure-lab"), LAB, 0o755)?;
+            host.shell(&format!(
+                "head -c {new_mib}M /dev/urandom > image
+                 head -c {mib}M /dev/zero | openssl aes-128-ctr -K 00 -iv 00 >> image
+                 mkdir -p $(dirname {ROOT}); ln -s $(nix-store --add image) {ROOT}; rm image; sync; readlink -n {ROOT}"
+            ))
+        };
+        let (root, address) = (add_image(source, mib / 100)?, source.address());
+        source.shell(&format!("systemd-run --quiet --unit=ours {LAB} serve --listen {address}:{OURS}"))?;
+        add_image(target, 0)?;
+        let reference = source.run_ok(&[LAB, "reference", &root])?.trim().to_owned();
+        let setup = Setup { source, target, address, root, reference };
+        let figures = (setup.fetch()?, setup.serving_memory()?);
+        test_cluster.end().map(|()| figures)
+    };
+    let ((usual, _), (large, serving)) = (measure(615)?, measure(6150)?);
+    let (mut outcome, pairs) = (Outcome::new(LARGE.name, 1), vec![(large.seconds, usual.seconds)]);
+    outcome.add_rounds(&Rounds { metric: "6 GiB / 0.6 GiB", unit: "s", pairs, must: 10.0, goal: 10.0 });
+    for (metric, ours) in
+        [("peak memory of the fetcher", large.memory_mib), ("peak memory of the server", serving)]
     {
         outcome.add_limit(&Limit { metric, unit: "MiB", ours, must: MEMORY_MIB }, Better::Lower);
     }
