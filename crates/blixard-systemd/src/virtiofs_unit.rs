@@ -8,6 +8,7 @@
 //! ```
 
 use blixard_core::ports::units::{FilesUnit, RestartPolicy, TransientUnit};
+use blixard_types::spec::ENV_IDENTITY;
 
 use crate::settings::{BadUnit, Setting, execution, lifecycle, order, resources, restart};
 
@@ -48,7 +49,10 @@ pub(crate) fn ties(unit: &TransientUnit) -> Vec<Setting> {
 pub(crate) fn settings(unit: &TransientUnit, files: &FilesUnit) -> Result<Vec<Setting>, BadUnit> {
     let path = files.argv.first().ok_or(BadUnit::NoProgram)?;
     let description = format!("Shared directories of {}", unit.name);
-    let mut all = execution(description, unit.slice.clone(), path, files.argv.clone(), &unit.environment);
+    // Only the hypervisor's unit has the runtime directory in which `blixard-lease` writes the identity disk.
+    let mut environment = unit.environment.clone();
+    environment.remove(ENV_IDENTITY);
+    let mut all = execution(description, unit.slice.clone(), path, files.argv.clone(), &environment);
     all.extend(order(unit));
     all.extend(lifecycle(unit).into_iter().filter(|(name, _)| !matches!(*name, "Type" | "NotifyAccess")));
     // Omit `RemainAfterExit`: only the exit of the hypervisor's unit needs to stay observable.
