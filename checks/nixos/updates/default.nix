@@ -1,5 +1,10 @@
 # Updates a guest on another machine, with few kept generations, and then moves it to the host's store.
-{ blixard, infra, ... }:
+{
+  blixard,
+  infra,
+  lib,
+  ...
+}:
 let
   common =
     { config, ... }:
@@ -10,6 +15,7 @@ let
       ];
       services.blixard = {
         openFirewall = true;
+        bridge.enable = lib.mkForce false;
         settings = {
           cluster.listen = "[::]:7440";
           cluster.advertise = "${config.networking.hostName}:7440";
