@@ -33,7 +33,7 @@ mod guest_options {
     const ENABLED_BY_OPTION: [&str; 3] = ["agent", "identity", "network"];
 
     /// Options that are shorthands for others, or that have no spec key.
-    const OF_THE_MODULE: [&str; 14] = [
+    const OF_THE_MODULE: [&str; 15] = [
         "agent.enable",
         "agent.package",
         "identity.enable",
@@ -43,6 +43,7 @@ mod guest_options {
         "vcpus",
         "task",
         "reportExitStatus",
+        "shareHostStore",
         "spec",
         "spec.*",
         "runner",
