@@ -1,7 +1,8 @@
 //! Blixard's interface to systemd: the units that run VMs, sandboxed programs, the lease watchdog's unit, and VM
 //! consoles from the journal.
 //!
-//! No D-Bus type is part of the public API. Out of scope: deciding which VMs run, and lease logic.
+//! Only [`run_unit_settings`] exposes D-Bus types, for the baseline of a benchmark. Out of scope: deciding which VMs
+//! run, and lease logic.
 
 mod accounts;
 mod bus;
@@ -32,3 +33,4 @@ pub use lease_watchdog::SystemdWatchdog;
 pub use logind::Logind;
 pub use manager::Systemd;
 pub use sandbox::{SandboxOptions, SystemdSandbox};
+pub use start::run_unit_settings;

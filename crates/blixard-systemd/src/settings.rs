@@ -283,7 +283,5 @@ pub(crate) const fn microseconds(milliseconds: u64) -> u64 {
     milliseconds.saturating_mul(1000)
 }
 
-// The explicit path is for `examples/bare_starts.rs`, which includes this file.
 #[cfg(test)]
-#[path = "settings/tests.rs"]
 mod tests;

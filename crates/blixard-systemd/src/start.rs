@@ -37,12 +37,8 @@ pub(crate) const JOB_MARGIN: Duration = Duration::from_secs(30);
 pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitError> {
     let name = unit.name.as_str();
     let refused = |reason: String| UnitError::Refused { action: ACTION, unit: name.to_owned(), reason };
-    let mut settings = settings(unit).map_err(|bad| refused(bad.to_string()))?;
+    let settings = run_unit_settings(unit).await?;
     let auxiliary = companions(unit).map_err(|bad| refused(bad.to_string()))?;
-    settings.extend(virtiofs_unit::ties(unit));
-    settings.extend(tap_unit::ties(unit));
-    settings.extend(credentials::settings(name, &credentials::find(&unit.credentials).await?));
-    settings.extend(device_groups::settings(unit).await);
     directory::prepare(&unit.working_directory, unit.account.as_ref()).await?;
     let link = bus.link()?;
     if let Some(files) = &unit.files
@@ -75,6 +71,22 @@ pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitErr
     let failed =
         if result == DEPENDENCY && !others.is_empty() { others.join(" or ") } else { name.to_owned() };
     Err(UnitError::Job { action: ACTION, unit: failed, result })
+}
+
+/// Returns the `StartTransientUnit` properties of a VM's own unit.
+///
+/// # Errors
+/// If the unit is invalid, or one of its credentials is missing.
+pub async fn run_unit_settings(unit: &TransientUnit) -> Result<Vec<Setting>, UnitError> {
+    let name = unit.name.as_str();
+    let refused =
+        |bad: BadUnit| UnitError::Refused { action: ACTION, unit: name.to_owned(), reason: bad.to_string() };
+    let mut settings = settings(unit).map_err(refused)?;
+    settings.extend(virtiofs_unit::ties(unit));
+    settings.extend(tap_unit::ties(unit));
+    settings.extend(credentials::settings(name, &credentials::find(&unit.credentials).await?));
+    settings.extend(device_groups::settings(unit).await);
+    Ok(settings)
 }
 
 /// Returns the auxiliary systemd units that the VM needs: one for virtiofsd and one for its tap interfaces.

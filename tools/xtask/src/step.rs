@@ -57,7 +57,16 @@ pub(crate) fn output(command: &mut Command) -> anyhow::Result<String> {
 
 /// Builds the release binaries, which takes minutes.
 pub(crate) fn build_release(workspace: &Workspace) -> anyhow::Result<()> {
-    cargo(workspace, &[INSTALLED.as_slice(), &["--release"]].concat(), &[])
+    build_release_programs(workspace, &["blixardd", "blixard", "blixard-lease", "blixard-guest"])
+}
+
+/// Builds installed programs or helpers with the release profile.
+///
+/// The selected packages decide the libraries' features. They are always the same, so no library is compiled twice.
+pub(crate) fn build_release_programs(workspace: &Workspace, programs: &[&str]) -> anyhow::Result<()> {
+    let mut words = [INSTALLED.as_slice(), &["-p", "blixard-lab", "--release"]].concat();
+    words.extend(programs.iter().flat_map(|&program| ["--bin", program]));
+    cargo(workspace, &words, &[])
 }
 
 /// Cargo arguments that build the programs of a host and the guest agent.

@@ -95,7 +95,7 @@ struct Setup<'a> {
 }
 
 fn run(workspace: &Workspace, case: &Case) -> anyhow::Result<Outcome> {
-    step::cargo(workspace, &["build", "--release", "--bin", "blixard-closure-lab"], &[])?;
+    step::build_release_programs(workspace, &["blixard-closure-lab"])?;
     let image = Image::ready(workspace, &mut step::say)?;
     let test_cluster = TestCluster::start(workspace, &image, 2, Lifetime::Attached)?;
     let outcome = measure(workspace, &test_cluster, case);

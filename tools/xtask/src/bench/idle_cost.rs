@@ -54,7 +54,7 @@ struct LeaderResults {
 }
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
-    step::cargo(workspace, &["build", "--release", "--bin", "blixard-bench"], &[])?;
+    step::build_release_programs(workspace, &["blixard-bench"])?;
     let program = workspace.target().join("release/blixard-bench");
     let release = step::step("building the first release", || Release::build_optimized(workspace))?;
     let baseline = release.program("blixard-bench");

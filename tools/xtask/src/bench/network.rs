@@ -42,7 +42,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
         (SMOKE, Binaries::built(workspace)?, "network, smoke test of debug builds")
     } else {
         step::build_release(workspace)?;
-        step::cargo(workspace, &["build", "--release", "--bin", "blixard-bench"], &[])?;
+        step::build_release_programs(workspace, &["blixard-bench"])?;
         (FULL, Binaries::released(workspace)?, BENCH.name)
     };
     let image = Image::ready(workspace, &mut step::say)?;

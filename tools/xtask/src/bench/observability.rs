@@ -56,9 +56,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     let (size, binaries, name) = if std::env::var_os(SMOKE_VARIABLE).is_some() {
         (SMOKE, Binaries::built(workspace)?, "observability, smoke test of debug builds")
     } else {
-        let mut build = vec!["build", "--release", "--workspace"];
-        build.extend(PROGRAMS.into_iter().flat_map(|program| ["--bin", program]));
-        step::cargo(workspace, &build, &[])?;
+        step::build_release_programs(workspace, &PROGRAMS)?;
         (FULL, Binaries::released(workspace)?, BENCH.name)
     };
     let mut outcome = Outcome::new(name, size.rounds);

@@ -83,7 +83,7 @@ impl Seen {
 }
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
-    step::cargo(workspace, &["build", "--release", "--bin", "blixard-bench"], &[])?;
+    step::build_release_programs(workspace, &["blixard-bench"])?;
     let tool = Tool::built(workspace);
     let etcd = etcd::program(workspace)?;
     let dir = workspace.target().join("bench/raft-vs-etcd");

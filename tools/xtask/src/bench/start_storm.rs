@@ -1,8 +1,8 @@
 //! `start-storm`: one host starts 200 VMs at once, as after a reboot.
 //!
 //! The runners only sleep. The daemon is started while no unit runs, and is granted all of them. The baseline
-//! (`crates/blixard-systemd/examples/bare_starts.rs`) runs without the daemon and makes bare `StartTransientUnit` calls
-//! with the same settings and concurrency, on one connection. The first release runs on a second host. Each rate comes from systemd's
+//! (`blixard-bench bare-starts`) runs without the daemon and makes bare `StartTransientUnit` calls with the same
+//! settings and concurrency, on one connection. The first release runs on a second host. Each rate comes from systemd's
 //! timestamps, from the first unit that began starting to the last that became active.
 
 use std::time::Duration;
@@ -29,12 +29,11 @@ pub(super) const BENCH: Bench = Bench {
 const VMS: usize = 200;
 const ROUNDS: u32 = 3;
 const LIMIT: Duration = Duration::from_mins(3);
-const BARE: &str = "/usr/local/bin/bare-starts";
+const HELPER: &str = "/usr/local/bin/blixard-bench";
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     step::build_release(workspace)?;
-    let bare = ["build", "--release", "-p", "blixard-systemd", "--example", "bare_starts"];
-    step::cargo(workspace, &bare, &[])?;
+    step::build_release_programs(workspace, &["blixard-bench"])?;
     step::say("profile: release (as shipped); VMs: health.activeForMs = 0");
     let image = Image::ready(workspace, &mut step::say)?;
     let test_cluster = TestCluster::start(workspace, &image, 2, Lifetime::Attached)?;
@@ -54,7 +53,7 @@ fn measure(
     step::step("building the first release", || Release::build_optimized(workspace))?
         .install(old_host, &config)?;
     host.install_blixard_with(binaries, &config)?;
-    host.copy_in(&workspace.target().join("release/examples/bare_starts"), BARE, 0o755)?;
+    host.copy_in(&binaries.writers, HELPER, 0o755)?;
     step::step("deploying 200 VMs", || [host, old_host].into_iter().try_for_each(deploy))?;
     let runner = host.run_ok(&["sh", "-c", "ls -d /nix/store/*-microvm-sleeper-1"])?;
     let program = format!("{}/bin/microvm-run", runner.trim());
@@ -83,7 +82,7 @@ fn ours(host: &Host) -> anyhow::Result<f64> {
 
 /// Measures the bare calls, with nothing observing the units.
 fn peer(host: &Host, program: &str) -> anyhow::Result<f64> {
-    host.run_ok(&[BARE, &VMS.to_string(), program])?;
+    host.run_ok(&[HELPER, "bare-starts", &VMS.to_string(), program])?;
     rate(host, "bare")
 }
 

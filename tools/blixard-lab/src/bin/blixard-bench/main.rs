@@ -14,6 +14,7 @@ mod api_calls;
 mod api_client;
 mod api_gate;
 mod attend;
+mod bare_starts;
 mod dashboard;
 mod every_rpc;
 mod failover;
@@ -83,6 +84,8 @@ enum Command {
     ApiCalls(api_calls::Arguments),
     /// Call every RPC of the local daemon with tokens of each role, and check the responses
     EveryRpc(every_rpc::Arguments),
+    /// Start this many sandboxed units that run the program, without a daemon
+    BareStarts { count: u32, program: Vec<String> },
     /// Print the Blixard node's counters as JSON
     Counters { endpoint: String },
 }
@@ -112,6 +115,7 @@ async fn run(command: Command) -> anyhow::Result<()> {
         Command::ApiGate(arguments) => Box::pin(api_gate::run(arguments)).await,
         Command::ApiCalls(arguments) => api_calls::run(arguments).await,
         Command::EveryRpc(arguments) => Box::pin(every_rpc::run(arguments)).await,
+        Command::BareStarts { count, program } => bare_starts::run(count, &program).await,
         Command::Counters { endpoint } => node::counters(endpoint).await,
     }
 }

@@ -30,7 +30,7 @@ const ROUNDS: u32 = 3;
 const IMAGE_MB_MIN: f64 = 500.0 * 1.048_576;
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
-    step::cargo(workspace, &["build", "--release", "--bin", "blixard-closure-lab"], &[])?;
+    step::build_release_programs(workspace, &["blixard-closure-lab"])?;
     let image = Image::ready(workspace, &mut step::say)?;
     let test_cluster = TestCluster::start(workspace, &image, 4, Lifetime::Attached)?;
     let setup = step::step("building two images", || prepare(workspace, &test_cluster))?;
@@ -155,7 +155,7 @@ fn first_transfers(setup: &Setup<'_>, hosts: &[Host]) -> anyhow::Result<Vec<(f64
 
 /// The images are random data, and the new one has 1 % more in front. Needs 30 GiB of disk space.
 fn run_large(workspace: &Workspace) -> anyhow::Result<Outcome> {
-    step::cargo(workspace, &["build", "--release", "--bin", "blixard-closure-lab"], &[])?;
+    step::build_release_programs(workspace, &["blixard-closure-lab"])?;
     let image = Image::ready(workspace, &mut step::say)?;
     let measure = |mib: u32| {
         let test_cluster = TestCluster::start(workspace, &image, 2, Lifetime::Attached)?;

@@ -2,28 +2,17 @@
 //! `cargo xtask bench start-storm`. The units have the same settings as VM units, and their accounts are created before
 //! the first call. They are not monitored.
 //!
-//! Usage: `bare_starts N PROGRAM…`. Each unit runs PROGRAM, with `{}` replaced by its number. Prints nothing, because
-//! systemd records when each unit became active.
-
-#![allow(clippy::print_stderr, reason = "a command-line tool")]
+//! Prints nothing, because systemd records when each unit became active.
 
 use std::collections::BTreeMap;
 
-use anyhow::Context as _;
 use blixard_core::ports::accounts::Accounts as _;
 use blixard_core::ports::units::{Readiness, RestartPolicy, TransientUnit};
-use blixard_systemd::UserRecords;
+use blixard_systemd::{UserRecords, run_unit_settings};
 use blixard_types::VmId;
 use blixard_types::unit::RunUnitName;
 use futures_util::StreamExt as _;
 use systemd_zbus::{ManagerProxy, Mode};
-
-#[path = "../src/settings.rs"]
-#[expect(dead_code, reason = "the settings of other unit types are unused here")]
-mod settings;
-
-#[path = "../src/device_groups.rs"]
-mod device_groups;
 
 /// Parent of the units' directories, with one subdirectory per tenant.
 const HOMES: &str = "/var/lib/blixard-bare";
@@ -31,24 +20,19 @@ const HOMES: &str = "/var/lib/blixard-bare";
 /// Maximum number of concurrent D-Bus calls, the same as in the daemon's systemd adapter.
 const CALLS_AT_ONCE: usize = 64;
 
-#[tokio::main]
-async fn main() -> anyhow::Result<()> {
-    let mut arguments = std::env::args().skip(1);
-    let count: u32 = arguments.next().context("usage: bare_starts N PROGRAM…")?.parse()?;
-    let program: Vec<String> = arguments.collect();
+pub(crate) async fn run(count: u32, program: &[String]) -> anyhow::Result<()> {
     let connection = zbus::connection::Builder::system()?.build().await?;
     let manager = ManagerProxy::new(&connection).await?;
     let accounts = UserRecords::new(HOMES);
     accounts.check()?;
     let mut units = Vec::new();
     for number in 1..=count {
-        units.push(unit(number, &program, &accounts).await?);
+        units.push(unit(number, program, &accounts).await?);
     }
     let starts = units.iter().map(|unit| {
         let manager = &manager;
         async move {
-            let mut settings = settings::settings(unit)?;
-            settings.extend(device_groups::settings(unit).await);
+            let settings = run_unit_settings(unit).await?;
             manager.start_transient_unit(unit.name.as_str(), Mode::Fail, &settings, &[]).await?;
             anyhow::Ok(())
         }
@@ -63,14 +47,13 @@ async fn main() -> anyhow::Result<()> {
 /// Returns the unit that a host creates for the `sleeper` fixture.
 async fn unit(number: u32, program: &[String], accounts: &UserRecords) -> anyhow::Result<TransientUnit> {
     let vm: VmId = format!("bare/sleeper-{number}").parse()?;
-    let argv = program.iter().map(|word| word.replace("{}", &number.to_string())).collect();
     let variable = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     Ok(TransientUnit {
         name: RunUnitName::of(&vm),
         description: format!("Blixard VM {vm}, generation 1"),
         slice: "blixard-bare.slice".to_owned(),
         account: Some(accounts.open(vm.clone()).await?),
-        argv,
+        argv: program.to_vec(),
         environment: BTreeMap::from([
             variable("BLIXARD_EPOCH", "1"),
             variable("BLIXARD_GENERATION", "1"),
