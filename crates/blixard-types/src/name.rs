@@ -173,7 +173,7 @@ impl VmId {
     /// Fails if the VM's unit names would be longer than systemd allows.
     pub fn new(tenant: TenantName, name: VmName) -> Result<Self, NameError> {
         let id = Self { tenant, name };
-        if RunUnitName::of(&id).as_str().len() > UNIT_NAME_MAX {
+        if RunUnitName::length_of(&id) > UNIT_NAME_MAX {
             let (tenant, name) = (id.tenant.to_string(), id.name.to_string());
             return Err(NameError::UnitTooLong { tenant, name });
         }

@@ -22,6 +22,7 @@ pub const DRAIN_UNIT: &str = "blixard-drain.service";
 /// A marker file that exists during host shutdown. While it exists, VM exits are not failures, and no VM is started.
 pub const GOING_DOWN: &str = "/run/blixard-drain/down";
 
+const ESCAPED_DASH: &str = r"\x2d";
 const RUN_SUFFIX: &str = "-run.service";
 const STOP_SUFFIX: &str = "-stop.service";
 const NET_SUFFIX: &str = "-net.service";
@@ -37,6 +38,13 @@ impl RunUnitName {
     pub fn of(vm: &VmId) -> Self {
         let (tenant, name) = (escape(vm.tenant().as_str()), escape(vm.name().as_str()));
         Self(format!("{VM_UNIT_PREFIX}{tenant}-{name}{RUN_SUFFIX}"))
+    }
+
+    /// The length of [`Self::of`], without allocating. The leader parses the ID of every VM in every heartbeat.
+    pub(crate) fn length_of(vm: &VmId) -> usize {
+        let escaped = |text: &str| text.len() + text.matches('-').count() * (ESCAPED_DASH.len() - 1);
+        let names = escaped(vm.tenant().as_str()) + 1 + escaped(vm.name().as_str());
+        VM_UNIT_PREFIX.len() + names + RUN_SUFFIX.len()
     }
 
     /// Parses the VM's ID from a systemd unit name. Returns `None` if the unit does not run a VM's hypervisor.
@@ -147,11 +155,11 @@ pub fn tenant_keep_slice(tenant: &TenantName) -> String {
 /// Escapes one component of a systemd unit name. Names hold only `a-z`, `0-9` and `-`, of which systemd escapes the
 /// last.
 fn escape(component: &str) -> String {
-    component.replace('-', r"\x2d")
+    component.replace('-', ESCAPED_DASH)
 }
 
 fn unescape(component: &str) -> Option<String> {
-    let plain = component.replace(r"\x2d", "-");
+    let plain = component.replace(ESCAPED_DASH, "-");
     (!plain.contains('\\')).then_some(plain)
 }
 
@@ -210,6 +218,7 @@ mod tests {
             tenant in "[a-z0-9]([a-z0-9-]{0,14}[a-z0-9])?", name in "[a-z0-9]([a-z0-9-]{0,14}[a-z0-9])?",
         ) {
             let vm: VmId = format!("{tenant}/{name}").parse().unwrap();
+            prop_assert_eq!(RunUnitName::length_of(&vm), RunUnitName::of(&vm).as_str().len());
             prop_assert_eq!(RunUnitName::vm(RunUnitName::of(&vm).as_str()), Some(vm));
         }
     }
