@@ -14,6 +14,9 @@ use crate::state_machine::state::{ClusterState, Deletion, Vm};
 impl ClusterState {
     /// Checks that no other VM holds the exclusive resources (claims) of these specs, such as MAC addresses.
     pub(super) fn check_claims(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Rejection> {
+        if defined.values().all(|spec| spec.claims().is_empty()) {
+            return Ok(());
+        }
         let mut owners: BTreeMap<Claim, &VmId> = BTreeMap::new();
         for (id, vm) in &self.vms {
             let target = if defined.contains_key(id) { None } else { self.wanted_spec(vm) };

@@ -1,6 +1,8 @@
 //! Creates and ends the records of deployments.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 
 use blixard_types::spec::OnFailure;
 use blixard_types::{GenerationNumber, VmId};
@@ -59,13 +61,16 @@ impl ClusterState {
         deploy.vms.iter().map(|one| point(&one.vm)).collect()
     }
 
-    /// The units that a deployment in progress may still update or revert.
-    fn unfinished_units(&self) -> BTreeSet<&VmId> {
-        let open = self.rollouts.deployments.values().filter(|one| one.is_open());
-        let steps = open.flat_map(|one| one.steps.iter().map(|(id, step)| (id, step, one.on_failure)));
-        let unfinished =
-            steps.filter(|(_, step, on_failure)| !step.is_finished() || *on_failure == OnFailure::RevertAll);
-        unfinished.map(|(id, ..)| self.unit_of(id)).collect()
+    /// The units that a deployment in progress may still update or revert. The set is computed on first use, because
+    /// that visits every open step, and only VMs that have an open step need it.
+    fn unfinished_units(&self) -> impl Deref<Target = BTreeSet<&VmId>> {
+        LazyCell::new(|| {
+            let open = self.rollouts.deployments.values().filter(|one| one.is_open());
+            let steps = open.flat_map(|one| one.steps.iter().map(|(id, step)| (id, step, one.on_failure)));
+            let unfinished = steps
+                .filter(|(_, step, on_failure)| !step.is_finished() || *on_failure == OnFailure::RevertAll);
+            unfinished.map(|(id, ..)| self.unit_of(id)).collect()
+        })
     }
 
     /// Records a deployment whose generations have been added, unless it changes nothing, and starts its first VMs.
@@ -104,6 +109,7 @@ impl ClusterState {
             };
             steps.insert(id.clone(), step);
         }
+        drop(unfinished);
         for id in &removed {
             if self.vms.get(id).is_some_and(|vm| vm.run.host().is_none()) {
                 self.forget(id, context);
