@@ -25,6 +25,7 @@ use blixard_core::state_machine::command::{Command, PlacementCommand, RolloutCom
 use blixard_types::{NodeId, VmId};
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
+use tokio::time::Instant;
 use tracing::field::{Empty, display};
 use tracing::{Level, Span};
 
@@ -37,19 +38,29 @@ const PLACEMENTS_PER_ROUND: usize = 64;
 /// Delay before a rollout's steps are proposed again, if the state has not changed.
 const ADVANCE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// How often rollouts are planned while VMs queue for placement. Each plan visits every VM of every open deployment.
+const BACKLOG_ADVANCE_INTERVAL: Duration = Duration::from_millis(500);
+
 /// Runs the tasks of the cluster's leader, until the Raft node stops.
 pub async fn run(server: Server) {
     let mut raft_statuses = server.consensus.raft_statuses();
     let mut changes = server.replica.changes();
     let (mut planner, mut standby_scan) = (Planner::default(), standbys::StandbyScan::default());
     let mut timetable = schedules::Timetable::default();
+    let mut advanced_at = Instant::now();
     loop {
         changes.mark_unchanged();
         let mut pause = None;
         if server.consensus.raft_status().leads() {
             let next_due = timetable.fire(&server).await;
-            let placed = place(&server, &mut planner).await;
-            let rolled = advance_rollouts(&server).await;
+            let (count, placed) = place(&server, &mut planner).await;
+            let rolled = if count == PLACEMENTS_PER_ROUND && advanced_at.elapsed() < BACKLOG_ADVANCE_INTERVAL
+            {
+                Some(BACKLOG_ADVANCE_INTERVAL)
+            } else {
+                advanced_at = Instant::now();
+                advance_rollouts(&server).await
+            };
             let scanned = standby_scan.scan(&server, &mut planner).await;
             pause = placed.into_iter().chain(scanned).chain(next_due).chain(rolled).min();
         }
@@ -67,11 +78,12 @@ pub async fn run(server: Server) {
     }
 }
 
-/// Proposes the VM placements that the scheduler has planned. Returns the delay after which the plan may change.
-async fn place(server: &Server, planner: &mut Planner) -> Option<Duration> {
+/// Proposes the VM placements that the scheduler has planned. Returns their number, and the delay after which the plan
+/// may change.
+async fn place(server: &Server, planner: &mut Planner) -> (usize, Option<Duration>) {
     let now = server.clock.wall();
     let plan = server.replica.read(|state| planner.next_placements(state, now, PLACEMENTS_PER_ROUND));
-    let proposer = server.proposer();
+    let (count, proposer) = (plan.placements.len(), server.proposer());
     let proposals = plan.placements.into_iter().map(|placement| {
         let proposer = proposer.clone();
         async move {
@@ -93,7 +105,7 @@ async fn place(server: &Server, planner: &mut Planner) -> Option<Duration> {
     preempt(server).await;
     let again_at = plan.again_at.into_iter().chain(drained).min();
     // Wait one extra millisecond, so that the time at which the scheduler asked to run again has certainly passed.
-    again_at.map(|at| Duration::from_millis(at.since(now) + 1))
+    (count, again_at.map(|at| Duration::from_millis(at.since(now) + 1)))
 }
 
 /// Begins the span of a placement, if it is part of a deployment.

@@ -168,12 +168,10 @@ pub async fn run(server: Server, asks: LeaseRequests, timings: Option<LeaseTimin
             }
             () = tokio::time::sleep_until(manager.paused_until.unwrap_or(tick_at)), if manager.paused_until.is_some() => {
                 manager.paused_until = None;
-                for ask in std::iter::from_fn(|| asks.try_recv().ok()).take(QUEUE_CAPACITY) {
-                    manager.receive(ask);
-                }
+                manager.receive(std::iter::from_fn(|| asks.try_recv().ok()).take(QUEUE_CAPACITY));
             }
             ask = asks.recv(), if manager.paused_until.is_none() => match ask {
-                Some(ask) => manager.receive(ask),
+                Some(ask) => manager.receive([ask]),
                 None => return,
             },
             Some(round) = manager.rounds.next() => manager.answer(round),
@@ -200,14 +198,18 @@ impl LeaseManager {
         Duration::from_millis(self.server.replica.read(|state| state.fencing.timings.tick_ms))
     }
 
-    fn receive(&mut self, ask: GrantRequest) {
+    fn receive(&mut self, asks: impl IntoIterator<Item = GrantRequest>) {
+        let asks: Vec<_> = asks.into_iter().collect();
         if let Some(leases) = &self.leases {
-            let duty = self.server.replica.read(|state| leases.heard(state, &ask.heartbeat));
-            if let Some(duty) = duty {
+            let duties: Vec<_> = self
+                .server
+                .replica
+                .read(|state| asks.iter().filter_map(|ask| leases.heard(state, &ask.heartbeat)).collect());
+            for duty in duties {
                 self.duties.propose(duty);
             }
         }
-        self.waiting.push(ask);
+        self.waiting.extend(asks);
     }
 
     /// Starts one confirmation of leadership by a quorum for all waiting heartbeats. If none are waiting, starts one
@@ -269,17 +271,19 @@ impl LeaseManager {
             }
         };
         leases.quorum_confirmed(now);
-        for GrantRequest { heartbeat, received, reply } in asks {
-            let answer = self.server.replica.read(|state| {
-                let lease_ms = leases.grant(state, &heartbeat, received, stamp)?;
-                let (revision, restart_lease_ms) =
-                    (state.applied.revision(), state.restart_lease_ms(heartbeat.node));
-                let pace = HostTimings { restart_lease_ms, ..HostTimings::of(&state.fencing.timings) };
-                let set = self.server.replica.assignments(state, heartbeat.node);
-                Ok(Granting { term, incarnation, revision, lease_ms, pace, set })
-            });
-            let _ = reply.send(answer);
-        }
+        // Read the state once for the whole round. On a busy leader, each read waits for a log entry to be applied.
+        self.server.replica.read(|state| {
+            for GrantRequest { heartbeat, received, reply } in asks {
+                let answer = leases.grant(state, &heartbeat, received, stamp).map(|lease_ms| {
+                    let (revision, restart_lease_ms) =
+                        (state.applied.revision(), state.restart_lease_ms(heartbeat.node));
+                    let pace = HostTimings { restart_lease_ms, ..HostTimings::of(&state.fencing.timings) };
+                    let set = self.server.replica.assignments(state, heartbeat.node);
+                    Granting { term, incarnation, revision, lease_ms, pace, set }
+                });
+                let _ = reply.send(answer.map_err(NotGranted::from));
+            }
+        });
     }
 
     fn tick(&mut self) {

@@ -76,11 +76,11 @@ impl Assigned {
 
 impl Known {
     fn notify(&self, revision: Revision, touched: &AffectedHosts) {
-        let concerned = |host: &NodeId| match touched {
-            AffectedHosts::All => true,
-            AffectedHosts::Hosts(hosts) => hosts.contains(host),
+        let concerned: Vec<_> = match touched {
+            AffectedHosts::All => self.listeners.values().collect(),
+            AffectedHosts::Hosts(hosts) => hosts.iter().filter_map(|host| self.listeners.get(host)).collect(),
         };
-        for (_, listeners) in self.listeners.iter().filter(|(host, _)| concerned(host)) {
+        for listeners in concerned {
             listeners.send_replace(revision);
         }
     }
