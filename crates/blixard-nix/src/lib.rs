@@ -16,6 +16,7 @@ mod guest_contents;
 mod hold;
 mod inputs;
 mod internal_json;
+mod memory;
 mod outputs;
 mod query;
 mod released;

@@ -16,6 +16,7 @@ use blixard_core::ports::sandbox::{
 };
 
 use super::{Finished, Line, LineSplitter, NixCommand};
+use crate::memory;
 
 /// Where nix-daemon listens.
 const DAEMON_SOCKET_DIR: &str = "/nix/var/nix/daemon-socket";
@@ -86,10 +87,14 @@ impl NixCommand {
         })?;
         let mut argv = vec![program.to_string_lossy().into_owned()];
         argv.extend(self.arguments.iter().cloned());
+        let mut environment = environment(cell.network, &cell.limits, |name| std::env::var(name).ok());
+        if let Some(bytes) = memory::initial_heap(cell.limits.memory_max, memory::available()) {
+            environment.insert("GC_INITIAL_HEAP_SIZE".to_owned(), bytes.to_string());
+        }
         Ok(SandboxedProgram {
             purpose: cell.purpose,
             argv,
-            environment: environment(cell.network, &cell.limits, |name| std::env::var(name).ok()),
+            environment,
             files: cell.conf.iter().map(|file| ("NIX_USER_CONF_FILES".to_owned(), file.clone())).collect(),
             groups: daemon_group(Path::new(DAEMON_SOCKET_DIR)).into_iter().collect(),
             network: cell.network,

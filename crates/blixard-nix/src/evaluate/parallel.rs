@@ -12,19 +12,14 @@ use super::expression::{Batch, Wanted};
 use super::{Evaluation, Stopped};
 use crate::batches::batches;
 use crate::cli::EvaluationLimits;
+use crate::memory;
 
 /// The number of Nix processes that an evaluation may run at once.
 pub(crate) fn jobs(limits: &EvaluationLimits) -> usize {
     limits.jobs.unwrap_or_else(|| {
-        let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        default_jobs(cores, available_bytes(&meminfo).unwrap_or(0), limits.memory_max)
+        default_jobs(cores, memory::available(), limits.memory_max)
     })
-}
-
-fn available_bytes(meminfo: &str) -> Option<u64> {
-    let value = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
-    value.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
 impl Evaluation<'_> {
@@ -124,13 +119,4 @@ impl Evaluation<'_> {
 
 fn is_limit(error: &EvaluateError) -> bool {
     matches!(error, EvaluateError::MemoryLimit { .. } | EvaluateError::TimeLimit { .. })
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn available_memory_is_read_in_bytes() {
-        assert_eq!(super::available_bytes("MemFree:  1 kB\nMemAvailable:    3 kB\n"), Some(3072));
-        assert_eq!(super::available_bytes("MemFree:  1 kB\n"), None);
-    }
 }
