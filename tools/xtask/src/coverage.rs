@@ -23,7 +23,8 @@ pub(crate) struct Arguments {
 }
 
 /// Cargo applies this wrapper only to the workspace, so the dependencies are not compiled again.
-const WRAPPER: &str = r#"#!/bin/sh
+/// It needs bash, because dash drops variables such as `CARGO_BIN_EXE_blixard-lease`, whose names have a hyphen.
+const WRAPPER: &str = r#"#!/usr/bin/env bash
 case "$CARGO_PKG_NAME $CARGO_CRATE_NAME" in xtask* | blixard-e2e* | *build_script_build) exec "$@" ;; esac
 exec "$@" -Cinstrument-coverage -Cllvm-args=-runtime-counter-relocation
 "#;
