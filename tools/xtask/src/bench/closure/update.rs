@@ -153,36 +153,54 @@ fn first_transfers(setup: &Setup<'_>, hosts: &[Host]) -> anyhow::Result<Vec<(f64
     alternate(ROUNDS, || transfer(true), || transfer(false))
 }
 
-/// The images are random data, and the new one has 1 % more in front. Needs 30 GiB of disk space.
+/// Needs 30 GiB of disk space.
 fn run_large(workspace: &Workspace) -> anyhow::Result<Outcome> {
     step::build_release_programs(workspace, &["blixard-closure-lab"])?;
     let image = Image::ready(workspace, &mut step::say)?;
-    let measure = |mib: u32| {
-        let test_cluster = TestCluster::start(workspace, &image, 2, Lifetime::Attached)?;
-        let (source, target) = (test_cluster.host(0)?, test_cluster.host(1)?);
-        let add_image = |host: &Host, new_mib: u32| {
-            host.copy_in(&workspace.target().join("release/blixard-closure-lab"), LAB, 0o755)?;
-            host.shell(&format!(
-                "head -c {new_mib}M /dev/urandom > image
-                 head -c {mib}M /dev/zero | openssl aes-128-ctr -K 00 -iv 00 >> image
-                 mkdir -p $(dirname {ROOT}); ln -s $(nix-store --add image) {ROOT}; rm image; sync; readlink -n {ROOT}"
-            ))
-        };
-        let (root, address) = (add_image(source, mib / 100)?, source.address());
-        source.shell(&format!("systemd-run --quiet --unit=ours {LAB} serve --listen {address}:{OURS}"))?;
-        add_image(target, 0)?;
-        let reference = source.run_ok(&[LAB, "reference", &root])?.trim().to_owned();
-        let setup = Setup { source, target, address, root, reference };
-        let figures = (setup.fetch()?, setup.serving_memory()?);
-        test_cluster.end().map(|()| figures)
+    let test_cluster = TestCluster::start(workspace, &image, 4, Lifetime::Attached)?;
+    let usual = prepare_random(workspace, test_cluster.host(0)?, test_cluster.host(1)?, 615)?;
+    let large = prepare_random(workspace, test_cluster.host(2)?, test_cluster.host(3)?, 6150)?;
+    let fetch = |setup: &Setup<'_>| {
+        let Setup { source, target, root, .. } = setup;
+        target.await_success(&format!("nix-store --delete {root}; sync"))?;
+        // Both sizes start with their images in the page cache.
+        for host in [source, target] {
+            host.shell(&format!("cat {ROOT} > /dev/null"))?;
+        }
+        setup.fetch()
     };
-    let ((usual, _), (large, serving)) = (measure(615)?, measure(6150)?);
-    let (mut outcome, pairs) = (Outcome::new(LARGE.name, 1), vec![(large.seconds, usual.seconds)]);
+    let rounds = alternate(ROUNDS, || fetch(&large), || fetch(&usual))?;
+    let pairs = rounds.iter().map(|(large, usual)| (large.seconds, usual.seconds)).collect();
+    step::say(&format!("seconds: {pairs:.1?}"));
+    let mut outcome = Outcome::new(LARGE.name, ROUNDS);
     outcome.add_rounds(&Rounds { metric: "6 GiB / 0.6 GiB", unit: "s", pairs, must: 10.0, goal: 10.0 });
+    let memory = rounds.iter().map(|(large, _)| large.memory_mib).fold(0.0, f64::max);
     for (metric, ours) in
-        [("peak memory of the fetcher", large.memory_mib), ("peak memory of the server", serving)]
+        [("peak memory of the fetcher", memory), ("peak memory of the server", large.serving_memory()?)]
     {
         outcome.add_limit(&Limit { metric, unit: "MiB", ours, must: MEMORY_MIB }, Better::Lower);
     }
-    Ok(outcome)
+    test_cluster.end().map(|()| outcome)
+}
+
+/// Gives the target an image of random data. The source serves the same data with 1 % more in front.
+fn prepare_random<'a>(
+    workspace: &Workspace,
+    source: &'a Host,
+    target: &'a Host,
+    mib: u32,
+) -> anyhow::Result<Setup<'a>> {
+    let add_image = |host: &Host, new_mib: u32| {
+        host.copy_in(&workspace.target().join("release/blixard-closure-lab"), LAB, 0o755)?;
+        host.shell(&format!(
+            "head -c {new_mib}M /dev/urandom > image
+             head -c {mib}M /dev/zero | openssl aes-128-ctr -K 00 -iv 00 >> image
+             mkdir -p $(dirname {ROOT}); ln -s $(nix-store --add image) {ROOT}; rm image; sync; readlink -n {ROOT}"
+        ))
+    };
+    let (root, address) = (add_image(source, mib / 100)?, source.address());
+    source.shell(&format!("systemd-run --quiet --unit=ours {LAB} serve --listen {address}:{OURS}"))?;
+    add_image(target, 0)?;
+    let reference = source.run_ok(&[LAB, "reference", &root])?.trim().to_owned();
+    Ok(Setup { source, target, address, root, reference })
 }
