@@ -52,11 +52,12 @@ fn with_flake(
         "[host]\ncpu_overcommit = 500\n[evaluation]\njobs = 2\n",
     )?;
     let mut flake = Flake { host, path: fixture::prepare(host, Fixture::Heavy)?, passes: 1, edits: 0.into() };
-    // The first run fills the page cache. The margin is for noise.
+    // The first run fills the page cache. The speed of a shared machine can change by a third during a run.
     flake.nix(1)?;
-    while flake.nix(1)? < GUEST_SECONDS_MIN * 1.1 {
+    while flake.nix(1)? < GUEST_SECONDS_MIN * 1.35 {
         flake.passes += flake.passes.div_ceil(4);
     }
+    step::say(&format!("each guest sums its list {} times", flake.passes));
     let outcome = measure(&flake)?;
     test_cluster.end().map(|()| outcome)
 }
