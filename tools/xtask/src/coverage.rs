@@ -81,9 +81,9 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let (unit, mut with_scenarios) = (measure(&objects, "unit.lcov")?, None);
     if let Some(scenarios) = &arguments.scenarios {
         objects.extend(build("build --bins --test real_nix")?);
-        // These two run as the VMs' users, who must be able to write their profiles.
-        for program in ["debug/blixard-lease", "debug/blixard-guest"] {
-            Command::new(workspace.target().join(program))
+        // Scenarios also run these as other users, who must be able to write the same profiles.
+        for program in ["blixard", "blixardd", "blixard-guest", "blixard-lease"] {
+            Command::new(workspace.target().join("debug").join(program))
                 .arg("--help")
                 .envs(environment.clone())
                 .output()?;
