@@ -268,10 +268,10 @@ impl FlakeEvaluator for NixCli {
             // Each flake input is fetched at most once, so the loop ends.
             let mut unfetched = call.inputs.clone();
             loop {
-                let evaluation = Evaluation::new(&self.nix, &self.evaluation, &call, sizer, partial);
+                let evaluation = Evaluation::new(&self.nix, &self.evaluation, &call, sizer.clone(), partial);
                 let result = evaluation.run(selection.clone(), &progress).await;
                 if result.is_ok() {
-                    history().remember(flake_id.clone(), *evaluation.sizer());
+                    history().remember(flake_id.clone(), evaluation.sizer().clone());
                 }
                 let Err(EvaluateError::MissingInput { path, .. }) = &result else { return result };
                 let Some(at) = unfetched.iter().position(|input| input.path == *path) else { return result };

@@ -1,9 +1,10 @@
 //! Decides how many VMs one Nix process evaluates.
 //!
 //! The VMs of one process share common work, such as parsing nixpkgs. But Nix evaluates on one core, and keeps every
-//! VM in memory until it exits.
+//! VM in memory until it exits, so each garbage collection scans all earlier VMs of the batch. The fastest size
+//! therefore depends on the flake, and is found by measuring.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 /// The size of an unknown flake's first batch, which measures the cost of a VM.
 const FIRST_BATCH_VMS: usize = 4;
@@ -35,16 +36,43 @@ impl Cost {
     fn vms_within(self, ms: u64) -> usize {
         count(ms.saturating_mul(self.vms) / self.ms.max(1))
     }
+
+    fn plus(self, other: Self) -> Self {
+        Self { vms: self.vms + other.vms, ms: self.ms.saturating_add(other.ms) }
+    }
+
+    fn is_lower_per_vm(self, other: Self) -> bool {
+        self.ms.saturating_mul(other.vms) < other.ms.saturating_mul(self.vms)
+    }
+}
+
+/// The cost of finished batches, by their size rounded up to a power of two.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+struct CostBySize(BTreeMap<usize, Cost>);
+
+impl CostBySize {
+    fn record(&mut self, size: usize, ms: u64) {
+        let cost = self.0.entry(size.next_power_of_two()).or_default();
+        *cost = cost.plus(Cost { vms: size as u64, ms });
+    }
+
+    fn get(&self, size: usize) -> Option<Cost> {
+        self.0.get(&size.checked_next_power_of_two()?).copied()
+    }
+
+    fn total(&self) -> Option<Cost> {
+        self.0.values().copied().reduce(Cost::plus)
+    }
 }
 
 /// Chooses the batch sizes of one evaluation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BatchSizer {
     jobs: usize,
     batch_ms: u64,
-    measured: Cost,
-    /// From the flake's previous evaluation.
-    remembered: Cost,
+    measured: CostBySize,
+    /// From the flake's previous evaluation only, so that a size that was slow once is tried again.
+    remembered: CostBySize,
     vms_max: usize,
     has_timed_out: bool,
 }
@@ -55,15 +83,34 @@ impl BatchSizer {
             jobs: jobs.max(1),
             // The margin is for VMs that are slower than those measured.
             batch_ms: BATCH_MS_MAX.min(time_limit_ms / 4),
-            measured: Cost::default(),
-            remembered: Cost::default(),
+            measured: CostBySize::default(),
+            remembered: CostBySize::default(),
             vms_max: usize::MAX,
             has_timed_out: false,
         }
     }
 
     fn cost(&self) -> Option<Cost> {
-        [self.measured, self.remembered].into_iter().find(|cost| cost.vms > 0)
+        self.measured.total().or_else(|| self.remembered.total())
+    }
+
+    fn cost_at(&self, size: usize) -> Option<Cost> {
+        self.measured.get(size).or_else(|| self.remembered.get(size))
+    }
+
+    /// Steps down from `largest` through the powers of two while that saves time per VM. Stops at a size that has no
+    /// measurement, so that it gets one.
+    fn fastest_size(&self, smallest: usize, largest: usize) -> usize {
+        let mut size = largest;
+        while let Some(cost) = self.cost_at(size) {
+            let smaller = size.next_power_of_two() / 2;
+            let may_be_faster = self.cost_at(smaller).is_none_or(|other| other.is_lower_per_vm(cost));
+            if smaller < smallest.max(1) || !may_be_faster {
+                break;
+            }
+            size = smaller;
+        }
+        size
     }
 
     /// The number of processes that may run at once. The first one of an unknown flake runs alone.
@@ -87,8 +134,9 @@ impl BatchSizer {
             _ if self.has_timed_out => 1,
             None => FIRST_BATCH_VMS,
             Some(cost) => {
-                let share = waiting.div_ceil(self.jobs).max(cost.vms_within(BATCH_MS_MIN));
-                share.min(cost.vms_within(self.batch_ms))
+                let smallest = cost.vms_within(BATCH_MS_MIN);
+                let largest = cost.vms_within(self.batch_ms).min(self.vms_max);
+                waiting.div_ceil(self.jobs).max(smallest).min(self.fastest_size(smallest, largest))
             }
         };
         size.clamp(1, self.vms_max)
@@ -101,8 +149,7 @@ impl BatchSizer {
 
     pub fn finished(&mut self, vms: usize, ms: u64) {
         if vms > 0 {
-            self.measured =
-                Cost { vms: self.measured.vms + vms as u64, ms: self.measured.ms.saturating_add(ms) };
+            self.measured.record(vms, ms);
         }
     }
 
@@ -124,7 +171,7 @@ pub struct BatchHistory(VecDeque<(String, BatchSizer)>);
 impl BatchHistory {
     pub fn recall(&self, flake: &str, fresh: BatchSizer) -> BatchSizer {
         let Some((_, last)) = self.0.iter().find(|(name, _)| name == flake) else { return fresh };
-        BatchSizer { remembered: last.measured, vms_max: last.vms_max, ..fresh }
+        BatchSizer { remembered: last.measured.clone(), vms_max: last.vms_max, ..fresh }
     }
 
     pub fn remember(&mut self, flake: String, sizer: BatchSizer) {
@@ -143,20 +190,29 @@ mod tests {
     }
 
     /// The batches of `vms` VMs that take `each_ms`, after a start of 200 ms per process.
-    fn sizes(sizer: &mut BatchSizer, mut vms: usize, each_ms: u64) -> Vec<usize> {
+    fn sizes(sizer: &mut BatchSizer, vms: usize, each_ms: u64) -> Vec<usize> {
+        sizes_with(sizer, vms, |size| 200 + size * each_ms)
+    }
+
+    fn sizes_with(sizer: &mut BatchSizer, mut vms: usize, batch_ms: impl Fn(u64) -> u64) -> Vec<usize> {
         let mut sizes = Vec::new();
         while vms > 0 {
             let size = if sizes.is_empty() { sizer.first() } else { sizer.next(vms) }.min(vms);
-            sizer.finished(size, 200 + size as u64 * each_ms);
+            sizer.finished(size, batch_ms(size as u64));
             sizes.push(size);
             vms -= size;
         }
         sizes
     }
 
-    fn again(sizer: BatchSizer) -> BatchSizer {
+    /// Each VM takes longer than the one before it. The time per VM is lowest in a batch of two.
+    fn with_garbage_collection(size: u64) -> u64 {
+        1000 + 2500 * size + 300 * size * size
+    }
+
+    fn again(sizer: &BatchSizer) -> BatchSizer {
         let mut history = BatchHistory::default();
-        history.remember("infra".to_owned(), sizer);
+        history.remember("infra".to_owned(), sizer.clone());
         assert_eq!(history.recall("other", fresh()), fresh());
         history.recall("infra", fresh())
     }
@@ -166,20 +222,54 @@ mod tests {
         let mut sizer = fresh();
         assert_eq!((sizer.jobs(), sizes(&mut sizer, 20, 2)), (1, vec![4, 16]));
         assert!(!sizer.is_slow(16));
-        assert_eq!(sizes(&mut again(sizer), 20, 2), [20]);
+        assert_eq!(sizes(&mut again(&sizer), 20, 2), [20]);
     }
 
     #[test]
     fn slow_flake_is_spread_over_all_jobs() {
         let mut sizer = fresh();
-        assert_eq!(sizes(&mut sizer, 40, 3000), [4, 9, 9, 9, 5, 2, 1, 1]);
+        assert_eq!(sizes(&mut sizer, 40, 3000), [4, 9, 8, 9, 5, 3, 1, 1]);
         assert!(sizer.is_slow(1) && !sizer.is_slow(0));
-        assert_eq!((again(sizer).jobs(), sizes(&mut again(sizer), 4, 3000)), (2, vec![0, 2, 1, 1]));
+        assert_eq!((again(&sizer).jobs(), sizes(&mut again(&sizer), 4, 3000)), (2, vec![0, 2, 1, 1]));
+    }
+
+    #[test]
+    fn batches_shrink_while_that_saves_time() {
+        let sizes = sizes_with(&mut fresh(), 500, with_garbage_collection);
+        assert_eq!(sizes[..4], [4, 7, 2, 1]);
+        assert!(sizes.iter().filter(|&&size| size == 2).count() > 240, "{sizes:?}");
+    }
+
+    #[test]
+    fn batches_stay_large_if_vms_share_much_work() {
+        let sizes = sizes_with(&mut BatchSizer::new(1, 300_000), 500, |size| 5000 + 2000 * size);
+        assert_eq!(sizes[..3], [4, 9, 8]);
+        assert!(sizes[3..sizes.len() - 1].iter().all(|&size| size >= 10), "{sizes:?}");
+    }
+
+    #[test]
+    fn batches_do_not_shrink_below_two_seconds() {
+        let mut sizer = fresh();
+        for (size, each_ms) in [(64, 500), (32, 490), (16, 480), (8, 470), (4, 460), (2, 450)] {
+            sizer.finished(size, size as u64 * each_ms);
+        }
+        assert_eq!(sizer.next(1000), 4);
+    }
+
+    #[test]
+    fn slow_size_is_avoided_for_one_evaluation() {
+        let mut sizer = fresh();
+        let largest = [(); 3].map(|()| {
+            let sizes = sizes_with(&mut sizer, 50, with_garbage_collection);
+            sizer = again(&sizer);
+            sizes.into_iter().max().unwrap()
+        });
+        assert_eq!(largest, [7, 2, 8]);
     }
 
     #[test]
     fn batches_stay_well_within_the_time_limit() {
-        assert_eq!(sizes(&mut BatchSizer::new(1, 28_000), 9, 3000), [4, 2, 2, 1]);
+        assert_eq!(sizes(&mut BatchSizer::new(1, 28_000), 9, 3000), [4, 2, 1, 2]);
     }
 
     #[test]
@@ -189,14 +279,14 @@ mod tests {
         sizer.ran_out_of_memory(5);
         sizer.ran_out_of_memory(100);
         sizer.timed_out();
-        assert_eq!((sizer.next(50), again(sizer).next(50)), (1, 3));
+        assert_eq!((sizer.next(50), again(&sizer).next(50)), (1, 3));
     }
 
     #[test]
     fn history_forgets_the_oldest_flake() {
         let (mut history, mut sizer) = (BatchHistory::default(), fresh());
         sizer.ran_out_of_memory(2);
-        (0..=FLAKES_REMEMBERED).for_each(|flake| history.remember(flake.to_string(), sizer));
+        (0..=FLAKES_REMEMBERED).for_each(|flake| history.remember(flake.to_string(), sizer.clone()));
         assert_eq!(["0", "1"].map(|flake| history.recall(flake, fresh()).first()), [4, 1]);
     }
 
