@@ -76,15 +76,10 @@ fn compare(flake: &Flake<'_>) -> anyhow::Result<Outcome> {
 }
 
 fn scale(flake: &Flake<'_>) -> anyhow::Result<Outcome> {
-    let (usual, large) = (flake.blixard(GUESTS)?, flake.blixard(GUESTS * 10)?);
-    let mut outcome = Outcome::new(LARGE.name, 1);
-    outcome.add_rounds(&Rounds {
-        metric: "500 guests / 50",
-        unit: "s",
-        pairs: vec![(large, usual)],
-        must: 10.0,
-        goal: 10.0,
-    });
+    let evaluate = |count| step::step(&format!("evaluating {count} guests"), || flake.blixard(count));
+    let pairs = alternate(ROUNDS, || evaluate(GUESTS * 10), || evaluate(GUESTS))?;
+    let mut outcome = Outcome::new(LARGE.name, ROUNDS);
+    outcome.add_rounds(&Rounds { metric: "500 guests / 50", unit: "s", pairs, must: 10.0, goal: 10.0 });
     let ours =
         resident_megabytes(&flake.host.shell("cat /proc/$(systemctl show -P MainPID blixardd)/status")?)?;
     outcome.add_limit(
