@@ -46,22 +46,30 @@ impl Cost {
     }
 }
 
-/// The cost of finished batches, by their size rounded up to a power of two.
+/// The cost of one evaluation's finished batches.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct CostBySize(BTreeMap<usize, Cost>);
+struct CostBySize {
+    /// The first batch is not comparable with the others: it fills caches, and may run alone.
+    first: Option<Cost>,
+    /// By their size, rounded up to a power of two.
+    later: BTreeMap<usize, Cost>,
+}
 
 impl CostBySize {
     fn record(&mut self, size: usize, ms: u64) {
-        let cost = self.0.entry(size.next_power_of_two()).or_default();
+        let cost = match self.first {
+            None => self.first.insert(Cost::default()),
+            Some(_) => self.later.entry(size.next_power_of_two()).or_default(),
+        };
         *cost = cost.plus(Cost { vms: size as u64, ms });
     }
 
     fn get(&self, size: usize) -> Option<Cost> {
-        self.0.get(&size.checked_next_power_of_two()?).copied()
+        self.later.get(&size.checked_next_power_of_two()?).copied()
     }
 
     fn total(&self) -> Option<Cost> {
-        self.0.values().copied().reduce(Cost::plus)
+        self.later.values().copied().chain(self.first).reduce(Cost::plus)
     }
 }
 
@@ -236,8 +244,16 @@ mod tests {
     #[test]
     fn batches_shrink_while_that_saves_time() {
         let sizes = sizes_with(&mut fresh(), 500, with_garbage_collection);
-        assert_eq!(sizes[..4], [4, 7, 2, 1]);
+        assert_eq!(sizes[..5], [4, 7, 4, 2, 1]);
         assert!(sizes.iter().filter(|&&size| size == 2).count() > 240, "{sizes:?}");
+    }
+
+    #[test]
+    fn slow_first_batch_does_not_rule_out_its_size() {
+        let mut sizer = fresh();
+        sizer.finished(4, 20_000);
+        sizer.finished(6, 24_000);
+        assert_eq!(sizer.next(490), 4);
     }
 
     #[test]
@@ -250,7 +266,7 @@ mod tests {
     #[test]
     fn batches_do_not_shrink_below_two_seconds() {
         let mut sizer = fresh();
-        for (size, each_ms) in [(64, 500), (32, 490), (16, 480), (8, 470), (4, 460), (2, 450)] {
+        for (size, each_ms) in [(4, 500), (64, 500), (32, 490), (16, 480), (8, 470), (4, 460), (2, 450)] {
             sizer.finished(size, size as u64 * each_ms);
         }
         assert_eq!(sizer.next(1000), 4);
