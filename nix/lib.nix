@@ -29,16 +29,21 @@ in
       sharePackages ? false,
     }:
     let
+      locate = location: map (lib.setDefaultModuleLocation location);
       machine =
         name: ownModules:
         nixpkgs.lib.nixosSystem {
           inherit system specialArgs;
-          modules = [
-            self.nixosModules.guest
-            { networking.hostName = lib.mkDefault name; }
-          ]
-          ++ ownModules
-          ++ modules;
+          # By default, errors locate inline modules in the flake.nix of nixpkgs. These wrappers replace the default
+          # ones, because another level of imports would reorder list options, such as a guest's disks.
+          modulesLocation = null;
+          modules =
+            locate "mkMicrovms" [
+              self.nixosModules.guest
+              { networking.hostName = lib.mkDefault name; }
+            ]
+            ++ locate "microvms.${name}" ownModules
+            ++ locate "the modules of mkMicrovms" modules;
         };
       # `modules` may set options that only the VMs' own modules declare.
       template = machine "template" [ { _module.check = false; } ];

@@ -15,6 +15,8 @@ let
     && config.blixard.vm.kind != "task";
   isChecked = cfg.address != null || (servesCluster && config.services.postgresql.enableTCPIP);
   target = if cfg.address == null then { port = 5432; } else { address = "${cfg.address}:5432"; };
+  dataMount = "/var/lib/postgresql";
+  stateMounts = import ../modules/guest/state-mounts.nix { inherit config lib; };
 in
 {
   imports = [ ./minimal.nix ];
@@ -44,11 +46,15 @@ in
         {
           name = "postgresql";
           inherit (cfg) sizeMib;
-          mountPoint = "/var/lib/postgresql";
+          mountPoint = dataMount;
         }
       ];
       health.checks = lib.optional isChecked (target // { kind = "tcp"; });
     };
+    # The state version would select PostgreSQL's major version, which this profile pins. Other state still needs it.
+    system.stateVersion = lib.mkIf (lib.catAttrs "mountPoint" stateMounts == [ dataMount ]) (
+      lib.mkOverride 1400 lib.trivial.release
+    );
     # NixOS gives the user postgres a fixed uid.
     blixard.profiles.minimal.volumesWithFixedOwners = [ "postgresql" ];
     services.postgresql = {

@@ -6,10 +6,22 @@ let
 
   # NixOS records there which ids it has given to users and groups. The root file system of a guest is a tmpfs.
   idsDirectory = "/var/lib/nixos";
-  holdsIds =
-    { mountPoint, ... }: lib.hasPrefix "${lib.removeSuffix "/" mountPoint}/" "${idsDirectory}/";
-  keepsIds =
-    lib.any holdsIds (persistent ++ config.blixard.vm.shares) || config.fileSystems ? ${idsDirectory};
+  holdsIds = path: lib.hasPrefix "${lib.removeSuffix "/" path}/" "${idsDirectory}/";
+  # The directories of impermanence or preservation, whose options exist only if the guest imports them.
+  directoriesOf =
+    locations:
+    lib.concatMap (location: map (entry: entry.directory or entry) location.directories or [ ]) (
+      lib.filter (location: location.enable or true) (lib.attrValues locations)
+    );
+  ephemeral = lib.filter (volume: volume.kind == "ephemeral") config.blixard.vm.volumes;
+  keptPaths =
+    lib.subtractLists (lib.catAttrs "mountPoint" ephemeral) (
+      lib.attrNames (lib.filterAttrs (_: mount: mount.fsType != "tmpfs") config.fileSystems)
+    )
+    ++ lib.catAttrs "where" (lib.filter (mount: mount.type or "" != "tmpfs") config.systemd.mounts)
+    ++ directoriesOf config.environment.persistence or { }
+    ++ lib.optionals (config.preservation.enable or false) (directoriesOf config.preservation.preserveAt or { });
+  keepsIds = lib.any holdsIds (lib.catAttrs "mountPoint" persistent) || lib.any holdsIds keptPaths;
   atRisk = lib.subtractLists cfg.volumesWithFixedOwners (lib.catAttrs "name" persistent);
 in
 {
@@ -28,13 +40,8 @@ in
       lib.optional (atRisk != [ ] && !keepsIds)
         "blixard.vm.volumes: ${config.networking.hostName} does not keep ${idsDirectory}, so adding a user can change the owners of the files on ${lib.concatStringsSep ", " atRisk}. Mount a volume at ${idsDirectory}, or give the owners a fixed uid and gid and list the volume in blixard.profiles.minimal.volumesWithFixedOwners.";
 
-    # Weaker than `mkDefault`, which the profiles that import this one use.
-    blixard.vm.memory = lib.mkOverride 1100 512;
-
     # Guests are not used interactively, so leave out the manuals.
     documentation.enable = lib.mkDefault false;
-    # Only a guest without state can follow nixpkgs. For any other, NixOS warns until the user sets the option.
-    system.stateVersion = lib.mkIf (persistent == [ ]) (lib.mkDefault lib.trivial.release);
 
     # Configure every Ethernet interface with DHCP.
     networking.useNetworkd = lib.mkDefault true;

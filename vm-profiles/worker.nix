@@ -23,7 +23,7 @@ in
   options.blixard.profiles.worker.script = lib.mkOption {
     type = lib.types.lines;
     example = "curl --fail https://example.org/job | run-it";
-    description = "The script to run. It may run more than once, for example when its host is lost. Bash runs it with `errexit` and `pipefail`, so any failing command fails the task.";
+    description = "The script to run. It may run more than once, for example when its host is lost. Bash runs it with `errexit` and `pipefail`, so any failing command fails the task. It finds the programs of `environment.systemPackages`.";
   };
 
   config = {
@@ -38,6 +38,10 @@ in
       wantedBy = [ "multi-user.target" ];
       wants = [ "network-online.target" ];
       after = [ "network-online.target" ];
+      path = [
+        "/run/wrappers"
+        "/run/current-system/sw"
+      ];
       serviceConfig = {
         Type = "oneshot";
         ExecStart = pkgs.writeShellScript "worker" ''

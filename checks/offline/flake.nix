@@ -26,6 +26,7 @@
     # The tests of expected*.nix that fail.
     failures = builtins.concatMap (file: import file inputs) [
       ./expected.nix
+      ./expected-hypervisors.nix
       ./expected-monitoring.nix
       ./expected-rollouts.nix
       ./expected-sharing.nix

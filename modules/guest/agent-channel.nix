@@ -6,7 +6,7 @@ let
   # The socket of a vsock device that microvm.nix adds.
   notifySocket = "notify.vsock";
 
-  # agent.nix adds `--vsock=VALUE`, and a user `--vsock VALUE`.
+  # cloud-hypervisor accepts both `--vsock=VALUE` and `--vsock VALUE`.
   arguments = lib.concatStringsSep " " microvm.cloud-hypervisor.extraArgs;
   named = builtins.match ".*--vsock[ =]([^ ]*,)?socket=([^ ,]+).*" arguments;
 

@@ -25,7 +25,7 @@ let
   ownCid = 3;
   ownSocket = "agent.sock";
 
-  # microvm.nix turns on readiness notification when it finds a CID in `--vsock VALUE`. It does not parse `--vsock=VALUE`.
+  # microvm.nix warns about a guest without a CID. It finds one in `--vsock VALUE`, but not in `--vsock=VALUE`.
   withVsock =
     arguments:
     let
@@ -34,9 +34,10 @@ let
         || builtins.match ".*--vsock[ =]([^ ]*,)?cid=.*" (lib.concatStringsSep " " arguments) != null;
     in
     arguments
-    ++ lib.optional (
-      runsOn "cloud-hypervisor" && !hasDevice
-    ) "--vsock=cid=${toString ownCid},socket=${ownSocket}";
+    ++ lib.optionals (runsOn "cloud-hypervisor" && !hasDevice) [
+      "--vsock"
+      "cid=${toString ownCid},socket=${ownSocket}"
+    ];
 in
 {
   options = {

@@ -21,9 +21,44 @@ let
       assertion = unknown == [ ];
       message = "microvm.${option}: no host would provide ${toString unknown}; move that to blixard.vm.${option}.";
     };
+
+  # Hosts reserve and limit resources by the spec, so the hypervisor must get the same values.
+  agrees =
+    option: actual: source: expected:
+    check (actual == expected)
+      "microvm.${option}: ${builtins.toJSON actual} differs from blixard.vm.${source}, which is ${builtins.toJSON expected}; remove microvm.${option}, and set blixard.vm.${source} instead.";
+  # `lib.mkForce` on a list of microvm.nix drops the items that the guest module adds.
+  keeps =
+    option: key: expected:
+    let
+      dropped = lib.subtractLists (lib.catAttrs key config.microvm.${option}) expected;
+    in
+    check (dropped == [ ])
+      "microvm.${option}: an override drops ${toString dropped} of blixard.vm.${option}; remove the override, and change blixard.vm.${option} instead.";
+  isOverriddenCredential =
+    name:
+    if config.microvm.credentialFiles ? ${name} then
+      toString config.microvm.credentialFiles.${name} != "/run/blixard-credentials/${name}"
+    else
+      cfg.hypervisor == "qemu" && !cfg.identity.enable && lib.stringLength name <= 28;
+  overriddenCredentials = lib.filter isOverriddenCredential (names ++ cfg.secrets);
 in
 {
   assertions = [
+    (agrees "hypervisor" config.microvm.hypervisor "hypervisor" cfg.hypervisor)
+    (agrees "mem" config.microvm.mem "memory" cfg.resources.memoryMib)
+    (agrees "vcpu" config.microvm.vcpu "vcpus" cfg.resources.vcpus)
+    (agrees "vsock.cid" config.microvm.vsock.cid "vsockCid" cfg.vsockCid)
+    (keeps "interfaces" "id" (lib.catAttrs "id" cfg.interfaces))
+    (keeps "volumes" "image" (lib.catAttrs "image" cfg.volumes))
+    (check (cfg.identity.enable -> lib.any ({ image, ... }: image == ".identity.tar") config.microvm.volumes)
+      "microvm.volumes: an override drops the identity disk; remove the override, or set blixard.vm.identity.enable = false."
+    )
+    (keeps "shares" "tag" (lib.catAttrs "tag" cfg.shares))
+    (keeps "devices" "path" cfg.devices)
+    (check (overriddenCredentials == [ ])
+      "microvm.credentialFiles: an override replaces ${toString overriddenCredentials} of blixard.vm.credentials or blixard.vm.secrets; remove the override, and change those options instead."
+    )
     (declared "interfaces" "id" (
       { type, id, ... }: type != "user" && !(cfg.network.mode != null && id == "guest0")
     ))

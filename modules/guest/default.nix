@@ -37,6 +37,18 @@ let
     inherit (config.system.build) toplevel;
   };
 
+  # The store image contains the closure's registration, which names every path of the system. A reference to it would
+  # make each host fetch the unpacked system beside the image.
+  withoutRegistrationReference =
+    parameter:
+    if config.microvm.storeOnDisk && lib.hasPrefix "regInfo=" parameter then
+      builtins.unsafeDiscardStringContext parameter
+    else
+      parameter;
+
+  # Just weaker than a plain definition, so that a user's value reaches assertions.nix instead of causing a conflict.
+  mkDerived = lib.mkOverride (lib.modules.defaultOverridePriority + 1);
+
   # The socket of the virtiofsd that serves a share.
   socketOf = tag: "virtiofs-${tag}.sock";
 
@@ -70,6 +82,11 @@ let
     key: value: value != null || (key != "address" && key != "port")
   );
 
+  # agent.nix appends this device with `apply`. It does not make the host wait for a readiness notification.
+  hasOnlyAgentVsock =
+    config.microvm.cloud-hypervisor.extraArgs
+    != lib.concatLists options.microvm.cloud-hypervisor.extraArgs.definitions;
+
   network = {
     inherit (cfg.network) mode allowFrom;
     multiQueue = cfg.network.mode != "none" && (plain.tapMultiQueue or false);
@@ -90,7 +107,7 @@ let
       lib.optional (cfg.health.units == [ ]) "units"
       ++ lib.optional (cfg.health.restartAfterMs == null) "restartAfterMs"
     );
-    notify = plain.supportsNotifySocket or false;
+    notify = plain.supportsNotifySocket or false && !hasOnlyAgentVsock;
     canShutdown = plain.canShutdown or false;
     interfaces = map (
       interface: interface // { multiQueue = interface.kind == "tap" && (plain.tapMultiQueue or false); }
@@ -149,11 +166,14 @@ in
     ./assertions.nix
     ./host-key.nix
     ./host-store.nix
+    ./hypervisor.nix
     ./identity.nix
     ./network.nix
     ./replicas.nix
     ./task.nix
   ];
+
+  options.microvm.kernelParams = lib.mkOption { apply = map withoutRegistrationReference; };
 
   config = {
     blixard.vm = {
@@ -220,6 +240,11 @@ in
     # The initrd's PID 1 reads credentials once, and can load only the modules in the initrd.
     boot.initrd.kernelModules = lib.mkIf (firmwareCredentials != { }) [ "qemu_fw_cfg" ];
 
+    # Only a guest without state can follow nixpkgs. For any other, NixOS warns until the user sets the option.
+    system.stateVersion = lib.mkIf (import ./state-mounts.nix { inherit config lib; } == [ ]) (
+      lib.mkOverride 1400 lib.trivial.release
+    );
+
     # Each would put the whole source of nixpkgs on the disk of every guest.
     nixpkgs.flake = {
       setFlakeRegistry = lib.mkDefault false;
@@ -227,10 +252,10 @@ in
     };
 
     microvm = {
-      inherit (cfg) hypervisor;
-      vcpu = cfg.resources.vcpus;
-      mem = cfg.resources.memoryMib;
-      vsock.cid = cfg.vsockCid;
+      hypervisor = mkDerived cfg.hypervisor;
+      vcpu = mkDerived cfg.resources.vcpus;
+      mem = mkDerived cfg.resources.memoryMib;
+      vsock.cid = mkDerived cfg.vsockCid;
       interfaces = map (
         {
           kind,
@@ -280,7 +305,9 @@ in
         }
       ) cfg.shares;
       # This path is private to each VM's unit and the same for all VMs, so a runner can refer to it.
-      credentialFiles = lib.mapAttrs (name: _: "/run/blixard-credentials/${name}") firmwareCredentials;
+      credentialFiles = lib.mapAttrs (
+        name: _: mkDerived "/run/blixard-credentials/${name}"
+      ) firmwareCredentials;
       devices = map (path: {
         bus = "pci";
         inherit path;

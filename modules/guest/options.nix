@@ -81,6 +81,7 @@ in
 
       memory = mkOption {
         type = units.size types.ints.positive;
+        default = 512;
         apply = units.toMebibytes "blixard.vm.memory";
         description = "Memory of the guest in MiB. Short for `resources.memoryMib`.";
       };

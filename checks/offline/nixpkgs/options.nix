@@ -35,7 +35,6 @@ let
     description = withDefault types.str "";
     enable = flag true;
     requires = strings;
-    restartTriggers = list types.unspecified;
     unitConfig = freeform;
     wantedBy = strings;
     wants = strings;
@@ -263,6 +262,7 @@ in
           environment = freeform;
           path = list types.path;
           restartIfChanged = flag true;
+          restartTriggers = list types.unspecified;
           serviceConfig = freeform;
           stopIfChanged = flag true;
         }

@@ -1,0 +1,2 @@
+# Settings and assertions for single hypervisors.
+{ }
