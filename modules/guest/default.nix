@@ -92,9 +92,17 @@ let
     multiQueue = cfg.network.mode != "none" && (plain.tapMultiQueue or false);
   };
 
+  memoryMib = import ./hypervisor-memory.nix {
+    inherit (config) microvm;
+    inherit lib;
+  };
+
   # The spec that hosts receive.
   spec = {
     schema = 1;
+    resources = cfg.resources // {
+      inherit memoryMib;
+    };
     update = only [ "rollback" ] cfg.update;
     # `auto` is the default. Older builders do not know that value, but accept a missing key.
     placement =
@@ -141,7 +149,6 @@ let
   // only [
     "tenant"
     "kind"
-    "resources"
     "hypervisor"
     "kvm"
     "stopTimeoutMs"
@@ -184,7 +191,7 @@ in
       # The page tables of the hypervisor and of KVM also count against the VM: up to 6 MiB per GiB of guest memory. An
       # emulating QEMU keeps up to 1 GiB of translated code.
       resources.overheadMib = lib.mkDefault (
-        lib.max 256 (128 + cfg.resources.memoryMib / 128) + (if isEmulated then 1024 else 0)
+        lib.max 256 (128 + memoryMib / 128) + (if isEmulated then 1024 else 0)
       );
       kvm = lib.mkMerge [
         (lib.mkIf (config.microvm.cpu == null) (lib.mkDefault "required"))
@@ -274,10 +281,16 @@ in
           sizeMib,
           mountPoint,
           fsType,
+          direct,
           ...
         }:
         {
-          inherit image mountPoint fsType;
+          inherit
+            image
+            mountPoint
+            fsType
+            direct
+            ;
           # Blixard creates images before the start. A runner that also did would replace a lost image with an empty
           # one.
           autoCreate = false;

@@ -33,11 +33,15 @@ let
     {
       file = toString ./network.nix;
       value = [
-        {
-          type = "tap";
-          id = name;
-          inherit mac;
-        }
+        (
+          {
+            type = "tap";
+            id = name;
+            inherit mac;
+          }
+          # A flake may have locked a microvm.nix without this option.
+          // lib.optionalAttrs cfg.network.vhost { tap.vhost = true; }
+        )
       ];
     }
   ];
