@@ -20,7 +20,7 @@ in
         default = null;
         example = "/run/secrets/blixard-metrics";
         description = ''
-          File with a bearer token that Prometheus must present. Use the same token on every node. Give the path as a
+          File with a token that Prometheus must present. Use the same token on every node. Give the path as a
           string: a Nix path would be copied to the world-readable store.
         '';
       };

@@ -300,7 +300,7 @@ in
           };
           metrics = table {
             listen = key types.str "Address of the Prometheus metrics. `services.blixard.metrics` sets it.";
-            token_file = key types.str "File with the bearer token for the metrics. `services.blixard.metrics` sets it.";
+            token_file = key types.str "File with the token for the metrics. `services.blixard.metrics` sets it.";
           };
           tracing = table {
             endpoint = key types.str "URL of the OTLP/gRPC collector. `services.blixard.tracing` sets it.";
