@@ -47,6 +47,7 @@ mod remote_access;
 mod rolling_update;
 mod runner;
 mod second_deploy_is_free;
+mod selection;
 mod services_gone;
 mod shares;
 mod single_host_deploy;
@@ -67,6 +68,7 @@ use crate::image::Image;
 use crate::test_cluster::{Lifetime, TestCluster};
 
 pub use runner::{Skipped, Tally, Verdict, run};
+pub use selection::{Area, Tier};
 
 /// A named scenario.
 #[derive(Debug, Clone, Copy)]
@@ -75,6 +77,8 @@ pub struct Scenario {
     pub name: &'static str,
     /// A one-line description of what the scenario verifies.
     pub shows: &'static str,
+    pub tier: Tier,
+    pub area: Area,
     pub needs: Needs,
     pub run: fn(&mut Context) -> anyhow::Result<()>,
 }

@@ -43,7 +43,18 @@ pub(crate) fn cargo(
 pub(crate) fn cargo_command(workspace: &Workspace) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(workspace.root());
+    for (name, _) in std::env::vars_os().filter(|(name, _)| describes_xtask(&name.to_string_lossy())) {
+        command.env_remove(name);
+    }
     command
+}
+
+/// Whether `cargo run` set this variable to describe xtask's own package.
+///
+/// Build scripts such as ring's declare these variables as inputs. Cargo compares them in its own environment, so an
+/// inherited value would recompile ring and all its dependents after every plain `cargo build`.
+fn describes_xtask(variable: &str) -> bool {
+    variable.starts_with("CARGO_PKG_") || variable.starts_with("CARGO_MANIFEST_")
 }
 
 /// Runs a command that must succeed and returns its standard output. Its standard error goes to the terminal.
@@ -55,43 +66,40 @@ pub(crate) fn output(command: &mut Command) -> anyhow::Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
+/// The programs of a host, and the guest agent.
+const INSTALLED: [&str; 4] = ["blixardd", "blixard", "blixard-lease", "blixard-guest"];
+
 /// Builds the release binaries, which takes minutes.
 pub(crate) fn build_release(workspace: &Workspace) -> anyhow::Result<()> {
-    build_release_programs(workspace, &["blixardd", "blixard", "blixard-lease", "blixard-guest"])
+    build_release_programs(workspace, &INSTALLED)
 }
 
 /// Builds installed programs or helpers with the release profile.
 ///
 /// The selected packages decide the libraries' features. They are always the same, so no library is compiled twice.
 pub(crate) fn build_release_programs(workspace: &Workspace, programs: &[&str]) -> anyhow::Result<()> {
-    let mut words = [INSTALLED.as_slice(), &["-p", "blixard-lab", "--release"]].concat();
+    let packages = ["blixardd", "blixard-cli", "blixard-lease", "blixard-guest", "blixard-lab"];
+    let mut words = vec!["build", "--release"];
+    words.extend(packages.into_iter().flat_map(|package| ["-p", package]));
     words.extend(programs.iter().flat_map(|&program| ["--bin", program]));
     cargo(workspace, &words, &[])
 }
 
-/// Cargo arguments that build the programs of a host and the guest agent.
-const INSTALLED: [&str; 9] =
-    ["build", "-p", "blixardd", "-p", "blixard-cli", "-p", "blixard-lease", "-p", "blixard-guest"];
-
 /// Builds the programs that are installed on a machine.
 pub(crate) fn build_blixard(workspace: &Workspace) -> anyhow::Result<()> {
-    cargo(workspace, &INSTALLED, &[])
+    build_debug(workspace, &INSTALLED, &[])
 }
 
 /// Builds the installed programs, the scenario helpers, and the tests that need a real systemd or Nix.
-///
-/// Building with `--workspace` gives libraries the same features as in all other tests, so they are not compiled twice.
 pub(crate) fn build_for_scenarios(workspace: &Workspace) -> anyhow::Result<()> {
-    let programs = [
-        "blixardd",
-        "blixard",
-        "blixard-lease",
-        "blixard-guest",
-        "blixard-bench",
-        "blixard-closure-lab",
-        "blixard-otlp-receiver",
-    ];
-    let mut words = vec!["build", "--workspace", "--test", "real_systemd", "--test", "real_nix"];
-    words.extend(programs.into_iter().flat_map(|program| ["--bin", program]));
+    let helpers = ["blixard-bench", "blixard-closure-lab", "blixard-otlp-receiver"];
+    build_debug(workspace, &[&INSTALLED[..], &helpers].concat(), &["real_systemd", "real_nix"])
+}
+
+/// Every debug build selects the whole workspace, so that each library has one set of features and is compiled once.
+fn build_debug(workspace: &Workspace, programs: &[&str], tests: &[&str]) -> anyhow::Result<()> {
+    let mut words = vec!["build", "--workspace"];
+    words.extend(programs.iter().flat_map(|&program| ["--bin", program]));
+    words.extend(tests.iter().flat_map(|&test| ["--test", test]));
     cargo(workspace, &words, &[])
 }

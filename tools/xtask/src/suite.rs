@@ -6,90 +6,12 @@ use anyhow::Context as _;
 use blixard_e2e::Workspace;
 use blixard_e2e::image::Image;
 use blixard_e2e::release::Release;
-use blixard_e2e::scenario::{self, Needs, Scenario};
+use blixard_e2e::scenario::{self, Needs, Scenario, Tier};
 
 use crate::{lanes, step};
 
 /// More parallel scenarios have not been tested. Their hosts share one kernel and its locks.
 const MAX_LANES: usize = 4;
-
-/// The scenarios that only `test --all` runs: fault injection, and others that take minutes. A scenario that is not
-/// listed here runs in CI.
-const LONG: &[&str] = &[
-    "all_killed_under_load",
-    "backup_restore",
-    "builder_killed",
-    "ca_rotation",
-    "canary_revert",
-    "cluster_health",
-    "cluster_network",
-    "cluster_secrets",
-    "lan_guest",
-    "generic_client",
-    "corrupt_peer",
-    "crash_loop",
-    "scheduled_task",
-    "credentials",
-    "daemon_hung",
-    "daemon_killed_mid_import",
-    "daemon_restart_short",
-    "dashboard",
-    "delta_transfer",
-    "disk_use",
-    "drain",
-    "failover_paused",
-    "fence_under_load",
-    "garbage",
-    "gc_all_nodes",
-    "gc_during_fetch",
-    "guest_access",
-    "guest_console",
-    "guest_health",
-    "guest_identity",
-    "host_only_node",
-    "host_partitioned",
-    "host_reboot",
-    "host_shutdown",
-    "hostile_evaluation",
-    "installed_package",
-    "large_deployment",
-    "leader_and_host_die_together",
-    "leader_kill",
-    "local_flake_upload",
-    "manual_rollback",
-    "minority_partition",
-    "named_flake",
-    "nix_from_installer",
-    "nixos_tests",
-    "no_capacity",
-    "observability",
-    "one_becomes_three",
-    "orphan_cleanup",
-    "parallel_evaluation",
-    "peer_dies_mid_transfer",
-    "plan",
-    "profiles_boot",
-    "quorum_lost",
-    "quotas",
-    "real_guest_units",
-    "rebalance",
-    "relay_transfer",
-    "remote_access",
-    "removed_node_certificate",
-    "rolling_update",
-    "server_disk_full",
-    "services_gone",
-    "shares",
-    "store_full",
-    "switch_reboot",
-    "task",
-    "tenant_isolation",
-    "transfer_limits",
-    "two_machines",
-    "upgrade_from_released",
-    "volume_sticks",
-    "wrong_token",
-];
 
 /// Runs the tests of every crate, then the scenarios of the main paths, or all scenarios.
 pub(crate) fn test(all: bool, jobs: Option<usize>) -> anyhow::Result<ExitCode> {
@@ -114,12 +36,12 @@ pub(crate) fn test(all: bool, jobs: Option<usize>) -> anyhow::Result<ExitCode> {
 }
 
 fn selection(all: bool) -> Vec<Scenario> {
-    scenario::all().filter(|scenario| all || !LONG.contains(&scenario.name)).collect()
+    scenario::all().filter(|scenario| all || scenario.tier == Tier::Ci).collect()
 }
 
 /// Runs simulations.
 pub(crate) fn sim(arguments: &[String]) -> anyhow::Result<ExitCode> {
-    let run = ["run", "--quiet", "-p", "blixard-sim", "--"];
+    let run = ["run", "--quiet", "--bin", "blixard-sim", "--"];
     let arguments: Vec<&str> = run.into_iter().chain(arguments.iter().map(String::as_str)).collect();
     step::cargo(&Workspace::here()?, &arguments, &[])?;
     Ok(ExitCode::SUCCESS)
@@ -146,8 +68,8 @@ fn lanes() -> usize {
 /// Lists the scenarios.
 pub(crate) fn list() -> ExitCode {
     for scenario in scenario::all() {
-        let suite = if LONG.contains(&scenario.name) { "--all" } else { "" };
-        println!("{:<28} {suite:<5} {}", scenario.name, scenario.shows);
+        let suite = if scenario.tier == Tier::Long { "--all" } else { "" };
+        println!("{:<28} {:<10} {suite:<5} {}", scenario.name, scenario.area.name(), scenario.shows);
     }
     ExitCode::SUCCESS
 }
@@ -176,18 +98,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_scenarios_exist() {
-        let names: Vec<String> = LONG.iter().map(ToString::to_string).collect();
-        scenario::select(&names).unwrap();
-    }
-
-    #[test]
     fn default_suite_covers_deployment_and_failover() {
         let names: Vec<&str> = selection(false).iter().map(|scenario| scenario.name).collect();
         assert!(
             ["real_guest", "real_flakes", "host_killed"].iter().all(|name| names.contains(name)),
             "{names:?}"
         );
-        assert_eq!(selection(true).len(), names.len() + LONG.len());
+        assert!(!names.contains(&"all_killed_under_load"), "{names:?}");
     }
 }

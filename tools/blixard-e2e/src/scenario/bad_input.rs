@@ -10,7 +10,7 @@ mod surroundings;
 
 use anyhow::ensure;
 
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::process::Output;
@@ -20,6 +20,8 @@ pub(super) use baseline::Baseline;
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "bad_input",
     shows: "invalid flakes, specs, names, configurations and callers get clear errors and change nothing",
+    tier: Tier::Ci,
+    area: Area::Deploy,
     needs: Needs::Blixard,
     run,
 };

@@ -5,13 +5,15 @@
 use anyhow::ensure;
 
 use super::guest::Guest;
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "canary_revert",
     shows: "a version that fails after it was healthy reaches only the canary; revert-all also restores the database",
+    tier: Tier::Long,
+    area: Area::Deploy,
     needs: Needs::Blixard,
     run,
 };

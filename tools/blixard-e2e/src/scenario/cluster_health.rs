@@ -3,13 +3,15 @@
 use anyhow::ensure;
 
 use super::cluster::{Kind, bootstrap_config, config, token};
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "cluster_health",
     shows: "top names dead hosts and servers while failover is paused and without a quorum",
+    tier: Tier::Long,
+    area: Area::Monitoring,
     needs: Needs::Blixard,
     run,
 };

@@ -9,7 +9,7 @@ use anyhow::ensure;
 
 use super::cluster::{Kind, LIMIT, bootstrap_config, config, text, token};
 use super::guest::Guest;
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::{Binaries, Host};
 use crate::test_cluster::TestCluster;
@@ -18,6 +18,8 @@ use crate::wait::{self, Seen};
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "cluster_network",
     shows: "guests get an address, a name and a port that survive a failover; tenants are isolated; the underlay is encrypted",
+    tier: Tier::Long,
+    area: Area::Network,
     needs: Needs::Blixard,
     run,
 };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use super::guest::{Guest, GuestRun, await_new_run};
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -13,6 +13,8 @@ use crate::wait::{self, Seen};
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "daemon_restart_adopts",
     shows: "guests survive a restart, a kill, a stop and an upgrade of the daemon, which adopts them",
+    tier: Tier::Ci,
+    area: Area::Host,
     needs: Needs::Blixard,
     run,
 };

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::ensure;
 
 use super::cluster::{Kind, bootstrap_config, join};
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::browser::{Browser, ENTER, TAB};
 use crate::host::Host;
 use crate::runners::{self, Runner};
@@ -15,6 +15,8 @@ use crate::runners::{self, Runner};
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "dashboard",
     shows: "in a browser: a killed host turns red, the terminal runs a command, a viewer is refused, and logs stay text",
+    tier: Tier::Long,
+    area: Area::Monitoring,
     needs: Needs::Blixard,
     run,
 };

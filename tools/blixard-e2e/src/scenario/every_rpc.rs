@@ -3,12 +3,14 @@
 use anyhow::Context as _;
 use serde_json::Value;
 
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::runners::{self, Runner};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "every_rpc",
     shows: "every RPC refuses a missing, expired or revoked token, a lesser role and another tenant",
+    tier: Tier::Ci,
+    area: Area::Security,
     needs: Needs::Blixard,
     run,
 };

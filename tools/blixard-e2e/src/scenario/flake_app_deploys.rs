@@ -3,7 +3,7 @@
 use anyhow::ensure;
 
 use super::guest::Guest;
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::Workspace;
 use crate::checkouts::{self, DIR};
 use crate::host::install::with_programs_of_debian;
@@ -12,6 +12,8 @@ use crate::host::{Binaries, Host};
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "flake_app_deploys",
     shows: "`nix run .#deploy` reaches a daemon in the module's unit, and the flake's VM boots",
+    tier: Tier::Ci,
+    area: Area::Nix,
     needs: Needs::Blixard,
     run,
 };

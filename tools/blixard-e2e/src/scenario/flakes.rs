@@ -2,18 +2,22 @@
 //!
 //! The cases are commands that a user types, so they are a shell script.
 
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "real_flakes",
         shows: "a flake evaluates to the same derivation as with Nix, or fails with the cause and a hint",
+        tier: Tier::Ci,
+        area: Area::Deploy,
         needs: Needs::Blixard,
         run,
     },
     Scenario {
         name: "named_flake",
         shows: "clones of a flake with `blixard.name` deploy and prune the same VMs, and an older commit warns",
+        tier: Tier::Long,
+        area: Area::Deploy,
         needs: Needs::Blixard,
         run: named_flake,
     },

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use super::bad_input::Baseline;
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -16,6 +16,8 @@ use crate::wait::{self, Seen};
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "garbage",
     shows: "random bytes, idle connections and a client that never reads neither crash nor block the daemon",
+    tier: Tier::Long,
+    area: Area::Security,
     needs: Needs::Blixard,
     run,
 };

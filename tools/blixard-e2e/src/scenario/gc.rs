@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 
@@ -10,6 +10,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
     name: "gc",
     shows: "gc removes unneeded paths, drops old generations on request, previews sizes, and respects users' \
          roots",
+    tier: Tier::Ci,
+    area: Area::Store,
     needs: Needs::Blixard,
     run,
 };

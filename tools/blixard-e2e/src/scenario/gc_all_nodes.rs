@@ -4,7 +4,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::cluster::{Kind, await_voters, bootstrap_config, join};
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::process::Output;
@@ -12,6 +12,8 @@ use crate::process::Output;
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "gc_all_nodes",
     shows: "gc collects the stores of all nodes or of one; an unreachable node is reported and blocks no other",
+    tier: Tier::Long,
+    area: Area::Store,
     needs: Needs::Blixard,
     run,
 };

@@ -4,13 +4,15 @@ use anyhow::ensure;
 
 use super::cluster::{Kind, await_voters, bootstrap_config, join};
 use super::guest::Guest;
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "generic_client",
     shows: "servers and hosts answer reflection and health calls, and a change needs no request ID",
+    tier: Tier::Long,
+    area: Area::Security,
     needs: Needs::Blixard,
     run,
 };

@@ -7,7 +7,7 @@ use blixard_types::lease_watchdog::{WATCHDOG_STATUS, WatchdogStatus};
 
 use super::cluster::{Kind, LIMIT, bootstrap_config, join, text};
 use super::guest::Guest;
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 use crate::wait::{self, Seen};
@@ -15,6 +15,8 @@ use crate::wait::{self, Seen};
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "guest_access",
     shows: "exec, cp and forward work from another node; a lost daemon leaves no partial copy; a hung agent harms no other VM",
+    tier: Tier::Long,
+    area: Area::Guest,
     needs: Needs::Blixard,
     run,
 };

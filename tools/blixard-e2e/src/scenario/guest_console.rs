@@ -4,7 +4,7 @@ use anyhow::ensure;
 
 use super::cluster::{Kind, LIMIT, bootstrap_config, join};
 use super::guest::Guest;
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture;
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -12,6 +12,8 @@ use crate::wait::{self, Seen};
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "guest_console",
     shows: "the console takes input from another node, and survives restarts of the daemons and the VM",
+    tier: Tier::Long,
+    area: Area::Guest,
     needs: Needs::Blixard,
     run,
 };

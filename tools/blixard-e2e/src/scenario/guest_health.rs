@@ -5,7 +5,7 @@ use anyhow::ensure;
 use super::cluster::{self, Kind, LIMIT};
 use super::guest::{Guest, field};
 use super::guest_access::killed_daemon_leaves_no_partial_copy;
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -14,6 +14,8 @@ use crate::web_guest;
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "guest_health",
     shows: "a guest is unhealthy while nginx is dead, and a generation whose unit fails at boot is rolled back",
+    tier: Tier::Long,
+    area: Area::Guest,
     needs: Needs::Blixard,
     run,
 };

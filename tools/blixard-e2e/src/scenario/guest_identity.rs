@@ -6,7 +6,7 @@ use anyhow::ensure;
 use blixard_types::spec::Identity;
 
 use super::guest::Guest;
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::checkouts;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
@@ -14,6 +14,8 @@ use crate::host::Host;
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "guest_identity",
     shows: "a guest gets its host name, machine ID and a secret from its identity disk, which is only in the host's memory",
+    tier: Tier::Long,
+    area: Area::Guest,
     needs: Needs::Blixard,
     run,
 };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -15,6 +15,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
     name: "hostile_evaluation",
     shows: "flakes that loop, exhaust memory, print a gigabyte or read host files are stopped; the daemon is \
          unaffected",
+    tier: Tier::Long,
+    area: Area::Security,
     needs: Needs::Blixard,
     run,
 };

@@ -3,12 +3,14 @@
 use anyhow::ensure;
 
 use super::cluster::{Kind, await_equal_states, bootstrap_config, join};
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::runners::{self, Runner};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "large_deployment",
     shows: "a deployment of 5,000 VMs reaches every server, and one of 5,001 is refused",
+    tier: Tier::Long,
+    area: Area::Deploy,
     needs: Needs::Blixard,
     run,
 };

@@ -4,13 +4,15 @@ use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
 use super::cluster::{Kind, await_voters, bootstrap_config, join};
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "manual_rollback",
     shows: "`rollback` and `vm rollback` restore earlier generations after the builder and the flake are gone",
+    tier: Tier::Long,
+    area: Area::Deploy,
     needs: Needs::Blixard,
     run,
 };

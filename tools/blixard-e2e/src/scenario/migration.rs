@@ -6,7 +6,7 @@ use anyhow::ensure;
 
 use super::bad_input::{Expected, check, refused};
 use super::guest::Guest;
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::wait::{self, Seen};
 use crate::{Workspace, checkouts};
@@ -15,6 +15,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[Scenario {
     name: "microvm_nix_migration",
     shows: "guests of a microvm.nix host deploy with their old disks; errors name microvm options; a kill is \
          reported",
+    tier: Tier::Ci,
+    area: Area::Nix,
     needs: Needs::Blixard,
     run,
 }];

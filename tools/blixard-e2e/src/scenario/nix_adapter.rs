@@ -2,11 +2,13 @@
 
 use anyhow::ensure;
 
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "nix_adapter",
     shows: "the store, the evaluator and the upload spool pass their contracts with a real Nix",
+    tier: Tier::Ci,
+    area: Area::Store,
     needs: Needs::Blixard,
     run,
 };

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::{Context, Needs, Scenario, Skipped};
+use super::{Area, Context, Needs, Scenario, Skipped, Tier};
 use crate::checkouts::{self, DIR};
 use crate::host::Host;
 use crate::{Output, Workspace};
@@ -16,6 +16,8 @@ use crate::{Output, Workspace};
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "nix_evaluates",
     shows: "flake, modules, profiles, templates and checks parse, and evaluate to their snapshots",
+    tier: Tier::Ci,
+    area: Area::Nix,
     needs: Needs::Blixard,
     run,
 };

@@ -5,7 +5,7 @@
 use anyhow::{Context as _, ensure};
 use serde_json::json;
 
-use super::{Context, Needs, Scenario, Skipped};
+use super::{Area, Context, Needs, Scenario, Skipped, Tier};
 use crate::Workspace;
 use crate::checkouts::{self, DIR};
 use crate::host::install::with_programs_of_debian;
@@ -15,6 +15,8 @@ use crate::process;
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "nixos_tests",
     shows: "the Python scripts in checks/nixos pass against the current commands, output and units",
+    tier: Tier::Long,
+    area: Area::Nix,
     needs: Needs::Blixard,
     run,
 };

@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::guest::Guest;
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture;
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -14,6 +14,8 @@ use crate::wait::{self, Seen};
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "no_capacity",
     shows: "a VM without an eligible node waits with a reason, and runs as soon as one becomes eligible",
+    tier: Tier::Long,
+    area: Area::Scheduling,
     needs: Needs::Blixard,
     run,
 };

@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::cluster::{Kind, bootstrap_config, config, text, token};
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 use crate::tap_guest::{self, PORT, SERVER};
@@ -16,6 +16,8 @@ use prometheus::Prometheus;
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "observability",
     shows: "Prometheus discovers and scrapes all nodes, a killed host fires its alert, and one trace spans two nodes",
+    tier: Tier::Long,
+    area: Area::Monitoring,
     needs: Needs::Blixard,
     run,
 };

@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 
 use super::bad_input::Baseline;
 use super::guest::Guest;
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -15,6 +15,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
     name: "orphan_cleanup",
     shows: "units, taps and GC roots of unassigned VMs are removed, also while the daemon runs; foreign ones \
          are kept",
+    tier: Tier::Long,
+    area: Area::Host,
     needs: Needs::Blixard,
     run,
 };

@@ -2,13 +2,15 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "parallel_evaluation",
     shows: "VMs are evaluated in parallel and built meanwhile, and the time limit applies to each batch",
+    tier: Tier::Long,
+    area: Area::Deploy,
     needs: Needs::Blixard,
     run,
 };

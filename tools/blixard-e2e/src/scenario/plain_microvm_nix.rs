@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::bad_input::{Baseline, Expected, refused};
 use super::guest::{Guest, field};
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::checkouts;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
@@ -15,6 +15,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
     name: "plain_microvm_nix",
     shows: "unmodified microvm.nix guests deploy with their spec, taps, macvtaps, bridge, virtiofs, account, \
          shutdown and claims",
+    tier: Tier::Ci,
+    area: Area::Nix,
     needs: Needs::Blixard,
     run,
 };

@@ -4,12 +4,14 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::cluster::{Kind, bootstrap_config, join};
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "plan",
     shows: "a plan shows specs, packages and units, changes nothing, and is applied only while it is current",
+    tier: Tier::Long,
+    area: Area::Deploy,
     needs: Needs::Blixard,
     run,
 };

@@ -4,7 +4,7 @@
 use anyhow::{Context as _, ensure};
 
 use super::guest::{Guest, field};
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::checkouts;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
@@ -14,6 +14,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
     name: "profiles_boot",
     shows: "each profile boots with its volume, address and health check; the worker reports success and \
          failure",
+    tier: Tier::Long,
+    area: Area::Nix,
     needs: Needs::Blixard,
     run,
 };

@@ -5,13 +5,15 @@
 use anyhow::Context as _;
 
 use super::cluster::{Kind, await_equal_states, bootstrap_config, join};
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "quotas",
     shows: "a deployment above a quota is refused before it is built, and of two racing ones exactly one succeeds",
+    tier: Tier::Long,
+    area: Area::Scheduling,
     needs: Needs::Blixard,
     run,
 };

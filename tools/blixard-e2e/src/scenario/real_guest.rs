@@ -4,13 +4,15 @@ use anyhow::ensure;
 
 use super::cluster::text;
 use super::guest::{Guest, field};
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::{checkouts, web_guest};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "real_guest",
     shows: "a guest with systemd and nginx deploys from a git flake, serves its page, shuts down cleanly and is updated",
+    tier: Tier::Ci,
+    area: Area::Guest,
     needs: Needs::Blixard,
     run: web_server,
 };
@@ -18,6 +20,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
 pub(super) const UNITS: Scenario = Scenario {
     name: "real_guest_units",
     shows: "the worker profile's unit runs under real systemd in a microvm.nix runner, and reports success or failure",
+    tier: Tier::Long,
+    area: Area::Guest,
     needs: Needs::Blixard,
     run: generated_units,
 };

@@ -4,13 +4,15 @@
 use anyhow::{Context as _, ensure};
 
 use super::cluster::{self, Kind};
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "remote_access",
     shows: "a machine without a daemon deploys and reaches a VM by token and over SSH; clients and the audit log survive a server",
+    tier: Tier::Long,
+    area: Area::Security,
     needs: Needs::Blixard,
     run,
 };

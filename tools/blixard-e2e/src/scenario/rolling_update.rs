@@ -9,13 +9,15 @@ use serde_json::Value;
 
 use super::cluster::{Kind, await_voters, bootstrap_config, join, leader, text};
 use super::guest::{Guest, field};
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::tap_guest::{self, Client, PORT, Web};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "rolling_update",
     shows: "replicas share a name and a port; a rolling update fails no request, although the CLI and the leader die",
+    tier: Tier::Long,
+    area: Area::Deploy,
     needs: Needs::Blixard,
     run,
 };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -13,6 +13,8 @@ use crate::wait::{self, Seen};
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "second_deploy_is_free",
     shows: "an unchanged deployment evaluates and builds nothing, also after a restart and garbage collection",
+    tier: Tier::Ci,
+    area: Area::Deploy,
     needs: Needs::Blixard,
     run,
 };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use super::bad_input::{Baseline, Expected, check};
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -13,6 +13,8 @@ use crate::wait::{self, Seen};
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "services_gone",
     shows: "a full disk, no D-Bus or no Nix daemon gives one clear error, loses nothing and is recoverable",
+    tier: Tier::Long,
+    area: Area::Host,
     needs: Needs::Blixard,
     run,
 };

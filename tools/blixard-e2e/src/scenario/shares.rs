@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 
 use super::cluster::{Kind, bootstrap_config, config, token};
 use super::guest::{Guest, GuestRun, await_new_run};
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -15,6 +15,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
     name: "shares",
     shows: "a guest reads the store and writes only to a directory that its host shares; virtiofsd starts and \
          stops with it",
+    tier: Tier::Long,
+    area: Area::Guest,
     needs: Needs::Blixard,
     run,
 };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use super::guest::Guest;
-use super::{Context, Needs, Scenario, accounts};
+use super::{Area, Context, Needs, Scenario, Tier, accounts};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -15,6 +15,8 @@ use crate::wait::{self, Seen};
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "single_host_deploy",
     shows: "one host deploys a flake with two VMs; stop, start, delete and --prune work as documented",
+    tier: Tier::Ci,
+    area: Area::Deploy,
     needs: Needs::Blixard,
     run,
 };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -12,6 +12,8 @@ use crate::wait::{self, Seen};
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "stock_nix_client",
     shows: "nix copy, path-info and build work with a node's binary cache, and require its key",
+    tier: Tier::Ci,
+    area: Area::Store,
     needs: Needs::Blixard,
     run,
 };

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use anyhow::ensure;
 
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "systemd_adapter",
     shows: "units, the sandbox, the journal and the lease watchdog pass their contracts with a real systemd",
+    tier: Tier::Ci,
+    area: Area::Host,
     needs: Needs::Blixard,
     run,
 };

@@ -5,13 +5,15 @@
 use anyhow::Context as _;
 
 use super::cluster::{Kind, bootstrap_config, join};
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "tenant_isolation",
     shows: "each role can do only what it allows and sees only its tenants, with a token or a login on any node",
+    tier: Tier::Long,
+    area: Area::Security,
     needs: Needs::Blixard,
     run,
 };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use blixard_types::Spec;
 
-use super::{Context, Needs, Scenario};
+use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -13,6 +13,8 @@ use crate::wait::{self, Seen};
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "testhost_boots",
     shows: "hosts boot, reach each other, build in Nix's sandbox, run units, crash, reboot and are destroyed",
+    tier: Tier::Ci,
+    area: Area::Host,
     needs: Needs::TestHosts,
     run,
 };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use super::guest::{Guest, GuestRun, await_new_run, field};
-use super::{Context, Needs, Scenario, accounts};
+use super::{Area, Context, Needs, Scenario, Tier, accounts};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -14,6 +14,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
     name: "vm_lifecycle",
     shows: "guests get a shutdown request before a kill, restart after any exit, and leave nothing when \
          deleted",
+    tier: Tier::Ci,
+    area: Area::Guest,
     needs: Needs::Blixard,
     run,
 };

@@ -3,11 +3,13 @@
 use anyhow::{Context as _, ensure};
 
 use super::{ClosureSize, Lab};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "corrupt_peer",
     shows: "corrupt data is rejected and its peer is named; nothing is registered, and another peer is used",
+    tier: Tier::Long,
+    area: Area::Store,
     needs: Needs::Blixard,
     run,
 };

@@ -3,11 +3,13 @@
 use anyhow::{Context as _, ensure};
 
 use super::{ClosureSize, Lab};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "daemon_killed_mid_import",
     shows: "SIGKILL during an import registers nothing, and the next import resumes",
+    tier: Tier::Long,
+    area: Area::Store,
     needs: Needs::Blixard,
     run,
 };

@@ -7,11 +7,13 @@ use super::{LAB, Lab, ROOT};
 use crate::host::{Binaries, Host};
 use crate::runners::{self, Runner};
 use crate::scenario::cluster::{Kind, bootstrap_config, join};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "delta_transfer",
     shows: "a host fetches only an image's new blocks, and survives a corrupt base and a lying, older or dying peer",
+    tier: Tier::Long,
+    area: Area::Store,
     needs: Needs::Blixard,
     run,
 };

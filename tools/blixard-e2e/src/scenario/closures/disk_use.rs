@@ -4,12 +4,14 @@ use anyhow::{Context as _, ensure};
 
 use super::delta_transfer::{IMAGE_BYTES, deploy, form_cluster};
 use crate::host::Host;
-use crate::scenario::{Context, Needs, Scenario, Skipped};
+use crate::scenario::{Area, Context, Needs, Scenario, Skipped, Tier};
 use crate::{image, process};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "disk_use",
     shows: "generations share blocks, old ones are deleted when space is low, and `gc` shows what is kept",
+    tier: Tier::Long,
+    area: Area::Store,
     needs: Needs::Blixard,
     run,
 };

@@ -3,11 +3,13 @@
 use anyhow::ensure;
 
 use super::{ClosureSize, Lab, ROOT};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "gc_during_fetch",
     shows: "garbage collection during a fetch removes none of its paths; afterwards its root protects them",
+    tier: Tier::Long,
+    area: Area::Store,
     needs: Needs::Blixard,
     run,
 };

@@ -3,11 +3,13 @@
 use anyhow::ensure;
 
 use super::{ClosureSize, Lab};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "peer_dies_mid_transfer",
     shows: "a fetch continues from other peers when one dies, and from a peer that restarts",
+    tier: Tier::Long,
+    area: Area::Store,
     needs: Needs::Blixard,
     run,
 };

@@ -6,11 +6,13 @@ use super::Lab;
 use super::delta_transfer::{IMAGE_BYTES, form_cluster, into_lab, script_with_image};
 use crate::host::Host;
 use crate::runners::{self, Runner};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "relay_transfer",
     shows: "hosts that fetch one image relay it to each other, and bypass a slow host",
+    tier: Tier::Long,
+    area: Area::Store,
     needs: Needs::Blixard,
     run,
 };

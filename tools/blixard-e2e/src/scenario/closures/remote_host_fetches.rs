@@ -5,11 +5,13 @@ use anyhow::ensure;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::cluster::{Kind, bootstrap_config, join};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "remote_host_fetches",
     shows: "a VM is built on one node and runs on another, which fetches it and neither evaluates nor builds",
+    tier: Tier::Ci,
+    area: Area::Store,
     needs: Needs::Blixard,
     run,
 };

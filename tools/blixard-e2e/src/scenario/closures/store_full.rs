@@ -3,11 +3,13 @@
 use anyhow::ensure;
 
 use super::{ClosureSize, Lab};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "store_full",
     shows: "a closure that does not fit is rejected with its size; a disk that fills up registers nothing",
+    tier: Tier::Long,
+    area: Area::Store,
     needs: Needs::Blixard,
     run,
 };

@@ -5,13 +5,15 @@ use anyhow::{Context as _, ensure};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::cluster::{Kind, bootstrap_config, config, join};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::test_cluster::TestCluster;
 use crate::wait::{self, Seen};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "transfer_limits",
     shows: "transfers obey the sender's and the receiver's rate limit, and continue after a stall of 3 s",
+    tier: Tier::Long,
+    area: Area::Store,
     needs: Needs::Blixard,
     run,
 };

@@ -7,13 +7,15 @@ use anyhow::{Context as _, ensure};
 use super::writers::{self, WriteKind};
 use super::{await_equal_states, three};
 use crate::host::Host;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "all_killed_under_load",
     shows: "kill -9 of all three daemons under 64 writers, 30 rounds: no write is lost or duplicated; states \
          and logs match",
+    tier: Tier::Long,
+    area: Area::Cluster,
     needs: Needs::Blixard,
     run,
 };

@@ -9,12 +9,14 @@ use super::{
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::guest::Guest;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "ca_rotation",
     shows: "a CA rotation survives stopped servers and killed leaders, keeps VMs, and locks out a removed server",
+    tier: Tier::Long,
+    area: Area::Cluster,
     needs: Needs::Blixard,
     run,
 };

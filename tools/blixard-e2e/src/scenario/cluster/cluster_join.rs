@@ -3,11 +3,13 @@
 use anyhow::ensure;
 
 use super::{Kind, await_equal_states, bootstrap_config, token};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "cluster_join",
     shows: "a running node joins with one command, and a revoked token is rejected",
+    tier: Tier::Ci,
+    area: Area::Cluster,
     needs: Needs::Blixard,
     run,
 };

@@ -4,12 +4,14 @@ use anyhow::ensure;
 
 use super::writers::{self, WriteKind};
 use super::{await_equal_states, kill_leader, three};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "leader_kill",
     shows: "kill -9 of the leader's daemon under writes, 20 rounds: no acknowledged write is lost or applied \
          twice",
+    tier: Tier::Long,
+    area: Area::Cluster,
     needs: Needs::Blixard,
     run,
 };

@@ -3,12 +3,14 @@
 use anyhow::{Context as _, ensure};
 
 use super::{await_equal_states, await_voters, check_no_quorum, leader, members, text, three, writers};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "minority_partition",
     shows: "a partitioned leader rejects writes and linearizable reads with one error, and rejoins afterwards",
+    tier: Tier::Long,
+    area: Area::Cluster,
     needs: Needs::Blixard,
     run,
 };

@@ -4,13 +4,15 @@ use anyhow::{Context as _, ensure};
 
 use super::{await_voters, kill_leader, leader, three};
 use crate::host::Host;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "removed_node_certificate",
     shows: "a removed leader transfers leadership first, even with two servers; its old certificate is \
          rejected",
+    tier: Tier::Long,
+    area: Area::Security,
     needs: Needs::Blixard,
     run,
 };

@@ -4,13 +4,15 @@ use anyhow::{Context as _, ensure};
 
 use super::writers::{self, WriteKind};
 use super::{await_equal_states, await_voters, leader, three};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "server_disk_full",
     shows: "a server with a full disk stops with an error, can reopen its log and loses nothing; the others \
          continue",
+    tier: Tier::Long,
+    area: Area::Cluster,
     needs: Needs::Blixard,
     run,
 };

@@ -5,11 +5,13 @@ use anyhow::{Context as _, ensure};
 use super::{Kind, await_equal_states, await_voters, bootstrap_config, join};
 use crate::fixture::{self, Fixture};
 use crate::scenario::guest::Guest;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "three_node_cluster",
     shows: "a single node grows into a cluster of three without disturbing its guests; any server can deploy",
+    tier: Tier::Ci,
+    area: Area::Cluster,
     needs: Needs::Blixard,
     run,
 };

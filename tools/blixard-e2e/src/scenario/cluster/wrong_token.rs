@@ -4,13 +4,15 @@ use anyhow::ensure;
 
 use super::{Kind, bootstrap_config, config, token};
 use crate::host::{Binaries, Host};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "wrong_token",
     shows: "a token that is wrong, used, expired, for other roles or for another cluster is rejected with a \
          reason",
+    tier: Tier::Long,
+    area: Area::Security,
     needs: Needs::Blixard,
     run,
 };

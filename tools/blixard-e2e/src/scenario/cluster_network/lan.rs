@@ -3,13 +3,15 @@
 use anyhow::ensure;
 
 use super::super::guest::Guest;
-use super::super::{Context, Needs, Scenario};
+use super::super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "lan_guest",
     shows: "a guest on the LAN gets its address by DHCP, and keeps its MAC address through a restart",
+    tier: Tier::Long,
+    area: Area::Network,
     needs: Needs::Blixard,
     run,
 };

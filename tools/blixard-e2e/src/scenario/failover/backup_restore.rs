@@ -7,12 +7,14 @@ use super::super::cluster::{Kind, await_voters, bootstrap_config, join};
 use super::{LIMIT, await_healthy};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "backup_restore",
     shows: "every machine is lost: a fresh one restores an encrypted backup, and the printed steps start the VM again",
+    tier: Tier::Long,
+    area: Area::Cluster,
     needs: Needs::Blixard,
     run,
 };

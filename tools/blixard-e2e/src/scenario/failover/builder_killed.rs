@@ -7,13 +7,15 @@ use super::{LIMIT, Trio, await_healthy, cluster_of_three, figure};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::guest::field;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "builder_killed",
     shows: "the host that built and ran guests is killed: they restart once on another host, without a new \
          deployment",
+    tier: Tier::Long,
+    area: Area::Failover,
     needs: Needs::Blixard,
     run,
 };

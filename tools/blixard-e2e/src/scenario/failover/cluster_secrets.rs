@@ -6,12 +6,14 @@ use super::runners::{self, Runner};
 use super::{LIMIT, NO_EXTENSION, await_healthy};
 use crate::host::Host;
 use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, config, token};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "cluster_secrets",
     shows: "a secret and the SSH host key follow their VM to another host, are stored only encrypted, and survive a \
          restore",
+    tier: Tier::Long,
+    area: Area::Security,
     needs: Needs::Blixard,
     run,
 };

@@ -9,13 +9,15 @@ use super::{LIMIT, await_healthy, cluster_of_three, figure};
 use crate::fixture;
 use crate::host::Host;
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "crash_loop",
     shows: "a crashing guest is restarted, placed elsewhere with backoff, then marked failed with its console \
          tail",
+    tier: Tier::Long,
+    area: Area::Guest,
     needs: Needs::Blixard,
     run,
 };

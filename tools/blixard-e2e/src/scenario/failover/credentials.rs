@@ -6,13 +6,15 @@ use super::{LIMIT, cluster_of_three};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "credentials",
     shows: "a guest reads plain and encrypted credentials from its host; other hosts report them missing, and \
          nothing leaks",
+    tier: Tier::Long,
+    area: Area::Security,
     needs: Needs::Blixard,
     run,
 };

@@ -3,12 +3,14 @@
 use anyhow::{Context as _, ensure};
 
 use super::{GUESTS, Trio, await_back, await_healthy, figure};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "daemon_hung",
     shows: "a daemon gets SIGSTOP: its VM stops with the lease, runs elsewhere, and does not restart on the \
          old host",
+    tier: Tier::Long,
+    area: Area::Failover,
     needs: Needs::Blixard,
     run,
 };

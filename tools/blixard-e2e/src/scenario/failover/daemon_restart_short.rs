@@ -2,12 +2,14 @@
 
 use super::{GUESTS, LIMIT, Trio, await_healthy, figure, lease_of};
 use crate::host::Host;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "daemon_restart_short",
     shows: "every daemon is restarted in turn: no VM is affected and no lease expires",
+    tier: Tier::Long,
+    area: Area::Failover,
     needs: Needs::Blixard,
     run,
 };

@@ -7,13 +7,15 @@ use super::{Trio, await_back, figure};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::guest::{Guest, GuestRun, field};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "drain",
     shows: "a drained host's guests shut down and move one at a time; hosts are also cordoned and declared \
          lost",
+    tier: Tier::Long,
+    area: Area::Scheduling,
     needs: Needs::Blixard,
     run,
 };

@@ -8,13 +8,15 @@ use super::runners::{self, LOCAL_VOLUME, REPLACE, Runner};
 use super::{Span, Trio, await_back, await_healthy, await_ready, cluster_of_three, status};
 use crate::host::Host;
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::test_cluster::TestCluster;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "failover_paused",
     shows: "a host is partitioned while failover is paused, and nothing stops; after the resume its VMs fail over, \
          are replaced or stay, as their specs require",
+    tier: Tier::Long,
+    area: Area::Failover,
     needs: Needs::Blixard,
     run,
 };

@@ -8,13 +8,15 @@ use super::runners::{self, Runner};
 use super::{figure, status};
 use crate::host::Host;
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "fast_rollback",
     shows: "a crashing generation is rolled back after one restart burst or at its health deadline, and `deploy` \
          waits for that and fails",
+    tier: Tier::Ci,
+    area: Area::Deploy,
     needs: Needs::Blixard,
     run,
 };

@@ -9,13 +9,15 @@ use super::{NO_EXTENSION, Trio, await_healthy, cluster_of_three, lease_of};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::guest::Guest;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "fence_under_load",
     shows: "VMs, helpers and taps are fenced in time despite unit starts, reloads and stalled processes; \
          `keep` VMs survive",
+    tier: Tier::Long,
+    area: Area::Failover,
     needs: Needs::Blixard,
     run,
 };

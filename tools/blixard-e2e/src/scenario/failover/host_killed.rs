@@ -2,11 +2,13 @@
 
 use super::{Trio, await_healthy, figure};
 use crate::fixture::Fixture;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "host_killed",
     shows: "a host is killed: its guest restarts once on another, and other guests are unaffected",
+    tier: Tier::Ci,
+    area: Area::Failover,
     needs: Needs::Blixard,
     run,
 };

@@ -10,13 +10,15 @@ use crate::fixture::{self, Fixture};
 use crate::host::{Binaries, Host};
 use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, config, join, leader, token};
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "host_only_node",
     shows: "hosts without a log run VMs, renew leases with any leader, find new servers, share closures and \
          can be removed",
+    tier: Tier::Long,
+    area: Area::Cluster,
     needs: Needs::Blixard,
     run,
 };

@@ -4,12 +4,14 @@ use anyhow::{Context as _, ensure};
 
 use super::{Trio, await_back, await_healthy, figure};
 use crate::fixture::Fixture;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "host_partitioned",
     shows: "a host is partitioned: its guest is dead before the new one starts, and stays stopped when the \
          host returns",
+    tier: Tier::Long,
+    area: Area::Failover,
     needs: Needs::Blixard,
     run,
 };

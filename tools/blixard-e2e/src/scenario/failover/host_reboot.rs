@@ -5,11 +5,13 @@ use anyhow::{Context as _, ensure};
 use super::{GUESTS, Trio, await_back, await_healthy, figure};
 use crate::fixture::{self, Fixture};
 use crate::scenario::guest::Guest;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "host_reboot",
     shows: "a host crashes and reboots after its VM has moved: the VM does not restart there, but new ones can",
+    tier: Tier::Long,
+    area: Area::Failover,
     needs: Needs::Blixard,
     run,
 };

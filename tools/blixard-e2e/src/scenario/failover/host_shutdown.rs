@@ -5,12 +5,14 @@ use anyhow::{Context as _, ensure};
 use super::{Trio, await_back, await_healthy, figure};
 use crate::fixture::Fixture;
 use crate::scenario::guest::Guest;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "host_shutdown",
     shows: "a host shuts down: its guest stops gracefully while the lease is still renewed, and restarts once \
          elsewhere",
+    tier: Tier::Long,
+    area: Area::Failover,
     needs: Needs::Blixard,
     run,
 };

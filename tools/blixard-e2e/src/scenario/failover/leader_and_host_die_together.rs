@@ -1,12 +1,14 @@
 //! The host that dies is also the leader.
 
 use super::{GUESTS, Trio, await_healthy, figure};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "leader_and_host_die_together",
     shows: "the leader is killed with a VM on it: the next leader waits a full heartbeat timeout, then moves \
          the VM",
+    tier: Tier::Long,
+    area: Area::Failover,
     needs: Needs::Blixard,
     run,
 };

@@ -7,12 +7,14 @@ use super::{NO_EXTENSION, Trio, await_healthy, build_everywhere};
 use crate::fixture::{self, Fixture};
 use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, join};
 use crate::scenario::guest::Guest;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "one_becomes_three",
     shows: "a guest of a single node is not restarted when other nodes join, and moves to one of them when it \
          dies",
+    tier: Tier::Long,
+    area: Area::Cluster,
     needs: Needs::Blixard,
     run,
 };

@@ -9,13 +9,15 @@ use super::super::cluster::{await_voters, check_no_quorum, cluster_status, membe
 use super::{LIMIT, Trio, await_healthy, figure};
 use crate::fixture::Fixture;
 use crate::host::Host;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "quorum_lost",
     shows: "two of three servers are lost: the third recovers, starts VMs once all leases have expired, and \
          the two rejoin",
+    tier: Tier::Long,
+    area: Area::Cluster,
     needs: Needs::Blixard,
     run,
 };

@@ -7,13 +7,15 @@ use super::{LIMIT, Trio, await_healthy, cluster_of_three, figure};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "rebalance",
     shows: "rebalancing separates anti-affine guests and spreads load, one move at a time; higher priorities \
          preempt",
+    tier: Tier::Long,
+    area: Area::Scheduling,
     needs: Needs::Blixard,
     run,
 };

@@ -8,11 +8,13 @@ use super::runners::{self, Runner};
 use crate::host::Host;
 use crate::scenario::cluster::leader;
 use crate::scenario::guest::field;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "scheduled_task",
     shows: "`task run` prints a task's output and exits with its result; a due time runs once although the leader dies",
+    tier: Tier::Long,
+    area: Area::Guest,
     needs: Needs::Blixard,
     run,
 };

@@ -8,7 +8,7 @@ use super::runners::{self, LOCAL_VOLUME, Runner};
 use super::{LIMIT, Trio, await_healthy, await_ready, figure, status};
 use crate::host::Host;
 use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, join};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::test_cluster::TestCluster;
 use crate::wait::{self, Seen};
 
@@ -16,6 +16,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
     name: "switch_reboot",
     shows: "all links are down for 20 s: a VM with a local volume keeps running, no host is lost and the others \
          restart in place; a stall of 3 s aborts no deployment",
+    tier: Tier::Long,
+    area: Area::Failover,
     needs: Needs::Blixard,
     run,
 };

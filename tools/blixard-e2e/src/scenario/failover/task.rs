@@ -6,12 +6,14 @@ use super::{LIMIT, Trio, build_everywhere, cluster_of_three};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "task",
     shows: "a task runs once; one that panics is retried and then fails; one whose host dies runs elsewhere",
+    tier: Tier::Long,
+    area: Area::Guest,
     needs: Needs::Blixard,
     run,
 };

@@ -9,12 +9,14 @@ use super::{Span, Trio, await_healthy, status};
 use crate::host::Host;
 use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, config, token};
 use crate::scenario::guest::field;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "two_machines",
     shows: "the only voter shuts down, or the other daemon is stopped: the other machine's VM keeps running, and a \
          later partition fences it",
+    tier: Tier::Long,
+    area: Area::Failover,
     needs: Needs::Blixard,
     run,
 };

@@ -12,12 +12,14 @@ use crate::host::{Binaries, Host};
 use crate::release::Release;
 use crate::scenario::cluster::{Kind, await_equal_states, await_voters, bootstrap_config, config, token};
 use crate::scenario::guest::Guest;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "upgrade_from_released",
     shows: "four nodes of the last release are upgraded one by one: no guest restarts, no data is lost, and the old CLI works",
+    tier: Tier::Long,
+    area: Area::Install,
     needs: Needs::Release,
     run,
 };

@@ -6,13 +6,15 @@ use serde_json::Value;
 use super::{LIMIT, Trio, await_back, await_healthy, runners, status};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "volume_sticks",
     shows: "a local volume keeps its data, grows, never shrinks, pins its VM to its host, and is only deleted \
          on request",
+    tier: Tier::Long,
+    area: Area::Guest,
     needs: Needs::Blixard,
     run,
 };

@@ -10,11 +10,13 @@ use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::package::{self, Profile};
 use crate::scenario::guest::Guest;
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "installed_package",
     shows: "the Debian package installs and deploys a guest; an upgrade keeps it running, and removal shuts it down",
+    tier: Tier::Long,
+    area: Area::Install,
     needs: Needs::Blixard,
     run,
 };

@@ -6,11 +6,13 @@ use super::{PROFILE, deploy_with_profile, move_nix_to_profile};
 use crate::fixture::{self, Fixture};
 use crate::scenario::cluster::{Kind, bootstrap_config, config, token};
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Context, Needs, Scenario};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "nix_from_installer",
     shows: "with Nix outside PATH and named in `[nix]`, one node builds a VM and another imports and runs it",
+    tier: Tier::Long,
+    area: Area::Install,
     needs: Needs::Blixard,
     run,
 };
