@@ -96,6 +96,9 @@ pub struct HealthQuery {
     pub units: Vec<String>,
     /// Commands that must exit with status 0.
     pub commands: Vec<Vec<String>>,
+    /// Whether `system` also excludes units that wait for an automatic restart. Older agents ignore this.
+    #[serde(default)]
+    pub restarts: bool,
 }
 
 /// The conditions of a [`HealthQuery`] that do not hold. The default value means healthy.
@@ -194,6 +197,12 @@ mod tests {
         assert_eq!(frame.encode().unwrap(), bytes.as_slice());
         assert_eq!(Frame::decode(&mut BytesMut::from(&bytes[..20])).unwrap(), None);
         assert_eq!(Frame::decode(&mut BytesMut::from(bytes.as_slice())).unwrap(), Some(frame));
+    }
+
+    #[test]
+    fn health_query_tolerates_older_and_newer_hosts() {
+        let query = r#"{"system":false,"units":[],"commands":[],"future":true}"#;
+        assert_eq!(serde_json::from_str::<HealthQuery>(query).unwrap(), HealthQuery::default());
     }
 
     #[test]

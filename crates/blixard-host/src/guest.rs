@@ -6,6 +6,7 @@ mod console;
 mod journal;
 mod link;
 mod service;
+mod shutdown;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -162,4 +163,4 @@ fn sanitized(mut report: HealthReport, commands: usize) -> HealthReport {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

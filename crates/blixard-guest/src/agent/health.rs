@@ -46,8 +46,12 @@ impl Systemd {
         let state = call(&bus, "org.freedesktop.DBus.Properties", "Get", &(MANAGER, "SystemState")).await?;
         let state = String::try_from(state.body().deserialize::<OwnedValue>()?)?;
         let mut units = Vec::new();
-        if query.system && state != "running" {
-            units = not_active(&call(&bus, MANAGER, "ListUnitsFiltered", &(vec!["failed"],)).await?)?;
+        if query.system && (query.restarts || state != "running") {
+            let mut states = vec!["failed"];
+            if query.restarts {
+                states.extend(["auto-restart", "auto-restart-queued"]);
+            }
+            units = not_active(&call(&bus, MANAGER, "ListUnitsFiltered", &(states,)).await?)?;
         }
         if !query.units.is_empty() {
             units.extend(not_active(&call(&bus, MANAGER, "ListUnitsByNames", &(&query.units,)).await?)?);
@@ -122,7 +126,7 @@ mod tests {
     #[tokio::test]
     async fn only_failing_commands_are_reported() {
         let commands = ["exit 0", "exit 3"].map(|script| ["sh", "-c", script].map(str::to_owned).to_vec());
-        let query = HealthQuery { system: true, units: Vec::new(), commands: commands.to_vec() };
+        let query = HealthQuery { system: true, commands: commands.to_vec(), ..HealthQuery::default() };
         let report = check(&query, &Systemd::new(true)).await.unwrap();
         let failed = CommandProblem { index: 1, outcome: "exited with status 3".to_owned() };
         assert_eq!(report, HealthReport { commands: vec![failed], ..HealthReport::default() });

@@ -2,7 +2,7 @@
 
 use blixard_core::ports::units::UnitState;
 use blixard_guest::handshake;
-use blixard_guest::stream::Sender;
+use blixard_guest::stream::{Receiver, Sender};
 use blixard_guest::wire::UnitProblem;
 use blixard_types::{Epoch, GenerationNumber};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -25,6 +25,44 @@ fn guests_with(directory: &Path, agent: &str) -> (Guests, VmId) {
     };
     guests.sync(&[(vm.clone(), unit)].into());
     (guests, vm)
+}
+
+/// An agent that sends one prepared reply to each request.
+pub(crate) struct FakeAgent {
+    pub(crate) guests: Guests,
+    pub(crate) vm: VmId,
+    pub(crate) requests: Arc<Mutex<Vec<Request>>>,
+    _tasks: JoinSet<()>,
+    _directory: tempfile::TempDir,
+}
+
+impl FakeAgent {
+    pub(crate) async fn connect(replies: Vec<Control>) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let listener = UnixListener::bind(directory.path().join("agent.sock")).unwrap();
+        let (guests, vm) = guests_with(directory.path(), "serial:agent.sock");
+        let (requests, mut tasks) = (Arc::default(), JoinSet::new());
+        tasks.spawn(Self::serve(listener, replies, Arc::clone(&requests)));
+        guests.handle(&vm).unwrap().client.wait_for(Option::is_some).await.map(drop).unwrap();
+        Self { guests, vm, requests, _tasks: tasks, _directory: directory }
+    }
+
+    async fn serve(listener: UnixListener, replies: Vec<Control>, requests: Arc<Mutex<Vec<Request>>>) {
+        let mut connection = handshake::accept(listener.accept().await.unwrap().0).await.unwrap();
+        let (mut replies, mut operations) = (replies.into_iter(), JoinSet::new());
+        while let Some(Ok((request, mut respond))) = connection.accept().await {
+            let (reply, requests) = (replies.next().unwrap(), Arc::clone(&requests));
+            let stream = respond.send_response(tonic::codegen::http::Response::new(()), false).unwrap();
+            operations.spawn(async move {
+                let (mut sender, mut receiver) = (Sender(stream), Receiver::new(request.into_body()));
+                if let Frame::Control(Control::Request(request)) = receiver.receive().await.unwrap() {
+                    requests.lock().unwrap().push(request);
+                }
+                sender.send(reply).await.unwrap();
+                sender.cancelled().await;
+            });
+        }
+    }
 }
 
 #[tokio::test]

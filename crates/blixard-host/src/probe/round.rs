@@ -1,5 +1,7 @@
 //! One round of a VM's health checks: a query to its guest agent, and then the checks over the network.
 
+use std::time::Duration;
+
 use blixard_core::fencing::assignment::Attachment;
 use blixard_core::host::reconcile::Round;
 use blixard_guest::wire::{HealthQuery, HealthReport};
@@ -7,6 +9,9 @@ use blixard_types::VmId;
 use blixard_types::spec::{Check, Health, failed_units};
 
 use crate::Host;
+
+/// How long a failed round waits for the guest's failed units. It is short, because a hung guest never sends them.
+const FAILED_UNITS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The checks of one VM.
 #[derive(Debug, PartialEq, Eq)]
@@ -16,6 +21,9 @@ pub(crate) struct CheckSet {
     units: Vec<String>,
     commands: Vec<Vec<String>>,
     network: Vec<Check>,
+    /// The guest's failed units, as last seen since the checks passed. A unit in a restart loop is not seen in every
+    /// round.
+    failed_units: Option<String>,
 }
 
 impl CheckSet {
@@ -29,7 +37,7 @@ impl CheckSet {
             }
         }
         let system = health.checks.is_empty() && health.units.is_empty();
-        Self { system, units: health.units.clone(), commands, network }
+        Self { system, units: health.units.clone(), commands, network, failed_units: None }
     }
 
     /// Gives the checks that name only a port the VM's own address.
@@ -40,35 +48,58 @@ impl CheckSet {
         self
     }
 
-    /// Runs the checks until one fails.
-    pub(crate) async fn run(&self, host: &Host, vm: &VmId) -> Round {
+    /// Runs one round. The reason for a failed check also names the guest's failed units, which are the likely cause.
+    pub(crate) async fn run(&mut self, host: &Host, vm: &VmId) -> Round {
         if self.uses_systemd() || !self.commands.is_empty() {
             let query = HealthQuery {
                 system: self.system,
                 units: self.units.clone(),
                 commands: self.commands.clone(),
+                restarts: false,
             };
-            let round = match host.guests.health(vm, query).await {
-                Ok(report) => self.judge(&report),
-                Err(error) => Round::Failed(error.to_string()),
+            let report = match host.guests.health(vm, query).await {
+                Ok(report) => report,
+                Err(error) => return Round::Failed(error.to_string()),
             };
+            let round = self.judge_units(&report);
             if round != Round::Passed {
                 return round;
+            }
+            if let Some(reason) = self.failed_command(&report) {
+                return self.explain(host, vm, reason).await;
             }
         }
         for check in &self.network {
             if let Err(failure) = host.probe.check(check.clone()).await {
-                return Round::Failed(failure.to_string());
+                return self.explain(host, vm, failure.to_string()).await;
             }
         }
+        self.failed_units = None;
         Round::Passed
+    }
+
+    /// The units do not make the failure final, because a VM with checks tolerates failed units.
+    async fn explain(&mut self, host: &Host, vm: &VmId, reason: String) -> Round {
+        let query = HealthQuery { system: true, restarts: true, ..HealthQuery::default() };
+        if let Ok(Ok(report)) =
+            tokio::time::timeout(FAILED_UNITS_TIMEOUT, host.guests.health(vm, query)).await
+            && !report.units.is_empty()
+        {
+            let state = |state: &str| if state == "failed" { "failed" } else { "restarting" };
+            let units: Vec<_> = report.units.iter().map(|unit| (&unit.name, state(&unit.state))).collect();
+            self.failed_units = Some(failed_units::describe(&units));
+        }
+        Round::Failed(match &self.failed_units {
+            Some(units) => format!("{reason}; {units}"),
+            None => reason,
+        })
     }
 
     fn uses_systemd(&self) -> bool {
         self.system || !self.units.is_empty()
     }
 
-    fn judge(&self, report: &HealthReport) -> Round {
+    fn judge_units(&self, report: &HealthReport) -> Round {
         if self.uses_systemd() {
             if !report.units.is_empty() {
                 let units: Vec<_> =
@@ -81,23 +112,24 @@ impl CheckSet {
                 return Round::Failed("the guest has not finished booting".to_owned());
             }
         }
-        // Only the program is named. Every user can read the reason, and arguments may be long.
-        report.commands.first().map_or(Round::Passed, |problem| {
-            let program = self.commands.get(problem.index).and_then(|argv| argv.first());
-            Round::Failed(format!(
-                "command {} failed: {}",
-                program.map_or("check", String::as_str),
-                problem.outcome
-            ))
-        })
+        Round::Passed
+    }
+
+    /// Only the program is named. Every user can read the reason, and arguments may be long.
+    fn failed_command(&self, report: &HealthReport) -> Option<String> {
+        let problem = report.commands.first()?;
+        let program = self.commands.get(problem.index).and_then(|argv| argv.first());
+        Some(format!("command {} failed: {}", program.map_or("check", String::as_str), problem.outcome))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use blixard_guest::wire::{CommandProblem, UnitProblem};
+    use blixard_guest::wire::{CommandProblem, Control, UnitProblem};
 
     use super::*;
+    use crate::execute::tests::idle_host;
+    use crate::guest::tests::FakeAgent;
 
     fn report(booting: bool, state: Option<&str>) -> HealthReport {
         let unit = |state: &str| UnitProblem { name: "nginx.service".to_owned(), state: state.to_owned() };
@@ -118,7 +150,7 @@ mod tests {
 
     #[test]
     fn only_failed_unit_after_boot_is_final() {
-        let judge = |booting, state| CheckSet::of(&Health::default()).judge(&report(booting, state));
+        let judge = |booting, state| CheckSet::of(&Health::default()).judge_units(&report(booting, state));
         let reason = |state: &str| failed_units::describe(&[("nginx.service", state)]);
         assert_eq!(judge(false, None), Round::Passed);
         assert_eq!(judge(true, None), Round::Failed("the guest has not finished booting".to_owned()));
@@ -129,13 +161,45 @@ mod tests {
 
     #[test]
     fn command_check_ignores_systemd() {
-        assert_eq!(CheckSet::of(&command()).judge(&report(true, Some("failed"))), Round::Passed);
+        assert_eq!(CheckSet::of(&command()).judge_units(&report(true, Some("failed"))), Round::Passed);
     }
 
     #[test]
     fn failed_command_is_named_by_program() {
         let commands = vec![CommandProblem { index: 0, outcome: "exited with status 1".to_owned() }];
-        let round = CheckSet::of(&command()).judge(&HealthReport { commands, ..report(false, None) });
-        assert_eq!(round, Round::Failed("command pg_isready failed: exited with status 1".to_owned()));
+        let reason =
+            CheckSet::of(&command()).failed_command(&HealthReport { commands, ..report(false, None) });
+        assert_eq!(reason.unwrap(), "command pg_isready failed: exited with status 1");
+    }
+
+    /// Runs the rounds of a failing command check. In each, `nginx.service` has the given state, or is active.
+    async fn rounds_with_nginx(states: &[Option<&str>]) -> Vec<Round> {
+        let commands = vec![CommandProblem { index: 0, outcome: "timed out".to_owned() }];
+        let failed = HealthReport { commands, ..HealthReport::default() };
+        let reports = states.iter().flat_map(|state| [failed.clone(), report(false, *state)]);
+        let agent = FakeAgent::connect(reports.map(Control::Health).collect()).await;
+        let dir = tempfile::tempdir().unwrap();
+        let host = Host { guests: agent.guests.clone(), ..idle_host(dir.path()) };
+        let (mut checks, mut rounds) = (CheckSet::of(&command()), Vec::new());
+        for _ in states {
+            rounds.push(checks.run(&host, &agent.vm).await);
+        }
+        rounds
+    }
+
+    fn failed_with(units: &str) -> Round {
+        Round::Failed(format!("command pg_isready failed: timed out{units}"))
+    }
+
+    #[tokio::test]
+    async fn failed_check_names_failed_units() {
+        let rounds = rounds_with_nginx(&[None, Some("failed")]).await;
+        assert_eq!(rounds, ["", "; unit nginx.service is failed"].map(failed_with));
+    }
+
+    #[tokio::test]
+    async fn restarting_unit_is_named_during_its_next_start() {
+        let rounds = rounds_with_nginx(&[Some("activating"), None]).await;
+        assert_eq!(rounds, ["; unit nginx.service is restarting"; 2].map(failed_with));
     }
 }
