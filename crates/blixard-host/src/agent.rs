@@ -9,6 +9,7 @@
 //! until a later observation completes. A plan is therefore never based on a view older than the last action.
 
 mod health;
+mod host_shutdown;
 mod lease;
 mod messages;
 mod observe;
@@ -20,18 +21,16 @@ mod tests;
 mod traces;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::fencing::assignment::Intent;
 use blixard_core::fencing::grant::GrantGate;
 use blixard_core::host::reconcile::{self, Action, Preparation, Prepared, Started, StopCause, Work};
-use blixard_core::ports::units::{ObservedUnit, UnitState};
+use blixard_core::ports::units::ObservedUnit;
 use blixard_core::ports::{BootMillis, UnixMillis};
 use blixard_core::state_machine::state::{VmReport, cut_reason};
 use blixard_proto::v1::HostMessage;
-use blixard_types::unit::GOING_DOWN;
 use blixard_types::{Epoch, GenerationNumber, VmId};
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -95,12 +94,6 @@ pub async fn run_with(host: Host, stops: RestartLeaseRequests) -> Result<(), Age
     agent.run(events, stops).await
 }
 
-/// Whether the host is shutting down. Guest exits are then not failures, and no VM is started. The servers are not
-/// notified: they only see the host's heartbeats stop and resume.
-fn shutdown_marker_exists() -> bool {
-    Path::new(GOING_DOWN).exists()
-}
-
 struct Agent {
     host: Host,
     gate: GrantGate,
@@ -140,8 +133,8 @@ struct Agent {
     observation: Observation,
     observing: JoinSet<observe::Seen>,
     again_at: Option<Instant>,
-    /// Whether the host was shutting down when the agent last planned its VMs' actions.
-    down: bool,
+    /// The requests to the guest agents, if the host was shutting down when the agent last planned its VMs' actions.
+    host_shutdown: Option<JoinSet<()>>,
 }
 
 /// VM status reports that the leader has not answered yet.
@@ -181,7 +174,7 @@ impl Agent {
             observation: Observation::due(),
             observing: JoinSet::new(),
             again_at: None,
-            down: false,
+            host_shutdown: None,
         }
     }
 
@@ -254,25 +247,6 @@ impl Agent {
             }
             next = self.work.try_join_next();
         }
-    }
-
-    /// Whether the host is shutting down. Logs this once, to explain why no VM starts if the shutdown never completes.
-    fn is_shutting_down(&mut self) -> bool {
-        let down = shutdown_marker_exists();
-        if down && !self.down {
-            tracing::warn!(
-                "this host is shutting down, so no VMs are started or stopped; if it stays up, run \
-                 `systemctl start blixard-drain` to resume"
-            );
-        }
-        // The host's shutdown was cancelled. Guests that exited during it must not count as completed.
-        if self.down && !down {
-            for (vm, unit) in self.units.iter().filter(|(_, unit)| unit.state == UnitState::Completed) {
-                self.memories.entry(vm.clone()).or_default().fenced = unit.epoch;
-            }
-        }
-        self.down = down;
-        down
     }
 
     /// Computes the next actions with `blixard-core` and starts them.

@@ -10,11 +10,13 @@
 //! start the stop unit ─ done or already running ─▶ wait ─ hypervisor exits ─▶ ended   ┐ the stop unit
 //!                     └ failed ─▶ still runs            └ timeout ─▶ still runs       ┘ is removed
 //! ```
+//! A guest with an agent is waited for even if the program fails.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use blixard_core::ports::units::{GracefulStop, ShutdownOutcome, UnitError};
+use blixard_types::spec::ENV_AGENT;
 use tokio::time::timeout;
 
 use crate::bus::{JobEnd, Link};
@@ -55,7 +57,8 @@ async fn run(link: &Link, ask: &GracefulStop, group: &Path) -> Result<ShutdownOu
         biased;
         () = cgroup::left(group, ask.main_pid) => return Ok(ShutdownOutcome::Ended),
         result = order(link, ask) => {
-            if let Err(reason) = result? {
+            // The caller also asks the guest's agent, which may still succeed.
+            if let Err(reason) = result? && !ask.environment.contains_key(ENV_AGENT) {
                 return Ok(ShutdownOutcome::Runs { reason });
             }
         }

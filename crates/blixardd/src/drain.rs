@@ -3,6 +3,8 @@
 //! It asks all guests on this host to shut down concurrently. The daemon keeps renewing the lease meanwhile, and a
 //! marker file stops it from restarting the guests or reporting their exits as failures. The command does not call the
 //! daemon, so that a hung daemon cannot prevent a graceful shutdown.
+//!
+//! It also connects to the guest agents. That succeeds only if the daemon is down; otherwise the daemon asks them.
 
 use std::io;
 use std::path::Path;
@@ -10,12 +12,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use blixard_core::host::unit::graceful_stop;
-use blixard_core::ports::units::{GracefulStop, ShutdownOutcome, UnitError, UnitManager as _};
+use blixard_core::ports::units::{GracefulStop, ObservedUnit, ShutdownOutcome, UnitError, UnitManager as _};
+use blixard_host::guest::Guests;
 use blixard_systemd::Systemd;
 use blixard_types::chain;
 use blixard_types::unit::GOING_DOWN;
 use clap::Args;
 use futures_util::future::join_all;
+use tokio::task::JoinSet;
 
 use crate::{fail, notify};
 
@@ -78,11 +82,13 @@ fn shut_down() -> Result<(), DrainError> {
 
 async fn stop_all() -> Result<(), DrainError> {
     let systemd = Systemd::connect().await?;
-    let units = systemd.observe().await?;
+    let mut units = systemd.observe().await?;
+    units.retain(|unit| graceful_stop(unit).is_some());
     let stops: Vec<GracefulStop> = units.iter().filter_map(graceful_stop).collect();
     if let Some(longest) = longest(&stops) {
         notify::needs(longest);
     }
+    let _requests = ask_agents(units);
     let asked = stops.into_iter().map(|ask| {
         let systemd = &systemd;
         async move {
@@ -101,6 +107,18 @@ async fn stop_all() -> Result<(), DrainError> {
     });
     join_all(asked).await;
     Ok(())
+}
+
+/// Requests the shutdowns through the guest agents, until the result is dropped.
+fn ask_agents(units: Vec<ObservedUnit>) -> JoinSet<()> {
+    let (guests, units) =
+        (Guests::default(), units.into_iter().map(|unit| (unit.vm.clone(), unit)).collect());
+    guests.sync(&units);
+    let requests = units.into_keys().map(|vm| {
+        let guests = guests.clone();
+        async move { guests.request_shutdown(&vm).await }
+    });
+    requests.collect()
 }
 
 /// The time needed to stop all guests concurrently. It is used to extend the timeout of `blixard-drain.service`, which

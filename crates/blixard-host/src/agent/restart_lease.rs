@@ -5,7 +5,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::{Agent, shutdown_marker_exists};
+use super::Agent;
+use super::host_shutdown::shutdown_marker_exists;
 
 /// How long a stopping daemon tries to extend its lease. The leader may be unreachable.
 const EXTEND_TIMEOUT: Duration = Duration::from_secs(3);

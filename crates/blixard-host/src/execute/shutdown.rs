@@ -8,6 +8,7 @@ use blixard_core::ports::UnixMillis;
 use blixard_core::ports::units::{GracefulStop, ShutdownOutcome};
 use blixard_types::unit::RunUnitName;
 use blixard_types::{VmId, chain};
+use futures_util::FutureExt as _;
 use tokio::sync::Notify;
 
 use super::{ACTION_RETRY_DELAY, Done, describe, stop};
@@ -32,6 +33,7 @@ pub(crate) async fn shutdown(host: Host, vm: VmId, order: ShutdownOrder) -> Done
     let result = tokio::select! {
         result = host.units.shutdown(ask) => result,
         never = kill_on_request(&host, &vm, &force) => match never {},
+        never = host.guests.request_shutdown(&vm).then(|()| std::future::pending::<Infallible>()) => match never {},
     };
     let kill_cause = match result {
         Ok(ShutdownOutcome::Ended) => None,
