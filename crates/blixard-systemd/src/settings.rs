@@ -226,6 +226,8 @@ fn limits(unit: &TransientUnit) -> Vec<Setting> {
 pub(crate) fn resources(unit: &TransientUnit) -> Vec<Setting> {
     vec![
         ("MemoryMax", unit.memory_max.into()),
+        // The page cache of the VM's images counts against the limit, and would push the guest's memory into swap.
+        ("MemorySwapMax", 0_u64.into()),
         ("TasksMax", unit.tasks_max.into()),
         // Enables the io controller, for the disk metrics.
         ("IOAccounting", true.into()),
