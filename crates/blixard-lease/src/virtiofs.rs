@@ -123,6 +123,8 @@ fn command(program: &str, served: &Served) -> Command {
     } else if has_acls(&served.directory) {
         command.arg("--posix-acl");
     }
+    // Without a pool, one slow `fsync` blocks every other request to the share.
+    command.arg("--thread-pool-size=8");
     // A guest must not create device nodes or file capabilities that users of the host could exploit.
     command.arg("--modcaps=-mknod:-setfcap");
     // virtiofsd 1.14 prefers file handles and exits without `CAP_DAC_READ_SEARCH`, which would let it open any file of
@@ -173,6 +175,7 @@ mod tests {
         let calls = fs::read_to_string(dir.path().join("calls")).unwrap();
         assert_eq!(calls.lines().count(), 3, "{calls}");
         assert!(calls.lines().all(|call| call.contains("--readonly")), "{calls}");
+        assert!(calls.lines().all(|call| call.contains("--thread-pool-size=")), "{calls}");
         let nowhere = serve(program, &["read", socket, "/nowhere"]).unwrap_err();
         assert_eq!(nowhere.to_string(), "cannot share /nowhere: No such file or directory (os error 2)");
         assert!(matches!(serve(program, &["read", socket]), Err(ServeError::Usage)));
