@@ -7,11 +7,12 @@
 //!
 //! The relay belongs to the VM's unit, so the console does not depend on the daemon. It forwards signals to the runner
 //! and ends as the runner did, so systemd reports the runner's result. If a task's guest reports an exit status, the
-//! relay ends with that status instead. See docs/design/guest-agent.md.
+//! relay ends with that status instead. It kills a runner whose guest reports a second boot. See
+//! docs/design/guest-agent.md.
 
 mod client;
+mod guest_reports;
 mod history;
-mod task_status;
 
 use std::ffi::{CString, NulError};
 use std::fs::File;
@@ -23,6 +24,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use client::Client;
+use guest_reports::GuestReports;
 use history::History;
 use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawn};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill, raise};
@@ -33,7 +35,6 @@ use rustix::io::{ioctl_fionbio, ioctl_fionread};
 use rustix::process::{DumpableBehavior, WaitOptions, WaitStatus, set_dumpable_behavior, waitpid};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
-use task_status::TaskStatus;
 
 /// The variable that names the VM's runtime directory.
 pub(crate) const ENV_RUNTIME_DIR: &str = "BLIXARD_RUNTIME_DIR";
@@ -57,7 +58,7 @@ pub(crate) struct Relay {
     clients: Vec<Client>,
     /// Input that the terminal has not accepted yet. No client is read until it is empty.
     input: Vec<u8>,
-    task: Option<TaskStatus>,
+    reports: GuestReports,
 }
 
 impl Relay {
@@ -87,7 +88,7 @@ impl Relay {
             history: History::new(),
             clients: Vec::new(),
             input: Vec::new(),
-            task: TaskStatus::of_runner(program),
+            reports: GuestReports::of_runner(program),
         })
     }
 
@@ -103,7 +104,7 @@ impl Relay {
         attributes.set_flags(PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK)?;
         let environment = std::env::vars_os()
             .map(|(name, value)| CString::new([name.as_bytes(), b"=", value.as_bytes()].concat()))
-            .chain(self.task.as_ref().map(|_| Ok(task_status::ENVIRONMENT.to_owned())))
+            .chain(self.reports.has_exit_status.then(|| Ok(guest_reports::ENVIRONMENT.to_owned())))
             .collect::<Result<Vec<_>, NulError>>()
             .map_err(|_| nix::Error::EINVAL)?;
         posix_spawn(path.as_c_str(), &files, &attributes, arguments, &environment)
@@ -118,12 +119,12 @@ impl Relay {
                 && let Some(status) = self.handle_signals(runner)
             {
                 self.drain();
-                let reported = self.task.and_then(|task| task.result(status.exit_status()));
+                let reported = self.reports.result(status.exit_status());
                 return reported.map_or_else(|| end_like(status), ExitCode::from);
             }
             if is_ready(1) {
                 self.copy_output();
-                if self.task.as_ref().is_some_and(TaskStatus::has_rebooted) {
+                if self.reports.has_rebooted() {
                     let _ = kill(runner, Signal::SIGKILL);
                 }
             }
@@ -198,9 +199,7 @@ impl Relay {
         let mut journal = io::stdout().lock();
         let _ = journal.write_all(bytes).and_then(|()| journal.flush());
         self.history.push(bytes);
-        if let Some(task) = &mut self.task {
-            task.read(bytes);
-        }
+        self.reports.read(bytes);
     }
 
     /// Copies only the bytes that are in the pipe now, because a child of the runner may keep writing.

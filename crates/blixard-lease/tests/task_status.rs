@@ -38,6 +38,14 @@ fn hypervisor_is_killed_when_its_guest_reboots() {
 }
 
 #[test]
+fn hypervisor_of_a_service_ends_when_its_guest_reboots() {
+    let script =
+        "for boot in a b; do echo \"[ 1.0] blixard: guest started in boot $boot\"; done; exec timeout 20 cat";
+    assert_eq!(status_of(script, false), Some(0));
+    assert_eq!(status_of("echo blixard: guest started in boot a; exit 3", false), Some(3));
+}
+
+#[test]
 fn console_of_other_vms_is_not_read() {
     let script = "echo 'blixard: task exited with status 42.'; exit ${BLIXARD_READS_EXIT_STATUS-0}0";
     assert_eq!(status_of(script, false), Some(0));

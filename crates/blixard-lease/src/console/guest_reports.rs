@@ -1,4 +1,5 @@
-//! The exit status that a task's guest reports on its console. See modules/guest/task.nix for the guest's side.
+//! The boot ID and the exit status that a guest reports on its console. modules/guest/hypervisor.nix and task.nix print
+//! them.
 //!
 //! Most hypervisors exit with status 0 however the guest ends, and cloud-hypervisor reboots a guest without exiting.
 //! The console is the one device that all of them have, and reading it here needs no daemon.
@@ -12,6 +13,7 @@ pub(super) const ENVIRONMENT: &std::ffi::CStr = c"BLIXARD_READS_EXIT_STATUS=1";
 
 /// Followed by the guest's boot ID.
 const STARTED: &str = "blixard: task started in boot ";
+const SERVICE_STARTED: &str = "blixard: guest started in boot ";
 /// Followed by the status and a full stop, which shows that the number is complete.
 const EXITED: &str = "blixard: task exited with status ";
 /// Only the last bytes of a longer line are kept.
@@ -19,17 +21,23 @@ const LINE_MAX: usize = 256;
 
 /// Reads the reports in a guest's console output.
 #[derive(Debug, Default)]
-pub(super) struct TaskStatus {
+pub(super) struct GuestReports {
+    /// Whether the guest is a task that reports its exit status.
+    pub(super) has_exit_status: bool,
     line: Vec<u8>,
     boot_id: Option<String>,
     status: Option<u8>,
     has_rebooted: bool,
 }
 
-impl TaskStatus {
-    /// Returns a reader if the guest of `program`, which is `PACKAGE/bin/microvm-run`, reports its exit status.
-    pub(super) fn of_runner(program: &Path) -> Option<Self> {
-        program.parent()?.parent()?.join(FLAG_FILE).exists().then(Self::default)
+impl GuestReports {
+    /// The reader for the guest of `program`, which is `PACKAGE/bin/microvm-run`.
+    pub(super) fn of_runner(program: &Path) -> Self {
+        let package = program.parent().and_then(Path::parent);
+        Self {
+            has_exit_status: package.is_some_and(|package| package.join(FLAG_FILE).exists()),
+            ..Self::default()
+        }
     }
 
     pub(super) fn read(&mut self, output: &[u8]) {
@@ -53,7 +61,9 @@ impl TaskStatus {
         // A script may print the log of another boot. systemd prefixes such a line with the name of the process.
         let message =
             line.strip_prefix('[').and_then(|rest| rest.split_once("] ")).map_or(line, |parts| parts.1);
-        if let Some(boot_id) = message.strip_prefix(STARTED) {
+        if let Some(boot_id) =
+            message.strip_prefix(if self.has_exit_status { STARTED } else { SERVICE_STARTED })
+        {
             self.has_rebooted = self.boot_id.get_or_insert_with(|| boot_id.to_owned()) != boot_id;
         } else if let Some((_, status)) = line.rsplit_once(EXITED) {
             // The kernel's message may follow an unfinished line of the script. The last report counts.
@@ -66,8 +76,15 @@ impl TaskStatus {
         self.has_rebooted
     }
 
-    /// The exit status of the task, given that of its runner. `None` means that the runner's own result applies.
+    /// The exit status of the VM, given that of its runner. `None` means that the runner's own result applies.
     pub(super) fn result(&self, runner: Option<i32>) -> Option<u8> {
+        if !self.has_exit_status {
+            // QEMU and Firecracker also exit with 0 when their guest reboots.
+            return self.has_rebooted.then(|| {
+                crate::log(&"the guest has rebooted, so its hypervisor was stopped");
+                0
+            });
+        }
         let has_ended_itself = self.has_rebooted || runner == Some(0);
         match self.status {
             Some(status) if status != 0 || has_ended_itself => Some(status),
@@ -84,8 +101,8 @@ impl TaskStatus {
 mod tests {
     use super::*;
 
-    fn after(output: &str) -> TaskStatus {
-        let mut task = TaskStatus::default();
+    fn after(output: &str) -> GuestReports {
+        let mut task = GuestReports { has_exit_status: true, ..GuestReports::default() };
         output.as_bytes().chunks(7).for_each(|chunk| task.read(chunk));
         task
     }
