@@ -14,7 +14,7 @@ use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_core::store::gc_roots::{build_root, upload_root};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::deploy_event::{self, Building, Event};
-use blixard_types::spec::OnPartition;
+use blixard_types::spec::{OnPartition, Share};
 use blixard_types::{DeploymentId, StorePath, UploadId};
 use futures_util::FutureExt as _;
 use tokio::sync::mpsc;
@@ -168,6 +168,7 @@ pub(super) async fn admitted(
     server.replica.read(|state| check_rollout_version(state, &order.rollout))?;
     check_order(server, &order.rollout, &found.vms).await?;
     check_secrets(server, &found.vms).await?;
+    server.replica.read(|state| check_shares(state, &found.vms))?;
     size::check(order, &found.vms, server.replica.read(|state| state.machine_version))?;
     Ok((found, memory))
 }
@@ -212,6 +213,18 @@ async fn check_secrets(server: &Server, vms: &[ValidatedVm]) -> Result<(), Statu
         let checked = vms.iter().try_for_each(|one| state.check_secrets(&one.vm, &one.spec));
         checked.map_err(|rejection| status::rejection(&rejection))
     })
+}
+
+/// Rejects a share of the flake's own files, for which the VM would wait indefinitely.
+fn check_shares(state: &ClusterState, vms: &[ValidatedVm]) -> Result<(), Status> {
+    let unlisted = vms.iter().find_map(|one| Some((&one.vm, state.unlisted_store_share(&one.spec)?)));
+    let Some((vm, Share { tag, source, .. })) = unlisted else { return Ok(()) };
+    let text = format!(
+        "VM {vm}: no host shares {source}, the source of the share {tag}: it is inside the Nix store"
+    );
+    let hint = "put the files into the guest with `environment.etc`, pass secrets with `blixard secret set`, or share a \
+                directory that is in `host.shared_directories`";
+    Err(with_hint(Status::invalid_argument(text), hint))
 }
 
 /// Rejects spec keys that some server cannot read yet.

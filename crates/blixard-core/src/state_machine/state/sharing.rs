@@ -4,10 +4,13 @@
 //! scheduler checks this before it chooses a host, and the host checks again before it serves a share.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
-use blixard_types::Spec;
 use blixard_types::spec::{Share, ShareProtocol};
+use blixard_types::{STORE_DIR, Spec};
 use serde::{Deserialize, Serialize};
+
+use super::ClusterState;
 
 /// The access that VMs have to a host directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -70,6 +73,20 @@ impl ShareRequirement {
     }
 }
 
+impl ClusterState {
+    /// A share of a directory inside the Nix store that no host lists. Listing it is rarely the fix, because its path
+    /// changes with its content.
+    #[must_use]
+    pub fn unlisted_store_share<'a>(&self, spec: &'a Spec) -> Option<&'a Share> {
+        let is_listed = |share: &Share| {
+            let mut sessions = self.nodes.values().filter_map(|node| node.session.as_ref());
+            sessions.any(|session| session.facts.policy.sharing.directories.contains_key(&share.source))
+        };
+        let is_inside = |share: &Share| !share.is_store() && Path::new(&share.source).starts_with(STORE_DIR);
+        spec.shares.iter().find(|share| is_inside(share) && !is_listed(share))
+    }
+}
+
 impl Sharing {
     /// Whether the host can share nothing with guests except the Nix store, over 9p.
     #[must_use]
@@ -109,7 +126,7 @@ impl Sharing {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::{share, spec};
+    use crate::fixture::{Cluster, share, spec};
 
     fn refused(sharing: &Sharing, source: &str, protocol: ShareProtocol, read_only: bool) -> String {
         let mut spec = spec(100);
@@ -142,5 +159,17 @@ mod tests {
         }
         host.directories.insert("/srv/media".to_owned(), DirectoryUse::Write);
         assert_eq!(refused(&host, "/srv/media", Virtiofs, false), "shared");
+    }
+
+    #[test]
+    fn directory_inside_the_store_must_be_listed_by_a_host() {
+        const KEYS: &str = "/nix/store/i1fpjhpl9ahxlxzrzb1g6b9bmqgdxr8p-source/keys";
+        let mut state = Cluster::with_hosts(&[(1, 1000)]).state;
+        let shares = ["/nix/store", "/nix/stores", KEYS].map(|source| share(source, ShareProtocol::NineP));
+        let spec = Spec { shares: shares.into(), ..spec(100) };
+        assert_eq!(state.unlisted_store_share(&spec).unwrap().source, KEYS);
+        let session = state.nodes.values_mut().find_map(|node| node.session.as_mut()).unwrap();
+        session.facts.policy.sharing.directories.insert(KEYS.to_owned(), DirectoryUse::Read);
+        assert_eq!(state.unlisted_store_share(&spec), None);
     }
 }
