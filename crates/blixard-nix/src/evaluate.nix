@@ -4,9 +4,11 @@
 #
 # A VM is `microvms.NAME`, or a microvm.nix guest `nixosConfigurations.NAME` that is selected explicitly or listed in
 # `blixard.microvmNix`. Other configurations are not evaluated, because each takes about a second. A configuration that
-# is a microvm.nix host expands to the guests in its `microvm.vms`.
+# is a microvm.nix host is not described: the guests in its `microvm.vms` are listed in `rest`, so that they can be split
+# into batches.
 {
-  # null for all VMs, or a list of { output = null or "microvms" or "nixosConfigurations"; name = "…"; }
+  # null for all VMs, or a list of { output = null or "microvms" or "nixosConfigurations"; name = "…"; }. An item
+  # with `guest` is that entry of the configuration's `microvm.vms`.
   ask,
   # Whether to return full descriptions or only names.
   describe,
@@ -19,15 +21,33 @@ let
   listed = outputs.blixard.microvmNix or [ ];
   configurations = outputs.nixosConfigurations or { };
 
+  letters = text: builtins.genList (at: builtins.substring at 1 text) (builtins.stringLength text);
+  # `VmName::of_configuration` in blixard-types/src/name.rs.
+  vmName = builtins.replaceStrings (letters "ABCDEFGHIJKLMNOPQRSTUVWXYZ_") (
+    letters "abcdefghijklmnopqrstuvwxyz-"
+  );
+  withVmName = name: builtins.filter (other: vmName other == name);
+
   of = output: name: { inherit output name; };
-  all = map (of "microvms") (builtins.attrNames microvms) ++ map (of "nixosConfigurations") listed;
+  # A configuration is selected by its own name, or by the name of its VM.
+  ofConfiguration =
+    name:
+    of "nixosConfigurations" (
+      if configurations ? ${name} then
+        name
+      else
+        builtins.head (withVmName name (builtins.attrNames configurations) ++ [ name ])
+    );
+  all = map (of "microvms") (builtins.attrNames microvms) ++ map ofConfiguration listed;
   # Resolves a bare name among the VMs that the flake provides.
   settle =
-    { output, name }:
-    if output != null then
-      of output name
-    else if !(microvms ? ${name}) && builtins.elem name listed then
-      of "nixosConfigurations" name
+    vm@{ output, name, ... }:
+    if output == "nixosConfigurations" then
+      vm // ofConfiguration name
+    else if output == null && !(microvms ? ${name}) && withVmName (vmName name) listed != [ ] then
+      ofConfiguration (
+        if builtins.elem name listed then name else builtins.head (withVmName (vmName name) listed)
+      )
     else
       of "microvms" name;
   asked = if ask == null then all else map settle ask;
@@ -36,7 +56,8 @@ let
   slice = start: end: builtins.genList (index: builtins.elemAt asked (start + index)) (end - start);
 
   isThere =
-    { output, name }: if output == "microvms" then microvms ? ${name} else configurations ? ${name};
+    { output, name, ... }:
+    if output == "microvms" then microvms ? ${name} else configurations ? ${name};
   missing = builtins.filter (vm: !(isThere vm)) asked;
 
   description = vm: runner: spec: {
@@ -47,20 +68,30 @@ let
     out = builtins.unsafeDiscardStringContext runner.outPath;
   };
 
-  # The VMs that one attribute expands to. Errors do not name the attribute: the caller adds it.
-  descriptions =
-    vm@{ output, name }:
+  # Errors do not name the attribute: the caller adds it.
+  describeVm =
+    vm@{ output, name, ... }:
     let
       machine = configurations.${name};
+      # Deployed one after the other, they would replace each other.
+      twins = builtins.filter (other: other != name) (
+        withVmName (vmName name) (builtins.attrNames configurations)
+      );
     in
     if output == "microvms" then
-      [ (description vm microvms.${name} (microvms.${name}.blixard or null)) ]
-    else if isHost machine then
-      guestsOf name machine.config.microvm.vms
-    else if isGuest machine then
-      [ (description vm machine.config.microvm.declaredRunner (specOf name machine.config)) ]
+      description vm microvms.${name} (microvms.${name}.blixard or null)
+    else if vm ? guest then
+      describeGuest name vm.guest
+    else if !(isGuest machine) then
+      throw "not a microvm.nix guest (no `microvm.declaredRunner`) and not a host with guests (no `microvm.vms`); a guest imports microvm.nixosModules.microvm"
+    else if vmName name != name && twins != [ ] then
+      throw "its VM name ${vmName name} is also that of nixosConfigurations.${builtins.head twins}; rename one of them"
     else
-      throw "not a microvm.nix guest (no `microvm.declaredRunner`) and not a host with guests (no `microvm.vms`); a guest imports microvm.nixosModules.microvm";
+      description vm machine.config.microvm.declaredRunner (specOf name machine.config);
+
+  batch = builtins.partition (
+    vm: vm.output == "nixosConfigurations" && !(vm ? guest) && isHost configurations.${vm.name}
+  ) (slice 0 taken);
 
   isGuest = machine: machine ? config.microvm.declaredRunner;
   # A host may import the guest module too, and then sets `microvm.guest.enable = false`.
@@ -71,42 +102,44 @@ let
 
   # A deployment starts its VMs, so it leaves out the guests that the host would not start either.
   guestsOf =
-    host: vms:
+    host:
     let
+      inherit (configurations.${host.name}.config.microvm) vms;
       starts =
         name:
         (vms.${name}.autostart or true)
         || builtins.trace "microvm.vms.${name} is not deployed: it has `autostart = false`" false;
       names = builtins.filter starts (builtins.attrNames vms);
-      guest =
-        name:
-        let
-          vm = vms.${name};
-          # The same order as in the host module of microvm.nix.
-          machine =
-            if (vm.flake or null) != null then
-              vm.flake.nixosConfigurations.${name} or null
-            else if (vm.evaluatedConfig or null) != null then
-              vm.evaluatedConfig
-            else
-              vm.config or null;
-          spec = specOf name machine.config;
-          # `LABEL_DECLARED_IN` in blixard-core/src/microvm_nix.rs.
-          labels = (spec.labels or { }) // {
-            "blixard/declared-in" = host;
-          };
-        in
-        if isGuest machine then
-          description (of "nixosConfigurations" name) machine.config.microvm.declaredRunner (
-            spec // { inherit labels; }
-          )
-        else
-          throw "microvm.vms.${name}: no guest configuration; set its `config`, `evaluatedConfig` or `flake`";
     in
     if names == [ ] then
       throw "microvm.vms: every guest has `autostart = false`; set it to true for the guests to deploy"
     else
-      map guest names;
+      map (guest: host // { inherit guest; }) names;
+
+  describeGuest =
+    host: name:
+    let
+      vm = configurations.${host}.config.microvm.vms.${name};
+      # The same order as in the host module of microvm.nix.
+      machine =
+        if (vm.flake or null) != null then
+          vm.flake.nixosConfigurations.${name} or null
+        else if (vm.evaluatedConfig or null) != null then
+          vm.evaluatedConfig
+        else
+          vm.config or null;
+      spec = specOf name machine.config;
+      # `LABEL_DECLARED_IN` in blixard-core/src/deploy/microvm_nix.rs.
+      labels = (spec.labels or { }) // {
+        "blixard/declared-in" = host;
+      };
+    in
+    if isGuest machine then
+      description (of "nixosConfigurations" name) machine.config.microvm.declaredRunner (
+        spec // { inherit labels; }
+      )
+    else
+      throw "no guest configuration; set its `config`, `evaluatedConfig` or `flake`";
 
   # With Blixard's guest module, the spec is the one of that module.
   specOf = name: config: config.blixard.vm.spec or (convert name config.microvm);
@@ -152,13 +185,10 @@ let
 
       # The last part of a path, as a name of the schema: lower-case letters, digits and `-`.
       nameOf =
-        let
-          letters = text: builtins.genList (at: builtins.substring at 1 text) (builtins.stringLength text);
-        in
         path:
-        builtins.replaceStrings (letters "ABCDEFGHIJKLMNOPQRSTUVWXYZ_. ")
-          (letters "abcdefghijklmnopqrstuvwxyz---")
-          (baseNameOf (builtins.unsafeDiscardStringContext (toString path)));
+        builtins.replaceStrings [ "." " " ] [ "-" "-" ] (
+          vmName (baseNameOf (builtins.unsafeDiscardStringContext (toString path)))
+        );
       volume =
         {
           image,
@@ -272,7 +302,28 @@ let
       socketIsUsable =
         !(isAbsolute socket)
         || builtins.any (directory: isBelow directory socket) socketDirectories
-        || builtins.replaceStrings [ "vms/default/${name}/" ] [ "" ] socket != socket;
+        || builtins.replaceStrings [ "vms/default/${vmName name}/" ] [ "" ] socket != socket;
+
+      # modules/guest/hypervisor.nix corrects these defaults of microvm.nix. Here the runner is the user's.
+      firecracker = microvm.firecracker.extraConfig or { };
+      isFirecracker = microvm.hypervisor == "firecracker";
+      isFirecrackerOnX86 = isFirecracker && runner.system == "x86_64-linux";
+      hasOddVcpus = microvm.vcpu > 1 && builtins.bitAnd microvm.vcpu 1 == 1;
+      losesWrites = builtins.any (
+        drive: drive.is_read_only or false != true && drive.cache_type or null != "Writeback"
+      ) (firecracker.drives or (map (one: { is_read_only = one.readOnly or false; }) microvm.volumes));
+      ignoresShutdown =
+        !(firecracker ? boot-source.boot_args) && !(builtins.elem "i8042.nopnp=0" microvm.kernelParams);
+      warn = condition: text: if condition then builtins.trace "warning: ${name}: ${text}" else value: value;
+      withWarnings =
+        value:
+        warn (isFirecracker && losesWrites)
+          "Firecracker ignores this guest's `fsync`, so a crash of the host can corrupt its volumes; import blixard.nixosModules.guest, or see docs/manual/hypervisors.md"
+          (
+            warn (isFirecrackerOnX86 && ignoresShutdown)
+              "this Firecracker guest may ignore a shutdown request, and is then killed; add \"i8042.nopnp=0\" to `boot.kernelParams`"
+              value
+          );
 
       refusals =
         refuseEach "interfaces" interfaceRefusals
@@ -288,7 +339,15 @@ let
             "microvm.virtiofsd.extraArgs: not supported, because the host's virtiofsd runs as root; remove it"
         ++
           refuse (!socketIsUsable)
-            "microvm.socket: the hypervisor cannot write to \"${socket}\"; remove the option, or use a relative name such as \"control.sock\"";
+            "microvm.socket: the hypervisor cannot write to \"${socket}\"; remove the option, or use a relative name such as \"control.sock\""
+        ++
+          refuse (isFirecrackerOnX86 && hasOddVcpus && firecracker.machine-config.smt or true)
+            "microvm.vcpu: Firecracker cannot start with SMT and ${toString microvm.vcpu} vCPUs; use an even number, or set `microvm.firecracker.extraConfig.machine-config.smt = false`";
+
+      # The same formula as modules/guest/hypervisor-memory.nix.
+      hotplug = microvm.hotplugMem or 0;
+      bootMemory =
+        if microvm.hypervisor == "cloud-hypervisor" && hotplug > microvm.mem then hotplug else microvm.mem;
 
       kvm =
         if microvm.hypervisor != "qemu" || (microvm.cpu or null) == null then
@@ -304,7 +363,7 @@ let
         schema = 1;
         resources = rec {
           vcpus = microvm.vcpu;
-          memoryMib = microvm.mem + (microvm.hotplugMem or 0);
+          memoryMib = bootMemory + hotplug;
           # Same formula as the guest module: page tables grow with memory, and emulation caches translated code.
           overheadMib =
             let
@@ -337,7 +396,7 @@ let
         credentials = builtins.mapAttrs (_: toString) (microvm.credentialFiles or { });
       };
     in
-    (if refusals == [ ] then derived else { }) // { microvmNix = { inherit refusals; }; };
+    (if refusals == [ ] then withWarnings derived else { }) // { microvmNix = { inherit refusals; }; };
 
   provides = outputs ? microvms || outputs ? blixard.microvmNix || ask != null;
 
@@ -370,12 +429,14 @@ in
   # caught here, so it is skipped when VMs are selected by name.
   configurations =
     if provides && describe && ask == null then builtins.attrNames configurations else null;
-  rest = slice taken count;
+  rest =
+    (if describe && missing == [ ] then builtins.concatMap guestsOf batch.right else [ ])
+    ++ slice taken count;
   vms =
     if missing != [ ] then
       [ ]
     else if describe then
-      builtins.concatMap descriptions (slice 0 taken)
+      map describeVm batch.wrong
     else
       asked;
 }

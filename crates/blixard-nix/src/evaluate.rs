@@ -3,6 +3,7 @@
 //! Runs Nix, and finds the VMs that cause a failure. Out of scope: validating specs.
 
 mod call;
+mod existing;
 mod expression;
 mod messages;
 mod outcome;
@@ -135,7 +136,7 @@ impl<'a> Evaluation<'a> {
                 let on_failure = self.on_failure.get().copied().unwrap_or_default();
                 Ok(Evaluated { vms, configurations, name: self.name.get().cloned(), on_failure })
             }
-            Err(Stopped::Error(error)) => Err(error),
+            Err(Stopped::Error(error)) => Err(self.with_existing(error).await),
             Err(Stopped::Refused(wanted, nix_log)) => Err(self.diagnose(wanted, &nix_log).await),
         }
     }
@@ -168,12 +169,7 @@ impl<'a> Evaluation<'a> {
             Selection::Named(names) => self.wanted(None, names, progress).await?,
             Selection::Mixed { named, configurations } => {
                 let mut vms = self.wanted(None, named, progress).await?;
-                for vm in self.wanted(Some(FlakeOutput::Configurations), configurations, progress).await? {
-                    // `#NAME` can select the same configuration.
-                    if !vms.contains(&vm) {
-                        vms.push(vm);
-                    }
-                }
+                vms.extend(self.wanted(Some(FlakeOutput::Configurations), configurations, progress).await?);
                 vms
             }
             Selection::Configurations(names) => {
@@ -181,6 +177,8 @@ impl<'a> Evaluation<'a> {
             }
         };
         vms.sort_by(|a, b| (&a.attribute, a.output.name()).cmp(&(&b.attribute, b.output.name())));
+        // A configuration can be selected in several ways.
+        vms.dedup();
         Ok(vms)
     }
 
@@ -196,12 +194,16 @@ impl<'a> Evaluation<'a> {
         // attribute.
         if let Some(attribute) = names.iter().find(|name| name.contains('\0')).cloned() {
             let output = output.unwrap_or(FlakeOutput::Microvms);
-            return Err(EvaluateError::NoSuchVm { output, attribute }.into());
+            return Err(EvaluateError::NoSuchVm { output, attribute, existing: Vec::new() }.into());
         }
-        self.in_batches(names.into_iter().map(|name| Wanted { output, name }).collect(), progress).await
+        self.in_batches(
+            names.into_iter().map(|name| Wanted { output, name, guest: None }).collect(),
+            progress,
+        )
+        .await
     }
 
-    /// Returns the batch's VMs, and the names of those that a first batch has left out.
+    /// Returns the batch's VMs, and the names of those that it has left to other processes.
     async fn in_one_process(
         &self,
         batch: Batch<'_>,

@@ -1,7 +1,7 @@
 //! Tests the adapter against a real Nix: the contract shared with the fake, and Nix-specific behaviour.
 //!
-//! Needs `nix`, `nix-store`, a writable store, and builds that can run `/bin/sh`, `mkdir` and `chmod`. Without Nix,
-//! each test reports that it was skipped. `cargo xtask e2e nix_adapter` runs them on a test host that has Nix.
+//! Needs `nix`, `nix-store`, a writable store, and builds that can run `/bin/sh`, `mkdir` and `chmod`.
+//! `cargo xtask e2e nix_adapter` runs these tests on a test host.
 
 #[cfg(test)]
 mod real_nix {
@@ -10,6 +10,7 @@ mod real_nix {
     mod contract;
     mod failures;
     mod hostile;
+    mod microvm_nix;
     mod roots;
     mod uploads;
 }

@@ -311,9 +311,14 @@ pub(crate) fn linearize(error: &LinearizeError) -> Status {
 pub(crate) fn evaluate(error: &EvaluateError) -> Status {
     let text = chain(error);
     match error {
-        EvaluateError::NoMicrovms => {
-            let hint = "define at least one `microvms.<name>` output; the README has an example";
-            with_hint(Status::invalid_argument(text), hint)
+        EvaluateError::NoMicrovms { existing } => {
+            let hint = match references(existing) {
+                Some(guests) => {
+                    format!("select a guest, such as {guests}, or list it in `blixard.microvmNix`")
+                }
+                None => "define at least one `microvms.<name>` output; the README has an example".to_owned(),
+            };
+            with_hint(Status::invalid_argument(text), &hint)
         }
         EvaluateError::InvalidName { .. } => {
             with_hint(Status::invalid_argument(text), "use a name such as `blixard.name = \"infra\";`")
@@ -322,8 +327,10 @@ pub(crate) fn evaluate(error: &EvaluateError) -> Status {
             let hint = "set `blixard.deployment.onFailure` to \"revert-vm\" or \"revert-all\"";
             with_hint(Status::invalid_argument(text), hint)
         }
-        EvaluateError::NoSuchVm { .. } => {
-            with_hint(Status::invalid_argument(text), "run `nix flake show` to list the flake's outputs")
+        EvaluateError::NoSuchVm { existing, .. } => {
+            let select = references(existing).map(|guests| format!("select a guest, such as {guests}, or "));
+            let hint = select.unwrap_or_default() + "run `nix flake show` to list the flake's outputs";
+            with_hint(Status::invalid_argument(text), &hint)
         }
         EvaluateError::Failed { position, restriction, .. } => {
             let status = with_hint(Status::invalid_argument(text), evaluation_hint(*restriction));
@@ -360,6 +367,10 @@ pub(crate) fn evaluate(error: &EvaluateError) -> Status {
         EvaluateError::Malformed { .. } => Status::invalid_argument(text),
         EvaluateError::Command(error) => nix_command(error),
     }
+}
+
+fn references(fragments: &[String]) -> Option<String> {
+    fragments.iter().map(|fragment| format!("`.#{fragment}`")).reduce(|all, next| format!("{all} or {next}"))
 }
 
 fn evaluation_hint(restriction: Option<Restriction>) -> &'static str {

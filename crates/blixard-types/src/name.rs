@@ -269,5 +269,16 @@ impl<'de> Deserialize<'de> for VolumeId {
     }
 }
 
+impl VmName {
+    /// The VM name of a microvm.nix guest. Configurations often have names such as `web-x86_64`, which are not valid host
+    /// names. `vmName` in `evaluate.nix` does the same.
+    ///
+    /// # Errors
+    /// Fails if the name is still invalid. The error quotes `attribute`.
+    pub fn of_configuration(attribute: &str) -> Result<Self, NameError> {
+        attribute.to_ascii_lowercase().replace('_', "-").parse().or_else(|_| attribute.parse())
+    }
+}
+
 #[cfg(test)]
 mod tests;

@@ -164,7 +164,9 @@ impl State {
         self.evaluations += 1;
         let vms = match self.flakes.get(source) {
             Some(FakeFlake::Vms(vms)) => vms.clone(),
-            Some(FakeFlake::NoMicrovms) | None => return Err(EvaluateError::NoMicrovms),
+            Some(FakeFlake::NoMicrovms) | None => {
+                return Err(EvaluateError::NoMicrovms { existing: Vec::new() });
+            }
             Some(FakeFlake::Fails { message, position }) => {
                 return Err(EvaluateError::Failed {
                     message: message.clone(),
@@ -221,7 +223,7 @@ fn choose(vms: Vec<FakeVm>, selection: Selection) -> Result<Vec<FakeVm>, Evaluat
     let is_of = |fake: &FakeVm| output == FlakeOutput::Microvms || fake.vm.output == output;
     let missing = |name: &&String| !vms.iter().any(|fake| is_of(fake) && fake.vm.attribute == **name);
     if let Some(attribute) = names.iter().find(missing).cloned() {
-        return Err(EvaluateError::NoSuchVm { output, attribute });
+        return Err(EvaluateError::NoSuchVm { output, attribute, existing: Vec::new() });
     }
     Ok(vms.into_iter().filter(|fake| is_of(fake) && names.contains(&fake.vm.attribute)).collect())
 }

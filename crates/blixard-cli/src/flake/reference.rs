@@ -17,9 +17,10 @@ pub(crate) struct FlakeReference {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Selection {
     All,
-    One(VmName),
+    /// An attribute of `microvms`, or a guest that `blixard.microvmNix` lists.
+    One(String),
     /// `nixosConfigurations.NAME`, a guest of microvm.nix.
-    Configuration(VmName),
+    Configuration(String),
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,7 +50,7 @@ impl FromStr for FlakeReference {
 }
 
 fn selection(fragment: &str) -> Result<Selection, ReferenceError> {
-    let (name, selected): (_, fn(VmName) -> Selection) = match fragment.split_once('.') {
+    let (name, selected): (_, fn(String) -> Selection) = match fragment.split_once('.') {
         None if matches!(fragment, "" | "microvms") => return Ok(Selection::All),
         None => (fragment, Selection::One),
         Some(("microvms", name)) => (name, Selection::One),
@@ -59,7 +60,9 @@ fn selection(fragment: &str) -> Result<Selection, ReferenceError> {
     if name.contains(['.', '"', '^', '#']) {
         return Err(ReferenceError::Fragment(fragment.to_owned()));
     }
-    name.parse().map(selected).map_err(ReferenceError::Name)
+    let vm = if fragment.starts_with("microvms.") { name.parse() } else { VmName::of_configuration(name) };
+    vm.map_err(ReferenceError::Name)?;
+    Ok(selected(name.to_owned()))
 }
 
 #[cfg(test)]
@@ -67,7 +70,7 @@ mod tests {
     use super::*;
 
     fn check(text: &str, flake: &str, one: Option<&str>) {
-        let selection = one.map_or(Selection::All, |name| Selection::One(name.parse().unwrap()));
+        let selection = one.map_or(Selection::All, |name| Selection::One(name.to_owned()));
         assert_eq!(text.parse(), Ok(FlakeReference { flake: flake.to_owned(), selection }), "{text}");
     }
 
@@ -93,8 +96,13 @@ mod tests {
 
     #[test]
     fn configuration_is_selected_by_full_path() {
-        let reference: FlakeReference = ".#nixosConfigurations.web".parse().unwrap();
-        assert_eq!(reference.selection, Selection::Configuration("web".parse().unwrap()));
+        let reference: FlakeReference = ".#nixosConfigurations.Web-x86_64".parse().unwrap();
+        assert_eq!(reference.selection, Selection::Configuration("Web-x86_64".to_owned()));
+    }
+
+    #[test]
+    fn listed_configuration_is_selected_by_its_own_name() {
+        check(".#web-x86_64", ".", Some("web-x86_64"));
     }
 
     #[test]
@@ -105,7 +113,7 @@ mod tests {
         insta::assert_snapshot!(refused(".#microvms.\"a\""), @r#"`#microvms."a"` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`"#);
         insta::assert_snapshot!(refused(".#microvms."), @"the VM name is empty");
         insta::assert_snapshot!(refused(".#nixosConfigurations."), @"the VM name is empty");
-        insta::assert_snapshot!(refused(".#Web"), @r#"the VM name "Web" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit"#);
+        insta::assert_snapshot!(refused(".#microvms.Web"), @r#"the VM name "Web" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit"#);
         insta::assert_snapshot!(refused(".#a#b"), @"`#a#b` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`");
     }
 }

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{ClosureRef, DeploymentId, GenerationNumber, NodeId, RequestId, Sha256Hash, VmId};
+use blixard_types::{
+    ClosureRef, DeploymentId, GenerationNumber, NodeId, RequestId, Sha256Hash, VmId, VmName,
+};
 
 use crate::access::{Grants, TenantRole};
 use crate::deploy::microvm_nix::LABEL_DECLARED_IN;
@@ -161,7 +163,8 @@ pub fn unlisted<'a>(
     };
     let absence = |id: &VmId, vm: &Vm| {
         let host = state.target_spec(vm).and_then(|spec| spec.labels.get(LABEL_DECLARED_IN));
-        let defines = |name: &String| name == id.name().as_str() || Some(name) == host;
+        let defines =
+            |name: &String| VmName::of_configuration(name).as_ref() == Ok(id.name()) || Some(name) == host;
         match configurations {
             None => Absence::Unknown,
             Some(names) if names.iter().any(defines) => Absence::Configuration,

@@ -276,8 +276,12 @@ impl Seen {
 }
 
 fn admit_one(evaluated: EvaluatedVm) -> Result<ValidatedVm, Vec<ValidationProblem>> {
-    let EvaluatedVm { output: _, attribute, drv, out, system, spec } = evaluated;
-    let name = attribute.parse::<VmName>().map_err(ValidationProblem::from);
+    let EvaluatedVm { output, attribute, drv, out, system, spec } = evaluated;
+    let name = match output {
+        FlakeOutput::Microvms => attribute.parse::<VmName>(),
+        FlakeOutput::Configurations => VmName::of_configuration(&attribute),
+    };
+    let name = name.map_err(ValidationProblem::from);
     let spec = admit_spec(&spec);
     match (name, spec) {
         (Ok(name), Ok((spec, rollout))) => {

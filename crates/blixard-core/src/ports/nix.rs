@@ -146,7 +146,10 @@ pub struct SourcePosition {
 pub enum EvaluateError {
     /// The flake has no `microvms` output.
     #[error("the flake has no output `microvms`")]
-    NoMicrovms,
+    NoMicrovms {
+        /// Some of the flake's guests, as fragments of flake references.
+        existing: Vec<String>,
+    },
     /// A requested VM is not defined.
     #[error("the flake has no output `{}.{attribute}`", .output.name())]
     NoSuchVm {
@@ -154,6 +157,7 @@ pub enum EvaluateError {
         output: FlakeOutput,
         /// The attribute name of the requested VM.
         attribute: String,
+        existing: Vec<String>,
     },
     /// The flake output `blixard.name` is invalid.
     #[error("the flake output `blixard.name` is {found}: {}", FlakeNameError)]

@@ -15,18 +15,25 @@ pub(super) struct Wanted {
     /// provides.
     pub(super) output: Option<FlakeOutput>,
     pub(super) name: String,
+    /// The VM's name in `microvm.vms`, if `name` is a microvm.nix host.
+    pub(super) guest: Option<String>,
 }
 
 impl Wanted {
     /// Formats the VM as an element of a Nix list.
     pub(super) fn nix(&self) -> String {
         let output = self.output.map_or_else(|| "null".to_owned(), |output| nix_string(output.name()));
-        format!("{{ output = {output}; name = {}; }}", nix_string(&self.name))
+        let guest = self.guest.as_ref().map(|guest| format!(" guest = {};", nix_string(guest)));
+        format!("{{ output = {output}; name = {};{} }}", nix_string(&self.name), guest.unwrap_or_default())
     }
 
     /// Returns the VM's flake attribute path, for use in messages.
     pub(super) fn attribute(&self) -> String {
-        nix_attribute(self.output.unwrap_or(FlakeOutput::Microvms), &self.name)
+        let attribute = nix_attribute(self.output.unwrap_or(FlakeOutput::Microvms).name(), &self.name);
+        match &self.guest {
+            Some(guest) => format!("{attribute}: {}", nix_attribute("microvm.vms", guest)),
+            None => attribute,
+        }
     }
 }
 
@@ -56,12 +63,12 @@ pub(super) fn naming() -> String {
 }
 
 /// Formats an attribute path such as `microvms.<name>`, quoting the name if needed.
-pub(super) fn nix_attribute(output: FlakeOutput, name: &str) -> String {
+fn nix_attribute(parent: &str, name: &str) -> String {
     let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b"_-'".contains(&byte);
     let starts = |byte: &u8| byte.is_ascii_alphabetic() || *byte == b'_';
     if name.bytes().all(is_part) && name.as_bytes().first().is_some_and(starts) {
-        format!("{}.{name}", output.name())
+        format!("{parent}.{name}")
     } else {
-        format!("{}.{}", output.name(), nix_string(name))
+        format!("{parent}.{}", nix_string(name))
     }
 }

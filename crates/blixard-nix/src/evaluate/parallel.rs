@@ -64,7 +64,8 @@ impl Evaluation<'_> {
             let Some((number, result)) = processes.next().await else { return Ok(vms) };
             let batch = running.remove(&number).unwrap_or_default();
             match result {
-                Ok((evaluated, _)) => {
+                Ok((evaluated, guests_of_hosts)) => {
+                    waiting.extend(guests_of_hosts);
                     self.report(&evaluated, waiting.len() + running.values().map(Vec::len).sum::<usize>());
                     vms.extend(evaluated);
                 }

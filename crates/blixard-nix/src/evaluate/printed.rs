@@ -64,6 +64,7 @@ impl PrintedFlakeName {
 struct PrintedName {
     output: PrintedOutput,
     name: String,
+    guest: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -113,19 +114,21 @@ pub(super) fn names(json: &[u8]) -> Result<Vec<Wanted>, EvaluateError> {
 fn wanted(names: Vec<PrintedName>) -> Vec<Wanted> {
     names
         .into_iter()
-        .map(|PrintedName { output, name }| Wanted { output: Some(output.into()), name })
+        .map(|PrintedName { output, name, guest }| Wanted { output: Some(output.into()), name, guest })
         .collect()
 }
 
 fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<Printed<T>, EvaluateError> {
     let printed: Printed<T> = serde_json::from_slice(json).map_err(|cause| malformed(cause.to_string()))?;
     if !printed.provides {
-        return Err(EvaluateError::NoMicrovms);
+        return Err(EvaluateError::NoMicrovms { existing: Vec::new() });
     }
     match printed.missing.first() {
-        Some(PrintedName { output, name }) => {
-            Err(EvaluateError::NoSuchVm { output: (*output).into(), attribute: name.clone() })
-        }
+        Some(PrintedName { output, name, .. }) => Err(EvaluateError::NoSuchVm {
+            output: (*output).into(),
+            attribute: name.clone(),
+            existing: Vec::new(),
+        }),
         None => Ok(printed),
     }
 }

@@ -49,7 +49,7 @@ fn evaluation<'a>(nix: &'a Path, cell: &'a SandboxProfile, call: &'a FlakeCall) 
 }
 
 fn wanted(name: &str) -> Wanted {
-    Wanted { output: None, name: name.to_owned() }
+    Wanted { output: None, name: name.to_owned(), guest: None }
 }
 
 fn nix_log(lines: &str) -> Interpreter {
@@ -110,7 +110,7 @@ fn attributes_of_self_are_data_and_never_code() {
 
 #[test]
 fn names_are_quoted_as_nix_strings() {
-    let plain = Wanted { output: Some(FlakeOutput::Configurations), name: "\" ]".to_owned() };
+    let plain = Wanted { output: Some(FlakeOutput::Configurations), name: "\" ]".to_owned(), guest: None };
     let apply = describing(Batch::Named(&[wanted("a b"), plain]));
     let asked = r#"[ { output = null; name = "a b"; } { output = "nixosConfigurations"; name = "\" ]"; } ]"#;
     assert!(apply.ends_with(&format!(") {{ describe = true; ask = {asked}; }}")), "{apply}");
@@ -123,7 +123,7 @@ fn attribute_paths_are_quoted_when_needed() {
     assert_eq!(wanted("1").attribute(), r#"microvms."1""#);
     assert_eq!(wanted("a.b").attribute(), r#"microvms."a.b""#);
     assert_eq!(wanted("").attribute(), r#"microvms."""#);
-    let plain = Wanted { output: Some(FlakeOutput::Configurations), name: "web".to_owned() };
+    let plain = Wanted { output: Some(FlakeOutput::Configurations), name: "web".to_owned(), guest: None };
     assert_eq!(plain.attribute(), "nixosConfigurations.web");
 }
 

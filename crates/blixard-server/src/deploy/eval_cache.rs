@@ -92,15 +92,12 @@ fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {
 }
 
 /// Builds an evaluation cache entry from an evaluation result and the hashes of its validated VM specs.
-pub(super) fn memory(
-    key: EvaluationKey,
-    attributes: Vec<String>,
-    found: &Recalled,
-) -> Option<CacheEvaluation> {
-    let vm = |(attribute, vm): (String, &ValidatedVm)| {
+pub(super) fn memory(key: EvaluationKey, found: &Recalled) -> Option<CacheEvaluation> {
+    let vm = |vm: &ValidatedVm| {
         let (drv, out, system) = (vm.drv.clone(), vm.out.clone(), vm.system.clone());
         Some(CachedVm {
-            attribute,
+            // The entry is read back as an attribute of `microvms`, which must be a valid VM name.
+            attribute: vm.vm.name().to_string(),
             drv,
             out,
             system,
@@ -108,7 +105,7 @@ pub(super) fn memory(
             rollout: vm.rollout.clone(),
         })
     };
-    let vms = attributes.into_iter().zip(&found.vms).map(vm).collect::<Option<_>>()?;
+    let vms = found.vms.iter().map(vm).collect::<Option<_>>()?;
     let (configurations, name) = (found.configurations.clone(), found.name.clone());
     Some(CacheEvaluation { key, vms, configurations, name, on_failure: found.on_failure })
 }

@@ -90,12 +90,11 @@ pub(super) async fn evaluate(
              VM, run `blixard vm delete`";
         return Err(with_hint(Status::invalid_argument("the flake's `microvms` is empty"), hint));
     }
-    let attributes = evaluated.iter().map(|vm| vm.attribute.clone()).collect();
     let vms = admit(evaluated).map_err(|problems| refused(&problems))?;
     let outs = vms.iter().map(|vm| vm.out.clone()).collect();
     let missing = builder.store.missing(outs).await.map_err(|error| status::nix_command(&error))?;
     let found = Recalled { vms, missing: missing.into_iter().collect(), configurations, name, on_failure };
-    let memory = eval_cache::memory(key, attributes, &found);
+    let memory = eval_cache::memory(key, &found);
     Ok((found, memory))
 }
 

@@ -55,7 +55,7 @@ pub async fn flake_evaluator_contract(evaluator: &dyn FlakeEvaluator, prepared: 
         "an unknown VM: {unknown:?}"
     );
     let bare = evaluate(&prepared.bare, Selection::All).await;
-    ensure!(matches!(bare, Err(EvaluateError::NoMicrovms)), "no output: {bare:?}");
+    ensure!(matches!(bare, Err(EvaluateError::NoMicrovms { .. })), "no output: {bare:?}");
     Ok(())
 }
 

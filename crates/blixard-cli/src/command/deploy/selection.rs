@@ -27,8 +27,8 @@ impl Selected {
                 Selection::All => {
                     return Err(usage(format!("cannot combine all of {flake} with other references")));
                 }
-                Selection::One(name) => (&mut selected.attributes, name.to_string()),
-                Selection::Configuration(name) => (&mut selected.configurations, name.to_string()),
+                Selection::One(name) => (&mut selected.attributes, name.clone()),
+                Selection::Configuration(name) => (&mut selected.configurations, name.clone()),
             };
             if !names.contains(&name) {
                 names.push(name);

@@ -246,6 +246,15 @@ fn guest_of_a_host_is_kept_while_the_host_is_a_configuration() {
 }
 
 #[test]
+fn vm_is_kept_while_a_configuration_maps_to_its_name() {
+    let mut cluster = with_web();
+    cluster.deploy("x86-64", "a", spec(100));
+    let (source, listed) = (SOURCE.parse::<SourceId>().unwrap(), [vm("web")].into());
+    let left = unlisted(&cluster.state, &source, None, &listed, Some(&["x86_64".to_owned()]));
+    assert_eq!(left, [(vm("x86-64"), Absence::Configuration)]);
+}
+
+#[test]
 fn unpruned_vm_of_other_node_is_reported() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     let on = |node| Some(Principal::Node { node: NodeId(node) });

@@ -270,10 +270,10 @@ fn converted_guest_is_refused_by_its_microvm_option() {
 #[test]
 fn guest_of_a_host_is_named_once_by_its_place_in_microvm_vms() {
     let keys = json!({ "labels": { "blixard/declared-in": "server" }, "vsockCid": 3 });
-    let guests = ["db", "wiki", "My_VM"].map(|name| converted(name, &keys));
+    let guests = ["db", "wiki", "My.VM"].map(|name| converted(name, &keys));
     insta::assert_snapshot!(problems(guests.to_vec()), @r#"
     nixosConfigurations.server: microvm.vms.wiki: microvm.vsock.cid: the vsock context id 3 is already used by nixosConfigurations.server: microvm.vms.db
-    nixosConfigurations.server: microvm.vms: the VM name "My_VM" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
+    nixosConfigurations.server: microvm.vms: the VM name "My.VM" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
     "#);
 }
 
@@ -316,4 +316,17 @@ fn name_of_last_replica_must_fit() {
     assert!(admit(vec![group(&name, 10)]).is_ok());
     let problem = problems(vec![group(&name, 11)]);
     assert!(problem.contains("last replica is invalid: the VM name has 64 bytes"), "{problem}");
+}
+
+#[test]
+fn configuration_name_becomes_a_valid_vm_name() {
+    let admitted = admit(vec![converted("Web-x86_64", &json!({}))]).unwrap();
+    assert_eq!(admitted[0].vm.to_string(), "default/web-x86-64");
+}
+
+#[test]
+fn configurations_with_the_same_vm_name_are_refused() {
+    let errors = admit(vec![converted("a-b", &json!({})), converted("a_b", &json!({}))]).unwrap_err();
+    let expected = "nixosConfigurations.a_b: VM default/a-b is already defined by nixosConfigurations.a-b";
+    assert_eq!(errors[0].to_string(), expected);
 }
