@@ -66,6 +66,10 @@ pub(crate) async fn is_populated(directory: &Path) -> bool {
 mod tests {
     use super::*;
 
+    async fn returns(wait: impl Future<Output = ()>) {
+        tokio::time::timeout(std::time::Duration::from_secs(30), wait).await.expect("the wait did not end");
+    }
+
     async fn populated_with(events: &str) -> bool {
         let group = tempfile::tempdir().unwrap();
         std::fs::write(group.path().join("cgroup.events"), events).unwrap();
@@ -82,7 +86,7 @@ mod tests {
     #[tokio::test]
     async fn missing_cgroup_is_empty() {
         let group = tempfile::tempdir().unwrap();
-        emptied(&group.path().join("gone")).await;
+        returns(emptied(&group.path().join("gone"))).await;
     }
 
     #[tokio::test]
@@ -98,8 +102,8 @@ mod tests {
         std::fs::write(group.path().join("cgroup.procs"), "12\n345\n").unwrap();
         assert!(has_process(group.path(), 345).await);
         assert!(!has_process(group.path(), 34).await);
-        left(group.path(), 34).await;
-        left(&group.path().join("gone"), 345).await;
+        returns(left(group.path(), 34)).await;
+        returns(left(&group.path().join("gone"), 345)).await;
     }
 
     #[test]

@@ -148,11 +148,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn chown_is_recursive_and_ignores_symlink_targets() {
         let base = tempfile::tempdir().unwrap();
-        if own_ids().unwrap().0 != 0 {
-            return;
-        }
         let state_dir = base.path().join("home");
         std::fs::create_dir_all(state_dir.join("deep")).unwrap();
         std::fs::write(state_dir.join("deep/disk.img"), "").unwrap();

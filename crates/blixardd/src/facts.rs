@@ -203,15 +203,12 @@ mod tests {
 
     #[test]
     fn usage_counts_allocated_blocks_only() {
-        let dir = tempfile::tempdir().unwrap();
+        // tmpfs counts blocks at once. ZFS counts only flushed blocks, after compression.
+        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let state_dir = dir.path().join("vms/default/web/deep");
         fs::create_dir_all(&state_dir).unwrap();
         let image = state_dir.join("disk.img");
         fs::write(&image, vec![7; 3 << 20]).unwrap();
-        if fs::metadata(&image).unwrap().blocks() < 3 << 11 {
-            // ZFS counts only flushed blocks, after compression.
-            return;
-        }
         fs::File::create(state_dir.join("sparse.img")).unwrap().set_len(1 << 40).unwrap();
         let used = used(&dir.path().join("vms"), DEPTH_MAX) >> 20;
         assert!((3..=4).contains(&used), "{used} MiB");

@@ -76,8 +76,9 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             fs::read_to_string(file).unwrap_or_default()
         }))
     };
-    let tests = if crate::suite::has_nextest() { "nextest run" } else { "test --tests" };
-    let mut passed = cargo(&format!("{tests} --workspace --no-fail-fast")).status()?.success();
+    let mut tests = step::cargo_command(&workspace);
+    tests.args(crate::suite::nextest_arguments()?).envs(environment.clone());
+    let mut passed = tests.status()?.success();
     let (unit, mut with_scenarios) = (measure(&objects, "unit.lcov")?, None);
     if let Some(scenarios) = &arguments.scenarios {
         objects.extend(build("build --bins --test real_nix")?);

@@ -1,5 +1,7 @@
 //! `test`, `e2e` and `sim`: runs the test suites.
 
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::process::{Command, ExitCode};
 
 use anyhow::Context as _;
@@ -16,14 +18,7 @@ const MAX_LANES: usize = 4;
 /// Runs the tests of every crate, then the scenarios of the main paths, or all scenarios.
 pub(crate) fn test(all: bool, jobs: Option<usize>) -> anyhow::Result<ExitCode> {
     let workspace = Workspace::here()?;
-    let tests = if has_nextest() {
-        let run = step::cargo(&workspace, &["nextest", "run", "--workspace", "--no-fail-fast"], &[]);
-        // nextest does not run doctests.
-        run.and(step::cargo(&workspace, &["test", "--quiet", "--workspace", "--doc"], &[]))
-    } else {
-        step::say("cargo-nextest is not installed; using `cargo test`");
-        step::cargo(&workspace, &["test", "--workspace", "--no-fail-fast"], &[])
-    };
+    let tests = step::cargo(&workspace, &nextest_arguments()?, &[]);
     // The main scenarios leave the cores idle for part of their time. The long ones run several daemons each, and
     // miss their deadlines on a crowded machine.
     let lanes = if all { lanes() } else { (lanes() + 1).min(MAX_LANES) };
@@ -88,9 +83,21 @@ fn run_scenarios(workspace: &Workspace, scenarios: &[Scenario], lanes: usize) ->
     Ok(ExitCode::SUCCESS)
 }
 
-pub(crate) fn has_nextest() -> bool {
-    let output = Command::new("cargo-nextest").args(["nextest", "--version"]).output();
-    output.is_ok_and(|output| output.status.success())
+/// The arguments of the cargo command that runs the Cargo tests.
+///
+/// A test with a requirement is marked as ignored, so that a run without it reports the test as skipped. Root runs
+/// them all, except for those that scenarios run on test hosts.
+pub(crate) fn nextest_arguments() -> anyhow::Result<Vec<&'static str>> {
+    let version = Command::new("cargo-nextest").args(["nextest", "--version"]).output();
+    anyhow::ensure!(
+        version.is_ok_and(|output| output.status.success()),
+        "cargo-nextest is not installed; run `cargo install --locked cargo-nextest`"
+    );
+    let mut arguments = vec!["nextest", "run", "--workspace"];
+    if fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0) {
+        arguments.extend(["--run-ignored=all", "--filterset=not (binary(real_nix) or binary(real_systemd))"]);
+    }
+    Ok(arguments)
 }
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
@@ -170,11 +169,8 @@ proptest! {
         tree in trees(),
         chunk in 1..5000_usize,
     ) {
-        let dir = tempfile::tempdir().unwrap();
-        if fs::write(dir.path().join(OsStr::from_bytes(b"\xff")), "").is_err() {
-            // This file system only accepts UTF-8 names.
-            return Ok(());
-        }
+        // Unlike some other file systems, tmpfs accepts names that are not UTF-8.
+        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         make(&tree, &dir.path().join("before"));
         let nar = packed(&dir.path().join("before"));
         prop_assert_eq!(&nar, &reference(&tree));

@@ -119,6 +119,7 @@ fn real_kernel_files_are_parsed() {
 
 #[test]
 #[allow(clippy::disallowed_methods, reason = "the process stands in for a hypervisor")]
+#[ignore = "needs root and I/O accounting"]
 fn disk_io_of_another_account_needs_no_ptrace_capability() {
     use std::os::unix::fs::MetadataExt as _;
     use std::os::unix::process::CommandExt as _;
@@ -126,9 +127,6 @@ fn disk_io_of_another_account_needs_no_ptrace_capability() {
 
     use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 
-    if !rustix::process::geteuid().is_root() || !Path::new("/proc/self/io").exists() {
-        return eprintln!("skipped: needs root and I/O accounting");
-    }
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", "echo; read line"]).uid(65534).gid(65534);
     let mut child = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

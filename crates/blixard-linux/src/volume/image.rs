@@ -389,14 +389,12 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn shared_file_is_not_taken_from_running_vm() {
         let dir = tempfile::tempdir().unwrap();
         let [file, link] = ["media.img", "link.img"].map(|name| dir.path().join(name));
         write(&file, "films").unwrap();
         let uid = || file.metadata().unwrap().uid();
-        if uid() != 0 {
-            return;
-        }
         let (first, second) = (OwnNumber::after(6), OwnNumber::after(7));
         let lend = |path: &Path, to: OwnNumber, runs: bool| {
             let owner = Owner { user: to.uid(), group: to.uid(), own: Some(to) };

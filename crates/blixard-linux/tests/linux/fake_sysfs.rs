@@ -62,20 +62,9 @@ fn driver_of(root: &Path, device: &str) -> PathBuf {
     fs::canonicalize(root.join("sys/bus/pci/devices").join(device).join("driver")).unwrap()
 }
 
-/// Only root can change owners.
-fn is_root() -> bool {
-    let root = rustix::process::geteuid().is_root();
-    if !root {
-        eprintln!("skipped: changing owners needs root");
-    }
-    root
-}
-
 #[tokio::test]
+#[ignore = "needs root"]
 async fn vfio_devices_pass_contract() {
-    if !is_root() {
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
     contract::keeps(&machine(dir.path())).await.unwrap();
     assert!(driver_of(dir.path(), DISK).ends_with("vfio-pci"));
@@ -83,10 +72,8 @@ async fn vfio_devices_pass_contract() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn restarted_daemon_releases_group() {
-    if !is_root() {
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
     let (vm, own): (VmId, _) = ("web".parse().unwrap(), OwnNumber::after(6));
     let devices = machine(dir.path());

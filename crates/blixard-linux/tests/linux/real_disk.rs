@@ -198,15 +198,13 @@ async fn planted_links_cannot_escape_vm_directory() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn image_is_owned_by_vm_account() {
     let scene = scene();
     let account = |user: &str| Some(Account { user: user.to_owned(), group: "daemon".to_owned() });
     let wanted = || vec![local("disks/data.img", Creation::Reserved)];
     let missing = scene.volumes.prepare(scene.vm.clone(), account("no-such-user"), wanted()).await;
     assert!(matches!(missing, Err(VolumeError::NoAccount(_))), "{missing:?}");
-    if fs::metadata("/proc/self").unwrap().uid() != 0 {
-        return;
-    }
     scene.volumes.prepare(scene.vm.clone(), account("daemon"), wanted()).await.unwrap();
     for path in ["disks", "disks/data.img"] {
         let found = scene.disk.path(&scene.vm, path).metadata().unwrap();
@@ -241,11 +239,9 @@ async fn shared_volume_is_linked_and_never_created() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn shared_file_is_chowned_to_per_vm_account() {
     let scene = scene();
-    if fs::metadata("/proc/self").unwrap().uid() != 0 {
-        return;
-    }
     let media = scene.dir.path().join("media.img");
     fs::write(&media, "films").unwrap();
     fs::set_permissions(&media, fs::Permissions::from_mode(0o600)).unwrap();
@@ -263,29 +259,32 @@ async fn shared_file_is_chowned_to_per_vm_account() {
     assert_eq!(owner(&media), own.uid(), "a world-writable file keeps its owner");
 }
 
-#[tokio::test]
-async fn new_image_is_formatted_or_removed() {
-    let scene = scene();
-    let wanted = |fs_type| VolumeImage {
+fn formatted(fs_type: FileSystem) -> VolumeImage {
+    VolumeImage {
         fs_type: Some(fs_type),
         label: Some("data".to_owned()),
         size_mib: 8,
         ..local("data.img", Creation::Reserved)
-    };
-    let image = scene.disk.path(&scene.vm, "data.img");
-    // A missing mkfs.xfs provokes the failure.
-    if !Path::new("/usr/sbin/mkfs.xfs").exists() {
-        let refused = scene.prepare(wanted(FileSystem::Xfs)).await;
-        assert!(matches!(refused, Err(VolumeError::Format { .. })), "{refused:?}");
-        let files = |dir: &Path| fs::read_dir(dir).map_or(0, Iterator::count);
-        let register = scene.disk.0.join("volumes/default/db");
-        assert_eq!((files(image.parent().unwrap()), files(&register)), (0, 0));
     }
-    if !Path::new("/usr/sbin/mkfs.ext4").exists() && !Path::new("/sbin/mkfs.ext4").exists() {
-        return;
-    }
-    scene.prepare(wanted(FileSystem::Ext4)).await.unwrap();
-    let bytes = fs::read(&image).unwrap();
+}
+
+#[tokio::test]
+async fn image_is_removed_if_formatting_fails() {
+    let scene = scene();
+    // mkfs.xfs is either missing or refuses an image of this size.
+    let refused = scene.prepare(formatted(FileSystem::Xfs)).await;
+    assert!(matches!(refused, Err(VolumeError::Format { .. })), "{refused:?}");
+    let files = |dir: &Path| fs::read_dir(dir).map_or(0, Iterator::count);
+    let register = scene.disk.0.join("volumes/default/db");
+    assert_eq!((files(&scene.disk.path(&scene.vm, "")), files(&register)), (0, 0));
+}
+
+#[tokio::test]
+#[ignore = "needs mkfs.ext4"]
+async fn new_image_is_formatted_with_its_label() {
+    let scene = scene();
+    scene.prepare(formatted(FileSystem::Ext4)).await.unwrap();
+    let bytes = fs::read(scene.disk.path(&scene.vm, "data.img")).unwrap();
     assert_eq!(bytes.len(), 8 << 20);
     // ext4(5): the magic number of the superblock, and its label.
     assert_eq!(bytes[1024 + 0x38..1024 + 0x3a], [0x53, 0xef]);

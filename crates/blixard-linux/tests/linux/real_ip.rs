@@ -22,31 +22,21 @@ impl Drop for Namespace {
 
 #[allow(clippy::disallowed_methods, reason = "sets up the environment for the adapter")]
 impl Namespace {
-    /// Prints the reason and returns `None` if the namespace cannot be created.
-    fn new(dir: &Path) -> Option<Self> {
-        let skip = |why: &str| {
-            eprintln!("skipped: {why}");
-            None
-        };
-        if !rustix::process::geteuid().is_root() || !Path::new("/dev/net/tun").exists() {
-            return skip("taps need root and /dev/net/tun");
-        }
+    fn new(dir: &Path) -> Self {
         // The process prints a line once it is in the namespace.
         let mut unshare = Command::new("unshare");
         unshare.args(["--net", "sh", "-c", "echo; exec sleep 600"]).stdout(Stdio::piped());
-        let Ok(mut holder) = unshare.spawn() else { return skip("unshare is not installed") };
+        let mut holder = unshare.spawn().unwrap();
         let mut line = String::new();
         let bytes_read = holder.stdout.take().map(|out| {
             std::io::BufRead::read_line(&mut std::io::BufReader::new(out), &mut line).unwrap_or_default()
         });
-        if bytes_read != Some(1) {
-            return skip("cannot create a network namespace");
-        }
+        assert_eq!(bytes_read, Some(1), "cannot create a network namespace");
         let ip = dir.join("ip");
         let script = format!("#!/bin/sh\nexec nsenter --target {} --net ip \"$@\"\n", holder.id());
         std::fs::write(&ip, script).unwrap();
         std::fs::set_permissions(&ip, std::fs::Permissions::from_mode(0o755)).unwrap();
-        Some(Self { holder, ip })
+        Self { holder, ip }
     }
 
     fn ip(&self, words: &str) -> String {
@@ -57,9 +47,10 @@ impl Namespace {
 }
 
 #[tokio::test]
+#[ignore = "needs root, ip and /dev/net/tun"]
 async fn ip_networks_pass_contract() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(namespace) = Namespace::new(dir.path()) else { return };
+    let namespace = Namespace::new(dir.path());
     namespace.ip("link add br-test type bridge");
     namespace.ip("tuntap add dev other mode tap");
     // Left by a daemon that died between creating and marking a tap.
@@ -72,11 +63,12 @@ async fn ip_networks_pass_contract() {
 }
 
 #[tokio::test]
+#[ignore = "needs root, ip and /dev/net/tun"]
 #[allow(clippy::disallowed_methods, reason = "runs the command in place of the tap unit")]
 async fn removal_command_spares_foreign_interface() {
     use blixard_core::ports::networks::{Networks as _, Tap};
     let dir = tempfile::tempdir().unwrap();
-    let Some(namespace) = Namespace::new(dir.path()) else { return };
+    let namespace = Namespace::new(dir.path());
     let tap = Tap { id: "vm-web".to_owned(), account: None, multi_queue: false, bridge: None, macvtap: None };
     let networks = IpNetworks::new(&namespace.ip);
     let removal = networks.removal(&tap);
@@ -90,11 +82,12 @@ async fn removal_command_spares_foreign_interface() {
 }
 
 #[tokio::test]
+#[ignore = "needs root, ip and /dev/net/tun"]
 async fn tap_has_settings_that_runner_expects() {
     use blixard_core::ports::networks::{Networks as _, Tap};
     use blixard_types::spec::Account;
     let dir = tempfile::tempdir().unwrap();
-    let Some(namespace) = Namespace::new(dir.path()) else { return };
+    let namespace = Namespace::new(dir.path());
     namespace.ip("link add br-test type bridge");
     let account = Account { user: "nobody".to_owned(), group: "nogroup".to_owned() };
     let tap = Tap {
@@ -125,10 +118,11 @@ async fn tap_has_settings_that_runner_expects() {
 }
 
 #[tokio::test]
+#[ignore = "needs root, ip and /dev/net/tun"]
 async fn remove_finds_interfaces_missing_from_cache() {
     use blixard_core::ports::networks::Networks as _;
     let dir = tempfile::tempdir().unwrap();
-    let Some(namespace) = Namespace::new(dir.path()) else { return };
+    let namespace = Namespace::new(dir.path());
     let vm: blixard_types::VmId = "web".parse().unwrap();
     let networks = IpNetworks::new(&namespace.ip);
     assert!(networks.vms().await.unwrap().is_empty());
@@ -144,6 +138,7 @@ async fn remove_finds_interfaces_missing_from_cache() {
 }
 
 #[tokio::test]
+#[ignore = "needs root, ip and /dev/net/tun"]
 async fn missing_ip_only_affects_taps() {
     use blixard_core::ports::networks::{Networks as _, Tap};
     let networks = IpNetworks::new("/nowhere/ip");

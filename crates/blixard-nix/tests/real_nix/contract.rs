@@ -9,8 +9,9 @@ use super::fixture::{NixFixture, recording_sink, run, silent};
 const ABSENT: &str = "/nix/store/00000000000000000000000000000000-absent";
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn real_nix_passes_contract() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     let prepared = Prepared {
         flake: fixture.flake(r#"{ beta = runner "beta"; alpha = runner "alpha"; }"#),
         bare: fixture.raw_flake("{ packages = { }; }"),
@@ -20,8 +21,9 @@ async fn real_nix_passes_contract() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn evaluation_returns_specs_and_warnings() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     let source = fixture.flake(
         r#"{
           plain = runner "plain";
@@ -37,8 +39,9 @@ async fn evaluation_returns_specs_and_warnings() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn vms_evaluate_when_configurations_cannot_be_listed() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     for (configurations, names) in [
         (r#"{ alpha = throw "never evaluated"; }"#, Some(vec!["alpha".to_owned()])),
         ("builtins.readDir ./missing", None),
@@ -53,8 +56,9 @@ async fn vms_evaluate_when_configurations_cannot_be_listed() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn git_metadata_reaches_flake_with_any_source_name() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     let outputs = r#"{ microvms.web = runner "web" // {
       blixard = { inherit (self) rev revCount lastModified; };
     }; }"#;
@@ -72,8 +76,9 @@ async fn git_metadata_reaches_flake_with_any_source_name() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn build_reports_progress_and_logs() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     let vm = fixture.one(r#"runner "web""#).await;
     let (sink, events) = recording_sink();
     fixture.nix.build(vec![vm.drv.clone()], sink).await.unwrap();
@@ -86,8 +91,9 @@ async fn build_reports_progress_and_logs() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn closure_matches_nix_store_query() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     let vm = fixture.one(r#"runner "web""#).await;
     fixture.nix.build(vec![vm.drv], silent()).await.unwrap();
     let manifest = fixture.nix.closure(vm.out.clone()).await.unwrap();
@@ -107,8 +113,9 @@ async fn closure_matches_nix_store_query() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn query_handles_more_paths_than_one_command_line() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     let absent: Vec<_> =
         (0..5000).map(|n| format!("/nix/store/{n:032}-{}", "x".repeat(100)).parse().unwrap()).collect();
     let missing = fixture.nix.missing(absent.clone()).await.unwrap();

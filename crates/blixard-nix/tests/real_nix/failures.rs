@@ -15,8 +15,9 @@ async fn failure(fixture: &NixFixture, source: &LockedSource, selection: Selecti
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn each_failing_vm_reports_its_own_error() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     let source = fixture.flake(
         r#"{
           a-fine = runner "fine";
@@ -43,8 +44,9 @@ async fn each_failing_vm_reports_its_own_error() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn unreadable_flake_error_names_no_vm() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     let source = fixture.raw_flake("{ microvms = { a = ; }; }");
     insta::assert_snapshot!(failure(&fixture, &source, Selection::All).await, @"
     syntax error, unexpected ';'
@@ -58,8 +60,9 @@ async fn unreadable_flake_error_names_no_vm() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn source_with_wrong_hash_is_rejected() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     let other = fixture.flake("{ }");
     let source = LockedSource { nar_hash: other.nar_hash, ..fixture.flake(r#"{ web = runner "web"; }"#) };
     let error = fixture.evaluate(&source, Selection::All).await.unwrap_err();
@@ -67,8 +70,9 @@ async fn source_with_wrong_hash_is_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn failed_build_reports_log_tail_and_others_continue() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     let source = fixture.flake(
         r#"rec {
           a-needs = make "needs" "cat ${b-fails}; echo > $out";

@@ -34,25 +34,21 @@ pub(crate) struct NixFixture {
 }
 
 impl NixFixture {
-    /// Prints a notice and returns `None` if Nix is not installed.
-    pub(crate) fn new() -> Option<Self> {
+    pub(crate) fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let roots = dir.path().join("roots");
         Self::with_roots(dir, roots)
     }
 
-    pub(crate) fn with_roots(dir: tempfile::TempDir, roots: std::path::PathBuf) -> Option<Self> {
+    pub(crate) fn with_roots(dir: tempfile::TempDir, roots: std::path::PathBuf) -> Self {
         Self::with_options(dir, NixCliOptions { roots, ..NixCliOptions::default() })
     }
 
-    pub(crate) fn with_options(dir: tempfile::TempDir, options: NixCliOptions) -> Option<Self> {
-        if !is_there("nix") || !is_there("nix-store") {
-            eprintln!("SKIPPED: nix and nix-store are not in PATH");
-            return None;
-        }
+    pub(crate) fn with_options(dir: tempfile::TempDir, options: NixCliOptions) -> Self {
+        assert!(is_there("nix") && is_there("nix-store"), "nix and nix-store are not in PATH");
         let salt = dir.path().display().to_string();
         let sandbox: Arc<dyn Sandbox> = Arc::new(ChildProcesses);
-        Some(Self { nix: NixCli::new(options, &sandbox), dir, salt })
+        Self { nix: NixCli::new(options, &sandbox), dir, salt }
     }
 
     /// A flake with these `microvms`, an expression that can use `make`, `runner` and `self`.

@@ -6,8 +6,9 @@ use serde_json::json;
 use super::fixture::{NixFixture, silent};
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn attribute_names_are_never_evaluated_as_code() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     let names = [
         "",
         "1",
@@ -50,8 +51,9 @@ fn in_json(name: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn invalid_name_is_reported_as_missing() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     let source = fixture.flake(r#"{ web = runner "web"; }"#);
     for name in ["a\0b", "\" ]", "${web}"] {
         let error = fixture.evaluate(&source, Selection::Named(vec![name.to_owned()])).await.unwrap_err();
@@ -60,8 +62,9 @@ async fn invalid_name_is_reported_as_missing() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn runner_must_be_output_of_its_derivation() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     for claim in ["outPath = (runner \"other\").outPath", "drvPath = (runner \"other\").drvPath"] {
         let source = fixture.flake(&format!("{{ web = runner \"web\" // {{ {claim}; }}; }}"));
         let error = fixture.evaluate(&source, Selection::All).await.unwrap_err();
@@ -72,18 +75,20 @@ async fn runner_must_be_output_of_its_derivation() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn import_from_derivation_can_be_forbidden() {
     let mut options = blixard_nix::NixCliOptions::default();
     options.evaluation.allow_import_from_derivation = false;
-    let Some(fixture) = NixFixture::with_options(tempfile::tempdir().unwrap(), options) else { return };
+    let fixture = NixFixture::with_options(tempfile::tempdir().unwrap(), options);
     let source = fixture.flake(r#"{ web = import (make "code" "echo 5 > $out"); }"#);
     let error = fixture.evaluate(&source, Selection::All).await.unwrap_err();
     assert!(error.to_string().contains("allow-import-from-derivation"), "{error}");
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn evaluation_cannot_read_outside_flake() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     for (impure, seen) in [
         ("builtins.readFile \"/etc/hostname\"", None),
         ("builtins.readFile /etc/hostname", None),
@@ -97,8 +102,9 @@ async fn evaluation_cannot_read_outside_flake() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn program_must_be_executable_file_in_store() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     let vm = fixture
         .one(
             r#"make "links" "

@@ -1,7 +1,5 @@
 //! Interaction of GC roots with the garbage collector.
 
-use std::path::PathBuf;
-
 use blixard_core::ports::nix::{NixStore as _, RootName};
 use blixard_types::StorePath;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufStream};
@@ -10,19 +8,11 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::fixture::{NixFixture, command, silent};
 
-/// A fixture whose roots the collector sees. Prints a notice and returns `None` if `gcroots` is not writable.
-fn collected() -> Option<NixFixture> {
-    let gcroots = PathBuf::from("/nix/var/nix/gcroots");
-    match tempfile::tempdir_in(&gcroots) {
-        Ok(dir) => {
-            let roots = dir.path().join("blixard");
-            NixFixture::with_roots(dir, roots)
-        }
-        Err(error) => {
-            eprintln!("SKIPPED: {} is not writable: {error}", gcroots.display());
-            None
-        }
-    }
+/// A fixture whose roots the collector sees.
+fn collected() -> NixFixture {
+    let dir = tempfile::tempdir_in("/nix/var/nix/gcroots").unwrap();
+    let roots = dir.path().join("blixard");
+    NixFixture::with_roots(dir, roots)
 }
 
 fn can_delete(path: &StorePath) -> bool {
@@ -30,8 +20,9 @@ fn can_delete(path: &StorePath) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn root_protects_path_until_removed() {
-    let Some(fixture) = collected() else { return };
+    let fixture = collected();
     let vm = fixture.one(r#"runner "web""#).await;
     fixture.nix.build(vec![vm.drv], silent()).await.unwrap();
     let root = RootName("acme/web/1".to_owned());
@@ -45,8 +36,9 @@ async fn root_protects_path_until_removed() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn rooting_derivation_does_not_build_it() {
-    let Some(fixture) = collected() else { return };
+    let fixture = collected();
     let vm = fixture.one(r#"runner "web""#).await;
     let root = RootName("drv".to_owned());
     fixture.nix.add_root(root.clone(), vm.drv.clone()).await.unwrap();
@@ -56,8 +48,9 @@ async fn rooting_derivation_does_not_build_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn running_collector_is_notified_of_new_root() {
-    let Some(fixture) = collected() else { return };
+    let fixture = collected();
     let vm = fixture.one(r#"runner "web""#).await;
     fixture.nix.build(vec![vm.drv], silent()).await.unwrap();
     let mut collector = RunningCollector::start();

@@ -25,8 +25,9 @@ fn nix(fixture: &NixFixture) -> NixCli {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn real_spool_passes_contract_and_leaves_no_files() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     let salt = fixture.dir.path().display().to_string();
     upload_spool_contract(&nix(&fixture), &salt, BYTES_MAX).await.unwrap();
     let left = std::fs::read_dir(fixture.dir.path().join("uploads")).unwrap().count();
@@ -34,8 +35,9 @@ async fn real_spool_passes_contract_and_leaves_no_files() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn first_upload_removes_leftovers_of_earlier_daemon() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     let left = fixture.dir.path().join("uploads/7/source.nar");
     std::fs::create_dir_all(left.parent().unwrap()).unwrap();
     std::fs::write(&left, "left").unwrap();
@@ -46,8 +48,9 @@ async fn first_upload_removes_leftovers_of_earlier_daemon() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn invalid_nar_with_correct_hash_is_rejected() {
-    let Some(fixture) = NixFixture::new() else { return };
+    let fixture = NixFixture::new();
     let nix = nix(&fixture);
     let bytes = b"this is no archive at all";
     let source = source_of(bytes).unwrap();

@@ -17,30 +17,22 @@ fn records(dir: &TempDir) -> UserRecords {
     UserRecords { vms_dir, records, look_up: resolve_all, alone: Arc::default() }
 }
 
-/// Only root can change owners.
-fn is_root() -> bool {
-    fs::metadata("/proc/self").unwrap().uid() == 0
-}
-
 fn recorded(dir: &TempDir) -> BTreeSet<String> {
     let listed = entries(&dir.path().join("userdb")).unwrap();
     listed.iter().map(|path| path.file_name().unwrap().to_str().unwrap().to_owned()).collect()
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn user_records_pass_accounts_contract() {
     let dir = tempfile::tempdir().unwrap();
-    if is_root() {
-        contract::keeps(&records(&dir)).await.unwrap();
-    }
+    contract::keeps(&records(&dir)).await.unwrap();
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn record_exists_until_account_is_closed() {
     let dir = tempfile::tempdir().unwrap();
-    if !is_root() {
-        return;
-    }
     let (accounts, vm): (_, VmId) = (records(&dir), "shop/web".parse().unwrap());
     let account = accounts.open(vm.clone()).await.unwrap();
     let uid = OwnNumber::of(&account).unwrap().uid();
@@ -55,11 +47,9 @@ async fn record_exists_until_account_is_closed() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn account_adopts_files_and_avoids_used_uids() {
     let dir = tempfile::tempdir().unwrap();
-    if !is_root() {
-        return;
-    }
     let (accounts, vm): (_, VmId) = (records(&dir), "web".parse().unwrap());
     let state_dir = accounts.state_dir(&vm);
     fs::create_dir_all(state_dir.join("disks")).unwrap();
@@ -77,15 +67,14 @@ async fn account_adopts_files_and_avoids_used_uids() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn unresolvable_account_error_names_missing_package() {
     let dir = tempfile::tempdir().unwrap();
     let accounts = UserRecords { look_up: |_| Ok(None), ..records(&dir) };
     let text = accounts.check().unwrap_err().to_string().replace(&dir.path().display().to_string(), "DIR");
     insta::assert_snapshot!(text, @"this host cannot resolve VM accounts (blixard-vms is in DIR/userdb but does not resolve): install libnss-systemd, and add `systemd` to `passwd:` and `group:` in /etc/nsswitch.conf");
-    if is_root() {
-        let refused = accounts.open("web".parse().unwrap()).await;
-        assert!(matches!(refused, Err(AccountError::NotFound { .. })), "{refused:?}");
-    }
+    let refused = accounts.open("web".parse().unwrap()).await;
+    assert!(matches!(refused, Err(AccountError::NotFound { .. })), "{refused:?}");
 }
 
 #[test]

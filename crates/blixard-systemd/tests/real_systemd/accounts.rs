@@ -14,20 +14,18 @@ use crate::machine::{Machine, run, vm};
 use crate::units::written;
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn user_database_passes_accounts_contract() -> Result<()> {
-    let Some(machine) = Machine::get("accounts contract").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let accounts = UserRecords::new(&machine.fixture.state_dir);
     accounts.check()?;
     contract::keeps(&accounts).await
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn unit_runs_under_own_account_with_credentials() -> Result<()> {
-    let Some(machine) = Machine::get("per-VM account").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let (accounts, vm) = (UserRecords::new(&machine.fixture.state_dir), vm("own-account")?);
     let account = accounts.open(vm.clone()).await?;
     let uid = OwnNumber::of(&account).context("not a per-VM account")?.uid();

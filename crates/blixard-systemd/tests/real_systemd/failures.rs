@@ -30,10 +30,9 @@ async fn start_and_stop(machine: &Machine, rounds: usize, name: &str) -> Result<
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn starts_and_stops_survive_repeated_reloads() -> Result<()> {
-    let Some(machine) = Machine::get("reloads").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let mut changes = machine.systemd.changes();
     let reloads = async {
         for _ in 0..10 {
@@ -47,10 +46,9 @@ async fn starts_and_stops_survive_repeated_reloads() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn unit_and_subscription_survive_reexec() -> Result<()> {
-    let Some(machine) = Machine::get("a re-execution").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("re-executed")?;
     machine.systemd.start(machine.unit(&vm)).await?;
     let before = seen(&machine.systemd, &vm).await?;
@@ -63,10 +61,9 @@ async fn unit_and_subscription_survive_reexec() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn pending_start_survives_reexec() -> Result<()> {
-    let Some(machine) = Machine::get("a start during a re-execution").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("slow")?;
     let unit = slow(&machine, &vm);
     let go = Path::new(&unit.working_directory).join("go");
@@ -88,10 +85,9 @@ async fn pending_start_survives_reexec() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn start_reports_unreachable_when_bus_is_lost() -> Result<()> {
-    let Some(machine) = Machine::get("a start without a bus").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("cut-off")?;
     let (mut before, mut after) = (machine.systemd.changes(), machine.systemd.changes());
     let orders = async {
@@ -110,10 +106,9 @@ async fn start_reports_unreachable_when_bus_is_lost() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn every_start_completes_during_reexec() -> Result<()> {
-    let Some(machine) = Machine::get("starts during a re-execution").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vms: Vec<VmId> = (0..40).map(|number| vm(&format!("reexec-{number}"))).collect::<Result<_>>()?;
     let starts = vms.iter().map(|vm| machine.systemd.start(machine.unit(vm)));
     let starting = timeout(TIMEOUT * 2, futures_util::future::join_all(starts));
@@ -131,10 +126,9 @@ async fn every_start_completes_during_reexec() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn connection_is_restored_after_bus_is_killed() -> Result<()> {
-    let Some(machine) = Machine::get("a killed bus").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("bus-killed")?;
     machine.systemd.start(machine.unit(&vm)).await?;
     let before = seen(&machine.systemd, &vm).await?;
@@ -147,10 +141,9 @@ async fn connection_is_restored_after_bus_is_killed() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn operations_report_unreachable_without_bus() -> Result<()> {
-    let Some(machine) = Machine::get("no bus").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let mut changes = machine.systemd.changes();
     run(&["systemctl", "stop", "dbus.socket", "dbus.service"]).await?;
     let vm = vm("no-bus")?;

@@ -12,10 +12,9 @@ use tokio::time::timeout;
 use crate::machine::{Machine, vm};
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn followed_console_has_only_unit_output() -> Result<()> {
-    let Some(machine) = Machine::get("a console").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("con-sole")?;
     let name = RunUnitName::of(&vm);
     let journal = Journalctl::new("journalctl");
@@ -39,10 +38,9 @@ async fn followed_console_has_only_unit_output() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn priority_prefix_is_plain_text() -> Result<()> {
-    let Some(machine) = Machine::get("a priority prefix").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("prefix")?;
     let (name, query) = (RunUnitName::of(&vm), LogQuery { tail: None, follow: true, since: None });
     let mut followed = Journalctl::new("journalctl").lines(name.clone(), query).await?;
@@ -54,10 +52,9 @@ async fn priority_prefix_is_plain_text() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn rate_limited_lines_leave_visible_gap() -> Result<()> {
-    let Some(machine) = Machine::get("a rate limit").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("flood")?;
     let (name, query) = (RunUnitName::of(&vm), LogQuery { tail: None, follow: true, since: None });
     let drop_ins = format!("/run/systemd/system/{name}.d");
@@ -82,10 +79,9 @@ async fn rate_limited_lines_leave_visible_gap() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn silent_unit_has_empty_log() -> Result<()> {
-    let Some(_machine) = Machine::get("an empty console").await? else {
-        return Ok(());
-    };
+    let _machine = Machine::get().await?;
     for tail in [None, Some(10)] {
         let name = RunUnitName::of(&vm("silent")?);
         let lines = Journalctl::new("journalctl");

@@ -7,7 +7,7 @@ use blixard_core::ports::{BootMillis, Clock, RawMillis, UnixMillis};
 use blixard_fakes::lease_watchdog::contract;
 use blixard_systemd::SystemdWatchdog;
 
-use crate::machine::{Machine, print_notice};
+use crate::machine::Machine;
 
 struct BootClock;
 
@@ -28,14 +28,9 @@ impl Clock for BootClock {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn lease_watchdog_passes_contract() -> Result<()> {
-    let Some(machine) = Machine::get("lease watchdog").await? else {
-        return Ok(());
-    };
-    if !std::path::Path::new("/etc/systemd/system/blixard-lease.service").exists() {
-        print_notice("SKIPPED lease watchdog: blixard-lease.service is not installed");
-        return Ok(());
-    }
+    let machine = Machine::get().await?;
     crate::machine::run(&["systemctl", "stop", "blixardd", "blixard-lease"]).await.ok();
     contract::keeps(&SystemdWatchdog::new(&machine.systemd), &BootClock).await?;
     crate::machine::run(&["systemctl", "stop", "blixard-lease"]).await.map(drop)

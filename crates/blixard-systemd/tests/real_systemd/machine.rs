@@ -17,17 +17,17 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Prints a notice and returns `None` unless these tests are enabled.
-    pub(crate) async fn get(test: &str) -> Result<Option<Self>> {
-        if std::env::var("BLIXARD_REAL_SYSTEMD").as_deref() != Ok("1") {
-            print_notice(&format!("SKIPPED {test}: BLIXARD_REAL_SYSTEMD=1 is not set"));
-            return Ok(None);
-        }
+    /// Fails unless the machine is marked as disposable, because `--include-ignored` also selects these tests.
+    pub(crate) async fn get() -> Result<Self> {
+        ensure!(
+            std::env::var("BLIXARD_REAL_SYSTEMD").as_deref() == Ok("1"),
+            "this test disrupts its machine; run `cargo xtask e2e systemd_adapter`"
+        );
         let first = std::fs::read_to_string("/proc/1/comm")?;
         ensure!(first.trim() == "systemd", "process 1 is {first}");
         let lock = File::create("/run/blixard-real-systemd.lock")?;
         lock.lock()?;
-        Ok(Some(Self {
+        Ok(Self {
             systemd: Systemd::connect().await?,
             fixture: Fixture {
                 state_dir: "/var/lib/blixard-real-systemd".to_owned(),
@@ -39,7 +39,7 @@ impl Machine {
                 missing: argv(&["/nowhere/program"]),
             },
             _lock: lock,
-        }))
+        })
     }
 
     /// A unit that runs until it is killed.
@@ -54,7 +54,7 @@ impl Machine {
 }
 
 /// Prints a line to standard error.
-#[expect(clippy::print_stderr, reason = "reports skipped tests and measurements")]
+#[expect(clippy::print_stderr, reason = "reports measurements")]
 pub(crate) fn print_notice(text: &str) {
     eprintln!("{text}");
 }

@@ -1,8 +1,8 @@
 //! Tests the adapter against a real systemd: the port contracts, and systemd-specific behaviour.
 //!
 //! Set `BLIXARD_REAL_SYSTEMD=1` and run as root on a disposable machine with systemd as PID 1 and a system bus. The
-//! tests start units, reload and re-execute systemd, and kill the bus. Without the variable, each test reports that it
-//! was skipped.
+//! tests start units, reload and re-execute systemd, and kill the bus.
+//! `cargo xtask e2e systemd_adapter` runs them on a test host.
 
 mod accounts;
 mod failures;

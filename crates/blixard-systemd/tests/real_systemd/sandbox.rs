@@ -29,16 +29,18 @@ async fn no_unit_is_left() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn sandbox_passes_contract_and_leaves_no_units() -> Result<()> {
-    let Some(machine) = Machine::get("sandbox contract").await? else { return Ok(()) };
+    let machine = Machine::get().await?;
     let sandbox = sandbox(&machine);
     sandbox_contract(&sandbox).await?;
     no_unit_is_left().await
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn sandboxed_program_is_unprivileged_and_isolated() -> Result<()> {
-    let Some(machine) = Machine::get("sandbox isolation").await? else { return Ok(()) };
+    let machine = Machine::get().await?;
     std::fs::create_dir_all(HIDDEN)?;
     std::fs::write(format!("{HIDDEN}/open"), "secret")?;
     let sandbox = sandbox(&machine);
@@ -70,8 +72,9 @@ async fn sandboxed_program_is_unprivileged_and_isolated() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn orphaned_children_are_killed() -> Result<()> {
-    let Some(machine) = Machine::get("sandbox children").await? else { return Ok(()) };
+    let machine = Machine::get().await?;
     let program = shell("setsid sleep 4321 > /dev/null 2>&1 & echo $!");
     let (result, _) = run_sandboxed(&sandbox(&machine), program).await;
     let pid = String::from_utf8(result?.stdout)?;
@@ -84,8 +87,9 @@ async fn orphaned_children_are_killed() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn process_limit_is_enforced() -> Result<()> {
-    let Some(machine) = Machine::get("sandbox processes").await? else { return Ok(()) };
+    let machine = Machine::get().await?;
     // Bounded, so that a broken limit does not take down the machine.
     let program = shell("i=0; while [ $i -lt 100 ]; do sleep 1000 & i=$((i+1)); done");
     let (result, stderr) = run_sandboxed(&sandbox(&machine), program).await;
@@ -95,8 +99,9 @@ async fn process_limit_is_enforced() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn units_of_previous_daemon_are_stopped() -> Result<()> {
-    let Some(machine) = Machine::get("sandbox leftovers").await? else { return Ok(()) };
+    let machine = Machine::get().await?;
     let unit = "blixard-confined-evaluate-0-0";
     run(&["systemd-run", "--unit", unit, "--slice=blixardbuild.slice", "sleep", "1000"]).await?;
     let _sandbox = sandbox(&machine);

@@ -13,10 +13,9 @@ async fn locks() -> Result<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn sleep_is_inhibited_until_guard_is_dropped() -> Result<()> {
-    let Some(machine) = Machine::get("sleep inhibitor").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     // Other tests kill the bus, and logind does not recover from that.
     run(&["systemctl", "restart", "systemd-logind"]).await?;
     let awake = Logind::new(&machine.systemd).keep().await?;

@@ -13,10 +13,9 @@ use crate::units::always;
 const TAP: &str = "/run/blixard-test-tap";
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn taps_survive_restart_and_are_removed_on_stop() -> Result<()> {
-    let Some(machine) = Machine::get("a unit with taps").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("tapped")?;
     let tap_removals = ["/run/gone-already", TAP].map(|tap| vec!["rm".to_owned(), tap.to_owned()]).into();
     let unit = TransientUnit { restart: always(5), tap_removals, ..machine.unit(&vm) };

@@ -17,18 +17,16 @@ use tokio::time::Instant;
 use crate::machine::{Machine, print_notice, run, vm};
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn systemd_passes_unit_manager_contract() -> Result<()> {
-    let Some(machine) = Machine::get("unit manager contract").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     unit_manager_contract(&machine.systemd, &machine.fixture).await
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn two_hundred_units_start_and_stop_concurrently() -> Result<()> {
-    let Some(machine) = Machine::get("two hundred units at once").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     // More than the bus's limit of pending calls per connection.
     let vms: Vec<VmId> = (0..200).map(|number| vm(&format!("many-{number}"))).collect::<Result<_>>()?;
     // An unread stream must not block anything.
@@ -50,10 +48,9 @@ async fn two_hundred_units_start_and_stop_concurrently() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn killed_unit_restarts_and_emits_change() -> Result<()> {
-    let Some(machine) = Machine::get("a killed process").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("killed")?;
     let unit = TransientUnit { restart: always(5), ..machine.unit(&vm) };
     machine.systemd.start(unit).await?;
@@ -70,10 +67,9 @@ async fn killed_unit_restarts_and_emits_change() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn crashing_unit_is_unloaded_at_start_limit() -> Result<()> {
-    let Some(machine) = Machine::get("a crash loop").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("loops")?;
     let mut changes = machine.systemd.changes();
     let unit = TransientUnit { restart: always(3), ..machine.script(&vm, "sleep 0.1; exit 7") };
@@ -84,10 +80,9 @@ async fn crashing_unit_is_unloaded_at_start_limit() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn unit_is_removed_after_readiness_timeout() -> Result<()> {
-    let Some(machine) = Machine::get("a unit that is never ready").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("never-ready")?;
     let unit = TransientUnit {
         readiness: Readiness::Notified,
@@ -102,10 +97,9 @@ async fn unit_is_removed_after_readiness_timeout() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn failed_unit_does_not_block_next_start() -> Result<()> {
-    let Some(machine) = Machine::get("a leftover failed unit").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("remnant")?;
     let name = RunUnitName::of(&vm);
     // Without `CollectMode=`, systemd keeps it.
@@ -118,10 +112,9 @@ async fn failed_unit_does_not_block_next_start() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn arguments_and_environment_are_not_expanded() -> Result<()> {
-    let Some(machine) = Machine::get("literal arguments").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("literal-args")?;
     let mut unit = machine.script(&vm, r#"printf '%s\n' "$@" "$ODD" > got; exec sleep 1000"#);
     unit.argv.extend(["name", "$HOME ${HOME} %n", "$$ \\x2d ;"].map(str::to_owned));
@@ -135,10 +128,9 @@ async fn arguments_and_environment_are_not_expanded() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn unit_writes_only_to_own_directories() -> Result<()> {
-    let Some(machine) = Machine::get("own directories").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("confined")?;
     let mut unit = machine.script(&vm, "");
     let script = format!(
@@ -165,10 +157,9 @@ async fn unit_writes_only_to_own_directories() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn stop_waits_for_all_processes() -> Result<()> {
-    let Some(machine) = Machine::get("no process is left").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("family")?;
     let script = "trap '' TERM; for n in 1 2 3 4; do setsid sleep 4321 & done; wait";
     machine.systemd.start(machine.script(&vm, script)).await?;
@@ -180,10 +171,9 @@ async fn stop_waits_for_all_processes() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn leftover_process_blocks_start() -> Result<()> {
-    let Some(machine) = Machine::get("a process of the last run").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("haunted")?;
     let groups = RunUnitName::of(&vm).control_groups();
     let group =
@@ -202,10 +192,9 @@ async fn leftover_process_blocks_start() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn observing_missing_unit_emits_no_change() -> Result<()> {
-    let Some(machine) = Machine::get("observing a missing unit").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let (absent, present) = (vm("absent")?, vm("present")?);
     let mut changes = machine.systemd.changes();
     for _ in 0..3 {

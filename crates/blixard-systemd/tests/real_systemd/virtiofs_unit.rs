@@ -27,10 +27,9 @@ async fn server(vm: &VmId) -> Result<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn file_server_starts_before_and_stops_with_unit() -> Result<()> {
-    let Some(machine) = Machine::get("a unit with files").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("served")?;
     let serve = [&READY[..], &["/bin/sleep", "4322"]].concat();
     let mut changes = machine.systemd.changes();
@@ -62,10 +61,9 @@ async fn file_server_starts_before_and_stops_with_unit() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn failed_file_server_fails_start_cleanly() -> Result<()> {
-    let Some(machine) = Machine::get("a failing file server").await? else {
-        return Ok(());
-    };
+    let machine = Machine::get().await?;
     let vm = vm("unserved")?;
     for restart in [always(3), machine.unit(&vm).restart] {
         let unit = TransientUnit { restart, ..served(&machine, &vm, &["/bin/false"]) };

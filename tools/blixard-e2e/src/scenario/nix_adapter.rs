@@ -1,6 +1,4 @@
-//! Runs the tests in `crates/blixard-nix/tests/real_nix` on a test host. They are skipped on a machine without Nix.
-
-use anyhow::ensure;
+//! Runs the tests in `crates/blixard-nix/tests/real_nix` on a test host.
 
 use super::{Area, Context, Needs, Scenario, Tier};
 
@@ -24,8 +22,6 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     // The host has neither sources nor cargo, so snapshots cannot be updated. Tests run sequentially, because Nix warns
     // about concurrent cache access and some tests check all of its output.
     let snapshots = ["env", "INSTA_WORKSPACE_ROOT=/root", "INSTA_UPDATE=no"];
-    let tests = [PROGRAM, "--test-threads=1", "--nocapture"];
-    let output = host.run(&[snapshots, tests].concat())?;
-    ensure!(!output.stderr.contains("SKIPPED"), "{}", output.stderr);
-    output.ok().map(drop)
+    let tests = [PROGRAM, "--test-threads=1", "--include-ignored"];
+    host.run_ok(&[snapshots, tests].concat()).map(drop)
 }

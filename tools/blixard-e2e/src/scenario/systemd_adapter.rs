@@ -4,8 +4,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::ensure;
-
 use super::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -27,9 +25,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     // The tests need the lease watchdog for themselves.
     host.run_ok(&["systemctl", "stop", "blixardd"])?;
     host.copy_in(&tests, PROGRAM, 0o755)?;
-    let argv = ["env", "BLIXARD_REAL_SYSTEMD=1", PROGRAM, "--test-threads=1", "--nocapture"];
+    let argv =
+        ["env", "BLIXARD_REAL_SYSTEMD=1", PROGRAM, "--test-threads=1", "--include-ignored", "--nocapture"];
     let output = host.run_within(LIMIT, &argv, &[])?;
-    ensure!(!output.stderr.contains("SKIPPED"), "{}", output.stderr);
     if output.status.success() {
         return Ok(());
     }

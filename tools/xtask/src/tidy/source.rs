@@ -116,8 +116,10 @@ fn idle(line: &str) -> Option<(&'static str, &'static str)> {
     if code.starts_with("//") {
         return None;
     }
-    if code.starts_with("#[ignore") {
-        return Some(("ignored", "an ignored test proves nothing; fix it or remove it"));
+    if code.starts_with("#[ignore") && !code.starts_with("#[ignore = \"needs ") {
+        let reason =
+            "a test may be ignored only for a requirement, such as \"needs root\"; fix it or remove it";
+        return Some(("ignored", reason));
     }
     // Built at run time so that this line does not match itself.
     let sleeps = ["thread", "time"].map(|module| format!("{module}::sleep("));
@@ -170,6 +172,13 @@ mod tests {
         assert_eq!(rules("crates/a/tests/b.rs", &ignore), ["ignored"]);
         let inline = format!("//! Header.\nmod tests {{\n{ignore}{sleep}}}\n");
         assert_eq!(rules("crates/a/src/b.rs", &inline), ["ignored", "sleep"]);
+    }
+
+    #[test]
+    fn test_may_be_ignored_only_for_a_requirement() {
+        let ignored = |reason| rules("crates/a/tests/b.rs", &format!("#[{} = \"{reason}\"]\n", "ignore"));
+        assert!(ignored("needs root").is_empty());
+        assert_eq!(ignored("flaky"), ["ignored"]);
     }
 
     #[test]

@@ -61,11 +61,8 @@ mod tests {
         fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
     }
 
-    fn is_root() -> bool {
-        rustix::process::geteuid().is_root()
-    }
-
     #[test]
+    #[ignore = "needs root"]
     fn only_canonical_matching_tree_is_reused() {
         let dir = tempfile::tempdir().unwrap();
         let tree = dir.path().join("tree");
@@ -88,8 +85,7 @@ mod tests {
         ] {
             store(&tree.join("file"), file_mode, mtime);
             store(&tree, mode, 1);
-            let expected = whole && is_root();
-            assert_eq!(is_reusable(&tree, &record), expected, "{file_mode:o} {mtime} {mode:o}");
+            assert_eq!(is_reusable(&tree, &record), whole, "{file_mode:o} {mtime} {mode:o}");
         }
         store(&tree.join("file"), 0o444, 1);
         store(&tree, 0o555, 1);
