@@ -68,7 +68,7 @@ use crate::image::Image;
 use crate::test_cluster::{Lifetime, TestCluster};
 
 pub use runner::{Skipped, Tally, Verdict, run};
-pub use selection::{Area, Tier};
+pub use selection::{Area, Shard, Tier};
 
 /// A named scenario.
 #[derive(Debug, Clone, Copy)]

@@ -24,6 +24,7 @@ mod verify;
 
 use std::process::ExitCode;
 
+use blixard_e2e::scenario::{Area, Shard};
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
@@ -35,7 +36,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run the static checks: formatting, lints, tidy and documentation. Changes no source files
+    /// Run the static checks: formatting, lints, tidy and the tests named in the docs. Changes no source files
     Verify,
     /// Format the code and apply clippy's automatic fixes
     Fix,
@@ -43,9 +44,12 @@ enum Command {
     Tidy,
     /// Run every unit test, then the end-to-end scenarios of the main paths (as root)
     Test {
-        /// Also run the long scenarios: fault injection, upgrade and packaging
+        /// Also run rustdoc and the long scenarios: fault injection, upgrade and packaging
         #[arg(long)]
         all: bool,
+        /// Run only part K of N. The parts 1/N to N/N together run everything once
+        #[arg(long, value_name = "K/N", requires = "all")]
+        shard: Option<Shard>,
         /// Number of scenarios to run in parallel [default: one per core with --all, otherwise one more; at most 4]
         #[arg(long, value_name = "N")]
         jobs: Option<usize>,
@@ -54,6 +58,9 @@ enum Command {
     E2e {
         /// Scenario names [default: all]
         scenarios: Vec<String>,
+        /// Select the scenarios of one area; --list shows the areas
+        #[arg(long, value_name = "NAME", conflicts_with = "scenarios")]
+        area: Option<Area>,
         /// List the scenarios instead of running them
         #[arg(long)]
         list: bool,
@@ -100,10 +107,10 @@ fn main() -> ExitCode {
         Command::Verify => verify::verify(),
         Command::Fix => verify::fix(),
         Command::Tidy => verify::tidy(),
-        Command::Test { all, jobs } => suite::test(all, jobs),
-        Command::E2e { list: true, .. } => Ok(suite::list()),
+        Command::Test { all, shard, jobs } => suite::test(all.then(|| shard.unwrap_or(Shard::WHOLE)), jobs),
+        Command::E2e { scenarios, area, list: true, .. } => suite::list(&scenarios, area),
         Command::E2e { scenarios, ready: true, .. } => suite::e2e_here(&scenarios),
-        Command::E2e { scenarios, jobs, .. } => suite::e2e(&scenarios, jobs),
+        Command::E2e { scenarios, area, jobs, .. } => suite::e2e(&scenarios, area, jobs),
         Command::Coverage(arguments) => coverage::run(&arguments),
         Command::Sim { arguments } => suite::sim(&arguments),
         Command::Testhost(command) => testhost::run(command),

@@ -8,30 +8,48 @@ use anyhow::Context as _;
 use blixard_e2e::Workspace;
 use blixard_e2e::image::Image;
 use blixard_e2e::release::Release;
-use blixard_e2e::scenario::{self, Needs, Scenario, Tier};
+use blixard_e2e::scenario::{self, Area, Needs, Scenario, Shard, Tier};
 
 use crate::{lanes, step};
 
 /// More parallel scenarios have not been tested. Their hosts share one kernel and its locks.
 const MAX_LANES: usize = 4;
 
-/// Runs the tests of every crate, then the scenarios of the main paths, or all scenarios.
-pub(crate) fn test(all: bool, jobs: Option<usize>) -> anyhow::Result<ExitCode> {
+/// Runs the Cargo tests and then the scenarios: those of CI, or a part of the whole suite.
+pub(crate) fn test(shard: Option<Shard>, jobs: Option<usize>) -> anyhow::Result<ExitCode> {
     let workspace = Workspace::here()?;
-    let tests = step::cargo(&workspace, &nextest_arguments()?, &[]);
-    // The main scenarios leave the cores idle for part of their time. The long ones run several daemons each, and
-    // miss their deadlines on a crowded machine.
-    let lanes = if all { lanes() } else { (lanes() + 1).min(MAX_LANES) };
-    let scenarios = run_scenarios(&workspace, &selection(all), jobs.unwrap_or(lanes));
-    match (tests, scenarios) {
-        (Ok(()), scenarios) => scenarios,
-        (Err(tests), Ok(_)) => Err(tests),
-        (Err(tests), Err(scenarios)) => anyhow::bail!("{tests:#}\nand {scenarios:#}"),
+    let partition = shard.map(|shard| format!("--partition=hash:{shard}"));
+    let mut nextest = nextest_arguments()?;
+    nextest.extend(partition.as_deref());
+    if is_root() {
+        // This installs `ip`, which some of root's Cargo tests need too.
+        Image::ready(&workspace, &mut step::say)?;
     }
+    let mut results = vec![step::cargo(&workspace, &nextest, &[])];
+    if shard.is_some_and(Shard::is_last) {
+        let rustdoc = ["doc", "--workspace", "--no-deps"];
+        results.push(step::cargo(&workspace, &rustdoc, &[("RUSTDOCFLAGS", "-D warnings")]));
+    }
+    // The scenarios of CI leave the cores idle for part of their time. The long ones run several daemons each, and
+    // miss their deadlines on a crowded machine.
+    let lanes = if shard.is_some() { lanes() } else { (lanes() + 1).min(MAX_LANES) };
+    let scenarios = shard.map_or_else(scenarios_of_ci, Shard::scenarios);
+    results.push(run_scenarios(&workspace, &scenarios, jobs.unwrap_or(lanes)).map(drop));
+    let failures: Vec<String> =
+        results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
+    anyhow::ensure!(failures.is_empty(), "{}", failures.join("\nand "));
+    Ok(ExitCode::SUCCESS)
 }
 
-fn selection(all: bool) -> Vec<Scenario> {
-    scenario::all().filter(|scenario| all || scenario.tier == Tier::Ci).collect()
+fn scenarios_of_ci() -> Vec<Scenario> {
+    scenario::all().filter(|scenario| scenario.tier == Tier::Ci).collect()
+}
+
+/// The named scenarios, those of an area, or all of them.
+fn select(names: &[String], area: Option<Area>) -> anyhow::Result<Vec<Scenario>> {
+    let mut scenarios = scenario::select(names)?;
+    scenarios.retain(|scenario| area.is_none_or(|area| scenario.area == area));
+    Ok(scenarios)
 }
 
 /// Runs simulations.
@@ -42,9 +60,9 @@ pub(crate) fn sim(arguments: &[String]) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs the named scenarios, or all of them, `jobs` at a time.
-pub(crate) fn e2e(names: &[String], jobs: Option<usize>) -> anyhow::Result<ExitCode> {
-    run_scenarios(&Workspace::here()?, &scenario::select(names)?, jobs.unwrap_or_else(lanes))
+/// Runs the selected scenarios, `jobs` at a time.
+pub(crate) fn e2e(names: &[String], area: Option<Area>, jobs: Option<usize>) -> anyhow::Result<ExitCode> {
+    run_scenarios(&Workspace::here()?, &select(names, area)?, jobs.unwrap_or_else(lanes))
 }
 
 /// Runs one scenario without building, as a child of the parallel runner.
@@ -60,13 +78,13 @@ fn lanes() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from).min(MAX_LANES)
 }
 
-/// Lists the scenarios.
-pub(crate) fn list() -> ExitCode {
-    for scenario in scenario::all() {
-        let suite = if scenario.tier == Tier::Long { "--all" } else { "" };
-        println!("{:<28} {:<10} {suite:<5} {}", scenario.name, scenario.area.name(), scenario.shows);
+/// Lists the selected scenarios with their areas and tiers.
+pub(crate) fn list(names: &[String], area: Option<Area>) -> anyhow::Result<ExitCode> {
+    for scenario in select(names, area)? {
+        let tier = if scenario.tier == Tier::Long { "long" } else { "CI" };
+        println!("{:<28} {:<10} {tier:<4} {}", scenario.name, scenario.area.name(), scenario.shows);
     }
-    ExitCode::SUCCESS
+    Ok(ExitCode::SUCCESS)
 }
 
 fn run_scenarios(workspace: &Workspace, scenarios: &[Scenario], lanes: usize) -> anyhow::Result<ExitCode> {
@@ -94,10 +112,14 @@ pub(crate) fn nextest_arguments() -> anyhow::Result<Vec<&'static str>> {
         "cargo-nextest is not installed; run `cargo install --locked cargo-nextest`"
     );
     let mut arguments = vec!["nextest", "run", "--workspace"];
-    if fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0) {
+    if is_root() {
         arguments.extend(["--run-ignored=all", "--filterset=not (binary(real_nix) or binary(real_systemd))"]);
     }
     Ok(arguments)
+}
+
+fn is_root() -> bool {
+    fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0)
 }
 
 #[cfg(test)]
@@ -106,11 +128,18 @@ mod tests {
 
     #[test]
     fn default_suite_covers_deployment_and_failover() {
-        let names: Vec<&str> = selection(false).iter().map(|scenario| scenario.name).collect();
+        let names: Vec<&str> = scenarios_of_ci().iter().map(|scenario| scenario.name).collect();
         assert!(
             ["real_guest", "real_flakes", "host_killed"].iter().all(|name| names.contains(name)),
             "{names:?}"
         );
         assert!(!names.contains(&"all_killed_under_load"), "{names:?}");
+    }
+
+    #[test]
+    fn area_selects_scenarios_of_both_tiers() {
+        let selected = select(&[], Some(Area::Cluster)).unwrap();
+        let has = |name| selected.iter().any(|scenario| scenario.name == name);
+        assert_eq!(["cluster_join", "leader_kill", "gc"].map(has), [true, true, false]);
     }
 }

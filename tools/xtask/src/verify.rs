@@ -12,14 +12,12 @@ use crate::{step, tidy};
 /// Checks everything and names every check that failed.
 pub(crate) fn verify() -> anyhow::Result<ExitCode> {
     let workspace = Workspace::here()?;
-    let cargo =
-        |arguments: &[&str], environment: &[(&str, &str)]| step::cargo(&workspace, arguments, environment);
+    let cargo = |arguments: &[&str]| step::cargo(&workspace, arguments, &[]);
     let failures: Vec<String> = [
         step::step("tidy", || tidy::check_workspace(workspace.root())),
-        cargo(&["fmt", "--all", "--check"], &[]),
+        cargo(&["fmt", "--all", "--check"]),
         step::step("Python, shell and workflow linters", || linters::check(&workspace)),
-        cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"], &[]),
-        cargo(&["doc", "--workspace", "--no-deps"], &[("RUSTDOCFLAGS", "-D warnings")]),
+        cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]),
         step::step("tests named in the docs", || documented_tests::check(&workspace)),
     ]
     .into_iter()
