@@ -12,6 +12,7 @@
 let
   manifest = (builtins.fromTOML (builtins.readFile (source + "/Cargo.toml"))).workspace.package;
 
+  crates = lib.fileset.fileFilter (file: !file.hasExt "snap") ../crates;
   # Only the inputs of the build: any change to them recompiles Blixard and restarts the daemon.
   buildSource = lib.fileset.toSource {
     root = ../.;
@@ -19,14 +20,15 @@ let
       ../.cargo
       ../Cargo.lock
       ../Cargo.toml
-      (lib.fileset.fileFilter (file: !file.hasExt "snap") ../crates)
+      (lib.fileset.difference crates ../crates/blixardd/testdata)
       ../docs/reference/blixardd.toml
       ../docs/reference/spec-v1.schema.json
       ../modules/monitoring/alerts.yml
       ../modules/monitoring/grafana-dashboard.json
       ../proto
-      # Cargo reads the manifest of every workspace member.
-      ../tools
+      # Cargo reads the manifest of every workspace member. Those of the tools name their targets'
+      # paths, so that the sources can be absent.
+      (lib.fileset.fileFilter (file: file.name == "Cargo.toml") ../tools)
     ];
   };
 in
@@ -39,7 +41,7 @@ rustPlatform.buildRustPackage {
 
   doCheck = withTests;
   # The release profile would run link-time optimization for each test program.
-  cargoCheckType = "debug";
+  checkType = "debug";
 
   # Build only the programs that ship.
   cargoBuildFlags = map (program: "--package=${program}") (
@@ -52,7 +54,7 @@ rustPlatform.buildRustPackage {
         "blixard-lease"
       ]
   );
-  # Tests that need root, systemd or Nix skip themselves in the sandbox.
+  # Tests that need root, systemd or Nix are marked as ignored.
   cargoTestFlags = [
     "--workspace"
     "--exclude=xtask"

@@ -55,6 +55,7 @@ fn check(texts: &[Text]) -> anyhow::Result<Vec<Finding>> {
     let manifests = manifest::parse(texts)?;
     let mut findings: Vec<Finding> = texts.iter().flat_map(source::check).collect();
     findings.extend(manifests.iter().filter_map(manifest::check_lints));
+    findings.extend(manifests.iter().filter_map(manifest::check_target_paths));
     findings.extend(layers::check(&manifests));
     findings.extend(texts.iter().filter_map(changelog::check));
     findings.extend(texts.iter().flat_map(proofs::check));

@@ -1,6 +1,6 @@
 //! Contract tests for every [`Sandbox`], run against the fake and the real implementation.
 //!
-//! Requires `/bin/sh`, `/bin/cat`, `/usr/bin/head`, `/usr/bin/tail` and `/bin/sleep`.
+//! Requires `/bin/sh`, and `cat`, `head`, `tail` and `sleep` in the caller's `PATH`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,7 +17,7 @@ pub fn shell(script: &str) -> SandboxedProgram {
         purpose: "contract",
         argv: ["/bin/sh", "-c", script].map(str::to_owned).to_vec(),
         environment: BTreeMap::from([
-            ("PATH".to_owned(), "/usr/bin:/bin".to_owned()),
+            ("PATH".to_owned(), std::env::var("PATH").unwrap_or_default()),
             ("GIVEN".to_owned(), "a $b".to_owned()),
         ]),
         files: BTreeMap::new(),

@@ -13,6 +13,8 @@ pub(super) struct Manifest {
     /// Dependencies and build-dependencies, for every target.
     pub(super) needs: BTreeSet<String>,
     pub(super) inherits_lints: bool,
+    /// Whether Cargo can read the manifest without the sources: it has targets, each with a `path`.
+    pub(super) names_target_paths: bool,
 }
 
 /// Parses the crate manifests among these files.
@@ -33,11 +35,15 @@ fn parse_one(text: &Text) -> anyhow::Result<Manifest> {
     for target in targets.into_iter().flat_map(|targets| targets.values()) {
         needs.extend(target.as_table().map(needs_of).unwrap_or_default());
     }
+    let programs = table.get("bin").and_then(toml::Value::as_array).into_iter().flatten();
+    let declared: Vec<_> = programs.chain(table.get("lib")).collect();
     Ok(Manifest {
         file: text.path.clone(),
         name: name.to_owned(),
         needs,
         inherits_lints: lints.and_then(toml::Value::as_bool) == Some(true) || has_workspace_lints(&table),
+        names_target_paths: !declared.is_empty()
+            && declared.iter().all(|target| target.get("path").is_some()),
     })
 }
 
@@ -65,6 +71,17 @@ pub(super) fn check_lints(manifest: &Manifest) -> Option<Finding> {
     })
 }
 
+/// Checks that a tool does not break the Nix package, whose source has only the tools' manifests.
+pub(super) fn check_target_paths(manifest: &Manifest) -> Option<Finding> {
+    (manifest.file.starts_with("tools/") && !manifest.names_target_paths).then(|| Finding {
+        file: manifest.file.clone(),
+        rule: "targets",
+        reason:
+            "the Nix package omits this crate's sources; declare `[lib]` or each `[[bin]]` with its `path`"
+                .to_owned(),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -88,6 +105,19 @@ mod tests {
         assert!(check_lints(&manifest("[lints]\nworkspace = true\n")).is_none());
         assert!(check_lints(&manifest("[lints]\nworkspace = false\n")).is_some());
         assert!(check_lints(&manifest("")).is_some());
+    }
+
+    #[test]
+    fn tool_must_name_the_paths_of_its_targets() {
+        let is_reported = |rest| {
+            check_target_paths(&Manifest { file: "tools/a/Cargo.toml".to_owned(), ..manifest(rest) })
+                .is_some()
+        };
+        let library = "[lib]\npath = \"src/lib.rs\"\n";
+        assert!(!is_reported(library));
+        assert!(is_reported(""));
+        assert!(is_reported(&format!("{library}[[bin]]\nname = \"b\"\n")));
+        assert!(check_target_paths(&manifest("")).is_none());
     }
 
     #[test]
