@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::ensure;
 
 use super::bad_input::{Expected, check, refused};
-use super::guest::Guest;
+use super::guest::{Guest, field};
 use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -39,7 +39,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     socket_in_tmp_is_reached(host)?;
     replacing_a_volume_keeps_its_disk(host)?;
     disk_copied_by_hand_is_adopted(host)?;
-    killed_guest_is_reported(host)
+    killed_guest_is_reported(host)?;
+    configuration_name_is_mapped(host)
 }
 
 fn configuration(name: &str) -> String {
@@ -63,6 +64,23 @@ fn refusals_name_microvm_options(host: &Host) -> anyhow::Result<()> {
         let repeats = |line: &str| line.matches(&format!("nixosConfigurations.{name}")).count() > 1;
         ensure!(!output.stderr.lines().any(repeats), "the name is repeated: {}", output.stderr);
     }
+    let expected =
+        Expected { code: 7, mentions: &["share keys", "inside the Nix store"], hint: "environment.etc" };
+    refused(host, &["deploy", &configuration("with-keys")], &expected)?;
+    let expected =
+        Expected { code: 7, mentions: &["microvms.server"], hint: "`.#nixosConfigurations.server`" };
+    refused(host, &["deploy", &format!("{FLAKE}#server")], &expected)
+}
+
+fn configuration_name_is_mapped(host: &Host) -> anyhow::Result<()> {
+    for name in ["web-x86_64", "web-x86-64"] {
+        host.run_ok(&["blixard", "deploy", &configuration(name)])?;
+    }
+    let printed = host.shell(&format!("blixard deploy {} 2>&1", configuration("web-x86_64")))?;
+    ensure!(printed.contains("cached evaluation"), "the evaluation was not cached: {printed}");
+    host.run_ok(&["blixard", "deploy", "--prune", FLAKE])?;
+    let shown = Guest { host, name: "web-x86-64" }.shown()?;
+    ensure!(field(&shown, "status") == "healthy" && field(&shown, "runningGeneration") == 1, "{shown}");
     Ok(())
 }
 

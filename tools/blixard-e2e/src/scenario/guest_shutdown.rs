@@ -1,0 +1,89 @@
+//! Guests with real systemd that only their agent can shut down.
+
+use anyhow::ensure;
+
+use super::cluster::text;
+use super::guest::Guest;
+use super::{Area, Context, Needs, Scenario, Tier};
+use crate::host::Host;
+use crate::web_guest;
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "guest_shutdown",
+    shows: "the agent shuts down a guest that ignores its hypervisor, also while blixardd is down, and a failed check \
+            names the failed units",
+    tier: Tier::Long,
+    area: Area::Guest,
+    needs: Needs::Blixard,
+    run,
+};
+
+/// `resets` has the kernel parameter of a Firecracker guest.
+const FLAKE: &str = r#"{
+  outputs = { self }: {
+    microvms.deaf = import ./runner.nix { name = "deaf"; shutdownCommands = ":"; };
+    microvms.resets = import ./runner.nix { name = "resets"; shutdownCommands = "exit 1"; kernelParams = [ "reboot=k" ]; };
+  };
+}"#;
+const REBOOTED: &str = "reboot: Restarting system";
+const POWERED_OFF: &str = "reboot: Power down";
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    let host = &context.host()?;
+    let flake = web_guest::prepare(host, &context.binaries()?)?;
+    host.write(&format!("{flake}/flake.nix"), FLAKE, 0o644)?;
+    host.run_ok(&["blixard", "deploy", &flake])?;
+    let [deaf, resets] = ["deaf", "resets"].map(|name| Guest { host, name });
+
+    failed_check_names_units(resets)?;
+    let printed = host.shell("blixard vm stop resets 2>&1")?;
+    ensure!(!printed.contains("killed"), "{printed}");
+    ensure!(resets.console_count(REBOOTED)? == 1, "{}", resets.console()?);
+
+    // This is the setting that the guest module has under Firecracker.
+    exec(
+        deaf,
+        r"mkdir /run/systemd/system/systemd-poweroff.service.d && cd $_
+          printf '[Unit]\nSuccessAction=reboot-force\n' >reboot.conf; systemctl daemon-reload",
+    )?;
+    let first_run = deaf.main_pid()?.unwrap_or_default();
+    drain(host, 1)?;
+    ensure!(deaf.console_count(REBOOTED)? == 1, "{}", deaf.console()?);
+
+    // The host stays up, so systemd restarts the VM. The next request arrives before its agent has started.
+    host.run_ok(&["systemctl", "start", "blixard-drain"])?;
+    let unit = deaf.unit();
+    host.await_success(&format!(
+        "systemctl show --value --property=MainPID {unit} | grep -vxE '0|{first_run}'"
+    ))?;
+    host.run_ok(&["systemctl", "stop", "blixardd"])?;
+    drain(host, 2)?;
+    let console = host.journal(&unit)?;
+    ensure!(console.matches(POWERED_OFF).count() == 1, "{console}");
+    Ok(())
+}
+
+fn exec(guest: Guest<'_>, script: &str) -> anyhow::Result<()> {
+    guest.host.run_ok(&["blixard", "vm", "exec", guest.name, "--", "bash", "-ec", script]).map(drop)
+}
+
+fn failed_check_names_units(guest: Guest<'_>) -> anyhow::Result<()> {
+    exec(
+        guest,
+        "systemd-run --unit=looping --property=Restart=always --property=RestartSec=1h false
+         systemctl kill --signal=KILL nginx",
+    )?;
+    let shown = guest.await_status("unhealthy")?;
+    for words in ["http GET", "unit nginx.service is failed", "unit looping.service is restarting"] {
+        ensure!(text(&shown, "reason").contains(words), "the reason lacks {words:?}: {shown}");
+    }
+    Ok(())
+}
+
+/// Stops the guests as a shutdown of the host does, and checks the number of graceful shutdowns so far.
+fn drain(host: &Host, shutdowns: usize) -> anyhow::Result<()> {
+    host.run_ok(&["systemctl", "stop", "blixard-drain"])?;
+    let printed = host.journal("blixard-drain")?;
+    ensure!(printed.matches("guest shut down").count() == shutdowns, "{printed}");
+    Ok(())
+}
