@@ -165,6 +165,34 @@ let
   rollout = lib.optionalAttrs (cfg.replicas != null) { inherit (cfg) replicas; } // {
     update = spec.update // lib.filterAttrs (isSet options.blixard.vm.update) cfg.update;
   };
+
+  runner =
+    pkgs.runCommand "microvm-${config.networking.hostName}"
+      {
+        passAsFile = [ "spec" ];
+        # This copy is only informative. It shows the former default for `auto`, because another text would change
+        # the store path of every runner and restart every guest.
+        spec = builtins.toJSON (lib.recursiveUpdate { placement.onPartition = "stop"; } spec);
+        passthru = plain.passthru or { } // {
+          blixard = cfg.spec;
+        };
+        meta.mainProgram = "microvm-run";
+      }
+      (
+        ''
+          mkdir -p $out/share/blixard
+          ln -s ${plain}/bin $out/bin
+          ln -s ${plain}/share/microvm $out/share/microvm
+          cp "$specPath" $out/share/blixard/spec.json
+        ''
+        + lib.optionalString hidesSystem ''
+          cp ${contents} $out/share/blixard/contents
+        ''
+        # Makes `blixard-lease` read the status that task.nix prints.
+        + lib.optionalString cfg.reportExitStatus ''
+          : > $out/share/blixard/reports-exit-status
+        ''
+      );
 in
 {
   imports = [
@@ -197,33 +225,8 @@ in
         (lib.mkIf (config.microvm.cpu == null) (lib.mkDefault "required"))
         (lib.mkIf isEmulated (lib.mkDefault "unused"))
       ];
-      runner =
-        pkgs.runCommand "microvm-${config.networking.hostName}"
-          {
-            passAsFile = [ "spec" ];
-            # This copy is only informative. It shows the former default for `auto`, because another text would change
-            # the store path of every runner and restart every guest.
-            spec = builtins.toJSON (lib.recursiveUpdate { placement.onPartition = "stop"; } spec);
-            passthru = plain.passthru or { } // {
-              blixard = cfg.spec;
-            };
-            meta.mainProgram = "microvm-run";
-          }
-          (
-            ''
-              mkdir -p $out/share/blixard
-              ln -s ${plain}/bin $out/bin
-              ln -s ${plain}/share/microvm $out/share/microvm
-              cp "$specPath" $out/share/blixard/spec.json
-            ''
-            + lib.optionalString hidesSystem ''
-              cp ${contents} $out/share/blixard/contents
-            ''
-            # Makes `blixard-lease` read the status that task.nix prints.
-            + lib.optionalString cfg.reportExitStatus ''
-              : > $out/share/blixard/reports-exit-status
-            ''
-          );
+      # The system checks the assertions, whose messages are clearer than the errors of microvm.nix's runner.
+      runner = builtins.seq config.system.build.toplevel runner;
     };
 
     fileSystems = lib.listToAttrs (
@@ -238,6 +241,8 @@ in
         lib.nameValuePair mountPoint {
           # Mount by label, because device letters depend on the machine type.
           device = lib.mkIf (label != null) (lib.mkOverride 90 "/dev/disk/by-label/${label}");
+          # Lets assertions.nix report a volume that an override has removed from `microvm.volumes`.
+          fsType = lib.mkDefault fsType;
           # Grow the file system when the volume grows.
           autoResize = lib.mkIf (fsType == "ext4" && kind != "shared") (lib.mkDefault true);
         }
