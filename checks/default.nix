@@ -8,6 +8,10 @@ let
   inherit (pkgs) lib;
   inherit (self.inputs) nixpkgs microvm;
 
+  # `nix flake check` keeps every check in memory, and a check's attributes refer to its evaluated systems, about 2 GiB
+  # for a NixOS test. Taking `drvPath` from a second instance lets Nix free those.
+  withoutRetainedSystems = make: name: make name // { inherit (make name) drvPath; };
+
   directories = lib.attrNames (lib.filterAttrs (_: type: type == "directory") (builtins.readDir ./nixos));
   vmTest =
     name:
@@ -36,7 +40,7 @@ let
     '';
 
   template =
-    name: _:
+    name:
     let
       outputs = import ./template.nix {
         inherit nixpkgs microvm;
@@ -51,30 +55,21 @@ let
       evaluated = map (one: builtins.unsafeDiscardStringContext one.drvPath) derivations;
     in
     # The check only evaluates. Its attribute `built` builds the machines, the VMs and the app.
-    lib.nameValuePair "template-${name}" (
-      pkgs.writeText label (lib.concatLines (evaluated ++ [ app.type ]))
-      // {
-        built = pkgs.writeText "${label}-built" (toString (derivations ++ [ app.program ]));
-      }
-    );
+    pkgs.writeText label (lib.concatLines (evaluated ++ [ app.type ]))
+    // {
+      built = pkgs.writeText "${label}-built" (toString (derivations ++ [ app.program ]));
+    };
 
-  # The options that the stand-in for nixpkgs accepts, but that this nixpkgs lacks.
+  # The options that the stand-in for nixpkgs declares, but that this nixpkgs lacks.
   missingOptions =
     let
-      listed = lib.evalModules {
-        modules = [
-          ./offline/nixpkgs/options.nix
-          ./offline/nixpkgs/nixos/modules/virtualisation/qemu-vm.nix
-        ];
-      };
+      listed = lib.evalModules { modules = [ ./offline/nixpkgs/options.nix ]; };
       real = nixpkgs.lib.nixosSystem {
         inherit system;
         modules = [ (nixpkgs + "/nixos/modules/virtualisation/qemu-vm.nix") ];
       };
-      # The module reads this option only where it exists.
-      optional = [ "nix.daemonUser" ];
     in
-    lib.subtractLists optional (import ./missing-options.nix { inherit lib; } listed.options real.options);
+    import ./missing-options.nix { inherit lib; } listed.options real.options;
 in
 {
   package = pkgs.callPackage ../nix/package.nix {
@@ -94,5 +89,7 @@ in
     deadnix --fail --no-lambda-pattern-names checks
   '';
 }
-// lib.mapAttrs' template self.templates
-// lib.genAttrs' directories (name: lib.nameValuePair "vm-${name}" (vmTest name))
+// lib.mapAttrs' (
+  name: _: lib.nameValuePair "template-${name}" (withoutRetainedSystems template name)
+) self.templates
+// lib.genAttrs' directories (name: lib.nameValuePair "vm-${name}" (withoutRetainedSystems vmTest name))

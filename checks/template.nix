@@ -22,16 +22,10 @@ let
   placeholders = lib.filter (file: baseNameOf file == "configuration.nix") (
     lib.filesystem.listFilesRecursive path
   );
-  # The minimal configuration that the NixOS installer generates.
   installed = {
     disabledModules = placeholders;
-    fileSystems."/" = {
-      device = "/dev/disk/by-label/nixos";
-      fsType = "ext4";
-    };
-    boot.loader.systemd-boot.enable = true;
+    imports = [ ./installed.nix ];
     networking.hostName = "nixos";
-    system.stateVersion = "26.05";
   };
   whole =
     _: machine:

@@ -1,4 +1,4 @@
-# Everything that needs real nixpkgs or KVM. `.ci/run` covers the rest.
+# Everything that needs nixpkgs' binaries, its other branches or KVM. `.ci/run` and `cargo xtask nix` cover the rest.
 name: NixOS
 
 on:
@@ -49,7 +49,6 @@ jobs:
   # Finds removed options and changed types within minutes. It compiles nothing.
   evaluate:
     name: Evaluate with ${{ matrix.branch }}
-    needs: list
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     strategy:
@@ -59,14 +58,10 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: cachix/install-nix-action@v31
-      - name: Evaluate the templates, and compare the list of options
+      - name: Evaluate every output
         env:
           NIXPKGS: github:nixos/nixpkgs/${{ matrix.branch }}
-          TEMPLATES: ${{ join(fromJSON(needs.list.outputs.templates), ' ') }}
-        run: |
-          for check in nixos-options $TEMPLATES; do
-            nix build --no-link --override-input nixpkgs "$NIXPKGS" "$CHECKS.$check"
-          done
+        run: nix flake check --no-build --no-write-lock-file --override-input nixpkgs "$NIXPKGS"
 
   template:
     name: Build ${{ matrix.check }}

@@ -7,22 +7,6 @@
 }:
 let
   inherit (blixard.inputs) nixpkgs microvm;
-  guest = ''
-    {
-      networking.hostName = "web";
-      microvm = {
-        mem = 768;
-        interfaces = [ { type = "tap"; id = "vm-web"; mac = "02:00:00:00:00:02"; } ];
-        volumes = [ { image = "./data.img"; mountPoint = "/srv"; size = 64; } ];
-        shares = [ { tag = "ro-store"; source = "/nix/store"; mountPoint = "/nix/.ro-store"; } ];
-      };
-      systemd.network.enable = true;
-      systemd.network.networks."20-wired" = { matchConfig.Type = "ether"; address = [ "10.79.0.2/24" ]; };
-      services.nginx.enable = true;
-      services.nginx.virtualHosts.default.root = "/srv";
-      networking.firewall.allowedTCPPorts = [ 80 ];
-    }
-  '';
   flake = pkgs.writeTextDir "flake.nix" ''
     {
       inputs.nixpkgs.url = "path:${nixpkgs}";
@@ -32,7 +16,7 @@ let
       outputs = { self, nixpkgs, microvm }: {
         nixosConfigurations.web = nixpkgs.lib.nixosSystem {
           system = "${pkgs.stdenv.hostPlatform.system}";
-          modules = [ microvm.nixosModules.microvm (${builtins.readFile ../../emulated.nix}) ${guest} ];
+          modules = [ microvm.nixosModules.microvm (${builtins.readFile ../../emulated.nix}) (${builtins.readFile ./guest.nix}) ];
         };
         nixosConfigurations.broken = throw "an unselected configuration was evaluated";
       };
@@ -44,7 +28,7 @@ let
     modules = [
       microvm.nixosModules.microvm
       ../../emulated.nix
-      (import (builtins.toFile "web.nix" guest))
+      ./guest.nix
     ];
   };
 in
