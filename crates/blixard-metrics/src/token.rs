@@ -1,8 +1,9 @@
-//! The bearer token that protects the metrics.
+//! The token that protects the metrics.
 
 use std::str::FromStr;
 
 use blixard_types::Sha256Hash;
+use data_encoding::BASE64;
 use subtle::ConstantTimeEq as _;
 
 /// The hash of the token. Comparing hashes also hides the token's length.
@@ -30,13 +31,27 @@ impl FromStr for Token {
 }
 
 impl Token {
-    /// Whether an `Authorization` header carries this token.
+    /// Whether an `Authorization` header carries this token, as a bearer token or as the password of any user. NixOS's
+    /// Prometheus module supports only a password for service discovery.
     pub(crate) fn admits(&self, header: &[u8]) -> bool {
-        const SCHEME: &[u8] = b"Bearer ";
-        header.split_at_checked(SCHEME.len()).is_some_and(|(scheme, token)| {
-            scheme.eq_ignore_ascii_case(SCHEME) && Sha256Hash::of(trim(token)).0.ct_eq(&self.0.0).into()
-        })
+        let Some((scheme, credentials)) = split_once(header, b' ') else { return false };
+        match scheme.to_ascii_lowercase().as_slice() {
+            b"bearer" => self.is(credentials),
+            b"basic" => BASE64
+                .decode(credentials.trim_ascii())
+                .is_ok_and(|pair| split_once(&pair, b':').is_some_and(|(_, password)| self.is(password))),
+            _ => false,
+        }
     }
+
+    fn is(&self, token: &[u8]) -> bool {
+        Sha256Hash::of(trim(token)).0.ct_eq(&self.0.0).into()
+    }
+}
+
+fn split_once(bytes: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
+    let mut parts = bytes.splitn(2, |byte| *byte == separator);
+    parts.next().zip(parts.next())
 }
 
 /// Removes whitespace and a byte order mark. A scraper that reads the same file may send the mark.
@@ -53,6 +68,16 @@ mod tests {
         for file in ["s3cret", "s3cret\n", "\u{feff}s3cret\r\n"] {
             assert!(file.parse::<Token>().unwrap().admits(b"bearer s3cret"), "{file:?}");
         }
+    }
+
+    #[test]
+    fn token_is_accepted_as_password() {
+        let token: Token = "s3:cret".parse().unwrap();
+        let admits =
+            |pair: &str| token.admits(format!("Basic {}", BASE64.encode(pair.as_bytes())).as_bytes());
+        assert_eq!(["any:s3:cret", ":s3:cret\n"].map(admits), [true; 2]);
+        assert_eq!(["s3:cret", "s3:cret:", "any:", ""].map(admits), [false; 4]);
+        assert!(!token.admits(b"Basic s3:cret"));
     }
 
     #[test]

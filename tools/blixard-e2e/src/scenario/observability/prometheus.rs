@@ -58,14 +58,14 @@ impl<'a> Prometheus<'a> {
         for name in [RULES, RULE_TESTS] {
             host.write(&format!("/etc/prometheus/{name}"), shipped(name)?, 0o644)?;
         }
-        // Prometheus 2.42 has no default for the type in service discovery.
-        let authorization = json!({ "type": "Bearer", "credentials_file": TOKEN_FILE });
+        // As in docs/manual/monitoring.md.
+        let basic_auth = json!({ "username": "prometheus", "password_file": TOKEN_FILE });
         let url = format!("http://{}:{METRICS_PORT}/targets", host.address());
-        let discovery = json!({ "url": url, "refresh_interval": "2s", "authorization": authorization });
+        let discovery = json!({ "url": url, "refresh_interval": "2s", "basic_auth": basic_auth });
         let config = json!({
             "global": { "scrape_interval": "2s", "evaluation_interval": "1s" },
             "rule_files": [RULES],
-            "scrape_configs": [{ "job_name": "blixard", "authorization": authorization, "http_sd_configs": [discovery] }],
+            "scrape_configs": [{ "job_name": "blixard", "basic_auth": basic_auth, "http_sd_configs": [discovery] }],
         });
         host.write("/etc/prometheus/prometheus.yml", config.to_string(), 0o644)?;
         host.shell(&format!(
