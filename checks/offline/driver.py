@@ -22,7 +22,7 @@ class Machine:
         self.end = end
 
     def execute(self, command: str, timeout: float = 900) -> tuple[int, str]:
-        words = [*self.enter, "/bin/bash", "-c", f"set -euo pipefail; {command}"]
+        words = [*self.enter, "bash", "-c", f"set -euo pipefail; {command}"]
         done = subprocess.run(words, stdout=subprocess.PIPE, text=True, timeout=timeout, check=False)
         return done.returncode, done.stdout
 

@@ -1,119 +1,73 @@
-# The derivation names of everything that must evaluate: every template, and every profile for every hypervisor.
+# Each case must evaluate without a warning: the templates, the profiles, and the outputs that `nix flake check` skips.
 inputs:
 let
-  inherit (import ./machines.nix inputs) lib guest;
+  inherit (import ./machines.nix inputs) lib guest host;
   inherit (inputs) blixard nixpkgs microvm;
+  pkgs = nixpkgs.legacyPackages.x86_64-linux;
+  # Turns a set into cases whose names start with `prefix`.
+  each = prefix: case: lib.mapAttrs' (name: value: lib.nameValuePair "${prefix}-${name}" (case name value));
 
   outputsOf = import (blixard + "/checks/template.nix") { inherit nixpkgs microvm blixard; };
-  template =
-    name:
-    let
-      outputs = outputsOf name;
-      toplevel = machine: machine.config.system.build.toplevel.drvPath;
-    in
-    {
-      microvms = lib.mapAttrs (_: vm: vm.drvPath) (outputs.microvms or { });
-      machines = lib.mapAttrs (_: toplevel) outputs.nixosConfigurations;
-      app = outputs.apps.x86_64-linux.deploy.program;
+  evaluateOutputs = import ./flake-outputs.nix inputs;
+
+  profiles = lib.mapAttrs (_: profile: { imports = [ profile ]; }) blixard.vmProfiles // {
+    worker = {
+      imports = [ blixard.vmProfiles.worker ];
+      blixard.profiles.worker.script = "true";
     };
-
-  # Restores the defaults that apply with real nixpkgs, which the stand-in turns off.
-  real = {
-    microvm.optimize.enable = true;
-    microvm.storeOnDisk = true;
+    builder = {
+      imports = [ blixard.vmProfiles.builder ];
+      blixard.profiles.builder.authorizedKeys = [ "ssh-ed25519 AAAA" ];
+    };
   };
-  profiles = {
-    minimal = { };
-    web = { };
-    database = { };
-    worker.blixard.profiles.worker.script = "true";
-    builder.blixard.profiles.builder.authorizedKeys = [ "ssh-ed25519 AAAA" ];
-  };
-  hypervisors = (guest [ ]).options.blixard.vm.hypervisor.type.functor.payload.values;
-  profile =
-    name: settings: hypervisor:
-    let
-      machine = guest [
-        blixard.vmProfiles.${name}
-        settings
-        real
-        { blixard.vm.hypervisor = hypervisor; }
-      ];
-    in
-    [
-      machine.config.blixard.vm.runner.drvPath
-      machine.config.system.build.toplevel.drvPath
-      (toString machine.config.boot.initrd.systemd.enable)
-    ];
-
-  # Asserts that a manual page contains the text that is evaluated here.
-  says =
-    page: words:
-    let
-      text = builtins.readFile (blixard + "/${page}");
-      said = builtins.replaceStrings [ words ] [ "" ] text != text;
-    in
-    lib.assertMsg said "${page} does not contain: ${words}";
-  pkgs = nixpkgs.legacyPackages.x86_64-linux;
-  beta = (outputsOf "fleet").nixosConfigurations.beta.config.services.blixard;
-in
-{
-  any-configuration =
-    assert says "README.md" (
-      lib.concatStringsSep "\n      " [
-        "site = {"
-        "services.nginx.enable = true;"
-        "blixard.vm.memory = 512;"
-        "blixard.vm.ports.http = { port = 80; publish = 8080; };\n    };"
-      ]
-    );
-    (guest [
+  runnerOf = modules: (guest modules).config.blixard.vm.runner.drvPath;
+  on = hypervisor: { blixard.vm = { inherit hypervisor; }; };
+  onBridge = name: {
+    blixard.profiles.${name}.address = "10.0.0.2";
+    blixard.vm.interfaces = [
       {
-        services.nginx.enable = true;
-        blixard.vm.memory = 512;
-        blixard.vm.ports.http = {
-          port = 80;
-          publish = 8080;
-        };
+        kind = "tap";
+        id = "vm-${name}";
+        mac = "02:00:00:00:00:02";
       }
-    ]).config.blixard.vm.runner.drvPath;
-  # The template reads the token from the path that the manual names.
-  token = says "docs/manual/cluster.md" beta.join.tokenFile;
-  overlay = (blixard.overlays.default pkgs pkgs).blixard.drvPath;
-  templates = lib.mapAttrs (name: _: template name) blixard.templates;
-  profiles = lib.mapAttrs (name: settings: lib.genAttrs hypervisors (profile name settings)) profiles;
-  profiles-on-a-bridge = lib.genAttrs [ "web" "database" ] (
-    name:
-    lib.genAttrs hypervisors (
-      profile name {
-        blixard.profiles.${name}.address = "10.0.0.2";
-        blixard.vm.interfaces = [
-          {
-            kind = "tap";
-            id = "vm-${name}";
-            mac = "02:00:00:00:00:02";
-          }
-        ];
-      }
+    ];
+  };
+
+  # The NixOS tests differ between systems only in their packages, so one of them represents the others.
+  outputsFor =
+    system:
+    let
+      isOtherTest = name: _: lib.hasPrefix "vm-" name && name != "vm-network" || lib.hasPrefix "template-" name;
+      of = output: lib.filterAttrs (name: value: !isOtherTest name value) blixard.${output}.${system} or { };
+    in
+    lib.genAttrs [ "packages" "apps" "devShells" "checks" ] (
+      output: lib.mapAttrs (_: value: value.program or value.drvPath) (of output)
     )
-  );
+    // {
+      formatter = blixard.formatter.${system}.drvPath or null;
+    };
+in
+each "template" (name: _: evaluateOutputs (outputsOf name)) blixard.templates
+// each "system" (system: _: outputsFor system) (removeAttrs blixard.packages [
+  "x86_64-linux"
+  # nixpkgs warns about this system, so expected-deprecated.nix has it.
+  "x86_64-darwin"
+])
+// each "qemu" (_: profile: runnerOf [ profile ]) profiles
+// each "cloud-hypervisor" (_: profile: runnerOf [ profile (on "cloud-hypervisor") ]) profiles
+// each "firecracker" (_: profile: runnerOf [ profile (on "firecracker") ]) profiles
+// each "bridge" (name: profile: runnerOf [ profile (onBridge name) ]) { inherit (profiles) web database; }
+// {
+  own-vms = evaluateOutputs { inherit (blixard) microvms; };
+  only-a-service = runnerOf [ { services.nginx.enable = true; } ];
+  host-store = runnerOf [ { blixard.vm.shareHostStore = true; } ];
+  aarch64-guest = (blixard.lib.mkMicrovms { system = "aarch64-linux"; } { inherit (profiles) web; }).web.drvPath;
+  overlay = (blixard.overlays.default pkgs pkgs).blixard.drvPath;
   # A machine may import the module both directly and through a shared module.
   imported-twice =
-    (lib.nixosSystem {
-      modules = [
-        blixard.nixosModules.blixard
-        blixard.nixosModules.default
-        { services.blixard.enable = true; }
-      ];
-    }).config.services.blixard.package.drvPath;
-  disabled =
-    (lib.nixosSystem {
-      modules = [
-        blixard.nixosModules.blixard
-        {
-          fileSystems."/" = { };
-          boot.loader.grub.enable = false;
-        }
-      ];
-    }).config.system.build.toplevel.drvPath;
+    (host [
+      blixard.nixosModules.default
+      { services.blixard.enable = true; }
+    ]).config.services.blixard.package.drvPath;
+  disabled = (host [ ]).config.system.build.toplevel.drvPath;
 }

@@ -1,20 +1,17 @@
 # Facts about the options for metrics, traces and the dashboard, in the format of expected.nix.
 inputs:
 let
-  inherit (import ./machines.nix inputs) lib node;
+  inherit (import ./machines.nix inputs) lib node settingsOf;
   inherit (inputs.blixard.lib) monitoring;
   is = expected: expr: { inherit expr expected; };
 
   tables =
     options:
-    let
-      inherit ((node options).config.environment.etc."blixard/blixardd.toml".source.unchecked) text;
-    in
     builtins.intersectAttrs {
       metrics = null;
       tracing = null;
       web = null;
-    } (builtins.fromTOML (builtins.unsafeDiscardStringContext text));
+    } (settingsOf (node options));
   withMetrics = options: (node { metrics = { enable = true; } // options; }).config;
   tokenFile = "/run/secrets/metrics";
 in

@@ -1,16 +1,15 @@
 # Facts about replicas, rollout settings and the exit status of tasks, in the format of expected.nix.
 inputs:
 let
-  inherit (import ./machines.nix inputs) lib guest;
-  inherit (inputs) blixard nixpkgs;
+  inherit (import ./machines.nix inputs) lib guest sharedPackages;
+  inherit (inputs) blixard;
   is = expected: expr: { inherit expr expected; };
 
   runner =
     vm:
-    (blixard.lib.mkMicrovms { inherit nixpkgs; } {
+    (blixard.lib.mkMicrovms { modules = [ sharedPackages ]; } {
       web = {
         imports = [ blixard.vmProfiles.minimal ];
-        microvm.storeOnDisk = true;
         services.openssh.enable = true;
         blixard = { inherit vm; };
       };

@@ -9,11 +9,8 @@ let
   labelled =
     { config, pkgs, ... }:
     {
-      nixpkgs.overlays = [ (_: _: { }) ];
-      _module.args.pkgs = nixpkgs.legacyPackages.x86_64-linux // {
-        owner = config.networking.hostName;
-      };
-      blixard.vm.labels.packages = pkgs.owner;
+      nixpkgs.overlays = [ (_: _: { owner = config.networking.hostName; }) ];
+      blixard.vm.labels.packages = pkgs.owner or "no-overlay";
     };
   runners =
     sharePackages: modules:
@@ -43,7 +40,7 @@ lib.runTests {
   testOnlyGuestsWithoutOwnSettingsShare = is {
     plain = "template";
     extended = "extended";
-    forced = "forced";
+    forced = "no-overlay";
   } (owners true);
   testSharingIsOptional = is "plain" (owners false).plain;
   testSharingKeepsTheRunner = is (runners false [ ]).plain.outPath (runners true [ ]).plain.outPath;

@@ -1,7 +1,7 @@
 # Single facts about the flake, the modules and the profiles, for `lib.runTests`. The result is the list of failures.
 inputs:
 let
-  inherit (import ./machines.nix inputs) lib node guest;
+  inherit (import ./machines.nix inputs) lib node guest settingsOf;
   inherit (inputs) blixard nixpkgs;
   inherit (blixard) vmProfiles;
   pkgs = nixpkgs.legacyPackages.x86_64-linux;
@@ -13,25 +13,13 @@ let
     module:
     (nodeWith { settings.cluster.listen = "10.0.0.1:7440"; } module)
     .systemd.settings.Manager.RuntimeWatchdogSec;
-  toml =
-    settings:
-    (node { inherit settings; }).config.environment.etc."blixard/blixardd.toml".source.unchecked.text;
+  evaluationOf = settings: (settingsOf (node { inherit settings; })).evaluation or { };
 
   volume = name: mountPoint: {
     inherit name mountPoint;
     sizeMib = 1;
   };
   data = volume "data" "/data";
-  withVolumes =
-    volumes:
-    guest [
-      vmProfiles.minimal
-      { blixard.vm = { inherit volumes; }; }
-      { microvm.storeOnDisk = true; }
-    ];
-  # NixOS warns unless a module sets it.
-  setsStateVersion =
-    machine: machine.options.system.stateVersion.highestPrio < (lib.mkOptionDefault null).priority;
   warnsAbout = text: machine: lib.any (lib.hasInfix text) machine.config.warnings;
 
   builder =
@@ -66,7 +54,6 @@ let
   withSecrets = {
     blixard.vm.credentials.key = "web/key";
     blixard.vm.volumes = [ data ];
-    microvm.storeOnDisk = true;
   };
   # The hypervisor's disks, the spec's volumes, the credentials in fw_cfg, and whether the guest passes its assertions.
   disksOf = config: [
@@ -87,12 +74,11 @@ let
     lib.genAttrs [ "sops" "age" "preservation" ] (_: anything) // { environment.persistence = anything; };
   keyPath = "/etc/ssh/ssh_host_ed25519_key";
   sshd.services.openssh.enable = true;
-  ownStore.microvm.storeOnDisk = true;
   # Whether the spec asks for the host key. The initrd must install it exactly then.
   hasHostKey =
     modules:
     let
-      config = under "qemu" { imports = [ thirdParty ownStore ] ++ modules; };
+      config = under "qemu" { imports = [ thirdParty ] ++ modules; };
       inSpec = config.blixard.vm.spec.hostKey or false;
     in
     assert inSpec == config.boot.initrd.systemd.services ? blixard-ssh-host-key;
@@ -149,7 +135,9 @@ let
   spectrumOf = directory: (import (directory + "/flake.nix")).inputs.microvm.inputs.spectrum.follows;
   declares =
     options: (lib.evalModules { modules = [ { inherit options; } ]; }).options;
-  declare = import (nixpkgs + "/declare.nix") { inherit lib; };
+  bool = lib.mkOption { type = lib.types.bool; };
+  section = options: lib.mkOption { type = lib.types.submodule { inherit options; }; };
+  named = options: lib.mkOption { type = lib.types.attrsOf (lib.types.submodule { inherit options; }); };
 in
 lib.runTests {
   testWatchdogHasADefault = is "30s" (watchdog { });
@@ -157,12 +145,10 @@ lib.runTests {
     systemd.settings.Manager.RuntimeWatchdogSec = lib.mkDefault "15s";
   });
 
-  testImportFromDerivationIsNotWrittenByDefault = is false (lib.hasInfix "allow_import" (toml { }));
-  testImportFromDerivationCanBeForbidden = is true (
-    lib.hasInfix "[evaluation]\nallow_import_from_derivation = false\n" (toml {
-      evaluation.allow_import_from_derivation = false;
-    })
-  );
+  testImportFromDerivationIsNotWrittenByDefault = is { } (evaluationOf { });
+  testImportFromDerivationCanBeForbidden = is { allow_import_from_derivation = false; } (evaluationOf {
+    evaluation.allow_import_from_derivation = false;
+  });
 
   testSpectrumIsNotFetched = is [ "nixpkgs" "nixpkgs" ] (
     map spectrumOf [
@@ -188,30 +174,12 @@ lib.runTests {
   testModuleTakesThePackageOfAnOverlay =
     is pkgs.curl.drvPath
       (nodeWith { } {
-        _module.args.pkgs = pkgs // {
-          blixard = pkgs.curl;
-        };
+        _module.args.pkgs = lib.mkForce (pkgs // { blixard = pkgs.curl; });
       }).services.blixard.package.drvPath;
-
-  testStatelessGuestHasAStateVersion = is true (
-    setsStateVersion (withVolumes [ (data // { kind = "ephemeral"; }) ])
-  );
-  testStatefulGuestChoosesItsStateVersion = is false (setsStateVersion (withVolumes [ data ]));
-  testVolumeWithoutStableOwnersWarns = is true (warnsAbout "/var/lib/nixos" (withVolumes [ data ]));
-  testKeptUserIdsDoNotWarn = is [ false false ] (
-    map (
-      mountPoint:
-      warnsAbout "/var/lib/nixos" (withVolumes [
-        data
-        (volume "ids" mountPoint)
-      ])
-    ) [ "/var" "/var/lib/nixos" ]
-  );
-  testDatabaseHasFixedOwners = is false (warnsAbout "/var/lib/nixos" (guest [ vmProfiles.database ]));
 
   testVirtualInterfacesAreLeftAlone =
     is "!*"
-      (withVolumes [ ]).config.systemd.network.networks."20-wired".matchConfig.Kind;
+      (guest [ vmProfiles.minimal ]).config.systemd.network.networks."20-wired".matchConfig.Kind;
 
   testBuilderBuildsOnItsVolume = is "/nix/.rw-store/build" (builder { }).config.nix.settings.build-dir;
   testBuilderTakesItsHostKeyFromTheHost =
@@ -326,7 +294,10 @@ lib.runTests {
         mountPoint = "/etc/ssh";
       }
     ];
-    bindMount.fileSystems.${keyPath}.device = "/data/key";
+    bindMount.fileSystems.${keyPath} = {
+      device = "/data/key";
+      fsType = "none";
+    };
     mountUnit.systemd.mounts = [ { where = "/etc/ssh"; } ];
     otherPath.services.openssh.hostKeys = [
       {
@@ -352,7 +323,7 @@ lib.runTests {
     volume.blixard.vm.volumes = [ data ];
   });
   testOnlyAnExplicitHostKeyRenamesAnInterface = is [ false true ] (
-    map (module: (under "cloud-hypervisor" { imports = [ sshd ownTap ownStore module ]; }).blixard.vm.identity.enable) [
+    map (module: (under "cloud-hypervisor" { imports = [ sshd ownTap module ]; }).blixard.vm.identity.enable) [
       { }
       { blixard.vm.hostKey = true; }
     ]
@@ -410,8 +381,8 @@ lib.runTests {
     ]
   );
   testGuestConfiguresItsResolver = is [ true true ] [
-    (lib.hasInfix "resolved.conf.d" (networkScript { services.resolved.enable = true; }))
-    (lib.hasInfix "resolvconf -a guest0" (networkScript { networking.resolvconf.enable = true; }))
+    (lib.hasInfix "resolved.conf.d" (networkScript { }))
+    (lib.hasInfix "resolvconf -a guest0" (networkScript { services.resolved.enable = false; }))
   ];
 
   testProfilesCheckTheirPorts = is [ 80 5432 ] (lib.catAttrs "port" (checksWith ownPorts));
@@ -456,6 +427,12 @@ lib.runTests {
     map (name: (templateOutputs name).microvms.web.blixard.ports.http.publish) [ "default" "fleet" ]
   );
 
+  testFleetReadsTheTokenWhereTheManualPutsIt = is true (
+    lib.hasInfix (templateOutputs "fleet").nixosConfigurations.beta.config.services.blixard.join.tokenFile (
+      builtins.readFile (blixard + "/docs/manual/cluster.md")
+    )
+  );
+
   testTunnelPortFollowsOpenFirewall = is [ [ ] [ 7441 ] [ 51820 ] ] (
     map (config: config.networking.firewall.allowedUDPPorts) [
       (nodeWith { } { })
@@ -482,15 +459,15 @@ lib.runTests {
   testOptionsThatNixosLacksAreFound = is [ "a.gone" "units.afterr" ] (
     import (blixard + "/checks/missing-options.nix") { inherit lib; }
       (declares {
-        a.gone = declare.bool;
-        a.kept = declare.bool;
-        settings = declare.section { any = declare.bool; };
-        units = declare.named { afterr = declare.strings; };
+        a.gone = bool;
+        a.kept = bool;
+        settings = section { any = bool; };
+        units = named { afterr = bool; };
       })
       (declares {
-        a.kept = declare.bool;
-        settings = declare.freeform;
-        units = declare.named { after = declare.strings; };
+        a.kept = bool;
+        settings = lib.mkOption { type = lib.types.attrs; };
+        units = named { after = bool; };
       })
   );
 }

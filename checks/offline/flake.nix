@@ -1,5 +1,5 @@
 {
-  description = "Offline checks of Blixard's modules: snapshots of their output, and settings that they must reject";
+  description = "Test cases for Blixard's Nix code; see README.md";
 
   # Scenarios copy these inputs next to this directory.
   inputs = {
@@ -13,25 +13,11 @@
   };
 
   outputs = inputs: {
-    # Each becomes a file of `snapshots/`.
-    snapshots = import ./snapshots.nix inputs;
-    # Each becomes a file of docs/manual/.
-    pages = import ./pages.nix inputs;
-    # Each has a `value` whose evaluation must fail with the message in `says`.
-    refused = import ./refused.nix inputs;
-    # Each has a `value` that evaluates, and whose build must fail with the message in `says`.
-    unbuildable = import ./unbuildable.nix inputs;
-    # Each must build.
+    # The cases in FILE.nix, by name. This is a function, so that Nix can free each case's systems after use.
+    casesOf = file: import (./. + "/${file}.nix") inputs;
+
+    # These are built, so they need the stand-in as their nixpkgs.
     built = import ./built.nix inputs;
-    # The tests of expected*.nix that fail.
-    failures = builtins.concatMap (file: import file inputs) [
-      ./expected.nix
-      ./expected-hypervisors.nix
-      ./expected-monitoring.nix
-      ./expected-rollouts.nix
-      ./expected-sharing.nix
-    ];
-    # Each must evaluate without an error.
-    evaluated = import ./evaluated.nix inputs;
+    unbuildable = import ./unbuildable.nix inputs;
   };
 }

@@ -2,24 +2,30 @@
 { nixpkgs, blixard, ... }:
 let
   inherit (nixpkgs) lib;
+  # One package set for all cases, because most of a system's evaluation is that of its packages.
+  sharedPackages._module.args.pkgs = lib.mkOverride 90 nixpkgs.legacyPackages.x86_64-linux;
   system =
     modules:
     lib.nixosSystem {
       system = "x86_64-linux";
-      inherit modules;
+      modules = modules ++ [ sharedPackages ];
     };
+  host =
+    modules:
+    system (
+      [
+        blixard.nixosModules.blixard
+        (blixard + "/checks/installed.nix")
+      ]
+      ++ modules
+    );
 in
 {
-  inherit lib;
+  inherit lib host sharedPackages;
   node =
     settings:
-    system [
-      blixard.nixosModules.blixard
-      {
-        networking.hostName = "alpha";
-        fileSystems."/" = { };
-        boot.loader.grub.enable = false;
-      }
+    host [
+      { networking.hostName = "alpha"; }
       {
         services.blixard = {
           enable = true;
@@ -36,4 +42,6 @@ in
       ]
       ++ modules
     );
+  # The contents of a node's blixardd.toml.
+  settingsOf = machine: machine.config.environment.etc."blixard/blixardd.toml".source.settings;
 }

@@ -5,31 +5,20 @@ let
   inherit (inputs) blixard;
   inherit (import (blixard.templates.default.path + "/flake.nix")) outputs;
 
-  # A real system evaluates all of these. With the stand-in, they must be forced.
-  whole =
-    { config, ... }:
-    builtins.toJSON [
-      (removeAttrs (config.services.blixard or { }) [ "package" ])
-      (config.blixard.vm.spec or null)
-      config.systemd.network
-      config.systemd.services
-    ];
   of = machine: says: {
-    value = builtins.seq machine.config.system.build.toplevel.drvPath (whole machine);
+    value = (machine.config.blixard.vm.runner or machine.config.system.build.toplevel).drvPath;
     inherit says;
   };
   ofNode = settings: of (node settings);
   withModule = module: of ((node { }).extendModules { modules = [ module ]; });
-  ofGuest =
-    settings:
-    of (guest [
-      {
-        blixard.vm = {
-          memory = 512;
-        }
-        // settings;
-      }
-    ]);
+  ofGuestModule = module: of (guest [ module ]);
+  ofGuest = settings: ofGuestModule { blixard.vm = settings; };
+  dropping =
+    option: items: name:
+    ofGuestModule {
+      blixard.vm.${option} = items;
+      microvm.${option} = lib.mkForce [ ];
+    } "microvm.${option}: an override drops ${name}";
   ofCluster = settings: says: {
     value = builtins.toJSON (blixard.lib.mkCluster settings);
     inherit says;
@@ -38,6 +27,12 @@ let
     kind = "tap";
     id = "vm-web";
     mac = "02:00:00:00:00:02";
+  };
+  share = {
+    tag = "media";
+    source = "/srv/media";
+    mountPoint = "/media";
+    protocol = "virtiofs";
   };
   volume = {
     name = "data";
@@ -115,22 +110,17 @@ in
   cache-without-a-key = ofNode {
     caches = [ { url = "http://alpha:5000"; } ];
   } "services.blixard.caches";
-  bridge-among-scripts = of (lib.nixosSystem {
-    modules = [
-      blixard.nixosModules.blixard
-      {
-        services.blixard.enable = true;
-        services.blixard.bridge.enable = true;
-        services.blixard.bridge.uplinks = [ "eno1" ];
-        networking.useNetworkd = false;
-        fileSystems."/" = { };
-        boot.loader.grub.enable = false;
-      }
-    ];
-  }) "services.blixard.bridge.enable: the bridge requires systemd-networkd";
+  bridge-among-scripts = withModule {
+    services.blixard.bridge.enable = true;
+    services.blixard.bridge.uplinks = [ "eno1" ];
+    networking.useNetworkd = false;
+  } "services.blixard.bridge.enable: the bridge requires systemd-networkd";
   no-metrics-to-open = ofNode { metrics.openFirewall = true; } "metrics.openFirewall: the metrics are disabled";
   token-without-metrics = ofNode { metrics.tokenFile = "/run/token"; } "metrics.tokenFile: the metrics are disabled";
-  metrics-on-a-name = ofNode { metrics.listen = "localhost:9440"; } "IP address and port";
+  metrics-on-a-name = ofNode {
+    metrics.enable = true;
+    metrics.listen = "localhost:9440";
+  } "IP address and port";
   hidden-metrics-token = ofNode {
     metrics.enable = true;
     metrics.tokenFile = "/root/token";
@@ -165,50 +155,16 @@ in
     bridge.nat = true;
   } "services.blixard.bridge.nat: NAT requires an IPv4 address on the bridge";
   roles-twice = ofNode { settings.node.roles = [ "server" ]; } "set services.blixard.roles instead";
-  without-nix = of (lib.nixosSystem {
-    modules = [
-      blixard.nixosModules.blixard
-      {
-        services.blixard.enable = true;
-        fileSystems."/" = { };
-        boot.loader.grub.enable = false;
-        nix.enable = false;
-      }
-    ];
-  }) "services.blixard.enable: Blixard needs Nix";
-  evaluator-kept-out = of (lib.nixosSystem {
-    modules = [
-      blixard.nixosModules.blixard
-      {
-        services.blixard.enable = true;
-        fileSystems."/" = { };
-        boot.loader.grub.enable = false;
-        nix.settings.allowed-users = [ "@wheel" ];
-      }
-    ];
-  }) "services.blixard.settings.evaluation.user: nix.settings.allowed-users excludes";
-
+  without-nix = withModule { nix.enable = false; } "services.blixard.enable: Blixard needs Nix";
+  evaluator-kept-out = withModule {
+    nix.settings.allowed-users = [ "@wheel" ];
+  } "services.blixard.settings.evaluation.user: nix.settings.allowed-users excludes";
   unprivileged-nix-daemon = withModule {
     nix.daemonUser = "nix-daemon";
+    nix.settings.experimental-features = [ "local-overlay-store" ];
   } "nix.daemonUser: Blixard writes to the store as root";
 
-  # Errors that the nixpkgs stand-in must detect.
-  misspelt-nixos-option = withModule {
-    networking.firewall.allowedTcpPorts = [ 80 ];
-  } "The option `networking.firewall.allowedTcpPorts' does not exist";
-  misspelt-option-of-a-user = withModule {
-    users.users.microvm.isSystemuser = true;
-  } "The option `users.users.microvm.isSystemuser' does not exist";
-  misspelt-option-of-a-guest = of (guest [
-    blixard.vmProfiles.web
-    { services.nginx.virtualHosts.default.rot = "/srv"; }
-  ]) "The option `services.nginx.virtualHosts.default.rot' does not exist";
-  option-of-test-machines-only = withModule {
-    virtualisation.memorySize = 1024;
-  } "The option `virtualisation.memorySize' does not exist";
-
   # Invalid guest settings.
-  no-memory = of (guest [ ]) "blixard.vm.memory";
   memory-of-text = ofGuest { memory = "512"; } "blixard.vm.memory";
   memory-in-hours = ofGuest {
     memory = "1h";
@@ -242,7 +198,6 @@ in
   } "blixard.vm.agent.enable: the agent has no channel under crosvm";
   agent-socket-elsewhere = of (guest [
     {
-      blixard.vm.memory = 512;
       blixard.vm.hypervisor = "firecracker";
       microvm.firecracker.extraConfig.vsock.uds_path = "/run/web.vsock";
     }
@@ -327,7 +282,6 @@ in
   } "blixard.vm.devices: firecracker does not support PCI passthrough";
   usb-device = of (guest [
     {
-      blixard.vm.memory = 512;
       microvm.devices = [
         {
           bus = "usb";
@@ -338,7 +292,6 @@ in
   ]) "microvm.devices: only the PCI devices in blixard.vm.devices";
   tap-beside-the-spec = of (guest [
     {
-      blixard.vm.memory = 512;
       microvm.interfaces = [
         {
           type = "tap";
@@ -349,7 +302,6 @@ in
   ]) "microvm.interfaces: no host would provide vm-web";
   volume-beside-the-spec = of (guest [
     {
-      blixard.vm.memory = 512;
       microvm.volumes = [
         {
           image = "data.img";
@@ -359,18 +311,9 @@ in
       ];
     }
   ]) "microvm.volumes: no host would provide data.img";
-  share-beside-the-spec = of (guest [
-    {
-      blixard.vm.memory = 512;
-      microvm.shares = [
-        {
-          tag = "media";
-          source = "/srv/media";
-          mountPoint = "/media";
-        }
-      ];
-    }
-  ]) "microvm.shares: no host would provide media";
+  share-beside-the-spec = ofGuestModule {
+    microvm.shares = [ (removeAttrs share [ "protocol" ]) ];
+  } "microvm.shares: no host would provide media";
   secret-for-another-hypervisor =
     ofGuest
       {
@@ -400,7 +343,6 @@ in
   } "blixard.vm.identity.enable: the identity disk is not supported under kvmtool";
   identity-in-a-scripted-initrd = of (guest [
     {
-      blixard.vm.memory = 512;
       blixard.vm.identity.enable = true;
       boot.initrd.systemd.enable = false;
     }
@@ -442,6 +384,25 @@ in
   ]) "blixard.profiles.builder.authorizedKeys";
   worker-without-work = of (guest [ blixard.vmProfiles.worker ]) "blixard.profiles.worker.script";
 
+  # Options of microvm.nix that the spec determines.
+  own-memory = ofGuestModule { microvm.mem = 1024; } "set blixard.vm.memory instead";
+  forced-memory = ofGuestModule { microvm.mem = lib.mkForce 1024; } "set blixard.vm.memory instead";
+  own-vcpus = ofGuestModule { microvm.vcpu = 2; } "set blixard.vm.vcpus instead";
+  own-cid = ofGuestModule { microvm.vsock.cid = 7; } "set blixard.vm.vsockCid instead";
+  own-hypervisor = ofGuestModule {
+    microvm.hypervisor = "cloud-hypervisor";
+    blixard.vm.secrets = [ "key" ];
+  } "set blixard.vm.hypervisor instead";
+  own-credential-file = ofGuestModule {
+    blixard.vm.credentials.key = "web/key";
+    microvm.credentialFiles.key = "/run/key";
+  } "microvm.credentialFiles: an override replaces key";
+  dropped-identity-disk = dropping "volumes" [ ] "the identity disk";
+  dropped-volume = dropping "volumes" [ volume ] "data.img";
+  dropped-interface = dropping "interfaces" [ tap ] "vm-web";
+  dropped-share = dropping "shares" [ share ] "media";
+  dropped-device = dropping "devices" [ "0000:01:00.0" ] "0000:01:00.0";
+
   # Invalid policies.
   unknown-quota = ofCluster { tenants.shop.quota.memory = 1; } "blixard.cluster.tenants.shop.quota.memory";
   quota-without-unit = ofCluster {
@@ -463,6 +424,10 @@ in
         self = { };
       }).nixosConfigurations.alpha.config.system.build.toplevel.drvPath;
     says = "configuration.nix is the template's";
+  };
+  error-in-an-inline-guest = {
+    value = (blixard.lib.mkMicrovms { } { site.blixard.vm.memory = true; }).site.drvPath;
+    says = "In `microvms.site': true";
   };
   nothing-to-deploy = {
     value = (blixard.lib.deployApps { }).x86_64-linux.deploy.program;

@@ -1,17 +1,17 @@
 # The modules' results as texts: configurations of the daemon, its units, specs, the options of a guest.
 inputs:
 let
-  inherit (import ./machines.nix inputs) lib node guest;
+  inherit (import ./machines.nix inputs) lib node guest settingsOf;
   inherit (inputs) blixard;
 
-  toml = settings: (node settings).config.environment.etc."blixard/blixardd.toml".source.unchecked.text;
+  toml = settings: import ./nixpkgs/to-toml.nix { inherit lib; } (settingsOf (node settings));
 
-  # Store paths differ from machine to machine.
+  # The hashes and versions of store paths depend on the revision of nixpkgs.
   plain =
     text:
     lib.concatStrings (
-      map (part: if builtins.isList part then "/nix/store/…-" else part) (
-        builtins.split "/nix/store/[0-9a-z]{32}-" (builtins.unsafeDiscardStringContext text)
+      map (part: if builtins.isList part then "/nix/store/…-${lib.getName (lib.head part)}" else part) (
+        builtins.split "/nix/store/[0-9a-z]{32}-([A-Za-z0-9+._-]+)" (builtins.unsafeDiscardStringContext text)
       )
     );
 
@@ -51,17 +51,21 @@ let
     };
   };
 
-  # Without the options that nothing has set.
-  defined = lib.filterAttrsRecursive (_: value: value != null && value != [ ]);
-
   network =
     settings:
     let
       inherit ((node settings).config) networking systemd;
+      isOurs = name: _: builtins.match "[0-9]+-(br-)?blixard.*" name != null;
+      ports = set: { inherit (set) allowedTCPPorts allowedUDPPorts; };
     in
-    defined {
-      inherit (systemd.network) netdevs networks;
-      inherit (networking) firewall nat;
+    {
+      networkd = lib.mapAttrs (_: file: lib.remove "" (lib.splitString "\n" file.text)) (
+        lib.filterAttrs isOurs systemd.network.units
+      );
+      firewall = ports networking.firewall // {
+        interfaces = lib.mapAttrs (_: ports) networking.firewall.interfaces;
+      };
+      nat = { inherit (networking.nat) enable internalInterfaces; };
     };
 
   # The same beside NetworkManager, as the installer of NixOS sets it up.
@@ -151,12 +155,12 @@ lib.mapAttrs (_: plain) {
         ];
       };
       machine = host.extendModules {
-        modules = [ { networking.proxy.envVars.https_proxy = "http://proxy.example.org:3128"; } ];
+        modules = [ { networking.proxy.httpsProxy = "http://proxy.example.org:3128"; } ];
       };
       inherit (machine.config) nix systemd;
     in
     text {
-      inherit (systemd.services.blixardd) environment;
+      environment = removeAttrs systemd.services.blixardd.environment [ "PATH" ];
       nix = {
         inherit (nix.settings)
           connect-timeout
@@ -174,12 +178,15 @@ lib.mapAttrs (_: plain) {
         settings.storage.data_dir = "/srv/blixard";
       };
       inherit (machine.config) nix systemd users;
+      ours = lib.filterAttrs (name: _: lib.hasInfix "blixard" name || name == "microvm");
     in
-    text (defined {
+    text {
       inherit (nix) nrBuildUsers;
-      inherit (systemd) slices tmpfiles;
-      inherit (users) groups users;
-    });
+      slices = lib.mapAttrs (_: slice: slice.sliceConfig) (ours systemd.slices);
+      tmpfiles = ours systemd.tmpfiles.settings;
+      groups = lib.attrNames (ours users.groups);
+      users = lib.mapAttrs (_: user: { inherit (user) group isSystemUser; }) (ours users.users);
+    };
   # Of a host by itself: what it starts has to be fenced when others come.
   "blixard-lease.service" = unit (units { }).blixard-lease;
   "blixard-drain.service" = unit (units { }).blixard-drain;

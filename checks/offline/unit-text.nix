@@ -18,7 +18,8 @@ section "Unit" (
     After = toString service.after;
     Wants = toString service.wants;
   }
-  // service.unitConfig or { }
+  # The triggers are a store path that changes with the configuration.
+  // removeAttrs service.unitConfig [ "X-Restart-Triggers" ]
 )
 + "\n"
 + section "Service" (

@@ -15,7 +15,7 @@ let
       value;
   unchecked = (pkgs.formats.toml { }).generate "blixardd.toml" (written settings);
 
-  checked = pkgs.runCommandLocal "blixardd.toml" { passthru = { inherit unchecked; }; } ''
+  checked = pkgs.runCommandLocal "blixardd.toml" { passthru.settings = written settings; } ''
     if ! ${package}/bin/blixardd --config ${unchecked} --check-config; then
       echo "services.blixard.settings is invalid; ${package}/share/doc/blixard/blixardd.toml describes every key." >&2
       exit 1

@@ -1,5 +1,5 @@
 {
-  description = "Stands in for nixpkgs where that cannot be fetched";
+  description = "Stands in for nixpkgs in the scenarios that build a guest or a node's files";
 
   # The scenario copies two directories next to this file: `lib/` of nixpkgs, and `boot/` with a kernel and a few
   # modules.
@@ -11,22 +11,18 @@
           nixosSystem =
             {
               modules,
-              system ? "x86_64-linux",
               specialArgs ? { },
               ...
             }:
             let
               evaluated = final.evalModules {
                 class = "nixos";
-                specialArgs = {
-                  modulesPath = "${./.}/nixos/modules";
-                }
-                // specialArgs;
+                inherit specialArgs;
                 modules = [
                   ./options.nix
                   ./guest.nix
                   ./services.nix
-                  { _module.args.pkgs = final.mkDefault packages.${system}; }
+                  { _module.args.pkgs = final.mkDefault pkgs; }
                 ]
                 ++ modules;
               };
@@ -34,15 +30,13 @@
             evaluated // { inherit (evaluated._module.args) pkgs; };
         }
       );
-      packages = lib.genAttrs [
-        "x86_64-linux"
-        "aarch64-linux"
-        "x86_64-darwin"
-        "aarch64-darwin"
-      ] (system: import ./packages.nix { inherit lib system; });
+      pkgs = import ./packages.nix {
+        inherit lib;
+        system = "x86_64-linux";
+      };
     in
     {
       inherit lib;
-      legacyPackages = packages;
+      legacyPackages.x86_64-linux = pkgs;
     };
 }

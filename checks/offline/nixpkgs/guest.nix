@@ -62,47 +62,7 @@ let
     (cd root && find . | sort | cpio --quiet -o -H newc -R 0:0) | gzip -1n > $out/initrd
   '';
 
-  # The assertions that NixOS makes about a machine that boots from its own disks.
-  ofMachines = [
-    {
-      assertion = config.fileSystems ? "/";
-      message = "The fileSystems option does not specify your root file system.";
-    }
-    {
-      assertion = config.boot.loader.grub.enable -> config.boot.loader.grub.devices != [ ];
-      message = "You must set the option boot.loader.grub.devices to make the system bootable.";
-    }
-  ];
-  asserted = config.assertions ++ lib.optionals (!(options ? microvm)) ofMachines;
-  failed = map ({ message, ... }: message) (lib.filter ({ assertion, ... }: !assertion) asserted);
-
-  # The module system reports an unknown option of a submodule only when that submodule is evaluated. NixOS evaluates all of them to
-  # build a system, so this does too.
-  isValid =
-    value:
-    if lib.isList value then
-      lib.all isValid value
-    else if lib.isAttrs value && !(value ? outPath) then
-      lib.all isValid (lib.attrValues value)
-    else
-      builtins.seq value true;
-  listed = lib.getAttrs [
-    "documentation"
-    "environment"
-    "networking"
-    "nix"
-    "systemd"
-    "users"
-  ] config;
-  # microvm.nix cannot compute the mounts of a guest without a store, which only this stand-in can boot.
-  hasStore =
-    !(options ? microvm)
-    || config.microvm.storeOnDisk
-    || lib.any (share: share.source == builtins.storeDir) config.microvm.shares;
-  fileSystems = lib.optionalAttrs hasStore config.fileSystems;
-  # Evaluating these paths may import a generated file, which `nix flake check --no-build` cannot do.
-  virtualisation = removeAttrs config.virtualisation [ "additionalPaths" ];
-  services = removeAttrs config.services [ "blixard" ];
+  failed = lib.catAttrs "message" (lib.filter ({ assertion, ... }: !assertion) config.assertions);
 
   # A node's system includes its files in /etc. Those of a guest are not used here.
   etc = lib.optionals (!(options ? microvm)) (lib.catAttrs "source" (lib.attrValues config.environment.etc));
@@ -151,12 +111,6 @@ in
         if failed != [ ] then
           throw "\nFailed assertions:\n${lib.concatMapStrings (message: "- ${message}\n") failed}"
         else
-          assert isValid [
-            listed
-            fileSystems
-            virtualisation
-            services
-          ];
           pkgs.runCommand "toplevel" { inherit etc; } ''
             mkdir $out
             ln -s ${init} $out/init

@@ -188,7 +188,6 @@ lib.fix (
         text = "#!/usr/bin/python3\n${text}";
         executable = true;
       };
-    writers.writeJSON = name: value: pkgs.writeText name (builtins.toJSON value);
     replaceVars = file: _: builtins.readFile file;
     runtimeShell = "/bin/bash";
     linkFarm =
@@ -211,30 +210,16 @@ lib.fix (
         grep ^/nix/store/ graph | sort -u > $out/store-paths
       '';
 
-    mkShell = { packages }: runCommand "shell" { inherit packages; } "touch $out";
-    nixosOptionsDoc =
-      { options, ... }:
-      {
-        optionsCommonMark = pkgs.writeText "options.md" (
-          lib.concatMapStrings ({ name, ... }: "## ${name}\n") (lib.optionAttrSetToDocList options)
-        );
-      };
     # Uses the workspace binaries that were already built on this machine.
     rustPlatform.buildRustPackage =
       {
         pname,
         version,
         src,
-        cargoLock,
         meta,
         ...
-      }@arguments:
+      }:
       let
-        # As in nixpkgs, another source or main program makes another derivation.
-        environment = {
-          inherit src;
-          NIX_MAIN_PROGRAM = meta.mainProgram;
-        };
         # A guest cannot follow a link to its host's files.
         install =
           if pname == "blixard-guest" then
@@ -242,17 +227,14 @@ lib.fix (
           else
             "ln -s /usr/local/bin/blixard /usr/local/bin/blixardd $out/bin/";
       in
-      shell pname environment ''
+      shell pname { } ''
         mkdir -p $out/bin
         ${install}
       ''
       // {
         inherit pname version meta;
-        overrideAttrs =
-          change: pkgs.rustPlatform.buildRustPackage (arguments // lib.toFunction change arguments);
-        lock = builtins.seq (builtins.fromTOML (builtins.readFile cargoLock.lockFile)) null;
       };
-    # Builds the test's machines without running them.
+    # Provides the files of a test's machines, which the scenario `nixos_tests` installs on test hosts.
     testers.runNixOSTest =
       module:
       let
@@ -260,13 +242,11 @@ lib.fix (
           modules = [
             module
             {
-              options = {
-                name = lib.mkOption { type = lib.types.str; };
-                nodes = lib.mkOption { type = lib.types.lazyAttrsOf lib.types.deferredModule; };
-                testScript = lib.mkOption { type = lib.types.lines; };
-                globalTimeout = lib.mkOption { type = lib.types.int; };
+              options.nodes = lib.mkOption { type = lib.types.lazyAttrsOf lib.types.deferredModule; };
+              config._module = {
+                args = { inherit pkgs; };
+                check = false;
               };
-              config._module.args = { inherit pkgs; };
             }
           ];
         };
@@ -275,17 +255,9 @@ lib.fix (
           lib.nixosSystem {
             modules = [
               node
-              ./nixos/modules/virtualisation/qemu-vm.nix
-              {
-                networking.hostName = lib.mkDefault name;
-                # The test driver boots the machines, so they need no real root file system.
-                fileSystems."/" = { };
-                boot.loader.grub.enable = false;
-              }
+              { networking.hostName = lib.mkDefault name; }
             ];
           };
-        machine = name: node: (system name node).config.system.build.toplevel;
-        machines = lib.attrValues (lib.mapAttrs machine evaluated.config.nodes);
         # A machine's files in /etc.
         etc =
           name: node:
@@ -327,12 +299,8 @@ lib.fix (
               path = pkgs.linkFarm "specialisations" switches;
             }
           ];
-        driver = pkgs.writeShellScriptBin "nixos-test-driver" "exit 1 # ${toString machines}";
       in
-      runCommand "vm-test-run-${evaluated.config.name}" {
-        inherit (evaluated.config) testScript;
-        inherit machines;
-        passthru.driverInteractive = driver;
+      runCommand "vm-test-run" {
         passthru.system = lib.mapAttrs currentSystem evaluated.config.nodes;
         passthru.etc = lib.mapAttrs etc evaluated.config.nodes;
         # The store paths that each machine starts with, except for sources.
@@ -375,43 +343,18 @@ lib.fix (
       "/usr/bin/systemctl"
     ];
     util-linux = linked "util-linux" [ "/usr/bin/flock" ];
-    inherit linked;
     python3Packages.supervisor = nothing "supervisor";
   }
   // lib.genAttrs [
-    "alioth"
     "bubblewrap"
-    "cargo"
-    "cargo-nextest"
-    "clippy"
-    "cloud-hypervisor"
-    "crosvm"
-    "curl"
-    "deadnix"
     "erofs-utils"
-    "expect"
-    "firecracker"
     "gitMinimal"
     "installShellFiles"
     "jq"
-    "kvmtool"
-    "libguestfs"
-    "libguestfs-appliance"
     "libusb1"
-    "netcat"
     "nftables"
-    "nixfmt"
-    "nixfmt-tree"
-    "openresolv"
-    "parted"
-    "postgresql_17"
     "procps"
     "python3"
-    "rustc"
-    "rustfmt"
-    "squashfs-tools-ng"
-    "statix"
-    "stratovirt"
     "time"
     "virtiofsd"
     "wireguard-go"

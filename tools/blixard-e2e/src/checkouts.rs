@@ -1,7 +1,8 @@
-//! Copies third-party checkouts to a test host: the nixpkgs library with a stand-in for the rest of nixpkgs, and an
-//! unmodified microvm.nix.
+//! Copies third-party checkouts to a test host: an unmodified microvm.nix, and either nixpkgs or its library with a
+//! stand-in for the rest.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context as _;
 
@@ -15,20 +16,31 @@ pub const DIR: &str = "/root/beside";
 /// Kernel modules that the stand-in's guests load.
 const MODULES: [&str; 4] = ["failover", "net_failover", "virtio_net", "virtio_blk"];
 
-/// Copies both checkouts to `nixpkgs` and `microvm.nix` in [`DIR`].
-pub fn prepare(host: &Host, nixpkgs_lib: &Path, microvm_nix: &Path) -> anyhow::Result<()> {
-    let lib = nixpkgs_lib.join("lib");
-    for (file, what) in
-        [(lib.join("default.nix"), "nixpkgs.lib"), (microvm_nix.join("flake.nix"), "microvm.nix")]
-    {
-        anyhow::ensure!(file.exists(), "{} does not exist; expected a checkout of {what}", file.display());
-    }
+/// Copies the checkouts to `nixpkgs` and `microvm.nix` in [`DIR`].
+pub fn prepare_real(host: &Host, nixpkgs: &Path, microvm_nix: &Path) -> anyhow::Result<()> {
+    require(&nixpkgs.join("nixos/lib/eval-config.nix"), "nixpkgs")?;
+    copy_inputs(host, nixpkgs, microvm_nix)
+}
+
+fn require(file: &Path, repository: &str) -> anyhow::Result<()> {
+    anyhow::ensure!(file.exists(), "{} does not exist; expected a checkout of {repository}", file.display());
+    Ok(())
+}
+
+fn copy_inputs(host: &Host, nixpkgs: &Path, microvm_nix: &Path) -> anyhow::Result<()> {
+    require(&microvm_nix.join("flake.nix"), "microvm.nix")?;
     host.run_ok(&["rm", "-rf", &format!("{DIR}/nixpkgs"), &format!("{DIR}/microvm.nix")])?;
     host.run_ok(&["mkdir", "-p", DIR])?;
-    let standin = Workspace::here()?.root().join("checks/offline/nixpkgs");
-    copy_tree(host, &standin, &format!("{DIR}/nixpkgs"))?;
+    copy_tree(host, nixpkgs, &format!("{DIR}/nixpkgs"))?;
+    copy_tree(host, microvm_nix, &format!("{DIR}/microvm.nix"))
+}
+
+/// Like [`prepare_real`], with the stand-in as `nixpkgs`. `nixpkgs_lib` may also be a checkout of nixpkgs.
+pub fn prepare(host: &Host, nixpkgs_lib: &Path, microvm_nix: &Path) -> anyhow::Result<()> {
+    let lib = nixpkgs_lib.join("lib");
+    require(&lib.join("default.nix"), "nixpkgs.lib")?;
+    copy_inputs(host, &Workspace::here()?.root().join("checks/offline/nixpkgs"), microvm_nix)?;
     copy_tree(host, &lib, &format!("{DIR}/nixpkgs/lib"))?;
-    copy_tree(host, microvm_nix, &format!("{DIR}/microvm.nix"))?;
     host.shell(&format!(
         "mkdir -p {DIR}/nixpkgs/boot; cp /boot/vmlinuz-* {DIR}/nixpkgs/boot/vmlinuz; \
          for module in {}; do \
@@ -39,7 +51,7 @@ pub fn prepare(host: &Host, nixpkgs_lib: &Path, microvm_nix: &Path) -> anyhow::R
 }
 
 /// The parts of this repository that belong to the flake.
-const OURS: [&str; 18] = [
+pub(crate) const OURS: [&str; 18] = [
     ".cargo",
     "Cargo.lock",
     "Cargo.toml",
@@ -68,23 +80,26 @@ pub fn prepare_ours(host: &Host) -> anyhow::Result<()> {
     OURS.iter().try_for_each(|name| copy_tree(host, &workspace.root().join(name), &format!("{there}/{name}")))
 }
 
-/// Copies the flake of test cases to `cases` in [`DIR`].
-pub fn prepare_cases(host: &Host) -> anyhow::Result<()> {
+/// Adds `nixpkgs` in [`DIR`] to the host's store, and returns its flake URL. With any other URL, each Nix process
+/// would hash all files again.
+pub fn store_nixpkgs(host: &Host) -> anyhow::Result<String> {
+    let add = ["nix", "store", "add", "--name", "source", &format!("{DIR}/nixpkgs")];
+    let path = host.run_within(Duration::from_mins(20), &add, &[])?.ok()?;
+    let path = path.trim();
+    let hash = host.run_ok(&["nix-store", "--query", "--hash", path])?;
+    let hash = host.run_ok(&["nix", "hash", "convert", hash.trim()])?;
+    Ok(format!("path:{path}?narHash={}", hash.trim().replace('+', "%2B").replace('=', "%3D")))
+}
+
+/// Copies the flake of test cases to `cases` in [`DIR`], and locks it with the nixpkgs at this URL.
+pub fn prepare_cases(host: &Host, nixpkgs: &str) -> anyhow::Result<()> {
     let there = format!("{DIR}/cases");
     host.run_ok(&["rm", "-rf", &there])?;
     copy_tree(host, &Workspace::here()?.root().join("checks/offline"), &there)?;
-    // The stand-in is copied separately, and the snapshots are not needed.
-    host.run_ok(&["rm", "-rf", &format!("{there}/nixpkgs"), &format!("{there}/snapshots")]).map(drop)
-}
-
-/// Returns the `--override-input` arguments that point Blixard's flake at the copied checkouts.
-#[must_use]
-pub fn overridden() -> Vec<String> {
-    let inputs = [("nixpkgs", "nixpkgs"), ("microvm", "microvm.nix")];
-    let words = |(input, dir): &(&str, &str)| {
-        ["--override-input".to_owned(), (*input).to_owned(), format!("path:{DIR}/{dir}")]
-    };
-    inputs.iter().flat_map(words).collect()
+    host.shell(&format!(
+        "cd {there}; sed -i 's,path:{DIR}/nixpkgs,{nixpkgs},' flake.nix; nix flake lock path:$PWD"
+    ))
+    .map(drop)
 }
 
 /// Rewrites and locks the inputs of Blixard's flake on the host, so that it uses the copied checkouts.
@@ -111,8 +126,29 @@ pub fn make_account(host: &Host) -> anyhow::Result<()> {
 /// Copies a local directory or file to a host, owned by root and without `.git`.
 pub fn copy_tree(host: &Host, from: &Path, to: &str) -> anyhow::Result<()> {
     let to = host.see(to)?;
-    let (from, to) = (from.display().to_string(), to.display().to_string());
-    let copy = ["cp", "-a", "--no-preserve=ownership", &from, &to];
-    process::run(&copy).with_context(|| format!("cannot copy {from} to {}", host.name()))?;
-    process::run(&["rm", "-rf", &format!("{to}/.git")]).map(drop)
+    let context = || format!("cannot copy {} to {}", from.display(), host.name());
+    let mut sources = vec![from.to_owned()];
+    // The history of nixpkgs has several GiB, so `.git` is not even read.
+    if from.is_dir() {
+        std::fs::create_dir_all(&to).with_context(context)?;
+        let entries = std::fs::read_dir(from)?.map(|entry| Ok(entry?.path()));
+        sources = entries.collect::<std::io::Result<_>>().with_context(context)?;
+        sources.retain(|path| !path.ends_with(".git"));
+    }
+    for source in sources {
+        let (source, to) = (source.display().to_string(), to.display().to_string());
+        process::run(&["cp", "-a", "--no-preserve=ownership", &source, &to]).with_context(context)?;
+    }
+    Ok(())
+}
+
+/// Removes the escape sequences with which Nix colours its messages.
+pub(crate) fn without_colours(text: &str) -> String {
+    let mut plain = String::new();
+    let mut rest = text;
+    while let Some((before, after)) = rest.split_once('\u{1b}') {
+        plain.push_str(before);
+        rest = after.split_once('m').map_or("", |(_, rest)| rest);
+    }
+    plain + rest
 }

@@ -1,188 +1,128 @@
-//! Checks the repository's Nix code. All files must parse. With checkouts of the nixpkgs library and microvm.nix,
-//! everything must also evaluate to its snapshot, and invalid settings must fail with the expected message.
+//! Evaluates the repository's Nix code with checkouts of nixpkgs and microvm.nix: the flake's outputs, and the cases in
+//! `checks/offline`. It builds nothing.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::path::PathBuf;
+mod cases;
+mod repl;
+mod test_scripts;
+
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use serde_json::Value;
 
-use super::{Area, Context, Needs, Scenario, Skipped, Tier};
+use self::cases::{Case, Group};
+use self::repl::Evaluation;
+use super::{Area, Context, Needs, Scenario, Tier};
+use crate::Workspace;
 use crate::checkouts::{self, DIR};
 use crate::host::Host;
-use crate::{Output, Workspace};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "nix_evaluates",
-    shows: "flake, modules, profiles, templates and checks parse, and evaluate to their snapshots",
-    tier: Tier::Ci,
+    shows: "flake outputs, templates, profiles, the manual's code and the module cases evaluate with real nixpkgs",
+    tier: Tier::Long,
     area: Area::Nix,
-    needs: Needs::Blixard,
+    needs: Needs::TestHosts,
     run,
 };
 
-/// If this variable is set, snapshots are written instead of compared.
-const UPDATE: &str = "BLIXARD_UPDATE_SNAPSHOTS";
+/// If this variable is set, only the checks that it names run. Names are separated by commas.
+const SELECTION: &str = "BLIXARD_NIX_CHECKS";
+/// The name of `nix flake check` in the selection. The other names are those of the groups.
+const FLAKE: &str = "flake";
+
+/// The number of processes that share the cases.
+const EVALUATORS: usize = 2;
+/// Timeout of one Nix process, on a busy machine.
+const TIME_LIMIT: Duration = Duration::from_hours(1);
+/// Makes a Nix process that retains too many systems fail before it exhausts the machine's memory.
+const HEAP_LIMIT: &str = "GC_MAXIMUM_HEAP_SIZE=8G";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
-    let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib");
-    let microvm = context.beside("BLIXARD_MICROVM_NIX", "microvm-nix/microvm.nix");
+    let nixpkgs = context.beside("BLIXARD_NIXPKGS", "NixOS/nixpkgs")?;
+    let microvm = context.beside("BLIXARD_MICROVM_NIX", "microvm-nix/microvm.nix")?;
+    let selection = select(std::env::var(SELECTION).ok().as_deref())?;
     let host = &context.host()?;
+    checkouts::prepare_real(host, &nixpkgs, &microvm)?;
     checkouts::prepare_ours(host)?;
-    let parsed = everything_parses(host)?;
-    host.copy_in(&context.binaries()?.blixardd, "/usr/local/bin/blixardd", 0o755)?;
-    let taken = daemon_accepts_configurations(host)?;
-    let (lib, microvm) = match (lib, microvm) {
-        (Ok(lib), Ok(microvm)) => (lib, microvm),
-        (Err(why), _) | (_, Err(why)) if why.is::<Skipped>() => {
-            let text = format!(
-                "{parsed} files parse and the daemon accepts {taken} configurations; to evaluate them, \
-                     {why}"
-            );
-            return Err(Skipped(text).into());
+    let nixpkgs_url = checkouts::store_nixpkgs(host)?;
+    checkouts::prepare_cases(host, &nixpkgs_url)?;
+
+    let mut cases = Vec::new();
+    for group in Group::ALL.into_iter().filter(|group| selection.contains(&group.name())) {
+        cases.extend(group.list(host)?);
+    }
+    let (evaluations, flake) = std::thread::scope(|scope| {
+        let flake =
+            scope.spawn(|| if selection.contains(&FLAKE) { check_flake(host, &nixpkgs_url) } else { Ok(()) });
+        (evaluate_all(host, &cases), join(flake))
+    });
+    let evaluations = evaluations?;
+
+    let workspace = Workspace::here()?;
+    let mut failures: Vec<String> = flake.err().iter().map(|error| format!("{error:#}")).collect();
+    for (case, evaluation) in &evaluations {
+        if let Err(error) = case.check(evaluation, workspace.root()) {
+            failures.push(format!("{} {}: {error:#}", case.group.name(), case.name));
         }
-        (Err(error), _) | (_, Err(error)) => return Err(error),
+    }
+    ensure!(failures.is_empty(), "{}\n\nfailed checks: {}", failures.join("\n\n"), failures.len());
+
+    let scripts = evaluations.iter().filter(|(case, _)| case.group == Group::TestScripts);
+    let scripts = scripts.map(|(case, evaluation)| Ok((case.name.as_str(), evaluation.text()?)));
+    test_scripts::check(&scripts.collect::<anyhow::Result<Vec<_>>>()?, &nixpkgs, &workspace)
+}
+
+/// Returns the names of the selected checks.
+fn select(names: Option<&str>) -> anyhow::Result<Vec<&'static str>> {
+    let known: Vec<&str> = [FLAKE].into_iter().chain(Group::ALL.map(Group::name)).collect();
+    let Some(names) = names else { return Ok(known) };
+    let find = |name| {
+        let found = known.iter().copied().find(|known| *known == name);
+        found.with_context(|| format!("unknown check {name:?}; available: {}", known.join(", ")))
     };
-    checkouts::prepare(host, &lib, &microvm)?;
-    checkouts::prepare_cases(host)?;
-
-    compare(host, "snapshots", &snapshots_dir()?)?;
-    compare(host, "pages", &Workspace::here()?.root().join("docs/reference"))?;
-    invalid_cases_are_rejected(host)?;
-    evaluate(host, "path:/root/beside/cases#evaluated", "x: x").context("evaluating the valid cases")?;
-    let failures = evaluate(host, &format!("path:{DIR}/cases#failures"), "x: x")?;
-    ensure!(failures.as_array().is_some_and(Vec::is_empty), "tests of expected.nix failed: {failures:#}");
-    checks_build(host)?;
-    invalid_settings_fail_the_build(host)?;
-    flake_checks_pass(host)
+    names.split(',').map(find).collect()
 }
 
-/// Builds the derivations of `built.nix`, each of which is a test.
-fn checks_build(host: &Host) -> anyhow::Result<()> {
-    let cases = format!("path:{DIR}/cases#built");
-    let names: Vec<String> = serde_json::from_value(evaluate(host, &cases, "builtins.attrNames")?)?;
-    ensure!(!names.is_empty(), "{cases} is empty");
-    names.iter().try_for_each(|name| build(host, &format!("{cases}.{name}"))?.ok().map(drop))
+/// Deals the cases to the evaluators in turn, because neighbouring cases take about the same time.
+fn evaluate_all<'a>(host: &Host, cases: &'a [Case]) -> anyhow::Result<Vec<(&'a Case, Evaluation)>> {
+    let evaluate_share = |first| {
+        let share: Vec<&Case> = cases.iter().skip(first).step_by(EVALUATORS).collect();
+        let expressions: Vec<String> = share.iter().map(|case| case.expression()).collect();
+        Ok(share.into_iter().zip(repl::evaluate(host, &expressions)?).collect::<Vec<_>>())
+    };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> =
+            (0..EVALUATORS).map(|first| scope.spawn(move || evaluate_share(first))).collect();
+        let shares = threads.into_iter().map(join).collect::<anyhow::Result<Vec<_>>>()?;
+        Ok(shares.into_iter().flatten().collect())
+    })
 }
 
-/// Each case of `unbuildable.nix` evaluates, and the real `blixardd --check-config` then fails its build.
-fn invalid_settings_fail_the_build(host: &Host) -> anyhow::Result<()> {
-    let cases = format!("path:{DIR}/cases#unbuildable");
-    let expected =
-        evaluate(host, &cases, "builtins.mapAttrs (_: case: builtins.seq case.value.drvPath case.says)")?;
-    let expected: BTreeMap<String, String> = serde_json::from_value(expected)?;
-    ensure!(!expected.is_empty(), "{cases} is empty");
-    for (name, message) in expected {
-        let log = plain(&build(host, &format!("{cases}.{name}.value"))?.refused()?);
-        for part in [message.as_str(), "services.blixard.settings"] {
-            ensure!(log.contains(part), "the build log of {name} lacks {part:?}: {log}");
-        }
+fn join<T>(thread: std::thread::ScopedJoinHandle<'_, T>) -> T {
+    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// Runs `nix flake check` without builds. No output may print a warning.
+fn check_flake(host: &Host, nixpkgs_url: &str) -> anyhow::Result<()> {
+    let (flake, microvm_url) = (format!("path:{DIR}/blixard"), format!("path:{DIR}/microvm.nix"));
+    let mut argv =
+        vec!["env", HEAP_LIMIT, "nix", "flake", "check", "--no-build", "--no-write-lock-file", &flake];
+    argv.extend(["--override-input", "nixpkgs", nixpkgs_url, "--override-input", "microvm", &microvm_url]);
+    let output = host.run_within(TIME_LIMIT, &argv, &[])?;
+    if output.stderr.contains("evaluation warning:") {
+        return Err(output.unexpected("printed a warning"));
     }
-    Ok(())
+    output.ok().map(drop)
 }
 
-fn build(host: &Host, reference: &str) -> anyhow::Result<Output> {
-    host.run(&["nix", "build", "--no-link", "--no-write-lock-file", "--print-build-logs", reference])
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn snapshots_dir() -> anyhow::Result<PathBuf> {
-    Ok(Workspace::here()?.root().join("checks/offline/snapshots"))
-}
-
-/// Returns the number of files.
-fn everything_parses(host: &Host) -> anyhow::Result<usize> {
-    let files = host.run_ok(&["find", &format!("{DIR}/blixard"), "-name", "*.nix"])?;
-    let files: Vec<&str> = files.lines().collect();
-    ensure!(files.len() > 30, "only {} Nix files were found", files.len());
-    host.run_ok(&[&["nix-instantiate", "--parse"], files.as_slice()].concat()).map(drop)?;
-    Ok(files.len())
-}
-
-/// Checks that the real daemon accepts the module's configurations, and returns their number.
-fn daemon_accepts_configurations(host: &Host) -> anyhow::Result<usize> {
-    let dir = format!("{DIR}/blixard/checks/offline/snapshots");
-    let listed = host.run_ok(&["find", &dir, "-name", "*.toml"])?;
-    for file in listed.lines() {
-        host.run_ok(&["blixardd", "--config", file, "--check-config"])?;
+    #[test]
+    fn unknown_check_error_lists_available_ones() {
+        assert_eq!(select(Some("snippets,flake")).unwrap(), ["snippets", "flake"]);
+        let error = select(Some("snippet")).unwrap_err().to_string();
+        assert!(error.starts_with("unknown check \"snippet\"; available: flake, "), "{error}");
     }
-    ensure!(listed.lines().count() > 1, "there are no snapshots of blixardd.toml in {dir}");
-    Ok(listed.lines().count())
-}
-
-fn evaluate(host: &Host, reference: &str, apply: &str) -> anyhow::Result<Value> {
-    let argv = ["nix", "eval", "--json", "--no-write-lock-file", reference, "--apply", apply];
-    let json = host.run_ok(&argv)?;
-    serde_json::from_str(&json).with_context(|| format!("{reference} evaluated to invalid JSON: {json}"))
-}
-
-/// Compares the texts in an output of the cases with the files in a directory.
-fn compare(host: &Host, output: &str, dir: &std::path::Path) -> anyhow::Result<()> {
-    let texts = evaluate(host, &format!("path:{DIR}/cases#{output}"), "x: x")?;
-    let texts: BTreeMap<String, String> = serde_json::from_value(texts)?;
-    let mut other = Vec::new();
-    for (name, text) in texts {
-        let file = dir.join(&name);
-        let is_json = file.extension().is_some_and(|extension| extension == "json");
-        let text = if is_json { pretty(&text)? } else { text };
-        if std::env::var_os(UPDATE).is_some() {
-            fs::create_dir_all(dir)?;
-            fs::write(&file, &text)?;
-        } else if fs::read_to_string(&file).unwrap_or_default() != text {
-            other.push(format!("{} should be:\n{text}", file.display()));
-        }
-    }
-    ensure!(
-        other.is_empty(),
-        "outdated snapshots: {}; update them with `cargo xtask nix --update`:\n{}",
-        other.len(),
-        other.join("\n")
-    );
-    Ok(())
-}
-
-fn pretty(json: &str) -> anyhow::Result<String> {
-    Ok(serde_json::to_string_pretty(&serde_json::from_str::<Value>(json)?)? + "\n")
-}
-
-/// Checks that every invalid setting fails with its expected message.
-fn invalid_cases_are_rejected(host: &Host) -> anyhow::Result<()> {
-    let cases = format!("path:{DIR}/cases#refused");
-    let mentions = evaluate(host, &cases, "builtins.mapAttrs (_: case: case.says)")?;
-    let mentions: BTreeMap<String, String> = serde_json::from_value(mentions)?;
-    ensure!(mentions.len() > 20, "there are only {} cases", mentions.len());
-    let mut wrong = Vec::new();
-    for (name, words) in mentions {
-        let reference = format!("{cases}.{name}.value");
-        let output = host.run(&["nix", "eval", "--json", "--no-write-lock-file", &reference])?;
-        if output.status.success() {
-            wrong.push(format!("{name} was not rejected"));
-        } else if !plain(&output.stderr).contains(&words) {
-            wrong.push(format!("{name} did not print {words:?} but\n{}", output.stderr.trim_end()));
-        }
-    }
-    ensure!(wrong.is_empty(), "failed cases: {}\n{}", wrong.len(), wrong.join("\n\n"));
-    Ok(())
-}
-
-/// Removes colours and collapses whitespace.
-fn plain(text: &str) -> String {
-    let mut plain = String::new();
-    let mut rest = text;
-    while let Some((before, after)) = rest.split_once('\u{1b}') {
-        plain.push_str(before);
-        rest = after.split_once('m').map_or("", |(_, rest)| rest);
-    }
-    (plain + rest).split_whitespace().collect::<Vec<_>>().join(" ")
-}
-
-/// Runs `nix flake show` and `nix flake check` with the stand-in inputs.
-fn flake_checks_pass(host: &Host) -> anyhow::Result<()> {
-    let flake = format!("path:{DIR}/blixard");
-    let inputs = checkouts::overridden();
-    let inputs: Vec<&str> = inputs.iter().map(String::as_str).collect();
-    let common = ["--no-write-lock-file", &flake];
-    host.run_ok(&[&["nix", "flake", "show", "--json", "--all-systems"], &inputs[..], &common].concat())?;
-    host.run_ok(&[&["nix", "flake", "check", "--no-build", "--all-systems"], &inputs[..], &common].concat())
-        .map(drop)
 }

@@ -1,0 +1,15 @@
+# The script of each NixOS test, after the type hints that the test driver puts before it for `ty` and `ruff`.
+{ nixpkgs, blixard, ... }:
+let
+  inherit (nixpkgs) lib;
+  hints = builtins.readFile (nixpkgs + "/nixos/lib/test-script-prepend.py");
+  typedScript =
+    _: test:
+    let
+      names = lib.attrNames test.config.nodes;
+      machines = lib.unique (names ++ lib.optional (lib.length names == 1) "machine");
+      declare = name: "${lib.replaceStrings [ "-" ] [ "_" ] name} = create_fake_qemu_machine()\n";
+    in
+    hints + lib.concatMapStrings declare machines + test.config.testScript;
+in
+lib.mapAttrs typedScript (lib.filterAttrs (name: _: lib.hasPrefix "vm-" name) blixard.checks.x86_64-linux)
