@@ -1,16 +1,20 @@
 //! Checks that every test filter and scenario that the docs name matches a test.
 //!
 //! `cargo test FILTER` succeeds when nothing matches, so a renamed test would silently void the promise that cites it.
+//! Each guarantee must also name a test that CI runs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context as _;
-use blixard_e2e::{Workspace, scenario};
+use blixard_e2e::Workspace;
+use blixard_e2e::scenario::{self, Tier};
 use serde::Deserialize;
 
 use crate::step;
+
+const GUARANTEES: &str = "docs/reference/guarantees.md";
 
 /// A compiled test program and the names of its tests.
 struct TestBinary {
@@ -55,8 +59,43 @@ pub(super) fn check(workspace: &Workspace) -> anyhow::Result<()> {
             }
         }
     }
+    let guarantees = fs::read_to_string(workspace.root().join(GUARANTEES))
+        .with_context(|| format!("cannot read {GUARANTEES}"))?;
+    let in_ci = scenario::all().filter(|scenario| scenario.tier == Tier::Ci);
+    let in_ci: Vec<&str> = in_ci.map(|scenario| scenario.name).collect();
+    problems.extend(guarantees_outside_ci(&guarantees, &in_ci).iter().map(|number| {
+        format!("{GUARANTEES}: guarantee {number} names no test that CI runs; add a Cargo test or a scenario of `Tier::Ci`")
+    }));
     anyhow::ensure!(problems.is_empty(), "{}", problems.join("\n"));
     Ok(())
+}
+
+/// The numbers of the list items that name neither a Cargo test nor one of the scenarios `in_ci`.
+fn guarantees_outside_ci(text: &str, in_ci: &[&str]) -> Vec<u32> {
+    let runs_in_ci = |command: &String| match command.split_once("cargo xtask e2e ") {
+        Some((_, arguments)) => Selection::parse(arguments).filters.iter().any(|name| in_ci.contains(name)),
+        None => cargo_test_selection(command).is_some(),
+    };
+    let mut outside = Vec::new();
+    let mut lines = text.lines().peekable();
+    while let Some(line) = lines.next() {
+        let Some(number) = line.split_once(". ").and_then(|(number, _)| number.parse().ok()) else {
+            continue;
+        };
+        let mut item = line.to_owned();
+        while let Some(continuation) = lines.next_if(|line| line.starts_with(' ')) {
+            item += continuation;
+        }
+        if !commands(&item).iter().any(runs_in_ci) {
+            outside.push(number);
+        }
+    }
+    outside
+}
+
+fn cargo_test_selection(command: &str) -> Option<Selection<'_>> {
+    let split = command.split_once("cargo test ").or_else(|| command.split_once("cargo nextest run "));
+    split.map(|(_, arguments)| Selection::parse(arguments))
 }
 
 fn test_binaries(workspace: &Workspace) -> anyhow::Result<Vec<TestBinary>> {
@@ -96,13 +135,11 @@ fn commands(text: &str) -> Vec<String> {
 
 /// The filters, packages or scenarios of a command that select no test.
 fn unmatched<'a>(command: &'a str, binaries: &[TestBinary], scenarios: &[&str]) -> Vec<&'a str> {
-    let arguments = |prefix| command.split_once(prefix).map(|(_, rest)| Selection::parse(rest));
-    if let Some(selection) = arguments("cargo xtask e2e ") {
-        return selection.filters.into_iter().filter(|name| !scenarios.contains(name)).collect();
+    if let Some((_, arguments)) = command.split_once("cargo xtask e2e ") {
+        let names = Selection::parse(arguments).filters;
+        return names.into_iter().filter(|name| !scenarios.contains(name)).collect();
     }
-    let Some(selection) = arguments("cargo test ").or_else(|| arguments("cargo nextest run ")) else {
-        return Vec::new();
-    };
+    let Some(selection) = cargo_test_selection(command) else { return Vec::new() };
     let selected = binaries.iter().filter(|binary| selection.includes(binary));
     let tests: Vec<&String> = selected.flat_map(|binary| &binary.tests).collect();
     if tests.is_empty() {
@@ -126,7 +163,7 @@ impl<'a> Selection<'a> {
             match word {
                 "-p" | "--package" => selection.packages.extend(words.next()),
                 "--test" | "--bin" => selection.targets.extend(words.next()),
-                "--jobs" => drop(words.next()),
+                "--area" | "--jobs" => drop(words.next()),
                 // Other words are flags, or stand for a value: NAME, [NAME…].
                 _ if word.starts_with(|first: char| first.is_ascii_lowercase()) => {
                     selection.filters.push(word);
@@ -154,6 +191,13 @@ mod tests {
     }
 
     #[test]
+    fn guarantee_needs_a_test_that_ci_runs() {
+        let text = "1. One.\n   `cargo xtask e2e long gc`\n2. Two.\n   `cargo xtask e2e long`\n\n`cargo test x`\n\
+            9. Nine.\n10. Ten.\n    `cargo xtask e2e long`, `cargo test -p core lease`\n";
+        assert_eq!(guarantees_outside_ci(text, &["gc"]), [2, 9]);
+    }
+
+    #[test]
     fn each_filter_must_match_within_the_selected_targets() {
         let binary = |package: &str, test: &str| TestBinary {
             package: package.to_owned(),
@@ -168,6 +212,7 @@ mod tests {
             ("cargo test --test gone", &["gone"]),
             ("cargo nextest run --workspace log renamed expires", &["renamed"]),
             ("cargo xtask e2e --jobs 6 gc gone NAME", &["gone"]),
+            ("cargo xtask e2e --area store", &[]),
             ("cargo build -p gone", &[]),
         ] {
             assert_eq!(unmatched(command, &binaries, &["gc"]), expected, "{command}");

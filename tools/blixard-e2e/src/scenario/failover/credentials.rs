@@ -13,7 +13,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
     name: "credentials",
     shows: "a guest reads plain and encrypted credentials from its host; other hosts report them missing, and \
          nothing leaks",
-    tier: Tier::Long,
+    tier: Tier::Ci,
     area: Area::Security,
     needs: Needs::Blixard,
     run,
