@@ -155,3 +155,11 @@ async fn records_reach_third_server_once() {
     assert_eq!(listed(&third, everything()).await, ["1001 ci shop/web Ok", "1002 bob blog/db Ok"]);
     assert_eq!(fs::read_to_string(dirs[2].path().join("1.jsonl")).unwrap().lines().count(), 1);
 }
+
+#[test]
+fn records_of_second_release_are_readable() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../blixardd/testdata/release-2/server/audit/1.jsonl");
+    let text = std::fs::read_to_string(path).unwrap();
+    let records: Vec<_> = text.lines().map(|line| super::record::Record::parse(line).expect(line)).collect();
+    assert!(records.iter().any(|record| record.object == "default/db-password"), "{text}");
+}

@@ -1,5 +1,7 @@
 //! Opens the data directories in `testdata`, which released versions wrote, and the same data marked as newer.
 
+mod second_release;
+
 use std::os::unix::fs::FileExt as _;
 
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes as _};
@@ -17,7 +19,7 @@ const DIGEST: &str = "ec9776df393c12fa4cd081743ecb93695eb45f8327c8d3d39a04e6d800
 const CLUSTER: &str = "930c5dc2d8c7789e7aef5951870b9fea";
 const SERVER: NodeId = NodeId(2);
 
-fn copy_of(node: &str) -> TempDir {
+fn copy_of(directory: &str) -> TempDir {
     fn copy(from: &Path, to: &Path) {
         fs::create_dir_all(to).unwrap();
         for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
@@ -28,13 +30,23 @@ fn copy_of(node: &str) -> TempDir {
             }
         }
     }
-    let directory = tempfile::tempdir().unwrap();
-    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/format-1").join(node), directory.path());
-    directory
+    let data_dir = tempfile::tempdir().unwrap();
+    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(directory), data_dir.path());
+    data_dir
 }
 
 fn vm(name: &str) -> VmId {
     format!("default/{name}").parse().unwrap()
+}
+
+/// Opens the checkpoint and the log of a cluster's only voter, and applies the whole log.
+async fn replay(data_dir: &Path, node: NodeId) -> Arc<Replica> {
+    let replica = Arc::new(Replica::default());
+    let raft = RaftNode::open(RaftOptions::new(node, data_dir), replica.clone()).await.unwrap();
+    lead(&raft).await.unwrap();
+    assert!(is_alone(&raft, node));
+    raft.shutdown().await;
+    replica
 }
 
 /// Formats an error together with all of its causes.
@@ -61,16 +73,11 @@ async fn prepare_volume(data_dir: &Path) -> Result<Vec<VolumeName>, VolumeError>
 
 #[tokio::test]
 async fn released_log_and_checkpoint_restore_same_state() {
-    let data_dir = copy_of("server");
+    let data_dir = copy_of("format-1/server");
     let member = NodeFile::read(data_dir.path()).unwrap().unwrap();
     assert_eq!((member.node, member.cluster.to_string().as_str()), (SERVER, CLUSTER));
 
-    let replica = Arc::new(Replica::default());
-    let raft = RaftNode::open(RaftOptions::new(SERVER, data_dir.path()), replica.clone()).await.unwrap();
-    lead(&raft).await.unwrap();
-    assert!(is_alone(&raft, SERVER));
-    raft.shutdown().await;
-
+    let replica = replay(data_dir.path(), SERVER).await;
     let state = replica.read(ClusterState::clone);
     assert_eq!(state.nodes.keys().collect::<Vec<_>>(), [&SERVER, &NodeId(3)]);
     assert_eq!(state.vms.keys().collect::<Vec<_>>(), [&vm("db"), &vm("idle"), &vm("web")]);
@@ -81,14 +88,14 @@ async fn released_log_and_checkpoint_restore_same_state() {
 
 #[tokio::test]
 async fn volume_register_still_owns_its_image() {
-    let data_dir = copy_of("server");
+    let data_dir = copy_of("format-1/server");
     assert_eq!(prepare_volume(data_dir.path()).await.unwrap(), []);
     assert!(fs::read(data_dir.path().join("vms/default/db/data.img")).unwrap() == vec![7; 4 << 20]);
 }
 
 #[test]
 fn host_reads_its_identity_and_node_list() {
-    let data_dir = copy_of("host");
+    let data_dir = copy_of("format-1/host");
     let member = NodeFile::read(data_dir.path()).unwrap().unwrap();
     assert_eq!(member.node, NodeId(3));
     let node_directory = NodeDirectoryCache::open(data_dir.path(), &member).unwrap();
@@ -97,7 +104,7 @@ fn host_reads_its_identity_and_node_list() {
 
 #[tokio::test]
 async fn newer_log_is_reported_as_newer_and_left_unchanged() {
-    let data_dir = copy_of("server");
+    let data_dir = copy_of("format-1/server");
     let path = data_dir.path().join(LOG);
     // In the file, the format version follows the seven bytes of the magic number.
     File::options().write(true).open(&path).unwrap().write_all_at(&[200], 7).unwrap();
@@ -119,7 +126,7 @@ async fn newer_log_is_reported_as_newer_and_left_unchanged() {
 
 #[tokio::test]
 async fn newer_json_files_are_reported_as_newer() {
-    let data_dir = copy_of("server");
+    let data_dir = copy_of("format-1/server");
     let path = data_dir.path();
     let member = NodeFile::read(path).unwrap().unwrap();
     for file in ["node.json", "directory.json", "volumes/default/db/data.json"] {
