@@ -1,4 +1,4 @@
-//! The last release of Blixard, built from this repository's history for upgrade tests and benchmarks.
+//! The releases of Blixard, built from this repository's history for upgrade tests and benchmarks.
 //!
 //! The source and the programs are cached in `target/release-<commit>`.
 
@@ -10,8 +10,11 @@ use anyhow::Context as _;
 use crate::host::Host;
 use crate::{Workspace, process};
 
-/// The released commit.
-pub const COMMIT: &str = "538a8f1aae360bfc177952eb535af4e4701df484";
+/// The commit of the first release.
+pub const FIRST: &str = "538a8f1aae360bfc177952eb535af4e4701df484";
+
+/// The commits of all releases, newest first.
+pub const COMMITS: [&str; 2] = ["316d61b7478668acacfcf887fe4940870d4ba61b", FIRST];
 
 const PROGRAMS: [&str; 3] = ["blixardd", "blixard", "blixard-lease"];
 
@@ -26,24 +29,30 @@ const UNITS: [(&str, &str); 4] = [
 /// A release that has been built.
 #[derive(Debug)]
 pub struct Release {
+    pub commit: &'static str,
     directory: PathBuf,
     programs: PathBuf,
 }
 
 impl Release {
-    /// Builds the release unless it is cached. The first build takes minutes.
-    pub fn build(workspace: &Workspace) -> anyhow::Result<Self> {
-        Self::cached(workspace, "bin", false)
+    /// Builds a release unless it is cached. The first build takes minutes.
+    pub fn build(workspace: &Workspace, commit: &'static str) -> anyhow::Result<Self> {
+        Self::cached(workspace, commit, "bin", false)
     }
 
-    /// Like [`Self::build`], with optimizations and the release's own `blixard-bench`.
+    /// Builds the first release with optimizations, and with its own `blixard-bench`.
     pub fn build_optimized(workspace: &Workspace) -> anyhow::Result<Self> {
-        Self::cached(workspace, "bin-release", true)
+        Self::cached(workspace, FIRST, "bin-release", true)
     }
 
-    fn cached(workspace: &Workspace, programs: &str, optimized: bool) -> anyhow::Result<Self> {
-        let directory = workspace.target().join(format!("release-{COMMIT}"));
-        let release = Self { programs: directory.join(programs), directory };
+    fn cached(
+        workspace: &Workspace,
+        commit: &'static str,
+        programs: &str,
+        optimized: bool,
+    ) -> anyhow::Result<Self> {
+        let directory = workspace.target().join(format!("release-{commit}"));
+        let release = Self { commit, programs: directory.join(programs), directory };
         if !release.programs.exists() {
             release.extract(workspace)?;
             release.compile(optimized)?;
@@ -59,8 +68,9 @@ impl Release {
         let (archive, source) = (self.path("source.tar"), self.path("source"));
         fs::create_dir_all(&source).with_context(|| format!("cannot create {source}"))?;
         let repository = workspace.root().display().to_string();
-        process::run(&["git", "-C", &repository, "archive", "--output", &archive, COMMIT]).with_context(|| {
-            format!("cannot export the released commit {COMMIT}; in a shallow clone, run `git fetch --unshallow`")
+        let commit = self.commit;
+        process::run(&["git", "-C", &repository, "archive", "--output", &archive, commit]).with_context(|| {
+            format!("cannot export the released commit {commit}; in a shallow clone, run `git fetch --unshallow`")
         })?;
         process::run(&["tar", "--extract", "--file", &archive, "--directory", &source]).map(drop)
     }

@@ -90,7 +90,7 @@ pub enum Needs {
     TestHosts,
     /// Blixard's programs and the adapters' test binaries.
     Blixard,
-    /// The programs of the last release.
+    /// The programs of the releases.
     Release,
 }
 

@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode};
 use anyhow::Context as _;
 use blixard_e2e::Workspace;
 use blixard_e2e::image::Image;
-use blixard_e2e::release::Release;
+use blixard_e2e::release::{self, Release};
 use blixard_e2e::scenario::{self, Area, Needs, Scenario, Shard, Tier};
 
 use crate::{lanes, step};
@@ -94,7 +94,9 @@ fn run_scenarios(workspace: &Workspace, scenarios: &[Scenario], lanes: usize) ->
     }
     // Build before any scenario starts: a concurrent compiler would make leases expire.
     if scenarios.iter().any(|scenario| scenario.needs == Needs::Release) {
-        step::step("building the last release", || Release::build(workspace))?;
+        for commit in release::COMMITS {
+            step::step(&format!("building the release {commit:.8}"), || Release::build(workspace, commit))?;
+        }
     }
     let tally = lanes::run(workspace, &image, scenarios, lanes);
     anyhow::ensure!(tally.failed == 0, "{} of the end-to-end scenarios failed; see FAIL above", tally.failed);

@@ -1,4 +1,6 @@
-//! A cluster of the last release is upgraded node by node under running guests.
+//! A cluster of each release is upgraded node by node under running guests.
+
+mod features;
 
 use std::time::Duration;
 
@@ -9,15 +11,16 @@ use super::runners::{self, LOCAL_VOLUME, REPLACE, Runner};
 use super::{GUESTS, LIMIT, Trio, await_healthy, await_ready, await_renewed, lease_of, status};
 use crate::fixture::{self, Fixture};
 use crate::host::{Binaries, Host};
-use crate::release::Release;
+use crate::release::{self, Release};
 use crate::scenario::cluster::{Kind, await_equal_states, await_voters, bootstrap_config, config, token};
 use crate::scenario::guest::Guest;
 use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
+use features::Features;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "upgrade_from_released",
-    shows: "four nodes of the last release are upgraded one by one: no guest restarts, no data is lost, and the old CLI works",
+    shows: "four nodes of each release are upgraded one by one: no guest restarts, no data is lost, and the old CLI works",
     tier: Tier::Long,
     area: Area::Install,
     needs: Needs::Release,
@@ -31,20 +34,32 @@ const VOLUME_GUEST: &str = "ledger";
 const DATABASE: &str = "database";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
+    for commit in release::COMMITS {
+        let release = Release::build(&context.workspace, commit)?;
+        upgrade(context, &release).with_context(|| format!("the upgrade from {commit:.8} failed"))?;
+        context.end_clusters()?;
+    }
+    Ok(())
+}
+
+fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let release = Release::build(&context.workspace)?;
-    let (hosts, old_host) = released_cluster(context, &release)?;
+    // The first release lacks the features of `features`, and fences VMs with local volumes.
+    let is_first = release.commit == release::FIRST;
+    let (hosts, old_host) = released_cluster(context, release)?;
     let trio = Trio::watching(hosts.clone(), &[])?;
     let first = trio.host("n1")?;
     for fixture in [Fixture::ThreeGuests, Fixture::Volumes] {
         first.run_ok(&[OLD_CLI, "deploy", &fixture::prepare(first, fixture)?])?;
     }
     runners::deploy_on(first, &hosts, first, &[Runner::sleeper(DATABASE).with_spec(LOCAL_VOLUME)])?;
-    let guests = [&GUESTS[..], &[VOLUME_GUEST]].concat();
+    let mut guests = [&GUESTS[..], &[VOLUME_GUEST]].concat();
     for &name in &guests {
         Guest { host: first, name }.await_boot_after(0)?;
     }
     let marker = await_disk_marker(first, 1)?;
+    let features = if is_first { None } else { Some(Features::set_up(&hosts)?) };
+    guests.extend(features.iter().flat_map(|_| features::VMS));
     let records = stored_records(first, &guests)?;
     let leases = || hosts.iter().map(lease_of).collect::<anyhow::Result<Vec<_>>>();
     let leases_before = leases()?;
@@ -63,9 +78,10 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
                 deploy_new_generation(caller, cli, generation)?;
             }
         }
-        if upgraded < hosts.len() {
+        if is_first && upgraded < hosts.len() {
             new_rules_are_off(host, first, upgraded)?;
         }
+        features.iter().try_for_each(|features| features.check(host))?;
         await_equal_states(&hosts)?;
         let now = stored_records(host, &guests)?;
         ensure!(now == records, "records changed when {} was upgraded:\n{records:#?}\n{now:#?}", host.name());
@@ -77,9 +93,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         ensure!(matches!(runs[..], [run] if run.to.is_none()), "{name} was restarted: {runs:?}");
     }
     ensure!(leases()? == leases_before, "a lease expired during the upgrade");
-    new_rules_are_on(&trio, first, hosts.len() - 1)?;
+    if is_first {
+        new_rules_are_on(&trio, first, hosts.len() - 1)?;
+    }
     trio.check_never_twice()?;
-    new_rules_wait_for_host(first, &hosts, &old_host, &binaries)?;
+    upgrade_host_only_node(&hosts, &old_host, &binaries, is_first)?;
+    features.iter().try_for_each(|_| Features::use_after_upgrade(first))?;
 
     // The new daemon stops a guest that the old one started, and starts it with its old disk.
     first.run_ok(&[OLD_CLI, "vm", "restart", VOLUME_GUEST])?;
@@ -133,14 +152,15 @@ fn new_rules_are_on(trio: &Trio, first: &Host, release: usize) -> anyhow::Result
     Ok(())
 }
 
-/// A host of the last release keeps fencing a VM with a local volume, although every server is upgraded.
-fn new_rules_wait_for_host(
-    first: &Host,
+/// Upgrades the last node. If `old_fences`, it keeps fencing a VM with a local volume although every server is upgraded.
+fn upgrade_host_only_node(
     servers: &[Host],
     old_host: &Host,
     binaries: &Binaries,
+    old_fences: bool,
 ) -> anyhow::Result<()> {
     const VM: &str = "straggler";
+    let first = servers.first().context("no servers")?;
     let deploy = |script| {
         runners::deploy_on(
             first,
@@ -151,7 +171,8 @@ fn new_rules_wait_for_host(
     };
     first.run_ok(&["blixard", "node", "uncordon", old_host.name()])?;
     deploy("exec sleep infinity")?;
-    ensure!(!runners::is_unfenced(old_host, VM)?, "a VM runs unfenced on an old host");
+    let fenced = !runners::is_unfenced(old_host, VM)?;
+    ensure!(fenced == old_fences, "the old host fences its VM: {fenced}, expected {old_fences}");
     let guest = Guest { host: old_host, name: VM };
     let pid = guest.main_pid()?;
     old_host.place_blixard(binaries, &config(old_host, Kind::Host))?;
