@@ -33,6 +33,7 @@ mod manual_rollback;
 mod migration;
 mod nix_adapter;
 mod nix_evaluates;
+mod nix_package;
 mod nixos_tests;
 mod no_capacity;
 mod observability;
@@ -132,6 +133,8 @@ const UNGROUPED: &[Scenario] = &[
     flake_app_deploys::SCENARIO,
     profiles_boot::SCENARIO,
     nixos_tests::SCENARIO,
+    nix_package::BUILDS,
+    nix_package::TESTS,
     garbage::SCENARIO,
     local_flake_upload::SCENARIO,
     services_gone::SCENARIO,

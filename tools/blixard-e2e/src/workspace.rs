@@ -1,6 +1,8 @@
 //! Paths of the checkout, cargo's target directory and the test hosts' files.
 
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::Context as _;
 
@@ -34,6 +36,31 @@ impl Workspace {
         &self.target
     }
 
+    /// The cargo that runs this program, or plain `cargo` if it was started by hand.
+    #[must_use]
+    pub fn cargo() -> OsString {
+        std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
+    }
+
+    /// A command in the workspace's directory, without the variables with which `cargo run` describes this program.
+    ///
+    /// Build scripts such as ring's declare those variables as inputs. Cargo compares them in its own environment, so an
+    /// inherited value would recompile ring and all its dependents after every plain `cargo build`.
+    #[allow(clippy::disallowed_methods, reason = "this crate exists to drive external programs")]
+    pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = Command::new(program);
+        command.current_dir(&self.root);
+        for (name, _) in std::env::vars_os() {
+            if ["CARGO_PKG_", "CARGO_MANIFEST_"]
+                .iter()
+                .any(|prefix| name.to_string_lossy().starts_with(prefix))
+            {
+                command.env_remove(name);
+            }
+        }
+        command
+    }
+
     /// The directory for images and test clusters.
     pub(crate) fn testhost(&self) -> PathBuf {
         self.target.join("testhost")
@@ -47,5 +74,19 @@ impl Workspace {
     /// The flakes that scenarios deploy.
     pub(crate) fn fixtures(&self) -> PathBuf {
         self.root.join("checks/fixtures")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_does_not_inherit_package_variables() {
+        assert!(std::env::var_os("CARGO_MANIFEST_DIR").is_some(), "run this test through cargo");
+        let output = Workspace::here().unwrap().command("env").output().unwrap();
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let has = |prefix| printed.lines().any(|line| line.starts_with(prefix));
+        assert_eq!(["CARGO_MANIFEST_DIR=", "CARGO_PKG_NAME=", "PATH="].map(has), [false, false, true]);
     }
 }

@@ -17,7 +17,14 @@ use blixard_e2e::scenario::{self, Scenario, Tally, Verdict};
 use crate::step;
 
 /// Scenarios that load every core or assert millisecond timings. They run alone, after the others.
-const ALONE: [&str; 4] = ["systemd_adapter", "all_killed_under_load", "fence_under_load", "server_disk_full"];
+const ALONE: [&str; 6] = [
+    "systemd_adapter",
+    "all_killed_under_load",
+    "fence_under_load",
+    "server_disk_full",
+    "nix_package_builds",
+    "nix_package_tests",
+];
 /// Exit code of a skipped scenario, as in automake.
 const SKIPPED: u8 = 77;
 

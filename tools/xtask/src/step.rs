@@ -39,22 +39,9 @@ pub(crate) fn cargo(
     })
 }
 
-/// The cargo that runs this tool, or plain `cargo` when the tool was started by hand.
+/// Cargo, in the workspace's directory.
 pub(crate) fn cargo_command(workspace: &Workspace) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.current_dir(workspace.root());
-    for (name, _) in std::env::vars_os().filter(|(name, _)| describes_xtask(&name.to_string_lossy())) {
-        command.env_remove(name);
-    }
-    command
-}
-
-/// Whether `cargo run` set this variable to describe xtask's own package.
-///
-/// Build scripts such as ring's declare these variables as inputs. Cargo compares them in its own environment, so an
-/// inherited value would recompile ring and all its dependents after every plain `cargo build`.
-fn describes_xtask(variable: &str) -> bool {
-    variable.starts_with("CARGO_PKG_") || variable.starts_with("CARGO_MANIFEST_")
+    workspace.command(Workspace::cargo())
 }
 
 /// Runs a command that must succeed and returns its standard output. Its standard error goes to the terminal.
