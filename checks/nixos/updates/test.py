@@ -18,9 +18,9 @@ with subtest("an update sends only the new blocks"):
     deploy("one")
     first_image = host.succeed("ls -d /nix/store/*-test-image").strip()
     deploy("two")
-    log = host.succeed("journalctl -u blixardd -o cat | grep 'in blocks.*test-image' | tail -n 1")
-    size, received = map(int, re.findall(r"bytes=(\d+)", log))
-    assert received < size / 20, log
+    line = host.succeed("journalctl -u blixardd -o cat | grep 'in blocks.*test-image' | tail -n 1")
+    size, received = map(int, re.findall(r"bytes=(\d+)", line))
+    assert received < size / 20, line
 
 with subtest("a guest boots with the host's store"):
     deploy("shared")
