@@ -10,6 +10,8 @@
     # Evaluation is slow, because the machine reads nixpkgs from a shared file system.
     settings.evaluation.time_limit_s = "20min";
   };
+  # The machines have static addresses, and dhcpcd would compete with the bridge's networkd.
+  networking.useDHCP = false;
   # NixOS tests panic on OOM by default. A unit that reaches its memory limit must be killed without a panic.
   boot.kernel.sysctl."vm.panic_on_oom" = 0;
   nix.settings = {
