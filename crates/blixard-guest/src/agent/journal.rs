@@ -1,35 +1,85 @@
 //! Sends the guest's journal to the host.
 
 use std::io;
+use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use blixard_guest::stream::Sender;
 use blixard_guest::wire::{Control, JOURNAL_TEXT_MAX, JournalEntry};
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
+use tokio::process::{Child, ChildStdout};
 
 use super::{command, context};
+
+/// journald creates this file when it has moved the journal from /run to /var.
+const FLUSHED: &str = "/run/systemd/journal/flushed";
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Follows the journal of the current boot. Entries that belong to no unit, such as the kernel's, are skipped.
 pub(super) async fn follow(after: Option<String>, output: &mut Sender) -> io::Result<()> {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().replace('-', "");
-    let mut journalctl = command("journalctl");
-    journalctl.args(["--follow", "--no-tail", "--boot", "--all", "--output=json"]);
-    journalctl.arg("--output-fields=MESSAGE,UNIT,SYSLOG_IDENTIFIER,_PID,_SYSTEMD_UNIT");
-    if let Some(cursor) = after.filter(|cursor| cursor.contains(&boot)) {
-        journalctl.arg(format!("--after-cursor={cursor}"));
-    }
-    let spawned = journalctl.stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-    let mut child = spawned.map_err(context("cannot run journalctl"))?;
-    let mut lines = BufReader::new(child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?).lines();
+    let cursor = after.filter(|cursor| cursor.contains(&boot));
+    let mut reader = Reader::start(&["journalctl"], Path::new(FLUSHED), cursor)?;
     loop {
-        let line = tokio::select! {
-            line = lines.next_line() => line?,
+        let entry = tokio::select! {
+            entry = reader.next() => entry?,
             error = output.cancelled() => return Err(error),
         };
-        let Some(line) = line else { return Ok(()) };
-        if let Some(entry) = parse(&line) {
-            output.send(Control::Entry(entry)).await?;
+        let Some(entry) = entry else { return Ok(()) };
+        output.send(Control::Entry(entry)).await?;
+    }
+}
+
+/// Reads entries from `journalctl --follow`.
+///
+/// journalctl watches only the directories that exist when it starts. The agent starts before /var/log/journal is
+/// created or mounted, so a journalctl from before the flush is replaced.
+struct Reader<'a> {
+    journalctl: &'a [&'a str],
+    flushed: &'a Path,
+    started_before_flush: bool,
+    cursor: Option<String>,
+    lines: Lines<BufReader<ChildStdout>>,
+    /// Killed when it is dropped.
+    _child: Child,
+}
+
+impl<'a> Reader<'a> {
+    fn start(journalctl: &'a [&'a str], flushed: &'a Path, cursor: Option<String>) -> io::Result<Self> {
+        let started_before_flush = !flushed.exists();
+        let (program, arguments) = journalctl.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+        let mut child = command(program)
+            .args(arguments)
+            .args(["--follow", "--no-tail", "--boot", "--all", "--output=json"])
+            .arg("--output-fields=MESSAGE,UNIT,SYSLOG_IDENTIFIER,_PID,_SYSTEMD_UNIT")
+            .args(cursor.iter().map(|cursor| format!("--after-cursor={cursor}")))
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .map_err(context("cannot run journalctl"))?;
+        let lines = BufReader::new(child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?).lines();
+        Ok(Self { journalctl, flushed, started_before_flush, cursor, lines, _child: child })
+    }
+
+    /// Returns `None` when journalctl has exited.
+    async fn next(&mut self) -> io::Result<Option<JournalEntry>> {
+        loop {
+            tokio::select! {
+                line = self.lines.next_line() => {
+                    let Some(line) = line? else { return Ok(None) };
+                    if let Some(entry) = parse(&line) {
+                        self.cursor = Some(entry.cursor.clone());
+                        return Ok(Some(entry));
+                    }
+                }
+                () = tokio::time::sleep(FLUSH_POLL_INTERVAL), if self.started_before_flush => {
+                    if self.flushed.exists() {
+                        *self = Self::start(self.journalctl, self.flushed, self.cursor.take())?;
+                    }
+                }
+            }
         }
     }
 }
@@ -58,6 +108,23 @@ fn parse(line: &str) -> Option<JournalEntry> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Prints its last argument as one entry, and then waits like a journalctl that has lost the journal.
+    const JOURNALCTL: &str = r#"for last; do :; done
+        printf '{"__CURSOR":"c1","__REALTIME_TIMESTAMP":"0","_SYSTEMD_UNIT":"a.service","MESSAGE":"%s"}\n' "$last"
+        exec tail -f /dev/null"#;
+
+    #[tokio::test]
+    async fn reading_resumes_after_the_journal_is_flushed() {
+        let directory = tempfile::tempdir().unwrap();
+        let flushed = directory.path().join("flushed");
+        let mut reader = Reader::start(&["sh", "-c", JOURNALCTL], &flushed, None).unwrap();
+        assert!(reader.next().await.unwrap().unwrap().text.starts_with("--output-fields="));
+
+        std::fs::write(&flushed, "").unwrap();
+        let resumed = tokio::time::timeout(Duration::from_secs(30), reader.next()).await;
+        assert_eq!(resumed.unwrap().unwrap().unwrap().text, "--after-cursor=c1");
+    }
 
     #[test]
     fn only_systemd_can_log_about_another_unit() {
