@@ -1,0 +1,107 @@
+# The hosts, flakes and guests of the scenario `real_nixos`.
+{
+  nixpkgs,
+  microvm,
+  blixard,
+  ...
+}:
+let
+  inherit (nixpkgs) lib;
+  system = "x86_64-linux";
+  pkgs = nixpkgs.legacyPackages.${system};
+
+  # The README's example, with the settings that emulated guests need.
+  example = lib.pipe (builtins.readFile ../../README.md) [
+    (lib.splitString "```nix flake\n")
+    (parts: lib.elemAt parts 1)
+    (lib.splitString "```")
+    lib.head
+    (lib.replaceString "inherit nixpkgs;" ''inherit nixpkgs; modules = [ (blixard + "/checks/patient.nix") ];'')
+  ];
+  profiles = ''
+    outputs = { self, nixpkgs, blixard }: {
+      microvms = blixard.lib.mkMicrovms { inherit nixpkgs; modules = [ (blixard + "/checks/patient.nix") ]; }
+        (import (blixard + "/checks/harness/guests.nix") blixard.vmProfiles);
+    };
+  '';
+
+  flakeOf =
+    outputs:
+    pkgs.writeTextDir "flake.nix" ''
+      {
+        inputs.nixpkgs.url = "path:${nixpkgs}";
+        inputs.blixard.url = "path:${blixard}";
+        inputs.blixard.inputs.nixpkgs.follows = "nixpkgs";
+        inputs.blixard.inputs.microvm.url = "path:${microvm}";
+        inputs.blixard.inputs.microvm.inputs.nixpkgs.follows = "nixpkgs";
+        inputs.blixard.inputs.microvm.inputs.spectrum.follows = "nixpkgs";
+      ${outputs}
+      }
+    '';
+  outputsOf =
+    text:
+    lib.fix (
+      self:
+      (import (builtins.toFile "outputs.nix" "{ ${text} }")).outputs {
+        inherit nixpkgs blixard;
+        self = self // {
+          inherit (blixard) outPath;
+        };
+      }
+    );
+
+  host =
+    name: address: firewall:
+    (lib.nixosSystem {
+      inherit system;
+      modules = [
+        blixard.nixosModules.blixard
+        ../../templates/default/blixard.nix
+        ./container.nix
+        firewall
+        {
+          networking.hostName = name;
+          networking.interfaces.eth1.ipv4.addresses = [
+            {
+              inherit address;
+              prefixLength = 24;
+            }
+          ];
+          services.blixard = {
+            openFirewall = true;
+            settings.cluster.listen = "${address}:7440";
+            settings.node.labels = { inherit name; };
+          };
+          system.stateVersion = lib.trivial.release;
+        }
+      ];
+    }).config.system.build.containerInit;
+in
+(outputsOf example).microvms
+// (outputsOf profiles).microvms
+// {
+  example = flakeOf example;
+  profiles = flakeOf profiles;
+  # The host builds the app for its own copy of the flake. This one only provides the build's inputs.
+  app = pkgs.writeText "app" (outputsOf example).apps.${system}.deploy.program;
+
+  alpha = host "alpha" "10.77.0.1" { };
+  beta = host "beta" "10.77.0.2" {
+    networking.nftables.enable = true;
+    networking.firewall.filterForward = true;
+    # Only alpha has the guests' closures, so this host must import them into its read-only store.
+    services.blixard.roles = [
+      "server"
+      "host"
+    ];
+  };
+
+  control =
+    (lib.nixosSystem {
+      inherit system;
+      modules = [
+        microvm.nixosModules.microvm
+        ./control.nix
+      ];
+    }).config.microvm.declaredRunner;
+}

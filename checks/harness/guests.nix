@@ -1,0 +1,35 @@
+# The guests from the profiles that the scenario `real_nixos` deploys after the README's example.
+profiles:
+let
+  on = host: [
+    {
+      label = "name";
+      operator = "in";
+      values = [ host ];
+    }
+  ];
+in
+{
+  web = {
+    imports = [ profiles.web ];
+    blixard.vm.placement.constraints = on "beta";
+    blixard.vm.ports.http = {
+      port = 80;
+      publish = 8081;
+    };
+  };
+  database = {
+    imports = [ profiles.database ];
+    blixard.profiles.database.sizeMib = 256;
+    blixard.vm.secrets = [ "db-password" ];
+    blixard.vm.ports.postgresql.port = 5432;
+    services.openssh.enable = true;
+  };
+  worker =
+    { pkgs, ... }:
+    {
+      imports = [ profiles.worker ];
+      environment.systemPackages = [ pkgs.jq ];
+      blixard.profiles.worker.script = ''jq --null-input --raw-output '"the answer is \(6 * 7)"' '';
+    };
+}

@@ -1,0 +1,16 @@
+# The sets of derivations that build.py accepts. A machine's derivation is the PID 1 of its container.
+{ nixpkgs, blixard, ... }@inputs:
+let
+  inherit (nixpkgs) lib;
+  machinesOf =
+    test:
+    lib.mapAttrs (_: machine: machine.system.build.containerInit)
+      (test.extend { modules = [ { defaults = ./container.nix; } ]; }).nodes;
+in
+{
+  firstHour = import ./first-hour.nix inputs;
+  # The machines of each test in checks/nixos.
+  tests = lib.mapAttrs' (
+    name: test: lib.nameValuePair (lib.removePrefix "vm-" name) (machinesOf test)
+  ) (lib.filterAttrs (name: _: lib.hasPrefix "vm-" name) blixard.checks.x86_64-linux);
+}
