@@ -25,7 +25,9 @@ const BOOT_LIMIT: Duration = Duration::from_mins(3);
 const SHUTDOWN_LIMIT: Duration = Duration::from_mins(2);
 /// Default command timeout. `run_within` takes another.
 const COMMAND_LIMIT: Duration = Duration::from_mins(5);
-const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// The first two directories exist only on NixOS.
+const PATH: &str =
+    "PATH=/run/wrappers/bin:/run/current-system/sw/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// A host of a test cluster.
 #[derive(Debug, Clone)]

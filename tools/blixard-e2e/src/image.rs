@@ -20,6 +20,8 @@ pub(crate) use machine::install_programs;
 #[derive(Debug, Clone)]
 pub struct Image {
     dir: PathBuf,
+    /// The first program of each host, in order. The other hosts boot the image's own systemd.
+    inits: Vec<String>,
 }
 
 impl Image {
@@ -40,7 +42,16 @@ impl Image {
             remove_others(&testhost)?;
             build(&dir, log_line)?;
         }
-        Ok(Self { dir })
+        Ok(Self { dir, inits: Vec::new() })
+    }
+
+    /// An image whose hosts each start with their own program.
+    pub(crate) fn with_inits(dir: PathBuf, inits: Vec<String>) -> Self {
+        Self { dir, inits }
+    }
+
+    pub(crate) fn inits(&self) -> &[String] {
+        &self.inits
     }
 
     #[must_use]
@@ -53,27 +64,31 @@ fn build(dir: &Path, log_line: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
     let unfinished = dir.with_extension("unfinished");
     let log = dir.with_extension("log");
     log_line(&format!("building the test host image (about a minute; log: {})", log.display()));
-    let mirror = machine::debian_mirror()?;
-    let expiry = machine::expiry_option()?;
     let mut log = File::create(&log).with_context(|| format!("cannot create {}", log.display()))?;
-    let mut bootstrap = |mut argv: Vec<String>, target: &Path| {
-        argv.extend(expiry.clone());
-        argv.extend([target.display().to_string(), mirror.clone()]);
-        let output = process::capture(&argv, "mmdebstrap", &[])?;
-        write!(log, "{}{}", output.stdout, output.stderr)?;
-        output.ok().with_context(|| format!("cannot build the image; is the mirror {mirror} reachable?"))
-    };
     let (built, elapsed) = wait::timed(|| {
-        bootstrap(recipe::mmdebstrap(), &unfinished)?;
+        bootstrap(recipe::mmdebstrap(), &unfinished, &mut log)?;
         let guest_root = unfinished.join(recipe::GUEST_ROOT);
         fs::create_dir_all(guest_root.parent().unwrap_or(&unfinished))?;
-        bootstrap(recipe::mmdebstrap_guest(), &guest_root)?;
+        bootstrap(recipe::mmdebstrap_guest(), &guest_root, &mut log)?;
         recipe::finish(&unfinished)
     });
     built?;
     fs::rename(&unfinished, dir).context("cannot rename the finished image")?;
     log_line(&format!("built the image in {:.0} s", elapsed.as_secs_f64()));
     Ok(())
+}
+
+/// Runs an `mmdebstrap` command that lacks its last two arguments, with this machine's Debian mirror.
+pub(crate) fn bootstrap(mut argv: Vec<String>, target: &Path, log: &mut File) -> anyhow::Result<()> {
+    let mirror = machine::debian_mirror()?;
+    argv.extend(machine::expiry_option()?);
+    argv.extend([target.display().to_string(), mirror.clone()]);
+    let output = process::capture(&argv, "mmdebstrap", &[])?;
+    write!(log, "{}{}", output.stdout, output.stderr)?;
+    output
+        .ok()
+        .map(drop)
+        .with_context(|| format!("cannot build the image; is the mirror {mirror} reachable?"))
 }
 
 /// Removes unfinished images, and those of other recipes unless a test cluster may be using them.

@@ -12,6 +12,7 @@
 //! | [`runners`] | generated flakes whose VMs are shell scripts |
 //! | [`tap_guest`] | a web server on the cluster network that needs no hypervisor, and a client for it |
 //! | [`checkouts`] | third-party repositories on a host, and a stand-in for nixpkgs |
+//! | `harness` | systems that real NixOS generates, built with Debian's programs |
 //! | [`package`] | the Debian package |
 //! | [`scenario`] | the end-to-end scenarios and their runner |
 //!
@@ -20,6 +21,7 @@
 mod browser;
 pub mod checkouts;
 pub mod fixture;
+mod harness;
 pub mod host;
 pub mod image;
 pub mod package;

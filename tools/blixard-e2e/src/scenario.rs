@@ -25,6 +25,7 @@ mod guest_access;
 mod guest_console;
 mod guest_health;
 mod guest_identity;
+mod guest_shutdown;
 mod hostile_evaluation;
 mod installation;
 mod large_deployment;
@@ -32,8 +33,8 @@ mod local_flake_upload;
 mod manual_rollback;
 mod migration;
 mod nix_adapter;
+mod nix_builds;
 mod nix_evaluates;
-mod nix_package;
 mod nixos_tests;
 mod no_capacity;
 mod observability;
@@ -44,6 +45,7 @@ mod plan;
 mod profiles_boot;
 mod quotas;
 mod real_guest;
+mod real_nixos;
 mod remote_access;
 mod rolling_update;
 mod runner;
@@ -64,6 +66,7 @@ use std::time::SystemTime;
 use anyhow::Context as _;
 
 use crate::Workspace;
+use crate::harness::{self, Sources, Systems};
 use crate::host::{Binaries, Host};
 use crate::image::Image;
 use crate::test_cluster::{Lifetime, TestCluster};
@@ -113,6 +116,7 @@ const UNGROUPED: &[Scenario] = &[
     guest_console::SCENARIO,
     remote_access::SCENARIO,
     guest_health::SCENARIO,
+    guest_shutdown::SCENARIO,
     guest_identity::SCENARIO,
     cluster_network::SCENARIO,
     cluster_network::lan::SCENARIO,
@@ -128,13 +132,14 @@ const UNGROUPED: &[Scenario] = &[
     hostile_evaluation::SCENARIO,
     parallel_evaluation::SCENARIO,
     bad_input::SCENARIO,
+    nix_builds::SCENARIO,
     nix_evaluates::SCENARIO,
     plain_microvm_nix::SCENARIO,
     flake_app_deploys::SCENARIO,
     profiles_boot::SCENARIO,
     nixos_tests::SCENARIO,
-    nix_package::BUILDS,
-    nix_package::TESTS,
+    nixos_tests::ON_REAL_NIXOS,
+    real_nixos::SCENARIO,
     garbage::SCENARIO,
     local_flake_upload::SCENARIO,
     services_gone::SCENARIO,
@@ -223,6 +228,23 @@ impl Context {
         let test_cluster = TestCluster::start(&self.workspace, &self.image, hosts, Lifetime::Attached)?;
         self.clusters.push(test_cluster);
         self.clusters.last().context("the new test cluster is missing")
+    }
+
+    /// Builds these sets of `checks/harness/systems.nix` with real nixpkgs.
+    ///
+    /// # Errors
+    /// [`Skipped`] without checkouts of nixpkgs and microvm.nix.
+    fn build_nixos(&self, names: &[&str]) -> anyhow::Result<Systems> {
+        let nixpkgs = self.beside("BLIXARD_NIXPKGS", "NixOS/nixpkgs")?;
+        let microvm = self.beside("BLIXARD_MICROVM_NIX", "microvm-nix/microvm.nix")?;
+        harness::build(&self.workspace, &Sources { nixpkgs, microvm, binaries: self.binaries()? }, names)
+    }
+
+    /// Boots a new test cluster of NixOS machines, which are members of `systems`.
+    fn nixos_cluster(&mut self, systems: &Systems, machines: &[&str]) -> anyhow::Result<&TestCluster> {
+        let image = systems.image(machines)?;
+        self.clusters.push(TestCluster::start(&self.workspace, &image, machines.len(), Lifetime::Attached)?);
+        self.last_cluster()
     }
 
     /// Returns the most recently created test cluster.

@@ -167,6 +167,9 @@ impl TestCluster {
         }
         let hosts: Vec<HostRecord> = (1..=count).map(HostRecord::numbered).collect();
         record::lay_out(&dir, &hosts)?;
+        for (host, init) in hosts.iter().zip(image.inits()) {
+            fs::write(dir.join(&host.name).join("init"), init).context("cannot record the host's init")?;
+        }
         let cgroup = base.child(&name);
         cgroup.create()?;
         let (mut supervisor, orders) = start_supervisor(&dir, &cgroup, image, lifetime)?;

@@ -1,6 +1,8 @@
 //! Runs the tests in `checks/nixos` unchanged on test hosts, with their Python scripts, flakes and generated
-//! configurations. Both the host's and the guests' NixOS are stand-ins, so this verifies the tests' claims about
-//! Blixard but nothing about NixOS.
+//! configurations.
+//!
+//! `real_nixos_tests` boots a test's own machines as containers. `nixos_tests` has stand-ins for the NixOS of hosts and
+//! guests, so it verifies a test's claims about Blixard but nothing about NixOS.
 
 use anyhow::{Context as _, ensure};
 use serde_json::json;
@@ -20,6 +22,18 @@ pub(super) const SCENARIO: Scenario = Scenario {
     needs: Needs::Blixard,
     run,
 };
+
+pub(super) const ON_REAL_NIXOS: Scenario = Scenario {
+    name: "real_nixos_tests",
+    shows: "the tests `single-host` and `network` pass on machines and guests that real NixOS generated",
+    tier: Tier::Long,
+    area: Area::Nix,
+    needs: Needs::Blixard,
+    run: run_on_real_nixos,
+};
+
+/// The tests that `real_nixos_tests` runs by default, and that `nixos_tests` therefore leaves out.
+const REAL: [&str; 2] = ["network", "single-host"];
 
 /// A test and its machines.
 struct Test {
@@ -55,7 +69,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         return Err(Skipped("needs python3 to run the tests".to_owned()).into());
     }
     check_all_listed()?;
-    for test in selected()? {
+    for test in selected(false)? {
         let hosts = context.test_cluster(test.machines.len())?.hosts().to_vec();
         for (host, machine) in hosts.iter().zip(test.machines) {
             checkouts::make_account(host)?;
@@ -71,8 +85,25 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn selected() -> anyhow::Result<Vec<&'static Test>> {
-    let Ok(names) = std::env::var(SELECTION) else { return Ok(TESTS.iter().collect()) };
+/// The machines have no route to the outside, and only their own closures are valid in their stores. A test that would
+/// download or compile anything therefore fails.
+fn run_on_real_nixos(context: &mut Context) -> anyhow::Result<()> {
+    for test in selected(true)? {
+        let set = format!("tests.{}", test.name);
+        let systems = context.build_nixos(&[&set])?;
+        let machines: Vec<String> = test.machines.iter().map(|machine| format!("{set}.{machine}")).collect();
+        let machines: Vec<&str> = machines.iter().map(String::as_str).collect();
+        let hosts = context.nixos_cluster(&systems, &machines)?.hosts();
+        drive(hosts, test).with_context(|| format!("checks/nixos/{}/test.py", test.name))?;
+        context.end_clusters()?;
+    }
+    Ok(())
+}
+
+fn selected(is_real: bool) -> anyhow::Result<Vec<&'static Test>> {
+    let Ok(names) = std::env::var(SELECTION) else {
+        return Ok(TESTS.iter().filter(|test| REAL.contains(&test.name) == is_real).collect());
+    };
     let find = |name| {
         let test = TESTS.iter().find(|test| test.name == name);
         test.with_context(|| format!("{SELECTION} names {name:?}, which is not in checks/nixos"))
@@ -104,7 +135,7 @@ fn stand_in(host: &Host, machine: &str, test: &Test, binaries: &Binaries) -> any
     let deadline = if test.name == "upgrade" { "60000" } else { "600000" };
     host.shell(&format!(
         "cd {ours}/checks; sed -i -e 's,^{{$,{{ imports = [ ./offline/services.nix ];,' -e s/600000/{deadline}/ patient.nix; \
-         grep -q services patient.nix; grep -q {deadline} patient.nix"
+         grep -q offline patient.nix; grep -q {deadline} patient.nix"
     ))?;
     let build = |what: &str| {
         let output = format!("path:{ours}#checks.x86_64-linux.vm-{}.{what}.{machine}", test.name);

@@ -26,9 +26,14 @@ launch() {
     if [[ -n ${BLIXARD_COVERAGE_DIR:-} ]]; then
         coverage=("--bind=$BLIXARD_COVERAGE_DIR:/dev/coverage" "systemd.setenv=LLVM_PROFILE_FILE=/dev/coverage/%m%c.profraw")
     fi
-    exec systemd-nspawn --quiet --directory="$directory/root" --boot --machine="$host" --register=no \
+    # A NixOS host starts with its own program, and ignores the arguments for coverage.
+    local start=(--boot "${coverage[@]}")
+    if [[ -e $directory/init ]]; then
+        start=("$(<"$directory/init")")
+    fi
+    exec systemd-nspawn --quiet --directory="$directory/root" --machine="$host" --register=no \
         --keep-unit --network-bridge=br0 --capability=all --resolv-conf=off --timezone=off \
-        --link-journal=no --console=pipe "${coverage[@]}"
+        --link-journal=no --console=pipe "${start[@]}"
 }
 export -f launch
 
