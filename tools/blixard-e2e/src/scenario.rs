@@ -35,6 +35,7 @@ mod migration;
 mod nix_adapter;
 mod nix_builds;
 mod nix_evaluates;
+mod nix_package;
 mod nixos_tests;
 mod no_capacity;
 mod observability;
@@ -140,6 +141,8 @@ const UNGROUPED: &[Scenario] = &[
     nixos_tests::SCENARIO,
     nixos_tests::ON_REAL_NIXOS,
     real_nixos::SCENARIO,
+    nix_package::BUILDS,
+    nix_package::TESTS,
     garbage::SCENARIO,
     local_flake_upload::SCENARIO,
     services_gone::SCENARIO,
