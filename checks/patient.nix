@@ -5,6 +5,6 @@
   blixard.vm.health.deadlineMs = 600000;
   # NixOS allows two minutes, which include `initdb`.
   systemd.services = lib.mkIf config.services.postgresql.enable {
-    postgresql.serviceConfig.TimeoutSec = lib.mkForce "10min";
+    postgresql.serviceConfig.TimeoutSec = lib.mkForce 600;
   };
 }
