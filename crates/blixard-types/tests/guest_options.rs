@@ -33,7 +33,7 @@ mod guest_options {
     const ENABLED_BY_OPTION: [&str; 3] = ["agent", "identity", "network"];
 
     /// Options that are shorthands for others, or that have no spec key.
-    const OF_THE_MODULE: [&str; 15] = [
+    const OF_THE_MODULE: [&str; 17] = [
         "agent.enable",
         "agent.package",
         "identity.enable",
@@ -47,6 +47,8 @@ mod guest_options {
         "spec",
         "spec.*",
         "runner",
+        "network.vhost",
+        "volumes[].direct",
         "volumes[].mountPoint",
         "shares[].mountPoint",
     ];
