@@ -24,6 +24,13 @@ in
     blixard.vm.secrets = [ "db-password" ];
     blixard.vm.ports.postgresql.port = 5432;
     services.openssh.enable = true;
+    # An emulated guest takes minutes to generate the default RSA key.
+    services.openssh.hostKeys = [
+      {
+        type = "ed25519";
+        path = "/etc/ssh/ssh_host_ed25519_key";
+      }
+    ];
   };
   worker =
     { pkgs, ... }:

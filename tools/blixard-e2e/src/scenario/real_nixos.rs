@@ -53,8 +53,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host_has_only_the_image(beta, systems.path("firstHour.web")?)?;
     let output = slowly(alpha, "blixard task wait worker >&2; blixard vm logs worker")?.ok()?;
     ensure!(output.contains("the answer is 42"), "the task did not run jq:\n{output}");
-    secrets_arrive(alpha)?;
 
+    await_page(beta, 8081, "It works")?;
     alpha.shell("iptables --list-rules INPUT | grep nixos-fw")?;
     beta.shell("nft list chain inet nixos-fw forward | grep 'policy drop'")?;
     network_works(test_cluster)?;
@@ -62,6 +62,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     beta.run_ok(&["systemctl", "reload", "nftables.service"])?;
     network_works(test_cluster).context("after a reload of the firewalls")?;
 
+    secrets_arrive(alpha)?;
     database_keeps_a_row(alpha)
 }
 
@@ -81,6 +82,12 @@ fn in_guest(host: &Host, name: &str, argv: &[&str]) -> anyhow::Result<String> {
     host.run_ok(&[&["blixard", "vm", "exec", "-n", name, "--"], argv].concat())
 }
 
+/// A published port opens when the network map reaches the host, shortly after the VM has become healthy.
+fn await_page(host: &Host, port: u16, page: &str) -> anyhow::Result<()> {
+    host.await_success(&format!("curl --fail --silent --show-error localhost:{port} | grep '{page}'"))
+        .map(drop)
+}
+
 fn copy_flake(host: &Host, source: &str, directory: &str) -> anyhow::Result<()> {
     host.shell(&format!("install -Dm644 {source}/flake.nix -t {directory}; nix flake lock ./{directory}"))
         .map(drop)
@@ -96,7 +103,7 @@ fn example_deploys(host: &Host, systems: &Systems) -> anyhow::Result<()> {
     copy_flake(host, systems.path("firstHour.example")?, "infra")?;
     let deployment = slowly(host, "cd infra; nix run .#deploy 2>&1")?.ok()?;
     ensure!(!deployment.contains("evaluation warning"), "{deployment}");
-    host.shell("curl --fail --silent localhost:8080 | grep 'Welcome to nginx'")?;
+    await_page(host, 8080, "Welcome to nginx")?;
     for name in ["hello", "site"] {
         // Neither guest has a check, so any failed unit makes it unhealthy, also one that a timer starts later.
         in_guest(host, name, &["systemctl", "is-active", "getty@tty1.service"])?;
@@ -125,7 +132,7 @@ fn broken_generation_is_rolled_back(host: &Host) -> anyhow::Result<()> {
     let error = slowly(host, "blixard deploy ./infra#site")?.refused()?;
     ensure!(error.contains("typo.service") && error.contains("rolled back"), "{error}");
     Guest { host, name: "site" }.await_status("healthy")?;
-    host.await_success("curl --fail --silent localhost:8080 | grep 'Welcome to nginx'")?;
+    await_page(host, 8080, "Welcome to nginx")?;
     ensure_no_failed_unit(&in_guest(host, "site", &FAILED_UNITS)?, "site")
 }
 
