@@ -8,10 +8,6 @@ let
   inherit (pkgs) lib;
   inherit (self.inputs) nixpkgs microvm;
 
-  # `nix flake check` keeps every check in memory, and a check's attributes refer to its evaluated systems, about 2 GiB
-  # for a NixOS test. Taking `drvPath` from a second instance lets Nix free those.
-  withoutRetainedSystems = make: name: make name // { inherit (make name) drvPath; };
-
   directories = lib.attrNames (lib.filterAttrs (_: type: type == "directory") (builtins.readDir ./nixos));
   vmTest =
     name:
@@ -39,7 +35,7 @@ let
       touch $out
     '';
 
-  template =
+  partsOfTemplate =
     name:
     let
       outputs = import ./template.nix {
@@ -49,16 +45,32 @@ let
       machines = lib.mapAttrsToList (
         _: machine: machine.config.system.build.toplevel
       ) outputs.nixosConfigurations;
-      derivations = machines ++ lib.attrValues (outputs.microvms or { });
-      label = "blixard-template-${name}";
-      app = outputs.apps.${system}.deploy;
-      evaluated = map (one: builtins.unsafeDiscardStringContext one.drvPath) derivations;
     in
-    # The check only evaluates. Its attribute `built` builds the machines, the VMs and the app.
-    pkgs.writeText label (lib.concatLines (evaluated ++ [ app.type ]))
-    // {
-      built = pkgs.writeText "${label}-built" (toString (derivations ++ [ app.program ]));
+    {
+      derivations = machines ++ lib.attrValues (outputs.microvms or { });
+      app = outputs.apps.${system}.deploy;
     };
+
+  # `nix flake check` keeps every check in memory, and an evaluated system takes about 0.5 GiB. So the following checks
+  # evaluate their systems in an instance to which none of their other attributes refers.
+  testCheck = name: lib.nameValuePair "vm-${name}" (vmTest name // { inherit (vmTest name) drvPath; });
+
+  # The check only evaluates. Its attribute `built` builds the machines, the VMs and the app.
+  templateCheck =
+    name: _:
+    let
+      label = "blixard-template-${name}";
+      evaluated =
+        { derivations, app }:
+        lib.concatLines (map (one: builtins.unsafeDiscardStringContext one.drvPath) derivations ++ [ app.type ]);
+      built = { derivations, app }: toString (derivations ++ [ app.program ]);
+    in
+    lib.nameValuePair "template-${name}" (
+      pkgs.writeText label (evaluated (partsOfTemplate name))
+      // {
+        built = pkgs.writeText "${label}-built" (built (partsOfTemplate name));
+      }
+    );
 
   # The options that the stand-in for nixpkgs declares, but that this nixpkgs lacks.
   missingOptions =
@@ -89,7 +101,5 @@ in
     deadnix --fail --no-lambda-pattern-names checks
   '';
 }
-// lib.mapAttrs' (
-  name: _: lib.nameValuePair "template-${name}" (withoutRetainedSystems template name)
-) self.templates
-// lib.genAttrs' directories (name: lib.nameValuePair "vm-${name}" (withoutRetainedSystems vmTest name))
+// lib.mapAttrs' templateCheck self.templates
+// lib.genAttrs' directories testCheck

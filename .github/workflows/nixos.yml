@@ -58,10 +58,14 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: cachix/install-nix-action@v31
-      - name: Evaluate every output
+      - name: Evaluate every check, each in its own process to bound the memory
         env:
           NIXPKGS: github:nixos/nixpkgs/${{ matrix.branch }}
-        run: nix flake check --no-build --no-write-lock-file --override-input nixpkgs "$NIXPKGS"
+        run: |
+          names=$(nix eval --raw "$CHECKS" --apply 'checks: toString (builtins.attrNames checks)')
+          for check in $names; do
+            nix eval --override-input nixpkgs "$NIXPKGS" "$CHECKS.$check.drvPath"
+          done
 
   template:
     name: Build ${{ matrix.check }}

@@ -12,12 +12,19 @@
     blixard.inputs.microvm.follows = "microvm";
   };
 
-  outputs = inputs: {
-    # The cases in FILE.nix, by name. This is a function, so that Nix can free each case's systems after use.
-    casesOf = file: import (./. + "/${file}.nix") inputs;
+  outputs =
+    inputs:
+    # For `nix flake check`, which would keep all checks in one process.
+    removeAttrs inputs.blixard.outputs [ "checks" ]
+    // {
+      # Each is evaluated in a process of its own.
+      separateChecks = inputs.blixard.checks.x86_64-linux;
 
-    # These are built, so they need the stand-in as their nixpkgs.
-    built = import ./built.nix inputs;
-    unbuildable = import ./unbuildable.nix inputs;
-  };
+      # The cases in FILE.nix, by name. This is a function, so that Nix can free each case's systems after use.
+      casesOf = file: import (./. + "/${file}.nix") inputs;
+
+      # These are built, so they need the stand-in as their nixpkgs.
+      built = import ./built.nix inputs;
+      unbuildable = import ./unbuildable.nix inputs;
+    };
 }

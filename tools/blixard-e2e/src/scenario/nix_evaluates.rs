@@ -44,16 +44,14 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     checkouts::prepare_real(host, &nixpkgs, &microvm)?;
     checkouts::prepare_ours(host)?;
-    let nixpkgs_url = checkouts::store_nixpkgs(host)?;
-    checkouts::prepare_cases(host, &nixpkgs_url)?;
+    checkouts::prepare_cases(host, &checkouts::store_nixpkgs(host)?)?;
 
     let mut cases = Vec::new();
     for group in Group::ALL.into_iter().filter(|group| selection.contains(&group.name())) {
         cases.extend(group.list(host)?);
     }
     let (evaluations, flake) = std::thread::scope(|scope| {
-        let flake =
-            scope.spawn(|| if selection.contains(&FLAKE) { check_flake(host, &nixpkgs_url) } else { Ok(()) });
+        let flake = scope.spawn(|| if selection.contains(&FLAKE) { check_flake(host) } else { Ok(()) });
         (evaluate_all(host, &cases), join(flake))
     });
     let evaluations = evaluations?;
@@ -102,17 +100,29 @@ fn join<T>(thread: std::thread::ScopedJoinHandle<'_, T>) -> T {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Runs `nix flake check` without builds. No output may print a warning.
-fn check_flake(host: &Host, nixpkgs_url: &str) -> anyhow::Result<()> {
-    let (flake, microvm_url) = (format!("path:{DIR}/blixard"), format!("path:{DIR}/microvm.nix"));
-    let mut argv =
-        vec!["env", HEAP_LIMIT, "nix", "flake", "check", "--no-build", "--no-write-lock-file", &flake];
-    argv.extend(["--override-input", "nixpkgs", nixpkgs_url, "--override-input", "microvm", &microvm_url]);
-    let output = host.run_within(TIME_LIMIT, &argv, &[])?;
+/// Does the work of `nix flake check --no-build`, with one process for each check to bound the memory.
+fn check_flake(host: &Host) -> anyhow::Result<()> {
+    let flake = format!("path:{DIR}/cases");
+    run_nix(host, &["flake", "check", "--no-build", &flake])?;
+    let checks = format!("{flake}#separateChecks");
+    let names = run_nix(host, &["eval", "--json", &checks, "--apply", "builtins.attrNames"])?;
+    // `--no-build` also implies the read-only mode, in which Nix cannot import a generated file.
+    let evaluate =
+        |name: &String| run_nix(host, &["eval", "--read-only", &format!("{checks}.{name}.drvPath")]);
+    let names: Vec<String> = serde_json::from_str(&names)?;
+    let errors = names.iter().filter_map(|name| evaluate(name).err());
+    let errors: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
+    ensure!(errors.is_empty(), "{}", errors.join("\n\n"));
+    Ok(())
+}
+
+/// Returns the standard output of a Nix command. A warning from the evaluated code is an error.
+fn run_nix(host: &Host, arguments: &[&str]) -> anyhow::Result<String> {
+    let output = host.run_within(TIME_LIMIT, &[&["env", HEAP_LIMIT, "nix"], arguments].concat(), &[])?;
     if output.stderr.contains("evaluation warning:") {
         return Err(output.unexpected("printed a warning"));
     }
-    output.ok().map(drop)
+    output.ok()
 }
 
 #[cfg(test)]
