@@ -26,8 +26,7 @@ const SHUTDOWN_LIMIT: Duration = Duration::from_mins(2);
 /// Default command timeout. `run_within` takes another.
 const COMMAND_LIMIT: Duration = Duration::from_mins(5);
 /// The first two directories exist only on NixOS.
-const PATH: &str =
-    "PATH=/run/wrappers/bin:/run/current-system/sw/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const PATH: &str = "PATH=/run/wrappers/bin:/run/current-system/sw/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// A host of a test cluster.
 #[derive(Debug, Clone)]
