@@ -203,7 +203,10 @@ def logrotate() -> Files:
 
 def openssh() -> Files:
     others = {"etc/ssh/moduli": Path("/etc/ssh/moduli"), "libexec/sftp-server": Path("/usr/lib/openssh/sftp-server")}
-    return programs("openssh-common", "openssh-client", "openssh-server") | others
+    # Debian's sshd needs this directory, where that of nixpkgs uses /var/empty. A Nix build cannot create it.
+    wrapper = script('mkdir -p /run/sshd 2>/dev/null\nexec "${0%/*}/../libexec/sshd" "$@"')
+    files = programs("openssh-common", "openssh-client", "openssh-server") | others
+    return files | {"bin/sshd": wrapper, "libexec/sshd": Path("/usr/sbin/sshd")}
 
 
 def fontconfig() -> Files:
