@@ -32,7 +32,7 @@ const CASES: &[(&[&str], Expected<'static>)] = &[
         expected(FLAKE, &["nonsense:reference"], "a flake reference is a path"),
     ),
     (&["deploy", "."], expected(FLAKE, &["flake.nix"], NO_FLAKE_HINT)),
-    (&["deploy", ".#Bad"], expected(USAGE, NAMES_RULE, "")),
+    (&["deploy", ".#_bad"], expected(USAGE, NAMES_RULE, "")),
     (&["deploy", "--nonsense"], expected(USAGE, &["--nonsense"], "")),
     (&["vm", "show", "missing"], expected(NOT_FOUND, &["default/missing"], "blixard vm list")),
     (&["vm", "start", "missing"], expected(NOT_FOUND, &["default/missing"], "blixard vm list")),
