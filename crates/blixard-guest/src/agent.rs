@@ -52,8 +52,8 @@ async fn perform(input: &mut Receiver, output: &mut Sender, systemd: &Systemd) -
         }
         Request::Health(query) => return health::check(&query, systemd).await.map(Control::Health),
         Request::Dial { port } => transfer::dial(port, input, output).await?,
-        Request::Download { path } => transfer::download(&path, output).await?,
-        Request::Upload { path, name } => transfer::upload(&path, name, input).await?,
+        Request::Download { path, sparse } => return transfer::download(&path, sparse, output).await,
+        Request::Upload { path, name } => return transfer::upload(&path, name, input, output).await,
         Request::Journal { after } if systemd.is_present() => journal::follow(after, output).await?,
         Request::Journal { .. } => return Err(output.cancelled().await),
     }

@@ -62,6 +62,9 @@ pub enum Request {
     },
     Download {
         path: String,
+        /// Whether the receiver can unpack sparse files. Older agents ignore this.
+        #[serde(default)]
+        sparse: bool,
     },
     Upload {
         path: String,

@@ -54,7 +54,7 @@ pub(crate) async fn connect(
     let terminal = Some(TerminalSize { rows, columns });
     let shell = GuestExec { argv: Vec::new(), terminal, term: "xterm-256color".to_owned() };
     let operation = if console { Operation::Console(GuestConsole {}) } else { Operation::Exec(shell) };
-    let open = GuestOpen { vm: format!("{tenant}/{name}"), operation: Some(operation) };
+    let open = GuestOpen { vm: format!("{tenant}/{name}"), operation: Some(operation), sparse: false };
     let session = visit.session.clone();
     upgrade.max_message_size(MESSAGE_MAX).max_frame_size(MESSAGE_MAX).on_upgrade(async move |mut socket| {
         let reason = tokio::select! {

@@ -30,7 +30,7 @@ pub(crate) struct CopyArgs {
     /// The file or directory to copy: a local path, or `VM:/path`.
     #[arg(value_name = "SOURCE")]
     pub(crate) source: Location,
-    /// The path of the copy, or an existing directory to copy into: a local path, or `VM:/path`.
+    /// The path of the copy, or an existing directory to copy into: a local path, `VM:/path`, or `-` for standard output.
     #[arg(value_name = "TARGET")]
     pub(crate) target: Location,
 }

@@ -81,7 +81,9 @@ pub(super) async fn run(
 async fn open(channel: Channel, vm: &VmId, operation: Operation) -> Result<(Inputs, Outputs), Status> {
     let (sender, queue) = mpsc::channel(INPUTS_QUEUED);
     let inputs = Inputs(sender);
-    inputs.send(Input::Open(GuestOpen { vm: vm.to_string(), operation: Some(operation) })).await;
+    inputs
+        .send(Input::Open(GuestOpen { vm: vm.to_string(), operation: Some(operation), sparse: true }))
+        .await;
     let response = GuestServiceClient::new(channel).session(ReceiverStream::new(queue)).await;
     Ok((inputs, Outputs(response.map_err(explain_unimplemented)?.into_inner())))
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use blixard_guest::archive;
+use blixard_guest::archive::{self, Destination, EXIT_INCOMPLETE, Holes, Note, Part};
 use blixard_guest::stream::{Receiver, Sender};
 use blixard_guest::wire::{CHUNK_MAX, Control, Frame};
 use bytes::BytesMut;
@@ -12,25 +12,40 @@ use tokio::net::TcpStream;
 
 use super::context;
 
-pub(super) async fn download(path: &str, output: &mut Sender) -> io::Result<()> {
-    let (mut packing, operation) = (archive::pack(path.into()), format!("cannot read {path}"));
-    while let Some(chunk) = packing.next_chunk().await.map_err(context(&operation))? {
-        output.send(Frame::Data(chunk)).await?;
-    }
-    Ok(())
-}
-
-pub(super) async fn upload(path: &str, name: String, input: &mut Receiver) -> io::Result<()> {
-    let unpacking = archive::unpack(path.into(), name);
-    loop {
-        let goes_on = match input.receive().await? {
-            Frame::Data(chunk) => unpacking.write(chunk).await,
-            frame => frame != Frame::Control(Control::Eof),
-        };
-        if !goes_on {
-            return unpacking.finish().await.map(drop).map_err(context(&format!("cannot write {path}")));
+pub(super) async fn download(path: &str, sparse: bool, output: &mut Sender) -> io::Result<Control> {
+    let mut packing = archive::pack(path.into(), if sparse { Holes::Kept } else { Holes::Filled });
+    let (operation, mut code) = (format!("cannot read {path}"), 0);
+    while let Some(part) = packing.next_part().await.map_err(context(&operation))? {
+        match part {
+            Part::Chunk(chunk) => output.send(Frame::Data(chunk)).await?,
+            Part::Note(note) => code = code.max(send_note(note, output).await?),
         }
     }
+    Ok(Control::Exit(code))
+}
+
+pub(super) async fn upload(
+    path: &str,
+    name: String,
+    input: &mut Receiver,
+    output: &mut Sender,
+) -> io::Result<Control> {
+    let unpacking = archive::unpack(Destination::Path { target: path.into(), name });
+    while match input.receive().await? {
+        Frame::Data(chunk) => unpacking.write(chunk).await,
+        frame => frame != Frame::Control(Control::Eof),
+    } {}
+    let mut code = 0;
+    for note in unpacking.finish().await.map_err(context(&format!("cannot write {path}")))? {
+        code = code.max(send_note(note, output).await?);
+    }
+    Ok(Control::Exit(code))
+}
+
+/// Returns the exit code that the note implies.
+async fn send_note(Note { text, is_loss }: Note, output: &mut Sender) -> io::Result<u8> {
+    output.send(Frame::Stderr(format!("{text}\n").into())).await?;
+    Ok(if is_loss { EXIT_INCOMPLETE } else { 0 })
 }
 
 /// Forwards one TCP connection until both directions have ended.

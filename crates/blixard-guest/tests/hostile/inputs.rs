@@ -9,7 +9,8 @@ pub(crate) const NONCE: [u8; 8] = [1; 8];
 /// Unpacks the bytes as an archive, which must create nothing but its target.
 pub(crate) fn unpack(bytes: &[u8]) {
     let dir = tempfile::tempdir().unwrap();
-    let is_copied = archive::read_archive(bytes, dir.path(), "copy").is_ok();
+    let destination = archive::Destination::Path { target: dir.path().to_owned(), name: "copy".to_owned() };
+    let is_copied = archive::read_archive(bytes, destination).is_ok();
     let names: Vec<_> =
         std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(names, ["copy"][..usize::from(is_copied)]);

@@ -31,7 +31,8 @@ async fn corrupt_connection_ends_cleanly() {
 async fn corrupt_archive_creates_nothing_else() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("file"), "contents").unwrap();
-    let valid = archive::pack(dir.path().to_owned()).next_chunk().await.unwrap().unwrap();
+    let first = archive::pack(dir.path().to_owned(), archive::Holes::Kept).next_part().await.unwrap();
+    let Some(archive::Part::Chunk(valid)) = first else { panic!("{first:?}") };
     for bytes in corruptions(&valid[..1100]) {
         inputs::unpack(&bytes);
     }

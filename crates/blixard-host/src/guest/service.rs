@@ -52,7 +52,7 @@ impl HostGuestService for GuestApi {
         if let Some(Operation::Console(_)) = open.operation {
             return Ok(Response::new(until_exit(console::attach(&self.0, vm, input).await?)));
         }
-        let (sender, receiver, permit) = self.open(&vm, request_for(open.operation)?).await?;
+        let (sender, receiver, permit) = self.open(&vm, request_for(open.operation, open.sparse)?).await?;
         // Polling the output also forwards the input. The output alone decides when the session ends.
         let forward = forward_input(input, sender, permit).into_stream().filter_map(|()| async { None });
         Ok(Response::new(until_exit(futures_util::stream::select(output(vm, receiver), forward))))
@@ -130,7 +130,7 @@ fn lost(vm: &VmId, error: &std::io::Error) -> Status {
     ))
 }
 
-fn request_for(operation: Option<Operation>) -> Result<wire::Request, Status> {
+fn request_for(operation: Option<Operation>, sparse: bool) -> Result<wire::Request, Status> {
     Ok(match operation.ok_or_else(|| Status::invalid_argument("the operation is missing or unknown"))? {
         Operation::Exec(exec) => {
             let terminal =
@@ -140,7 +140,7 @@ fn request_for(operation: Option<Operation>) -> Result<wire::Request, Status> {
         Operation::Dial(port) => wire::Request::Dial {
             port: port.try_into().map_err(|_| Status::invalid_argument("the port is above 65535"))?,
         },
-        Operation::Download(path) => wire::Request::Download { path },
+        Operation::Download(path) => wire::Request::Download { path, sparse },
         Operation::Upload(upload) => wire::Request::Upload { path: upload.path, name: upload.name },
         Operation::Console(_) => return Err(Status::internal("the console does not use the agent")),
     })

@@ -183,6 +183,25 @@ fn copies_keep_content(caller: &Host, dir: &str) -> anyhow::Result<()> {
         diff -r --no-dereference tree tree-copy
         test -x tree-copy/program
 
+        mkfifo tree/pipe
+        truncate -s 1T tree/sparse
+        echo end >> tree/sparse
+        blixard vm cp tree box:{dir}/odd 2>&1 | grep 'skipped /root/tree/pipe'
+        blixard vm cp box:{dir}/odd odd
+        test "$(tail -c 4 odd/sparse) $(du -m odd/sparse | cut -f 1)" = "end 1"
+        mknod null c 1 3
+        blixard vm cp 'box:{dir}/odd/sub/a file' null
+        test -c null
+        for stream in - /dev/stdout; do blixard vm cp 'box:{dir}/odd/sub/a file' $stream >> both; done
+        test "$(cat both)" = "$(printf 'text\ntext')"
+
+        blixard vm exec -n box -- chmod 0 {dir}/odd/program
+        status=0
+        blixard vm cp box:{dir}/odd partial 2> warnings || status=$?
+        test $status = 8
+        grep odd/program warnings
+        test -s 'partial/sub/a file'
+
         head -c 20000000 /dev/urandom > large
         blixard vm cp large box:{dir}/large-copy
         test "$(blixard vm exec box -- sh -c 'sha256sum < {dir}/large-copy')" = "$(sha256sum < large)"
@@ -214,8 +233,13 @@ pub(super) fn killed_daemon_leaves_no_partial_copy(
     dir: &str,
 ) -> anyhow::Result<()> {
     let Guest { host: caller, name } = guest;
-    // The sources are sparse, and too large to be copied before the daemon is killed.
-    let prepare = |dir: &str| format!("mkdir {dir}/target && truncate -s 8G {dir}/huge");
+    // Hard links make the sources too large to be copied before the daemon is killed.
+    let prepare = |dir: &str| {
+        format!(
+            "cd {dir} && mkdir target huge && dd if=/dev/zero of=huge/file bs=1M count=4 && \
+             for i in 0 1 2 3 4 5 6 7 8 9; do cp -al huge half && mv half huge/$i; done"
+        )
+    };
     caller.shell(&prepare("/root"))?;
     caller.run_ok(&["blixard", "vm", "exec", name, "--", "sh", "-c", &prepare(dir)])?;
     let upload =

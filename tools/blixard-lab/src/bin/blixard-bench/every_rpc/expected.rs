@@ -320,7 +320,7 @@ fn changes(objects: &Objects) -> Vec<Case> {
     use Scope::{Cluster, Object, Token};
     let (vm, secret) = (|| VM.to_owned(), || SECRET.to_owned());
     let exec = v1::GuestExec { argv: vec!["true".to_owned()], ..Default::default() };
-    let open = v1::GuestOpen { vm: vm(), operation: Some(guest_open::Operation::Exec(exec)) };
+    let open = v1::GuestOpen { vm: vm(), operation: Some(guest_open::Operation::Exec(exec)), sparse: false };
     let offer = upload_request::Part::Offer(upload_request::Offer::default());
     let deploy = |dry_run| v1::DeployRequest {
         source: Some(objects.flake.clone()),
