@@ -21,6 +21,11 @@ impl Descriptor {
         rustix::io::ioctl_fionbio(&file, true)?;
         AsyncFd::new(file).map(Self)
     }
+
+    /// Reads without waiting. Unlike an asynchronous read, this also finds data whose arrival tokio has not seen yet.
+    pub(super) fn read_now(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.get_ref().read(buffer)
+    }
 }
 
 /// tokio remembers a hang-up, but a serial port recovers from it when the host reconnects. Retrying would then spin.

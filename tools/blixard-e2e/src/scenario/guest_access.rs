@@ -59,6 +59,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     exec_passes_streams_and_exit_code(caller)?;
     exec_on_terminal(caller)?;
+    exec_ends_with_its_command(caller)?;
+    interrupted_exec_cleans_up(caller)?;
     copies_keep_content(caller, dir)?;
     forward_reaches_guest_port(caller)?;
     let error = caller.run(&["blixard", "vm", "exec", "bare", "--", "true"])?.refused()?;
@@ -169,6 +171,33 @@ fn exec_on_terminal(caller: &Host) -> anyhow::Result<()> {
     let lines: Vec<&str> = screen.lines().map(str::trim).collect();
     ensure!(lines == ["31 101", "exit code 7", "restored", "ab"], "{screen:?}");
     Ok(())
+}
+
+fn exec_ends_with_its_command(caller: &Host) -> anyhow::Result<()> {
+    ["", "-t"].iter().try_for_each(|flag| {
+        let script = "trap \"\" HUP; sleep 600 & seq 50000";
+        expect_output(
+            caller,
+            &format!("timeout 60 blixard vm exec -n {flag} box -- sh -c '{script}' | wc -l"),
+            "50000\n",
+        )
+    })
+}
+
+/// The command's trap writes to its output first. Its child ignores every signal but `SIGKILL`.
+fn interrupted_exec_cleans_up(caller: &Host) -> anyhow::Result<()> {
+    let script = r#"trap "echo ending; rm /tmp/lock$0; exit" TERM HUP
+        (trap "" TERM HUP; exec sleep 600) & echo $! > /tmp/child$0; touch /tmp/lock$0; wait"#;
+    let in_guest = |test: &str| caller.await_success(&format!("blixard vm exec -n box -- sh -c '{test}'"));
+    for flag in ["", "-t"] {
+        let exec = format!("blixard vm exec -n {flag} box -- sh -c '{script}' x{flag}");
+        caller.write("/root/exec.sh", format!("exec {exec}"), 0o644)?;
+        caller.shell("systemd-run --quiet --collect --unit=test-exec bash /root/exec.sh")?;
+        in_guest(&format!("test -e /tmp/lockx{flag}"))?;
+        caller.shell("systemctl stop test-exec")?;
+        in_guest(&format!("test ! -e /tmp/lockx{flag}"))?;
+    }
+    in_guest("for child in /tmp/childx /tmp/childx-t; do ! kill -0 $(cat $child) || exit; done").map(drop)
 }
 
 fn copies_keep_content(caller: &Host, dir: &str) -> anyhow::Result<()> {
