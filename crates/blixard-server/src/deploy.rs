@@ -202,7 +202,10 @@ async fn accept(
     let record = server.replica.read(|state| {
         let (&number, record) =
             state.rollouts.deployments.iter().rev().find(|(_, one)| one.revision == revision)?;
-        Some((number, record.removed.iter().map(prune::scaled_away).collect::<Vec<_>>()))
+        let is_deferred =
+            |id| state.vms.get(id).is_some_and(blixard_core::state_machine::state::Vm::is_retiring);
+        let removed = record.removed.iter().map(|id| prune::scaled_away(id, is_deferred(id)));
+        Some((number, removed.collect::<Vec<_>>()))
     });
     let (number, mut unlisted) = record.unwrap_or_default();
     unlisted.extend(prune::run(&server, &order, &listed, base_revision).await);

@@ -50,6 +50,7 @@ mod real_nixos;
 mod remote_access;
 mod rolling_update;
 mod runner;
+mod scale_down_last;
 mod second_deploy_is_free;
 mod selection;
 mod services_gone;
@@ -108,6 +109,7 @@ const UNGROUPED: &[Scenario] = &[
     manual_rollback::SCENARIO,
     rolling_update::SCENARIO,
     canary_revert::SCENARIO,
+    scale_down_last::SCENARIO,
     large_deployment::SCENARIO,
     daemon_restart_adopts::SCENARIO,
     vm_lifecycle::SCENARIO,

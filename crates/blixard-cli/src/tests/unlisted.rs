@@ -7,7 +7,13 @@ use super::deploy::deploy;
 use super::nix::FakeNix;
 
 fn unlisted(removed: bool, detail: &str) -> Event {
-    let vm = UnlistedVm { vm: "default/old".to_owned(), removed, detail: detail.to_owned(), kept: false };
+    let vm = UnlistedVm {
+        vm: "default/old".to_owned(),
+        removed,
+        detail: detail.to_owned(),
+        kept: false,
+        deferred: false,
+    };
     Event::Unlisted(Unlisted { vms: vec![vm] })
 }
 
@@ -78,7 +84,7 @@ async fn prune_requires_whole_flake() {
 async fn kept_configuration_is_not_failure() {
     let accepted = Event::Accepted(Accepted { deployment_id: "0f".repeat(16), vms: Vec::new(), number: 0 });
     let detail = "still a configuration of the flake".to_owned();
-    let vm = UnlistedVm { vm: "default/old".to_owned(), removed: false, detail, kept: true };
+    let vm = UnlistedVm { vm: "default/old".to_owned(), removed: false, detail, kept: true, deferred: false };
     insta::assert_snapshot!(output(accepted, Event::Unlisted(Unlisted { vms: vec![vm] }), "--prune").await, @"
     VM default/old: not pruned: still a configuration of the flake
     deployed 0 VMs (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)

@@ -125,7 +125,7 @@ impl ClusterState {
     /// The use of each tenant that is declared, or that has VMs or volumes.
     pub fn tenant_use(&self) -> BTreeMap<TenantName, TenantUse> {
         let declared = self.access.policy.iter().flat_map(|policy| policy.tenants.keys());
-        let mut uses = self.use_after(&BTreeMap::new(), |_| true);
+        let mut uses = self.use_after(&BTreeMap::new(), |_| true, true);
         for tenant in declared {
             uses.entry(tenant.clone()).or_default();
         }
@@ -137,10 +137,11 @@ impl ClusterState {
         &self,
         defined: &BTreeMap<&VmId, &Spec>,
         selected: impl Fn(&TenantName) -> bool,
+        counts_retiring: bool,
     ) -> BTreeMap<TenantName, TenantUse> {
         let mut uses: BTreeMap<TenantName, TenantUse> = BTreeMap::new();
         let others = self.vms.iter().filter(|(id, _)| selected(id.tenant()) && !defined.contains_key(id));
-        let others = others.filter(|(_, vm)| !vm.rollout.surplus);
+        let others = others.filter(|(_, vm)| !vm.rollout.surplus || counts_retiring && vm.is_retiring());
         let others = others.filter_map(|(id, vm)| Some((id, self.target_spec(vm)?)));
         let new = defined.iter().map(|(id, spec)| (*id, *spec)).filter(|(id, _)| selected(id.tenant()));
         for (id, spec) in others.chain(new) {

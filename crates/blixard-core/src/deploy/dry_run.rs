@@ -159,6 +159,7 @@ pub fn unlisted<'a>(
         scope.contains(id)
             && state.belongs_to(vm, flake, by)
             && vm.deletion == Deletion::Keep
+            && !vm.is_retiring()
             && !listed.contains(id)
     };
     let absence = |id: &VmId, vm: &Vm| {

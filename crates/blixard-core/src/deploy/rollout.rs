@@ -78,13 +78,26 @@ pub fn stages(
     turns: &BTreeMap<VmId, Wait>,
 ) -> Vec<(VmId, Stage)> {
     let stage = |deployed: &DeployedVm| {
-        if let Some(stage) = stage_of_step(state, deployed, waiting, turns) {
+        if let Some(stage) =
+            discarded(state, deployed).or_else(|| stage_of_step(state, deployed, waiting, turns))
+        {
             return stage;
         }
         let wanted = rollback_of(state, deployed).map_or(deployed.generation, |(_, target)| target);
         after_rollback(state, deployed, stage(state, &deployed.vm, wanted, waiting))
     };
     vms.iter().map(|deployed| (deployed.vm.clone(), stage(deployed))).collect()
+}
+
+/// The stage of a new VM that is deleted again, because it failed to replace a VM or a group with its name.
+fn discarded(state: &ClusterState, deployed: &DeployedVm) -> Option<Stage> {
+    let id = &deployed.vm;
+    if deployed.change != VmChange::Added || state.vms.get(id).is_some_and(|vm| !vm.rollout.surplus) {
+        return None;
+    }
+    let record = state.rollouts.deployments.values().rev().find(|record| record.steps.contains_key(id))?;
+    let failure = record.failure.as_ref().filter(|_| !record.kept.is_empty())?;
+    Some(Stage::Failed(format!("deleted by the revert: {failure}")))
 }
 
 /// The stage of a VM whose step says more than its own status does.

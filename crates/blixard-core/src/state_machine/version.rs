@@ -22,7 +22,7 @@ pub struct StateMachineVersion(pub u32);
 /// Increment `newest` for every change to how `apply` handles an entry that could already be in a log, and guard the
 /// change with [`ClusterState::machine_version`]. Raise `oldest` when the code for old versions is removed.
 pub const SUPPORTED_VERSIONS: SupportedVersions =
-    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V9 };
+    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V10 };
 
 /// An inclusive range of state machine versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,6 +83,9 @@ impl StateMachineVersion {
 
     /// Adds replicas, rolling updates, the records of deployments, and manual rollbacks.
     pub const V9: Self = Self(9);
+
+    /// See docs/design/consensus.md for the changes. No release has this version yet, so it may still change.
+    pub const V10: Self = Self(10);
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
     pub(crate) fn is_unnumbered(&self) -> bool {

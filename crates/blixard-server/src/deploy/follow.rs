@@ -14,7 +14,7 @@ use blixard_types::VmId;
 use tonic::Status;
 
 use super::unresponsive_hosts::{StageSince, UnresponsiveHosts};
-use super::{Events, emit, send};
+use super::{Events, emit, prune, send};
 use crate::Server;
 
 /// How long a VM may wait to be placed on a host before the deployment is reported as failed. Only the caller stops
@@ -86,6 +86,7 @@ async fn until_final(
         // The leader is about to record the result, which may start a revert.
         if final_since.is_some_and(|since| !is_due || now.boot.since(since) >= RESULT_TIMEOUT_MS) {
             let good = stages.iter().all(|(_, stage, _)| stage.is_good());
+            prune::emit(events, server.replica.read(|state| prune::kept_after_failure(state, vms))).await;
             emit_addresses(server, vms, events).await;
             emit(events, Event::Finished(Finished { good })).await;
             return Ok(());

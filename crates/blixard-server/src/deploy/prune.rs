@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use blixard_core::deploy::dry_run::{self, Absence};
 use blixard_core::ports::nix::Selection;
 use blixard_core::state_machine::apply::Rejection;
-use blixard_core::state_machine::command::Command;
-use blixard_core::state_machine::state::Files;
+use blixard_core::state_machine::command::{Command, DeployedVm, VmChange};
+use blixard_core::state_machine::state::{ClusterState, Files};
+use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_proto::v1::UnlistedVm;
 use blixard_proto::v1::deploy_event::{self, Event};
 use blixard_types::{Revision, VmId};
@@ -27,16 +28,38 @@ pub(super) struct Listed {
 
 /// For a dry run, returns what would happen to the VMs that the flake no longer defines.
 pub(super) fn preview_unlisted(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<UnlistedVm> {
-    let surplus = server.replica.read(|state| state.surplus(&listed.vms, &order.rollout.settings));
+    let (surplus, deferred) = server.replica.read(|state| {
+        (
+            state.surplus(&listed.vms, &order.rollout.settings),
+            state.machine_version >= StateMachineVersion::V10,
+        )
+    });
     let left = left(server, order, listed);
     let left =
         left.iter().filter(|(vm, _)| !surplus.contains(vm)).map(|(vm, absence)| told(order, vm, *absence));
-    surplus.iter().map(scaled_away).chain(left).chain(skipped(server, order, listed)).collect()
+    surplus
+        .iter()
+        .map(|vm| scaled_away(vm, deferred))
+        .chain(left)
+        .chain(skipped(server, order, listed))
+        .collect()
 }
 
 /// The report for a VM that a change of `replicas` deletes, with or without pruning.
-pub(super) fn scaled_away(vm: &VmId) -> UnlistedVm {
-    UnlistedVm { vm: vm.to_string(), removed: true, detail: String::new(), kept: false }
+pub(super) fn scaled_away(vm: &VmId, deferred: bool) -> UnlistedVm {
+    UnlistedVm { vm: vm.to_string(), removed: true, deferred, ..UnlistedVm::default() }
+}
+
+/// The reports for the VMs that the latest deployments of `vms` would have deleted if they had succeeded.
+pub(super) fn kept_after_failure(state: &ClusterState, vms: &[DeployedVm]) -> Vec<UnlistedVm> {
+    let changed = || vms.iter().filter(|one| one.change != VmChange::Unchanged);
+    let mut records = state.rollouts.deployments.values().rev();
+    let record = records.find(|record| changed().any(|one| record.steps.contains_key(&one.vm)));
+    let kept = |vm: &VmId| {
+        let detail = "the deployment failed, so it keeps running".to_owned();
+        UnlistedVm { vm: vm.to_string(), detail, kept: true, ..UnlistedVm::default() }
+    };
+    record.into_iter().flat_map(|record| &record.kept).map(kept).collect()
 }
 
 /// The VMs that pruning skips because they may belong to another flake: another node deployed them from the same path,
@@ -49,12 +72,12 @@ fn skipped(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<Unliste
         let report = |(vm, node): (VmId, _)| {
             let node = state.name_of(node);
             let detail = format!("deployed from this path on {node}; run `blixard deploy --prune` there");
-            UnlistedVm { vm: vm.to_string(), removed: false, detail, kept: true }
+            UnlistedVm { vm: vm.to_string(), detail, kept: true, ..UnlistedVm::default() }
         };
         let report_tenant = |vm: VmId| {
             let detail =
                 format!("the flake has no VM in tenant {}; remove it with `blixard vm delete`", vm.tenant());
-            UnlistedVm { vm: vm.to_string(), removed: false, detail, kept: true }
+            UnlistedVm { vm: vm.to_string(), detail, kept: true, ..UnlistedVm::default() }
         };
         let elsewhere = dry_run::deployed_elsewhere(state, order.flake(), order.by, &listed.vms);
         let outside = dry_run::in_other_tenants(state, order.flake(), order.by, &listed.vms);
@@ -79,6 +102,7 @@ fn told(order: &DeployOrder, vm: &VmId, absence: Absence) -> UnlistedVm {
         removed: order.unlisted == Unlisted::Remove && absence == Absence::Gone,
         detail: detail.to_owned(),
         kept: absence == Absence::Configuration,
+        deferred: false,
     }
 }
 

@@ -315,6 +315,7 @@ mod tests {
             end: (!is_open)
                 .then_some(DeploymentEnd { at: UnixMillis(2), result: DeploymentResult::Succeeded }),
             steps: BTreeMap::new(),
+            kept: Vec::new(),
             removed: vms.iter().map(|vm| vm.parse().unwrap()).collect(),
         };
         let mut state = ClusterState::default();

@@ -204,11 +204,15 @@ impl Progress {
                 self.planned = Some(planned);
             }
             Event::Unlisted(unlisted) => {
-                self.unlisted = unlisted.vms.into_iter().map(Unlisted::from).collect();
+                let reported: Vec<Unlisted> = unlisted.vms.into_iter().map(Unlisted::from).collect();
                 // A dry run prints the VMs that were removed from the flake together with its plan.
                 if self.is_accepted() {
-                    self.unlisted.iter().for_each(|vm| reporter.line(format_args!("VM {}", vm.line())));
+                    for vm in &reported {
+                        reporter.line(format_args!("VM {}", vm.line()));
+                    }
                 }
+                self.unlisted.retain(|earlier| reported.iter().all(|one| one.vm != earlier.vm));
+                self.unlisted.extend(reported);
             }
             Event::Addresses(addresses) => {
                 self.addresses = addresses.vms.into_iter().map(|one| (one.vm.clone(), one)).collect();

@@ -7,18 +7,26 @@ use crate::output::{json, one_line};
 
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Unlisted {
-    vm: String,
+    pub(super) vm: String,
     /// Whether the VM is being pruned, or would be in a dry run.
     removed: bool,
     /// Why the VM could not be pruned, or is kept.
     detail: Option<String>,
     /// Whether the VM is kept deliberately, which is not a failure.
     kept: bool,
+    #[serde(skip)]
+    deferred: bool,
 }
 
 impl From<UnlistedVm> for Unlisted {
     fn from(vm: UnlistedVm) -> Self {
-        Self { vm: vm.vm, removed: vm.removed, detail: json::some(vm.detail), kept: vm.kept }
+        Self {
+            vm: vm.vm,
+            removed: vm.removed,
+            detail: json::some(vm.detail),
+            kept: vm.kept,
+            deferred: vm.deferred,
+        }
     }
 }
 
@@ -29,6 +37,9 @@ impl Unlisted {
         }
         let action = match (&self.detail, self.removed) {
             (Some(why), _) => format!("cannot be pruned: {}", one_line(why)),
+            (None, true) if self.deferred => {
+                "deleted once the other VMs are healthy; its volumes are kept".to_owned()
+            }
             (None, true) => "pruned; its volumes are kept".to_owned(),
             (None, false) => "kept; use `blixard deploy --prune` to delete it".to_owned(),
         };

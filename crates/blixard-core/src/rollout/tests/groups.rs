@@ -36,6 +36,79 @@ fn vm_becomes_a_group_with_the_same_port_and_back() {
     assert_eq!((world.cluster.state.vms.len(), world.cluster.state.rollouts.settings.len()), (1, 0));
 }
 
+fn names(world: &World) -> Vec<String> {
+    world.cluster.state.vms.keys().map(|id| id.name().to_string()).collect()
+}
+
+fn sized(runner: &'static str, replicas: Option<u32>) -> Attribute {
+    web(runner, |rollout| (rollout.replicas, rollout.canary) = (replicas, u32::from(replicas.is_some())))
+}
+
+#[test]
+fn failed_change_of_replicas_keeps_the_old_vms() {
+    let changes = [(Some(3), Some(1)), (None, Some(2)), (Some(2), None)];
+    for ((before, after), on_failure) in
+        changes.into_iter().flat_map(|change| [(change, OnFailure::RevertVm), (change, OnFailure::RevertAll)])
+    {
+        let mut world = World::with(&[sized("a", before)]);
+        let old = names(&world);
+        world.cluster.ok(deployment(&[sized("bad", after)], on_failure));
+        world.pass(120_000);
+        assert_eq!((names(&world), world.result(2)), (old.clone(), Some(DeploymentResult::Reverted)));
+        let state = &world.cluster.state;
+        assert_eq!(state.members_of(&vm("web")).len(), old.len());
+        assert!(state.vms.iter().all(|(id, one)| state.serves(id, one) && !one.rollout.surplus));
+        world.deploy(&[sized("b", after)]);
+        world.pass(60_000);
+        assert_eq!(names(&world).len(), after.unwrap_or(1) as usize);
+    }
+}
+
+#[test]
+fn surplus_replicas_serve_until_the_others_are_updated() {
+    let mut world = World::with(&[sized("a", Some(3))]);
+    for _ in 0..2 {
+        world.deploy(&[sized("b", Some(1))]);
+        world.pass(3000);
+    }
+    assert_eq!(world.cluster.state.rollouts.deployments.len(), 2, "the second deployment joins the first");
+    assert!(world.cluster.state.serves(&vm("web-2"), world.cluster.vm("web-2")));
+    world.pass(20_000);
+    assert_eq!(names(&world), ["web-0"]);
+}
+
+#[test]
+fn abort_rollback_and_old_flake_keep_surplus_replicas() {
+    let undo: [fn(&mut World); 3] = [
+        |world| drop(world.control(2, Control::Abort).unwrap()),
+        |world| drop(world.command(RolloutCommand::Rollback { to: None }).unwrap()),
+        |world| drop(world.deploy(&[sized("a", Some(3))])),
+    ];
+    for undo in undo {
+        let mut world = World::with(&[sized("a", Some(3))]);
+        world.deploy(&[sized("b", Some(1))]);
+        world.pass(5000);
+        undo(&mut world);
+        world.pass(60_000);
+        assert_eq!(
+            (world.runners(), world.cluster.state.budget(&vm("web")).serving),
+            (["a"; 3].map(str::to_owned), 3)
+        );
+    }
+}
+
+#[test]
+fn failed_scaling_cannot_raise_use_twice() {
+    let mut world = World::with(&[sized("a", Some(3))]);
+    world.cluster.ok(fixture::policy(
+        r#"{"tenants":{"default":{"quota":{"memoryMib":300},"allow":{"ports":[8080]}}}}"#,
+    ));
+    world.deploy(&[sized("bad", Some(1)), plain("db", "a", &[])]);
+    world.pass(120_000);
+    assert_eq!(names(&world).len(), 4);
+    assert!(refusal(&mut world, &[sized("bad", Some(1)), plain("cache", "a", &[])]).contains("quota"));
+}
+
 #[test]
 fn vm_with_a_local_volume_is_not_renamed() {
     let mut single = web("a", |rollout| rollout.replicas = None);

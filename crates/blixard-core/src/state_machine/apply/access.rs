@@ -16,7 +16,7 @@ use crate::access::{
 use crate::ports::UnixMillis;
 use crate::state_machine::command::{AccessCommand, Deploy, Outcome};
 use crate::state_machine::principal::Principal;
-use crate::state_machine::state::{ClusterState, EventKind};
+use crate::state_machine::state::{ClusterState, EventKind, StepPhase};
 use crate::state_machine::version::StateMachineVersion;
 
 /// Why the state machine rejects a command because of the policy, or a command for an API token.
@@ -168,13 +168,19 @@ impl ClusterState {
             return Ok(());
         }
         let selected = |tenant: &TenantName| quotas.contains_key(tenant);
-        let before = self.use_after(&BTreeMap::new(), selected);
-        for (tenant, after) in self.use_after(defined, selected) {
-            let before = before.get(&tenant).copied().unwrap_or_default();
+        let before = self.use_after(&BTreeMap::new(), selected, true);
+        let peaks = self.use_after(defined, selected, true);
+        let is_turn =
+            defined.keys().all(|id| self.open_step(id).is_some_and(|step| step.phase == StepPhase::Waiting));
+        for (tenant, after) in self.use_after(defined, selected, false) {
+            let [before, peak] = [&before, &peaks].map(|uses| uses.get(&tenant).copied().unwrap_or_default());
             for resource in QuotaResource::ALL {
-                let (wanted, quota) =
-                    (after.of(resource), quotas.get(&tenant).and_then(|one| one.of(resource)));
-                if let Some(quota) = quota.filter(|quota| wanted > before.of(resource).max(*quota)) {
+                let Some(quota) = quotas.get(&tenant).and_then(|one| one.of(resource)) else { continue };
+                let [before, peak, after] = [before, peak, after].map(|used| used.of(resource));
+                // A failed deployment keeps its retiring VMs. If a tenant above its quota could still count on their
+                // removal, each failure would raise its use.
+                let wanted = if after > quota || before <= quota || is_turn { after } else { peak };
+                if wanted > quota && peak > before {
                     return Err(AccessRejection::QuotaExceeded { tenant, resource, wanted, quota });
                 }
             }

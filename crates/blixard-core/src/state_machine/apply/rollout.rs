@@ -3,6 +3,7 @@
 mod groups;
 mod record;
 mod rejection;
+mod retire;
 mod revert;
 mod target;
 mod undo;
@@ -94,7 +95,7 @@ impl ClusterState {
     }
 
     /// Removes a replica from DNS and its published ports, and keeps it running for now.
-    fn withdraw(&mut self, id: &VmId, context: ApplyContext) {
+    pub(super) fn withdraw(&mut self, id: &VmId, context: ApplyContext) {
         if !self.rollouts.withdrawn.contains_key(id) {
             self.rollouts.withdrawn.insert(id.clone(), context.at);
             self.note_rollout(id, RolloutChange::Withdrawn, context);

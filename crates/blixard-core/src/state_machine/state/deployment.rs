@@ -48,8 +48,11 @@ pub struct Deployment {
     pub end: Option<DeploymentEnd>,
     /// The VMs that the deployment adds or changes.
     pub steps: BTreeMap<VmId, Step>,
-    /// The VMs that were deleted because the number of replicas changed.
+    /// The VMs that were deleted because the number of replicas changed, or that will be if the deployment succeeds.
     pub removed: Vec<VmId>,
+    /// The VMs that would have been deleted if the deployment had succeeded. Set only from state machine version 10.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept: Vec<VmId>,
 }
 
 /// What created a record.
@@ -189,6 +192,6 @@ impl Deployment {
 
     /// The VMs that the deployment adds, changes or removes.
     pub fn vms(&self) -> impl Iterator<Item = &VmId> {
-        self.steps.keys().chain(&self.removed)
+        self.steps.keys().chain(&self.removed).chain(&self.kept)
     }
 }

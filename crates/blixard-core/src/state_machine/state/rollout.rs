@@ -9,7 +9,7 @@ use blixard_types::spec::{OnFailure, Rollout};
 use blixard_types::{GenerationNumber, VmId};
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, Deployment, HealthStatus, Phase, Presence, Run, Step, Unplaced, Vm};
+use super::{ClusterState, Deletion, Deployment, HealthStatus, Phase, Presence, Run, Step, Unplaced, Vm};
 use crate::ports::UnixMillis;
 
 /// The replicated state of rollouts. Set only from state machine version 9.
@@ -37,7 +37,7 @@ pub struct VmRollout {
     /// Whether the VM is new and must not start: its turn has not come, or its deployment was reverted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
-    /// Whether scaling has deleted the VM. It then no longer counts against its tenant's quota.
+    /// Whether a change of `replicas` removes the VM. From version 10, the VM is first [retiring](Vm::is_retiring).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub surplus: bool,
     /// The number of the latest deployment with a step for the VM.
@@ -75,6 +75,14 @@ impl RolloutChange {
 impl Rollouts {
     pub(super) fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+}
+
+impl Vm {
+    /// Whether a deployment in progress deletes the VM if it succeeds. Until then, the VM serves as before.
+    #[must_use]
+    pub fn is_retiring(&self) -> bool {
+        self.rollout.surplus && self.deletion == Deletion::Keep
     }
 }
 

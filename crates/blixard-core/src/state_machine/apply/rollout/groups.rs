@@ -1,4 +1,4 @@
-//! Applies a deployment's rollout settings: checks `update.after`, forms the groups, and removes surplus replicas.
+//! Applies a deployment's rollout settings: checks `update.after`, forms the groups, and finds surplus replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,8 @@ use blixard_types::{Spec, VmId};
 use super::{AccessRejection, ApplyContext, Rejection, RolloutRejection};
 use crate::rollout::order;
 use crate::state_machine::command::{Deploy, TakeOver};
-use crate::state_machine::state::{ClusterState, Deletion, EventKind, Files, RolloutChange};
+use crate::state_machine::state::{ClusterState, Deletion, EventKind, Files, RolloutChange, Vm};
+use crate::state_machine::version::StateMachineVersion;
 
 type Settings = BTreeMap<VmId, Rollout>;
 
@@ -116,12 +117,15 @@ impl ClusterState {
         }
         self.check_order(&deploy.vms.iter().map(|one| (&one.vm, &one.spec)).collect(), settings)?;
         let units = units_of(deploy.vms.iter().map(|one| &one.vm), settings);
-        let surplus = self.surplus_of(&units);
+        let is_retiring = |id: &VmId| self.vms.get(id).is_some_and(Vm::is_retiring);
+        let mut surplus = self.surplus_of(&units);
+        surplus.retain(|id| !is_retiring(id));
         surplus.iter().try_for_each(|id| self.check_removal(id, deploy))?;
         let joins = |(id, unit): &(&&VmId, &&VmId)| self.vms.contains_key(id) && self.unit_of(id) != **unit;
         let joining: Vec<&VmId> = units.iter().filter(joins).map(|(&id, _)| id).collect();
         let is_same = |unit: &&VmId| self.rollouts.settings.get(*unit) == settings.get(*unit);
-        if surplus.is_empty() && joining.is_empty() && units.values().all(is_same) {
+        let returns = units.keys().copied().any(is_retiring);
+        if surplus.is_empty() && joining.is_empty() && !returns && units.values().all(is_same) {
             return Ok(None);
         }
         let mut next = self.clone();
@@ -130,6 +134,10 @@ impl ClusterState {
             next.note_rollout(id, RolloutChange::GroupChanged, context);
         }
         for id in &surplus {
+            if self.machine_version >= StateMachineVersion::V10 {
+                next.supersede_step(id);
+                continue;
+            }
             if self.vms.get(id).is_some_and(|vm| self.has_clients(id, vm)) {
                 next.withdraw(id, context);
             }
@@ -159,7 +167,10 @@ impl ClusterState {
     fn regroup(&mut self, units: &BTreeMap<&VmId, &VmId>, settings: &Settings) {
         for id in self.surplus_of(units) {
             if let Some(vm) = self.vms.get_mut(&id) {
-                (vm.deletion, vm.files, vm.rollout.surplus) = (Deletion::Requested, Files::Keep, true);
+                vm.rollout.surplus = true;
+                if self.machine_version < StateMachineVersion::V10 {
+                    (vm.deletion, vm.files) = (Deletion::Requested, Files::Keep);
+                }
             }
         }
         for (&id, &unit) in units {
@@ -172,6 +183,7 @@ impl ClusterState {
             }
             if let Some(vm) = self.vms.get_mut(id) {
                 vm.rollout.group = (id != unit).then(|| unit.clone());
+                vm.rollout.surplus &= !vm.is_retiring();
             }
         }
     }

@@ -12,7 +12,7 @@ use crate::rollout::order;
 use crate::state_machine::command::{Deploy, DeployedVm, VmChange};
 use crate::state_machine::state::{
     ClusterState, DEPLOYMENTS_KEPT, Deployment, DeploymentEnd, DeploymentKind, DeploymentResult, Failure,
-    FlakeIdentity, RolloutChange, STEPS_KEPT, Step, StepPhase,
+    FlakeIdentity, RolloutChange, STEPS_KEPT, Step, StepPhase, Vm,
 };
 
 pub(super) const fn new_step(
@@ -43,6 +43,7 @@ pub(super) fn new_record(
         end: None,
         steps: BTreeMap::new(),
         removed: Vec::new(),
+        kept: Vec::new(),
     }
 }
 
@@ -111,7 +112,7 @@ impl ClusterState {
         }
         drop(unfinished);
         for id in &removed {
-            if self.vms.get(id).is_some_and(|vm| vm.run.host().is_none()) {
+            if self.vms.get(id).is_some_and(|vm| vm.run.host().is_none() && !vm.is_retiring()) {
                 self.forget(id, context);
             }
         }
@@ -131,7 +132,8 @@ impl ClusterState {
     pub(super) fn open_deployment(&mut self, deployment: Deployment, context: ApplyContext) {
         let last = self.rollouts.deployments.keys().next_back().copied();
         let number = last.unwrap_or_default().max(self.rollouts.forgotten) + 1;
-        let mut waits = false;
+        // A deployment that only removes replicas ends at once.
+        let mut waits = deployment.removed.iter().any(|id| self.vms.get(id).is_some_and(Vm::is_retiring));
         for (id, step) in &deployment.steps {
             let earlier = self.vms.get_mut(id).and_then(|vm| vm.rollout.deployment.replace(number));
             let earlier = earlier.and_then(|earlier| self.rollouts.deployments.get_mut(&earlier));
@@ -168,12 +170,15 @@ impl ClusterState {
         }
     }
 
+    /// Whether a step has left no service on its new generation.
+    pub(super) fn is_undone(&self, id: &VmId, step: &Step) -> bool {
+        let expected = if step.reverts { StepPhase::Done } else { StepPhase::Skipped };
+        step.phase == expected || self.vms.get(id).is_none_or(|vm| self.runs_once(vm))
+    }
+
     pub(super) fn end_deployment(&mut self, number: u64, context: ApplyContext) {
         let Some(deployment) = self.rollouts.deployments.get(&number) else { return };
-        let is_undone = |(id, step): (&VmId, &Step)| {
-            let expected = if step.reverts { StepPhase::Done } else { StepPhase::Skipped };
-            step.phase == expected || self.vms.get(id).is_none_or(|vm| self.runs_once(vm))
-        };
+        let is_undone = |(id, step)| self.is_undone(id, step);
         let steps = &deployment.steps;
         let result = match deployment.failure {
             Some(Failure::Aborted) => DeploymentResult::Aborted,
@@ -189,5 +194,6 @@ impl ClusterState {
         if let Some(deployment) = self.rollouts.deployments.get_mut(&number) {
             (deployment.end, deployment.paused) = (Some(DeploymentEnd { at: context.at, result }), false);
         }
+        self.settle_retiring(number, context);
     }
 }
