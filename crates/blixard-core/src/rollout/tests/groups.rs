@@ -36,6 +36,17 @@ fn vm_becomes_a_group_with_the_same_port_and_back() {
     assert_eq!((world.cluster.state.vms.len(), world.cluster.state.rollouts.settings.len()), (1, 0));
 }
 
+#[test]
+fn restarted_replica_runs_while_its_clients_leave() {
+    let mut world = World::with(&[web("a", |_| {})]);
+    world.cluster.ok(Command::RestartVm { vm: vm("web-1") });
+    world.pass(WITHDRAW_MS - 500);
+    assert!(world.cluster.vm("web-1").run.host().is_some());
+    assert_eq!((world.starts.len(), world.least_serving), (0, 2));
+    world.pass(3000);
+    assert_eq!(world.starts, ["web-1:a"]);
+}
+
 fn names(world: &World) -> Vec<String> {
     world.cluster.state.vms.keys().map(|id| id.name().to_string()).collect()
 }

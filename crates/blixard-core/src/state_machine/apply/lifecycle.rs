@@ -335,6 +335,12 @@ impl ClusterState {
     /// Restarts a VM by placing it again: the current placement ends when the host reports the stop, and the next one
     /// follows.
     pub(super) fn restart_vm(&mut self, id: &VmId, context: ApplyContext) -> Result<Outcome, Rejection> {
+        let is_serving_replica = |vm: &Vm| vm.rollout.group.is_some() && self.has_clients(id, vm);
+        if self.machine_version >= StateMachineVersion::V10
+            && self.vms.get(id).is_some_and(is_serving_replica)
+        {
+            self.withdraw(id, context);
+        }
         let vm = self.known_vm(id)?;
         if vm.deletion == Deletion::Requested {
             return Err(Rejection::BeingDeleted { vm: id.clone() });
