@@ -15,6 +15,9 @@ pub(super) fn rejection(rejection: &RolloutRejection) -> Status {
         Why::RenamesVolume { vm } => format!(
             "copy the data with `blixard vm cp` if you need it, run `blixard vm delete {vm}`, and deploy again"
         ),
+        Why::RolledBackMeanwhile { number, .. } => {
+            format!("check `blixard deployment show {number}`; deploy again to undo that rollback")
+        }
         Why::Budget { .. } => "wait until the other replicas are healthy".to_owned(),
         Why::Paused { number } => format!("run `blixard deployment resume {number}` first"),
         Why::NoCanary { number } | Why::Ended { number } => {

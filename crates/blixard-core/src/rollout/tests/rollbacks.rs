@@ -34,6 +34,20 @@ fn repeated_rollback_goes_further_back() {
 }
 
 #[test]
+fn deployment_does_not_overwrite_rollback_during_its_build() {
+    let mut world = history(&["b"]);
+    let base_revision = Some(world.cluster.state.applied.revision());
+    roll_back(&mut world, UNDO).unwrap();
+    for (runner, is_accepted) in [("b", false), ("c", false), ("a", true)] {
+        let Command::Deploy(deploy) = deployment(&[plain("db", runner, &[])], OnFailure::RevertVm) else {
+            panic!()
+        };
+        let result = world.cluster.apply(Command::Deploy(Deploy { base_revision, ..deploy }));
+        assert_eq!(result.is_ok(), is_accepted, "{runner}: {result:?}");
+    }
+}
+
+#[test]
 fn rollback_needs_a_succeeded_deployment() {
     let mut world = history(&["bad"]);
     let to = |number| RolloutCommand::Rollback { to: Some(number) };

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::{Epoch, GenerationNumber, Revision, Sha256Hash, VmId};
 
-use super::{ApplyContext, Rejection};
+use super::{ApplyContext, Rejection, RolloutRejection};
 use crate::state_machine::command::{Deploy, DeployedVm, Outcome, TakeOver, VmChange, VmDefinition};
 use crate::state_machine::principal::Principal;
 use crate::state_machine::signature;
 use crate::state_machine::state::{
-    ClusterState, Deletion, Desired, EventKind, Files, FlakeIdentity, GENERATIONS_KEPT, Generation,
-    HealthHistory, InPartition, NamedFlake, Node, Restart, Role, Run, SourceId, Standbys, StepPhase,
-    TaskState, Unplaced, Vm, VmRollout,
+    ClusterState, Deletion, DeploymentKind, Desired, EventKind, Files, FlakeIdentity, GENERATIONS_KEPT,
+    Generation, HealthHistory, InPartition, NamedFlake, Node, Restart, Role, Run, SourceId, Standbys,
+    StepPhase, TaskState, Unplaced, Vm, VmRollout,
 };
 use crate::state_machine::version::StateMachineVersion;
 
@@ -173,12 +173,32 @@ impl ClusterState {
     /// know about. See docs/design/deployments.md.
     fn check_unseen(&self, deploy: &Deploy, definition: &VmDefinition, vm: &Vm) -> Result<(), Rejection> {
         let unseen = deploy.base_revision.and_then(|base_revision| vm.newer_than(base_revision));
-        let Some((generation, newest)) = unseen else { return Ok(()) };
+        let Some((generation, newest)) = unseen else {
+            return self.check_not_rolled_back(deploy, definition);
+        };
         let target = vm.target_generation().filter(|target| target.closure == definition.closure);
         if target.is_some_and(|target| self.specs.get(&target.spec) == Some(&definition.spec)) {
             return Ok(());
         }
         Err(Rejection::DeployedMeanwhile { vm: definition.vm.clone(), generation, by: newest.by })
+    }
+
+    /// A rollback adds no generation, so it is found by its record.
+    fn check_not_rolled_back(&self, deploy: &Deploy, definition: &VmDefinition) -> Result<(), Rejection> {
+        let base_revision = deploy.base_revision.filter(|_| self.machine_version >= StateMachineVersion::V10);
+        let Some(((number, record, step), base_revision)) =
+            self.latest_step(&definition.vm).zip(base_revision)
+        else {
+            return Ok(());
+        };
+        let restored = self.vms.get(&definition.vm).and_then(|vm| vm.generations.get(&step.after));
+        let is_same = restored.is_some_and(|restored| {
+            restored.closure == definition.closure && self.specs.get(&restored.spec) == Some(&definition.spec)
+        });
+        if record.kind == DeploymentKind::Deploy || record.revision <= base_revision || is_same {
+            return Ok(());
+        }
+        Err(RolloutRejection::RolledBackMeanwhile { vm: definition.vm.clone(), number }.into())
     }
 
     fn define(

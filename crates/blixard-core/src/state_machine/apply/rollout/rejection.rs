@@ -34,6 +34,8 @@ pub enum RolloutRejection {
     NoCanary { number: u64 },
     #[error("deployment {number} has not succeeded, so the VMs cannot return to it")]
     NotSucceeded { number: u64 },
+    #[error("VM {vm} was rolled back by deployment {number} after this deployment began")]
+    RolledBackMeanwhile { vm: VmId, number: u64 },
     #[error("there is no deployment to undo")]
     NoDeployment,
     #[error(
