@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use blixard_core::fencing::assignment::AssignmentSet;
-use blixard_core::host::reconcile::{ActiveSpell, Checks, Started, VmMemory};
+use blixard_core::host::reconcile::{ActiveSpell, Checks, Started, VmMemory, Work};
 use blixard_core::ports::BootMillis;
 use blixard_core::ports::units::{ObservedUnit, UnitState};
 use blixard_core::state_machine::state::{HealthStatus, VmReport};
@@ -20,13 +20,16 @@ pub(crate) fn apply_observation(
 ) {
     for (vm, unit) in units {
         let memory = memories.entry(vm.clone()).or_default();
+        // A unit that this daemon has started is known before it is observed.
+        let is_found = memory.running.is_none() && memory.work == Work::Idle && memory.acknowledged.is_none();
         adopt(memory, unit, now);
         track_restarts(memory, unit, now);
+        memory.is_adopted |= is_found && memory.active.is_some();
         memory.last_exit = unit.epoch.zip(unit.last_exit);
     }
     for (vm, memory) in memories.iter_mut() {
         if !units.contains_key(vm) {
-            memory.active = None;
+            (memory.active, memory.is_adopted) = (None, false);
             memory.checks = Checks::NotAsked;
         }
     }
@@ -53,6 +56,7 @@ fn track_restarts(memory: &mut VmMemory, unit: &ObservedUnit, now: BootMillis) {
     if memory.active.is_some() && (relapsed || was_healthy(memory)) {
         memory.running = memory.running.map(|started| Started { at: now, ..started });
     }
+    memory.is_adopted = false;
     memory.active = is_active.then_some(ActiveSpell { main_pid, restarts, since: now });
     memory.checks = Checks::NotAsked;
 }
@@ -103,6 +107,7 @@ mod tests {
         let memory = &memories[&"web".parse().unwrap()];
         assert_eq!(memory.running.unwrap().at, BootMillis(10));
         assert_eq!(memory.active.unwrap().since, BootMillis(10));
+        assert!(memory.is_adopted);
     }
 
     #[test]
@@ -115,6 +120,7 @@ mod tests {
         assert_eq!(memory.active.unwrap().since, BootMillis(20));
         assert_eq!(memory.checks, Checks::NotAsked);
         assert_eq!(memory.running.unwrap().at, BootMillis(10), "it is still the same start");
+        assert!(!memory.is_adopted, "the recorded health is about the earlier process");
     }
 
     #[test]

@@ -23,7 +23,7 @@ use crate::host::kill::TOLD_TO_STOP;
 use crate::host::unit::graceful_stop;
 use crate::ports::BootMillis;
 use crate::ports::units::{GracefulStop, ObservedUnit, UnitState};
-use crate::state_machine::state::VmReport;
+use crate::state_machine::state::{HealthStatus, VmReport};
 
 use health::{Health, health, restart};
 pub use monitor::{Checks, Monitor, Round};
@@ -58,9 +58,40 @@ pub struct VmMemory {
     pub preparation: Option<Preparation>,
     /// The newest status report about the VM that the servers have accepted.
     pub acknowledged: Option<(Epoch, VmReport)>,
+    /// The last report of an earlier daemon, according to the leader. Older leaders do not send it.
+    pub recorded: Option<(Epoch, VmReport)>,
+    /// Whether the hypervisor has been running since before this daemon started.
+    pub is_adopted: bool,
 }
 
 impl VmMemory {
+    /// The health that the cluster has recorded for an adopted hypervisor. It holds until this daemon's checks disagree.
+    #[must_use]
+    pub fn inherited_health(&self) -> Option<&HealthStatus> {
+        let started = self.running.filter(|_| self.is_adopted)?;
+        match self.recorded.as_ref()? {
+            (epoch, VmReport::Running { generation, health }) => {
+                ((*epoch, *generation) == (started.epoch, started.generation)).then_some(health)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the hypervisor is adopted, and the leader has sent no health for it.
+    fn lacks_record(&self) -> bool {
+        self.is_adopted && self.inherited_health().is_none()
+    }
+
+    /// The state in which the VM's health checks begin.
+    #[must_use]
+    pub fn first_monitor(&self, now: BootMillis) -> Monitor {
+        if self.lacks_record() {
+            Monitor::without_record()
+        } else {
+            Monitor::after(self.inherited_health(), now)
+        }
+    }
+
     /// Whether the host is performing an operation on the VM, or prefetching a closure for it.
     #[must_use]
     pub fn is_busy(&self) -> bool {
@@ -401,7 +432,7 @@ fn present(epoch: Epoch, run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory
                 step => step,
             }
         }
-        Health::Unknown => Step::Wait(None),
+        Health::Unknown(again) => Step::Wait(again),
         Health::RunChecks => Step::Do(Action::Probe(Box::new(run.clone()))),
     }
 }

@@ -46,7 +46,10 @@ impl Monitored {
 impl Agent {
     pub(super) fn start_checks(&mut self, vm: VmId, checks: CheckSet) {
         self.end_checks(&vm);
-        self.continue_checks(Monitored { vm, checks, monitor: Monitor::default() });
+        let monitor = self.memories.entry(vm.clone()).or_default().first_monitor(self.host.clock.boot());
+        self.continue_checks(Monitored { vm, checks, monitor });
+        // An inherited verdict can be reported at once.
+        self.again_at = Some(tokio::time::Instant::now());
     }
 
     fn continue_checks(&mut self, monitored: Monitored) {

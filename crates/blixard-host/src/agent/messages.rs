@@ -6,7 +6,7 @@ use blixard_core::host::reconcile::Work;
 use blixard_core::ports::units::ObservedUnit;
 use blixard_core::state_machine::state::VmReport;
 use blixard_proto::v1::{HostMessage, host_message, server_message};
-use blixard_proto::{HostReport, decode_grant, encode_heartbeat, encode_host_report};
+use blixard_proto::{HostReport, decode_grant, decode_host_report, encode_heartbeat, encode_host_report};
 use blixard_types::{Epoch, VmId};
 use tokio::time::Instant;
 
@@ -20,8 +20,14 @@ impl Agent {
                 self.server = Some(server);
                 self.send_heartbeat();
             }
-            LinkEvent::Message(server_message::Message::Grant(grant)) => {
+            LinkEvent::Message(server_message::Message::Grant(mut grant)) => {
                 self.unanswered = None;
+                let recorded = std::mem::take(&mut grant.recorded).into_iter();
+                for HostReport { vm, epoch, report, .. } in
+                    recorded.filter_map(|one| decode_host_report(one).ok())
+                {
+                    self.memories.entry(vm).or_default().recorded = Some((epoch, report));
+                }
                 match decode_grant(grant) {
                     Ok(mut grant) => {
                         add_upgrade_hints(&mut grant, &self.host.name);

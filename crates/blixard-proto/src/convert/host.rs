@@ -133,6 +133,7 @@ pub fn encode_grant(grant: &Grant) -> Result<v1::Grant, ConvertError> {
         heartbeat_ms: Some(grant.pace.heartbeat_ms),
         grace_ms: Some(grant.pace.grace_ms),
         restart_lease_ms: grant.pace.restart_lease_ms,
+        recorded: Vec::new(),
         content: Some(content),
     })
 }

@@ -12,16 +12,18 @@ use blixard_core::fencing::grant::{Grant, GrantContent};
 use blixard_core::ports::consensus::LinearizeError;
 use blixard_core::state_machine::apply::Rejection;
 use blixard_core::state_machine::command::Command;
-use blixard_core::state_machine::state::{ClusterState, Session};
+use blixard_core::state_machine::state::{ClusterState, Phase, Run, Session, Vm, VmReport};
 use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_proto::v1::host_service_server::HostService;
 use blixard_proto::v1::{
     AnnounceTunnelRequest, AnnounceTunnelResponse, NetworkMapChange, WatchNetworkRequest,
 };
-use blixard_proto::v1::{HostMessage, News, ReportAnswer, ServerMessage, host_message, server_message};
+use blixard_proto::v1::{
+    HostMessage, News, Report, ReportAnswer, ServerMessage, host_message, server_message,
+};
 use blixard_proto::{Hello, HostReport, SESSION_TAKEN};
-use blixard_proto::{decode_heartbeat, decode_hello, decode_host_report, encode_grant};
-use blixard_types::{Incarnation, Revision};
+use blixard_proto::{decode_heartbeat, decode_hello, decode_host_report, encode_grant, encode_host_report};
+use blixard_types::{Incarnation, NodeId, Revision, VmId};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
@@ -134,7 +136,11 @@ async fn attend(
             (answer, n, holds) = asked.select_next_some() => {
                 if let Some(granting) = answered(answer)? {
                     let grant = grant(n, holds, granting, &mut granted);
-                    send(&outgoing, server_message::Message::Grant(encode_grant(&grant)?)).await?;
+                    let mut grant = encode_grant(&grant)?;
+                    if holds.is_none() {
+                        grant.recorded = server.replica.read(|state| recorded_health(state, hello.node));
+                    }
+                    send(&outgoing, server_message::Message::Grant(grant)).await?;
                     let before = std::mem::replace(&mut notified, Notified::Nothing);
                     if before == Notified::MoreSince && assignments_changed(granted.as_ref(), &server, &hello) {
                         notified = Notified::News;
@@ -159,6 +165,18 @@ async fn attend(
             }
         }
     }
+}
+
+/// The last reports about a host's running VMs, from which a restarted daemon continues.
+fn recorded_health(state: &ClusterState, host: NodeId) -> Vec<Report> {
+    let report = |(id, vm): (&VmId, &Vm)| match &vm.run {
+        Run::Placed { node, epoch, phase: Phase::Running { generation, health } } if *node == host => {
+            let report = VmReport::Running { generation: *generation, health: health.clone() };
+            Some(encode_host_report(&HostReport { sequence: 0, vm: id.clone(), epoch: *epoch, report }))
+        }
+        _ => None,
+    };
+    state.vms.iter().filter_map(report).collect()
 }
 
 /// The last heartbeat reply, with the lease and VM assignments, that was sent on this host's stream.

@@ -43,12 +43,15 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     }
     let before = [hello.healthy()?, world.healthy()?];
 
+    let phase_changes = || host.shell("blixard events --after 0 | grep -c phase-reached");
+    let changes_before = phase_changes()?;
     for (what, script) in DISTURBANCES {
         let daemon = daemon(host)?;
         host.shell(script)?;
         await_another_daemon(host, &daemon)?;
         unchanged([hello, world], &before).with_context(|| format!("after {what}"))?;
     }
+    ensure!(phase_changes()? == changes_before, "a restart of the daemon changed the health of a VM");
     empty_data_dir_is_rejected(host)?;
     unchanged([hello, world], &before).context("after a daemon without its data")?;
     stopped_daemon(host, [hello, world], &before).context("after a stopped daemon")?;

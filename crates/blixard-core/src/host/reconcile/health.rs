@@ -15,8 +15,8 @@ pub(super) enum Health {
     Known(HealthStatus, Option<BootMillis>),
     /// The VM's health checks must be started.
     RunChecks,
-    /// The first round of checks is in progress.
-    Unknown,
+    /// There is nothing to report yet. Holds when to evaluate the health again.
+    Unknown(Option<BootMillis>),
 }
 
 /// Evaluates the health of a VM whose systemd unit is running the expected generation.
@@ -45,7 +45,11 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
         return Health::Known(HealthStatus::Healthy, None);
     }
     let steady = BootMillis(spell.since.0.saturating_add(policy.active_for_ms));
-    if !run.spec.notify && now < steady {
+    let was_judged = memory.inherited_health().is_some_and(|health| *health != HealthStatus::Pending);
+    if !run.spec.notify && now < steady && !was_judged {
+        if memory.lacks_record() {
+            return Health::Unknown(Some(steady));
+        }
         return not_yet("did not stay up long enough before the health deadline", Some(steady));
     }
     if policy.checks.is_empty() && policy.units.is_empty() && run.spec.agent.is_none() {
@@ -54,7 +58,7 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
     match &memory.checks {
         Checks::Passed => Health::Known(HealthStatus::Healthy, None),
         Checks::NotAsked => Health::RunChecks,
-        Checks::Started => Health::Unknown,
+        Checks::Started => Health::Unknown(None),
         Checks::Failed { reason } => not_yet(reason, None),
         Checks::Unhealthy { reason, .. } => {
             Health::Known(HealthStatus::Unhealthy { reason: reason.clone() }, None)

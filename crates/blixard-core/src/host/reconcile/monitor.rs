@@ -4,7 +4,7 @@
 //! reason is frozen while the VM is unhealthy, and each relapse doubles the run of successes that a recovery needs.
 
 use crate::ports::BootMillis;
-use crate::state_machine::state::cut_reason;
+use crate::state_machine::state::{HealthStatus, cut_reason};
 
 /// Pause between rounds until the first success. It is short, because `deploy` waits for that success.
 const STARTUP_INTERVAL_MS: u64 = 1000;
@@ -59,15 +59,43 @@ pub struct Monitor {
     age: u32,
     /// Successes that the next recovery needs.
     recovery: u32,
+    /// Failed rounds that are ignored before the first verdict.
+    ignored_failures: u32,
 }
 
 impl Default for Monitor {
     fn default() -> Self {
-        Self { verdict: Checks::Started, has_passed: false, streak: 0, age: 0, recovery: RECOVERY_MIN }
+        Self {
+            verdict: Checks::Started,
+            has_passed: false,
+            streak: 0,
+            age: 0,
+            recovery: RECOVERY_MIN,
+            ignored_failures: 0,
+        }
     }
 }
 
 impl Monitor {
+    /// Continues from the health that an earlier daemon reported.
+    #[must_use]
+    pub fn after(health: Option<&HealthStatus>, now: BootMillis) -> Self {
+        let verdict = match health {
+            None | Some(HealthStatus::Pending) => return Self::default(),
+            Some(HealthStatus::Healthy) => Checks::Passed,
+            Some(HealthStatus::Unhealthy { reason }) => {
+                Checks::Unhealthy { reason: reason.clone(), since: now, was_healthy: true }
+            }
+        };
+        Self { verdict, has_passed: true, ..Self::default() }
+    }
+
+    /// For a guest that may have been healthy for long. Its first round can fail because its agent is not connected yet.
+    #[must_use]
+    pub fn without_record() -> Self {
+        Self { ignored_failures: FAILURE_THRESHOLD, ..Self::default() }
+    }
+
     /// The current verdict.
     #[must_use]
     pub fn verdict(&self) -> &Checks {
@@ -78,7 +106,7 @@ impl Monitor {
     #[must_use]
     pub fn pause_ms(&self) -> u64 {
         match self.verdict {
-            Checks::Started => 0,
+            Checks::Started if self.age == 0 => 0,
             _ if self.has_passed => INTERVAL_MS,
             _ => STARTUP_INTERVAL_MS,
         }
@@ -88,6 +116,7 @@ impl Monitor {
     pub fn record(&mut self, round: &Round, now: BootMillis) -> bool {
         self.age = self.age.saturating_add(1);
         let next = match self.verdict {
+            Checks::Started if *round != Round::Passed && self.age <= self.ignored_failures => None,
             Checks::NotAsked | Checks::Started | Checks::Failed { .. } => Some(self.starting(round, now)),
             Checks::Passed => self.healthy(round, now),
             Checks::Unhealthy { .. } => self.unhealthy(round),
@@ -205,6 +234,14 @@ mod tests {
     fn three_consecutive_failures_make_vm_unhealthy() {
         assert_eq!(after("uu+--+-u+").verdict, Checks::Passed);
         assert_eq!(after("+-u-").verdict, unhealthy(3, true));
+    }
+
+    #[test]
+    fn adopted_guest_keeps_its_health_through_two_failures() {
+        let mut healthy = Monitor::after(Some(&HealthStatus::Healthy), BootMillis(0));
+        assert_eq!((feed(&mut healthy, "--+--"), feed(&mut healthy, "-")), (0, 1));
+        let mut unknown = Monitor::without_record();
+        assert_eq!((feed(&mut unknown, "---"), unknown.pause_ms(), feed(&mut unknown, "-")), (0, 1000, 1));
     }
 
     #[test]

@@ -219,3 +219,17 @@ fn slow_crash_loop_is_unhealthy_at_deadline() {
     check(11_000, 2, UnitState::Active, &unhealthy("did not stay up long enough before the health deadline"));
     check(11_000, 2, UnitState::Activating, &unhealthy("did not start before the health deadline"));
 }
+
+#[test]
+fn adopted_vm_is_not_reported_as_starting() {
+    let adopted = |health: Option<HealthStatus>| VmMemory {
+        is_adopted: true,
+        recorded: health.map(|health| (Epoch(1), running(1, health))),
+        ..memory(Some(1000))
+    };
+    let check =
+        |memory, expected| check_at(1000, assigned(false, false), Some(active(1, 1)), memory, expected);
+    check(adopted(Some(HealthStatus::Healthy)), HEALTHY);
+    check(adopted(Some(HealthStatus::Pending)), PENDING);
+    check(adopted(None), "wait until 4000");
+}
