@@ -30,7 +30,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use blixard_types::lease_watchdog::{
-    ENV_LEASE, FENCED_CGROUP, LeaseName, Until, WATCHDOG_SOCKET, WATCHDOG_STATUS,
+    ENV_LEASE, FENCED_CGROUP, LeaseName, Until, WATCHDOG_DAEMON, WATCHDOG_SOCKET, WATCHDOG_STATUS,
 };
 
 /// Exit status when the VM may not start: `EX_TEMPFAIL` from sysexits.h.
@@ -49,6 +49,7 @@ fn main() -> ExitCode {
             let paths = watchdog::Paths {
                 socket: Path::new(WATCHDOG_SOCKET),
                 status: Path::new(WATCHDOG_STATUS),
+                daemon: Path::new(WATCHDOG_DAEMON),
                 fenced: Path::new(FENCED_CGROUP),
                 systemd: systemd.as_deref(),
             };

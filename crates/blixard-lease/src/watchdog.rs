@@ -15,7 +15,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use blixard_types::lease_watchdog::{Until, WatchdogStatus};
+use blixard_types::lease_watchdog::{Order, Until, WatchdogStatus};
 use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::sys::signal::{SigEvent, SigevNotify, Signal};
 use nix::sys::time::TimeSpec;
@@ -47,6 +47,8 @@ pub(crate) struct Lapsed;
 pub(crate) struct Paths<'a> {
     pub(crate) socket: &'a Path,
     pub(crate) status: &'a Path,
+    /// The file with the number of the daemon whose orders count.
+    pub(crate) daemon: &'a Path,
     pub(crate) fenced: &'a Path,
     /// systemd's notification socket, if systemd started this process.
     pub(crate) systemd: Option<&'a Path>,
@@ -81,6 +83,7 @@ pub(crate) fn hold(paths: &Paths) -> Result<Lapsed, HoldError> {
     if let Err(error) = mlockall(MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE) {
         try_notify(paths.systemd, &format!("STATUS=memory is not locked: {error}"));
     }
+    fs::write(paths.daemon, "").map_err(|cause| HoldError::File { path: paths.daemon.to_owned(), cause })?;
     let socket = bind(paths.socket)?;
     let mut watchdog = Watchdog::new(paths)?;
     let mut ready = false;
@@ -127,6 +130,7 @@ struct Watchdog<'a> {
     /// The lease name: start time and PID, which together are unique within a boot.
     lease: String,
     until: Option<Until>,
+    daemon: Option<u64>,
     alarm: std::os::fd::OwnedFd,
     /// Kills the lease watchdog if it has not exited shortly after the lease expires.
     kill_timer: Timer,
@@ -142,18 +146,20 @@ impl<'a> Watchdog<'a> {
             paths,
             lease: format!("{}-{}", now_ms(), std::process::id()),
             until: None,
+            daemon: None,
             alarm: alarm.map_err(timer)?,
             kill_timer: kill_timer.map_err(|error| HoldError::Timer(error.into()))?,
         })
     }
 
     /// Applies a new lease deadline, unless it has already passed.
-    fn take(&mut self, order: Until) -> Result<(), HoldError> {
-        if !order.holds_at(now_ms()) {
+    fn take(&mut self, order: Order) -> Result<(), HoldError> {
+        if !order.until.holds_at(now_ms()) {
             return Ok(());
         }
         let first = self.until.is_none();
-        let until = self.until.map_or(order, |before| before.and_then(order));
+        let held = self.until.map(|until| Order { until, daemon: self.daemon });
+        let Order { until, daemon } = held.map_or(order, |held| held.and_then(order));
         if self.until != Some(until) {
             self.arm(until)?;
             self.until = Some(until);
@@ -170,6 +176,11 @@ impl<'a> Watchdog<'a> {
                     published?;
                 }
             }
+        }
+        if let Some(number) = daemon.filter(|_| daemon != self.daemon) {
+            self.daemon = daemon;
+            // Without this confirmation, the leader only keeps waiting for the earlier deadline.
+            let _ = fs::write(self.paths.daemon, format!("{number}\n"));
         }
         Ok(())
     }

@@ -45,6 +45,10 @@ impl LeaseWatchdog for MeteredWatchdog {
             Ok(name)
         })
     }
+
+    fn voids_earlier(&self) -> bool {
+        self.inner.voids_earlier()
+    }
 }
 
 impl Source for MeteredWatchdog {

@@ -13,12 +13,15 @@ use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::backoff::Backoff;
 use blixard_core::ports::lease_watchdog::{LeaseWatchdog, WatchdogError};
-use blixard_types::lease_watchdog::{LeaseName, Until, WATCHDOG_SOCKET, WATCHDOG_STATUS, WatchdogStatus};
+use blixard_types::lease_watchdog::{
+    LeaseName, Order, Until, WATCHDOG_DAEMON, WATCHDOG_SOCKET, WATCHDOG_STATUS, WatchdogStatus,
+};
 use blixard_types::unit::LEASE_UNIT;
 
 use crate::bus::Bus;
@@ -38,13 +41,24 @@ const POLL_MAX: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone)]
 pub struct SystemdWatchdog {
     bus: Arc<Bus>,
+    /// This daemon's number in its orders: the boot time at which the client was created, in microseconds.
+    daemon: u64,
+    voids_earlier: Arc<AtomicBool>,
 }
 
 impl SystemdWatchdog {
     /// Creates a client of the lease watchdog that shares the D-Bus connection of `systemd`.
     #[must_use]
     pub fn new(systemd: &Systemd) -> Self {
-        Self { bus: systemd.bus() }
+        let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+        let daemon = u64::try_from(now.tv_sec * 1_000_000 + now.tv_nsec / 1000).unwrap_or_default();
+        Self { bus: systemd.bus(), daemon, voids_earlier: Arc::default() }
+    }
+
+    /// A watchdog keeps running through an upgrade, and that of an older release ignores an order with a number.
+    fn send(&self, until: Until) -> Result<Delivery, WatchdogError> {
+        let daemon = Path::new(WATCHDOG_DAEMON).exists().then_some(self.daemon);
+        send_deadline(Path::new(WATCHDOG_SOCKET), Order { until, daemon })
     }
 
     async fn begin(&self, until: Until) -> Result<LeaseName, WatchdogError> {
@@ -58,7 +72,7 @@ impl SystemdWatchdog {
         }
         let confirmed = async {
             loop {
-                if let Delivery::Sent = send_deadline(Path::new(WATCHDOG_SOCKET), until)?
+                if let Delivery::Sent = self.send(until)?
                     && let Ok(lease) = confirmed(Path::new(WATCHDOG_STATUS), until, POLL_MAX).await
                 {
                     return Ok(lease);
@@ -73,11 +87,20 @@ impl SystemdWatchdog {
 impl LeaseWatchdog for SystemdWatchdog {
     fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, WatchdogError>> {
         Box::pin(async move {
-            match send_deadline(Path::new(WATCHDOG_SOCKET), until)? {
-                Delivery::Sent => confirmed(Path::new(WATCHDOG_STATUS), until, CONFIRM_TIMEOUT).await,
-                Delivery::NoListener => self.begin(until).await,
+            let lease = match self.send(until)? {
+                Delivery::Sent => confirmed(Path::new(WATCHDOG_STATUS), until, CONFIRM_TIMEOUT).await?,
+                Delivery::NoListener => self.begin(until).await?,
+            };
+            if !self.voids_earlier() {
+                let number = tokio::fs::read_to_string(WATCHDOG_DAEMON).await.unwrap_or_default();
+                self.voids_earlier.store(number == format!("{}\n", self.daemon), Ordering::Relaxed);
             }
+            Ok(lease)
         })
+    }
+
+    fn voids_earlier(&self) -> bool {
+        self.voids_earlier.load(Ordering::Relaxed)
     }
 }
 
@@ -88,10 +111,10 @@ enum Delivery {
 }
 
 /// Sends a deadline to the lease watchdog. Never blocks, because a stopped lease watchdog does not drain its queue.
-fn send_deadline(socket: &Path, until: Until) -> Result<Delivery, WatchdogError> {
+fn send_deadline(socket: &Path, order: Order) -> Result<Delivery, WatchdogError> {
     let sent = UnixDatagram::unbound().and_then(|from| {
         from.set_nonblocking(true)?;
-        from.send_to(until.to_string().as_bytes(), socket)
+        from.send_to(order.to_string().as_bytes(), socket)
     });
     match sent {
         Ok(_) => Ok(Delivery::Sent),
@@ -160,6 +183,7 @@ mod tests {
     fn missing_watchdog_differs_from_stopped_watchdog() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("socket");
+        let send_deadline = |socket, until| send_deadline(socket, Order { until, daemon: None });
         assert!(matches!(send_deadline(&socket, Until::Endless), Ok(Delivery::NoListener)));
         let watchdog = UnixDatagram::bind(&socket).unwrap();
         assert!(matches!(send_deadline(&socket, Until::Endless), Ok(Delivery::Sent)));

@@ -13,6 +13,8 @@ use crate::Epoch;
 pub const WATCHDOG_SOCKET: &str = "/run/blixard-lease/socket";
 /// The file in which the lease watchdog publishes its lease and deadline.
 pub const WATCHDOG_STATUS: &str = "/run/blixard-lease/status";
+/// The file in which the lease watchdog publishes [`Order::daemon`]. A watchdog without it ignores numbered orders.
+pub const WATCHDOG_DAEMON: &str = "/run/blixard-lease/daemon";
 /// The cgroup of all VMs that depend on the host's lease. Its processes are killed when the lease expires.
 pub const FENCED_CGROUP: &str = "/sys/fs/cgroup/blixard.slice";
 /// Environment variable: the name of the host lease under which a VM's unit was started.
@@ -142,6 +144,46 @@ impl FromStr for Until {
     }
 }
 
+/// A message to the lease watchdog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Order {
+    /// The deadline.
+    pub until: Until,
+    /// Numbers the host's daemons in the order of their starts. Older daemons send none.
+    pub daemon: Option<u64>,
+}
+
+impl Order {
+    /// The order in force after the watchdog receives `next`. A later daemon voids the deadlines of earlier ones, also
+    /// those that are still on their way (lease rule R3).
+    #[must_use]
+    pub fn and_then(self, next: Self) -> Self {
+        match next.daemon {
+            Some(_) if next.daemon > self.daemon => next,
+            Some(_) if next.daemon < self.daemon => self,
+            _ => Self { until: self.until.and_then(next.until), ..self },
+        }
+    }
+}
+
+impl fmt::Display for Order {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.until.fmt(out)?;
+        self.daemon.map_or(Ok(()), |daemon| write!(out, " daemon {daemon}"))
+    }
+}
+
+impl FromStr for Order {
+    type Err = NoOrder;
+
+    fn from_str(text: &str) -> Result<Self, NoOrder> {
+        let Some((until, daemon)) = text.split_once(" daemon ") else {
+            return Ok(Self { until: text.parse()?, daemon: None });
+        };
+        Ok(Self { until: until.parse()?, daemon: Some(daemon.parse().map_err(|_| NoOrder)?) })
+    }
+}
+
 /// The content of the lease watchdog's status file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchdogStatus {
@@ -189,6 +231,22 @@ mod tests {
             assert_eq!(under.to_string().parse(), Ok(under));
         }
         assert_eq!("7-1".parse::<StartUnder>(), Err(NoStartUnder));
+    }
+
+    #[test]
+    fn only_a_later_daemon_shortens_the_lease() {
+        let after = |held: &str, next: &str| {
+            held.parse::<Order>().unwrap().and_then(next.parse().unwrap()).to_string()
+        };
+        assert_eq!(after("until 9", "until 5 daemon 2"), "until 5 daemon 2");
+        assert_eq!(after("until 9 daemon 1", "until 5 daemon 2"), "until 5 daemon 2");
+        assert_eq!(after("until 5 daemon 2", "until 9 daemon 1"), "until 5 daemon 2");
+        assert_eq!(after("until 9 daemon 2", "until 5 daemon 2"), "until 9 daemon 2");
+        assert_eq!(
+            after("until 5 daemon 2", "until 9"),
+            "until 9 daemon 2",
+            "an older release can still renew"
+        );
     }
 
     #[test]

@@ -33,6 +33,8 @@ pub struct Heartbeat {
     pub fenced_by: Option<Revision>,
     /// Whether the daemon is about to stop, and requests an extended lease.
     pub stopping: bool,
+    /// Whether the lease watchdog has confirmed that only this daemon's deadlines count (lease rule R15).
+    pub voids_earlier: bool,
 }
 
 /// A VM that runs on a host.

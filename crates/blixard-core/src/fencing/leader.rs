@@ -189,6 +189,9 @@ impl LeaderLeases {
         if heartbeat.stopping && !is_extended && state.restart_lease_ms(node) > 0 {
             return Some(FenceCommand::ExtendLease { node, daemon });
         }
+        if let Some(extension) = host.extension.filter(|_| !is_extended && heartbeat.voids_earlier) {
+            return Some(FenceCommand::EndExtension { node, since: extension.since, stamp: self.stamp });
+        }
         let held = heartbeat.fenced_by?;
         let is_unarmed = host.fence == Fence::Open || (host.fence == Fence::Disarmed && holds.is_some());
         let armed = is_unarmed && state.fencing.since.is_some_and(|since| held >= since);

@@ -33,4 +33,10 @@ pub trait LeaseWatchdog: Send + Sync + 'static {
     /// Sends the watchdog the deadline at which it must kill all lease-bound VMs, and starts the watchdog if necessary.
     /// Returns the name of the current lease, which changes if the previous one has expired.
     fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, WatchdogError>>;
+
+    /// Whether the watchdog has confirmed that no deadline of an earlier daemon counts any more. The watchdogs of older
+    /// releases never do.
+    fn voids_earlier(&self) -> bool {
+        false
+    }
 }

@@ -143,7 +143,7 @@ impl<W: Write> Packer<'_, W> {
                 }
             }
             Source::Special => {
-                self.note(format_args!("skipped {}: it is a device, a socket or a pipe", path.display()))
+                self.note(format_args!("skipped {}: it is a device, a socket or a pipe", path.display()));
             }
         }
         Ok(Ok(()))

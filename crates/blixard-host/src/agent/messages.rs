@@ -99,6 +99,7 @@ impl Agent {
             holds: self.gate.holds(),
             fenced_by: self.fenced_by(),
             stopping: self.stopping.is_some(),
+            voids_earlier: self.host.watchdog.voids_earlier(),
         };
         self.send(host_message::Message::Heartbeat(encode_heartbeat(&heartbeat)));
     }

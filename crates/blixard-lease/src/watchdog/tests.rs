@@ -43,7 +43,14 @@ impl Fixture {
             })
         };
         let systemd = self.systemd.as_ref().map(|_| self.path("systemd"));
-        let paths = Paths { socket: &socket, status: &status, fenced: &fenced, systemd: systemd.as_deref() };
+        let daemon = self.path("daemon");
+        let paths = Paths {
+            socket: &socket,
+            status: &status,
+            daemon: &daemon,
+            fenced: &fenced,
+            systemd: systemd.as_deref(),
+        };
         let lapsed = hold(&paths);
         sender.join().unwrap();
         lapsed
@@ -67,6 +74,25 @@ fn earlier_deadline_does_not_shorten_lease() {
     let now = now_ms();
     fixture.hold(&[Until::At(now + 2000), Until::At(now + 1000)]).unwrap();
     assert!(now_ms() >= now + 2000);
+}
+
+#[test]
+fn later_daemon_shortens_lease_and_is_confirmed() {
+    let fixture = Fixture::new();
+    let (socket, deadline) = (fixture.path("socket"), now_ms() + 2000);
+    let daemons = std::thread::spawn(move || {
+        while tell(&socket, Until::At(deadline + 5000)).is_err() {
+            std::thread::yield_now();
+        }
+        for order in [format!("until {deadline} daemon 2"), format!("until {} daemon 1", deadline + 5000)] {
+            UnixDatagram::unbound().unwrap().send_to(order.as_bytes(), &socket).unwrap();
+        }
+    });
+    fixture.hold(&[]).unwrap();
+    daemons.join().unwrap();
+    let status: WatchdogStatus = fs::read_to_string(fixture.path("status")).unwrap().parse().unwrap();
+    assert_eq!(status.until, Until::At(deadline));
+    assert_eq!(fs::read_to_string(fixture.path("daemon")).unwrap(), "2\n");
 }
 
 #[test]

@@ -91,6 +91,7 @@ pub fn encode_heartbeat(heartbeat: &Heartbeat) -> v1::Heartbeat {
         holds: heartbeat.holds.map(held),
         fenced_by: heartbeat.fenced_by.map(|revision| revision.0),
         stopping: heartbeat.stopping,
+        voids_earlier: heartbeat.voids_earlier,
     }
 }
 
@@ -112,6 +113,7 @@ pub fn decode_heartbeat(hello: &Hello, heartbeat: v1::Heartbeat) -> Result<Heart
         holds: heartbeat.holds.map(|held| (Incarnation(held.incarnation), Revision(held.revision))),
         fenced_by: heartbeat.fenced_by.map(Revision),
         stopping: heartbeat.stopping,
+        voids_earlier: heartbeat.voids_earlier,
     })
 }
 

@@ -36,6 +36,7 @@ fn heartbeat(node: u64) -> Heartbeat {
         holds: None,
         fenced_by: None,
         stopping: false,
+        voids_earlier: false,
     }
 }
 

@@ -90,7 +90,7 @@ impl ClusterState {
         if requested == 0 || host.extension.is_some_and(|extension| extension.daemon == daemon) {
             return Ok(Outcome::Unchanged);
         }
-        // Keep the longer of the two lease extensions, because the lease watchdog keeps the later deadline, even if an
+        // Keep the longer of the two lease extensions, because the lease watchdog may keep the later deadline, even if an
         // earlier daemon requested it.
         let lease_ms = host.extension.map_or(requested, |earlier| earlier.lease_ms.max(requested));
         host.extension = Some(LeaseExtension { daemon, lease_ms, since: context.revision });

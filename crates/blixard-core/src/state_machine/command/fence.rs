@@ -81,7 +81,7 @@ pub enum FenceCommand {
     },
     /// A host's daemon is stopping, and may be granted a longer lease. Requires state machine version 3.
     ExtendLease { node: NodeId, daemon: DaemonId },
-    /// A host's extended lease has expired.
+    /// A host's extended lease has expired, or its lease watchdog has dropped it for a later daemon.
     EndExtension {
         node: NodeId,
         /// The revision of the cluster state that recorded the lease extension to end, because another extension may

@@ -110,6 +110,7 @@ fn heartbeat_round_trips_with_sender_from_hello() {
             holds,
             fenced_by,
             stopping: holds.is_some(),
+            voids_earlier: holds.is_some(),
         };
         assert_eq!(decode_heartbeat(&hello(), wire(&encode_heartbeat(&heartbeat))), Ok(heartbeat));
     }

@@ -1,13 +1,15 @@
 //! A daemon restart that is shorter than a lease has no effect on VMs.
 
-use super::{GUESTS, LIMIT, Trio, await_healthy, figure, lease_of};
+use std::time::Duration;
+
+use super::{GUESTS, LIMIT, Trio, await_healthy, figure, lease_of, status};
 use crate::host::Host;
 use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "daemon_restart_short",
-    shows: "every daemon is restarted in turn: no VM is affected and no lease expires",
+    shows: "every daemon is restarted in turn: no VM is affected no lease expires, and failover is armed again at once",
     tier: Tier::Long,
     area: Area::Failover,
     needs: Needs::Blixard,
@@ -31,6 +33,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
                 trio.watch.now(),
             );
             super::await_renewed(&trio.hosts)?;
+            await_extension_ended(host)?;
         }
     }
     for vm in GUESTS {
@@ -43,6 +46,18 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     anyhow::ensure!(before == after, "a lease expired: {before:?} {after:?}");
     let spans = trio.watch.spans();
     anyhow::ensure!(spans.len() == GUESTS.len() && spans.iter().all(|span| span.to.is_none()), "{spans:?}");
+    Ok(())
+}
+
+/// The leader and the lease watchdog must both drop the extended lease, long before its two minutes are over.
+fn await_extension_ended(host: &Host) -> anyhow::Result<()> {
+    wait::until("the extended lease to end", Duration::from_secs(40), || {
+        let failover = status::failover(host)?;
+        let is_extended = status::lists(&failover, "extended", host);
+        Ok(if is_extended { Seen::Instead(failover.to_string()) } else { Seen::Done(()) })
+    })?;
+    let left = status::lease_left(host)?;
+    anyhow::ensure!(left < Duration::from_secs(30), "the watchdog of {} waits for {left:?}", host.name());
     Ok(())
 }
 

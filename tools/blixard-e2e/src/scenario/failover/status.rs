@@ -1,6 +1,9 @@
 //! Queries the state of failover: pauses, lease extensions and their events.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, ensure};
+use blixard_types::lease_watchdog::{Until, WATCHDOG_STATUS, WatchdogStatus};
 use serde_json::Value;
 
 use super::LIMIT;
@@ -36,7 +39,16 @@ pub(crate) fn await_armed(queried: &Host) -> anyhow::Result<()> {
 
 /// Whether a host's lease has no deadline.
 pub(super) fn is_endless(host: &Host) -> anyhow::Result<bool> {
-    Ok(host.run_ok(&["cat", blixard_types::lease_watchdog::WATCHDOG_STATUS])?.trim_end().ends_with("endless"))
+    Ok(host.run_ok(&["cat", WATCHDOG_STATUS])?.trim_end().ends_with("endless"))
+}
+
+/// The time until a host's lease watchdog kills its VMs.
+pub(super) fn lease_left(host: &Host) -> anyhow::Result<Duration> {
+    let status: WatchdogStatus = host.run_ok(&["cat", WATCHDOG_STATUS])?.parse()?;
+    let Until::At(deadline) = status.until else { return Ok(Duration::MAX) };
+    // `/proc/uptime` is not the boot clock in a container, but the test hosts share that clock with this process.
+    let now = Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::Boottime))?;
+    Ok(Duration::from_millis(deadline).saturating_sub(now))
 }
 
 /// Counts the cluster's events of one kind.

@@ -95,6 +95,8 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
     ensure!(leases()? == leases_before, "a lease expired during the upgrade");
     if is_first {
         new_rules_are_on(&trio, first, hosts.len() - 1)?;
+    } else {
+        old_watchdog_keeps_extension(&hosts, first)?;
     }
     trio.check_never_twice()?;
     upgrade_host_only_node(&hosts, &old_host, &binaries, is_first)?;
@@ -113,6 +115,22 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
     for command in ["node list", "events", "vm explain one", "gc --dry-run", "vm delete sleeper-1"] {
         first.shell(&format!("{OLD_CLI} {command}"))?;
     }
+    Ok(())
+}
+
+/// The lease watchdog survives the upgrade and cannot shorten a deadline, so the leader must wait for all of it.
+fn old_watchdog_keeps_extension(hosts: &[Host], host: &Host) -> anyhow::Result<()> {
+    host.run_ok(&["systemctl", "restart", "blixardd"])?;
+    await_voters(host, 3)?;
+    // Several grants for the new daemon, any of which would end the extension on a current watchdog.
+    for _ in 0..3 {
+        await_renewed(
+            &hosts.iter().filter(|other| other.name() != host.name()).cloned().collect::<Vec<_>>(),
+        )?;
+    }
+    let (failover, left) = (status::failover(host)?, status::lease_left(host)?);
+    ensure!(left > Duration::from_secs(20), "the old watchdog has only {left:?} left");
+    ensure!(status::lists(&failover, "extended", host), "the extension ended {left:?} early: {failover}");
     Ok(())
 }
 

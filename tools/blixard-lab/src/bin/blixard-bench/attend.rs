@@ -155,6 +155,7 @@ async fn host(channel: Channel, node: NodeId, phase: Duration, sends_reports: bo
                     holds,
                     fenced_by: holds.map(|(_, revision)| revision),
                     stopping: false,
+                    voids_earlier: false,
                 };
                 let message = say(host_message::Message::Heartbeat(encode_heartbeat(&heartbeat)));
                 if messages.send(message).await.is_err() {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use blixard_types::lease_watchdog::{self, Until};
 use blixard_types::{DaemonId, Epoch, GenerationNumber, VmId};
 
 use super::Flaw;
@@ -46,6 +47,7 @@ pub(super) struct Agent {
     unanswered: u32,
     /// Whether the daemon is about to stop, and requests an extended lease.
     pub(super) stopping: bool,
+    voids_earlier: bool,
     pub(super) pushed: Option<Rc<AssignmentSet>>,
 }
 
@@ -63,6 +65,7 @@ impl Agent {
             server,
             unanswered: 0,
             stopping: false,
+            voids_earlier: false,
             pushed: None,
         }
     }
@@ -98,6 +101,7 @@ impl Model {
             holds,
             fenced_by: holds.filter(|_| fenced && until).map(|(_, revision)| revision),
             stopping: agent.stopping,
+            voids_earlier: agent.voids_earlier,
         };
         let delay = self.task();
         self.step(node, delay, Step::SendHeartbeat(heartbeat.into()));
@@ -158,13 +162,18 @@ impl Model {
         if until <= now {
             return;
         }
-        let watchdog = machine.watchdog.get_or_insert(Watchdog { era, deadline: Some(until) });
-        let until = watchdog.deadline.map_or(until, |deadline| deadline.max(until));
-        watchdog.deadline = Some(until);
-        let era = watchdog.era;
+        let daemon = machine.daemon.as_ref().map(|daemon| daemon.serial).filter(|_| Self::can_shorten(node));
+        let watchdog = machine.watchdog.get_or_insert(Watchdog { era, deadline: Some(until), daemon });
+        let held = watchdog.deadline.map_or(Until::Endless, |deadline| Until::At(deadline.0));
+        let order = lease_watchdog::Order { until: held, daemon: watchdog.daemon }
+            .and_then(lease_watchdog::Order { until: Until::At(until.0), daemon });
+        let Until::At(until) = order.until else { return };
+        let (until, era) = (BootMillis(until), watchdog.era);
+        (watchdog.deadline, watchdog.daemon) = (Some(until), order.daemon);
         machine.bound = true;
         let (when, boot) = (machine.clock.when(until), machine.boot);
         self.agent(node).ready = Ready::Lease(era);
+        self.agent(node).voids_earlier = daemon.is_some() || self.flaw == Some(Flaw::UnconfirmedShortening);
         self.at(when, Event::Lapse { node, boot, era });
     }
 

@@ -48,6 +48,8 @@ impl MachineClock {
 pub(super) struct Watchdog {
     pub(super) era: u64,
     pub(super) deadline: Option<BootMillis>,
+    /// The latest daemon that has sent a numbered order.
+    pub(super) daemon: Option<u64>,
 }
 
 /// A VM's process.

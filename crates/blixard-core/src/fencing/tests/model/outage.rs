@@ -35,7 +35,9 @@ impl Exceptions {
     pub(super) fn of(seed: u64, flaw: Option<Flaw>) -> Self {
         match flaw {
             None => [Self::None, Self::None, Self::Extensions, Self::All][Rng::new(seed ^ 0x5eed).pick(4)],
-            Some(Flaw::UncommittedExtension | Flaw::ExtensionEndsAtRestart) => Self::Extensions,
+            Some(Flaw::UncommittedExtension | Flaw::ExtensionEndsAtRestart | Flaw::UnconfirmedShortening) => {
+                Self::Extensions
+            }
             Some(
                 Flaw::ArmedWhilePaused
                 | Flaw::ArmedAtResume
@@ -118,6 +120,11 @@ impl Model {
             daemon.agent.stopping = true;
             self.step(node, lingers, Step::Exit { down });
         }
+    }
+
+    /// Whether a machine's lease watchdog lets a later daemon shorten the deadline. The others are of an older release.
+    pub(super) const fn can_shorten(node: usize) -> bool {
+        node.is_multiple_of(2)
     }
 
     /// Whether a host starts a VM with this spec outside the reach of its lease watchdog.

@@ -191,6 +191,11 @@ fn oracle_detects_extension_forgotten_at_restart() {
 }
 
 #[test]
+fn oracle_detects_unconfirmed_shortening() {
+    is_found(Flaw::UnconfirmedShortening, 44);
+}
+
+#[test]
 fn oracle_detects_host_inferring_keep() {
     is_found(Flaw::HostInfersKeep, 30);
 }
@@ -263,6 +268,16 @@ fn daemon_stopped_on_purpose_keeps_its_vms() {
         model.run_until(90 * SECOND);
         assert_eq!((process(&model), model.seen.get("lost")), (before, None), "seed {seed}");
         assert!(model.seen.contains_key("extension over"), "seed {seed}");
+    }
+}
+
+#[test]
+fn extension_ends_early_only_if_the_watchdog_confirms() {
+    for host in [2, 3] {
+        let mut model = calm(Exceptions::Extensions, 0, None);
+        model.stop_daemon(host, 3 * SECOND, SECOND);
+        model.run_until(55 * SECOND);
+        assert_eq!(model.seen.contains_key("extension over"), Model::can_shorten(host), "{:?}", model.seen);
     }
 }
 

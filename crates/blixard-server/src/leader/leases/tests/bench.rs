@@ -211,6 +211,7 @@ pub(crate) fn heartbeat(node: u64) -> Heartbeat {
         holds,
         fenced_by,
         stopping: false,
+        voids_earlier: false,
     }
 }
 
