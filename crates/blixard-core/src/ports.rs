@@ -12,6 +12,7 @@ pub mod consensus;
 pub mod devices;
 pub mod health;
 pub mod host_network;
+pub mod hypervisor;
 pub mod journal;
 pub mod lease_watchdog;
 pub mod members;

@@ -13,6 +13,7 @@ mod host_shutdown;
 mod lease;
 mod messages;
 mod observe;
+mod pauses;
 mod restart_lease;
 mod sleep_inhibitor;
 mod sweep;
@@ -129,6 +130,7 @@ struct Agent {
     /// Signals a forced stop to each running graceful shutdown.
     shutdowns: BTreeMap<VmId, Arc<Notify>>,
     monitors: Monitors,
+    pauses: pauses::Pauses,
     traces: traces::Traces,
     observation: Observation,
     observing: JoinSet<observe::Seen>,
@@ -170,6 +172,7 @@ impl Agent {
             starts: BTreeMap::new(),
             shutdowns: BTreeMap::new(),
             monitors: Monitors::default(),
+            pauses: pauses::Pauses::default(),
             traces: traces::Traces::default(),
             observation: Observation::due(),
             observing: JoinSet::new(),
@@ -192,6 +195,7 @@ impl Agent {
             if due {
                 self.plan();
                 self.stay_awake();
+                self.poll_pauses();
             }
             due = true;
             let again_at = self.again_at.unwrap_or_else(|| Instant::now() + PLAN_INTERVAL);
@@ -208,6 +212,7 @@ impl Agent {
                 Some(done) = self.work.join_next() => self.on_worked(done),
                 Some(seen) = self.observing.join_next() => self.on_observed(seen.ok()),
                 Some(checked) = self.monitors.tasks.join_next_with_id() => due = self.on_checked(checked),
+                Some(found) = self.pauses.polling.join_next() => due = self.on_polled(found.unwrap_or_default()),
                 change = changes.select_next_some() => {
                     self.observation.note(change);
                     due = false;

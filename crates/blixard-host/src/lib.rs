@@ -34,6 +34,7 @@ use blixard_core::ports::accounts::Accounts;
 use blixard_core::ports::closure::ClosureFetcher;
 use blixard_core::ports::devices::Devices;
 use blixard_core::ports::health::HealthProbe;
+use blixard_core::ports::hypervisor::Hypervisor;
 use blixard_core::ports::journal::Journal;
 use blixard_core::ports::lease_watchdog::LeaseWatchdog;
 use blixard_core::ports::networks::Networks;
@@ -63,6 +64,7 @@ pub struct Host {
     pub layout: HostLayout,
     pub servers: Arc<dyn ServerAccess>,
     pub units: Arc<dyn UnitManager>,
+    pub hypervisor: Arc<dyn Hypervisor>,
     pub watchdog: Arc<dyn LeaseWatchdog>,
     pub sleep_inhibitor: Arc<dyn SleepInhibitor>,
     pub accounts: Arc<dyn Accounts>,

@@ -29,7 +29,7 @@ pub(crate) fn apply_observation(
     }
     for (vm, memory) in memories.iter_mut() {
         if !units.contains_key(vm) {
-            (memory.active, memory.is_adopted) = (None, false);
+            (memory.active, memory.is_adopted, memory.paused) = (None, false, None);
             memory.checks = Checks::NotAsked;
         }
     }
@@ -56,7 +56,7 @@ fn track_restarts(memory: &mut VmMemory, unit: &ObservedUnit, now: BootMillis) {
     if memory.active.is_some() && (relapsed || was_healthy(memory)) {
         memory.running = memory.running.map(|started| Started { at: now, ..started });
     }
-    memory.is_adopted = false;
+    (memory.is_adopted, memory.paused) = (false, None);
     memory.active = is_active.then_some(ActiveSpell { main_pid, restarts, since: now });
     memory.checks = Checks::NotAsked;
 }

@@ -23,6 +23,8 @@ pub enum Fixture {
     Lifecycle,
     /// A real guest that prints the contents of its disks. Their sizes are in `sizes.nix`.
     Volumes,
+    /// A real guest, `writer`, that keeps writing to its volume, and has a QMP socket.
+    FullDisk,
     /// A real guest, `clerk`, that reads the store and writes to `/srv/work`, and `thief`, which requests `/etc`.
     Shares,
     /// A real guest that prints the hashes of its credentials.
@@ -61,6 +63,7 @@ impl Fixture {
             Self::ThreeGuests => "three-guests",
             Self::Lifecycle => "lifecycle",
             Self::Volumes => "volumes",
+            Self::FullDisk => "full-disk",
             Self::Shares => "shares",
             Self::Credentials => "credentials",
             Self::Tasks => "tasks",
@@ -87,7 +90,7 @@ pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
     copy(host, &here, &there)?;
     match fixture {
         Fixture::ThreeGuests | Fixture::Lifecycle | Fixture::Shares => copy_guest_nix(host, &there)?,
-        Fixture::Volumes => {
+        Fixture::Volumes | Fixture::FullDisk => {
             copy_guest_nix(host, &there)?;
             module(host, &there, "virtio_blk")?;
         }

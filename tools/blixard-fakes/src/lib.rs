@@ -4,6 +4,7 @@ pub mod accounts;
 pub mod devices;
 pub mod garbage;
 pub mod host_network;
+pub mod hypervisor;
 pub mod journal;
 pub mod lease_watchdog;
 pub mod meter;

@@ -8,6 +8,7 @@ use blixard_core::ports::health::{CheckFailure, HealthProbe};
 use blixard_core::state_machine::state::{HostPolicy, NodeFacts};
 use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_fakes::devices::FakeDevices;
+use blixard_fakes::hypervisor::FakeHypervisor;
 use blixard_fakes::journal::FakeJournal;
 use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
 use blixard_host::guest::Guests;
@@ -45,6 +46,7 @@ pub(crate) fn compose(shared: &Shared, server: &Server, machine: &SimMachine) ->
         servers: Arc::new(Leader { log: Arc::clone(&server.log), channels }),
         units: Arc::new(Systemd(machine.clone())),
         watchdog: Arc::new(Watchdog(machine.clone())),
+        hypervisor: Arc::new(FakeHypervisor::default()),
         sleep_inhibitor: Arc::new(FakeSleepInhibitor::default()),
         accounts: Arc::new(machine.accounts()),
         named_accounts: Vec::new(),

@@ -11,13 +11,14 @@ const UNKNOWN: &str = "unknown";
 pub(crate) const NOTHING: &str = "-";
 
 /// All VM status names that [`vm_status`] returns.
-pub(crate) const VM_STATUSES: [&str; 11] = [
+pub(crate) const VM_STATUSES: [&str; 12] = [
     "pending",
     "fetching",
     "starting",
     "running",
     "healthy",
     "unhealthy",
+    "paused",
     "stopping",
     "stopped",
     "failed",
@@ -37,6 +38,7 @@ pub(crate) fn vm_status(number: i32) -> &'static str {
         Ok(VmStatus::Running) => "running",
         Ok(VmStatus::Healthy) => "healthy",
         Ok(VmStatus::Unhealthy) => "unhealthy",
+        Ok(VmStatus::Paused) => "paused",
         Ok(VmStatus::Stopping) => "stopping",
         Ok(VmStatus::Stopped) => "stopped",
         Ok(VmStatus::Failed) => "failed",

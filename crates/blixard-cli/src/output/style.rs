@@ -58,7 +58,9 @@ impl Out<'_> {
     pub(crate) fn status(&self, text: &str) -> String {
         let colour = match text.split([' ', ',', ':']).next().unwrap_or_default() {
             "healthy" | "ready" | "succeeded" | "created" | "ok" => AnsiColor::Green,
-            "failed" | "unhealthy" | "lost" | "unreachable" | "reverted" | "aborted" => AnsiColor::Red,
+            "failed" | "unhealthy" | "paused" | "lost" | "unreachable" | "reverted" | "aborted" => {
+                AnsiColor::Red
+            }
             "pending" | "fetching" | "starting" | "stopping" | "deleting" | "joining" | "cordoned"
             | "draining" | "leaving" | "abandoned" | "warning" | "reverting" | "awaiting-promotion" => {
                 AnsiColor::Yellow

@@ -24,7 +24,7 @@ async fn vm_list_filters_by_node_and_status() {
     insta::assert_snapshot!(daemon.blixard("vm list --status ill").await, @"
     --- stderr
     error: invalid value 'ill' for '--status <STATUS>'
-      [possible values: pending, fetching, starting, running, healthy, unhealthy, stopping, stopped, failed, succeeded, deleting]
+      [possible values: pending, fetching, starting, running, healthy, unhealthy, paused, stopping, stopped, failed, succeeded, deleting]
 
     For more information, try '--help'.
     --- exit 2

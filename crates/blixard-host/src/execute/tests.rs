@@ -13,6 +13,7 @@ use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_fakes::accounts::FakeAccounts;
 use blixard_fakes::devices::FakeDevices;
 use blixard_fakes::devices::contract::{DISK, FIXTURE};
+use blixard_fakes::hypervisor::FakeHypervisor;
 use blixard_fakes::journal::FakeJournal;
 use blixard_fakes::lease_watchdog::FakeWatchdog;
 use blixard_fakes::networks::FakeNetworks;
@@ -116,6 +117,7 @@ fn host(dir: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host {
         servers: Arc::new(Stub),
         units: Arc::new(units.clone()),
         watchdog: Arc::new(FakeWatchdog::new(Arc::new(Stub))),
+        hypervisor: Arc::new(FakeHypervisor::default()),
         sleep_inhibitor: Arc::new(FakeSleepInhibitor::default()),
         accounts: Arc::new(FakeAccounts::default()),
         named_accounts: Vec::new(),

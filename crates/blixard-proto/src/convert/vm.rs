@@ -266,7 +266,10 @@ fn reported_status(
                 let rollback = vm.rollback.as_ref().map(|rollback| rollback.told(vm.target));
                 (VmStatus::Healthy, rollback.unwrap_or_default())
             }
-            HealthStatus::Unhealthy { reason } => (VmStatus::Unhealthy, reason.clone()),
+            HealthStatus::Unhealthy { reason } => match health.pause_cause() {
+                Some(cause) => (VmStatus::Paused, cause.to_owned()),
+                None => (VmStatus::Unhealthy, reason.clone()),
+            },
         },
         Run::Unplaced { .. } if !wanted => {
             (VmStatus::Stopped, vm.kill_reason().unwrap_or_default().to_owned())

@@ -38,7 +38,7 @@ pub(crate) fn vm(status: VmStatus) -> Badge {
     let tone = match status {
         VmStatus::Healthy | VmStatus::Succeeded => GOOD,
         VmStatus::Pending => WARNING,
-        VmStatus::Unhealthy | VmStatus::Failed => BAD,
+        VmStatus::Unhealthy | VmStatus::Paused | VmStatus::Failed => BAD,
         VmStatus::Stopped | VmStatus::Unspecified => IDLE,
         _ => BUSY,
     };

@@ -11,6 +11,7 @@ use blixard_host::network::ClusterNetwork;
 use blixard_host::probe::NetworkProbe;
 use blixard_host::{Host, Offload, ServerAccess};
 use blixard_linux::pci::VfioDevices;
+use blixard_linux::qmp::Qmp;
 use blixard_linux::tap::IpNetworks;
 use blixard_linux::volume::DiskVolumes;
 use blixard_network::{LinuxNetwork, NetworkSettings};
@@ -56,6 +57,7 @@ pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> 
         layout,
         servers,
         watchdog: Arc::new(SystemdWatchdog::new(&systemd)),
+        hypervisor: Arc::new(Qmp::default()),
         sleep_inhibitor: Arc::new(Logind::new(&systemd)),
         units: systemd,
         networks: Arc::new(IpNetworks::new(&config.host.ip_command)),

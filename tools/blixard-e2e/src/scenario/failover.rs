@@ -16,6 +16,7 @@ mod failover_paused;
 mod fast_rollback;
 mod fence_under_load;
 pub mod figures;
+mod full_disk;
 mod host_killed;
 mod host_only_node;
 mod host_partitioned;
@@ -60,6 +61,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     fence_under_load::SCENARIO,
     host_shutdown::SCENARIO,
     volume_sticks::SCENARIO,
+    full_disk::SCENARIO,
     crash_loop::SCENARIO,
     fast_rollback::SCENARIO,
     switch_reboot::SCENARIO,

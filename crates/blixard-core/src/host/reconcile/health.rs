@@ -40,6 +40,12 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
     let Some(spell) = spell else {
         return not_yet("did not start before the health deadline", None);
     };
+    if let Some(cause) = memory.paused {
+        return Health::Known(HealthStatus::paused(cause), None);
+    }
+    if memory.has_inherited_pause() {
+        return Health::Unknown(None);
+    }
     // A task (a VM that runs to completion) does not need to stay up to count as healthy.
     if run.spec.kind == VmKind::Task {
         return Health::Known(HealthStatus::Healthy, None);
@@ -70,8 +76,12 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
 /// keeps that reason, so that a changing one does not flood the Raft log.
 fn reported_reason<'a>(run: &RunIntent, unit: &ObservedUnit, memory: &'a VmMemory) -> Option<&'a str> {
     match &memory.acknowledged {
-        Some((epoch, VmReport::Running { generation, health: HealthStatus::Unhealthy { reason } }))
-            if unit.epoch == Some(*epoch) && *generation == run.generation =>
+        Some((
+            epoch,
+            VmReport::Running { generation, health: health @ HealthStatus::Unhealthy { reason } },
+        )) if unit.epoch == Some(*epoch)
+            && *generation == run.generation
+            && health.pause_cause().is_none() =>
         {
             Some(reason)
         }

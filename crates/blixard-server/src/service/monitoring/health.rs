@@ -107,6 +107,7 @@ fn vm_problem(view: &ClusterView<'_>, severity: Severity, row: &VmRow<'_>) -> Pr
     let (summary, command) = match row.status {
         VmStatus::Failed => ("has failed", "show"),
         VmStatus::Unhealthy => ("is unhealthy", "show"),
+        VmStatus::Paused => ("is paused", "show"),
         _ => ("cannot be placed", "explain"),
     };
     let (subject, command) = (Subject::Vm(row.id.to_string()), format!("vm {command} {}", row.id));

@@ -58,7 +58,7 @@ impl ClusterView<'_> {
             let (status, _) = vm_status(self.state, id, vm, None, None);
             let problem = match status {
                 VmStatus::Failed if !self.state.is_task(vm) => Some(Severity::Critical),
-                VmStatus::Failed | VmStatus::Unhealthy => Some(Severity::Warning),
+                VmStatus::Failed | VmStatus::Unhealthy | VmStatus::Paused => Some(Severity::Warning),
                 VmStatus::Pending if self.waiting.contains_key(id) => Some(Severity::Warning),
                 _ => None,
             };

@@ -8,6 +8,7 @@ use crate::fencing::assignment::{Assignment, Intent};
 use crate::fixture::running;
 use crate::host::reconcile::{ActiveSpell, Checks, Started, VmMemory};
 use crate::ports::BootMillis;
+use crate::ports::hypervisor::Pause;
 use crate::ports::units::{ObservedUnit, UnitState};
 use crate::state_machine::state::HealthStatus;
 
@@ -232,4 +233,37 @@ fn adopted_vm_is_not_reported_as_starting() {
     check(adopted(Some(HealthStatus::Healthy)), HEALTHY);
     check(adopted(Some(HealthStatus::Pending)), PENDING);
     check(adopted(None), "wait until 4000");
+}
+
+#[test]
+fn paused_guest_is_reported_and_not_restarted() {
+    let Assignment { epoch, intent: Intent::Run(mut run) } = assigned(false, true) else { panic!() };
+    run.spec.health.restart_after_ms = Some(1000);
+    let assignment = Assignment { epoch, intent: Intent::Run(run) };
+    let checks =
+        Checks::Unhealthy { reason: "no response".to_owned(), since: BootMillis(6000), was_healthy: true };
+    let mut paused = VmMemory { checks, ..memory(Some(2000)) };
+    assert!(paused.may_be_paused());
+    assert!(paused.record_pause(Some(Pause::DiskFull), BootMillis(50_000)));
+    let check =
+        |memory, expected: &str| check_at(60_000, assignment.clone(), Some(active(1, 1)), memory, expected);
+    check(paused.clone(), &unhealthy(&format!("paused: {}", Pause::DiskFull)));
+    let mut reported = told(paused, HealthStatus::paused(Pause::DiskFull));
+    check(reported.clone(), "wait");
+
+    assert!(reported.record_pause(None, BootMillis(60_000)));
+    check(reported.clone(), "probe 1");
+    // The time of the pause does not count against the health deadline.
+    check(VmMemory { checks: Checks::Failed { reason: "refused".to_owned() }, ..reported }, PENDING);
+}
+
+#[test]
+fn new_daemon_keeps_a_recorded_pause_until_the_guest_runs() {
+    let recorded = Some((Epoch(1), running(1, HealthStatus::paused(Pause::DiskFull))));
+    let mut adopted = VmMemory { is_adopted: true, recorded, ..memory(Some(2000)) };
+    let check =
+        |memory, expected: &str| check_at(9000, assigned(false, false), Some(active(1, 1)), memory, expected);
+    check(adopted.clone(), "wait");
+    assert!(adopted.record_pause(None, BootMillis(9000)));
+    check(adopted, HEALTHY);
 }

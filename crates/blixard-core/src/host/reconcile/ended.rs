@@ -1,0 +1,85 @@
+//! How a VM's run on this host ended, and the report that follows from it.
+
+use blixard_types::{Epoch, GenerationNumber};
+
+use crate::host::kill::TOLD_TO_STOP;
+use crate::state_machine::state::VmReport;
+
+/// A run of a VM that has ended on this host. None of its processes is left.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ended {
+    pub epoch: Epoch,
+    /// The VM generation that ran, or 0 if the VM was stopped on request.
+    pub generation: GenerationNumber,
+    pub exit: Exit,
+    pub reason: String,
+}
+
+/// How a VM's run on this host ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Exit {
+    /// The VM failed, or was stopped on request.
+    Failed,
+    /// The host could not run the VM. This does not count against the VM.
+    HostFailed,
+    /// A task (a VM that runs to completion) has finished successfully.
+    Succeeded,
+    /// The guest did not shut down on request, and was killed.
+    Killed,
+    /// The host stopped the VM, because it was unhealthy for `health.restartAfterMs`. This counts as a failure.
+    Unhealthy,
+}
+
+impl Ended {
+    pub(super) fn as_told(epoch: Epoch) -> Self {
+        Self::told(epoch, "stopped on request")
+    }
+
+    /// Creates the record of a VM run that ended because the host's lease expired. That is not a failure of the VM, so
+    /// it is rescheduled immediately.
+    pub(super) fn with_the_lease(epoch: Epoch) -> Self {
+        Self::told(epoch, "the host's lease expired")
+    }
+
+    fn told(epoch: Epoch, reason: &str) -> Self {
+        Self { epoch, generation: TOLD_TO_STOP, exit: Exit::Failed, reason: reason.to_owned() }
+    }
+
+    /// Creates the record of a VM run that failed.
+    #[must_use]
+    pub fn failed(epoch: Epoch, generation: GenerationNumber, reason: String) -> Self {
+        Self { epoch, generation, exit: Exit::Failed, reason }
+    }
+
+    /// Creates the record of a VM run that could not start because of the host or another node.
+    #[must_use]
+    pub fn host_failed(epoch: Epoch, generation: GenerationNumber, reason: String) -> Self {
+        Self { epoch, generation, exit: Exit::HostFailed, reason }
+    }
+
+    /// Creates the record of a VM run that a previous daemon ended. Its result is no longer known.
+    #[must_use]
+    pub fn before(epoch: Epoch) -> Self {
+        Self::told(epoch, "ended before the daemon started")
+    }
+
+    /// Whether the VM's run was stopped by the servers or by the expiry of the host's lease.
+    #[must_use]
+    pub fn was_told(&self) -> bool {
+        self.generation == TOLD_TO_STOP
+    }
+
+    pub(super) fn final_report(&self) -> VmReport {
+        match self.exit {
+            Exit::Killed => VmReport::Failed { generation: TOLD_TO_STOP, reason: self.reason.clone() },
+            _ if self.was_told() => VmReport::Stopped,
+            Exit::Succeeded => VmReport::Succeeded { generation: self.generation },
+            Exit::Failed | Exit::Unhealthy => {
+                VmReport::Failed { generation: self.generation, reason: self.reason.clone() }
+            }
+            Exit::HostFailed => {
+                VmReport::HostFailed { generation: self.generation, reason: self.reason.clone() }
+            }
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! What follows when a hypervisor pauses or resumes its guest.
+//!
+//! A pause is reported as ill health with a reason of a fixed form, which the servers of every release accept.
+
+use super::{Checks, Started, VmMemory, Work};
+use crate::ports::BootMillis;
+use crate::ports::hypervisor::Pause;
+use crate::state_machine::state::HealthStatus;
+
+const PREFIX: &str = "paused: ";
+
+impl HealthStatus {
+    /// The health of a paused guest.
+    #[must_use]
+    pub fn paused(cause: Pause) -> Self {
+        Self::Unhealthy { reason: format!("{PREFIX}{cause}") }
+    }
+
+    /// Why the guest is paused, if it is.
+    #[must_use]
+    pub fn pause_cause(&self) -> Option<&str> {
+        match self {
+            Self::Unhealthy { reason } => reason.strip_prefix(PREFIX),
+            Self::Pending | Self::Healthy => None,
+        }
+    }
+}
+
+impl VmMemory {
+    /// Whether the hypervisor must be asked. A guest that passes its checks runs, so an idle host asks few of them.
+    #[must_use]
+    pub fn may_be_paused(&self) -> bool {
+        let is_in_doubt = self.paused.is_some() || self.checks != Checks::Passed;
+        self.active.is_some() && self.work == Work::Idle && is_in_doubt
+    }
+
+    /// Whether an earlier daemon reported a pause, which this one has neither confirmed nor seen ending.
+    pub(super) fn has_inherited_pause(&self) -> bool {
+        self.inherited_health().is_some_and(|health| health.pause_cause().is_some())
+    }
+
+    /// Records the hypervisor's state, and returns whether it has changed. A guest that resumes is checked afresh, and
+    /// gets its full health deadline.
+    pub fn record_pause(&mut self, pause: Option<Pause>, now: BootMillis) -> bool {
+        let changed = self.paused != pause || (pause.is_none() && self.has_inherited_pause());
+        self.paused = pause;
+        if changed && pause.is_none() {
+            self.running = self.running.map(|started| Started { at: now, ..started });
+            (self.checks, self.is_adopted) = (Checks::NotAsked, false);
+        }
+        changed
+    }
+}

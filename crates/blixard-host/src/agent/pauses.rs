@@ -1,0 +1,123 @@
+//! Finds the guests that their hypervisor has paused, and resumes those that wait for their disk.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use blixard_core::host::reconcile::VmMemory;
+use blixard_core::host::unit::ENV_STATE_DIR;
+use blixard_core::ports::hypervisor::{Hypervisor, HypervisorError, Pause, RunningGuest};
+use blixard_types::VmId;
+use futures_util::StreamExt as _;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::Agent;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The time in which a resumed guest repeats its failed write, and pauses again if the cause remains.
+const RETRY_TIME: Duration = Duration::from_millis(500);
+const QUERIES_AT_ONCE: usize = 16;
+
+/// The state of a VM's hypervisor, with the main PID of the unit that was queried.
+type Found = (VmId, Option<u32>, Option<Pause>);
+
+/// The periodic queries of the hypervisors.
+pub(super) struct Pauses {
+    at: Instant,
+    pub(super) polling: JoinSet<Vec<Found>>,
+}
+
+impl Default for Pauses {
+    fn default() -> Self {
+        Self { at: Instant::now(), polling: JoinSet::new() }
+    }
+}
+
+impl Agent {
+    /// Begins the next round of queries, if it is due. Heartbeats wake the agent often enough for that.
+    pub(super) fn poll_pauses(&mut self) {
+        if Instant::now() < self.pauses.at || !self.pauses.polling.is_empty() || !self.observation.made {
+            return;
+        }
+        self.pauses.at = Instant::now() + POLL_INTERVAL;
+        let suspects =
+            self.units.iter().filter(|(vm, _)| self.memories.get(*vm).is_some_and(VmMemory::may_be_paused));
+        let guests: Vec<_> = suspects
+            .filter_map(|(vm, unit)| {
+                let directory = unit.environment.get(ENV_STATE_DIR)?.clone();
+                Some((RunningGuest { vm: vm.clone(), directory }, unit.main_pid))
+            })
+            .collect();
+        if guests.is_empty() {
+            return;
+        }
+        let hypervisor = Arc::clone(&self.host.hypervisor);
+        let queries = futures_util::stream::iter(guests)
+            .map(move |(guest, pid)| query(Arc::clone(&hypervisor), guest, pid));
+        let found = queries.buffer_unordered(QUERIES_AT_ONCE).filter_map(std::future::ready);
+        self.pauses.polling.spawn(found.collect());
+    }
+
+    /// Records the result of a round. Returns whether any guest has paused or resumed.
+    pub(super) fn on_polled(&mut self, found: Vec<Found>) -> bool {
+        let (now, mut changed) = (self.host.clock.boot(), false);
+        for (vm, pid, pause) in found {
+            let is_same_run = self.units.get(&vm).is_some_and(|unit| unit.main_pid == pid);
+            let Some(memory) = self.memories.get_mut(&vm).filter(|_| is_same_run) else { continue };
+            if memory.record_pause(pause, now) {
+                if let Some(cause) = pause {
+                    tracing::warn!(%vm, %cause, "guest is paused");
+                } else {
+                    tracing::info!(%vm, "guest has resumed");
+                }
+                changed = true;
+            }
+        }
+        self.end_obsolete_checks();
+        changed
+    }
+}
+
+/// Returns `None` if the state is unknown, so that the last one stands.
+async fn query(hypervisor: Arc<dyn Hypervisor>, guest: RunningGuest, pid: Option<u32>) -> Option<Found> {
+    match resume_if_possible(&*hypervisor, &guest).await {
+        Ok(pause) => Some((guest.vm, pid, pause)),
+        Err(HypervisorError::NoSocket) => Some((guest.vm, pid, None)),
+        Err(error) => {
+            tracing::debug!(vm = %guest.vm, %error, "cannot query the hypervisor");
+            None
+        }
+    }
+}
+
+async fn resume_if_possible(
+    hypervisor: &dyn Hypervisor,
+    guest: &RunningGuest,
+) -> Result<Option<Pause>, HypervisorError> {
+    let pause = hypervisor.pause_of(guest.clone()).await?;
+    let Some(cause) = pause.filter(|pause| pause.is_retried()) else { return Ok(pause) };
+    hypervisor.resume(guest.clone()).await?;
+    tokio::time::sleep(RETRY_TIME).await;
+    let pause = hypervisor.pause_of(guest.clone()).await?;
+    if pause.is_none() {
+        tracing::warn!(vm = %guest.vm, ?cause, "resumed a guest that was paused by a disk error");
+    }
+    Ok(pause)
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_fakes::hypervisor::FakeHypervisor;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn guest_resumes_once_there_is_space() {
+        let hypervisor = FakeHypervisor::default();
+        let guest = RunningGuest { vm: "web".parse().unwrap(), directory: String::new() };
+        for (is_full, expected) in [(true, Some(Pause::DiskFull)), (false, None)] {
+            hypervisor.set_disk_full(&guest.vm, is_full);
+            assert_eq!(resume_if_possible(&hypervisor, &guest).await, Ok(expected));
+        }
+    }
+}

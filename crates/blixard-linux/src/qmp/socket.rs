@@ -1,0 +1,75 @@
+//! Finds the QMP socket of a VM on QEMU's command line, so that plain microvm.nix guests need no declaration.
+//!
+//! The runner chooses that path, and the daemon is root. So the socket must belong to the process's user before it is
+//! connected, and the same process must listen on it before anything is sent.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use blixard_core::ports::hypervisor::RunningGuest;
+use blixard_types::unit::RunUnitName;
+use rustix::fs::{FileType, Mode, OFlags};
+use tokio::net::UnixStream;
+
+/// How many processes of a unit are examined. QEMU is among the first, because the relay and the runner start it.
+const PROCESSES_MAX: usize = 32;
+/// The most that is read from one file in `/proc` or `/sys`.
+const READ_MAX: u64 = 256 * 1024;
+
+/// Returns `None` if no process of the VM has a QMP socket.
+pub(super) async fn connect(root: PathBuf, guest: RunningGuest) -> io::Result<Option<UnixStream>> {
+    let Some((pid, socket)) = tokio::task::spawn_blocking(move || open(&root, &guest)).await?? else {
+        return Ok(None);
+    };
+    let stream = UnixStream::connect(format!("/proc/self/fd/{}", socket.as_raw_fd())).await?;
+    if stream.peer_cred()?.pid() != Some(pid) {
+        return Err(io::Error::other("another process listens on it"));
+    }
+    Ok(Some(stream))
+}
+
+fn open(root: &Path, guest: &RunningGuest) -> io::Result<Option<(i32, OwnedFd)>> {
+    let groups = RunUnitName::of(&guest.vm).control_groups();
+    let lists =
+        groups.iter().filter_map(|group| read(&root.join(format!("sys/fs/cgroup{group}/cgroup.procs"))));
+    let list = String::from_utf8_lossy(&lists.flatten().collect::<Vec<u8>>()).into_owned();
+    // A wrapper such as `timeout` has QEMU's arguments too, and precedes it.
+    let pids = list.lines().take(PROCESSES_MAX).filter_map(|pid| pid.parse::<i32>().ok());
+    let found = |pid| {
+        let process = root.join(format!("proc/{pid}"));
+        let path = socket_path(&read(&process.join("cmdline"))?)?;
+        Some((pid, path, user_of(&process)?))
+    };
+    let Some((pid, path, user)) = pids.filter_map(found).last() else { return Ok(None) };
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let socket = rustix::fs::open(Path::new(&guest.directory).join(path), flags, Mode::empty())?;
+    let status = rustix::fs::fstat(&socket)?;
+    if FileType::from_raw_mode(status.st_mode) != FileType::Socket || status.st_uid != user {
+        return Err(io::Error::other("it is not a socket of the VM's user"));
+    }
+    Ok(Some((pid, socket)))
+}
+
+/// The path in the argument `-qmp unix:PATH,…`.
+fn socket_path(command_line: &[u8]) -> Option<PathBuf> {
+    let mut arguments = command_line.split(|byte| *byte == 0);
+    arguments.find(|argument| *argument == b"-qmp")?;
+    let path = arguments.next()?.strip_prefix(b"unix:")?.split(|byte| *byte == b',').next()?;
+    Some(OsStr::from_bytes(path).into())
+}
+
+fn user_of(process: &Path) -> Option<u32> {
+    let status = read(&process.join("status"))?;
+    let status = String::from_utf8_lossy(&status);
+    status.lines().find_map(|line| line.strip_prefix("Uid:"))?.split_whitespace().next()?.parse().ok()
+}
+
+fn read(path: &Path) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path).ok()?.take(READ_MAX).read_to_end(&mut bytes).ok()?;
+    Some(bytes)
+}

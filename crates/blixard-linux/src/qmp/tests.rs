@@ -1,0 +1,126 @@
+//! The test process is the VM's QEMU, and a temporary directory holds its `/proc` and cgroup.
+
+use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use blixard_fakes::hypervisor::contract;
+use blixard_types::unit::RunUnitName;
+use tokio::net::UnixListener;
+
+use super::*;
+
+struct Machine {
+    dir: tempfile::TempDir,
+    guest: RunningGuest,
+    qmp: Qmp,
+    _server: tokio::task::JoinSet<()>,
+}
+
+impl Machine {
+    /// `respond` returns the lines that follow a command.
+    fn serving(respond: impl Fn(&str) -> String + Send + 'static) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let listener = UnixListener::bind(dir.path().join("guest.sock")).unwrap();
+        let mut server = tokio::task::JoinSet::new();
+        server.spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let mut stream = BufReader::new(stream);
+                let (mut response, mut line) = ("{\"QMP\": {}}".to_owned(), String::new());
+                while stream.write_all(format!("{response}\r\n").as_bytes()).await.is_ok()
+                    && stream.read_line(&mut line).await.is_ok_and(|length| length > 0)
+                {
+                    response = respond(std::mem::take(&mut line).split('"').nth(3).unwrap());
+                }
+            }
+        });
+        let guest = RunningGuest { vm: "web".parse().unwrap(), directory: dir.path().display().to_string() };
+        let machine = Self { qmp: Qmp { root: dir.path().to_owned() }, dir, guest, _server: server };
+        machine.set_process(std::process::id(), rustix::process::getuid().as_raw(), "guest.sock");
+        machine
+    }
+
+    fn set_process(&self, pid: u32, user: u32, socket: &str) {
+        let group = RunUnitName::of(&self.guest.vm).control_groups().remove(0);
+        for (path, text) in [
+            (format!("sys/fs/cgroup{group}/cgroup.procs"), format!("{pid}\n")),
+            (format!("proc/{pid}/cmdline"), format!("qemu\0-qmp\0unix:{socket},server,nowait\0")),
+            (format!("proc/{pid}/status"), format!("Name:\tqemu\nUid:\t{user}\t{user}\n")),
+        ] {
+            let path = self.dir.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+    }
+
+    async fn error(&self) -> String {
+        self.qmp.pause_of(self.guest.clone()).await.unwrap_err().to_string()
+    }
+}
+
+const DONE: &str = r#"{"return": {}}"#;
+
+#[tokio::test]
+async fn adapter_passes_contract() {
+    let (is_full, is_paused) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let (full, paused) = (Arc::clone(&is_full), Arc::clone(&is_paused));
+    let machine = Machine::serving(move |command| match command {
+        "query-status" if paused.load(Relaxed) => r#"{"return": {"status": "io-error"}}"#.to_owned(),
+        "query-status" => r#"{"return": {"status": "running"}}"#.to_owned(),
+        "query-block" => r#"{"return": [{}, {"io-status": "ok"}, {"io-status": "nospace"}]}"#.to_owned(),
+        "cont" => {
+            paused.store(full.load(Relaxed), Relaxed);
+            format!("{{\"event\": \"RESUME\"}}\r\n{DONE}")
+        }
+        _ => DONE.to_owned(),
+    });
+    let set_disk_full = |now| {
+        is_full.store(now, Relaxed);
+        is_paused.fetch_or(now, Relaxed);
+    };
+    contract::keeps(&machine.qmp, &machine.guest, set_disk_full).await.unwrap();
+}
+
+#[tokio::test]
+async fn invalid_response_is_an_error_without_its_text() {
+    for response in [
+        r#"{"return": {"status": ["secret"]}}"#.to_owned(),
+        r#"{"error": {"desc": "secret"}}"#.to_owned(),
+        "secret".repeat(100_000),
+        "[".repeat(100_000),
+        "{\"event\": \"secret\"}\n".repeat(100_000),
+    ] {
+        let respond =
+            move |command: &str| if command == "query-status" { response.clone() } else { DONE.to_owned() };
+        let error = Machine::serving(respond).error().await;
+        assert!(error.contains("`query-status`") && !error.contains("secret"), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_hypervisor_times_out() {
+    let error = Machine::serving(|_| r#"{"event": "none"}"#.to_owned()).error().await;
+    assert!(error.contains("timed out") || error.contains("deadline"), "{error}");
+}
+
+#[tokio::test]
+async fn foreign_socket_receives_nothing() {
+    let received = Arc::new(AtomicBool::new(false));
+    let seen = Arc::clone(&received);
+    let machine = Machine::serving(move |_| {
+        seen.store(true, Relaxed);
+        DONE.to_owned()
+    });
+    let (pid, user) = (std::process::id(), rustix::process::getuid().as_raw());
+    std::os::unix::fs::symlink("guest.sock", machine.dir.path().join("link")).unwrap();
+    for (pid, user, socket, expected) in [
+        (pid + 1, user, "guest.sock", "another process"),
+        (pid, user + 1, "guest.sock", "not a socket of the VM's user"),
+        (pid, user, "link", "not a socket of the VM's user"),
+    ] {
+        machine.set_process(pid, user, socket);
+        let error = machine.error().await;
+        assert!(error.contains(expected), "{error}");
+    }
+    assert!(!received.load(Relaxed));
+}

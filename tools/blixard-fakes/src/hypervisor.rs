@@ -1,0 +1,57 @@
+//! In-memory hypervisors, whose guests write all the time. Passes the same [`contract`] as the adapter.
+
+pub mod contract;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use blixard_core::ports::BoxFuture;
+use blixard_core::ports::hypervisor::{Hypervisor, HypervisorError, Pause, RunningGuest};
+use blixard_types::VmId;
+
+/// Clones share state. A VM has no control socket until [`Self::set_disk_full`] names it.
+#[derive(Debug, Clone, Default)]
+pub struct FakeHypervisor(Arc<Mutex<BTreeMap<VmId, Guest>>>);
+
+#[derive(Debug, Default)]
+struct Guest {
+    is_disk_full: bool,
+    is_paused: bool,
+}
+
+impl FakeHypervisor {
+    /// Fills or frees the disk of a VM's volumes. A full disk pauses the guest, and a freed one does not resume it.
+    pub fn set_disk_full(&self, vm: &VmId, is_full: bool) {
+        let mut guests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let guest = guests.entry(vm.clone()).or_default();
+        guest.is_disk_full = is_full;
+        guest.is_paused |= is_full;
+    }
+
+    fn with<T>(&self, vm: &VmId, work: impl FnOnce(&mut Guest) -> T) -> Result<T, HypervisorError> {
+        let mut guests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        guests.get_mut(vm).map(work).ok_or(HypervisorError::NoSocket)
+    }
+}
+
+impl Hypervisor for FakeHypervisor {
+    fn pause_of(&self, guest: RunningGuest) -> BoxFuture<'_, Result<Option<Pause>, HypervisorError>> {
+        Box::pin(std::future::ready(self.with(&guest.vm, |guest| guest.is_paused.then_some(Pause::DiskFull))))
+    }
+
+    fn resume(&self, guest: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>> {
+        Box::pin(std::future::ready(self.with(&guest.vm, |guest| guest.is_paused = guest.is_disk_full)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn fake_passes_contract() {
+        let fake = FakeHypervisor::default();
+        let guest = RunningGuest { vm: "web".parse().unwrap(), directory: String::new() };
+        contract::keeps(&fake, &guest, |is_full| fake.set_disk_full(&guest.vm, is_full)).await.unwrap();
+    }
+}
