@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use blixard_proto::v1::node_verdict::Verdict;
 use blixard_proto::v1::{Admission, ExplainVmRequest, NodeState, SetAdmissionRequest, SetAdmissionResponse};
+use tokio::time::Instant;
 
 use super::{Session, call, millis, node, vm};
 use crate::args::node::DrainArgs;
@@ -22,6 +23,9 @@ const AFTER_DEADLINE: Duration = Duration::from_mins(5);
 /// `node drain` stops waiting after this many consecutive polls in which no VM can move. One poll is not enough,
 /// because a destination host may be unavailable only briefly.
 const BLOCKED_POLLS: u32 = 5;
+
+/// How long the server waits for the copies of closures in one call.
+const COPY_POLL: Duration = Duration::from_secs(5);
 
 /// Why `node drain` stopped waiting for the node's VMs to move.
 #[derive(Clone, Copy)]
@@ -41,8 +45,11 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: DrainArgs) -> Resul
         ..node::request(args.node.node, Admission::Draining)?
     };
     let started = session.cluster().set_admission(call(request.clone())).await?.into_inner();
-    if args.no_wait || started.vms == 0 {
+    if args.no_wait {
         return node::write_eligibility(session, &started.into());
+    }
+    if started.vms == 0 {
+        return await_copies(session, request, started).await;
     }
     let name = started.node.clone();
     let wait = args.deadline.map_or(WAIT, |deadline| deadline.saturating_add(AFTER_DEADLINE));
@@ -62,7 +69,10 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: DrainArgs) -> Resul
     };
     let end = tokio::time::timeout(wait, progress.follow(session)).await.unwrap_or(Ok(End::TimedOut))?;
     let result = match end {
-        End::Empty => SetAdmissionResponse { vms: 0, staying: Vec::new(), ..started },
+        End::Empty => {
+            let result = session.cluster().set_admission(call(request.clone())).await?.into_inner();
+            SetAdmissionResponse { vms: 0, staying: Vec::new(), ..result }
+        }
         End::Cancelled(state) => {
             return Err(Failure::new(
                 ErrorKind::Unfinished,
@@ -70,13 +80,15 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: DrainArgs) -> Resul
             ));
         }
         // Repeating the drain request with the same ID changes nothing, and returns why the remaining VMs cannot move.
-        End::Blocked | End::TimedOut => session.cluster().set_admission(call(request)).await?.into_inner(),
+        End::Blocked | End::TimedOut => {
+            session.cluster().set_admission(call(request.clone())).await?.into_inner()
+        }
     };
+    if result.vms == 0 {
+        return await_copies(session, request, result).await;
+    }
     let (left, is_draining) = (result.vms, result.state() == NodeState::Draining);
     node::write_eligibility(session, &result.into())?;
-    if left == 0 {
-        return Ok(());
-    }
     let left = count(left, "VM");
     let failure = match end {
         End::Blocked => Failure::new(ErrorKind::Unfinished, format!("{left} cannot move away from {name}"))
@@ -86,6 +98,37 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: DrainArgs) -> Resul
     let background =
         format!("the drain continues in the background; cancel it with `blixard node uncordon {name}`");
     Err(if is_draining { failure.hint(background) } else { failure })
+}
+
+/// Waits until other hosts have the closures that only the emptied node has, and prints the result of the drain.
+async fn await_copies(
+    session: &mut Session<'_, '_>,
+    request: SetAdmissionRequest,
+    mut result: SetAdmissionResponse,
+) -> Result<(), Failure> {
+    let (request, deadline) =
+        (SetAdmissionRequest { wait_ms: millis(COPY_POLL), ..request }, Instant::now() + WAIT);
+    let mut shown = Vec::new();
+    while result.copying && Instant::now() < deadline {
+        for copy in result.sole_copies.iter().filter(|copy| !shown.contains(*copy)) {
+            let (vm, node, reason) = (&copy.vm, &result.node, cell(&copy.reason));
+            session.reporter.line(format_args!(
+                "waiting for a copy of the closure of {vm}, which only {node} has: {reason}"
+            ));
+        }
+        shown.clone_from(&result.sole_copies);
+        result = session.cluster().set_admission(call(request.clone())).await?.into_inner();
+    }
+    let (name, is_copying) = (result.node.clone(), result.copying);
+    node::write_eligibility(session, &result.into())?;
+    if is_copying {
+        let failure =
+            Failure::new(ErrorKind::Unfinished, format!("timed out while copying closures away from {name}"));
+        return Err(
+            failure.hint("the copies continue in the background; run the command again to wait for them")
+        );
+    }
+    Ok(())
 }
 
 struct Progress<'a> {

@@ -21,6 +21,9 @@ pub(crate) struct Eligibility {
     vms: u64,
     /// VMs that a drain cannot move at the moment.
     staying: Vec<StuckVm>,
+    /// VMs whose closure only draining nodes have.
+    #[serde(rename = "soleCopies")]
+    sole_copies: Vec<StuckVm>,
 }
 
 #[derive(Debug, Serialize)]
@@ -43,7 +46,7 @@ pub(crate) struct Lost {
 
 impl From<v1::SetAdmissionResponse> for Eligibility {
     fn from(answer: v1::SetAdmissionResponse) -> Self {
-        let staying = answer.staying.into_iter();
+        let stuck = |one: v1::StayingVm| StuckVm { vm: one.vm, reason: one.reason };
         Self {
             node: answer.node,
             state: node_state(answer.state),
@@ -53,7 +56,8 @@ impl From<v1::SetAdmissionResponse> for Eligibility {
                 "ineligible"
             },
             vms: answer.vms,
-            staying: staying.map(|one| StuckVm { vm: one.vm, reason: one.reason }).collect(),
+            staying: answer.staying.into_iter().map(stuck).collect(),
+            sole_copies: answer.sole_copies.into_iter().map(stuck).collect(),
         }
     }
 }
@@ -76,6 +80,14 @@ pub(crate) struct PlannedMove {
 
 pub(crate) fn eligibility(out: &mut Out<'_>, result: &Eligibility) -> io::Result<()> {
     writeln!(out, "{}: {}, {}", result.node, result.state, count(result.vms, "VM"))?;
+    for StuckVm { vm, reason } in &result.sole_copies {
+        writeln!(
+            out,
+            "  {vm} cannot start while {} is off, which has its only closure: {}",
+            result.node,
+            one_line(reason)
+        )?;
+    }
     result.staying.iter().try_for_each(|one| writeln!(out, "  {} stays: {}", one.vm, one_line(&one.reason)))
 }
 

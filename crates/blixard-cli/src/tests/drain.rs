@@ -17,8 +17,13 @@ fn script(frames: Vec<Vec<Vm>>, verdict: Verdict) -> Script {
         Verdict::Refusal(reason) => vec![StayingVm { vm: "shop/db".to_owned(), reason: reason.clone() }],
         Verdict::Merit(_) => Vec::new(),
     };
-    let admitted =
-        SetAdmissionResponse { node: "a".to_owned(), state: NodeState::Draining.into(), vms: 1, staying };
+    let admitted = SetAdmissionResponse {
+        node: "a".to_owned(),
+        state: NodeState::Draining.into(),
+        vms: 1,
+        staying,
+        ..Default::default()
+    };
     let verdicts = vec![NodeVerdict { node: 2, name: "b".to_owned(), verdict: Some(verdict) }];
     let explained = ExplainVmResponse { verdicts, ..ExplainVmResponse::default() };
     Script { frames, nodes, admitted, explained, ..Script::default() }

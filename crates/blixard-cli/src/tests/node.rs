@@ -283,6 +283,8 @@ async fn status_works_without_leader_or_snapshot() {
 #[tokio::test]
 async fn cordon_uncordon_and_drain_set_eligibility() {
     let admitted = SetAdmissionResponse {
+        sole_copies: Vec::new(),
+        copying: false,
         node: "b".to_owned(),
         state: NodeState::Cordoned.into(),
         vms: 2,
@@ -299,7 +301,8 @@ async fn cordon_uncordon_and_drain_set_eligibility() {
       "state": "cordoned",
       "eligibility": "ineligible",
       "vms": 2,
-      "staying": []
+      "staying": [],
+      "soleCopies": []
     }
     --- exit 0
     "#);

@@ -3,3 +3,4 @@
 
 pub mod locations;
 pub(crate) mod moves;
+pub mod spare;

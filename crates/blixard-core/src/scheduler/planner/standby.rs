@@ -14,7 +14,9 @@ use super::{Planner, score};
 use crate::scheduler::choose::{Rank, comes_close};
 use crate::scheduler::filter;
 use crate::scheduler::requirements::VmRequirements;
+use crate::scheduler::standby::spare;
 use crate::state_machine::state::{ClosureThere, ClusterState, Phase, Run, Vm};
+use crate::state_machine::version::StateMachineVersion;
 
 /// Number of eligible hosts that are compared when choosing a VM's standby host.
 const CANDIDATES: usize = 16;
@@ -35,7 +37,7 @@ pub struct StandbyPlan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StandbyChange {
     pub vm: VmId,
-    /// The epoch (placement number) of the VM's current placement.
+    /// The epoch (placement number) of the VM's current placement, or of its last one if it is not placed.
     pub epoch: Epoch,
     /// The host that must prefetch the VM's closure for failover, or `None` to release the current one.
     pub node: Option<NodeId>,
@@ -57,11 +59,18 @@ pub(super) fn or_copy(
 }
 
 /// Whether a VM's standby host, which prefetches its closure for failover, must change.
+#[derive(Clone, Copy)]
 enum Need {
     Nothing,
     /// The VM keeps this standby host, where its memory counts as reserved.
-    Kept(NodeId),
-    Host,
+    Kept {
+        host: NodeId,
+        standby: NodeId,
+    },
+    /// The VM runs on this host, and needs a standby host.
+    Host(NodeId),
+    /// The VM needs a [`spare`] copy.
+    Spare,
     /// The VM can never fail over, so the standby copies of its closure are released.
     Release,
 }
@@ -97,51 +106,81 @@ impl Planner {
         let mut reserved = Reserved::default();
         let mut due = Vec::new();
         for (id, vm) in &state.vms {
-            let Run::Placed { node: host, epoch, phase } = &vm.run else { continue };
             let Some(requirements) = self.vms.get(id).map(|known| &*known.requirements) else { continue };
-            let runs = matches!(phase, Phase::Running { .. }) && vm.wanted_there();
-            match self.need(state, id, vm, requirements, runs) {
+            match Self::need_of_spare(state, id, vm).unwrap_or_else(|| self.need(state, id, vm, requirements))
+            {
                 Need::Nothing => {}
-                Need::Kept(node) => reserved.add(*host, node, requirements),
-                Need::Host => due.push((id, vm, requirements, Some(*host), *epoch)),
-                Need::Release => due.push((id, vm, requirements, None, *epoch)),
+                Need::Kept { host, standby } => reserved.add(host, standby, requirements),
+                need => due.push((id, vm, requirements, need)),
             }
         }
         let begin = due.partition_point(|(id, ..)| after.is_some_and(|after| *id <= after));
         let left = due.len() > begin + most;
         let mut plan = StandbyPlan::default();
-        for (id, vm, requirements, from, epoch) in due.into_iter().skip(begin).take(most) {
+        for (id, vm, requirements, need) in due.into_iter().skip(begin).take(most) {
             plan.left = Some(id.clone()).filter(|_| left);
-            let node = from.and_then(|from| self.likely(state, vm, requirements, from, &reserved));
-            if let Some((from, node)) = from.zip(node) {
-                reserved.add(from, node, requirements);
-            }
-            if node.is_some() || from.is_none() {
-                plan.changes.push(StandbyChange { vm: id.clone(), epoch, node });
+            let node = match need {
+                Need::Host(from) => {
+                    let node = self.likely(state, vm, requirements, from, &reserved);
+                    node.inspect(|node| reserved.add(from, *node, requirements))
+                }
+                Need::Spare => self.spare_host(state, id, vm, requirements),
+                Need::Nothing | Need::Kept { .. } | Need::Release => None,
+            };
+            if node.is_some() || matches!(need, Need::Release) {
+                plan.changes.push(StandbyChange { vm: id.clone(), epoch: vm.standby_epoch(), node });
             }
         }
         plan
     }
 
-    fn need(
+    /// The need of a task or an unplaced VM. `None` for the VMs whose copy serves a failover.
+    fn need_of_spare(state: &ClusterState, id: &VmId, vm: &Vm) -> Option<Need> {
+        let is_movable_task = || state.is_task(vm) && spare::pinned_to(state, id, vm).is_none();
+        if state.machine_version < StateMachineVersion::V10 || (vm.run.host().is_some() && !is_movable_task())
+        {
+            return None;
+        }
+        // A VM has one standby host, so another is no gain unless this one is going down, or is also the builder.
+        let builder = vm.target_generation().and_then(|target| target.builder);
+        let serves = |node| Some(node) != builder && spare::can_keep(state, node);
+        let is_served = vm.standbys.next.as_ref().is_some_and(|next| serves(next.node));
+        Some(if !is_served && spare::lacks_spare(state, id, vm) { Need::Spare } else { Need::Nothing })
+    }
+
+    /// Prefers a host on which the VM could run. Any other still serves as a source of the closure.
+    fn spare_host(
         &self,
         state: &ClusterState,
         id: &VmId,
         vm: &Vm,
         requirements: &VmRequirements,
-        runs: bool,
-    ) -> Need {
-        let Some(spec) = state.target_spec(vm) else { return Need::Nothing };
+    ) -> Option<NodeId> {
+        let (holders, pin) = (spare::lasting_holders(state, vm), spare::pinned_to(state, id, vm));
+        let is_new = |node: &NodeId| !holders.contains(node) && vm.run.host() != Some(*node);
+        let hosts = self.hosts.keys().copied().filter(|node| pin.is_none_or(|pin| pin == *node));
+        hosts.filter(|node| is_new(node) && spare::can_keep(state, *node)).max_by_key(|node| {
+            let free = self.hosts.get(node).and_then(super::Host::room).map_or(0, |room| room.free_mib());
+            (self.could_host(state, *node, requirements), vm.last_host == Some(*node), free, Reverse(*node))
+        })
+    }
+
+    fn need(&self, state: &ClusterState, id: &VmId, vm: &Vm, requirements: &VmRequirements) -> Need {
+        let (Some(spec), Run::Placed { node: host, phase, .. }) = (state.target_spec(vm), &vm.run) else {
+            return Need::Nothing;
+        };
+        let runs = matches!(phase, Phase::Running { .. }) && vm.wanted_there();
         let next = vm.standbys.next.as_ref().map(|next| next.node);
-        // Some VMs need no standby host: a task restarts from the beginning, which is not urgent, and a VM with a local
-        // volume cannot move.
-        if state.is_task(vm) || !spec.volumes.is_empty() && state.pin(id, vm, spec).is_some() {
+        // A VM with a local volume cannot move. Tasks get here only before state machine version 10.
+        if state.is_task(vm) || spare::pinned_to(state, id, vm).is_some() {
             return if vm.standbys.is_empty() { Need::Nothing } else { Need::Release };
         }
         match next {
-            Some(node) if !runs || self.could_host(state, node, requirements) => Need::Kept(node),
+            Some(node) if !runs || self.could_host(state, node, requirements) => {
+                Need::Kept { host: *host, standby: node }
+            }
             _ if !runs || spec.keeps_in_partition() => Need::Nothing,
-            _ => Need::Host,
+            _ => Need::Host(*host),
         }
     }
 

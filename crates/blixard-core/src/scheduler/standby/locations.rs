@@ -2,7 +2,7 @@
 
 use blixard_types::{NodeId, VmId};
 
-use crate::state_machine::state::{ClusterState, HealthStatus, Phase, Presence, Run, Vm};
+use crate::state_machine::state::{ClusterState, HealthStatus, Phase, Presence, Run, Unplaced, Vm};
 
 /// The nodes that have the closure of a VM's target generation.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -28,9 +28,6 @@ pub enum NoStandbyReason {
     /// The VM cannot fail over, because its volumes pin it to one host.
     #[error("the VM's volumes pin it to one host")]
     Volumes,
-    /// The VM is a task (it runs to completion), and the closures of tasks are not prefetched for failover.
-    #[error("the VM is a task, and tasks get no standby copy of their closure")]
-    Task,
     /// The VM is configured to keep running in a network partition, so it does not fail over.
     #[error("`placement.onPartition` keeps the VM on its host, so it needs no standby copy")]
     KeptInPartition,
@@ -48,6 +45,13 @@ pub enum NoStandbyReason {
 /// Finds the nodes that have a VM's closure.
 #[must_use]
 pub fn closure_locations(state: &ClusterState, id: &VmId, vm: &Vm) -> ClosureLocations {
+    let nodes = holders(state, vm);
+    let alone = (nodes.len() < 2).then(|| why(state, id, vm, nodes.is_empty()));
+    ClosureLocations { nodes, alone }
+}
+
+/// See [`ClosureLocations::nodes`].
+pub(super) fn holders(state: &ClusterState, vm: &Vm) -> Vec<NodeId> {
     let builder = vm.target_generation().and_then(|target| target.builder);
     let copies = vm.standbys.iter().filter(|one| one.has.contains(&vm.target)).map(|one| one.node);
     let here = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.presence == Presence::Present);
@@ -57,15 +61,17 @@ pub fn closure_locations(state: &ClusterState, id: &VmId, vm: &Vm) -> ClosureLoc
             nodes.push(node);
         }
     }
-    let alone = (nodes.len() < 2).then(|| why(state, id, vm, nodes.is_empty()));
-    ClosureLocations { nodes, alone }
+    nodes
 }
 
-/// The VM's host, if the VM runs the generation that it should run.
+/// The VM's host, if the VM runs the generation that it should run, or has completed it there.
 fn on_its_host(vm: &Vm) -> Option<NodeId> {
     match &vm.run {
         Run::Placed { node, phase: Phase::Running { generation, .. }, .. } if *generation == vm.target => {
             Some(*node)
+        }
+        Run::Unplaced { why: Unplaced::Succeeded { generation, .. } } if *generation == vm.target => {
+            vm.last_host
         }
         Run::Placed { .. } | Run::Unplaced { .. } => None,
     }
@@ -79,9 +85,6 @@ fn why(state: &ClusterState, id: &VmId, vm: &Vm, no_copy: bool) -> NoStandbyReas
         return NoStandbyReason::SingleNode;
     }
     let spec = state.target_spec(vm);
-    if state.is_task(vm) {
-        return NoStandbyReason::Task;
-    }
     if spec.is_some_and(|spec| state.pin(id, vm, spec).is_some()) {
         return NoStandbyReason::Volumes;
     }

@@ -7,7 +7,7 @@
 use blixard_types::{NodeId, VmId};
 
 use crate::scheduler::StandbyChange;
-use crate::state_machine::state::{ClosureThere, Run, Vm};
+use crate::state_machine::state::{ClosureThere, Vm};
 
 /// Whether the destination of a move has the VM's closure.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,13 +28,7 @@ impl Destination {
             return Self::Ready;
         }
         let told = vm.standbys.next.as_ref().filter(|next| next.node == to);
-        // Prefer the epoch of the VM's current placement. A recovery raises every VM's last epoch, but a VM with
-        // `onPartition = "keep"` continues at its old one.
-        let epoch = match vm.run {
-            Run::Placed { epoch, .. } => epoch,
-            Run::Unplaced { .. } => vm.last_epoch,
-        };
-        let ask = StandbyChange { vm: id.clone(), epoch, node: Some(to) };
+        let ask = StandbyChange { vm: id.clone(), epoch: vm.standby_epoch(), node: Some(to) };
         Self::Lacks {
             ask: told.is_none().then_some(ask),
             last_error: told.and_then(|told| told.last_error.clone()),

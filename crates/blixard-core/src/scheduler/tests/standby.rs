@@ -6,7 +6,9 @@ use blixard_types::spec::{OnPartition, Placement, VmKind, VolumeKind};
 use super::super::explain::explain;
 use super::*;
 use crate::fixture::{back, copied, lost, standby, vm, volume};
-use crate::state_machine::state::ClosureThere;
+use crate::scheduler::standby::spare::sole_copies;
+use crate::state_machine::command::{Command, FenceCommand};
+use crate::state_machine::state::{ClosureThere, Eligibility};
 
 /// `hosts` hosts of 1000 MiB, each running `vms` VMs of 100 MiB.
 fn cluster(hosts: u64, vms: u64) -> Cluster {
@@ -93,16 +95,60 @@ fn standby_host_changes_only_when_ineligible() {
 fn immovable_vms_get_no_standby_copy() {
     let mut cluster = cluster(2, 0);
     run_on(&mut cluster, "large", 1, spec(900));
-    run_on(&mut cluster, "task", 1, Spec { kind: VmKind::Task, ..spec(1) });
     run_on(&mut cluster, "disk", 1, Spec { volumes: vec![volume("data", 10, VolumeKind::Local)], ..spec(1) });
     let stays = Placement { on_partition: OnPartition::Keep, ..Placement::default() };
     run_on(&mut cluster, "stays", 1, Spec { placement: stays, ..spec(1) });
     run_on(&mut cluster, "other", 2, spec(500));
     assert_eq!(changes(&cluster), []);
     // A VM that no longer needs its copy releases it.
-    cluster.ok(standby("task", 1, Some(2)));
+    cluster.ok(standby("disk", 1, Some(2)));
     let released = changes(&cluster);
-    assert_eq!(released, [StandbyChange { vm: vm("task"), epoch: Epoch(1), node: None }]);
+    assert_eq!(released, [StandbyChange { vm: vm("disk"), epoch: Epoch(1), node: None }]);
+}
+
+/// Three hosts, and one VM that host 1 has built and that is not placed.
+fn built_on_host_1(spec: Spec) -> Cluster {
+    let mut cluster = cluster(3, 0);
+    cluster.deploy("job", "a", spec);
+    let generations = cluster.state.vms.values_mut().flat_map(|vm| vm.generations.values_mut());
+    generations.for_each(|generation| generation.builder = Some(NodeId(1)));
+    cluster
+}
+
+fn drain(cluster: &mut Cluster, node: u64) {
+    let eligibility = Eligibility::Draining { max_parallel: 1, deadline: None };
+    cluster.ok(Command::Fence(FenceCommand::SetEligibility { node: NodeId(node), eligibility }));
+}
+
+#[test]
+fn idle_task_keeps_two_copies() {
+    let mut cluster = built_on_host_1(Spec { kind: VmKind::Task, ..spec(1) });
+    assert_eq!((settle(&mut cluster), standby_of(&cluster, "job")), (1, Some(2)));
+    drain(&mut cluster, 1);
+    assert_eq!(sole_copies(&cluster.state, NodeId(1)), []);
+    settle(&mut cluster);
+    drain(&mut cluster, 2);
+    settle(&mut cluster);
+    assert_eq!(standby_of(&cluster, "job"), Some(3));
+}
+
+#[test]
+fn drain_copies_the_only_closure_of_a_waiting_vm() {
+    let mut cluster = built_on_host_1(spec(5000));
+    assert_eq!(changes(&cluster), []);
+    drain(&mut cluster, 1);
+    let sole = sole_copies(&cluster.state, NodeId(1));
+    assert!(matches!(&sole[..], [copy] if copy.is_copied), "{sole:?}");
+    assert_eq!(settle(&mut cluster), 1);
+    assert_eq!(sole_copies(&cluster.state, NodeId(1)), []);
+}
+
+#[test]
+fn sole_copy_is_reported_when_no_host_can_take_it() {
+    let mut cluster = built_on_host_1(spec(5000));
+    (1..=3).for_each(|node| drain(&mut cluster, node));
+    let sole = sole_copies(&cluster.state, NodeId(1));
+    assert!(matches!(&sole[..], [copy] if !copy.is_copied), "{sole:?}");
 }
 
 #[test]

@@ -5,6 +5,7 @@ use blixard_types::{Epoch, GenerationNumber, NodeId, VmId};
 use super::{ApplyContext, Rejection};
 use crate::state_machine::command::Outcome;
 use crate::state_machine::state::{ClusterState, Deletion, EventKind, Role, Run, cut_reason};
+use crate::state_machine::version::StateMachineVersion;
 
 /// A standby host's report on whether it prefetched a VM's closure.
 #[derive(Clone, Copy)]
@@ -14,7 +15,7 @@ pub(super) struct PrefetchResult<'a> {
 }
 
 impl ClusterState {
-    /// Sets or clears the host that prefetches a placed VM's closure for failover.
+    /// Sets or clears the host that prefetches a VM's closure. Before state machine version 10, the VM must be placed.
     pub(super) fn set_standby(
         &mut self,
         id: &VmId,
@@ -26,14 +27,19 @@ impl ClusterState {
         if vm.deletion == Deletion::Requested {
             return Err(Rejection::BeingDeleted { vm: id.clone() });
         }
-        let Run::Placed { node: host, epoch: at, .. } = vm.run else {
-            return Err(Rejection::NotPlaced { vm: id.clone() });
-        };
-        if at != epoch {
-            return Err(Rejection::OtherEpoch { vm: id.clone(), node: host, epoch });
-        }
-        if standby == Some(host) {
-            return Err(Rejection::StillPlaced { vm: id.clone(), host, epoch });
+        match vm.run {
+            Run::Placed { node: host, epoch: at, .. } if at != epoch => {
+                return Err(Rejection::OtherEpoch { vm: id.clone(), node: host, epoch });
+            }
+            Run::Placed { node: host, .. } if standby == Some(host) => {
+                return Err(Rejection::StillPlaced { vm: id.clone(), host, epoch });
+            }
+            Run::Unplaced { .. }
+                if self.machine_version < StateMachineVersion::V10 || epoch != vm.last_epoch =>
+            {
+                return Err(Rejection::NotPlaced { vm: id.clone() });
+            }
+            Run::Placed { .. } | Run::Unplaced { .. } => {}
         }
         if let Some(node) = standby {
             let known = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use blixard_types::{Epoch, GenerationNumber, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::Vm;
+use super::{Run, Vm};
 
 /// The VM's standby hosts, which prefetch its closure so that it can fail over quickly.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -105,6 +105,16 @@ pub enum ClosureThere {
 }
 
 impl Vm {
+    /// The epoch that a change of the standby host must name. That of the current placement comes first: a recovery
+    /// raises every VM's last epoch, but a VM with `onPartition = "keep"` continues at its old one.
+    #[must_use]
+    pub fn standby_epoch(&self) -> Epoch {
+        match self.run {
+            Run::Placed { epoch, .. } => epoch,
+            Run::Unplaced { .. } => self.last_epoch,
+        }
+    }
+
     /// Whether `node` has prefetched the closure of the generation that the VM should run.
     #[must_use]
     pub fn closure_at(&self, node: NodeId) -> ClosureThere {

@@ -3,6 +3,7 @@
 use blixard_core::fencing::declare_lost::{Objection, Reachability, objections};
 use blixard_core::ports::UnixMillis;
 use blixard_core::scheduler::drain;
+use blixard_core::scheduler::standby::spare::{SoleCopy, sole_copies};
 use blixard_core::state_machine::command::{Command, FenceCommand};
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state;
@@ -37,7 +38,7 @@ impl ClusterApi {
         };
         self.server.ask_for(id, by, Command::Fence(command)).await?;
         if matches!(eligibility, state::Eligibility::Draining { .. }) {
-            self.server.wait(request.wait_ms, |state| on(state, node) == 0).await?;
+            self.server.wait(request.wait_ms, |state| is_drained(state, node)).await?;
         }
         let now = self.server.clock.wall();
         Ok(self.server.replica.read(|state| admitted(state, node, now)))
@@ -80,11 +81,27 @@ fn on(state: &ClusterState, node: NodeId) -> u64 {
     state.vms.values().filter(|vm| vm.run.host() == Some(node)).count() as u64
 }
 
+fn is_drained(state: &ClusterState, node: NodeId) -> bool {
+    on(state, node) == 0 && !sole_copies(state, node).iter().any(|copy| copy.is_copied)
+}
+
+fn sole_copy_view(copy: &SoleCopy) -> StayingVm {
+    let reason = match &copy.last_error {
+        _ if !copy.is_copied => "no other host can keep a copy, or a server is not upgraded".to_owned(),
+        Some(error) => format!("another host cannot fetch it: {error}"),
+        None => "another host is fetching it".to_owned(),
+    };
+    StayingVm { vm: copy.vm.to_string(), reason }
+}
+
 fn admitted(state: &ClusterState, id: NodeId, now: UnixMillis) -> SetAdmissionResponse {
     let node = state.nodes.get(&id);
     let here = |vm: &blixard_types::VmId| state.vms.get(vm).is_some_and(|vm| vm.run.host() == Some(id));
     let staying = drain::plan(state, now).staying.into_iter().filter(|(vm, _)| here(vm));
+    let sole = sole_copies(state, id);
     SetAdmissionResponse {
+        copying: sole.iter().any(|copy| copy.is_copied),
+        sole_copies: sole.iter().map(sole_copy_view).collect(),
         node: node.map(|node| node.name.to_string()).unwrap_or_default(),
         state: node.map_or(NodeState::Unspecified, node_state).into(),
         vms: on(state, id),

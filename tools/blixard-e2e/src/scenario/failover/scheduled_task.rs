@@ -38,12 +38,23 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         task("good", "echo first-line; sleep 1; echo last-line"),
         task("bad", "echo broken-line; sleep 1; exit 3"),
         task("long", "exec sleep infinity"),
+        task("rare", "echo rare-line; sleep 1"),
     ];
     runners::deploy(survivor, &tasks)?;
     ensure!(runs(&listed(survivor, "good")?).is_empty(), "the deployment ran a scheduled task");
     run_exits_with_result(survivor)?;
     cancel_ends_run(survivor)?;
+    task_runs_without_its_builder(survivor, leading)?;
     due_time_survives_leader(survivor, leading)
+}
+
+fn task_runs_without_its_builder(builder: &Host, other: &Host) -> anyhow::Result<()> {
+    other.run_ok(&["blixard", "node", "drain", builder.name()])?;
+    builder.run_ok(&["systemctl", "stop", "blixardd"])?;
+    blixard_task(other, "run rare --timeout 2m", 0)?;
+    builder.run_ok(&["systemctl", "start", "blixardd"])?;
+    crate::scenario::cluster::await_voters(builder, 3)?;
+    other.run_ok(&["blixard", "node", "uncordon", builder.name()]).map(drop)
 }
 
 /// Runs `blixard task`, checks its exit code, and returns its standard output and standard error.
