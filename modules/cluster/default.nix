@@ -21,5 +21,8 @@ let
       "blixard.cluster.users.${name}.roles.${tenant}: tenant ${tenant} is not declared; add `tenants.${tenant} = { };`"
     ) (lib.filter (tenant: !cluster.tenants ? ${tenant}) (lib.attrNames user.roles));
   problems = lib.concatLists (lib.mapAttrsToList problemsOf cluster.users);
+
+  # Older servers refuse the key `nodes`.
+  policy = if cluster.nodes == { } then removeAttrs cluster [ "nodes" ] else cluster;
 in
-if problems == [ ] then cluster else throw (lib.concatLines problems)
+if problems == [ ] then policy else throw (lib.concatLines problems)

@@ -95,6 +95,13 @@ let
       description = "The user's own rate limit, which replaces `blixard.cluster.rateLimit`.";
     };
   };
+
+  node.options.labels = mkOption {
+    type = types.attrsOf types.str;
+    default = { };
+    example.zone = "dmz";
+    description = "The node's labels. Once any node has a key here, every node's own label with that key is ignored.";
+  };
 in
 {
   options.blixard.cluster = {
@@ -107,6 +114,11 @@ in
       type = types.attrsOf (types.submodule user);
       default = { };
       description = "The users, by name. The user `admin` is built in, and cannot be declared.";
+    };
+    nodes = mkOption {
+      type = types.attrsOf (types.submodule node);
+      default = { };
+      description = "The nodes whose labels are fixed, by name. A node takes or leaves such a name only with an admin's approval.";
     };
     inherit rateLimit;
   };

@@ -12,6 +12,7 @@ let
       users.ci.roles.shop = "deployer";
       users.alice.roles.shop = "viewer";
       users.bob.roles.blog = "deployer";
+      nodes.server.labels.zone = "safe";
     };
   '';
   # `spare` exceeds the quota, so it is never built.

@@ -37,6 +37,9 @@ with subtest("the policy is applied, and its users get tokens"):
         tokens[user] = server.succeed(f"blixard token create {user} --address server:7443").strip()
     assert "deployer" in succeed("ci", "whoami")
 
+with subtest("the policy sets the node's label"):
+    server.wait_until_succeeds("blixard node list -q -l zone=safe | grep -x server", timeout=60)
+
 with subtest("an account in the socket's group needs a role once a policy exists"):
     assert server.execute("setpriv --reuid=nobody --regid=blixard --clear-groups blixard vm list")[0] == 4
 

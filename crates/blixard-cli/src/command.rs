@@ -244,6 +244,7 @@ async fn node_command(session: &mut Session<'_, '_>, command: NodeCommand) -> Re
         NodeCommand::Uncordon(args) => node::uncordon(session, args).await,
         NodeCommand::Drain(args) if args.dry_run => drain::preview(session, &args.node.node).await,
         NodeCommand::Drain(args) => drain::run(session, args).await,
+        NodeCommand::Rename { node, name } => node::rename(session, node.node, &name).await,
         NodeCommand::Lost(args) => node::lost(session, args).await,
         NodeCommand::Remove(args) if args.dry_run => node::preview_removal(session, &args.node).await,
         NodeCommand::Remove(args) => cluster::remove(session, &args).await,
@@ -253,8 +254,8 @@ async fn node_command(session: &mut Session<'_, '_>, command: NodeCommand) -> Re
 async fn cluster_command(session: &mut Session<'_, '_>, command: ClusterCommand) -> Result<(), Failure> {
     match command {
         ClusterCommand::Init => cluster::init(session).await,
-        ClusterCommand::Token(TokenCommand::Create { ttl, roles }) => {
-            token::create(session, ttl, &roles).await
+        ClusterCommand::Token(TokenCommand::Create { ttl, roles, node }) => {
+            token::create(session, ttl, &roles, node).await
         }
         ClusterCommand::Token(TokenCommand::List) => token::list(session).await,
         ClusterCommand::Token(TokenCommand::Revoke { token }) => token::revoke(session, &token).await,

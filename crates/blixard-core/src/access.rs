@@ -8,6 +8,7 @@ mod allow;
 mod changes;
 mod grants;
 pub mod methods;
+mod nodes;
 mod number;
 mod policy;
 mod quota;
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub use allow::{Allow, HostResource};
 pub use grants::{Grants, TenantRole};
+pub use nodes::NodePolicy;
 pub use policy::{POLICY_MAX_BYTES, Policy, PolicyError, RateLimit, Tenant, User};
 pub use quota::{Quota, QuotaResource, TenantUse};
 pub use user_name::{UserName, UserNameError};

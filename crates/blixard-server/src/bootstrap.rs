@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blixard_core::state_machine::apply::Rejection;
+use blixard_core::state_machine::apply::{MembershipRejection, Rejection};
 use blixard_core::state_machine::command::{Command, MembershipCommand};
 use blixard_core::state_machine::state::{ClusterState, Roles};
 use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
@@ -52,8 +52,8 @@ pub(crate) struct Introduction {
 }
 
 /// Updates this node's record in the cluster state with the configured settings that differ from it. If another node
-/// has the wanted name, this node keeps its current name, the other settings are still proposed, and the conflict is
-/// returned.
+/// has the wanted name, or the policy reserves it, this node keeps its current name, the other settings are still
+/// proposed, and the refusal is returned.
 pub(crate) async fn introduce(
     server: &Server,
     proposer: &Proposer,
@@ -66,7 +66,14 @@ pub(crate) async fn introduce(
     });
     // A removed node must not register itself again.
     let Some(known) = known else { return Ok(None) };
-    let name = if other.is_some() { &known.name } else { &wanted.name };
+    let is_allowed = server.replica.read(|state| {
+        state.access.policy.as_ref().is_none_or(|policy| policy.allows_rename(&known.name, &wanted.name))
+    });
+    let reserved =
+        || MembershipRejection::RenameReserved { from: known.name.clone(), to: wanted.name.clone() };
+    let taken = other.map(|other| Rejection::NameTaken { name: wanted.name.clone(), other });
+    let refusal = taken.or_else(|| (!is_allowed).then(|| reserved().into()));
+    let name = if refusal.is_some() { &known.name } else { &wanted.name };
     if known.name != *name || known.roles != wanted.roles {
         let (name, roles) = (name.clone(), wanted.roles.clone());
         proposer.propose(proposer.fresh_request(), Command::RegisterNode { node, name, roles }).await?;
@@ -75,7 +82,7 @@ pub(crate) async fn introduce(
         let command = Command::Membership(MembershipCommand::SetAddress { node, address });
         proposer.propose(proposer.fresh_request(), command).await?;
     }
-    Ok(other.map(|other| Rejection::NameTaken { name: wanted.name.clone(), other }))
+    Ok(refusal)
 }
 
 /// Publishes the public key with which this node signs its builds. The cluster rejects deployments built on this node
@@ -121,8 +128,7 @@ pub async fn announce(server: Server, name: NodeName, roles: Roles) {
             Ok(None) => return,
             Ok(Some(taken)) | Err(ProposeFailure::Rejected(taken @ Rejection::NameTaken { .. })) => {
                 if last_logged.as_ref() != Some(&taken) {
-                    tracing::error!(reason = %taken, "cannot rename this node: the name is in use; change `node.name` on one of the two \
-                         nodes");
+                    tracing::error!(reason = %taken, "cannot rename this node; it keeps its name until `node.name` is unique and allowed");
                     last_logged = Some(taken);
                 }
                 NAME_RETRY_DELAY

@@ -122,6 +122,16 @@ fn membership(rejection: &MembershipRejection) -> Status {
             "create a token with `--role` for each role, or change `node.roles` in blixardd.toml on the \
              joining machine",
         ),
+        MembershipRejection::TokenName { name, .. }
+        | MembershipRejection::NameReserved { name }
+        | MembershipRejection::RejoinNeedsName { name } => precondition(&format!(
+            "run `blixard cluster token create --node {name}` on a server, or correct `node.name` on the machine"
+        )),
+        MembershipRejection::RenameReserved { .. } => Status::permission_denied(text),
+        MembershipRejection::NotCutOff { .. } => precondition("start blixardd, and see `blixard node list`"),
+        MembershipRejection::FormerName { name } => {
+            precondition(&format!("set `node.name` to {name}, and rename the node after it has rejoined"))
+        }
         MembershipRejection::ServerWithoutAddress => {
             precondition("set `cluster.advertise` in blixardd.toml on the joining machine")
         }

@@ -56,6 +56,7 @@ pub(crate) async fn join(shared: &Shared, id: NodeId) {
 
 fn request(token: &JoinToken, id: NodeId, key: &NodeKey) -> anyhow::Result<JoinRequest> {
     Ok(JoinRequest {
+        rejoin: None,
         secret: token.secret.0.to_vec().into(),
         signing_request: key.signing_request()?.0.into(),
         name: server::node_name(id),

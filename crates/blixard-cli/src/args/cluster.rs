@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use blixard_types::NodeName;
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::access::ApplyArgs;
@@ -84,6 +85,9 @@ pub(crate) enum TokenCommand {
         /// Role that the new node may take. May be repeated. By default, all roles are allowed.
         #[arg(long = "role", value_name = "ROLE", value_enum)]
         roles: Vec<RoleArg>,
+        /// Admit only a machine with this node name. Required for a name that the policy uses, and for `blixardd rejoin`.
+        #[arg(long, value_name = "NAME")]
+        node: Option<NodeName>,
     },
     /// List join tokens. Their secrets are not stored, and cannot be shown.
     #[command(visible_alias = "ls", after_help = "Example:\n  blixard cluster token list")]

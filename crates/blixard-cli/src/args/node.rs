@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use blixard_types::NodeName;
 use clap::{Args, Subcommand};
 
 use super::StaleArg;
@@ -46,6 +47,17 @@ pub(crate) enum NodeCommand {
     /// two copies of those VMs will run.
     #[command(after_help = "Example:\n  blixard node lost beta --confirm")]
     Lost(LostArgs),
+    /// Approve a node's new name, if the policy has logins or labels for the old or the new one.
+    ///
+    /// Change `node.name` on the node too, or it asks for its configured name again. Other renames need only that.
+    #[command(after_help = "Example:\n  blixard node rename beta office")]
+    Rename {
+        #[command(flatten)]
+        node: NodeArg,
+        /// The new name.
+        #[arg(value_name = "NAME")]
+        name: NodeName,
+    },
     /// Remove a node from the cluster.
     ///
     /// The node must not run any VMs. A leader transfers leadership first. Afterwards, all nodes reject its

@@ -2,7 +2,9 @@
 
 use std::io::Write as _;
 
+use blixard_proto::v1::RenameNodeRequest;
 use blixard_proto::v1::{Admission, DeclareLostRequest, ListNodesRequest, SetAdmissionRequest};
+use blixard_types::NodeName;
 
 use super::{Session, call, request_id, unconfirmed, vm, volume, write_names};
 use crate::args::node::{LostArgs, NodeArg};
@@ -119,6 +121,22 @@ pub(super) async fn lost(session: &mut Session<'_, '_>, args: LostArgs) -> Resul
         Format::Table => lost_text(session.out, &answer)?,
     }
     if args.confirm { Ok(()) } else { Err(unconfirmed()) }
+}
+
+pub(super) async fn rename(
+    session: &mut Session<'_, '_>,
+    node: String,
+    name: &NodeName,
+) -> Result<(), Failure> {
+    let request_id = request_id()?.to_vec().into();
+    let request = RenameNodeRequest { request_id, node: node.clone(), name: name.to_string() };
+    let renamed = session.cluster().rename_node(call(request)).await?.into_inner();
+    match session.format {
+        Format::Json => {
+            json::write(session.out, &serde_json::json!({ "node": renamed.name, "nodeId": renamed.node_id }))
+        }
+        Format::Table => Ok(writeln!(session.out, "{node}: renamed to {name}")?),
+    }
 }
 
 pub(super) fn request(node: String, admission: Admission) -> Result<SetAdmissionRequest, Failure> {

@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_proto::v1::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, Role};
+use blixard_types::NodeName;
 
 use super::{Session, call, millis, request_id, write_names};
 use crate::args::cluster::RoleArg;
@@ -15,6 +16,7 @@ pub(super) async fn create(
     session: &mut Session<'_, '_>,
     ttl: Duration,
     roles: &[RoleArg],
+    node: Option<NodeName>,
 ) -> Result<(), Failure> {
     let role = |role: &RoleArg| match role {
         RoleArg::Server => Role::Server.into(),
@@ -25,8 +27,15 @@ pub(super) async fn create(
         request_id: request_id()?.to_vec().into(),
         roles: roles.iter().map(role).collect(),
         ttl_ms: millis(ttl),
+        node: node.as_ref().map(ToString::to_string).unwrap_or_default(),
     };
-    let token = Token::from(session.cluster().create_token(call(request)).await?.into_inner());
+    let response = session.cluster().create_token(call(request)).await?.into_inner();
+    if node.is_some() && response.node.is_empty() {
+        session
+            .reporter
+            .warning(format_args!("the server is too old for `--node`, so this token admits any name"));
+    }
+    let token = Token::from(response);
     match session.format {
         Format::Json => json::write(session.out, &token),
         // Print only the token, so that it can be redirected to a file.

@@ -38,6 +38,9 @@ pub(crate) struct TokenInfo {
     pub(crate) expires_at_ms: u64,
     /// The node that joined with the token.
     pub(crate) used_by: Option<String>,
+    /// The only node name that the token admits. Absent if it admits any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) node: Option<String>,
 }
 
 impl From<v1::CreateTokenResponse> for Token {
@@ -56,7 +59,14 @@ impl From<v1::TokenInfo> for TokenInfo {
             None => "unused",
         };
         let roles = token.roles.into_iter().map(role).collect();
-        Self { id: token.id, status, roles, expires_at_ms: token.expires_at_ms, used_by }
+        Self {
+            id: token.id,
+            status,
+            roles,
+            expires_at_ms: token.expires_at_ms,
+            used_by,
+            node: some(token.node),
+        }
     }
 }
 
@@ -68,7 +78,9 @@ pub(crate) fn table(out: &mut Out<'_>, tokens: &[TokenInfo]) -> io::Result<()> {
             token.status.to_owned(),
             token.roles.join(","),
             utc(token.expires_at_ms),
-            or_nothing(token.used_by.as_ref()),
+            or_nothing(
+                token.used_by.clone().or_else(|| Some(format!("(only for {})", token.node.as_ref()?))),
+            ),
         ]);
     }
     table.write(out)

@@ -9,6 +9,7 @@ use super::{Run, blixard_with};
 
 fn daemon() -> Daemon {
     let token = |id: &str, expired, used_by: &str| TokenInfo {
+        node: String::new(),
         id: id.to_owned(),
         roles: vec![Role::Host.into()],
         expires_at_ms: 1_700_000_000_000,

@@ -9,13 +9,16 @@ use super::{HostResource, Policy, QuotaResource, RateLimit, Tenant, User, UserNa
 use crate::state_machine::state::ClusterState;
 
 impl Policy {
-    /// One line for each tenant or user that is added (`+`), changed (`~`) or removed (`-`). The list is empty only if
+    /// One line for each tenant, user or node that is added (`+`), changed (`~`) or removed (`-`). The list is empty only if
     /// the policies have the same effect.
     pub fn changes(old: Option<&Self>, new: &Self) -> Vec<String> {
         let empty = Self::default();
         let before = old.unwrap_or(&empty);
         let mut lines = diff("tenant", &before.tenants, &new.tenants, |_, tenant| tenant_facts(tenant));
         lines.extend(diff("user", &before.users, &new.users, user_facts));
+        lines.extend(diff("node", &before.nodes, &new.nodes, |_, node| {
+            node.labels.iter().map(|(key, value)| format!("label {key}={value}")).collect()
+        }));
         if before.rate_limit != new.rate_limit {
             lines.push(format!("~ rate limit: {} (was {})", rate(new.rate_limit), rate(before.rate_limit)));
         }
@@ -107,6 +110,23 @@ impl ClusterState {
             let unknown = nodes.filter(|node| is_unknown(node));
             warnings
                 .extend(unknown.map(|node| format!("user {name} has a login on the unknown node {node}")));
+        }
+        let unknown = new.nodes.keys().filter(|node| is_unknown(node.as_str()));
+        warnings.extend(
+            unknown
+                .map(|node| format!("the labels of the unknown node {node} have no effect until it joins")),
+        );
+        for node in self.nodes.values() {
+            let dropped = new
+                .fixed_labels(&node.name)
+                .into_iter()
+                .filter(|(key, value)| value.is_none() && node.label(key).is_some());
+            warnings.extend(dropped.map(|(key, _)| {
+                format!(
+                    "node {} loses its label {key}, because the policy sets that key only on other nodes",
+                    node.name
+                )
+            }));
         }
         warnings
     }

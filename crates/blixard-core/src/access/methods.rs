@@ -144,6 +144,7 @@ pub static METHODS: &[Method] = &[
     change("/blixard.v1.ClusterService/RevokeToken", Need::Admin, "cluster token revoke"),
     change("/blixard.v1.ClusterService/RotateCa", Need::Admin, "cluster rotate-ca"),
     change("/blixard.v1.ClusterService/RemoveNode", Need::Admin, "node remove"),
+    change("/blixard.v1.ClusterService/RenameNode", Need::Admin, "node rename"),
     change("/blixard.v1.ClusterService/SetAdmission", Need::Admin, "node admission"),
     change("/blixard.v1.ClusterService/DeclareLost", Need::Admin, "node declare-lost"),
     change("/blixard.v1.ClusterService/SetFailover", Need::Admin, "cluster failover"),

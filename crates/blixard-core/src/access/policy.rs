@@ -8,18 +8,21 @@ use blixard_types::{NodeName, TenantName};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Allow, Quota, TenantRole, UserName, number};
+use super::{Allow, NodePolicy, Quota, TenantRole, UserName, number};
 
 /// Maximum size of a policy's canonical JSON. It fits a few thousand users, and one Raft log entry.
 pub const POLICY_MAX_BYTES: usize = 512 << 10;
 
-/// The tenants, users and rate limit of a cluster.
+/// The tenants, users, nodes and rate limit of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default, expecting = "an attribute set")]
 pub struct Policy {
     /// The declared tenants. Any other tenant has no limits, and only admins can use it.
     pub tenants: BTreeMap<TenantName, Tenant>,
     pub users: BTreeMap<UserName, User>,
+    /// The nodes whose labels are fixed. Requires state machine version 10.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub nodes: BTreeMap<NodeName, NodePolicy>,
     /// The rate limit of each user that has none of its own.
     pub rate_limit: RateLimit,
 }
@@ -135,6 +138,7 @@ impl Policy {
                 return Err(PolicyError::at(&format!("users.{name}.roles.{tenant}"), problem));
             }
         }
+        self.validate_nodes()?;
         self.validate_logins()
     }
 

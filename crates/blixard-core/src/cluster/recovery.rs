@@ -303,7 +303,7 @@ mod tests {
             node.certificates.push_back(CertificateSerial(serial));
         }
         let (roles, expires) = ([Role::Host].into(), UnixMillis(u64::MAX));
-        let token = Token { roles, expires, used: None };
+        let token = Token { roles, expires, used: None, name: None };
         cluster.state.registry.tokens.insert(Sha256Hash([7; 32]), token);
         let recovery = plan(&cluster.state, NodeId(1), NOW).unwrap();
         cluster.ok(recovery.command());

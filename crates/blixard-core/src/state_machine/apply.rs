@@ -6,6 +6,7 @@
 //! deduplication.
 
 mod access;
+mod admission;
 mod claims;
 mod deploy;
 mod evaluation;
@@ -31,6 +32,7 @@ mod volume;
 use blixard_types::{DaemonId, LogPosition, NodeId, Revision};
 
 pub use access::AccessRejection;
+pub use admission::Admission;
 pub use rejection::{MembershipRejection, NetworkRejection, Rejection, SecretRejection, VolumeRejection};
 pub use rollout::RolloutRejection;
 pub use task::TaskRejection;

@@ -43,7 +43,13 @@ pub fn node_view_with(state: &ClusterState, id: NodeId, node: &Node, load: HostL
         name: node.name.to_string(),
         roles: node.roles.iter().map(|&role| role_to(role).into()).collect(),
         state: listed_state(state, node).into(),
-        facts: node.session.as_ref().map(|session| facts_to(&session.facts)),
+        facts: node.session.as_ref().map(|session| {
+            let mut facts = facts_to(&session.facts);
+            if let Some(terms) = &mut facts.terms {
+                terms.labels = node.labels().map(|(key, value)| (key.clone(), value.clone())).collect();
+            }
+            facts
+        }),
         vms,
         used_memory_mib: used.memory_mib,
         used_vcpus: used.vcpus,

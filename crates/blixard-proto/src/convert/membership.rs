@@ -22,11 +22,14 @@ pub(super) fn membership_to(command: &MembershipCommand) -> MembershipChange {
         MembershipCommand::SetAddress { node, address } => {
             To::SetAddress(change::SetAddress { node: node.0, address: address.to_string() })
         }
-        MembershipCommand::CreateToken { token, roles, ttl_ms } => To::CreateToken(change::CreateToken {
-            token: hash_bytes(*token),
-            roles: roles_to(roles),
-            ttl_ms: *ttl_ms,
-        }),
+        MembershipCommand::CreateToken { token, roles, ttl_ms, name } => {
+            To::CreateToken(change::CreateToken {
+                token: hash_bytes(*token),
+                roles: roles_to(roles),
+                ttl_ms: *ttl_ms,
+                name: name.as_ref().map(ToString::to_string),
+            })
+        }
         MembershipCommand::RevokeToken { token } => {
             To::RevokeToken(change::RevokeToken { token: hash_bytes(*token) })
         }
@@ -36,6 +39,7 @@ pub(super) fn membership_to(command: &MembershipCommand) -> MembershipChange {
             name: admit.name.to_string(),
             roles: roles_to(&admit.roles),
             address: admit.address.as_ref().map(ToString::to_string),
+            rejoins: admit.rejoins.map(|node| node.0),
         }),
         MembershipCommand::CertifyNode { node, shown } => {
             To::CertifyNode(change::CertifyNode { node: node.0, shown: shown.map(|serial| serial.0) })
@@ -71,6 +75,11 @@ pub(super) fn membership_from(message: MembershipChange) -> Result<MembershipCom
             token: hash("token", &create.token)?,
             roles: roles_from(&create.roles)?,
             ttl_ms: create.ttl_ms,
+            name: create
+                .name
+                .map(|name| name.parse())
+                .transpose()
+                .map_err(|error| ConvertError::of("name", &error))?,
         },
         From::RevokeToken(revoke) => MembershipCommand::RevokeToken { token: hash("token", &revoke.token)? },
         From::AdmitNode(admit) => MembershipCommand::AdmitNode(AdmitNode {
@@ -79,6 +88,7 @@ pub(super) fn membership_from(message: MembershipChange) -> Result<MembershipCom
             name: admit.name.parse().map_err(|error| ConvertError::of("name", &error))?,
             roles: roles_from(&admit.roles)?,
             address: admit.address.as_deref().map(address).transpose()?,
+            rejoins: admit.rejoins.map(NodeId),
         }),
         From::CertifyNode(certify) => MembershipCommand::CertifyNode {
             node: NodeId(certify.node),

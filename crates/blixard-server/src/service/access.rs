@@ -71,6 +71,9 @@ impl AccessService for AccessApi {
         server.linearize().await?;
         let (is_current, response) = server.replica.read(|state| {
             version::require(state, StateMachineVersion::V7, "a policy")?;
+            if !policy.nodes.is_empty() {
+                version::require(state, StateMachineVersion::V10, "`blixard.cluster.nodes`")?;
+            }
             let current = state.access.policy.as_ref();
             let (changes, warnings) = (Policy::changes(current, &policy), state.policy_warnings(&policy));
             Ok::<_, Status>((current == Some(&policy), ApplyPolicyResponse { changes, warnings }))

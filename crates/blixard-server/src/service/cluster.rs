@@ -21,7 +21,7 @@ use blixard_proto::v1::{ListTokensRequest, ListTokensResponse, RevokeTokenReques
 use blixard_proto::v1::{
     MemberRole as ShownRole, StatusRequest, StatusResponse, WatchRequest, WatchResponse,
 };
-use blixard_proto::v1::{RotateCaRequest, RotateCaResponse};
+use blixard_proto::v1::{RenameNodeRequest, RenameNodeResponse, RotateCaRequest, RotateCaResponse};
 use blixard_proto::{host_loads, node_view_with};
 use blixard_types::{NodeId, NodeName};
 use tonic::{Request, Response, Status};
@@ -173,6 +173,16 @@ impl ClusterService for ClusterApi {
         let (request, caller) = self.server.called(request)?;
         acts_on_node(&caller, &request.node);
         self.request_removal(request, caller.principal()).await.map(Response::new)
+    }
+
+    async fn rename_node(
+        &self,
+        request: Request<RenameNodeRequest>,
+    ) -> Result<Response<RenameNodeResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        acts_on_node(&caller, &request.node);
+        caller.describe("node rename", &request.name);
+        self.rename(request, caller.principal()).await.map(Response::new)
     }
 
     async fn set_admission(

@@ -1,15 +1,16 @@
 //! `JoinService`: admits a machine that has a join token. This is the only service open to unauthenticated peers.
 
+use blixard_core::ports::UnixMillis;
 use blixard_core::state_machine::apply::MembershipRejection;
 use blixard_core::state_machine::command::{AdmitNode, Command, MembershipCommand, Outcome};
 use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::Role;
+use blixard_core::state_machine::state::{ClusterState, Role};
 use blixard_pki::{SigningRequest, TokenSecret};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::join_service_server::JoinService;
-use blixard_proto::v1::{JoinRequest, JoinResponse, PeerAddress};
+use blixard_proto::v1::{JoinRequest, JoinResponse, PeerAddress, Rejoin};
 use blixard_proto::{node_address, node_name, roles};
-use blixard_types::Sha256Hash;
+use blixard_types::{NodeId, NodeName, Sha256Hash};
 use tonic::{Request, Response, Status};
 
 use super::peer::{issue, no_key};
@@ -30,15 +31,11 @@ impl JoinService for JoinApi {
         let admit = AdmitNode {
             token: secret.hash(),
             key: Sha256Hash::of(&signing.0),
-            name: node_name(&request.name)?,
+            name: new_node_name(&request.name)?,
+            rejoins: request.rejoin.as_ref().map(|rejoin| NodeId(rejoin.node)),
             roles: roles(&request.roles)?,
             address: request.address.as_deref().map(node_address).transpose()?,
         };
-        if admit.name.is_number() {
-            let text = format!("invalid node name {}: a number could be mistaken for a node ID", admit.name);
-            let hint = "set `node.name` in blixardd.toml on the joining machine";
-            return Err(with_hint(Status::invalid_argument(text), hint));
-        }
         // Check the join token against the current cluster state before proposing anything, so that a caller without a
         // valid token cannot write to the Raft log.
         self.server.linearize().await?;
@@ -47,6 +44,13 @@ impl JoinService for JoinApi {
             return Err(status::rejection(&MembershipRejection::UnknownToken.into()));
         }
         let authority = self.server.keyring.authority().ok_or_else(no_key)?;
+        if let Some(rejoin) = &request.rejoin {
+            let now = self.server.clock.wall();
+            self.server.replica.read(|state| check_rejoin(state, &admit, rejoin, now))?;
+            if rejoin.dry_run {
+                return Ok(Response::new(JoinResponse::default()));
+            }
+        }
         let proposer = self.server.proposer().by(Some(Principal::TokenHolder));
         let (name, roles) = (admit.name.clone(), admit.roles.clone());
         let command = Command::Membership(MembershipCommand::AdmitNode(admit));
@@ -57,10 +61,9 @@ impl JoinService for JoinApi {
         tracing::info!(%node, %name, ?roles, "node joined the cluster");
         let (cluster_id, servers) = self.server.replica.read(|state| {
             let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
-            let address =
-                |(id, node): (&blixard_types::NodeId, &blixard_core::state_machine::state::Node)| {
-                    Some(PeerAddress { node: id.0, address: node.address.as_ref()?.to_string() })
-                };
+            let address = |(id, node): (&NodeId, &blixard_core::state_machine::state::Node)| {
+                Some(PeerAddress { node: id.0, address: node.address.as_ref()?.to_string() })
+            };
             let cluster = state.identity.map(|identity| identity.cluster.0.to_vec()).unwrap_or_default();
             (cluster, servers.filter_map(address).collect())
         });
@@ -70,6 +73,42 @@ impl JoinService for JoinApi {
             certificate: certificate.into(),
             root: authority.root().der().to_vec().into(),
             servers,
+            volumes: self.server.replica.read(|state| volumes_on(state, node)),
         }))
     }
+}
+
+/// Parses the name that a node is about to get.
+pub(super) fn new_node_name(text: &str) -> Result<NodeName, Status> {
+    let name = node_name(text)?;
+    if name.is_number() {
+        let text = format!("invalid node name {name}: a number could be mistaken for a node ID");
+        return Err(with_hint(Status::invalid_argument(text), "choose another `node.name` for the machine"));
+    }
+    Ok(name)
+}
+
+/// This also keeps the command from older servers, because a cluster with them has no token for a name.
+fn check_rejoin(
+    state: &ClusterState,
+    admit: &AdmitNode,
+    rejoin: &Rejoin,
+    now: UnixMillis,
+) -> Result<(), Status> {
+    if state.identity.is_none_or(|identity| identity.cluster.0 != *rejoin.cluster_id) {
+        let refused = Status::failed_precondition("this machine belongs to another cluster");
+        return Err(with_hint(
+            refused,
+            "create the token on the recovered server of the machine's own cluster",
+        ));
+    }
+    state.admission(admit, now).map(drop).map_err(|rejection| status::rejection(&rejection))
+}
+
+fn volumes_on(state: &ClusterState, node: NodeId) -> Vec<String> {
+    let all = state
+        .volumes
+        .iter()
+        .flat_map(|(vm, volumes)| volumes.iter().map(move |(name, volume)| (vm, name, volume)));
+    all.filter(|(.., volume)| volume.node == node).map(|(vm, name, _)| format!("{vm}:{name}")).collect()
 }

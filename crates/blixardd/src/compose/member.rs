@@ -79,9 +79,9 @@ async fn join_with(config: &Config, token: &JoinToken) -> Result<NodeFile, RunEr
     Ok(file)
 }
 
-pub(super) fn applicant(config: &Config) -> Result<Applicant, IdentityError> {
+pub(crate) fn applicant(config: &Config) -> Result<Applicant, IdentityError> {
     let (roles, address) = (config.node.roles.clone(), config.cluster.address().cloned());
-    Ok(Applicant { name: new_name(config)?, roles, address })
+    Ok(Applicant { name: new_name(config)?, roles, address, rejoin: None })
 }
 
 /// Returns the validated name under which this node joins or creates a cluster.

@@ -12,7 +12,7 @@ use blixard_pki::{
 };
 use blixard_proto::hint::hint_of;
 use blixard_proto::v1::join_service_client::JoinServiceClient;
-use blixard_proto::v1::{JoinRequest, JoinResponse};
+use blixard_proto::v1::{JoinRequest, JoinResponse, Rejoin};
 use blixard_proto::{node_address, random_id, roles_to};
 use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
 use hyper_util::rt::TokioIo;
@@ -69,6 +69,8 @@ pub(crate) struct Applicant {
     pub(crate) name: NodeName,
     pub(crate) roles: Roles,
     pub(crate) address: Option<NodeAddress>,
+    /// The machine's identity from before a recovery, if it returns to that cluster.
+    pub(crate) rejoin: Option<Rejoin>,
 }
 
 /// Joins the cluster that issued the join token. On success the membership is stored on disk.
@@ -95,6 +97,7 @@ pub(crate) async fn request_admission(
         signing_request: key.signing_request()?.0.into(),
         name: applicant.name.to_string(),
         roles: roles_to(&applicant.roles),
+        rejoin: applicant.rejoin.clone(),
         address: applicant.address.as_ref().map(ToString::to_string),
     };
     let mut failures = Vec::new();
@@ -165,7 +168,7 @@ fn handshake(error: &JoiningError) -> String {
     text
 }
 
-fn save_membership(
+pub(crate) fn save_membership(
     token: &JoinToken,
     files: &KeyFiles,
     key: &NodeKey,

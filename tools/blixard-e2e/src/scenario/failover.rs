@@ -23,6 +23,7 @@ mod host_partitioned;
 mod host_reboot;
 mod host_shutdown;
 mod leader_and_host_die_together;
+mod node_names;
 mod one_becomes_three;
 mod quorum_lost;
 mod rebalance;
@@ -71,6 +72,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     credentials::SCENARIO,
     cluster_secrets::SCENARIO,
     host_only_node::SCENARIO,
+    node_names::SCENARIO,
     quorum_lost::SCENARIO,
     backup_restore::SCENARIO,
     one_becomes_three::SCENARIO,

@@ -4,6 +4,13 @@ use super::*;
 
 #[tonic::async_trait]
 impl ClusterService for Services {
+    async fn rename_node(
+        &self,
+        request: Request<v1::RenameNodeRequest>,
+    ) -> Result<Response<v1::RenameNodeResponse>, Status> {
+        Ok(Response::new(v1::RenameNodeResponse { node_id: 1, name: request.into_inner().name }))
+    }
+
     async fn rotate_ca(
         &self,
         _: Request<v1::RotateCaRequest>,
@@ -32,9 +39,10 @@ impl ClusterService for Services {
         &self,
         request: Request<CreateTokenRequest>,
     ) -> Result<Response<CreateTokenResponse>, Status> {
-        let CreateTokenRequest { request_id, roles, ttl_ms } = request.into_inner();
+        let CreateTokenRequest { request_id, roles, ttl_ms, node } = request.into_inner();
         self.record(format!("token {roles:?} for {ttl_ms} ms, id of {} bytes", request_id.len()));
         Ok(Response::new(CreateTokenResponse {
+            node,
             token: "blixard1.x".to_owned(),
             roles,
             expires_at_ms: 1000,

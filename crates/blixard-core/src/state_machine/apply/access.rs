@@ -98,6 +98,13 @@ impl ClusterState {
         self.access.tokens.retain(|_, token| policy.keeps(token.user));
         self.access.policy = Some(policy.clone());
         self.note(context, EventKind::PolicyApplied);
+        let nodes: Vec<_> = self.nodes.iter().map(|(id, node)| (*id, node.name.clone())).collect();
+        for (node, name) in nodes {
+            // The scheduler learns of changed labels through events.
+            if self.fix_labels(node) {
+                self.note(context, EventKind::NodeRegistered { node, name });
+            }
+        }
         context.changed()
     }
 

@@ -148,7 +148,7 @@ impl ClusterState {
     }
 
     /// Ends the placements of the VMs that match `which`, on one host or on all hosts.
-    fn end_placements(
+    pub(super) fn end_placements(
         &mut self,
         of: Option<NodeId>,
         which: impl Fn(&Self, &Vm) -> bool,

@@ -6,17 +6,17 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{CertificateSerial, NodeAddress, NodeId, Sha256Hash};
+use blixard_types::{CertificateSerial, NodeAddress, NodeId, NodeName, Sha256Hash};
 
 use super::{ApplyContext, Rejection};
 use crate::ports::UnixMillis;
 use crate::state_machine::apply::rejection::MembershipRejection as Refused;
-use crate::state_machine::command::{AdmitNode, MembershipCommand, Outcome};
+use crate::state_machine::command::{MembershipCommand, Outcome};
 use crate::state_machine::state::{
     CERTIFICATES_KEPT, REMOVED_REMEMBERED, TOKEN_REMEMBERED_MS, TOKEN_TTL_MAX_MS, TOKENS_MAX,
 };
 use crate::state_machine::state::{
-    ClusterState, Departure, EventKind, Node, RemovedNode, Role, Roles, Token, TokenUse, Vm,
+    ClusterState, Departure, EventKind, Node, RemovedNode, Role, Roles, Token, Vm,
 };
 use crate::state_machine::version::StateMachineVersion;
 
@@ -38,8 +38,8 @@ impl ClusterState {
         match command {
             MembershipCommand::AdoptAuthority { fingerprint } => self.adopt_authority(*fingerprint, context),
             MembershipCommand::SetAddress { node, address } => self.set_address(*node, address, context),
-            MembershipCommand::CreateToken { token, roles, ttl_ms } => {
-                self.create_token(*token, roles, *ttl_ms, context)
+            MembershipCommand::CreateToken { token, roles, ttl_ms, name } => {
+                self.create_token(*token, roles, *ttl_ms, name.as_ref(), context)
             }
             MembershipCommand::RevokeToken { token } => self.revoke_token(*token, context),
             MembershipCommand::AdmitNode(admit) => self.admit_node(admit, context),
@@ -91,6 +91,7 @@ impl ClusterState {
         token: Sha256Hash,
         roles: &Roles,
         ttl_ms: u64,
+        name: Option<&NodeName>,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         if self.registry.authority.is_none() {
@@ -111,7 +112,9 @@ impl ClusterState {
         }
         self.registry.tokens.retain(|_, token| kept(token));
         let expires = UnixMillis(context.at.0.saturating_add(ttl_ms));
-        self.registry.tokens.insert(token, Token { roles: roles.clone(), expires, used: None });
+        self.registry
+            .tokens
+            .insert(token, Token { roles: roles.clone(), expires, used: None, name: name.cloned() });
         self.note(context, EventKind::TokenCreated { roles: roles.clone(), expires });
         Ok(context.changed())
     }
@@ -120,45 +123,6 @@ impl ClusterState {
         self.registry.tokens.remove(&token).ok_or(Refused::UnknownToken)?;
         self.note(context, EventKind::TokenRevoked);
         Ok(context.changed())
-    }
-
-    /// Adds a machine to the cluster with a join token, which admits only one node. Two machines that race with the
-    /// same token are distinguished by their keys. The winner may retry, and gets the same node ID with a new
-    /// certificate.
-    fn admit_node(&mut self, admit: &AdmitNode, context: ApplyContext) -> Result<Outcome, Rejection> {
-        let token = self.registry.tokens.get(&admit.token).ok_or(Refused::UnknownToken)?;
-        if let Some(used) = token.used {
-            if used.key != admit.key || !self.nodes.contains_key(&used.node) {
-                return Err(Refused::TokenUsed.into());
-            }
-            return self.certify_node(used.node, None, context);
-        }
-        if context.at > token.expires {
-            return Err(Refused::TokenExpired.into());
-        }
-        if !admit.roles.is_subset(&token.roles) || admit.roles.is_empty() {
-            return Err(
-                Refused::TokenRoles { wanted: admit.roles.clone(), allowed: token.roles.clone() }.into()
-            );
-        }
-        if admit.roles.contains(&Role::Server) && admit.address.is_none() {
-            return Err(Refused::ServerWithoutAddress.into());
-        }
-        if let Some((other, _)) = self.node_by_name(&admit.name) {
-            return Err(Rejection::NameTaken { name: admit.name.clone(), other });
-        }
-        let id = self.registry.highest_node.next();
-        let fence = self.fence_of(id, admit.roles.contains(&Role::Host));
-        let node = Node::new(admit.name.clone(), admit.roles.clone(), fence);
-        let node = Node { address: admit.address.clone(), ..node };
-        self.nodes.insert(id, node);
-        self.registry.highest_node = id;
-        self.review_fencing(context);
-        if let Some(token) = self.registry.tokens.get_mut(&admit.token) {
-            token.used = Some(TokenUse { node: id, key: admit.key });
-        }
-        self.note(context, EventKind::NodeRegistered { node: id, name: admit.name.clone() });
-        self.certify_node(id, None, context)
     }
 
     /// Issues a node's TLS certificate. The certificate that the node presented stays valid along with the newest ones,

@@ -51,10 +51,18 @@ impl ClusterState {
         };
         self.nodes.insert(id, node);
         self.registry.highest_node = self.registry.highest_node.max(id);
+        self.fix_labels(id);
         self.review_fencing(context);
         self.review_version();
         self.note(context, EventKind::NodeRegistered { node: id, name });
         Ok(context.changed())
+    }
+
+    /// Gives a node the labels that the policy has for its name. Returns whether they have changed.
+    pub(super) fn fix_labels(&mut self, id: NodeId) -> bool {
+        let (Some(policy), Some(node)) = (&self.access.policy, self.nodes.get_mut(&id)) else { return false };
+        let fixed = policy.fixed_labels(&node.name);
+        std::mem::replace(&mut node.fixed_labels, fixed) != node.fixed_labels
     }
 
     /// Sets the key with which a node signs its builds. Deployments signed with the old key stay accepted.

@@ -241,6 +241,21 @@ pub enum MembershipRejection {
     /// The machine requests roles that its token does not allow.
     #[error("the join token allows the roles {}, but the machine requests {}", list(.allowed), list(.wanted))]
     TokenRoles { wanted: Roles, allowed: Roles },
+    #[error("the join token is for the node {allowed}, but the machine is named {name}")]
+    TokenName { name: NodeName, allowed: NodeName },
+    #[error("the policy gives logins or labels to the node {name}, so it needs a join token for that name")]
+    NameReserved { name: NodeName },
+    #[error("{name} can rejoin only with a join token for its name")]
+    RejoinNeedsName { name: NodeName },
+    /// A node tried to rename itself to or from a name that the policy uses.
+    #[error(
+        "the policy has logins or labels for the name {from} or {to}, so an admin must run `blixard node rename {from} {to}`"
+    )]
+    RenameReserved { from: NodeName, to: NodeName },
+    #[error("this machine is the node {name}, which no recovery has cut off, or which is being removed")]
+    NotCutOff { name: NodeName },
+    #[error("the cluster knows this machine as {name}")]
+    FormerName { name: NodeName },
     /// The server has no address, so other nodes could not connect to it.
     #[error("a server needs an address that other nodes can reach")]
     ServerWithoutAddress,

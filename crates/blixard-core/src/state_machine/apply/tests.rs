@@ -2,6 +2,7 @@
 
 mod abandoned_volume;
 mod access;
+mod admission;
 mod builder;
 mod deploy;
 mod devices;

@@ -22,6 +22,8 @@ pub enum MembershipCommand {
         roles: Roles,
         /// How long the join token is valid, counted from the command's timestamp.
         ttl_ms: u64,
+        /// The only name that the machine may take. Requires state machine version 10.
+        name: Option<NodeName>,
     },
     /// Removes a join token. A node that has joined with it stays a member. Requires state machine version 2.
     RevokeToken {
@@ -87,4 +89,6 @@ pub struct AdmitNode {
     pub roles: Roles,
     /// The address that other nodes connect to. Required for a server.
     pub address: Option<NodeAddress>,
+    /// The machine's node ID from before a recovery. It runs no guests. Requires state machine version 10.
+    pub rejoins: Option<NodeId>,
 }

@@ -68,6 +68,9 @@ pub struct Node {
     /// The longer lease that the host may hold since its daemon was stopped on purpose.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extension: Option<LeaseExtension>,
+    /// The label keys that the policy fixes, with their values on this node. They replace the node's own.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub fixed_labels: BTreeMap<String, Option<String>>,
 }
 
 /// Whether a node is being removed.
@@ -100,6 +103,7 @@ impl Node {
             key: None,
             machine_version: StateMachineVersion::UNNUMBERED,
             extension: None,
+            fixed_labels: BTreeMap::new(),
         }
     }
 }
@@ -196,8 +200,17 @@ impl Node {
         if key == LABEL_NODE {
             return Some(self.name.as_str());
         }
-        let policy = &self.session.as_ref()?.facts.policy;
-        policy.labels.get(key).map(String::as_str)
+        match self.fixed_labels.get(key) {
+            Some(fixed) => fixed.as_deref(),
+            None => self.session.as_ref()?.facts.policy.labels.get(key).map(String::as_str),
+        }
+    }
+
+    /// The labels that the node and the policy have set.
+    pub fn labels(&self) -> impl Iterator<Item = (&String, &String)> {
+        let own = self.session.iter().flat_map(|session| &session.facts.policy.labels);
+        let fixed = self.fixed_labels.iter().filter_map(|(key, value)| Some((key, value.as_ref()?)));
+        own.filter(|(key, _)| !self.fixed_labels.contains_key(*key)).chain(fixed)
     }
 }
 

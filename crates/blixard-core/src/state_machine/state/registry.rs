@@ -54,6 +54,9 @@ pub struct Token {
     pub expires: UnixMillis,
     /// Which machine used the join token, if one has.
     pub used: Option<TokenUse>,
+    /// The only name that the machine may take. Set only from state machine version 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<NodeName>,
 }
 
 /// Records which machine joined the cluster with a join token.

@@ -109,6 +109,7 @@ fn membership() -> Vec<Command> {
     let hash = |text: &str| Sha256Hash::of(text.as_bytes());
     let admit = |roles: &[Role], address: Option<&str>| {
         MembershipCommand::AdmitNode(AdmitNode {
+            rejoins: Some(NodeId(2)),
             token: hash("token"),
             key: hash("key"),
             name: "beta".parse().unwrap(),
@@ -120,7 +121,12 @@ fn membership() -> Vec<Command> {
     let all = vec![
         MembershipCommand::AdoptAuthority { fingerprint: hash("ca") },
         MembershipCommand::SetAddress { node, address: "[fd00::1]:1".parse().unwrap() },
-        MembershipCommand::CreateToken { token: hash("token"), roles: [Role::Builder].into(), ttl_ms: 0 },
+        MembershipCommand::CreateToken {
+            token: hash("token"),
+            roles: [Role::Builder].into(),
+            ttl_ms: 0,
+            name: None,
+        },
         admit(&[Role::Server, Role::Host], Some("n2:7440")),
         admit(&[], None),
         MembershipCommand::CertifyNode { node, shown: None },

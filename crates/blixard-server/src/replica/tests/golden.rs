@@ -109,11 +109,11 @@ fn members() -> Vec<Command> {
     }));
     let (token, key) = (Sha256Hash::of(b"token"), Sha256Hash::of(b"key"));
     let (roles, address) = ([Role::Builder].into(), None);
-    let admit = AdmitNode { token, key, name: "n3".parse().unwrap(), roles, address };
+    let admit = AdmitNode { token, key, name: "n3".parse().unwrap(), roles, address, rejoins: None };
     let membership = [
         MembershipCommand::AdoptAuthority { fingerprint: Sha256Hash::of(b"ca") },
         MembershipCommand::SetAddress { node: NodeId(1), address: "n1:7440".parse().unwrap() },
-        MembershipCommand::CreateToken { token, roles: [Role::Builder].into(), ttl_ms: 60_000 },
+        MembershipCommand::CreateToken { token, roles: [Role::Builder].into(), ttl_ms: 60_000, name: None },
         MembershipCommand::AdmitNode(admit.clone()),
         MembershipCommand::AdmitNode(admit),
         MembershipCommand::CertifyNode { node: NodeId(2), shown: None },

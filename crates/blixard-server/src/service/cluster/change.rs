@@ -7,12 +7,13 @@ use blixard_core::state_machine::apply::MembershipRejection;
 use blixard_core::state_machine::command::{Command, MembershipCommand};
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state::{ClusterState, Departure, Node, Role, Roles};
+use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_pki::{JoinToken, KeyPin, TokenSecret};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::peer_service_client::PeerServiceClient;
 use blixard_proto::v1::{CreateTokenRequest, CreateTokenResponse, InitResponse, LeaderRequest};
-use blixard_proto::v1::{RemoveNodeRequest, RemoveNodeResponse};
+use blixard_proto::v1::{RemoveNodeRequest, RemoveNodeResponse, RenameNodeRequest, RenameNodeResponse};
 use blixard_proto::{roles, roles_to};
 use blixard_types::{NodeAddress, NodeId, Sha256Hash};
 use futures_util::future::join_all;
@@ -21,6 +22,8 @@ use tonic::{Code, Response, Status};
 use super::ClusterApi;
 use super::status::in_time;
 use crate::leader::members::group;
+use crate::service::join::new_node_name;
+use crate::service::version;
 use crate::{keyring, status};
 
 /// The TLS alert that a node with a revoked certificate receives (RFC 8446, section 6.2).
@@ -56,6 +59,12 @@ impl ClusterApi {
         let no_authority = || status::rejection(&MembershipRejection::NoAuthority.into());
         self.server.linearize().await?;
         self.authorize_token(&allowed, by)?;
+        let name = (!request.node.is_empty()).then(|| new_node_name(&request.node)).transpose()?;
+        if name.is_some() {
+            self.server
+                .replica
+                .read(|state| version::require(state, StateMachineVersion::V10, "a token for one node"))?;
+        }
         let (authority, addresses) =
             self.server.replica.read(|state| (state.registry.authority, addresses(state, self.server.node)));
         let fingerprint = authority.ok_or_else(no_authority)?;
@@ -63,7 +72,7 @@ impl ClusterApi {
         let secret = halves.try_into().map(TokenSecret);
         let secret = secret.map_err(|_| Status::internal("the token secret is not 32 bytes long"))?;
         let (token, ttl_ms) = (secret.hash(), request.ttl_ms);
-        let create = MembershipCommand::CreateToken { token, roles: allowed.clone(), ttl_ms };
+        let create = MembershipCommand::CreateToken { token, roles: allowed.clone(), ttl_ms, name };
         self.server.ask_for(id, by, Command::Membership(create)).await?;
         // If the request ID was used before, the command was ignored and the new secret was not stored. Return a join
         // token only if it is in the cluster state.
@@ -78,7 +87,23 @@ impl ClusterApi {
             roles: roles_to(&allowed),
             expires_at_ms: expires.0,
             id: crate::gate::token_id(token),
+            node: request.node,
         })
+    }
+
+    pub(super) async fn rename(
+        &self,
+        request: RenameNodeRequest,
+        by: Option<Principal>,
+    ) -> Result<RenameNodeResponse, Status> {
+        let (id, name) = (self.server.request_id(&request.request_id)?, new_node_name(&request.name)?);
+        self.server.linearize().await?;
+        let (node, roles) = self.server.replica.read(|state| {
+            let node = find(state, &request.node)?;
+            Ok::<_, Status>((node, state.nodes.get(&node).map(|node| node.roles.clone()).unwrap_or_default()))
+        })?;
+        self.server.ask_for(id, by, Command::RegisterNode { node, name, roles }).await?;
+        Ok(RenameNodeResponse { node_id: node.0, name: request.name })
     }
 
     /// The fingerprints of the server keys to put in a join token: this server's, and those of the other servers that

@@ -64,6 +64,7 @@ fn view(state: &ClusterState, hash: Sha256Hash, token: &Token, now: UnixMillis) 
         roles: roles_to(&token.roles),
         expires_at_ms: token.expires.0,
         expired: now > token.expires,
+        node: token.name.as_ref().map(ToString::to_string).unwrap_or_default(),
         used_by: token.used.map(|used| state.name_of(used.node)).unwrap_or_default(),
     }
 }
@@ -82,7 +83,10 @@ mod tests {
             JoinToken { secret, fingerprint: Sha256Hash([1; 32]), addresses, pins: Vec::new() }.to_string();
         let mut state = ClusterState::default();
         assert!(!find(&state, &text).unwrap_err().message().contains(&text));
-        state.registry.tokens.insert(hash, Token { roles: [].into(), expires: UnixMillis(5), used: None });
+        state
+            .registry
+            .tokens
+            .insert(hash, Token { roles: [].into(), expires: UnixMillis(5), used: None, name: None });
         for wanted in [text, token_id(hash)] {
             assert_eq!(find(&state, &wanted).unwrap().0, hash);
         }

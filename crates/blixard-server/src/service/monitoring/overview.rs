@@ -50,7 +50,7 @@ pub(super) fn nodes(view: &ClusterView<'_>, request: &OverviewRequest) -> Result
 }
 
 fn node_matches(search: &Search, node: &Node) -> bool {
-    let mut labels = node.session.iter().flat_map(|session| &session.facts.policy.labels);
+    let mut labels = node.labels();
     search.occurs_in(&node.name)
         || labels.any(|(key, value)| search.occurs_in(&format_args!("{key}={value}")))
 }

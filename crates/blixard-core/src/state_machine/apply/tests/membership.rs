@@ -25,13 +25,19 @@ fn authority() -> Command {
 
 fn token(secret: &str, roles: &[Role]) -> Command {
     let roles: Roles = roles.iter().copied().collect();
-    Command::Membership(MembershipCommand::CreateToken { token: hash(secret), roles, ttl_ms: TTL_MS })
+    Command::Membership(MembershipCommand::CreateToken {
+        token: hash(secret),
+        roles,
+        ttl_ms: TTL_MS,
+        name: None,
+    })
 }
 
 fn admit(secret: &str, key: &str, name: &str, roles: &[Role]) -> Command {
     Command::Membership(MembershipCommand::AdmitNode(AdmitNode {
         token: hash(secret),
         key: hash(key),
+        rejoins: None,
         name: name.parse().unwrap(),
         roles: roles.iter().copied().collect(),
         address: Some(format!("{name}:7440").parse().unwrap()),
@@ -141,7 +147,7 @@ fn tokens_are_limited_and_pruned_after_expiry() {
     refused(&mut cluster, token("t", &[]), &Refused::TokenWithoutRoles);
     for ttl_ms in [0, TOKEN_TTL_MAX_MS + 1] {
         let roles = [Role::Server].into();
-        let token = MembershipCommand::CreateToken { token: hash("t"), roles, ttl_ms };
+        let token = MembershipCommand::CreateToken { token: hash("t"), roles, ttl_ms, name: None };
         refused(&mut cluster, Command::Membership(token), &Refused::TokenLifetime { ttl_ms });
     }
     for number in 0..TOKENS_MAX {

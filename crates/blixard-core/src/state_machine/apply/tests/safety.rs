@@ -95,11 +95,11 @@ fn memberships() -> impl Strategy<Value = Command> {
         1 => Just(adopt()),
         1 => node().prop_map(move |node| MembershipCommand::SetAddress { node, address: address() }),
         4 => (secret(), roles(), 0..50_u64).prop_map(
-            |(token, roles, ttl_ms)| MembershipCommand::CreateToken { token, roles, ttl_ms }
+            |(token, roles, ttl_ms)| MembershipCommand::CreateToken { token, roles, ttl_ms, name: None }
         ),
         6 => (secret(), secret(), 3..5_u64, roles()).prop_map(move |(token, key, name, roles)| {
             let (name, address) = (format!("n{name}").parse().unwrap(), Some(address()));
-            MembershipCommand::AdmitNode(AdmitNode { token, key, name, roles, address })
+            MembershipCommand::AdmitNode(AdmitNode { rejoins: None, token, key, name, roles, address })
         }),
         2 => node().prop_map(|node| {
             MembershipCommand::CertifyNode { node, shown: Some(CertificateSerial(node.0)) }

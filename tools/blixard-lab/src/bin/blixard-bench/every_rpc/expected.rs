@@ -251,6 +251,7 @@ fn admin(objects: &Objects) -> Vec<Case> {
         admin("ClusterService/RevokeToken", &()).failing(NotFound),
         admin("ClusterService/RotateCa", &v1::RotateCaRequest { status_only: true, ..Default::default() }),
         admin("ClusterService/RemoveNode", &()).failing(NotFound),
+        admin("ClusterService/RenameNode", &()).failing(InvalidArgument),
         admin("ClusterService/SetAdmission", &()).failing(InvalidArgument),
         admin("ClusterService/DeclareLost", &()).failing(NotFound),
         admin("ClusterService/SetFailover", &()),
