@@ -81,3 +81,15 @@ with subtest("vm stop --force stops the guest"):
     host = next(node for node in others if node.name == vm(others[0])["node"])
     assert others[0].succeed("blixard vm stop --force hello") == "default/hello: stopped\n"
     host.fail(f"systemctl is-active {unit}")
+
+with subtest("a node rejoins after a recovery, and keeps its ID"):
+    survivor, returning = others
+    show = f"blixard node show -o json {returning.name}"
+    node_id = json.loads(survivor.succeed(show))["nodeId"]
+    for node in others:
+        node.succeed("systemctl stop blixardd.service")
+    survivor.succeed("blixardd recover --confirm && systemctl start blixardd.service")
+    token = survivor.wait_until_succeeds(f"blixard cluster token create --node {returning.name}", timeout=120).strip()
+    returning.succeed(f"blixardd rejoin '{token}' && systemctl start blixardd.service")
+    survivor.wait_until_succeeds(f"{show} | grep -q '\"ready\"'", timeout=120)
+    assert json.loads(returning.wait_until_succeeds(show, timeout=120))["nodeId"] == node_id

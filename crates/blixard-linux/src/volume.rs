@@ -56,6 +56,25 @@ impl DiskVolumes {
         Self { formatter: Formatter::new(dir.into(), limit), ..self }
     }
 
+    /// The local volumes in the register. Entries that cannot be read are left out.
+    #[must_use]
+    pub fn local_volumes(&self) -> Vec<VolumeId> {
+        let below = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten();
+        let tenants = below(self.state_dir.join("volumes"));
+        let vms = tenants.flat_map(|tenant| {
+            below(tenant.path()).filter_map(move |vm| {
+                format!("{}/{}", tenant.file_name().display(), vm.file_name().display()).parse().ok()
+            })
+        });
+        let volumes = |vm: VmId| {
+            let entries =
+                Register::read(&self.state_dir, &vm).map(|register| register.all()).unwrap_or_default();
+            let local = entries.into_iter().filter(|(_, entry)| entry.kind == Kind::Local);
+            local.map(move |(name, _)| VolumeId { vm: vm.clone(), name })
+        };
+        vms.flat_map(volumes).collect()
+    }
+
     fn lock_of(&self, vm: &VmId) -> Arc<Mutex<()>> {
         // A poisoned lock is safe to use, because a panic cannot leave the map of per-VM locks inconsistent.
         let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);

@@ -138,8 +138,9 @@ fn membership(rejection: &MembershipRejection) -> Status {
         MembershipRejection::LastServer { .. } => precondition("add another server before removing this one"),
         MembershipRejection::HostsVms { .. } => precondition("move the VMs away with `blixard node drain`"),
         MembershipRejection::HasVolumes { .. } => precondition(
-            "list them with `blixard volume list`, then run `blixard volume delete` to delete or `blixard \
-             volume forget` to abandon each",
+            "list them with `blixard volume list`, and save their data with `blixard vm cp` or by copying the images. \
+             Then `blixard volume delete` destroys each, or `blixard volume forget` leaves its image on the node and \
+             gives the VM an empty one. After a recovery, `blixardd rejoin` keeps the node with its volumes",
         ),
         MembershipRejection::RotationInProgress => {
             precondition("run `blixard cluster rotate-ca` on a server to see which nodes it waits for")
@@ -202,8 +203,8 @@ pub(crate) fn access(rejection: &AccessRejection) -> Status {
             with_hint(Status::permission_denied(text), "run `blixard whoami` to see your roles")
         }
         AccessRejection::QuotaExceeded { tenant, resource, .. } => precondition(&format!(
-            "`blixard tenant list` shows the use, which includes stopped VMs and kept volumes; delete some \
-             first, or ask an admin to raise `blixard.cluster.tenants.{tenant}.quota.{}`",
+            "`blixard tenant list` shows the use, which includes stopped VMs and kept volumes; ask an \
+             admin to raise `blixard.cluster.tenants.{tenant}.quota.{}`, or delete some, which destroys a volume's data",
             resource.key()
         )),
         AccessRejection::NotAllowed { vm, resource } => precondition(&match (vm.tenant(), resource.key()) {
@@ -233,8 +234,9 @@ fn volume(rejection: &VolumeRejection) -> Status {
             with_hint(Status::not_found(text), "run `blixard volume list` to see the volumes")
         }
         VolumeRejection::Abandoned { id, instance } => {
-            let hint =
-                format!("to delete it, run `blixard volume delete {id} --instance {instance} --confirm`");
+            let hint = format!(
+                "to delete it and its data, run `blixard volume delete {id} --instance {instance} --confirm`"
+            );
             with_hint(Status::failed_precondition(text), &hint)
         }
         VolumeRejection::InUse { .. } => precondition("stop the VM first with `blixard vm stop`"),

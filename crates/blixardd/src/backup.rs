@@ -7,6 +7,7 @@ mod last;
 mod restore;
 mod service;
 
+pub(crate) use install::{CLUSTER_FILES, move_durably};
 pub(crate) use last::LastBackup;
 pub(crate) use restore::{RestoreError, RestoreOptions, restore};
 pub(crate) use service::BackupApi;

@@ -29,7 +29,8 @@ use blixard_server::ProposeFailure;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub(crate) use self::leftovers::no_vms;
-pub(crate) use self::log::write_marker as write_log_marker;
+pub(crate) use self::log::{MARKER as LOG_MARKER, write_marker as write_log_marker};
+pub(crate) use self::member::applicant;
 use crate::config::Config;
 use crate::file::NEWER_DATA_HINT;
 use crate::identity::{IdentityError, prepare_data_dir};

@@ -16,7 +16,7 @@ use blixard_core::ports::units::{GracefulStop, ObservedUnit, ShutdownOutcome, Un
 use blixard_host::guest::Guests;
 use blixard_systemd::Systemd;
 use blixard_types::chain;
-use blixard_types::unit::GOING_DOWN;
+use blixard_types::unit::{GOING_DOWN, RunUnitName};
 use clap::Args;
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
@@ -31,7 +31,7 @@ pub(crate) struct DrainArguments {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum DrainError {
+pub(crate) enum DrainError {
     /// The file that marks the host as shutting down cannot be updated. Without it, the daemon would restart the
     /// guests.
     #[error("cannot update the shutdown marker file")]
@@ -78,6 +78,17 @@ fn shut_down() -> Result<(), DrainError> {
     mark(Machine::GoesDown)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(DrainError::Runtime)?.block_on(stop_all())
+}
+
+/// Shuts down all guests and removes their units, while no daemon runs.
+pub(crate) async fn end_all_guests() -> Result<(), DrainError> {
+    mark(Machine::GoesDown)?;
+    stop_all().await?;
+    let systemd = Systemd::connect().await?;
+    for unit in systemd.observe().await? {
+        systemd.stop(RunUnitName::of(&unit.vm)).await?;
+    }
+    mark(Machine::Up)
 }
 
 async fn stop_all() -> Result<(), DrainError> {

@@ -65,14 +65,15 @@ pub(crate) enum IdentityError {
     #[error(
         "cannot join: this node already has its own cluster, with VMs, volumes or other nodes. To discard \
          that cluster, start blixardd without the token (`cluster.join_file` in its configuration, \
-         services.blixard.join.tokenFile on NixOS, or --join), delete its VMs and volumes, and then join. \
-         Alternatively, and after `blixard cluster init`, stop its VMs and blixardd and move {} away", .0.display()
+         services.blixard.join.tokenFile on NixOS, or --join), delete its VMs and volumes, which destroys their \
+         data, and then join. To keep the data, and after `blixard cluster init`, {} instead. If a recovery has cut \
+         this node off, run `blixardd rejoin`", reset_steps(.0)
     )]
     InUse(PathBuf),
     /// VMs of another cluster are running on this machine.
     #[error(
         "the data directory {} has no record of these running VMs: {}. Check that its disk is mounted. To start from \
-         scratch, stop the VMs first: systemctl stop 'blixard-vm-*-run.service'",
+         scratch, kill the VMs first, which loses what they have not written: systemctl stop 'blixard-vm-*-run.service'",
         .data_dir.display(), .guests.join(", ")
     )]
     Guests { guests: Vec<String>, data_dir: PathBuf },
@@ -86,7 +87,8 @@ pub(crate) enum IdentityError {
     /// Volumes of another cluster exist on this machine.
     #[error(
         "the directory {} lists volumes that the data directory {} has no record of. Check that the data \
-         directory's disk is mounted. To start from scratch, first move away {0} and the images in {}",
+         directory's disk is mounted. To start from scratch, first move {0} and the images in {} to another \
+         directory. Keep the images, because they hold the VMs' data; `blixard volume import` reads them",
         .register.display(), .data_dir.display(), .images.display()
     )]
     Volumes {
@@ -127,13 +129,13 @@ pub(crate) enum IdentityError {
     /// The `server` role was removed from the configuration.
     #[error(
         "this node joined as a server, but node.roles lacks `server`; to change its role, run `blixard \
-         node remove`, move its data directory away, and join again"
+         node remove`, rename its data directory, which may hold the VMs' disks, and join again"
     )]
     JoinedAsServer,
     /// The `server` role was added to the configuration.
     #[error(
         "this node joined without the `server` role, but node.roles contains it; to change its role, run \
-         `blixard node remove`, move its data directory away, and join again with a token for servers"
+         `blixard node remove`, rename its data directory, which may hold the VMs' disks, and join again with a token for servers"
     )]
     JoinedAsHost,
     #[error("cannot read the host name; set node.name in the configuration")]
@@ -187,12 +189,22 @@ pub(crate) fn check_certificate(node: NodeId, data_dir: &Path) -> Result<(), Ide
     Err(IdentityError::OtherNode { node, certified, data_dir: data_dir.to_owned() })
 }
 
+/// How to start from scratch without losing the data in volumes.
+pub(crate) fn reset_steps(data_dir: &Path) -> String {
+    format!(
+        "stop its VMs and blixardd, and rename {} (do not delete it: the images in `vms` hold the VMs' data, and \
+         `blixard volume import` reads them)",
+        data_dir.display()
+    )
+}
+
 /// Recovery instructions for a server that lost its Raft log.
 pub(crate) fn lost_log_hint(node: NodeId, data_dir: &Path) -> String {
     let data_dir = data_dir.display();
     format!(
-        "If the cluster has other servers, run `blixard node remove {node}` on one of them, move \
-         {data_dir} away, and join again with a token. Otherwise move {data_dir}/log away if it exists, \
+        "If the cluster has other servers, run `blixard node remove {node}` on one of them, rename \
+         {data_dir}, and join again with a token. Keep that directory: `blixard volume import` reads the VMs' disks \
+         from it. Otherwise move {data_dir}/log away if it exists, \
          and run `blixardd recover --from FILE` with a backup. If the backup is a copy of {data_dir}, restore `log`, \
          `log.begun`, `checkpoints` and `pki` from it, and run `blixardd recover`. Do not restore `vms` \
          and `volumes`, which hold the VMs' disks"

@@ -14,6 +14,7 @@ mod importer;
 mod net;
 mod notify;
 mod recover;
+mod rejoin;
 mod system;
 mod traces;
 
@@ -65,6 +66,11 @@ enum Part {
     /// Use this when the other servers are permanently lost, or with --from to restore a backup. Stop the daemon
     /// first. Without --confirm, this only shows which data would be lost and which nodes would be cut off.
     Recover(recover::RecoverArguments),
+    /// Return this node to its cluster after a recovery has cut it off, and keep its volumes
+    ///
+    /// Stop the daemon first. The command checks the token, shuts down the guests on this host, and replaces the
+    /// node's keys. The cluster then starts the guests again.
+    Rejoin(rejoin::RejoinArguments),
 }
 
 /// The exit code `EX_CONFIG`, for errors that a restart cannot fix. systemd does not restart the daemon after it.
@@ -76,7 +82,7 @@ fn main() -> ExitCode {
         Some(Part::Import(arguments)) => return importer::main(arguments),
         Some(Part::Drain(arguments)) => return drain::main(arguments),
         Some(Part::Dns { gateway }) => return serve_dns(*gateway),
-        Some(Part::Recover(_)) | None => {}
+        Some(Part::Recover(_) | Part::Rejoin(_)) | None => {}
     }
     let config = match Config::load(&arguments.config) {
         Ok(config) => config,
@@ -90,8 +96,10 @@ fn main() -> ExitCode {
         let _ = writeln!(std::io::stdout(), "configuration OK");
         return ExitCode::SUCCESS;
     }
-    if let Some(Part::Recover(arguments)) = arguments.part {
-        return recover::main(&config, &arguments);
+    match &arguments.part {
+        Some(Part::Recover(arguments)) => return recover::main(&config, arguments),
+        Some(Part::Rejoin(arguments)) => return rejoin::main(&config, arguments),
+        _ => {}
     }
     traces::init(&config, &filter);
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {

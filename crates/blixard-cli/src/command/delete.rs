@@ -100,7 +100,7 @@ fn report_kept(session: &mut Session<'_, '_>, deleted: &Deleted) {
     for VolumeFile { volume, node, image, path } in &deleted.kept_volume_files {
         let path = path.clone().unwrap_or_else(|| format!("vms/{vm}/{image} of the state directory"));
         session.reporter.line(format_args!(
-            "kept volume {volume} on {node}: {}; delete it with `blixard volume delete {volume} --confirm`",
+            "kept volume {volume} on {node}: {}; delete it with `blixard volume delete {volume} --confirm`, which destroys its data",
             one_line(&path)
         ));
     }

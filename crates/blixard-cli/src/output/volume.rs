@@ -183,7 +183,7 @@ pub(crate) fn forgotten(out: &mut Out<'_>, forgotten: &Forgotten) -> io::Result<
             let delete = format!("`blixard volume delete {volume} --instance {instance} --confirm`");
             writeln!(
                 out,
-                "{volume}: {abandoned}; it {takes} {size_mib} MiB on {node} until you run {delete}"
+                "{volume}: {abandoned}; it {takes} {size_mib} MiB on {node} until you run {delete}, which destroys its data"
             )?;
         }
     }

@@ -92,7 +92,7 @@ async fn deleting_or_abandoning_volume_requires_confirm() {
     --- exit 6
     ");
     insta::assert_snapshot!(daemon.blixard("volume forget db").await, @"
-    default/db:data: would be abandoned; it would use 4096 MiB on a until you run `blixard volume delete default/db:data --instance 1 --confirm`
+    default/db:data: would be abandoned; it would use 4096 MiB on a until you run `blixard volume delete default/db:data --instance 1 --confirm`, which destroys its data
     --- stderr
     error: not confirmed; nothing was changed
     hint: run again with `--confirm`
@@ -111,7 +111,7 @@ async fn vm_delete_names_kept_volumes() {
     --- stderr
     waiting up to 1m 30s for default/db to be deleted
     kept on a: any files in vms/default/db of the state directory
-    kept volume default/db:data on a: vms/default/db/data.img of the state directory; delete it with `blixard volume delete default/db:data --confirm`
+    kept volume default/db:data on a: vms/default/db/data.img of the state directory; delete it with `blixard volume delete default/db:data --confirm`, which destroys its data
     --- exit 0
     ");
 }
@@ -135,8 +135,8 @@ async fn vm_delete_prints_host_and_full_paths() {
     let ran = daemon.blixard("vm rm db --no-wait -o json").await;
     insta::assert_snapshot!(ran.err, @"
     kept on a: any files in /var/lib/blixard/vms/default/db
-    kept volume default/db:data on a: /var/lib/blixard/vms/default/db/data.img; delete it with `blixard volume delete default/db:data --confirm`
-    kept volume default/db:old on b: /srv/vms/default/db/old.img; delete it with `blixard volume delete default/db:old --confirm`
+    kept volume default/db:data on a: /var/lib/blixard/vms/default/db/data.img; delete it with `blixard volume delete default/db:data --confirm`, which destroys its data
+    kept volume default/db:old on b: /srv/vms/default/db/old.img; delete it with `blixard volume delete default/db:old --confirm`, which destroys its data
     ");
     let json: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
     assert_eq!(json["keptDirectory"], "/var/lib/blixard/vms/default/db");

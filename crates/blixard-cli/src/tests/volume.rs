@@ -188,12 +188,12 @@ async fn volume_delete_waits_for_host() {
 async fn forget_names_host_of_each_volume() {
     let daemon = daemon(false);
     insta::assert_snapshot!(daemon.blixard("volume forget shop/db --dry-run").await, @"
-    shop/db:data: would be abandoned; it would use 4096 MiB on a until you run `blixard volume delete shop/db:data --instance 3 --confirm`
+    shop/db:data: would be abandoned; it would use 4096 MiB on a until you run `blixard volume delete shop/db:data --instance 3 --confirm`, which destroys its data
     shop/db:media: would be abandoned; its data on a would remain, unused
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("volume forget shop/db:data --confirm").await, @"
-    shop/db:data: abandoned; it uses 4096 MiB on a until you run `blixard volume delete shop/db:data --instance 3 --confirm`
+    shop/db:data: abandoned; it uses 4096 MiB on a until you run `blixard volume delete shop/db:data --instance 3 --confirm`, which destroys its data
     shop/db:media: abandoned; its data on a remains, unused
     --- exit 0
     ");

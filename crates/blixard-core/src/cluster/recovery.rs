@@ -25,7 +25,7 @@ pub struct Recovery {
     pub incarnation: Incarnation,
     /// Age of the newest cluster event that the surviving server knows.
     pub newest_ms: Option<u64>,
-    /// The nodes that the recovery permanently excludes from the cluster.
+    /// The nodes that the recovery excludes from the cluster, until they rejoin.
     pub cut_off: Vec<NodeName>,
     /// Number of placed VMs that will be rescheduled.
     pub placed: usize,
@@ -82,7 +82,7 @@ pub enum CannotRecover {
 }
 
 impl ClusterState {
-    /// Whether a recovery has excluded the node permanently. A node that was not excluded is a server or has a
+    /// Whether a recovery has excluded the node, and it has not rejoined. A node that was not excluded is a server or has a
     /// certificate.
     pub fn is_cut_off(&self, node: &Node) -> bool {
         let has_no_access = node.certificates.is_empty() && !node.roles.contains(&Role::Server);

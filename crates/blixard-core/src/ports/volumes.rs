@@ -72,7 +72,9 @@ pub enum VolumeError {
     )]
     Missing { volume: VolumeName, image: String },
     /// A file that Blixard did not create is in the image's place.
-    #[error("{image} exists, but Blixard did not create it for volume {volume}; move it away")]
+    #[error(
+        "{image} exists, but Blixard did not create it for volume {volume}; move it to another directory, and keep it if it holds data"
+    )]
     Foreign { volume: VolumeName, image: String },
     /// A file that Blixard did not create is at the path of a local volume's image. It may be the disk that the VM
     /// should use.

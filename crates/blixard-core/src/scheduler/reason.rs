@@ -210,13 +210,19 @@ fn hint(vm: &VmId, volumes: &[VolumeName], reason: &RefusalReason) -> String {
         RefusalReason::Lost => {
             let each: Vec<String> = volumes.iter().map(forget).collect();
             let them = if volumes.len() == 1 { "the volume" } else { "the volumes" };
-            format!("; wait for that host to return, or abandon {them} with {}", each.join(" and "))
+            format!(
+                "; wait for that host to return, or abandon {them} with {} and start without the data",
+                each.join(" and ")
+            )
         }
         // The host may be about to connect, or may never return, so the hint is conditional.
         RefusalReason::NoSession | RefusalReason::Role => {
             let each: Vec<String> = volumes.iter().map(forget).collect();
             let them = if volumes.len() == 1 { "the volume" } else { "the volumes" };
-            format!("; if that host does not return, abandon {them} with {}", each.join(" and "))
+            format!(
+                "; if that host does not return, abandon {them} with {} and start without the data",
+                each.join(" and ")
+            )
         }
         RefusalReason::VolumeGoing { volume } => {
             format!("; if that host does not return, run {} to stop waiting", forget(volume))

@@ -22,7 +22,8 @@ use crate::identity::{NodeFile, prepare_data_dir};
 
 const STAGING: &str = "restore.tmp";
 /// The files that tie a data directory to a cluster. The Raft log is listed first.
-const CLUSTER_FILES: [&str; 6] = ["log", "checkpoints", "pki", "node.json", "directory.json", "join.json"];
+pub(crate) const CLUSTER_FILES: [&str; 6] =
+    ["log", "checkpoints", "pki", "node.json", "directory.json", "join.json"];
 
 /// The private keys in a backup.
 pub(super) struct Keys {
@@ -73,7 +74,7 @@ fn stage(staging: &Path, replica: &Replica, node: NodeId, keys: &Keys, now: Unix
 }
 
 /// Moves a file or directory, if it exists.
-fn move_durably(name: &str, from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn move_durably(name: &str, from: &Path, to: &Path) -> io::Result<()> {
     match fs::rename(from.join(name), to.join(name)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),

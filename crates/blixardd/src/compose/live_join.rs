@@ -25,6 +25,7 @@ use tonic::{Request, Response, Status};
 use super::{RunError, leftovers, member};
 use crate::config::Config;
 use crate::file;
+use crate::identity::reset_steps;
 use crate::net::join::{JoinError, request_admission};
 
 /// Time for the response to `blixard cluster join` to reach the caller before the daemon restarts.
@@ -94,11 +95,11 @@ impl LocalApi {
 
     fn check_can_join(&self) -> Result<(), Status> {
         let refused = |text: &str, hint: &str| Err(with_hint(Status::failed_precondition(text), hint));
-        let data_dir = self.config.storage.data_dir.display();
-        let start_over = format!("stop its VMs and blixardd, move {data_dir} away, and start blixardd again");
+        let start_over = format!("{}; then start blixardd again", reset_steps(&self.config.storage.data_dir));
         let Some(replica) = &self.own_cluster else {
-            let hint =
-                format!("to join another one, remove this node with `blixard node remove`, {start_over}");
+            let hint = format!(
+                "after a recovery, run `blixardd rejoin`; to join another cluster, remove this node with `blixard node remove`, {start_over}"
+            );
             return refused("this node has already joined a cluster", &hint);
         };
         if replica.read(|state| state.registry.authority.is_some()) {
@@ -110,9 +111,10 @@ impl LocalApi {
             );
         }
         if replica.read(member::is_in_use) {
-            let hint = "delete them with `blixard vm delete --volumes` and `blixard volume delete`, or let the other \
-                 machines join this node";
-            return refused("this node has VMs or volumes, which cannot move to another cluster", hint);
+            let hint = format!(
+                "let the other machines join this node; or {start_over}; `blixard vm delete --volumes` would destroy the data"
+            );
+            return refused("this node has VMs or volumes, which cannot move to another cluster", &hint);
         }
         if self.config.cluster.listen.is_none() {
             let hint = "set `cluster.listen` in /etc/blixard/blixardd.toml, restart blixardd, and join again";

@@ -21,7 +21,7 @@ use crate::net::cluster::Mesh;
 
 const LOG: &str = "log";
 /// Name of the file that marks that this node's Raft log has been created.
-const MARKER: &str = "log.begun";
+pub(crate) const MARKER: &str = "log.begun";
 const MARKER_TEXT: &str =
     "This server has begun a log. It does not start without it: see `log` beside this file.\n";
 /// The files and directories of the Raft log. The marker is moved first, because a marker without a log means that the

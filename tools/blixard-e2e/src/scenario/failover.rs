@@ -27,6 +27,7 @@ mod node_names;
 mod one_becomes_three;
 mod quorum_lost;
 mod rebalance;
+mod recover_keeps_volumes;
 mod runners;
 mod scheduled_task;
 pub(super) mod status;
@@ -75,6 +76,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     node_names::SCENARIO,
     quorum_lost::SCENARIO,
     backup_restore::SCENARIO,
+    recover_keeps_volumes::SCENARIO,
     one_becomes_three::SCENARIO,
     task::SCENARIO,
     scheduled_task::SCENARIO,

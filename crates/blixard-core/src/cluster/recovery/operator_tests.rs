@@ -52,10 +52,11 @@ fn confirmed_node_is_removed_unless_it_has_volumes() {
     assert_eq!(cluster.vm("kept").run.host(), None);
     let departure = |node| cluster.state.nodes[&NodeId(node)].departure;
     assert_eq!([2, 3].map(departure), [Departure::Requested, Departure::NotRequested]);
-    assert!(steps[1].starts_with("blixard volume forget default/db:data --confirm"), "{steps:?}");
-    assert_eq!(steps[2], "blixard node remove n3");
+    assert_eq!(steps[1], "blixard cluster token create --node n3");
+    assert!(steps[4].starts_with("#   blixard volume forget default/db:data --confirm"), "{steps:?}");
+    assert_eq!(steps[5], "#   blixard node remove n3");
     assert!(
-        steps[3].starts_with("blixard deploy ") && steps[3].ends_with("default/db, default/kept"),
+        steps[6].starts_with("blixard deploy ") && steps[6].ends_with("default/db, default/kept"),
         "{steps:?}"
     );
 }

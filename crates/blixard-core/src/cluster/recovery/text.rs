@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use blixard_types::NodeName;
 use blixard_types::text::count;
+use blixard_types::{NodeName, VolumeId};
 
 use super::{BackupSource, Recovery};
 
@@ -17,9 +17,9 @@ impl fmt::Display for Recovery {
         if !self.cut_off.is_empty() {
             writeln!(
                 out,
-                "These nodes will be cut off permanently, and their certificates revoked: {}. Make sure \
+                "These nodes will be cut off, and their certificates revoked: {}. Make sure \
                  that none of them is still running: this server does not see what they commit, so a VM \
-                 could run twice. To reuse one, delete its data directory and join it with a new token.",
+                 could run twice. A node returns with its volumes through `blixardd rejoin`.",
                 list(&self.cut_off)
             )?;
         }
@@ -49,10 +49,7 @@ impl fmt::Display for Recovery {
             )?;
         }
         for (volume, node) in &self.volumes {
-            writeln!(
-                out,
-                "Volume {volume} is on {node}. Its VM waits until you run `blixard volume forget {volume}`."
-            )?;
+            writeln!(out, "Volume {volume} is on {node}. Its VM waits until {node} rejoins.")?;
         }
         if self.off.iter().any(|node| node.removed) {
             let removed = self.off.iter().filter(|node| node.removed).map(|node| &node.name);
@@ -95,7 +92,7 @@ impl Recovery {
              machine is running as {name}."
         )?;
         self.own_volumes.iter().try_for_each(|volume| {
-            writeln!(out, "Volume {volume} must be on this machine. If it is lost, run `blixard volume forget {volume}`.")
+            writeln!(out, "Volume {volume} must be on this machine. If it is lost, `blixard volume forget {volume}` gives its VM an empty one.")
         })
     }
 
@@ -105,14 +102,28 @@ impl Recovery {
         let mut steps = vec!["systemctl start blixardd".to_owned()];
         let listed = |name: &&NodeName| !self.off.iter().any(|node| node.name == **name && node.removed);
         for node in self.cut_off.iter().filter(listed) {
-            if !self.is_off(node) {
-                steps.push(format!("blixard node lost {node} --confirm  # only once {node} is off"));
+            let lost = format!("blixard node lost {node} --confirm  # only once {node} is off");
+            let volumes = self.volumes.iter().filter(|(_, on)| on == node);
+            let forget = |(volume, _): &(VolumeId, _)| {
+                format!(
+                    "blixard volume forget {volume} --confirm  # abandons the data; the VM gets an empty volume"
+                )
+            };
+            let forget: Vec<String> = volumes.map(forget).collect();
+            let has_data = !forget.is_empty();
+            let lost = (!self.is_off(node)).then_some(lost);
+            let removal = lost.into_iter().chain(forget).chain([format!("blixard node remove {node}")]);
+            if has_data {
+                // The steps that abandon data are comments, so that pasting the whole list loses nothing.
+                steps.push(format!("blixard cluster token create --node {node}"));
+                steps.push(format!(
+                    "# On {node}, which keeps its volumes: systemctl stop blixardd; blixardd rejoin TOKEN"
+                ));
+                steps.push(format!("# Only if the disks of {node} are lost, instead:"));
+                steps.extend(removal.map(|step| format!("#   {step}")));
+            } else {
+                steps.extend(removal);
             }
-            for (volume, _) in self.volumes.iter().filter(|(_, on)| on == node) {
-                steps
-                    .push(format!("blixard volume forget {volume} --confirm  # the VM gets an empty volume"));
-            }
-            steps.push(format!("blixard node remove {node}"));
         }
         for (flake, vms) in &self.flakes {
             // A flake at the same local path on another node counts as a different flake, so deploying it needs

@@ -4,9 +4,9 @@ use blixard_types::spec::{OnPartition, VolumeKind};
 use blixard_types::{Incarnation, NodeId, Sha256Hash, Spec};
 
 use crate::access::Policy;
-use crate::fixture::{Cluster, facts, place, register, session, spec, volume};
+use crate::fixture::{Cluster, facts, place, register, report, running, session, spec, volume};
 use crate::state_machine::command::{AccessCommand, AdmitNode, Command, FenceCommand, MembershipCommand};
-use crate::state_machine::state::Role;
+use crate::state_machine::state::{HealthStatus, Role};
 use crate::state_machine::version::StateMachineVersion;
 
 const POLICY: &str = r#"{
@@ -101,6 +101,7 @@ fn cut_off_node_rejoins_with_its_id_and_volumes() {
     database.placement.on_partition = OnPartition::Keep;
     cluster.deploy("db", "a", database);
     cluster.ok(place("db", 2, 1));
+    cluster.ok(report(2, "db", 1, running(1, HealthStatus::Healthy)));
     assert!(join(&mut cluster, Some("n2"), "n2", Some(2)).unwrap().contains("no recovery has cut off"));
 
     let (incarnation, survivor) = (Incarnation(9), Some(NodeId(1)));

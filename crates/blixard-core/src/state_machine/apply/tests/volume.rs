@@ -107,7 +107,7 @@ fn volume_pins_vm_even_to_lost_host() {
         waiting.to_string(),
         "the VM's volume data is on n1, which is not eligible: the host is lost; wait for that host to \
          return, or abandon the volume with \
-         `blixard volume forget default/db:data`"
+         `blixard volume forget default/db:data` and start without the data"
     );
     let explained = explain(&cluster.state, &vm("db"), cluster.at).unwrap();
     assert_eq!(explained.best, None);

@@ -1,0 +1,83 @@
+//! The only server is lost. A backup is restored on a fresh machine, and the surviving host rejoins with its data.
+
+use anyhow::{Context as _, ensure};
+
+use super::super::cluster::{Kind, await_voters, bootstrap_config, join, token};
+use super::await_healthy;
+use super::runners::{self, LOCAL_VOLUME, Runner};
+use crate::host::Host;
+use crate::scenario::guest::Guest;
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "recover_keeps_volumes",
+    shows: "after the loss of all servers, a surviving host rejoins with its volumes, and its VM runs on the old data",
+    tier: Tier::Long,
+    area: Area::Cluster,
+    needs: Needs::Blixard,
+    run,
+};
+
+const BACKUP: &str = "/root/blixard.backup";
+/// Prints what the previous run has written to the volume, and writes to it.
+const SCRIPT: &str =
+    "echo found=$(head -c 7 data.img | tr -cd a-z); printf ledgers 1<>data.img; exec sleep infinity";
+
+const fn database(name: &str) -> Runner<'_> {
+    Runner { name, build: "", script: SCRIPT, spec: LOCAL_VOLUME }
+}
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    let binaries = context.binaries()?;
+    let hosts = context.test_cluster(3)?.hosts().to_vec();
+    let [server, host, fresh] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };
+    server.install_blixard_with(&binaries, &bootstrap_config(server, Kind::AllRoles))?;
+    server.run_ok(&["blixard", "cluster", "init"])?;
+    join(host, &binaries, server, Kind::Host)?;
+    let members = [server.clone(), host.clone()];
+    runners::deploy_on(server, &members, host, &[database("db")])?;
+    server.run_ok(&["blixard", "cluster", "backup", BACKUP])?;
+    fresh.write(BACKUP, std::fs::read(server.see(BACKUP)?)?, 0o600)?;
+    runners::deploy_on(server, &members, host, &[database("db"), database("later")])?;
+    server.kill()?;
+
+    fresh.install_blixard_with(&binaries, &bootstrap_config(fresh, Kind::AllRoles))?;
+    fresh.run_ok(&["systemctl", "stop", "blixardd"])?;
+    let printed =
+        fresh.run_ok(&["blixardd", "recover", "--from", BACKUP, "--node-off", "n1", "--confirm"])?;
+    let steps: Vec<&str> =
+        printed.split_once("Next steps:\n").context("no steps")?.1.lines().map(str::trim).collect();
+    let is_harmful =
+        |step: &&str| !step.starts_with('#') && (step.contains("forget") || step.contains("remove"));
+    ensure!(!printed.contains("delete") && !steps.iter().any(is_harmful), "{printed}");
+    fresh.run_ok(&["systemctl", "start", "blixardd"])?;
+    await_voters(fresh, 1)?;
+    let create =
+        steps.iter().find(|step| step.contains("token create")).context("no step creates a token")?;
+    rejoin(host, fresh, &fresh.await_success(create)?)?;
+
+    super::await_ready(fresh, host)?;
+    await_healthy(fresh, "db")?;
+    fresh.await_success("blixard vm logs db | grep found=ledgers")?;
+    host.shell("grep -q ledgers /var/lib/blixard/vms/default/later/data.img").map(drop)
+}
+
+fn rejoin(host: &Host, server: &Host, named: &str) -> anyhow::Result<()> {
+    let refused = host.run(&["blixardd", "rejoin", named.trim()])?.refused()?;
+    ensure!(refused.contains("blixardd is running"), "{refused}");
+    host.run_ok(&["systemctl", "stop", "blixardd"])?;
+    let guest = Guest { host, name: "db" };
+    let pid = guest.main_pid()?.context("db does not run")?;
+    let refused = host.run(&["blixardd", "rejoin", &token(server, &[])?])?.refused()?;
+    ensure!(refused.contains("token create --node n2"), "{refused}");
+    ensure!(guest.main_pid()? == Some(pid), "a refused rejoin stopped the guest");
+
+    host.write("/root/token", named, 0o600)?;
+    let printed = host.shell("blixardd rejoin - < /root/token")?;
+    ensure!(
+        printed.contains("has 1 volume on this node") && printed.contains("default/later:data"),
+        "{printed}"
+    );
+    ensure!(guest.main_pid()?.is_none(), "the guest from before the recovery still runs");
+    host.run_ok(&["systemctl", "start", "blixardd"]).map(drop)
+}
