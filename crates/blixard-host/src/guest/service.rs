@@ -1,5 +1,6 @@
 //! `HostGuestService`: translates between the API and the protocol of the agents in this host's guests.
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use blixard_proto::v1::{
 };
 use blixard_proto::vm_id;
 use blixard_types::VmId;
+use blixard_types::spec::failed_units::is_unit_name;
 use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
@@ -25,6 +27,9 @@ use super::{Guests, SESSIONS_MAX, console, guest_text};
 
 /// How long a session waits for an agent that is starting or reconnecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Number of units that the hint for an unknown one names.
+const UNITS_LISTED: usize = 25;
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -69,6 +74,9 @@ impl HostGuestService for GuestApi {
         let stored = self.0.journals.read(&vm).await;
         let stored = stored
             .map_err(|error| Status::unavailable(format!("cannot read the journal of {vm}: {error}")))?;
+        if !request.follow {
+            require_unit(&vm, &request.unit, stored.iter().map(|record| record.entry.unit.as_str()))?;
+        }
         let newest = stored.last().map_or(0, |record| record.number);
         let mut entries: Vec<_> = stored.iter().filter_map(|record| selected(record, &request)).collect();
         entries.drain(..request.tail.map_or(0, |tail| entries.len().saturating_sub(tail as usize)));
@@ -185,12 +193,30 @@ fn output(vm: VmId, receiver: Receiver) -> impl Stream<Item = Result<GuestOutput
     })
 }
 
+fn is_unit(unit: &str, requested: &str) -> bool {
+    unit == requested || unit.strip_suffix(".service") == Some(requested)
+}
+
+/// Fails if the journal has entries, but none of the requested unit. The hint lists the others, services first.
+fn require_unit<'a>(vm: &VmId, requested: &str, units: impl Iterator<Item = &'a str>) -> Result<(), Status> {
+    let units: BTreeSet<&str> = units.collect();
+    if units.is_empty() || units.iter().any(|unit| is_unit(unit, requested)) {
+        return Ok(());
+    }
+    let mut names: Vec<&str> = units.into_iter().filter(|unit| is_unit_name(unit)).collect();
+    names.sort_by_key(|unit| (!unit.ends_with(".service"), unit.starts_with("systemd-")));
+    if names.len() > UNITS_LISTED {
+        names.splice(UNITS_LISTED.., ["…"]);
+    }
+    let text = format!("the journal of {vm} has no entry of the unit {}", guest_text(requested));
+    Err(with_hint(Status::not_found(text), &format!("these units have entries: {}", names.join(", "))))
+}
+
 fn selected(
     Record { generation, entry, .. }: &Record,
     request: &GuestJournalRequest,
 ) -> Option<GuestJournalEntry> {
-    let is_unit = entry.unit == request.unit || entry.unit.strip_suffix(".service") == Some(&request.unit);
-    let is_wanted = is_unit
+    let is_wanted = is_unit(&entry.unit, &request.unit)
         && request.since_ms.is_none_or(|since| entry.at_ms >= since)
         && request.generation.is_none_or(|wanted| wanted == *generation);
     is_wanted.then(|| GuestJournalEntry {
@@ -200,4 +226,21 @@ fn selected(
         text: entry.text.clone(),
         generation: *generation,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_proto::hint::hint_of;
+
+    use super::*;
+
+    #[test]
+    fn unknown_unit_lists_the_known_ones() {
+        let vm = "web".parse().unwrap();
+        let units = ["a.mount", "nginx.service", "\u{1b}[2J.service", "nginx.service"];
+        let unknown = require_unit(&vm, "ngnix", units.into_iter()).unwrap_err();
+        assert_eq!(hint_of(&unknown).unwrap(), "these units have entries: nginx.service, a.mount");
+        require_unit(&vm, "nginx", units.into_iter()).unwrap();
+        require_unit(&vm, "nginx", std::iter::empty()).unwrap();
+    }
 }
