@@ -5,10 +5,11 @@ use std::cmp::Ordering;
 use std::fs::{self};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use atomic_write_file::AtomicWriteFile;
 use atomic_write_file::unix::OpenOptionsExt as _;
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +19,14 @@ pub(crate) const NEWER_DATA_HINT: &str =
 
 /// Maximum size of a configuration or token file.
 const TEXT_MAX_BYTES: u64 = 1 << 20;
+
+/// Parses the path of a file on the command line.
+pub(crate) fn argument() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| {
+        let problem = "standard input is not supported here; pass a file, or `./-` for a file named `-`";
+        if path.as_os_str() == "-" { Err(problem) } else { Ok(path) }
+    })
+}
 
 /// Reads a configuration or token file. It stops at the limit, because a device such as /dev/zero never ends.
 pub(crate) fn read_text(path: &Path) -> io::Result<String> {
@@ -66,6 +75,8 @@ pub(crate) fn write(path: &Path, content: &impl Serialize) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser as _;
+
     use super::*;
 
     #[test]
@@ -76,6 +87,17 @@ mod tests {
         file.as_file().set_len(TEXT_MAX_BYTES + 1).unwrap();
         for path in [file.path(), Path::new("/dev/zero")] {
             assert_eq!(read_text(path).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+        }
+    }
+
+    #[test]
+    fn dash_is_no_file_name() {
+        for words in ["--config -", "recover --from -", "recover --from backup --identity -"] {
+            let parse = |words: &str| {
+                crate::Arguments::try_parse_from(["blixardd"].into_iter().chain(words.split(' ')))
+            };
+            assert!(parse(words).unwrap_err().to_string().contains("standard input"), "{words}");
+            parse(&format!("{}./-", words.trim_end_matches('-'))).unwrap();
         }
     }
 }

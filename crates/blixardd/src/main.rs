@@ -34,7 +34,7 @@ use crate::config::Config;
 #[command(version)]
 struct Arguments {
     /// Configuration file (see docs/reference/blixardd.toml for all keys)
-    #[arg(long, value_name = "FILE", default_value = "/etc/blixard/blixardd.toml")]
+    #[arg(long, value_name = "FILE", default_value = "/etc/blixard/blixardd.toml", value_parser = file::argument())]
     config: PathBuf,
     /// Join a cluster with this token, unless this node has already joined one
     #[arg(long, value_name = "TOKEN")]

@@ -32,10 +32,10 @@ pub(crate) struct RecoverArguments {
     #[arg(long)]
     confirm: bool,
     /// Restore this file, which `blixard cluster backup` wrote, instead of using this server's log
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = crate::file::argument())]
     from: Option<PathBuf>,
     /// Decrypt the backup with the age private key in this file
-    #[arg(long, value_name = "FILE", requires = "from")]
+    #[arg(long, value_name = "FILE", requires = "from", value_parser = crate::file::argument())]
     identity: Option<PathBuf>,
     /// Confirm that this node is powered off, so that its VMs may start here and it is removed. Can be repeated
     #[arg(long, value_name = "NAME")]
