@@ -20,6 +20,7 @@ mod older_commit;
 mod plan;
 mod prepare;
 mod prune;
+mod secrets;
 mod size;
 mod trace;
 mod unresponsive_hosts;

@@ -1,5 +1,6 @@
 //! Maps domain errors to gRPC statuses, with a hint where the operator can act. Error chains are rendered here.
 
+mod list;
 mod rollout;
 
 use std::error::Error as _;
@@ -17,6 +18,7 @@ use blixard_proto::hint::with_hint;
 use blixard_proto::missing_input::with_missing_input;
 use blixard_proto::position::with_position;
 use blixard_types::chain;
+pub(crate) use list::listed;
 use tonic::Status;
 
 use crate::proposer::ProposeFailure;
@@ -339,7 +341,11 @@ pub(crate) fn evaluate(error: &EvaluateError) -> Status {
             let hint = "set `blixard.deployment.onFailure` to \"revert-vm\" or \"revert-all\"";
             with_hint(Status::invalid_argument(text), hint)
         }
-        EvaluateError::NoSuchVm { existing, .. } => {
+        EvaluateError::NoSuchVm { existing, output, attribute } => {
+            // Only the name of a configuration is mapped to a valid VM name.
+            let invalid =
+                attribute.parse::<blixard_types::VmName>().err().filter(|_| output.name() == "microvms");
+            let text = invalid.map_or_else(|| text.clone(), |rule| format!("{text}, and {rule}"));
             let select = references(existing).map(|guests| format!("select a guest, such as {guests}, or "));
             let hint = select.unwrap_or_default() + "run `nix flake show` to list the flake's outputs";
             with_hint(Status::invalid_argument(text), &hint)

@@ -42,7 +42,19 @@ fn audit_object(vms: &BTreeSet<VmId>) -> String {
 }
 
 pub(super) fn check_roles(caller: &Caller, vms: &[ValidatedVm]) -> Result<(), Status> {
-    vms.iter().try_for_each(|one| caller.require(one.vm.tenant(), TenantRole::Deployer))
+    require_deployer(caller, vms.iter().map(|one| &one.vm))
+}
+
+/// The error names every VM that the caller may not deploy.
+fn require_deployer<'a>(caller: &Caller, vms: impl Iterator<Item = &'a VmId>) -> Result<(), Status> {
+    let refused: Vec<&VmId> =
+        vms.filter(|vm| !caller.grants().has(vm.tenant(), TenantRole::Deployer)).collect();
+    let Some(first) = refused.first() else { return Ok(()) };
+    caller.require(first.tenant(), TenantRole::Deployer).map_err(|denied| {
+        let names = status::listed(refused.iter()).join(", ");
+        let text = format!("{}; the refused VMs are: {names}", denied.message());
+        Status::with_metadata(denied.code(), text, denied.metadata().clone())
+    })
 }
 
 /// Checks the caller's role in each tenant, and then each tenant's `allow` and quota.
@@ -83,5 +95,15 @@ mod tests {
         };
         assert_eq!(audit_object(&vms(2)), "blog/db, shop/web0, shop/web1");
         assert_eq!(audit_object(&vms(AUDITED_VMS_MAX)), "blog/*, shop/*");
+    }
+
+    #[test]
+    fn refusal_names_every_vm_in_a_wrong_tenant() {
+        let roles = [("shop".parse().unwrap(), TenantRole::Deployer)].into();
+        let caller = Caller::unaudited(None, blixard_core::access::Grants { roles, ..Default::default() });
+        let vms = ["shop/web", "api", "blog/db"].map(|name| name.parse::<VmId>().unwrap());
+        let denied = require_deployer(&caller, vms.iter()).unwrap_err();
+        assert!(denied.message().ends_with("the refused VMs are: default/api, blog/db"), "{denied}");
+        assert!(blixard_proto::hint::hint_of(&denied).unwrap().contains("blixard.vm.tenant"));
     }
 }

@@ -25,7 +25,7 @@ use super::early_build::{Batches, EarlyBuild};
 use super::eval_cache::{self, Recalled, lookup};
 use super::evaluate::evaluate;
 use super::trace::Stage;
-use super::{DeployOrder, Events, access, emit, older_commit, sink, size};
+use super::{DeployOrder, Events, access, emit, older_commit, secrets, sink, size};
 use crate::roots::{BuildsInFlight, UploadGuard};
 use crate::service::version;
 use crate::{Builder, Server, status};
@@ -167,7 +167,7 @@ pub(super) async fn admitted(
     server.replica.read(|state| check_name_version(state, order.named.as_ref()))?;
     server.replica.read(|state| check_rollout_version(state, &order.rollout))?;
     check_order(server, &order.rollout, &found.vms).await?;
-    check_secrets(server, &found.vms).await?;
+    secrets::check(server, &found.vms).await?;
     server.replica.read(|state| check_shares(state, &found.vms))?;
     size::check(order, &found.vms, server.replica.read(|state| state.machine_version))?;
     Ok((found, memory))
@@ -201,18 +201,6 @@ async fn check_order(server: &Server, rollout: &DeployRollout, vms: &[ValidatedV
     // The named VM may just have been deployed through another server.
     server.linearize().await?;
     server.replica.read(check).map_err(|rejection| status::rejection(&rejection))
-}
-
-/// Rejects a VM whose secrets do not exist, before the main build. `apply` checks this again.
-async fn check_secrets(server: &Server, vms: &[ValidatedVm]) -> Result<(), Status> {
-    let Some(user) = vms.iter().find(|vm| vm.spec.has_secret_keys()) else { return Ok(()) };
-    // The secret may just have been set through another server.
-    server.linearize().await?;
-    server.replica.read(|state| {
-        version::require(state, StateMachineVersion::V6, &format!("VM {}: `secrets` or `hostKey`", user.vm))?;
-        let checked = vms.iter().try_for_each(|one| state.check_secrets(&one.vm, &one.spec));
-        checked.map_err(|rejection| status::rejection(&rejection))
-    })
 }
 
 /// Rejects a share of the flake's own files, for which the VM would wait indefinitely.
