@@ -26,6 +26,7 @@ pub(crate) mod volume;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 
 use self::access::{ApiTokenCommand, AuditArgs, TenantCommand};
@@ -126,7 +127,10 @@ pub(crate) enum Command {
     ///
     /// Returns the VMs to their earlier generations, replica by replica. It needs neither the flake nor a builder. Run it
     /// again to undo the deployment before. It does not add or delete VMs, and does not restore the data in volumes.
-    #[command(after_help = "Examples:\n  blixard rollback\n  blixard rollback --to 7")]
+    /// On a terminal, it asks first if the deployment did not come from the flake in this directory.
+    #[command(
+        after_help = "Examples:\n  blixard rollback --dry-run\n  blixard rollback\n  blixard rollback --to 7"
+    )]
     Rollback(RollbackArgs),
     /// Inspect, access, start, stop, restart and delete VMs.
     #[command(subcommand)]
@@ -175,12 +179,12 @@ pub(crate) enum Command {
     /// This also removes unrooted paths that Blixard did not add, unless you pass `--only-blixard`. The closures of kept
     /// VM generations are never removed.
     Gc(GcArgs),
-    /// Show a summary of the cluster.
+    /// Show a summary of the cluster, and its problems.
     #[command(after_help = "Example:\n  blixard status -o json")]
     Status,
     /// Show the CPU, memory, disk and network use of VMs or hosts.
     ///
-    /// On a terminal, the table is refreshed until you press Ctrl-C. CPU is in cores. Disk and network are in bytes per
+    /// On a terminal, the table is refreshed until you press q or Ctrl-C. CPU is in cores. Disk and network are in bytes per
     /// second. It also works without a quorum.
     Top(TopArgs),
     /// Open the web dashboard.
@@ -215,7 +219,7 @@ pub(crate) enum Command {
     #[command(after_help = "Example:\n  blixard doctor")]
     Doctor {
         /// The daemon's `host.state_dir`, whose free space is checked.
-        #[arg(long, value_name = "DIR", default_value = "/var/lib/blixard")]
+        #[arg(long, value_name = "DIR", default_value = "/var/lib/blixard", value_parser = no_stream())]
         state_dir: PathBuf,
     },
     /// Print the versions of this program and of the daemon.
@@ -235,7 +239,7 @@ pub(crate) enum Command {
     #[command(hide = true, after_help = "Example:\n  blixard man /usr/local/share/man/man1")]
     Man {
         /// Output directory, created if it does not exist.
-        #[arg(value_name = "DIR")]
+        #[arg(value_name = "DIR", value_parser = no_stream())]
         dir: PathBuf,
     },
 }
@@ -326,6 +330,15 @@ pub(crate) struct StaleArg {
     /// Read this server's local state without a quorum. It may be out of date.
     #[arg(long)]
     pub(crate) stale: bool,
+}
+
+/// Parses a path for which a standard stream cannot stand in.
+fn no_stream() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| {
+        let problem =
+            "standard input and output are not supported here; pass a path, or `./-` for one named `-`";
+        if path.as_os_str() == "-" { Err(problem) } else { Ok(path) }
+    })
 }
 
 #[cfg(test)]

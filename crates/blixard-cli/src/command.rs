@@ -22,6 +22,7 @@ mod guest;
 mod import;
 mod join;
 mod journal;
+mod keys;
 mod logs;
 mod network;
 mod node;
@@ -159,7 +160,10 @@ async fn run_formatted(cli: Cli, target: &Target, environment: &mut Environment<
                 }
                 Command::Rollback(args) => {
                     announce(session, target);
-                    deploy::rollback::flake(session, &args, environment.interrupt.as_mut()).await
+                    let can_ask = environment.input_is_terminal && environment.err_terminal.is_some();
+                    let keyboard = can_ask
+                        .then(|| std::mem::replace(&mut environment.input, Box::new(std::io::empty())));
+                    deploy::rollback::flake(session, &args, keyboard, environment.interrupt.as_mut()).await
                 }
                 Command::Vm(VmCommand::Rollback(args)) => {
                     announce(session, target);

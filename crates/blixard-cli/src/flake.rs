@@ -15,4 +15,4 @@ pub(crate) use input::Input;
 pub(crate) use missing_file::missing_file_hint;
 pub(crate) use nix::{LockOptions, LockedFlake, Nix};
 pub(crate) use reference::{FlakeReference, Selection};
-pub(crate) use tree::{local_tree, position_text};
+pub(crate) use tree::{is_source_of, local_tree, position_text};

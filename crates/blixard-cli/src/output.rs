@@ -7,11 +7,13 @@ pub(crate) mod diff;
 pub(crate) mod explain;
 mod facts;
 pub(crate) mod failover;
+pub(crate) mod history;
 pub(crate) mod json;
 mod labels;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod placement;
+pub(crate) mod problem;
 pub(crate) mod sanitize;
 pub(crate) mod spec;
 pub(crate) mod status;
@@ -27,7 +29,8 @@ pub(crate) mod volume;
 use blixard_pki::AccessToken;
 pub(crate) use blixard_types::text::count;
 pub(crate) use labels::{
-    NOTHING, VM_STATUSES, change, desired, label_list, list, node_state, or_nothing, role, stage, vm_status,
+    NOTHING, VM_STATUSES, change, desired, label_list, list, node_state, or_nothing, role, shown_state,
+    stage, vm_status,
 };
 pub(crate) use style::Out;
 pub(crate) use units::utc;

@@ -1,5 +1,7 @@
 //! Parses the command line, and adjusts clap's help and error output.
 
+mod tips;
+
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue};
@@ -22,13 +24,17 @@ const LINE_MAX: usize = 400;
 
 pub(crate) fn parse(args: &[OsString], terminal: Option<Terminal>) -> Result<Cli, clap::Error> {
     let width = terminal.map_or(HELP_WIDTH, |terminal| (terminal.columns)().min(HELP_WIDTH));
-    let matches = Cli::command().term_width(width).try_get_matches_from(args).map_err(tidy)?;
+    let matches = Cli::command()
+        .term_width(width)
+        .try_get_matches_from(args)
+        .map_err(|error| tips::add(tidy(error), args))?;
     let origin = |id| match matches.value_source(id) {
         Some(ValueSource::CommandLine) => Origin::CommandLine,
         Some(ValueSource::EnvVariable) => Origin::Environment,
         _ => Origin::Default,
     };
     let mut cli = Cli::from_arg_matches(&matches)?;
+    tips::check_copy(&cli)?;
     (cli.socket_origin, cli.context_origin) = (origin("socket"), origin("context"));
     Ok(cli)
 }
@@ -45,7 +51,9 @@ pub(crate) fn requests_json(args: &[OsString]) -> bool {
 pub(crate) fn failure(error: &clap::Error) -> Failure {
     let text = render(error, false);
     let message = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
-    Failure::new(ErrorKind::Usage, message.to_owned()).hint("run the command with `--help`")
+    let tips = text.lines().filter_map(|line| line.strip_prefix("  tip: "));
+    tips.fold(Failure::new(ErrorKind::Usage, message.to_owned()), Failure::hint)
+        .hint("run the command with `--help`")
 }
 
 pub(crate) fn render(error: &clap::Error, colour: bool) -> String {

@@ -3,11 +3,13 @@
 pub mod batches;
 pub mod closure_diff;
 pub mod dry_run;
+pub mod history;
 pub mod microvm_nix;
 pub mod older_commit;
 pub mod partition;
 pub mod plan_id;
 pub mod replicas;
+pub mod rollback;
 pub mod rollout;
 pub mod spec_diff;
 pub mod validate;

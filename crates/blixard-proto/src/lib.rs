@@ -29,6 +29,7 @@ pub mod v1 {
 /// The `FileDescriptorSet` of [`v1`], encoded, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
+pub use blixard_core::host::exit::split_console;
 pub use blixard_core::ports::nix::SourcePosition;
 pub use convert::ConvertError;
 pub use convert::closure::{ManifestReader, closure_from, fetch_closure, manifest_parts, manifest_request};

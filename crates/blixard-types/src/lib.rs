@@ -28,7 +28,7 @@ pub use ids::{
 };
 pub use ids::{LogPosition, NodeId, RequestId, Revision, UploadId};
 pub use name::{
-    DEFAULT_TENANT, NAME_MAX, NameError, NodeName, TenantName, VmId, VmName, VolumeId, VolumeName,
+    DEFAULT_TENANT, NAME_MAX, NAME_RULE, NameError, NodeName, TenantName, VmId, VmName, VolumeId, VolumeName,
 };
 pub use nix::{derivation_name, nix_string};
 pub use secret::{HOST_KEY_CREDENTIAL, SECRET_MAX_BYTES, SECRETS_PER_VM_MAX, SecretId, SecretIdError};

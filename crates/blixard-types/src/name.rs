@@ -13,17 +13,21 @@ use crate::unit::{RunUnitName, UNIT_NAME_MAX};
 /// Maximum length of a name in bytes: a DNS label (RFC 1035 §2.3.4).
 pub const NAME_MAX: usize = 63;
 
+/// The rule for names, which every error about a name states.
+pub const NAME_RULE: &str =
+    "must be lower-case letters, digits and `-`, beginning and ending with a letter or digit";
+
 /// Why a string is not a valid name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// The name is empty.
-    #[error("the {what} is empty")]
+    #[error("the {what} is empty; it {NAME_RULE}")]
     Empty {
         /// The kind of name that is invalid, for the error message.
         what: &'static str,
     },
     /// The name is longer than [`NAME_MAX`] bytes.
-    #[error("the {what} has {length} bytes, at most {NAME_MAX} are allowed")]
+    #[error("the {what} has {length} bytes, at most {NAME_MAX} are allowed; it {NAME_RULE}")]
     TooLong {
         /// The kind of name that is invalid, for the error message.
         what: &'static str,
@@ -31,10 +35,7 @@ pub enum NameError {
         length: usize,
     },
     /// The name has a character outside `a-z`, `0-9` and `-`, or a `-` at either end.
-    #[error(
-        "the {what} {text:?} must be lower-case letters, digits and `-`, beginning and ending with a \
-         letter or digit"
-    )]
+    #[error("the {what} {text:?} {NAME_RULE}")]
     Character {
         /// The kind of name that is invalid, for the error message.
         what: &'static str,
@@ -53,13 +54,13 @@ pub enum NameError {
         name: String,
     },
     /// The VM name contains more than one `/`.
-    #[error("{text:?} is not a valid VM name: expected `name` or `tenant/name`")]
+    #[error("{text:?} is not a valid VM name: expected `name` or `tenant/name`; each name {NAME_RULE}")]
     Shape {
         /// The rejected input.
         text: String,
     },
     /// The volume ID lacks the `:` between the VM and the volume name.
-    #[error("{text:?} is not a volume: expected `vm:volume` or `tenant/vm:volume`")]
+    #[error("{text:?} is not a volume: expected `vm:volume` or `tenant/vm:volume`; each name {NAME_RULE}")]
     VolumeShape {
         /// The rejected input.
         text: String,

@@ -78,7 +78,7 @@ impl Visit {
 
     async fn load(&mut self) -> Result<(), Status> {
         self.user = self.api().access().who_am_i(WhoAmIRequest {}).await?.into_inner();
-        self.health = self.api().monitoring().health(ClusterHealthRequest {}).await?.into_inner();
+        self.health = self.api().monitoring().health(ClusterHealthRequest::default()).await?.into_inner();
         Ok(())
     }
 }

@@ -12,11 +12,11 @@ Examples:
 /// Write a backup of the running cluster to a file.
 ///
 /// The backup contains the cluster's state and its CA key, but no closures and no volumes. Run this command as root on
-/// a server. Restore the backup with `blixardd recover --from FILE`.
+/// a server, or as an admin of the policy. Restore the backup with `blixardd recover --from FILE`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct BackupArgs {
-    /// File to write, with mode 0600. An existing file is replaced atomically.
+    /// File to write, with mode 0600. An existing file is replaced atomically. `-` is standard output.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
     /// Encrypt the backup to this age public key. Can be repeated.

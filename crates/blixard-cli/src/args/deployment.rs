@@ -24,7 +24,7 @@ pub(crate) enum DeploymentCommand {
     #[command(after_help = "Example:\n  blixard deployment show 7")]
     Show {
         /// Deployment number. Defaults to the deployment in progress, or else the latest one.
-        #[arg(value_name = "N", value_parser = value_parser!(u64).range(1..))]
+        #[arg(value_name = "N", value_parser = number)]
         number: Option<u64>,
         #[command(flatten)]
         stale: StaleArg,
@@ -48,15 +48,24 @@ pub(crate) enum DeploymentCommand {
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct NumberArg {
     /// Deployment number. Optional if only one deployment is in progress.
-    #[arg(value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    #[arg(value_name = "N", value_parser = number)]
     pub(crate) number: Option<u64>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RollbackArgs {
     /// Restore the generations of this successful deployment, for the VMs of its flake.
-    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "N", value_parser = number)]
     pub(crate) to: Option<u64>,
+    /// Show what would be undone and what cannot be restored, without changing anything.
+    #[arg(long, conflicts_with = "no_wait")]
+    pub(crate) dry_run: bool,
+    /// Do not ask before undoing a deployment of another flake. The command asks only on a terminal.
+    #[arg(short = 'y', long, visible_alias = "yes")]
+    pub(crate) confirm: bool,
+    /// The flake that `blixard deploy` would deploy. It only decides whether the command asks.
+    #[arg(long, hide = true, env = "BLIXARD_FLAKE", default_value = ".")]
+    pub(crate) own_flake: String,
     #[command(flatten)]
     pub(crate) wait: RollbackWait,
 }
@@ -80,4 +89,9 @@ pub(crate) struct RollbackWait {
     /// Exit with code 8 after this time, such as 10m. A committed rollback continues.
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) timeout: Option<Duration>,
+}
+
+fn number(text: &str) -> Result<u64, &'static str> {
+    let number = text.parse().ok().filter(|number| *number > 0);
+    number.ok_or("expected the number of a deployment, such as 7; `blixard deployment list` shows them")
 }

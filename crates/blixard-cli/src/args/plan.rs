@@ -63,7 +63,7 @@ pub(super) fn plan_id(text: &str) -> Result<String, &'static str> {
 pub(crate) struct DiffArgs {
     #[command(flatten)]
     pub(crate) vm: VmArg,
-    /// The old generation. Defaults to the one before the current generation.
+    /// The old generation. Defaults to the one that the current generation replaced.
     #[arg(value_name = "A")]
     pub(crate) from: Option<u64>,
     /// The new generation. Defaults to the current generation.

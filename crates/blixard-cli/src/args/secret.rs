@@ -20,7 +20,7 @@ pub(crate) enum SecretCommand {
         /// Secret name: `tenant/name`, or `name` in the tenant `default`.
         #[arg(value_name = "SECRET")]
         secret: SecretId,
-        /// Read the value from this file instead of standard input.
+        /// Read the value from this file instead of standard input, which `-` also selects.
         #[arg(long, value_name = "FILE")]
         from_file: Option<PathBuf>,
     },

@@ -1,4 +1,6 @@
 //! Label selectors: `app=db`, `app!=db`, `app` and `!app`, joined by commas.
+//!
+//! A label may be any text, so a key or value can be written as a JSON string.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -8,13 +10,19 @@ use clap::Args;
 #[derive(Debug, Args)]
 pub(crate) struct SelectorArg {
     /// Filter by labels: `KEY=VALUE`, `KEY!=VALUE`, `KEY` or `!KEY`. Join several with commas; all must match.
-    #[arg(short = 'l', long, value_name = "SELECTOR", value_delimiter = ',')]
+    #[arg(short = 'l', long, value_name = "SELECTOR")]
     pub(crate) selector: Vec<Selector>,
 }
 
+const SYNTAX: &str = r#"expected KEY=VALUE, KEY!=VALUE, KEY or !KEY; write an unusual key or value as a JSON string: "a key"="a,b""#;
+
+/// The conditions of one `--selector`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Selector(Vec<Condition>);
+
 /// One condition of a label selector, such as `app=db`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Selector {
+struct Condition {
     key: String,
     /// The label value to match. `None` matches any value.
     value: Option<String>,
@@ -23,7 +31,7 @@ pub(crate) struct Selector {
 
 impl Selector {
     pub(crate) fn all_match(selectors: &[Self], labels: &BTreeMap<String, String>) -> bool {
-        selectors.iter().all(|Self { key, value, negated }| {
+        selectors.iter().flat_map(|selector| &selector.0).all(|Condition { key, value, negated }| {
             let found =
                 labels.get(key).is_some_and(|actual| value.as_ref().is_none_or(|value| value == actual));
             found != *negated
@@ -34,20 +42,61 @@ impl Selector {
 impl FromStr for Selector {
     type Err = &'static str;
 
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (key, value, negated) = match text.split_once('=') {
-            Some((key, value)) => match key.strip_suffix('!') {
-                Some(key) => (key, Some(value), true),
-                None => (key, Some(value.strip_prefix('=').unwrap_or(value)), false),
-            },
-            None => text.strip_prefix('!').map_or((text, None, false), |key| (key, None, true)),
-        };
-        let key = key.trim();
-        if key.is_empty() || key.contains(['!', ' ']) {
-            return Err("expected KEY=VALUE, KEY!=VALUE, KEY or !KEY");
+    fn from_str(mut text: &str) -> Result<Self, Self::Err> {
+        let mut conditions = Vec::new();
+        loop {
+            conditions.push(condition(&mut text).ok_or(SYNTAX)?);
+            if text.is_empty() {
+                return Ok(Self(conditions));
+            }
+            text = text.strip_prefix(',').ok_or(SYNTAX)?;
         }
-        Ok(Self { key: key.to_owned(), value: value.map(|value| value.trim().to_owned()), negated })
     }
+}
+
+/// Removes one condition from the start of `text`.
+fn condition(text: &mut &str) -> Option<Condition> {
+    let is_absent = skip(text, "!");
+    let (key, is_quoted) = word(text, &[',', '=', '!']);
+    if !is_quoted && (key.is_empty() || key.contains(' ')) {
+        return None;
+    }
+    let differs = skip(text, "!=");
+    let value = (differs || skip(text, "==") || skip(text, "=")).then(|| word(text, &[',']).0);
+    (!is_absent || value.is_none()).then_some(Condition { key, value, negated: is_absent || differs })
+}
+
+fn skip(text: &mut &str, prefix: &str) -> bool {
+    text.strip_prefix(prefix).inspect(|rest| *text = rest).is_some()
+}
+
+/// Removes a JSON string from the start of `text`, or else everything before one of `ends`. Returns it, and whether it
+/// was quoted.
+fn word(text: &mut &str, ends: &[char]) -> (String, bool) {
+    let mut strings = serde_json::Deserializer::from_str(text).into_iter::<String>();
+    if let Some(Ok(quoted)) = strings.next() {
+        let rest = text.split_at(strings.byte_offset()).1.trim_start();
+        if rest.is_empty() || rest.starts_with(ends) {
+            *text = rest;
+            return (quoted, true);
+        }
+    }
+    let (plain, rest) = text.split_at(text.find(ends).unwrap_or(text.len()));
+    *text = rest;
+    (plain.trim().to_owned(), false)
+}
+
+/// Formats a label as the selector that matches it.
+pub(crate) fn of_label(key: &str, value: &str) -> String {
+    let quoted = |text: &str, is_special: bool| {
+        let is_plain = text.trim() == text && !text.contains([',', '"']) && !text.contains(char::is_control);
+        if is_plain && !is_special { text.to_owned() } else { serde_json::Value::from(text).to_string() }
+    };
+    format!(
+        "{}={}",
+        quoted(key, key.is_empty() || key.contains([' ', '=', '!'])),
+        quoted(value, value.starts_with('='))
+    )
 }
 
 #[cfg(test)]
@@ -71,5 +120,17 @@ mod tests {
         for text in ["", "=db", "!", "!=db", "!app=db", "app in (db)"] {
             assert!(text.parse::<Selector>().is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn every_label_is_selected_by_its_printed_form() {
+        let texts = ["", "plain", "Team Name", "a,b", "=", "!x", " x", "\"q\"", "a\\b", "line\n\u{1b}", "é"];
+        for (key, value) in texts.into_iter().flat_map(|key| texts.map(|value| (key, value))) {
+            let selector = [format!("{},!other", of_label(key, value)).parse().unwrap()];
+            let matches =
+                |value: &str| Selector::all_match(&selector, &[(key.to_owned(), value.to_owned())].into());
+            assert!(matches(value) && !matches("different"), "{}", of_label(key, value));
+        }
+        assert_eq!([of_label("app", "db"), of_label("Team Name", "a,b")], ["app=db", r#""Team Name"="a,b""#]);
     }
 }

@@ -56,7 +56,7 @@ pub(crate) enum VmCommand {
     /// The replicas of a group restart one at a time. If one does not become healthy, the rest are not restarted.
     #[command(after_help = "Example:\n  blixard vm restart shop/web")]
     Restart(ChangeArgs),
-    /// List a VM's generations, newest first. Up to ten are kept.
+    /// List a VM's generations with their outcome and deployment, newest first. Up to ten are kept.
     #[command(after_help = "Example:\n  blixard vm history hello")]
     History {
         #[command(flatten)]
@@ -227,7 +227,7 @@ pub(crate) struct ChangeArgs {
     #[arg(value_name = "VM", required_unless_present = "selector", conflicts_with = "selector")]
     pub(crate) vms: Vec<VmId>,
     /// Select VMs by labels instead of names: `KEY=VALUE`, `KEY!=VALUE`, `KEY` or `!KEY`, joined by commas.
-    #[arg(short = 'l', long, value_name = "SELECTOR", value_delimiter = ',')]
+    #[arg(short = 'l', long, value_name = "SELECTOR")]
     pub(crate) selector: Vec<Selector>,
     /// Apply the selector only to this tenant's VMs, instead of all tenants.
     #[arg(long, value_name = "TENANT", conflicts_with = "vms")]

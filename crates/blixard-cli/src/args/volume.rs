@@ -55,7 +55,7 @@ pub(crate) struct ImportVolumeArgs {
     #[arg(value_name = "VM:VOLUME", value_parser = volume_or_image)]
     pub(crate) volume: VolumeId,
     /// A raw disk image or a block device.
-    #[arg(value_name = "FILE")]
+    #[arg(value_name = "FILE", value_parser = super::no_stream())]
     pub(crate) file: PathBuf,
     /// Replace the volume's current disk, which is kept in the VM's directory as `VOLUME.replaced-N`.
     #[arg(long)]

@@ -1,6 +1,6 @@
 //! `blixard cluster backup`: writes the file that the daemon streams.
 
-use std::io::{self, Write as _};
+use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
@@ -20,9 +20,24 @@ use crate::output::{Format, count, json};
 pub(super) async fn run(session: &mut Session<'_, '_>, args: BackupArgs) -> Result<(), Failure> {
     let BackupArgs { file, recipients } = args;
     let encrypted = !recipients.is_empty();
+    let is_stream = file.as_os_str() == "-";
+    if is_stream && (session.out.terminal.is_some() || session.format == Format::Json) {
+        return Err(Failure::new(
+            ErrorKind::Usage,
+            "cannot write a backup to a terminal, or together with JSON output",
+        )
+        .hint("pass a file name, or redirect standard output and leave out `--json`"));
+    }
     let mut client = BackupServiceClient::new(session.channel.clone());
     let response = client.create_backup(call(CreateBackupRequest { recipients })).await.map_err(rejected)?;
-    let BackupSummary { revision, nodes, vms, size: bytes } = save(&file, response.into_inner()).await?;
+    let BackupSummary { revision, nodes, vms, size: bytes } = if is_stream {
+        // Unlike other output, a backup that ends at a closed pipe is a failure.
+        let unwritable =
+            |error| Failure::new(ErrorKind::Internal, error).context("cannot write the backup".to_owned());
+        copy(response.into_inner(), session.out, unwritable).await?
+    } else {
+        save(&file, response.into_inner()).await?
+    };
     let file = file.display().to_string();
     match session.format {
         Format::Json => json::write(
@@ -34,10 +49,12 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: BackupArgs) -> Resu
         Format::Table => {
             let (nodes, vms, bytes) = (count(nodes, "node"), count(vms, "VM"), size(bytes));
             let form = if encrypted { "encrypted" } else { "not encrypted; keep it secret" };
-            Ok(writeln!(
-                session.out,
-                "{file}: backed up {nodes} and {vms} at revision {revision} ({bytes}, {form})"
-            )?)
+            let summary = format!("backed up {nodes} and {vms} at revision {revision} ({bytes}, {form})");
+            if is_stream {
+                session.reporter.line(summary);
+                return Ok(());
+            }
+            Ok(writeln!(session.out, "{file}: {summary}")?)
         }
     }
 }
@@ -55,21 +72,32 @@ fn rejected(status: Status) -> Failure {
 /// and durable.
 async fn save(
     path: &Path,
-    mut stream: impl Stream<Item = Result<CreateBackupResponse, Status>> + Unpin,
+    stream: impl Stream<Item = Result<CreateBackupResponse, Status>> + Unpin,
 ) -> Result<BackupSummary, Failure> {
     let unwritable =
         |error| Failure::new(ErrorKind::Usage, error).context(format!("cannot write {}", path.display()));
     let mut file = create(path).map_err(unwritable)?;
+    let summary = copy(stream, &mut file, unwritable).await?;
+    file.commit().map_err(unwritable)?;
+    Ok(summary)
+}
+
+/// Writes the whole backup to `file`, or fails.
+async fn copy(
+    mut stream: impl Stream<Item = Result<CreateBackupResponse, Status>> + Unpin,
+    file: &mut impl Write,
+    unwritable: impl Fn(io::Error) -> Failure,
+) -> Result<BackupSummary, Failure> {
     let (mut summary, mut written) = (None, 0);
     while let Some(message) = stream.next().await {
         let message = message?;
         summary = summary.or(message.summary);
-        file.write_all(&message.chunk).map_err(unwritable)?;
+        file.write_all(&message.chunk).map_err(&unwritable)?;
         written += message.chunk.len() as u64;
     }
     let incomplete = || Failure::new(ErrorKind::Internal, "the daemon sent an incomplete backup");
     let summary = summary.filter(|summary| summary.size == written).ok_or_else(incomplete)?;
-    file.commit().map_err(unwritable)?;
+    file.flush().map_err(unwritable)?;
     Ok(summary)
 }
 

@@ -7,6 +7,7 @@
 //! the deployment continues in the background.
 
 mod board;
+mod outcome;
 mod plan;
 mod progress;
 pub(super) mod rollback;
@@ -21,17 +22,18 @@ use std::time::Duration;
 use blixard_proto::missing_input::missing_input_of;
 use blixard_proto::position::position_of;
 use blixard_proto::v1::deploy_event::Event;
-use blixard_proto::v1::{DeployEvent, DeployRequest};
+use blixard_proto::v1::{DeployEvent, DeployRequest, DeploymentStatus, GetDeploymentRequest};
 use tokio::time::MissedTickBehavior;
 use tonic::{Code, Status, Streaming};
 
-use super::{Session, journal, request_id};
+use super::{Session, call, journal, request_id};
 use crate::args::DeployArgs;
 use crate::error::{ErrorKind, Failure};
 use crate::flake::{Input, LockOptions, LockedFlake, Nix, local_tree, missing_file_hint, position_text};
 use crate::output::network::address_line;
 use crate::output::{Format, count, json, lines, one_line};
-use progress::{Operation, Outcome, Progress};
+use outcome::{Outcome, verb};
+use progress::{Operation, Progress};
 use rollback::UNCONFIRMED_HINT;
 use selection::Selected;
 pub(crate) use unlisted::Unlisted;
@@ -45,8 +47,8 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, thiserror::Error)]
 enum DeployError {
-    #[error("{failed} of {} {verb} not healthy\n  {list}", count(total, "VM"), verb = if *failed == 1 { "is" } else { "are" })]
-    NotHealthy { failed: usize, total: usize, list: String },
+    #[error("{summary}\n  {}", report.join("\n  "))]
+    Failed { summary: String, report: Vec<String> },
     #[error("could not prune {}\n  {}", count(.0.len(), "VM"), .0.join("\n  "))]
     NotRemoved(Vec<String>),
     #[error("--prune requires the whole flake, but only some of its VMs were selected")]
@@ -126,12 +128,11 @@ pub(super) async fn run(
 }
 
 /// Reports the result of a deployment or rollback whose events have all been read.
-async fn conclude(session: &mut Session<'_, '_>, mut outcome: Outcome, no_wait: bool) -> Result<(), Failure> {
+async fn conclude(session: &mut Session<'_, '_>, outcome: Outcome, no_wait: bool) -> Result<(), Failure> {
     if no_wait {
         return wait::committed(session, &outcome);
     }
-    journal::append_excerpts(session, &outcome.deployment.vms, &mut outcome.unhealthy).await;
-    finish(session, outcome)
+    finish(session, outcome).await
 }
 
 fn interrupted(progress: &Progress) -> Failure {
@@ -264,17 +265,15 @@ fn with_background_hint(failure: Failure, progress: &Progress) -> Failure {
     failure
 }
 
-fn finish(session: &mut Session<'_, '_>, outcome: Outcome) -> Result<(), Failure> {
-    let Outcome { operation, deployment, unhealthy, pending } = outcome;
+async fn finish(session: &mut Session<'_, '_>, outcome: Outcome) -> Result<(), Failure> {
+    let deployment = &outcome.deployment;
     let left = unlisted::not_removed(&deployment.unlisted);
     let written = match session.format {
-        Format::Json => json::write(session.out, &deployment),
+        Format::Json => json::write(session.out, deployment),
         Format::Table => Ok(()),
     };
-    let total = deployment.vms.len();
     if deployment.good {
-        let vms = count(total, "VM");
-        session.reporter.line(format_args!("{} {vms} ({})", operation.past_tense(), deployment.deployment));
+        session.reporter.line(outcome.success());
         deployment.vms.iter().filter_map(address_line).for_each(|line| session.reporter.line(line));
         if !left.is_empty() {
             return Err(Failure::new(ErrorKind::Unfinished, DeployError::NotRemoved(left)));
@@ -282,13 +281,12 @@ fn finish(session: &mut Session<'_, '_>, outcome: Outcome) -> Result<(), Failure
         return written;
     }
     // Failed VMs take precedence over an error in writing the output.
-    let error = DeployError::NotHealthy { failed: unhealthy.len(), total, list: unhealthy.join("\n  ") };
-    let mut failure = Failure::new(ErrorKind::Unfinished, error);
-    if pending > 0 {
+    let mut failure = Failure::new(ErrorKind::Unfinished, describe_failure(session, &outcome).await);
+    if !outcome.pending.is_empty() {
         failure =
             failure.hint("a pending VM starts as soon as a node is eligible; see `blixard vm explain VM`");
     }
-    if pending < unhealthy.len() {
+    if outcome.has_survivors() || outcome.pending.len() < outcome.unhealthy() {
         failure = failure.hint("run `blixard vm show VM` and `blixard vm logs VM` for details");
     }
     if let Some(number) = deployment.number {
@@ -296,4 +294,27 @@ fn finish(session: &mut Session<'_, '_>, outcome: Outcome) -> Result<(), Failure
             .hint(format!("run `blixard deployment show {number}` to see what was updated or reverted"));
     }
     Err(failure)
+}
+
+async fn describe_failure(session: &Session<'_, '_>, outcome: &Outcome) -> DeployError {
+    let (unhealthy, total) = (outcome.unhealthy(), count(outcome.stages.len(), "VM"));
+    let mut summary = match unhealthy {
+        0 if outcome.has_survivors() => "no VM is unhealthy".to_owned(),
+        _ => format!("{unhealthy} of {total} {} not healthy", verb(unhealthy)),
+    };
+    let mut first_failure = String::new();
+    if let Some(number) = outcome.deployment.number.filter(|_| outcome.has_survivors()) {
+        // Without the record, the report is only less precise.
+        let record = session.history().get(call(GetDeploymentRequest { number, stale: true })).await;
+        let record = record.map(tonic::Response::into_inner).unwrap_or_default();
+        let result = match record.status() {
+            DeploymentStatus::Reverted => "was reverted",
+            DeploymentStatus::Aborted => "was aborted",
+            _ => "failed",
+        };
+        (summary, first_failure) = (format!("deployment {number} {result}; {summary}"), record.reason);
+    }
+    let mut report = outcome.report(&first_failure);
+    journal::append_excerpts(session, &outcome.deployment.vms, &mut report).await;
+    DeployError::Failed { summary, report }
 }

@@ -133,7 +133,7 @@ fn history(session: &mut Session<'_, '_>, group: &Group) -> Result<(), Failure> 
     }
     for (index, history) in histories.iter().enumerate() {
         writeln!(session.out, "{}{}:", if index == 0 { "" } else { "\n" }, history.vm)?;
-        text::history(session.out, history)?;
+        crate::output::history::history(session.out, history)?;
     }
     Ok(())
 }

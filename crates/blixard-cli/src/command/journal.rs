@@ -3,11 +3,12 @@
 use std::io::Write as _;
 use std::time::Duration;
 
+use blixard_proto::hint::hint_of;
 use blixard_proto::v1::{GuestJournalEntry, GuestJournalRequest};
 use blixard_types::VmId;
 use blixard_types::spec::failed_units;
 use serde::Serialize;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::Session;
 use super::guest::explain_unimplemented;
@@ -47,6 +48,17 @@ pub(super) fn request(session: &Session<'_, '_>, args: &LogsArgs, vm: &VmId) -> 
 
 pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Result<(), Failure> {
     let request = request(session, args, &args.vm.vm);
+    if args.follow {
+        // The unit may still start, so a name that the journal lacks is only worth a warning.
+        let probe = GuestJournalRequest { follow: false, tail: Some(0), ..request.clone() };
+        // For an unknown VM, the next call fails too, and the warning would repeat its error.
+        let unknown =
+            session.guests().journal(probe).await.err().filter(|status| status.code() == Code::NotFound);
+        if let Some(status) = unknown.filter(|status| status.message().contains("journal")) {
+            let hint = hint_of(&status).unwrap_or_default();
+            session.reporter.warning(one_line(&format!("{} yet; {hint}", status.message())));
+        }
+    }
     let mut entries = session.guests().journal(request).await.map_err(explain_unimplemented)?.into_inner();
     while let Some(entry) = entries.message().await.map_err(explain_unimplemented)? {
         write(session, args, None, &entry)?;

@@ -6,6 +6,7 @@ use blixard_proto::v1::RenameNodeRequest;
 use blixard_proto::v1::{Admission, DeclareLostRequest, ListNodesRequest, SetAdmissionRequest};
 use blixard_types::NodeName;
 
+use super::status::warn_of_nodes;
 use super::{Session, call, request_id, unconfirmed, vm, volume, write_names};
 use crate::args::node::{LostArgs, NodeArg};
 use crate::args::selector::Selector;
@@ -46,7 +47,10 @@ pub(super) async fn list(
     match session.format {
         Format::Json => json::write(session.out, &list),
         Format::Table if session.quiet => write_names(session.out, list.nodes.iter().map(|node| &node.node)),
-        Format::Table => Ok(status::nodes(session.out, &list.nodes)?),
+        Format::Table => {
+            warn_of_nodes(session, &list.nodes).await;
+            Ok(status::nodes(session.out, &list.nodes)?)
+        }
     }
 }
 
@@ -57,7 +61,10 @@ pub(super) async fn show(session: &mut Session<'_, '_>, name: &str, stale: bool)
     let details = NodeDetails { node, placed_vms };
     match session.format {
         Format::Json => json::write(session.out, &details),
-        Format::Table => Ok(status::node(session.out, &details)?),
+        Format::Table => {
+            warn_of_nodes(session, std::slice::from_ref(&details.node)).await;
+            Ok(status::node(session.out, &details)?)
+        }
     }
 }
 

@@ -67,6 +67,11 @@ impl<'a> Reporter<'a> {
         self.print(format_args!("warning: {text}"));
     }
 
+    /// Prints a question, even with `--quiet`, and leaves the cursor after it.
+    pub(super) fn ask(&mut self, question: impl Display) {
+        let _ = write!(self.to, "{question} [y/N] ").and_then(|()| self.to.flush());
+    }
+
     fn print(&mut self, line: impl Display) {
         if !self.block.is_empty() {
             self.draw_block(&format!("{line}\n"));

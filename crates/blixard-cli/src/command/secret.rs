@@ -26,7 +26,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     match command {
         SecretCommand::Set { secret, from_file } => {
-            let value = read_value(from_file.as_deref(), input)?;
+            let value = read_value(from_file.as_deref().filter(|file| file.as_os_str() != "-"), input)?;
             set(session, &secret, value).await
         }
         SecretCommand::List { tenant, stale } => {

@@ -4,13 +4,17 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
-use blixard_proto::v1::{StatusRequest, StatusResponse};
+use blixard_proto::v1::monitoring_service_client::MonitoringServiceClient;
+use blixard_proto::v1::{ClusterHealth, ClusterHealthRequest, StatusRequest, StatusResponse};
+use tonic::Code;
 
+use super::clients::RESPONSE_MAX;
 use super::{Session, call, node, vm};
 use crate::connect::{Target, connect};
 use crate::error::{ErrorKind, Failure};
 use crate::output::json::{self, Status};
-use crate::output::{Format, Out, one_line, status};
+use crate::output::problem::Problem;
+use crate::output::{Format, Out, one_line, shown_state, status};
 
 /// Timeout for querying the daemon in commands that also work without one. The daemon may take 2 s to detect a missing
 /// quorum, and 2 s more for an unresponsive server.
@@ -23,14 +27,42 @@ pub(super) async fn run(session: &mut Session<'_, '_>) -> Result<(), Failure> {
     // Read the node list from the server's local state, which works without a quorum. If it fails anyway, the cluster's
     // totals are still worth showing.
     for node in node::read_all(session, true).await.iter().flat_map(|list| &list.nodes) {
-        *status.nodes_by_state.entry(node.state).or_default() += 1;
+        let state =
+            if session.format == Format::Json { node.state } else { shown_state(node.state, node.vms) };
+        *status.nodes_by_state.entry(state).or_default() += 1;
     }
     for vm in vm::read_all(session, None, true).await.iter().flat_map(|list| &list.vms) {
         *status.vms_by_status.entry(vm.status).or_default() += 1;
     }
+    match health(session, true).await {
+        Ok(health) => {
+            status.problems = Some(health.problems.into_iter().map(Problem::from).collect());
+            status.problems_total = Some(health.problems_total);
+        }
+        Err(error) if error.code() == Code::Unimplemented => {}
+        Err(error) => {
+            session.reporter.warning(format_args!("cannot list the problems: {}", one_line(error.message())));
+        }
+    }
     match session.format {
         Format::Json => json::write(session.out, &status),
         Format::Table => Ok(status::status(session.out, &status)?),
+    }
+}
+
+async fn health(session: &Session<'_, '_>, all_problems: bool) -> Result<ClusterHealth, tonic::Status> {
+    let mut client =
+        MonitoringServiceClient::new(session.channel.clone()).max_decoding_message_size(RESPONSE_MAX);
+    Ok(client.health(call(ClusterHealthRequest { all_problems })).await?.into_inner())
+}
+
+/// Warns of the problems that a node's state does not show, such as a host that is down but not yet lost.
+pub(super) async fn warn_of_nodes(session: &mut Session<'_, '_>, nodes: &[json::Node]) {
+    let problems = health(session, false).await.map(|health| health.problems).unwrap_or_default();
+    for problem in problems.into_iter().map(Problem::from) {
+        if nodes.iter().any(|node| Some(&node.node) == problem.node.as_ref() && node.state != "lost") {
+            session.reporter.warning(problem.text());
+        }
     }
 }
 

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use blixard_proto::v1::monitoring_service_client::MonitoringServiceClient;
 use blixard_proto::v1::{ClusterHealthRequest, UsageRequest};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use super::clients::RESPONSE_MAX;
 use super::progress::{Area, Reporter, clip};
-use super::{Session, call, write_names};
+use super::{Session, call, keys, write_names};
 use crate::args::Cli;
 use crate::args::top::TopArgs;
 use crate::connect::{Channel, Target, connect};
@@ -44,7 +45,7 @@ pub(super) fn live_terminal(cli: &Cli, args: &TopArgs, environment: &Environment
     environment.out_terminal.filter(|terminal| is_live && terminal.can_redraw)
 }
 
-/// Redraws the table until Ctrl-C. No terminal mode stays changed between frames, so a kill leaves none behind.
+/// Redraws the table until `q`, Ctrl-C or SIGTERM. Each of them restores the terminal's modes.
 pub(crate) async fn live(
     target: &Target,
     args: &TopArgs,
@@ -55,10 +56,15 @@ pub(crate) async fn live(
     let top = read(channel.clone(), args).await?;
     let link = Link { target: target.without_prompts(), channel: Some(channel) };
     let reporter = Reporter::new(&mut *environment.out, Some(terminal));
-    let mut display = Display { reporter, terminal, now_ms: environment.now_ms };
+    let has_keys = environment.input_is_terminal;
+    let mut display = Display { reporter, terminal, now_ms: environment.now_ms, has_keys };
+    let input = std::mem::replace(&mut environment.input, Box::new(std::io::empty()));
+    let terminated = async { signal(SignalKind::terminate()).ok()?.recv().await };
     tokio::select! {
         biased;
         () = environment.interrupt.as_mut() => Ok(()),
+        Some(()) = terminated, if has_keys => Ok(()),
+        () = keys::quit(input), if has_keys => Ok(()),
         Err(failure) = refresh(link, args, top, &mut display) => Err(failure),
     }
 }
@@ -109,7 +115,7 @@ impl Link {
 async fn read(channel: Channel, args: &TopArgs) -> Result<Top, Failure> {
     let mut client = MonitoringServiceClient::new(channel).max_decoding_message_size(RESPONSE_MAX);
     let tenant = args.tenant.as_ref().map(ToString::to_string).unwrap_or_default();
-    let health = client.health(call(ClusterHealthRequest {})).await.map_err(failure)?;
+    let health = client.health(call(ClusterHealthRequest::default())).await.map_err(failure)?;
     let usage =
         client.usage(call(UsageRequest { nodes: args.node.clone(), tenant })).await.map_err(failure)?;
     Ok(Top::new(health.into_inner(), usage.into_inner(), args))
@@ -127,6 +133,8 @@ struct Display<'a> {
     reporter: Reporter<'a>,
     terminal: Terminal,
     now_ms: fn() -> u64,
+    /// Whether standard input is a terminal.
+    has_keys: bool,
 }
 
 impl Display<'_> {
@@ -144,7 +152,8 @@ impl Display<'_> {
             &mut Out { to: &mut table, terminal: Some(self.terminal), wide: false, now_ms: self.now_ms };
         text::table(out, top, shown)?;
         lines.extend(String::from_utf8_lossy(&table).lines().map(str::to_owned));
-        lines.push(format!("{shown} of {total} shown; press Ctrl-C to quit"));
+        let key = if self.has_keys { "q" } else { "Ctrl-C" };
+        lines.push(format!("{shown} of {total} shown; press {key} to quit"));
         self.reporter.block(lines.iter().map(|line| fit(line, area)).collect());
         Ok(())
     }

@@ -29,7 +29,7 @@ pub(super) async fn run(
     args: &UiArgs,
 ) -> Result<(), Failure> {
     let mut monitoring = MonitoringServiceClient::new(session.channel.clone());
-    monitoring.health(call(ClusterHealthRequest {})).await.map_err(|status| match status.code() {
+    monitoring.health(call(ClusterHealthRequest::default())).await.map_err(|status| match status.code() {
         Code::Unimplemented => {
             Failure::new(ErrorKind::Refused, "this version of blixardd does not support the dashboard")
                 .hint("upgrade Blixard on the cluster; `blixard version` shows both versions")

@@ -13,7 +13,7 @@ use crate::args::vm::ListArgs;
 use crate::connect::Channel;
 use crate::error::{ErrorKind, Failure};
 use crate::output::json::{self, History, ReadAt, Vm, Vms};
-use crate::output::{Format, spec, text};
+use crate::output::{Format, history, spec, text};
 
 /// Reads the VMs of one tenant, or of all.
 pub(super) async fn read_all(
@@ -120,7 +120,7 @@ pub(super) async fn history(session: &mut Session<'_, '_>, vm: &VmId) -> Result<
     let history = History::from(Vm::from(get(session, vm, false).await?));
     match session.format {
         Format::Json => json::write(session.out, &history),
-        Format::Table => Ok(text::history(session.out, &history)?),
+        Format::Table => Ok(history::history(session.out, &history)?),
     }
 }
 

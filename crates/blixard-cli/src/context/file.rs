@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -16,6 +16,7 @@ use super::LOCAL;
 use crate::error::{ErrorKind, Failure};
 
 const VERSION: u64 = 1;
+const FILE_MAX_BYTES: u64 = 1 << 20;
 
 /// The contents of the contexts file.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -87,7 +88,7 @@ impl ContextsFile {
         // An inaccessible directory counts as empty, because `su` and `setpriv` keep another user's `HOME`.
         let Some(path) = self.0.as_deref().filter(|path| path.exists()) else { return Ok(Contexts::EMPTY) };
         let hint = "repair or delete the file; `--context local` works without it";
-        let bytes = fs::read(path).map_err(|error| io_failure("read", path, error).hint(hint))?;
+        let bytes = read_limited(path).map_err(|error| io_failure("read", path, error).hint(hint))?;
         Contexts::parse(&bytes).map_err(|problem| {
             let message = format!("invalid contexts file {}: {problem}", path.display());
             Failure::new(ErrorKind::Usage, message).hint(hint)
@@ -118,6 +119,19 @@ impl ContextsFile {
     }
 }
 
+fn read_limited(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(FILE_MAX_BYTES + 1).read_to_end(&mut bytes)?;
+    check_size(bytes.len()).map(|()| bytes)
+}
+
+fn check_size(bytes: usize) -> io::Result<()> {
+    if bytes as u64 <= FILE_MAX_BYTES {
+        return Ok(());
+    }
+    Err(io::Error::new(io::ErrorKind::FileTooLarge, "it is larger than the limit of 1 MiB"))
+}
+
 fn lock(directory: &Path) -> io::Result<File> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     let handle = File::open(directory)?;
@@ -129,8 +143,10 @@ fn lock(directory: &Path) -> io::Result<File> {
 fn write(path: &Path, contexts: &Contexts) -> io::Result<()> {
     // Dotfile managers make the file a symbolic link, which must stay one.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    let text = serde_json::to_string_pretty(contexts)? + "\n";
+    check_size(text.len())?;
     let mut file = AtomicWriteFile::options().preserve_mode(false).mode(0o600).open(path)?;
-    writeln!(file, "{}", serde_json::to_string_pretty(contexts)?)?;
+    file.write_all(text.as_bytes())?;
     file.commit()
 }
 

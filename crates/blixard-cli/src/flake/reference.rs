@@ -4,7 +4,7 @@
 
 use std::str::FromStr;
 
-use blixard_types::{NameError, VmName};
+use blixard_types::{NAME_RULE, NameError, VmName};
 
 /// A flake, and the VMs selected from it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +25,9 @@ pub(crate) enum Selection {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReferenceError {
-    #[error("`#{0}` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`")]
+    #[error(
+        "`#{0}` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`; a VM name {NAME_RULE}"
+    )]
     Fragment(String),
     #[error(
         "a flake reference cannot begin with `-`, and options are not passed on to Nix. The builder evaluates in pure mode; `--override-input` and `--show-trace` are options of `blixard deploy` itself"
@@ -108,12 +110,12 @@ mod tests {
     #[test]
     fn invalid_fragment_error_lists_valid_forms() {
         let refused = |text: &str| text.parse::<FlakeReference>().unwrap_err().to_string();
-        insta::assert_snapshot!(refused(".#packages.x"), @"`#packages.x` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`");
-        insta::assert_snapshot!(refused(".#microvms.a.b"), @"`#microvms.a.b` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`");
-        insta::assert_snapshot!(refused(".#microvms.\"a\""), @r#"`#microvms."a"` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`"#);
-        insta::assert_snapshot!(refused(".#microvms."), @"the VM name is empty");
-        insta::assert_snapshot!(refused(".#nixosConfigurations."), @"the VM name is empty");
+        insta::assert_snapshot!(refused(".#packages.x"), @"`#packages.x` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`; a VM name must be lower-case letters, digits and `-`, beginning and ending with a letter or digit");
+        insta::assert_snapshot!(refused(".#microvms.a.b"), @"`#microvms.a.b` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`; a VM name must be lower-case letters, digits and `-`, beginning and ending with a letter or digit");
+        insta::assert_snapshot!(refused(".#microvms.\"a\""), @r#"`#microvms."a"` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`; a VM name must be lower-case letters, digits and `-`, beginning and ending with a letter or digit"#);
+        insta::assert_snapshot!(refused(".#microvms."), @"the VM name is empty; it must be lower-case letters, digits and `-`, beginning and ending with a letter or digit");
+        insta::assert_snapshot!(refused(".#nixosConfigurations."), @"the VM name is empty; it must be lower-case letters, digits and `-`, beginning and ending with a letter or digit");
         insta::assert_snapshot!(refused(".#microvms.Web"), @r#"the VM name "Web" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit"#);
-        insta::assert_snapshot!(refused(".#a#b"), @"`#a#b` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`");
+        insta::assert_snapshot!(refused(".#a#b"), @"`#a#b` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`; a VM name must be lower-case letters, digits and `-`, beginning and ending with a letter or digit");
     }
 }

@@ -12,6 +12,20 @@ pub(crate) fn local_tree(source_id: &str) -> Option<PathBuf> {
     path.starts_with('/').then(|| path.into())
 }
 
+/// Whether a flake reference names the flake with this ID. It runs no Nix, so a local copy of a remote flake differs.
+pub(crate) fn is_source_of(reference: &str, source_id: &str) -> bool {
+    let directory = |id: &str| {
+        let query = id.split_once('?').map_or("", |(_, query)| query);
+        let dir = query.split('&').find_map(|pair| decoded(pair.strip_prefix("dir=")?)).unwrap_or_default();
+        local_tree(id)?.join(dir).canonicalize().ok()
+    };
+    let reference = reference.split_once('#').map_or(reference, |(flake, _)| flake);
+    let own = directory(reference).or_else(|| Path::new(reference).canonicalize().ok());
+    // Like Nix, search the parent directories for the flake.
+    let own = own.as_deref().and_then(|own| own.ancestors().find(|dir| dir.join("flake.nix").exists()));
+    reference == source_id || own.is_some_and(|own| Some(own) == directory(source_id).as_deref())
+}
+
 /// Formats a position as `file:line:column`.
 pub(crate) fn position_text(position: &SourcePosition, tree: Option<&Path>) -> String {
     let SourcePosition { file, line, column } = position;

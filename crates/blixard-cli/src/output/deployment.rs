@@ -3,14 +3,14 @@
 use std::io::{self, Write as _};
 
 use blixard_proto::v1::{
-    DeploymentKind, DeploymentRecord, DeploymentStatus, DeploymentStep, DeploymentStepStatus,
+    DeploymentKind, DeploymentRecord, DeploymentStatus, DeploymentStep, DeploymentStepStatus, RollbackPreview,
 };
 use serde_json::{Value, json};
 
 use super::json::some;
 use super::table::Table;
 use super::units::age;
-use super::{Out, cell, list, one_line, or_nothing, utc};
+use super::{Out, cell, list, one_line, or_nothing};
 
 /// Number of digits of a Git revision in a table.
 const SHORT_COMMIT: usize = 8;
@@ -100,7 +100,7 @@ pub(crate) fn record_json(record: &DeploymentRecord) -> Value {
 }
 
 /// Shortens a Git revision, and keeps its suffix `-dirty`.
-fn short_commit(commit: &str) -> String {
+pub(super) fn short_commit(commit: &str) -> String {
     let dirty = if commit.ends_with("-dirty") { "-dirty" } else { "" };
     commit.chars().take(SHORT_COMMIT).chain(dirty.chars()).collect()
 }
@@ -115,7 +115,7 @@ pub(crate) fn records(out: &mut Out<'_>, records: &[DeploymentRecord]) -> io::Re
             kind(record).to_owned(),
             status(record).to_owned(),
             format!("{}/{}", record.vms_done, record.vms),
-            utc(record.started_at_ms),
+            out.time(record.started_at_ms),
             or_nothing(duration(record)),
             or_nothing(some(cell(&record.by))),
             or_nothing(some(cell(&short_commit(&record.commit)))),
@@ -171,4 +171,46 @@ pub(crate) fn record(out: &mut Out<'_>, record: &DeploymentRecord) -> io::Result
         table.row([step.vm.clone(), generation, step_status(step).to_owned(), cell(&step.reason)]);
     }
     table.write(out)
+}
+
+/// Names the deployments that a rollback undoes. `verb` is `undoing` or `would undo`.
+pub(crate) fn undone(out: &Out<'_>, verb: &str, preview: &RollbackPreview) -> String {
+    let Some(record) = &preview.deployment else { return format!("{verb} the latest deployment") };
+    let flake = if record.flake_name.is_empty() { &record.source } else { &record.flake_name };
+    let facts = [("commit", short_commit(&record.commit)), ("by", record.by.clone())];
+    let facts =
+        facts.iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| format!("{name} {value}, "));
+    let (number, facts, age) = (record.number, facts.collect::<String>(), out.age(record.started_at_ms));
+    let named = format!("deployment {number} of {flake} ({facts}{age} ago)");
+    if preview.undone.contains(&number) {
+        return one_line(&format!("{verb} {named}"));
+    }
+    let numbers: Vec<String> = preview.undone.iter().map(u64::to_string).collect();
+    let plural = if numbers.len() == 1 { "" } else { "s" };
+    one_line(&format!("{verb} deployment{plural} {}, to return to {named}", numbers.join(", ")))
+}
+
+/// The text output of `blixard rollback --dry-run`.
+pub(crate) fn preview_lines(out: &Out<'_>, preview: &RollbackPreview) -> Vec<String> {
+    let steps = preview.steps.iter().map(|step| {
+        format!(
+            "{}: generation {} -> {}",
+            one_line(&step.vm),
+            or_nothing(step.generation_before),
+            step.generation
+        )
+    });
+    let left = preview.not_restored.iter().map(|change| format!("not restored: {}", one_line(change)));
+    std::iter::once(undone(out, "would undo", preview)).chain(steps).chain(left).collect()
+}
+
+pub(crate) fn preview_json(preview: &RollbackPreview) -> Value {
+    let step = |step: &DeploymentStep| json!({ "vm": step.vm, "generationBefore": step.generation_before, "generation": step.generation });
+    json!({
+        "dryRun": true,
+        "deployment": preview.deployment.as_ref().map(summary_json),
+        "undone": preview.undone,
+        "vms": preview.steps.iter().map(step).collect::<Vec<_>>(),
+        "notRestored": preview.not_restored,
+    })
 }

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use blixard_proto::v1;
-use blixard_types::Sha256Hash;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::facts::NodeFacts;
+pub(crate) use super::history::{Generation, History};
 use super::network::Port;
 use super::volume::Volume;
-use super::{desired, node_state, role, vm_status};
+use super::{desired, node_state, role, shown_state, vm_status};
 use crate::args::events::After;
 use crate::command::Unlisted;
 use crate::error::Failure;
@@ -133,65 +133,6 @@ impl Vm {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Generation {
-    pub(crate) number: u64,
-    /// ID of the deployment that created this generation of the VM, 32 hex digits.
-    pub(crate) deployment: String,
-    /// When the generation was deployed, in milliseconds since the Unix epoch.
-    pub(crate) at_ms: u64,
-    /// The user or node that deployed this generation of the VM.
-    pub(crate) by: Option<String>,
-    pub(crate) drv: String,
-    pub(crate) closure: Option<Closure>,
-}
-
-/// The JSON output of `vm history`: a VM's generations (deployed versions), newest first.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct History {
-    pub(crate) vm: String,
-    pub(crate) generations: Vec<PastGeneration>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct PastGeneration {
-    /// Whether the VM is running this generation.
-    pub(crate) runs: bool,
-    /// Whether this is the generation that the VM should run.
-    pub(crate) target: bool,
-    #[serde(flatten)]
-    pub(crate) generation: Generation,
-}
-
-impl From<Vm> for History {
-    fn from(vm: Vm) -> Self {
-        let (running, target) = (vm.running_generation, vm.generation);
-        let past = |generation: Generation| PastGeneration {
-            runs: running == Some(generation.number),
-            target: target == generation.number,
-            generation,
-        };
-        Self { vm: vm.vm, generations: vm.generations.into_iter().rev().map(past).collect() }
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Closure {
-    /// Store path of the runner, the package that starts the VM.
-    pub(crate) root: String,
-    /// The Nix content hash (NAR hash) of the package that starts the VM, as `sha256-<base64>`.
-    pub(crate) nar_hash: Option<String>,
-    /// The hash of the VM's whole Nix closure, as `sha256-<base64>`.
-    pub(crate) closure_digest: Option<String>,
-    pub(crate) path_count: u64,
-    /// Total size in bytes of the store paths in the VM's Nix closure, as NAR archives.
-    pub(crate) nar_size: u64,
-}
-
 /// The JSON output of `blixard vm delete`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -274,6 +215,8 @@ pub(crate) struct Node {
     pub(crate) roles: Vec<&'static str>,
     /// The node's state: joining, ready, cordoned, draining, lost or leaving.
     pub(crate) state: &'static str,
+    /// Whether the node is draining, and has no VM left.
+    pub(crate) drained: bool,
     /// Number of VMs placed on the node.
     pub(crate) vms: u64,
     pub(crate) used_vcpus: u64,
@@ -338,6 +281,10 @@ pub(crate) struct Status {
     pub(crate) vms_by_status: BTreeMap<&'static str, u64>,
     /// Whether failover is on or paused; null if the server's version cannot pause failover.
     pub(crate) failover: Option<super::failover::Failover>,
+    /// The most severe first; null if they could not be read.
+    pub(crate) problems: Option<Vec<super::problem::Problem>>,
+    /// Exceeds the length of `problems` if the daemon is too old to list all.
+    pub(crate) problems_total: Option<u64>,
 }
 
 /// The JSON output of `blixard deploy`.
@@ -368,6 +315,9 @@ pub(crate) struct DeployedVm {
     pub(crate) node: Option<String>,
     /// Why the VM's rollout failed.
     pub(crate) detail: Option<String>,
+    /// The generation with which a VM is healthy although its rollout waits or has failed. Omitted if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) healthy_generation: Option<u64>,
     /// The VM's IPv4 address in the cluster network.
     pub(crate) address: Option<String>,
     pub(crate) dns_name: Option<String>,
@@ -378,10 +328,6 @@ pub(crate) struct DeployedVm {
 /// Converts an empty string, which is how protobuf encodes an absent value, to `None`.
 pub(crate) fn some(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
-}
-
-fn sha256(bytes: &[u8]) -> Option<String> {
-    bytes.try_into().ok().map(|bytes| Sha256Hash(bytes).to_string())
 }
 
 impl From<v1::Vm> for Vm {
@@ -422,25 +368,6 @@ impl From<v1::Vm> for Vm {
     }
 }
 
-impl From<v1::Generation> for Generation {
-    fn from(generation: v1::Generation) -> Self {
-        Self {
-            number: generation.number,
-            deployment: generation.deployment_id,
-            by: some(generation.by),
-            at_ms: generation.at_ms,
-            drv: generation.drv,
-            closure: generation.closure.map(|closure| Closure {
-                root: closure.root,
-                nar_hash: sha256(&closure.nar_hash),
-                closure_digest: sha256(&closure.closure_digest),
-                path_count: closure.path_count,
-                nar_size: closure.nar_size,
-            }),
-        }
-    }
-}
-
 impl From<v1::Node> for Node {
     fn from(node: v1::Node) -> Self {
         let raft_role = match node.member() {
@@ -450,6 +377,7 @@ impl From<v1::Node> for Node {
             v1::MemberRole::Unspecified => None,
         };
         Self {
+            drained: shown_state(node_state(node.state), node.vms) == "drained",
             node: node.name,
             node_id: node.id,
             roles: node.roles.into_iter().map(role).collect(),
@@ -490,6 +418,8 @@ impl From<v1::StatusResponse> for Status {
             nodes_by_state: BTreeMap::new(),
             vms_by_status: BTreeMap::new(),
             failover: status.failover.map(Into::into),
+            problems: None,
+            problems_total: None,
         }
     }
 }

@@ -5,6 +5,8 @@ use std::fmt::Display;
 
 use blixard_proto::v1::{Desired, NodeState, Role, Stage, VmChange, VmStatus};
 
+use crate::args::selector;
+
 const UNKNOWN: &str = "unknown";
 
 /// The text that a table shows for an absent value.
@@ -68,6 +70,11 @@ pub(crate) fn node_state(number: i32) -> &'static str {
     }
 }
 
+/// A node's state in text output. JSON keeps `draining` for a finished drain, because scripts wait for that value.
+pub(crate) fn shown_state(state: &'static str, vms: u64) -> &'static str {
+    if state == "draining" && vms == 0 { "drained" } else { state }
+}
+
 pub(crate) fn role(number: i32) -> &'static str {
     match Role::try_from(number) {
         Ok(Role::Server) => "server",
@@ -105,7 +112,7 @@ pub(crate) fn stage(number: i32) -> &'static str {
 
 /// Formats labels as a selector would match them: `app=db,zone=a`.
 pub(crate) fn label_list(labels: &BTreeMap<String, String>) -> String {
-    let pairs: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let pairs: Vec<String> = labels.iter().map(|(key, value)| selector::of_label(key, value)).collect();
     list(&pairs, ",")
 }
 

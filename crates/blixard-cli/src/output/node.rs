@@ -6,7 +6,7 @@ use blixard_proto::v1;
 use serde::Serialize;
 
 use super::Out;
-use super::{count, node_state, one_line};
+use super::{count, node_state, one_line, shown_state};
 
 /// The JSON output of `blixard node cordon`, `node uncordon`, `node drain`.
 #[derive(Debug, Serialize)]
@@ -79,7 +79,7 @@ pub(crate) struct PlannedMove {
 }
 
 pub(crate) fn eligibility(out: &mut Out<'_>, result: &Eligibility) -> io::Result<()> {
-    writeln!(out, "{}: {}, {}", result.node, result.state, count(result.vms, "VM"))?;
+    writeln!(out, "{}: {}, {}", result.node, shown_state(result.state, result.vms), count(result.vms, "VM"))?;
     for StuckVm { vm, reason } in &result.sole_copies {
         writeln!(
             out,

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 
 use super::json::{Node, NodeDetails, Status};
 use super::table::Table;
-use super::{Out, label_list, list, one_line, or_nothing, text};
+use super::{Out, label_list, list, one_line, or_nothing, shown_state, text};
 
 /// Writes the text output of `blixard status`. The Raft figures are shown only with `-o wide`.
 pub(crate) fn status(out: &mut Out<'_>, status: &Status) -> io::Result<()> {
@@ -26,7 +26,22 @@ pub(crate) fn status(out: &mut Out<'_>, status: &Status) -> io::Result<()> {
         let snapshot = status.snapshot_index.map(|index| format!(", snapshot {index}")).unwrap_or_default();
         out.field("Log", format!("{} applied of {}{snapshot}", status.applied_index, status.last_log_index))?;
     }
-    Ok(())
+    problems(out, status)
+}
+
+fn problems(out: &mut Out<'_>, status: &Status) -> io::Result<()> {
+    let Some((problems, total)) = status.problems.as_ref().zip(status.problems_total) else { return Ok(()) };
+    out.field("Problems", if total == 0 { "none".to_owned() } else { total.to_string() })?;
+    for problem in problems {
+        writeln!(out, "  {}: {}", out.status(problem.severity), problem.text())?;
+        if !problem.command.is_empty() {
+            writeln!(out, "    $ {}", one_line(&problem.command))?;
+        }
+    }
+    match total.saturating_sub(problems.len() as u64) {
+        0 => Ok(()),
+        more => writeln!(out, "  and {more} more; see `blixard vm list`"),
+    }
 }
 
 /// Formats a total with its parts: `3 (1 failed, 2 healthy)`.
@@ -61,7 +76,7 @@ pub(crate) fn nodes(out: &mut Out<'_>, nodes: &[Node]) -> io::Result<()> {
         let [vcpus, memory, disk] = usage(node);
         table.row([
             node.node.clone(),
-            node.state.to_owned(),
+            shown_state(node.state, node.vms).to_owned(),
             node.roles.join(","),
             node.vms.to_string(),
             vcpus,
@@ -87,11 +102,14 @@ pub(crate) fn nodes(out: &mut Out<'_>, nodes: &[Node]) -> io::Result<()> {
     table.write(out)
 }
 
-/// Formats a node's used and total vCPUs, memory and disk space.
+/// Formats a node's allocated vCPUs, memory and disk space, and its capacity for each.
 fn usage(node: &Node) -> [String; 3] {
     let facts = node.facts.as_ref();
+    let vcpus = facts.map(|facts| {
+        u64::from(facts.cpus) * u64::from(facts.policy.as_ref().map_or(1, |policy| policy.cpu_overcommit))
+    });
     [
-        format!("{}/{}", node.used_vcpus, or_nothing(facts.map(|facts| facts.cpus))),
+        format!("{}/{}", node.used_vcpus, or_nothing(vcpus)),
         format!("{}/{} MiB", node.used_memory_mib, or_nothing(facts.map(|facts| facts.memory_mib))),
         format!("{}/{} MiB", node.used_disk_mib, or_nothing(facts.and_then(|facts| facts.disk_mib))),
     ]
@@ -106,7 +124,7 @@ pub(crate) fn node(out: &mut Out<'_>, details: &NodeDetails) -> io::Result<()> {
     let node = &details.node;
     out.field("Name", &node.node)?;
     out.field("ID", node.node_id)?;
-    out.field("State", out.status(node.state))?;
+    out.field("State", out.status(shown_state(node.state, node.vms)))?;
     out.field("Last seen", or_nothing(node.last_seen_ms.map(|at_ms| out.time_ago(at_ms))))?;
     out.field("Roles", node.roles.join(", "))?;
     out.field("Raft role", or_nothing(node.raft_role))?;
@@ -117,6 +135,7 @@ pub(crate) fn node(out: &mut Out<'_>, details: &NodeDetails) -> io::Result<()> {
     }
     if let Some(facts) = &node.facts {
         out.field("System", one_line(&format!("{}, kernel {}", facts.system, facts.kernel)))?;
+        out.field("CPUs", facts.cpus)?;
         out.field("KVM", yes_no(facts.kvm))?;
         out.field("Hypervisors", list(&facts.hypervisors, ", "))?;
         out.field("Nix", or_nothing(facts.nix_version.as_deref().map(one_line)))?;

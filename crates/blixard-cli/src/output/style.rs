@@ -58,13 +58,11 @@ impl Out<'_> {
     pub(crate) fn status(&self, text: &str) -> String {
         let colour = match text.split([' ', ',', ':']).next().unwrap_or_default() {
             "healthy" | "ready" | "succeeded" | "created" | "ok" => AnsiColor::Green,
-            "failed" | "unhealthy" | "paused" | "lost" | "unreachable" | "reverted" | "aborted" => {
-                AnsiColor::Red
-            }
+            "failed" | "critical" | "unhealthy" | "paused" | "lost" | "unreachable" | "reverted"
+            | "aborted" => AnsiColor::Red,
             "pending" | "fetching" | "starting" | "stopping" | "deleting" | "joining" | "cordoned"
-            | "draining" | "leaving" | "abandoned" | "warning" | "reverting" | "awaiting-promotion" => {
-                AnsiColor::Yellow
-            }
+            | "draining" | "drained" | "leaving" | "abandoned" | "warning" | "reverting"
+            | "awaiting-promotion" => AnsiColor::Yellow,
             _ => return text.to_owned(),
         };
         paint(has_colour(self.terminal), colour.on_default(), text)
@@ -78,6 +76,11 @@ impl Out<'_> {
     /// A time with its age: `2026-01-31T12:00:00Z (3h12m ago)`.
     pub(crate) fn time_ago(&self, at_ms: u64) -> String {
         format!("{} ({} ago)", super::utc(at_ms), self.age(at_ms))
+    }
+
+    /// A time in a table: its age if the table must fit a terminal, and otherwise the exact time.
+    pub(crate) fn time(&self, at_ms: u64) -> String {
+        if self.max_width().is_some() { format!("{} ago", self.age(at_ms)) } else { super::utc(at_ms) }
     }
 
     /// Time since `at_ms`, such as `3h12m`.

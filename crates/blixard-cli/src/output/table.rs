@@ -9,17 +9,40 @@ use super::truncate;
 const GAP: usize = 3;
 /// Spaces between columns of a table that is too wide.
 const NARROW_GAP: usize = 2;
-/// Columns are not truncated below this width.
-const WIDTH_MIN: usize = 10;
-/// The length of the longest IPv4 address, which is useless if truncated.
-const ADDRESS_WIDTH_MIN: usize = 15;
+/// The first column is not shortened below this width, and other names not below [`WIDTH_MIN`].
+const FIRST_WIDTH_MIN: usize = 16;
+const WIDTH_MIN: usize = 8;
+/// The headings of the columns with names, which may be shortened. A figure, a time or an address would become useless.
+const NAME_COLUMNS: [&str; 21] = [
+    "NAME",
+    "VM",
+    "VOLUME",
+    "NODE",
+    "TENANT",
+    "FROM",
+    "TO",
+    "WOULD MOVE TO",
+    "USER",
+    "BY",
+    "USED BY",
+    "USE",
+    "OBJECT",
+    "ACTION",
+    "SOURCE",
+    "URL",
+    "ROLES",
+    "PORTS",
+    "SCHEDULE",
+    "TRIGGER",
+    "PUBLIC KEY",
+];
 /// Minimum width of a table's last, free-text column. If less room is left, long cells are printed on their own lines.
 const LAST_WIDTH_MIN: usize = 30;
 /// The headings of free-text columns, whose cells can be printed on their own line because they make sense without the
 /// heading.
 const FREE_TEXT_COLUMNS: [&str; 5] = ["REASON", "NOTE", "STATE", "RUNNER", "IMAGE"];
 /// The headings of the table columns whose cells are coloured by status.
-const STATUS_COLUMNS: [&str; 2] = ["STATUS", "STATE"];
+const STATUS_COLUMNS: [&str; 3] = ["STATUS", "STATE", "OUTCOME"];
 
 pub(crate) struct Table<const N: usize> {
     heading: [&'static str; N],
@@ -106,31 +129,53 @@ fn total_width(columns: &[Column]) -> usize {
     visible.enumerate().map(|(index, column)| column.width + if index > 0 { column.gap } else { 0 }).sum()
 }
 
-/// Shrinks a table to `max_width`. Narrows the gaps between columns first, then free text, and then the widest columns.
-/// The first column holds names that users copy, so it never shrinks.
-fn shrink(columns: &mut [Column], max_width: usize) {
+/// Shrinks a table to `max_width`. Narrows the gaps between columns first, then free text, and then names. The first
+/// column holds names that users copy, so it shrinks last. If that is not enough, the rightmost columns are left out.
+fn shrink(columns: &mut Vec<Column>, max_width: usize) {
     for column in columns.iter_mut() {
         column.gap = NARROW_GAP;
     }
-    let excess = total_width(columns).saturating_sub(max_width);
-    if let Some(last) = columns.last_mut().filter(|last| FREE_TEXT_COLUMNS.contains(&last.heading)) {
-        last.width = last.width.checked_sub(excess).filter(|width| *width >= last.heading.len()).unwrap_or(0);
+    let mut free_text = columns.pop_if(|last| FREE_TEXT_COLUMNS.contains(&last.heading));
+    let least =
+        |columns: &[Column]| columns.iter().map(|column| column.least_width() + NARROW_GAP).sum::<usize>();
+    while columns.len() > 1 && least(columns) > max_width + NARROW_GAP {
+        columns.pop();
     }
     while total_width(columns) > max_width {
-        let can_shrink = |column: &&mut Column| {
-            let minimum = if column.heading == "ADDRESS" { ADDRESS_WIDTH_MIN } else { WIDTH_MIN };
-            column.width > minimum.max(column.heading.len())
-        };
-        let widest = columns.iter_mut().skip(1).filter(can_shrink).max_by_key(|column| column.width);
-        let Some(widest) = widest else { break };
+        let shrinkable = columns.iter_mut().filter(|column| column.width > column.least_width());
+        let Some(widest) = shrinkable.max_by_key(|column| (column.index > 0, column.width)) else { break };
         widest.width -= 1;
+    }
+    if let Some(last) = &mut free_text {
+        let room = max_width.saturating_sub(total_width(columns) + NARROW_GAP);
+        last.width = if room < last.heading.len() { 0 } else { last.width.min(room) };
+    }
+    columns.extend(free_text);
+}
+
+impl Column {
+    fn least_width(&self) -> usize {
+        if !NAME_COLUMNS.contains(&self.heading) {
+            return self.width;
+        }
+        self.width.min(self.heading.len().max(if self.index == 0 { FIRST_WIDTH_MIN } else { WIDTH_MIN }))
+    }
+
+    /// A name loses its middle, because VMs differ in their tenant or in the number at their end.
+    fn fit(&self, cell: &str) -> String {
+        let length = cell.chars().count();
+        if length <= self.width || !NAME_COLUMNS.contains(&self.heading) {
+            return truncate(cell, self.width);
+        }
+        let tail = cell.chars().skip(length - self.width / 2);
+        truncate(cell, self.width - self.width / 2).chars().chain(tail).collect()
     }
 }
 
 fn line(out: &Out<'_>, columns: &[Column], row: &[String]) -> String {
     let mut line = String::new();
     for column in columns.iter().filter(|column| column.width > 0) {
-        let cell = truncate(row.get(column.index).map_or("", String::as_str), column.width);
+        let cell = column.fit(row.get(column.index).map_or("", String::as_str));
         let padding = column.width.saturating_sub(cell.chars().count()) + column.gap;
         line.push_str(&if STATUS_COLUMNS.contains(&column.heading) { out.status(&cell) } else { cell });
         line.extend(std::iter::repeat_n(' ', padding));

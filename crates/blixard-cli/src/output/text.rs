@@ -2,10 +2,10 @@
 
 use std::io::{self, Write as _};
 
-use super::json::{Generation, History, Vm};
+use super::history::generations;
+use super::json::Vm;
 use super::style::FIELD_WIDTH;
 use super::table::Table;
-use super::units::utc;
 use super::volume::Volume;
 use super::{NOTHING, Out, cell, count, indent_below, label_list, one_line, or_nothing, spec};
 
@@ -123,6 +123,10 @@ pub(crate) fn vm(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
     if let Some(at_ms) = deployed_at(vm) {
         out.field("Deployed", out.time_ago(at_ms))?;
     }
+    let target = vm.generations.iter().find(|generation| generation.number == vm.generation);
+    if let Some(number) = target.and_then(|target| target.deployment_number) {
+        out.field("Deployment", number)?;
+    }
     if let Some(closure) = closure(vm) {
         out.field("Copies", indent_below(&closure, FIELD_WIDTH + 2))?;
     }
@@ -157,44 +161,6 @@ fn closure(vm: &Vm) -> Option<String> {
         (None, false) => Some(on),
         (None, true) => None,
     }
-}
-
-fn generations(out: &mut Out<'_>, generations: &[Generation]) -> io::Result<()> {
-    let mut table = Table::new(["GENERATION", "DEPLOYED", "SIZE", "PATHS", "RUNNER"]);
-    for generation in generations.iter().rev() {
-        let closure = generation.closure.as_ref();
-        table.row([
-            generation.number.to_string(),
-            utc(generation.at_ms),
-            or_nothing(closure.map(|closure| format!("{} MiB", closure.nar_size.div_ceil(1 << 20)))),
-            or_nothing(closure.map(|closure| closure.path_count)),
-            or_nothing(closure.map(|closure| &closure.root)),
-        ]);
-    }
-    table.write(out)
-}
-
-/// Writes the text output of `blixard vm history`.
-pub(crate) fn history(out: &mut Out<'_>, history: &History) -> io::Result<()> {
-    let mut table = Table::new(["GENERATION", "STATE", "DEPLOYED", "BY", "DEPLOYMENT", "RUNNER"]);
-    for past in &history.generations {
-        let state = match (past.runs, past.target) {
-            (true, true) => "running",
-            (true, false) => "running, outdated",
-            (false, true) => "target",
-            (false, false) => NOTHING,
-        };
-        let generation = &past.generation;
-        table.row([
-            generation.number.to_string(),
-            state.to_owned(),
-            utc(generation.at_ms),
-            or_nothing(generation.by.as_ref()),
-            generation.deployment.clone(),
-            or_nothing(generation.closure.as_ref().map(|closure| &closure.root)),
-        ]);
-    }
-    table.write(out)
 }
 
 /// Writes the text output of `blixard vm delete --dry-run`.

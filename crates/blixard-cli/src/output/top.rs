@@ -5,11 +5,11 @@ pub(crate) mod text;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use blixard_proto::v1::problem::Subject;
-use blixard_proto::v1::{self, Severity};
+use blixard_proto::v1;
 use serde::Serialize;
 
 use super::json::some;
+use super::problem::Problem;
 use super::vm_status;
 use crate::args::top::{Listing, SortKey, TopArgs};
 
@@ -34,16 +34,6 @@ struct Health {
     vms_idle: u64,
     problems: Vec<Problem>,
     problems_total: u64,
-}
-
-#[derive(Serialize, Default)]
-struct Problem {
-    severity: &'static str,
-    node: Option<String>,
-    vm: Option<String>,
-    deployment: Option<u64>,
-    summary: String,
-    command: String,
 }
 
 #[derive(Serialize)]
@@ -174,19 +164,6 @@ impl From<v1::ClusterHealth> for Health {
             vms_idle: health.vms_idle,
             problems: health.problems.into_iter().map(Problem::from).collect(),
             problems_total: health.problems_total,
-        }
-    }
-}
-
-impl From<v1::Problem> for Problem {
-    fn from(problem: v1::Problem) -> Self {
-        let severity = if problem.severity() == Severity::Critical { "critical" } else { "warning" };
-        let base = Self { severity, summary: problem.summary, command: problem.command, ..Self::default() };
-        match problem.subject {
-            Some(Subject::Node(node)) => Self { node: Some(node), ..base },
-            Some(Subject::Vm(vm)) => Self { vm: Some(vm), ..base },
-            Some(Subject::Deployment(number)) => Self { deployment: Some(number), ..base },
-            None => base,
         }
     }
 }

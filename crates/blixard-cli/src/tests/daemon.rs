@@ -13,6 +13,7 @@ use blixard_proto::v1::cluster_service_server::{ClusterService, ClusterServiceSe
 use blixard_proto::v1::deploy_service_server::{DeployService, DeployServiceServer};
 use blixard_proto::v1::deployment_service_server::DeploymentServiceServer;
 use blixard_proto::v1::guest_service_server::GuestServiceServer;
+use blixard_proto::v1::monitoring_service_server::MonitoringServiceServer;
 use blixard_proto::v1::network_service_server::NetworkServiceServer;
 use blixard_proto::v1::placement_service_server::{PlacementService, PlacementServiceServer};
 use blixard_proto::v1::store_service_server::{StoreService, StoreServiceServer};
@@ -78,6 +79,10 @@ pub(super) struct Script {
     pub(super) hang: bool,
     /// Without records, the daemon predates `DeploymentService`.
     pub(super) deployments: Vec<v1::DeploymentRecord>,
+    /// Without one, the daemon predates `PreviewRollback`.
+    pub(super) preview: Option<v1::RollbackPreview>,
+    /// Without one, the daemon predates `MonitoringService`.
+    pub(super) monitoring: Option<super::top::Cluster>,
     /// Without a guest, the daemon predates `GuestService`.
     pub(super) guest: Option<super::guest::Echo>,
     /// Without a network, the daemon predates `NetworkService`.
@@ -103,6 +108,7 @@ impl Daemon {
             .add_optional_service(services.script.guest.clone().map(GuestServiceServer::new))
             .add_optional_service(services.script.network.map(NetworkServiceServer::new))
             .add_optional_service(has_history.then(|| DeploymentServiceServer::new(services.clone())))
+            .add_optional_service(services.script.monitoring.map(MonitoringServiceServer::new))
             .add_service(VolumeServiceServer::new(services.clone()))
             .add_service(PlacementServiceServer::new(services.clone()))
             .add_service(ClusterServiceServer::new(services.clone()))

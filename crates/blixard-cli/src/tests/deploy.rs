@@ -34,7 +34,7 @@ fn building(done: u64, expected: u64) -> Result<DeployEvent, Status> {
 
 pub(super) fn stage(vm: &str, stage: Stage, node: &str, detail: &str) -> Result<DeployEvent, Status> {
     let (vm, node, detail) = (vm.to_owned(), node.to_owned(), detail.to_owned());
-    event(Event::Stage(StageReached { vm, stage: stage.into(), node, detail }))
+    event(Event::Stage(StageReached { vm, stage: stage.into(), node, detail, ..Default::default() }))
 }
 
 pub(super) fn evaluated() -> Events {
@@ -123,7 +123,7 @@ async fn deploy_prints_one_line_per_change() {
     default/hello: running on a, checking health
     default/hello: healthy on a
     shop/web: healthy on b
-    deployed 3 VMs (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
+    deployed 3 VMs
     --- exit 0
     ");
 }

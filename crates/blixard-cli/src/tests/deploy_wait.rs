@@ -63,7 +63,7 @@ fn first_stage(events: &Events) -> usize {
 async fn no_wait_returns_after_commit() {
     insta::assert_snapshot!(end(&no_wait(accepted(), "").await, "shop/idle: stopped"), @"
     shop/idle: stopped
-    committed the deployment of 3 VMs (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
+    committed the deployment of 3 VMs
     hint: the deployment continues in the background; follow it with `blixard vm list --watch`
     --- exit 0
     ");

@@ -130,7 +130,7 @@ async fn rollback_prints_like_deploy() {
     recorded as deployment 8
     shop/web-0: waiting: another replica is being updated
     shop/web-0: healthy on a
-    rolled back 1 VM (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
+    rolled back 1 VM (deployment 8)
     --- exit 0
     ");
     assert_eq!(daemon.blixard("vm rollback shop/web 1 --json").await.json()["number"], 8);

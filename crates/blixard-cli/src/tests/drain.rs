@@ -45,7 +45,7 @@ fn pinned(frames: Vec<Vec<Vm>>) -> Script {
 #[tokio::test]
 async fn drain_prints_each_move() {
     insta::assert_snapshot!(Daemon::start(movable()).polling("node drain a").await, @"
-    a: draining, 0 VMs
+    a: drained, 0 VMs
     --- stderr
     waiting up to 30m for 1 VM to leave a
     shop/db: stopping on a

@@ -34,7 +34,7 @@ async fn help_lists_commands_and_exit_codes() {
       events       Show cluster events, oldest first
       watch        Stream new cluster events until interrupted
       gc           Collect garbage in each node's whole Nix store
-      status       Show a summary of the cluster
+      status       Show a summary of the cluster, and its problems
       top          Show the CPU, memory, disk and network use of VMs or hosts
       ui           Open the web dashboard
       tenant       Show the use and the quotas of tenants
@@ -224,7 +224,7 @@ async fn invalid_command_line_exits_with_2() {
     ");
     insta::assert_snapshot!(output("deploy .#packages.x").await, @"
     --- stderr
-    error: invalid value '.#packages.x' for '[FLAKEREF]...': `#packages.x` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`
+    error: invalid value '.#packages.x' for '[FLAKEREF]...': `#packages.x` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`; a VM name must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
 
     For more information, try '--help'.
     --- exit 2

@@ -82,13 +82,13 @@ async fn node_list_includes_nodes_without_facts() {
     let daemon = Daemon::start(Script { nodes: nodes(), ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("node list").await, @"
     NAME      STATE     ROLES                 VMS   VCPUS   MEMORY           DISK
-    a         ready     server,host,builder   3     4/16    2048/65536 MiB   1024/400000 MiB
+    a         ready     server,host,builder   3     4/256   2048/65536 MiB   1024/400000 MiB
     witness   joining   server,unknown        0     0/-     0/- MiB          0/- MiB
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("node list -o wide").await, @"
     NAME      STATE     ROLES                 VMS   VCPUS   MEMORY           DISK              ID   SYSTEM         KVM   HYPERVISORS   KERNEL   NIX      VERSION   SEEN   LABELS
-    a         ready     server,host,builder   3     4/16    2048/65536 MiB   1024/400000 MiB   1    x86_64-linux   yes   qemu,crosvm   6.12.4   2.26.3   0.1.0     2s     zone=a
+    a         ready     server,host,builder   3     4/256   2048/65536 MiB   1024/400000 MiB   1    x86_64-linux   yes   qemu,crosvm   6.12.4   2.26.3   0.1.0     2s     zone=a
     witness   joining   server,unknown        0     0/-     0/- MiB          0/- MiB           2    -              -     -             -        -        -         -      -
     --- exit 0
     ");
@@ -109,6 +109,7 @@ async fn node_list_json_has_all_fields() {
             "builder"
           ],
           "state": "ready",
+          "drained": false,
           "vms": 3,
           "usedVcpus": 4,
           "usedMemoryMib": 2048,
@@ -173,6 +174,7 @@ async fn node_list_json_has_all_fields() {
             "unknown"
           ],
           "state": "joining",
+          "drained": false,
           "vms": 0,
           "usedVcpus": 0,
           "usedMemoryMib": 0,
@@ -247,7 +249,9 @@ async fn status_counts_nodes_and_vms_by_state() {
         "healthy": 3,
         "succeeded": 1
       },
-      "failover": null
+      "failover": null,
+      "problems": null,
+      "problemsTotal": null
     }
     --- exit 0
     "#);
@@ -363,10 +367,11 @@ async fn node_show_lists_details_and_placed_vms() {
     Raft role:    -
     Address:      -
     Labels:       zone=a
-    vCPUs:        4/16
+    vCPUs:        4/256
     Memory:       2048/65536 MiB
     Disk:         1024/400000 MiB
     System:       x86_64-linux, kernel 6.12.4
+    CPUs:         16
     KVM:          yes
     Hypervisors:  qemu, crosvm
     Nix:          2.26.3

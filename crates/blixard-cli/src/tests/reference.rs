@@ -12,7 +12,8 @@ const INTRODUCTION: &str = r#"# CLI reference
 This page is generated from the help text. To update it, run `BLIXARD_UPDATE_SNAPSHOTS=1 cargo test -p blixard-cli reference`.
 
 Results go to standard output. Progress, warnings and errors go to standard error. On a terminal, output is coloured unless
-`NO_COLOR` is set, and tables are truncated to its width unless `-o wide` is given. Piped tables are never truncated.
+`NO_COLOR` is set, and tables fit its width unless `-o wide` is given: long names lose their middle, and then the rightmost
+columns are left out. Piped tables are never truncated.
 Durations take forms such as `90s`, `30min`, `1h30m`, `1.5h` and `1w`.
 
 With `--json`, each error is one line on standard error, after any progress lines (which `-q` suppresses):

@@ -68,7 +68,7 @@ async fn final_screen_has_one_row_per_vm() {
     default/hello  healthy   a  TIME
     shop/idle      stopped   -  TIME
     shop/web       healthy   b  TIME
-    deployed 3 VMs (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
+    deployed 3 VMs
     ");
 }
 

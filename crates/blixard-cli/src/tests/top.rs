@@ -19,7 +19,8 @@ use crate::connect::Target;
 use crate::output::style::Terminal;
 
 /// The host `a` runs two VMs of `shop`. The host `b` is down.
-struct Cluster;
+#[derive(Clone, Copy)]
+pub(super) struct Cluster;
 
 type Reply<T> = Result<Response<T>, Status>;
 
@@ -28,7 +29,12 @@ impl MonitoringService for Cluster {
     async fn health(&self, _: Request<v1::ClusterHealthRequest>) -> Reply<v1::ClusterHealth> {
         let (subject, summary) =
             (Some(v1::problem::Subject::Node("b".into())), "is\n\u{1b}]0;x\u{7}lost".into());
-        let problems = vec![v1::Problem { subject, summary, ..Default::default() }];
+        let problems = vec![v1::Problem {
+            subject,
+            summary,
+            command: "blixard node show b".into(),
+            ..Default::default()
+        }];
         let health = v1::ClusterHealth { problems, problems_total: 1, ..Default::default() };
         Ok(Response::new(v1::ClusterHealth {
             nodes: 2,
@@ -217,8 +223,8 @@ async fn live_table_fits_and_survives_a_daemon_restart() {
         warning: retrying; last update at 2025-11-24T0
         warning: b: the host is down
 
-        NAME      STATUS   NODE  CPU     MEMORY      D
-        shop/web  healthy  a     1.50/2  301/768 M…  -
+        NAME      STATUS   NODE  CPU     MEMORY
+        shop/web  healthy  a     1.50/2  301/768 MiB
         1 of 3 shown; press Ctrl-C to quit
         ");
         serve(&socket, until("2 of 3 shown")).await;
@@ -235,4 +241,33 @@ async fn live_table_fits_and_survives_a_daemon_restart() {
     };
     tokio::join!(biased; daemon, client);
     assert_eq!(shown(), "");
+}
+
+#[tokio::test]
+async fn q_quits_the_live_table() {
+    let daemon = Daemon::start(Script { monitoring: Some(Cluster), ..Script::default() });
+    let socket = daemon.socket();
+    let run = blixard_with(&socket, "top", |environment| {
+        (environment.out_terminal, environment.input_is_terminal) = (Some(small_terminal()), true);
+        environment.input = Box::new(&b"xq"[..]);
+    });
+    assert_eq!(tokio::time::timeout(Duration::from_secs(30), run).await.unwrap().code, 0);
+}
+
+#[tokio::test]
+async fn status_and_node_list_name_the_problems() {
+    let state = v1::NodeState::Draining.into();
+    let nodes = vec![v1::Node { name: "b".into(), state, ..Default::default() }];
+    let nodes = v1::ListNodesResponse { nodes, ..Default::default() };
+    let daemon = Daemon::start(Script { monitoring: Some(Cluster), nodes, ..Script::default() });
+    let status = daemon.blixard("status").await.out;
+    assert!(status.contains("(1 drained)"), "{status}");
+    assert!(
+        status.ends_with("Problems:     1\n  warning: b is lost\n    $ blixard node show b\n"),
+        "{status}"
+    );
+    let json = daemon.blixard("status --json").await.json();
+    assert_eq!((&json["problems"][0]["node"], &json["nodesByState"]["draining"]), (&"b".into(), &1.into()));
+    let listed = daemon.blixard("node list").await;
+    assert!(listed.out.contains("b      drained") && listed.err == "warning: b is lost\n", "{listed}");
 }

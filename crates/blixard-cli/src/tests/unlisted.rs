@@ -30,17 +30,17 @@ async fn deploy_lists_vms_removed_from_flake() {
         || Event::Accepted(Accepted { deployment_id: "0f".repeat(16), vms: Vec::new(), number: 0 });
     insta::assert_snapshot!(output(accepted(), unlisted(false, ""), "").await, @"
     VM default/old: removed from the flake, kept; use `blixard deploy --prune` to delete it
-    deployed 0 VMs (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
+    0 VMs are up to date
     --- exit 0
     ");
     insta::assert_snapshot!(output(accepted(), unlisted(true, ""), "--prune").await, @"
     VM default/old: removed from the flake, pruned; its volumes are kept
-    deployed 0 VMs (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
+    0 VMs are up to date
     --- exit 0
     ");
     insta::assert_snapshot!(output(accepted(), unlisted(false, "its host\nmay write"), "--prune").await, @"
     VM default/old: removed from the flake, cannot be pruned: its host may write
-    deployed 0 VMs (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
+    0 VMs are up to date
     error: could not prune 1 VM
       default/old: removed from the flake, cannot be pruned: its host may write
     --- exit 8
@@ -87,7 +87,7 @@ async fn kept_configuration_is_not_failure() {
     let vm = UnlistedVm { vm: "default/old".to_owned(), removed: false, detail, kept: true, deferred: false };
     insta::assert_snapshot!(output(accepted, Event::Unlisted(Unlisted { vms: vec![vm] }), "--prune").await, @"
     VM default/old: not pruned: still a configuration of the flake
-    deployed 0 VMs (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
+    0 VMs are up to date
     --- exit 0
     ");
 }

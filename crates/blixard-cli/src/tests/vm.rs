@@ -1,6 +1,6 @@
 //! `blixard vm list`, `show` and `history`.
 
-use blixard_proto::v1::{ClosureRef, Desired, Generation, Vm, VmStatus};
+use blixard_proto::v1::{ClosureRef, Desired, Generation, GenerationOutcome, Vm, VmStatus};
 
 use super::daemon::{Daemon, Script};
 
@@ -32,6 +32,9 @@ pub(super) fn generation(number: u64) -> Generation {
         drv: "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-microvm-run.drv".to_owned(),
         deployment_id: "ab".repeat(16),
         at_ms: 1_763_930_000_000 + number * 3_600_000,
+        outcome: GenerationOutcome::Healthy.into(),
+        deployment_number: number + 10,
+        commit: "cd".repeat(20),
         by: "root on alpha".to_owned(),
     }
 }
@@ -99,6 +102,7 @@ async fn vm_list_filters_by_tenant() {
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one snapshot of the whole JSON")]
 async fn vm_list_json_has_all_fields() {
     let hello =
         Vm { generations: vec![generation(1), generation(2)], ..vm("default/hello", VmStatus::Healthy) };
@@ -133,6 +137,9 @@ async fn vm_list_json_has_all_fields() {
             {
               "number": 1,
               "deployment": "abababababababababababababababab",
+              "deploymentNumber": 11,
+              "commit": "cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd",
+              "outcome": "healthy",
               "atMs": 1763933600000,
               "by": "root on alpha",
               "drv": "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-microvm-run.drv",
@@ -147,6 +154,9 @@ async fn vm_list_json_has_all_fields() {
             {
               "number": 2,
               "deployment": "abababababababababababababababab",
+              "deploymentNumber": 12,
+              "commit": "cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd",
+              "outcome": "healthy",
               "atMs": 1763937200000,
               "by": "root on alpha",
               "drv": "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-microvm-run.drv",
@@ -214,6 +224,7 @@ async fn vm_show_lists_generations_newest_first() {
     Node:         a
     Generation:   2
     Deployed:     2025-11-23T22:33:20Z (1h26m ago)
+    Deployment:   12
     Resources:    1 vCPU, 256 MiB of memory
     Interfaces:   -
     Volumes:      -
@@ -273,7 +284,7 @@ async fn invalid_name_fails_before_any_call() {
     "#);
     insta::assert_snapshot!(daemon.blixard("vm stop a/b/c").await, @r#"
     --- stderr
-    error: invalid value 'a/b/c' for '[VM]...': "a/b/c" is not a valid VM name: expected `name` or `tenant/name`
+    error: invalid value 'a/b/c' for '[VM]...': "a/b/c" is not a valid VM name: expected `name` or `tenant/name`; each name must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
 
     For more information, try '--help'.
     --- exit 2
@@ -287,6 +298,14 @@ async fn history_lists_newest_generation_first() {
         number,
         deployment_id: format!("{number:032x}"),
         at_ms: number * 86_400_000,
+        deployment_number: (number - 1) * 4,
+        outcome: match number {
+            1 => GenerationOutcome::Failed,
+            2 => GenerationOutcome::Healthy,
+            _ => GenerationOutcome::Unproven,
+        }
+        .into(),
+        commit: if number > 1 { "cd".repeat(20) } else { String::new() },
         by: if number > 1 { format!("uid {number} on alpha") } else { String::new() },
         ..Generation::default()
     };
@@ -298,10 +317,10 @@ async fn history_lists_newest_generation_first() {
     };
     let daemon = Daemon::start(Script { vms: vec![hello], ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("vm history hello").await, @"
-    GENERATION   STATE               DEPLOYED               BY               DEPLOYMENT                         RUNNER
-    3            target              1970-01-04T00:00:00Z   uid 3 on alpha   00000000000000000000000000000003   -
-    2            running, outdated   1970-01-03T00:00:00Z   uid 2 on alpha   00000000000000000000000000000002   -
-    1            -                   1970-01-02T00:00:00Z   -                00000000000000000000000000000001   -
+    GENERATION   STATE               DEPLOYED               BY               DEPLOYMENT   RUNNER   OUTCOME    COMMIT
+    3            target              1970-01-04T00:00:00Z   uid 3 on alpha   8            -        unproven   cdcdcdcd
+    2            running, outdated   1970-01-03T00:00:00Z   uid 2 on alpha   4            -        healthy    cdcdcdcd
+    1            -                   1970-01-02T00:00:00Z   -                -            -        failed     -
     --- exit 0
     ");
     let json = daemon.blixard("vm history hello -o json").await.out;

@@ -177,7 +177,7 @@ async fn volume_delete_waits_for_host() {
     ");
     insta::assert_snapshot!(stays.blixard("volume delete shop/db").await, @r#"
     --- stderr
-    error: invalid value 'shop/db' for '<VOLUME>': "shop/db" is not a volume: expected `vm:volume` or `tenant/vm:volume`
+    error: invalid value 'shop/db' for '<VOLUME>': "shop/db" is not a volume: expected `vm:volume` or `tenant/vm:volume`; each name must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
 
     For more information, try '--help'.
     --- exit 2

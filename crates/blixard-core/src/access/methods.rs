@@ -123,6 +123,7 @@ pub static METHODS: &[Method] = &[
     change("/blixard.v1.DeploymentService/Abort", DEPLOYER, "deployment abort"),
     change("/blixard.v1.DeploymentService/Rollback", DEPLOYER, "rollback"),
     change("/blixard.v1.DeploymentService/RollbackVm", DEPLOYER, "vm rollback"),
+    read("/blixard.v1.DeploymentService/PreviewRollback", DEPLOYER, "rollback"),
     read("/blixard.v1.VolumeService/List", VIEWER, "volume list"),
     change("/blixard.v1.VolumeService/Delete", DEPLOYER, "volume delete"),
     change("/blixard.v1.VolumeService/Forget", Need::Admin, "volume forget"),

@@ -27,6 +27,15 @@ pub(crate) fn without_console(reason: &str) -> String {
 /// The text that older hosts put between a VM's failure reason and its last console lines.
 const OLD_CONSOLE_TAIL: &str = "; its console said last:\n";
 
+/// Splits a reason into its cause and the guest's last console lines, if it has any.
+#[must_use]
+pub fn split_console(reason: &str) -> (&str, Option<&str>) {
+    let splits = [CONSOLE_TAIL, OLD_CONSOLE_TAIL].into_iter().filter_map(|tail| reason.split_once(tail));
+    splits
+        .min_by_key(|(cause, _)| cause.len())
+        .map_or((reason, None), |(cause, console)| (cause, Some(console)))
+}
+
 /// How a process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProcessExit {
@@ -89,8 +98,7 @@ pub fn describe_failure(
         }
         Some(waiting) => waiting.to_string(),
     };
-    let tail = [CONSOLE_TAIL, OLD_CONSOLE_TAIL].into_iter().filter_map(|tail| reason.find(tail)).min();
-    let (cause, console) = reason.split_at(tail.unwrap_or(reason.len()));
+    let (cause, console) = reason.split_at(split_console(reason).0.len());
     format!("{cause} ({next}){console}")
 }
 

@@ -2,6 +2,7 @@
 
 mod failures;
 mod groups;
+mod history;
 mod rollbacks;
 
 use blixard_types::spec::{Identity, Network, OnFailure, Port, Promote, Protocol, Rollout, VmKind};

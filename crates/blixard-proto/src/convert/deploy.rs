@@ -10,6 +10,7 @@ use blixard_core::state_machine::command::{DeployedVm, VmChange};
 use blixard_core::state_machine::state::ClusterState;
 use blixard_types::{DeploymentId, NodeId, VmId};
 
+use super::vm::vm_status;
 use super::{ConvertError, store_path};
 use crate::v1::{self, deploy_event};
 
@@ -135,11 +136,29 @@ pub fn stage_reached(state: &ClusterState, vm: &VmId, stage: &Stage) -> v1::Depl
         Stage::Runs(node) => (v1::Stage::Runs, name(node), String::new()),
         Stage::Succeeded => (v1::Stage::Succeeded, String::new(), String::new()),
         // Older clients treat an unknown stage as a failure.
-        Stage::Scheduled => (v1::Stage::Stopped, String::new(), "waiting for its schedule".to_owned()),
+        Stage::Scheduled => (v1::Stage::Stopped, String::new(), schedule_detail(state, vm).to_owned()),
         Stage::Stopped => (v1::Stage::Stopped, String::new(), String::new()),
         Stage::Failed(reason) => (v1::Stage::Failed, String::new(), reason.clone()),
         Stage::Superseded => (v1::Stage::Superseded, String::new(), String::new()),
     };
-    let reached = deploy_event::StageReached { vm: vm.to_string(), stage: kind.into(), node, detail };
+    let present = state.vms.get(vm);
+    let healthy =
+        present.filter(|vm| matches!(stage, Stage::Waiting(_) | Stage::Failed(_)) && state.runs_healthy(vm));
+    let reached = deploy_event::StageReached {
+        vm: vm.to_string(),
+        stage: kind.into(),
+        node,
+        detail,
+        healthy_generation: healthy.map(|vm| vm.target.0),
+        group: present.and_then(|vm| vm.rollout.group.as_ref()).map(ToString::to_string).unwrap_or_default(),
+        scheduled: *stage == Stage::Scheduled,
+    };
     v1::DeployEvent { event: Some(deploy_event::Event::Stage(reached)) }
+}
+
+fn schedule_detail(state: &ClusterState, id: &VmId) -> &'static str {
+    match state.vms.get(id).map(|vm| vm_status(state, id, vm, None, None).0) {
+        Some(v1::VmStatus::Failed) => "its last run failed; waiting for its schedule",
+        _ => "waiting for its schedule",
+    }
 }

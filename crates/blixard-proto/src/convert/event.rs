@@ -5,6 +5,9 @@ use blixard_types::{Epoch, GenerationNumber, NodeId, VmId, VolumeName};
 
 use crate::v1;
 
+/// In other cluster managers, a fenced node has been reset.
+const FENCED: &str = "its leases begin; nothing was stopped or reset";
+
 /// Converts an event to its client API form.
 #[must_use]
 pub fn event_view(state: &ClusterState, event: &Event) -> v1::Event {
@@ -80,7 +83,7 @@ fn base_view(event: &Event) -> v1::Event {
         EventKind::NodeDeclaredLost { node: id } => node("node-declared-lost", *id),
         EventKind::NodeLost { node: id } => node("node-lost", *id),
         EventKind::NodeBack { node: id } => node("node-back", *id),
-        EventKind::NodeFenced { node: id } => node("node-fenced", *id),
+        EventKind::NodeFenced { node: id } => with(node("node-fenced", *id), FENCED.to_owned()),
         EventKind::FailoverPaused { server } => {
             v1::Event { node: server.map(|id| id.0), ..of("failover-paused") }
         }

@@ -1,5 +1,6 @@
 //! Converts VMs to their client API form.
 
+use blixard_core::deploy::history::{self, GenerationOutcome};
 use blixard_core::deploy::rollout::runs_on;
 use blixard_core::host::exit::describe_failure;
 use blixard_core::ports::UnixMillis;
@@ -7,7 +8,8 @@ use blixard_core::scheduler::WaitingOn;
 use blixard_core::scheduler::explain::{Explanation, Verdict};
 use blixard_core::scheduler::standby::locations::closure_locations;
 use blixard_core::state_machine::state::{
-    ClosureThere, ClusterState, Deletion, Desired, Generation, HealthStatus, Phase, Run, Unplaced, Vm,
+    ClosureThere, ClusterState, Deletion, DeploymentKind, Desired, Generation, HealthStatus, Phase, Run,
+    Unplaced, Vm,
 };
 use blixard_types::{GenerationNumber, NodeId, VmId};
 
@@ -83,7 +85,7 @@ pub fn vm_view_at(
         generations: vm
             .generations
             .iter()
-            .map(|(number, generation)| generation_view(state, *number, generation))
+            .map(|(number, generation)| generation_view(state, id, vm, *number, generation))
             .collect(),
         spec: state.target_spec(vm).map(spec_to).transpose()?.unwrap_or_default(),
         failures: vm.failures,
@@ -122,8 +124,37 @@ pub fn explanation_view(
         best: name(explanation.best),
         verdicts: explanation.verdicts.iter().map(verdict_view).collect(),
         revision: state.applied.revision().0,
-        asked: state.events.last_asked(id).map(|event| event_view(state, event)),
+        asked: last_change(state, id, vm),
     }
+}
+
+/// The latest request for a VM, unless a rollback or a revert has followed it.
+fn last_change(state: &ClusterState, id: &VmId, vm: &Vm) -> Option<v1::Event> {
+    let asked = state.events.last_asked(id);
+    let latest = state
+        .latest_step(id)
+        .filter(|(_, record, _)| asked.is_none_or(|asked| asked.revision <= record.revision));
+    let rollback = latest.and_then(|(number, record, step)| {
+        let (generation, at, by, detail) = if record.kind != DeploymentKind::Deploy {
+            (step.after, record.started, record.by, format!("deployment {number}"))
+        } else if vm.target != step.after && (step.reverts || vm.rollback.is_some()) {
+            let at = record.end.map_or(record.started, |end| end.at);
+            (vm.target, at, None, format!("generation {} of deployment {number} was undone", step.after))
+        } else {
+            return None;
+        };
+        Some(v1::Event {
+            revision: record.revision.0,
+            at_ms: at.0,
+            kind: "rolled-back".to_owned(),
+            vm: id.to_string(),
+            generation: Some(generation.0),
+            detail,
+            by: by.map(|by| by.named(state)).unwrap_or_default(),
+            ..v1::Event::default()
+        })
+    });
+    rollback.or_else(|| asked.map(|event| event_view(state, event)))
 }
 
 fn verdict_view(verdict: &Verdict) -> v1::NodeVerdict {
@@ -146,9 +177,19 @@ fn verdict_view(verdict: &Verdict) -> v1::NodeVerdict {
 
 fn generation_view(
     state: &ClusterState,
+    id: &VmId,
+    vm: &Vm,
     number: GenerationNumber,
     generation: &Generation,
 ) -> v1::Generation {
+    let outcome = match history::outcome(state, id, vm, number) {
+        GenerationOutcome::Unproven => v1::GenerationOutcome::Unproven,
+        GenerationOutcome::Healthy => v1::GenerationOutcome::Healthy,
+        GenerationOutcome::Succeeded => v1::GenerationOutcome::Succeeded,
+        GenerationOutcome::Failed => v1::GenerationOutcome::Failed,
+        GenerationOutcome::Reverted => v1::GenerationOutcome::Reverted,
+    };
+    let record = history::added_by(state, generation);
     v1::Generation {
         number: number.0,
         closure: Some(closure_to(&generation.closure)),
@@ -156,6 +197,9 @@ fn generation_view(
         deployment_id: generation.deployment.to_string(),
         at_ms: generation.at.0,
         by: generation.by.map(|by| by.named(state)).unwrap_or_default(),
+        outcome: outcome.into(),
+        deployment_number: record.map_or(0, |(number, _)| number),
+        commit: record.and_then(|(_, record)| record.commit.clone()).unwrap_or_default(),
     }
 }
 

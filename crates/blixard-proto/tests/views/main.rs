@@ -10,6 +10,7 @@ use blixard_core::{access, ports, scheduler, state_machine};
 mod fixture;
 
 mod deploy;
+mod history;
 mod placement;
 mod task;
 mod volume;

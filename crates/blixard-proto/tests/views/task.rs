@@ -1,10 +1,11 @@
 //! The runs of a task.
 
+use blixard_core::deploy::rollout::Stage;
 use blixard_core::ports::UnixMillis;
 use blixard_core::state_machine::command::{Command, TaskCommand};
 use blixard_core::state_machine::state::VmReport;
 use blixard_proto::v1::{self, TaskRunStatus, TaskTrigger, VmStatus};
-use blixard_proto::{task_run_view, vm_status};
+use blixard_proto::{stage_reached, task_run_view, vm_status};
 use blixard_types::spec::{Restart, Schedule, VmKind};
 use blixard_types::{GenerationNumber, Spec};
 
@@ -53,4 +54,18 @@ fn cancelled_scheduled_run_leaves_the_task_waiting_for_its_schedule() {
     assert_eq!((run.status(), run.exit_status), (TaskRunStatus::Cancelled, None));
     let status = vm_status(&cluster.state, &vm("job"), cluster.vm("job"), None, None);
     assert_eq!(status, (VmStatus::Stopped, "waiting for its schedule".to_owned()));
+}
+
+#[test]
+fn deployment_names_the_failed_run_of_a_scheduled_task() {
+    let mut cluster = deployed(Some(Schedule { cron: "* * * * *".into(), time_zone: "UTC".into() }));
+    cluster.ok(Command::Task(TaskCommand::Run { vm: vm("job") }));
+    cluster.ok(place("job", 1, 1));
+    cluster.ok(report(1, "job", 1, failed(1, "exited with status 3")));
+    let event = stage_reached(&cluster.state, &vm("job"), &Stage::Scheduled).event;
+    let Some(v1::deploy_event::Event::Stage(reached)) = event else { panic!("{event:?}") };
+    assert_eq!(
+        (reached.scheduled, &*reached.detail),
+        (true, "its last run failed; waiting for its schedule")
+    );
 }

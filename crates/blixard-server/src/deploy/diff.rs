@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use blixard_core::deploy::closure_diff::{self, Inventories, Inventory};
-use blixard_core::deploy::spec_diff;
+use blixard_core::deploy::{history, spec_diff};
 use blixard_core::ports::nix::NixStore;
 use blixard_core::state_machine::apply::Rejection;
 use blixard_core::state_machine::state::ClusterState;
@@ -47,7 +47,7 @@ fn compare_specs(
     };
     let to = request.to.map_or(vm.target, GenerationNumber);
     let (after, new_spec) = generation(to)?;
-    let previous = vm.generations.range(..to).next_back().map(|(&number, _)| number);
+    let previous = history::replaced_by(state, id, vm, to);
     let from =
         request.from.map(GenerationNumber).or(previous).ok_or_else(|| absent(format!("before {to}")))?;
     let (before, old_spec) = generation(from)?;

@@ -65,7 +65,7 @@ async fn until_final(
     events: &Events,
 ) -> Result<(), Status> {
     let mut changes = server.replica.changes();
-    let mut told: BTreeMap<VmId, Stage> = BTreeMap::new();
+    let mut told: BTreeMap<VmId, DeployEvent> = BTreeMap::new();
     let mut since = Waiting::default();
     let (mut rolled_back, mut final_since) = (BTreeSet::new(), None);
     loop {
@@ -75,10 +75,10 @@ async fn until_final(
         for text in new_rollbacks(server, vms, &mut rolled_back) {
             emit(events, Event::Message(Message { text })).await;
         }
-        for (vm, stage, event) in &stages {
-            if told.get(vm) != Some(stage) {
+        for (vm, _, event) in &stages {
+            if told.get(vm) != Some(event) {
                 send(events, event.clone()).await;
-                told.insert(vm.clone(), stage.clone());
+                told.insert(vm.clone(), event.clone());
             }
         }
         let is_final = stages.iter().all(|(_, stage, _)| stage.is_final());

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use blixard_core::access::{Grants, TenantRole};
+use blixard_core::host::exit::split_console;
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state::ClusterState;
 use blixard_proto::hint::with_hint;
@@ -133,6 +134,13 @@ impl Caller {
     #[must_use]
     pub fn redact(&self, state: &ClusterState, text: &str) -> String {
         redact(state, self.grants(), text)
+    }
+
+    /// Like [`Self::redact`], for a text about a VM of `tenant`. Only those who may read its logs get the console lines.
+    #[must_use]
+    pub fn redact_reason(&self, state: &ClusterState, tenant: &TenantName, reason: &str) -> String {
+        let reads_console = self.grants().has(tenant, TenantRole::Operator);
+        self.redact(state, if reads_console { reason } else { split_console(reason).0 })
     }
 }
 

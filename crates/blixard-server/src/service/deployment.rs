@@ -1,23 +1,26 @@
 //! `DeploymentService`: the records of deployments, the control of rollouts, and rollbacks. It needs no builder.
 
+mod preview;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::access::TenantRole;
+use blixard_core::deploy::rollback::Undone;
 use blixard_core::rollout::{self, Wait};
 use blixard_core::state_machine::command::{Command, Control, DeployedVm, Outcome, RolloutCommand};
 use blixard_core::state_machine::state::{ClusterState, Deployment};
 use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_proto::hint::with_hint;
-use blixard_proto::v1::deploy_event::Event;
+use blixard_proto::v1::deploy_event::{Event, Message};
 use blixard_proto::v1::deployment_service_server::DeploymentService;
 use blixard_proto::v1::{
     ControlDeploymentRequest, DeployEvent, DeploymentRecord, GetDeploymentRequest, ListDeploymentsRequest,
-    ListDeploymentsResponse, RollbackRequest, RollbackVmRequest,
+    ListDeploymentsResponse, RollbackPreview, RollbackRequest, RollbackVmRequest,
 };
 use blixard_proto::{deployment_view, vm_id};
 use blixard_types::{DeploymentId, GenerationNumber, RequestId, VmId};
 use futures_util::StreamExt as _;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::{ResponseStream, answers, version};
 use crate::{Caller, Server, deploy};
@@ -107,12 +110,31 @@ impl DeploymentService for DeploymentApi {
             self.server.replica.read(|state| require_deployer(state, &caller, number))?;
         }
         let command = Command::Rollout(RolloutCommand::Rollback { to });
-        let outcome = self.server.ask_for(request, caller.principal(), command).await?;
+        let outcome = match self.server.ask_for(request, caller.principal(), command).await {
+            // The preview's refusal also names what a rollback cannot restore.
+            Err(refused) if refused.code() == Code::FailedPrecondition => {
+                let explained = preview::run(&self.server, &caller, to).await.err();
+                return Err(explained.filter(|status| status.code() == refused.code()).unwrap_or(refused));
+            }
+            outcome => outcome?,
+        };
         // Without `to`, only `apply` knows which VMs the rollback changes.
         if let (None, Outcome::Deployed { vms, .. }) = (to, &outcome) {
             caller.acts_on(audit_object(&caller, vms.iter().map(|one| &one.vm)));
         }
         self.follow(request, caller, outcome)
+    }
+
+    async fn preview_rollback(
+        &self,
+        request: Request<RollbackRequest>,
+    ) -> Result<Response<RollbackPreview>, Status> {
+        let (RollbackRequest { to, .. }, caller) = self.server.called(request)?;
+        self.begin(&[]).await?;
+        if let Some(number) = to {
+            self.server.replica.read(|state| require_deployer(state, &caller, number))?;
+        }
+        preview::run(&self.server, &caller, to).await.map(Response::new)
     }
 
     type RollbackVmStream = ResponseStream<DeployEvent>;
@@ -194,17 +216,23 @@ impl DeploymentApi {
         };
         caller.committed();
         let mut accepted = blixard_proto::accepted(DeploymentId(request.0), &vms);
+        let (number, left) = self.server.replica.read(|state| {
+            let created = state.rollouts.deployments.iter().find(|(_, record)| record.revision == revision);
+            let undone = created.and_then(|(_, record)| Undone::by(record));
+            let left = undone.map(|undone| preview::not_restored(state, &caller, undone));
+            (created.map_or(0, |(number, _)| *number), left.unwrap_or_default())
+        });
         if let Some(Event::Accepted(accepted)) = &mut accepted.event {
-            accepted.number = self.server.replica.read(|state| {
-                let created =
-                    state.rollouts.deployments.iter().find(|(_, record)| record.revision == revision);
-                created.map_or(0, |(number, _)| *number)
-            });
+            accepted.number = number;
         }
         let server = self.server.clone();
         let events = answers(EVENTS_QUEUED, move |events| async move {
             // Ignore a failed send: a caller that disconnects also drops this future.
             let _ = events.send(accepted).await;
+            for change in left {
+                let message = Message { text: format!("warning: not restored: {change}") };
+                let _ = events.send(DeployEvent { event: Some(Event::Message(message)) }).await;
+            }
             deploy::follow(&server, &vms, &events).await
         });
         let server = self.server.clone();

@@ -100,8 +100,8 @@ impl MonitoringService for MonitoringApi {
         &self,
         request: Request<ClusterHealthRequest>,
     ) -> Result<Response<ClusterHealth>, Status> {
-        let caller = self.server.caller(&request)?;
-        self.read(caller, |view| Ok(health::health(view))).await.map(Response::new)
+        let (request, caller) = self.server.called(request)?;
+        self.read(caller, move |view| Ok(health::health(view, request))).await.map(Response::new)
     }
 
     async fn overview(

@@ -64,14 +64,15 @@ impl VmApi {
         self.server.replica.read(|state| {
             let vm = state.vms.get(id).ok_or_else(|| unknown(id))?;
             let waiting = scheduler::plan(state, now).waiting;
-            Ok(redacted(state, caller, vm_view_at(state, id, vm, waiting.get(id), Some(now))?))
+            Ok(redacted(state, caller, id, vm_view_at(state, id, vm, waiting.get(id), Some(now))?))
         })
     }
 }
 
 /// The reason why a VM waits may name the VM that holds its port, device or host.
-fn redacted(state: &ClusterState, caller: &Caller, vm: Vm) -> Vm {
-    Vm { reason: caller.redact(state, &vm.reason), ..vm }
+fn redacted(state: &ClusterState, caller: &Caller, id: &VmId, vm: Vm) -> Vm {
+    let redact = |reason| caller.redact_reason(state, id.tenant(), reason);
+    Vm { reason: redact(&vm.reason), kill_reason: redact(&vm.kill_reason), ..vm }
 }
 
 fn redacted_explanation(
@@ -156,8 +157,11 @@ impl VmService for VmApi {
             let wanted =
                 state.vms.iter().filter(|(id, _)| tenant.as_ref().is_none_or(|one| one == id.tenant()));
             let visible = wanted.filter(|(id, _)| caller.sees(id.tenant()));
-            let vms = visible.map(|(id, vm)| vm_view_at(state, id, vm, waiting.get(id), Some(now)));
-            let vms = vms.map(|vm| vm.map(|vm| redacted(state, &caller, vm))).collect::<Result<_, _>>()?;
+            let vms = visible.map(|(id, vm)| {
+                vm_view_at(state, id, vm, waiting.get(id), Some(now))
+                    .map(|vm| redacted(state, &caller, id, vm))
+            });
+            let vms = vms.collect::<Result<_, _>>()?;
             let (revision, incarnation) = (state.applied.revision().0, state.incarnation().0);
             Ok::<_, Status>(ListVmsResponse { vms, revision, incarnation })
         });

@@ -47,10 +47,10 @@ fn names_with_special_characters_are_rejected() {
 fn name_errors_state_kind_and_problem() {
     let error_of = |text: &str| text.parse::<VmId>().unwrap_err().to_string();
     insta::assert_snapshot!(error_of("Web"), @r#"the VM name "Web" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit"#);
-    insta::assert_snapshot!(error_of(""), @"the VM name is empty");
-    insta::assert_snapshot!(error_of("/web"), @"the tenant name is empty");
-    insta::assert_snapshot!(error_of("a/b/c"), @r#""a/b/c" is not a valid VM name: expected `name` or `tenant/name`"#);
-    insta::assert_snapshot!(error_of(&"a".repeat(64)), @"the VM name has 64 bytes, at most 63 are allowed");
+    insta::assert_snapshot!(error_of(""), @"the VM name is empty; it must be lower-case letters, digits and `-`, beginning and ending with a letter or digit");
+    insta::assert_snapshot!(error_of("/web"), @"the tenant name is empty; it must be lower-case letters, digits and `-`, beginning and ending with a letter or digit");
+    insta::assert_snapshot!(error_of("a/b/c"), @r#""a/b/c" is not a valid VM name: expected `name` or `tenant/name`; each name must be lower-case letters, digits and `-`, beginning and ending with a letter or digit"#);
+    insta::assert_snapshot!(error_of(&"a".repeat(64)), @"the VM name has 64 bytes, at most 63 are allowed; it must be lower-case letters, digits and `-`, beginning and ending with a letter or digit");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use axum::extract::{Path, Request};
 use axum::http::StatusCode;
 use axum::response::Redirect;
+use blixard_proto::v1::{GenerationOutcome, GetVmRequest, RollbackRequest};
 use maud::html;
 use tonic::Status;
 
@@ -12,7 +13,30 @@ use crate::view::widget;
 use crate::{error, login};
 
 pub(super) async fn ask(visit: Context, Path(path): Path<String>) -> PageResult {
-    Ok(form(&visit, &Action::parse(&path).ok_or_else(no_such_page)?, None))
+    let action = Action::parse(&path).ok_or_else(no_such_page)?;
+    Ok(form(&visit, &action, &warnings(&visit, &action).await.unwrap_or_default(), None))
+}
+
+/// What the user should know before a rollback. If that cannot be read, the action itself reports the error.
+async fn warnings(visit: &Visit, action: &Action) -> Option<Vec<String>> {
+    match action {
+        Action::RollBackVm(vm, number) => {
+            let vm = visit.api().vms().get(GetVmRequest { vm: vm.to_string(), stale: true }).await.ok()?;
+            let problem = match vm.get_ref().generations.iter().find(|one| one.number == *number)?.outcome() {
+                GenerationOutcome::Failed => "has failed before",
+                GenerationOutcome::Reverted => "was reverted",
+                GenerationOutcome::Unproven => "has never been healthy",
+                _ => return None,
+            };
+            Some(vec![format!("Generation {number} {problem}.")])
+        }
+        Action::RollBackTo(number) => {
+            let request = RollbackRequest { to: Some(*number), ..RollbackRequest::default() };
+            let preview = visit.api().deployments().preview_rollback(request).await.ok()?.into_inner();
+            Some(preview.not_restored.iter().map(|change| format!("Not restored: {change}.")).collect())
+        }
+        _ => None,
+    }
 }
 
 pub(super) async fn run(
@@ -21,17 +45,18 @@ pub(super) async fn run(
     request: Request,
 ) -> Result<Redirect, Page> {
     let action = Action::parse(&path).ok_or_else(|| error::page(&no_such_page()))?;
-    let failed = |status| form(&visit, &action, Some(&status));
+    let failed = |status| form(&visit, &action, &[], Some(&status));
     visit.session.check_form(request).await.map_err(failed)?;
     Ok(login::redirect(&visit.url, &action.run(visit.api()).await.map_err(failed)?))
 }
 
-fn form(visit: &Visit, action: &Action, error: Option<&Status>) -> Page {
+fn form(visit: &Visit, action: &Action, warnings: &[String], error: Option<&Status>) -> Page {
     let (verb, object, effect) = describe(action);
     let content = html! {
         form.card.panel data-part method="post" action={ "." (visit.location) } {
             h1 #question { (verb) " " (object) "?" }
             p.muted { (effect) }
+            @if !warnings.is_empty() { .notice.warning { @for warning in warnings { p { (warning) } } } }
             (widget::command(&action.command()))
             @if let Some(error) = error { (widget::error(error)) }
             input type="hidden" name="csrf" value=(visit.session.csrf.as_str());

@@ -153,3 +153,43 @@ async fn rollback_targets_the_last_success_of_the_same_flake() {
         );
     }
 }
+
+#[tokio::test]
+async fn console_lines_are_a_block_without_formatting() {
+    let mut client = Client::signed_in().await;
+    let reason = "exited; run `x`; last console output:\nrun `rm`\n<b>";
+    client.api.returns("VmService/Get", &message!(Vm { vm: "a/b", reason }));
+    client.shows("/vms/a/b", "exited; run <code>x</code><figure").await;
+    client.shows("/vms/a/b", "<pre>run `rm`\n&lt;b&gt;</pre>").await;
+}
+
+#[tokio::test]
+async fn failed_generation_is_marked_and_warned_of() {
+    let mut client = Client::signed_in().await;
+    let failed =
+        message!(Generation { number: 2_u64, outcome: GenerationOutcome::Failed, deployment_number: 9_u64 });
+    client
+        .api
+        .returns("VmService/Get", &message!(Vm { vm: "a/b", generation: 3_u64, generations: [failed] }));
+    client.shows("/vms/a/b/generations", ">failed</span>").await;
+    client.shows("/vms/a/b/generations", "deployments/9").await;
+    client.shows("/actions/rollback-vm/a/b/2", "Generation 2 has failed before.").await;
+}
+
+#[tokio::test]
+async fn rollback_dialog_names_what_is_not_restored() {
+    let mut client = Client::signed_in().await;
+    let preview = message!(RollbackPreview { not_restored: ["a/b was deleted".to_owned()] });
+    client.api.returns("DeploymentService/PreviewRollback", &preview);
+    client.shows("/actions/rollback/7", "Not restored: a/b was deleted.").await;
+}
+
+#[tokio::test]
+async fn finished_drain_is_shown_as_drained() {
+    let mut client = Client::signed_in().await;
+    for (vms, state) in [(1_u64, ">draining<"), (0, ">drained<")] {
+        let nodes = vec![message!(NodeOverview { node: message!(Node { state: NodeState::Draining, vms }) })];
+        client.api.returns("MonitoringService/Overview", &OverviewResponse { nodes, total: 1 });
+        client.shows("/nodes", state).await;
+    }
+}

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use blixard_proto::split_console;
 use maud::{Markup, html};
 
 /// The last time that RFC 3339 can express. Guests choose the times in their journals.
@@ -55,11 +56,15 @@ pub(crate) fn without_bidi_controls(text: &str) -> String {
     text.replace(|char| matches!(char, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'), "\u{fffd}")
 }
 
-/// A message of the API, with its `quoted` parts as code.
+/// A message of the API, with its `quoted` parts as code. A guest's console lines follow as a block of plain text.
 pub(crate) fn message(text: &str) -> Markup {
+    let (cause, console) = split_console(text);
     html! {
-        @for (index, part) in plain(text).split('`').enumerate() {
+        @for (index, part) in plain(cause).split('`').enumerate() {
             @if index % 2 == 1 { code { (part) } } @else { (part) }
+        }
+        @if let Some(console) = console {
+            figure.console { figcaption { "Last console output" } pre { (plain(console)) } }
         }
     }
 }

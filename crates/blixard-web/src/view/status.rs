@@ -1,8 +1,8 @@
 //! The words and colours of statuses. The colour is never the only difference between two of them.
 
 use blixard_proto::v1::{
-    DeploymentStatus, DeploymentStepStatus, DiffKind, NodeOverview, NodeState, Severity, TaskRunStatus,
-    VmStatus, VmSummary,
+    DeploymentStatus, DeploymentStepStatus, DiffKind, GenerationOutcome, NodeOverview, NodeState, Severity,
+    TaskRunStatus, VmStatus, VmSummary,
 };
 use maud::{Markup, Render, html};
 
@@ -54,6 +54,9 @@ pub(crate) fn node(overview: &NodeOverview) -> Badge {
     let tone = match state {
         NodeState::Lost => BAD,
         _ if overview.down => return badge(BAD, "unreachable"),
+        NodeState::Draining if overview.node.as_ref().is_some_and(|node| node.vms == 0) => {
+            return badge(WARNING, "drained");
+        }
         NodeState::Ready => GOOD,
         NodeState::Cordoned | NodeState::Draining => WARNING,
         _ => BUSY,
@@ -83,6 +86,17 @@ pub(crate) fn step(status: DeploymentStepStatus) -> Badge {
         _ => IDLE,
     };
     badge(tone, word(status.as_str_name(), "DEPLOYMENT_STEP_STATUS_"))
+}
+
+pub(crate) fn outcome(outcome: GenerationOutcome) -> Option<Badge> {
+    let tone = match outcome {
+        GenerationOutcome::Healthy | GenerationOutcome::Succeeded => GOOD,
+        GenerationOutcome::Failed => BAD,
+        GenerationOutcome::Reverted => WARNING,
+        GenerationOutcome::Unproven => IDLE,
+        GenerationOutcome::Unspecified => return None,
+    };
+    Some(badge(tone, word(outcome.as_str_name(), "GENERATION_OUTCOME_")))
 }
 
 pub(crate) fn run(status: TaskRunStatus) -> Badge {

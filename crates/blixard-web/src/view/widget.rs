@@ -52,7 +52,7 @@ pub(crate) fn empty(title: &str, advice: &str) -> Markup {
 }
 
 pub(crate) fn vm_link(vm: &str) -> Markup {
-    html! { @if !vm.is_empty() { a.name href={ "vms/" (vm) } { (vm_name(vm)) } } }
+    html! { @if !vm.is_empty() { a.name href={ "vms/" (vm) } title=(vm) { (vm_name(vm)) } } }
 }
 
 /// A VM's name, without the default tenant.
@@ -61,7 +61,7 @@ pub(crate) fn vm_name(vm: &str) -> &str {
 }
 
 pub(crate) fn node_link(node: &str) -> Markup {
-    html! { @if !node.is_empty() { a.name href={ "nodes/" (node) } { (node) } } }
+    html! { @if !node.is_empty() { a.name href={ "nodes/" (node) } title=(node) { (node) } } }
 }
 
 pub(crate) fn labels<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>) -> Markup {

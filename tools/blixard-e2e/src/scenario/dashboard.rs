@@ -199,7 +199,7 @@ impl Test<'_> {
         self.browser.await_text(".heading .badge", "cordoned")?;
         self.capture("node")?;
         self.act("drain/n2", "blixard node drain n2")?;
-        self.browser.await_text(".heading .badge", "draining")?;
+        self.browser.await_text(".heading .badge", "drain")?;
         self.act("uncordon/n2", "blixard node uncordon n2")?;
         self.browser.await_text(".heading .badge", "ready")
     }

@@ -74,7 +74,7 @@ fn deploys_with_token(host: &Host) -> anyhow::Result<()> {
     let token = host.await_success("blixard token create admin --address 127.0.0.1:7443")?;
     let variables = format!("BLIXARD_SOCKET=/nonexistent BLIXARD_TOKEN={}", token.trim());
     let message = host.shell(&format!("cd {DIR}/blixard && {variables} nix run .#deploy 2>&1"))?;
-    ensure!(message.contains("using BLIXARD_TOKEN") && message.contains("deployed 1 VM"), "{message}");
+    ensure!(message.contains("using BLIXARD_TOKEN") && message.contains("1 VM is up to date"), "{message}");
     Ok(())
 }
 

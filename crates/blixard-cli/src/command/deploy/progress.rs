@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_proto::split_console;
 use blixard_proto::v1::deploy_event::{Accepted, BuildLog, Building, Event, Planned, StageReached};
 use blixard_proto::v1::{DeployedVm, Stage, VmAddress, VmChange};
 use blixard_types::derivation_name;
@@ -11,9 +12,10 @@ use tokio::time::Instant;
 
 use super::super::progress::{Reporter, bar};
 use super::board::{Board, Report, State};
+use super::outcome::{Outcome, stage_line};
 use super::unlisted::Unlisted;
 use crate::output::network::Port;
-use crate::output::{change, count, indent_below, json, lines, one_line, stage};
+use crate::output::{change, count, json, lines, one_line, stage};
 
 /// The command whose events are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,16 +61,6 @@ pub(super) struct Progress {
     is_sent: bool,
     /// The live table on a terminal, and when the commit was confirmed.
     board: Option<(Board, Instant)>,
-}
-
-/// The result of a deployment.
-pub(super) struct Outcome {
-    pub(super) operation: Operation,
-    pub(super) deployment: json::Deployment,
-    /// One line for each VM that is not healthy.
-    pub(super) unhealthy: Vec<String>,
-    /// How many of the unhealthy VMs are pending, not failed.
-    pub(super) pending: usize,
 }
 
 impl Progress {
@@ -250,7 +242,16 @@ impl Progress {
         reporter.status_line(&format!("building [{}] {done}/{expected}{current}", bar(done, expected)));
     }
 
-    fn stage(&mut self, reporter: &mut Reporter<'_>, reached: StageReached) {
+    fn stage(&mut self, reporter: &mut Reporter<'_>, mut reached: StageReached) {
+        // A VM that failed with the deployed generation has failed, even if it is healthy at the moment.
+        let is_deployed =
+            |vm: &DeployedVm| vm.vm == reached.vm && Some(vm.generation) == reached.healthy_generation;
+        if reached.healthy_generation.is_some()
+            && reached.stage() == Stage::Failed
+            && self.accepted.iter().flat_map(|accepted| &accepted.vms).any(is_deployed)
+        {
+            reached.healthy_generation = None;
+        }
         // When its wait for a host times out, the daemon repeats the reason of `Placing` as a failure.
         let was_waiting =
             |last: &StageReached| last.stage() == Stage::Placing && last.detail == reached.detail;
@@ -261,12 +262,23 @@ impl Progress {
         }
         let state = state(reached.stage());
         if let Some((board, since)) = &mut self.board {
-            let stage = if self.pending.contains(&reached.vm) { "pending" } else { stage(reached.stage) };
+            let (state, stage) = match state {
+                State::Failed if self.pending.contains(&reached.vm) => (state, "pending"),
+                State::Failed if reached.healthy_generation.is_some() => (State::Good, "healthy"),
+                State::Good if reached.scheduled => (state, "scheduled"),
+                _ => (state, stage(reached.stage)),
+            };
             let report = Report { state, stage, node: &reached.node, detail: &reached.detail };
             board.update(&reached.vm, report, since.elapsed());
         }
-        if self.board.is_none() || state == State::Failed {
-            self.line(reporter, stage_line(&reached, &self.pending));
+        // A change of health alone is not printed.
+        let is_repeated = self.reached.get(&reached.vm).is_some_and(|last| {
+            (last.stage, &last.node, &last.detail) == (reached.stage, &reached.node, &reached.detail)
+        });
+        if !is_repeated && (self.board.is_none() || state == State::Failed) {
+            // The console lines are printed once, with the result.
+            let cause = split_console(&reached.detail).0;
+            self.line(reporter, stage_line(&reached, self.pending.contains(&reached.vm), cause));
         }
         self.reached.insert(reached.vm.clone(), reached);
     }
@@ -275,14 +287,12 @@ impl Progress {
         let number = self.number();
         let accepted = self.accepted.take().unwrap_or_default();
         let mut vms = Vec::with_capacity(accepted.vms.len());
-        let mut unhealthy = Vec::new();
+        let mut stages = Vec::with_capacity(accepted.vms.len());
         for vm in accepted.vms {
             let reached = self.reached.remove(&vm.vm);
-            let stage = reached.as_ref().map_or(Stage::Unspecified, StageReached::stage);
-            if !is_good(stage) {
-                let line = reached.as_ref().map(|reached| stage_line(reached, &self.pending));
-                unhealthy.push(line.unwrap_or_else(|| format!("{}: no status was reported", vm.vm)));
-            }
+            stages.push(
+                reached.clone().unwrap_or_else(|| StageReached { vm: vm.vm.clone(), ..Default::default() }),
+            );
             let address = self.addresses.remove(&vm.vm).unwrap_or_default();
             vms.push(deployed(vm, reached, address));
         }
@@ -290,13 +300,14 @@ impl Progress {
         Outcome {
             operation: self.operation,
             deployment: json::Deployment { deployment, number, good, vms, unlisted },
-            unhealthy,
-            pending: self.pending.len(),
+            stages,
+            pending: self.pending,
         }
     }
 }
 
 fn deployed(vm: DeployedVm, reached: Option<StageReached>, address: VmAddress) -> json::DeployedVm {
+    let healthy_generation = reached.as_ref().and_then(|reached| reached.healthy_generation);
     let (stage, node, detail) = match reached {
         Some(reached) => (Some(stage(reached.stage)), json::some(reached.node), json::some(reached.detail)),
         None => (None, None, None),
@@ -308,6 +319,7 @@ fn deployed(vm: DeployedVm, reached: Option<StageReached>, address: VmAddress) -
         stage,
         node,
         detail,
+        healthy_generation,
         address: json::some(address.address),
         dns_name: json::some(address.dns_name),
         ports: address.ports.into_iter().map(Port::from).collect(),
@@ -322,7 +334,7 @@ fn state(stage: Stage) -> State {
     }
 }
 
-fn is_good(stage: Stage) -> bool {
+pub(super) fn is_good(stage: Stage) -> bool {
     matches!(stage, Stage::Healthy | Stage::Runs | Stage::Succeeded | Stage::Stopped)
 }
 
@@ -337,19 +349,4 @@ fn accepted_line(DeployedVm { vm, generation, change: made }: &DeployedVm) -> St
         Ok(VmChange::Unchanged) => format!("VM {vm}: unchanged (generation {generation})"),
         _ => format!("VM {vm}: generation {generation} ({})", change(*made)),
     }
-}
-
-fn stage_line(reached: &StageReached, pending: &BTreeSet<String>) -> String {
-    let on = if reached.node.is_empty() { String::new() } else { format!(" on {}", reached.node) };
-    let what = match reached.stage() {
-        Stage::Failed if pending.contains(&reached.vm) => "pending".to_owned(),
-        Stage::Checking => format!("running{on}, checking health"),
-        _ => format!("{}{on}", stage(reached.stage)),
-    };
-    let why = if reached.detail.is_empty() {
-        String::new()
-    } else {
-        format!(": {}", indent_below(&reached.detail, 2))
-    };
-    format!("{}: {what}{why}", reached.vm)
 }

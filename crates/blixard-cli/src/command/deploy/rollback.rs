@@ -1,18 +1,21 @@
 //! `blixard rollback` and `blixard vm rollback`. They print their progress and result like `blixard deploy`.
 
+use std::io::{Read, Write as _};
 use std::pin::Pin;
 
-use blixard_proto::v1::{RollbackRequest, RollbackVmRequest};
+use blixard_proto::v1::{RollbackPreview, RollbackRequest, RollbackVmRequest};
 use blixard_types::VmId;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::progress::Progress;
 use super::wait::{self, Deadline};
 use super::{INTERRUPT_WAIT, conclude, interrupted, lost, read_events, with_background_hint};
 use crate::args::deployment::{RollbackArgs, RollbackWait, VmRollbackArgs};
 use crate::command::deployment::explain_unimplemented;
-use crate::command::{Session, request_id, vm};
+use crate::command::{Session, call, keys, request_id, unconfirmed, vm};
 use crate::error::{ErrorKind, Failure};
+use crate::flake::is_source_of;
+use crate::output::{Format, deployment, json};
 
 /// Repeating a rollback that was committed would undo one more deployment.
 pub(super) const UNCONFIRMED_HINT: &str =
@@ -26,12 +29,76 @@ enum Scope<'a> {
     Vm { vm: &'a VmId, generation: Option<u64> },
 }
 
+/// `keyboard` is standard input, if the command can ask a question there.
 pub(in crate::command) async fn flake(
     session: &mut Session<'_, '_>,
     args: &RollbackArgs,
+    keyboard: Option<Box<dyn Read + Send>>,
     interrupt: Interrupt<'_>,
 ) -> Result<(), Failure> {
+    match preview(session, args).await? {
+        Some(preview) if args.dry_run => return write_preview(session, &preview),
+        Some(preview) => {
+            let is_own =
+                preview.deployment.as_ref().is_some_and(|one| is_source_of(&args.own_flake, &one.source));
+            match keyboard.filter(|_| !is_own && !args.confirm) {
+                Some(keyboard) => confirm(session, args, &preview, keyboard).await?,
+                None => session.reporter.line(deployment::undone(session.out, "undoing", &preview)),
+            }
+        }
+        None if args.dry_run => {
+            return Err(Failure::new(
+                ErrorKind::Refused,
+                "this daemon cannot preview a rollback; nothing was changed",
+            )
+            .hint("upgrade blixardd on this node and on every server"));
+        }
+        None => {}
+    }
     Box::pin(run(session, Scope::Flake { to: args.to }, args.wait, interrupt)).await
+}
+
+/// Returns `None` if the daemon is too old.
+async fn preview(session: &Session<'_, '_>, args: &RollbackArgs) -> Result<Option<RollbackPreview>, Failure> {
+    let (deadline, mut client) = (Deadline::after(args.wait.timeout), session.history());
+    let request = call(RollbackRequest { to: args.to, ..RollbackRequest::default() });
+    tokio::select! {
+        biased;
+        response = client.preview_rollback(request) => match response {
+            Ok(response) => Ok(Some(response.into_inner())),
+            Err(status) if status.code() == Code::Unimplemented => Ok(None),
+            Err(status) => Err(status.into()),
+        },
+        () = deadline.reached() => Err(deadline.not_committed()),
+    }
+}
+
+fn write_preview(session: &mut Session<'_, '_>, preview: &RollbackPreview) -> Result<(), Failure> {
+    if session.format == Format::Json {
+        return json::write(session.out, &deployment::preview_json(preview));
+    }
+    Ok(writeln!(session.out, "{}", deployment::preview_lines(session.out, preview).join("\n"))?)
+}
+
+async fn confirm(
+    session: &mut Session<'_, '_>,
+    args: &RollbackArgs,
+    shown: &RollbackPreview,
+    keyboard: Box<dyn Read + Send>,
+) -> Result<(), Failure> {
+    let lines = deployment::preview_lines(session.out, shown).join("\n");
+    session.reporter.ask(format_args!("{lines}\nIt was not deployed from this directory. Roll back?"));
+    if !keys::is_confirmed(keyboard).await {
+        return Err(unconfirmed());
+    }
+    if preview(session, args).await?.is_some_and(|now| now.undone == shown.undone) {
+        return Ok(());
+    }
+    Err(Failure::new(
+        ErrorKind::Refused,
+        "another deployment or rollback has started meanwhile; nothing was changed",
+    )
+    .hint("run the command again"))
 }
 
 pub(in crate::command) async fn vm(

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::progress::{Operation, Outcome, Progress};
+use super::outcome::{Outcome, verb};
+use super::progress::{Operation, Progress};
 use super::rollback::UNCONFIRMED_HINT;
 use super::{DeployError, Session, finish, journal, unlisted};
 use crate::error::{ErrorKind, Failure};
@@ -20,8 +21,8 @@ enum TimeoutError {
     Unchanged(Duration),
     #[error("timed out after {}, before the cluster confirmed that the deployment was committed", duration(*.0))]
     Unconfirmed(Duration),
-    #[error("timed out after {}; the deployment was committed, but {unhealthy} of {} {verb} not healthy yet\n  {list}", duration(*timeout), count(total, "VM"), verb = if *unhealthy == 1 { "is" } else { "are" })]
-    NotHealthy { timeout: Duration, unhealthy: usize, total: usize, list: String },
+    #[error("timed out after {}; the deployment was committed, but {problem}\n  {}", duration(*timeout), report.join("\n  "))]
+    Unfinished { timeout: Duration, problem: String, report: Vec<String> },
 }
 
 /// The time limit of the whole command.
@@ -60,7 +61,7 @@ impl Deadline {
         if self.caused(&failure) { self.not_committed() } else { failure }
     }
 
-    fn not_committed(self) -> Failure {
+    pub(super) fn not_committed(self) -> Failure {
         Failure::new(ErrorKind::Unfinished, TimeoutError::Unchanged(self.timeout))
             .hint("run the command again with a longer `--timeout`")
     }
@@ -87,20 +88,23 @@ pub(super) async fn timed_out(
         ));
     }
     let good = progress.are_all_good();
-    let mut outcome = progress.end(good);
+    let outcome = progress.end(good);
     if good {
-        return finish(session, outcome);
+        return finish(session, outcome).await;
     }
-    journal::append_excerpts(session, &outcome.deployment.vms, &mut outcome.unhealthy).await;
-    let Outcome { deployment, unhealthy, .. } = outcome;
+    let mut report = outcome.report("");
+    journal::append_excerpts(session, &outcome.deployment.vms, &mut report).await;
     // The timeout takes precedence over an error in writing the output.
-    let _ = write_json(session, &deployment);
-    let error = TimeoutError::NotHealthy {
-        timeout: deadline.timeout,
-        unhealthy: unhealthy.len(),
-        total: deployment.vms.len(),
-        list: unhealthy.join("\n  "),
+    let _ = write_json(session, &outcome.deployment);
+    let problem = match outcome.unhealthy() {
+        0 => "has not finished; no VM is unhealthy".to_owned(),
+        unhealthy => format!(
+            "{unhealthy} of {} {} not healthy yet",
+            count(outcome.stages.len(), "VM"),
+            verb(unhealthy)
+        ),
     };
+    let error = TimeoutError::Unfinished { timeout: deadline.timeout, problem, report };
     Err(Failure::new(ErrorKind::Unfinished, error).hint(FOLLOW_HINT))
 }
 
@@ -108,11 +112,10 @@ pub(super) async fn timed_out(
 pub(super) fn committed(session: &mut Session<'_, '_>, outcome: &Outcome) -> Result<(), Failure> {
     let deployment = &outcome.deployment;
     let written = write_json(session, deployment);
-    let vms = count(deployment.vms.len(), "VM");
     session.reporter.line(format_args!(
-        "committed the {} of {vms} ({})",
+        "committed the {} of {}",
         outcome.operation.noun(),
-        deployment.deployment
+        outcome.subject()
     ));
     session.reporter.line(format_args!("hint: {FOLLOW_HINT}"));
     let left = unlisted::not_removed(&deployment.unlisted);

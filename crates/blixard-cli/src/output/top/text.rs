@@ -15,13 +15,7 @@ pub(crate) fn summary(Top { health, .. }: &Top) -> String {
         (health.nodes.saturating_sub(health.nodes_down), health.vms.saturating_sub(health.vms_idle));
     let totals = format!("{up}/{} nodes up, {}/{active} VMs healthy", health.nodes, health.vms_healthy);
     let Some(first) = health.problems.first() else { return format!("{totals}, no problems") };
-    let deployment = first.deployment.map(|number| format!("deployment {number}"));
-    let subject = first.node.as_deref().or(first.vm.as_deref()).or(deployment.as_deref()).unwrap_or_default();
-    format!(
-        "{totals}, {}: {}",
-        count(health.problems_total, "problem"),
-        cell(&format!("{subject} {}", first.summary))
-    )
+    format!("{totals}, {}: {}", count(health.problems_total, "problem"), cell(&first.text()))
 }
 
 /// Why rows have no measurements.

@@ -3,7 +3,7 @@
 use blixard_proto::v1::deployment_service_server::DeploymentService;
 use blixard_proto::v1::{
     ControlDeploymentRequest, DeployEvent, DeploymentRecord, GetDeploymentRequest, ListDeploymentsRequest,
-    ListDeploymentsResponse, RollbackRequest, RollbackVmRequest,
+    ListDeploymentsResponse, RollbackPreview, RollbackRequest, RollbackVmRequest,
 };
 use futures_util::{StreamExt as _, stream};
 use tonic::{Request, Response, Status};
@@ -63,6 +63,13 @@ impl DeploymentService for Services {
         let RollbackRequest { request_id, to } = request.into_inner();
         self.record(format!("rollback to {to:?}, id of {} bytes", request_id.len()));
         Ok(self.rolled_back())
+    }
+
+    async fn preview_rollback(
+        &self,
+        _: Request<RollbackRequest>,
+    ) -> Result<Response<RollbackPreview>, Status> {
+        self.script.preview.clone().map(Response::new).ok_or_else(|| Status::unimplemented(""))
     }
 
     type RollbackVmStream = Streamed<DeployEvent>;

@@ -160,7 +160,8 @@ impl ClusterState {
     }
 
     /// Whether the VM's target generation is healthy on a host that is online and should keep running it.
-    pub(crate) fn runs_healthy(&self, vm: &Vm) -> bool {
+    #[must_use]
+    pub fn runs_healthy(&self, vm: &Vm) -> bool {
         let Run::Placed { phase: Phase::Running { generation, health }, .. } = &vm.run else { return false };
         *generation == vm.target
             && *health == HealthStatus::Healthy

@@ -377,9 +377,9 @@ fn decode_error_names_unknown_or_invalid_field() {
     envelope: unsupported version 3; this server reads versions 1 to 2
     command: unknown to this server
     request_id: expected 16 bytes, got 5
-    vm: the VM name is empty
+    vm: the VM name is empty; it must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
     vm: the VM name "Web" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
-    vm: "a/b/c" is not a valid VM name: expected `name` or `tenant/name`
+    vm: "a/b/c" is not a valid VM name: expected `name` or `tenant/name`; each name must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
     vm: the tenant name ".." must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
     vm: the VM name ".." must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
     vm: the VM name "web " must be lower-case letters, digits and `-`, beginning and ending with a letter or digit

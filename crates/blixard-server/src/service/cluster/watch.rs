@@ -143,14 +143,15 @@ pub(in crate::service) fn visible(state: &ClusterState, caller: &Caller, event: 
         return Some(event);
     }
     let object = if event.kind.starts_with("secret-") { &event.detail } else { &event.vm };
-    let is_visible = match object.split_once('/') {
-        Some((tenant, _)) => tenant.parse().is_ok_and(|tenant| caller.sees(&tenant)),
-        None => {
-            event.node.is_some()
-                || ["failover-", "incarnation-"].iter().any(|kind| event.kind.starts_with(kind))
-        }
+    let detail = if let Some((tenant, _)) = object.split_once('/') {
+        let tenant = tenant.parse().ok().filter(|tenant| caller.sees(tenant))?;
+        caller.redact_reason(state, &tenant, &event.detail)
+    } else {
+        let is_visible = event.node.is_some()
+            || ["failover-", "incarnation-"].iter().any(|kind| event.kind.starts_with(kind));
+        is_visible.then(|| caller.redact(state, &event.detail))?
     };
-    is_visible.then(|| Event { detail: caller.redact(state, &event.detail), ..event })
+    Some(Event { detail, ..event })
 }
 
 async fn send(

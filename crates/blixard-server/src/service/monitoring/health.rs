@@ -5,7 +5,9 @@ use std::cmp::Reverse;
 use blixard_core::rollout;
 use blixard_core::state_machine::state::{Deployment, FlakeIdentity, Node};
 use blixard_proto::v1::problem::Subject;
-use blixard_proto::v1::{ClusterHealth, DeploymentRecord, DeploymentStatus, Problem, Severity, VmStatus};
+use blixard_proto::v1::{
+    ClusterHealth, ClusterHealthRequest, DeploymentRecord, DeploymentStatus, Problem, Severity, VmStatus,
+};
 use blixard_types::NodeId;
 
 use super::view::{Allocations, ClusterView, VmRow, is_lost};
@@ -16,7 +18,7 @@ const PROBLEMS_MAX: usize = 50;
 /// and adds no record, so the failure may remain the latest record indefinitely.
 pub(super) const FAILURE_SHOWN_MS: u64 = 24 * 3_600_000;
 
-pub(super) fn health(view: &ClusterView<'_>) -> ClusterHealth {
+pub(super) fn health(view: &ClusterView<'_>, request: ClusterHealthRequest) -> ClusterHealth {
     let state = view.state;
     let (used, mut total) = (state.usage_by_host(), Allocations::default());
     for (id, node) in state.nodes.iter().filter(|(_, node)| !is_lost(view.state, node)) {
@@ -28,7 +30,8 @@ pub(super) fn health(view: &ClusterView<'_>) -> ClusterHealth {
             && (row.status == VmStatus::Healthy || row.status == VmStatus::Running && state.is_task(row.vm))
     };
     let is_idle = |row: &&VmRow<'_>| matches!(row.status, VmStatus::Stopped | VmStatus::Succeeded);
-    let (problems, problems_total) = problems(view, &vms);
+    let (problems, problems_total) =
+        problems(view, &vms, if request.all_problems { usize::MAX } else { PROBLEMS_MAX });
     ClusterHealth {
         stale: view.observed.stale.clone().unwrap_or_default(),
         leader: view.raft.leader.map(|leader| state.name_of(leader)).unwrap_or_default(),
@@ -47,18 +50,16 @@ pub(super) fn health(view: &ClusterView<'_>) -> ClusterHealth {
 }
 
 /// Returns the most severe problems, and the number of all. At each severity, likely causes precede their effects.
-fn problems(view: &ClusterView<'_>, vms: &[VmRow<'_>]) -> (Vec<Problem>, u64) {
+fn problems(view: &ClusterView<'_>, vms: &[VmRow<'_>], max: usize) -> (Vec<Problem>, u64) {
     let mut problems: Vec<_> = quorum_problem(view).into_iter().chain(failover_problem(view)).collect();
     problems.extend(view.state.nodes.iter().filter_map(|(id, node)| node_problem(view, *id, node)));
     problems.extend(deployment_problems(view));
     let mut affected: Vec<_> = vms.iter().filter_map(|row| Some((row.problem?, row))).collect();
     let total = problems.len() + affected.len();
     affected.sort_by_key(|(severity, _)| Reverse(*severity));
-    problems.extend(
-        affected.into_iter().take(PROBLEMS_MAX).map(|(severity, row)| vm_problem(view, severity, row)),
-    );
+    problems.extend(affected.into_iter().take(max).map(|(severity, row)| vm_problem(view, severity, row)));
     problems.sort_by_key(|problem| Reverse(problem.severity));
-    problems.truncate(PROBLEMS_MAX);
+    problems.truncate(max);
     (problems, total as u64)
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the health summary and the lists, on a cluster with the server n1 and the hosts n2 and n3.
 
+mod console;
 mod hosts;
 
 use blixard_core::access::Grants;
@@ -101,7 +102,7 @@ impl Inputs {
 
     fn problems(&self) -> Vec<String> {
         let line = |one: &Problem| format!("{:?} {:.40} ({})", one.severity(), one.summary, one.command);
-        health::health(&self.view()).problems.iter().map(line).collect()
+        health::health(&self.view(), ClusterHealthRequest::default()).problems.iter().map(line).collect()
     }
 
     /// Each node as `NAME:VM,VM`.
@@ -127,7 +128,7 @@ async fn totals_leave_out_down_hosts() {
     bench.log.append(Command::SetDesired { vm: bench.deployed("shop/old", 64), desired: Desired::Stopped });
     let mut inputs = Inputs::of(&bench);
     let totals = |inputs: &Inputs| {
-        let health = health::health(&inputs.view());
+        let health = health::health(&inputs.view(), ClusterHealthRequest::default());
         let memory = health.memory_mib.unwrap();
         [
             health.nodes_down,
@@ -234,8 +235,12 @@ async fn responses_are_bounded_and_report_totals() {
         run(&bench, &format!("app-{number}"), 2 + number % 2, unhealthy(&"é".repeat(300)));
     }
     let inputs = Inputs::of(&bench);
-    let health = health::health(&inputs.view());
+    let health = health::health(&inputs.view(), ClusterHealthRequest::default());
     assert_eq!((health.problems.len(), health.problems_total), (50, 60));
+    assert_eq!(
+        health::health(&inputs.view(), ClusterHealthRequest { all_problems: true }).problems.len(),
+        60
+    );
     let second =
         overview::nodes(&inputs.view(), &OverviewRequest { offset: 1, limit: 1, ..Default::default() })
             .unwrap();

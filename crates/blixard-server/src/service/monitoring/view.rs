@@ -7,13 +7,13 @@ use blixard_core::ports::consensus::RaftStatus;
 use blixard_core::scheduler::WaitingOn;
 use blixard_core::state_machine::state::{ClusterState, Node, Presence, Role, Usage, Vm};
 use blixard_proto::v1::{Allocation, Severity, VmStatus, VmSummary};
-use blixard_proto::vm_status;
+use blixard_proto::{split_console, vm_status};
 use blixard_types::{NodeId, VmId};
 
 use super::probe::Observation;
 use crate::Caller;
 
-/// A reason may end with many lines of console output, and a page has up to 12,000 reasons.
+/// A page has up to 12,000 reasons.
 const REASON_MAX_CHARS: usize = 240;
 /// The limits for free disk space are those of `blixard doctor`.
 const FREE_BYTES_CRITICAL: u64 = 1 << 30;
@@ -96,10 +96,11 @@ impl ClusterView<'_> {
         }
     }
 
+    /// The cause without the console lines, which viewers may not read and lists have no room for.
     pub(super) fn reason(&self, row: &VmRow<'_>) -> String {
         let (_, reason) = vm_status(self.state, row.id, row.vm, self.waiting.get(row.id), Some(self.now));
         // Redaction comes first, because it does not recognise half a name.
-        let mut reason = self.caller.redact(self.state, &reason);
+        let mut reason = self.caller.redact(self.state, split_console(&reason).0);
         if let Some((end, _)) = reason.char_indices().nth(REASON_MAX_CHARS) {
             reason.replace_range(end.., "…");
         }

@@ -30,9 +30,19 @@ pub(crate) async fn list(page: VmPage) -> Page {
             }
         };
         let size = one.closure.as_ref().map(|closure| bytes(closure.nar_size));
-        cells![one.number, state, format::time(one.at_ms), one.by, optional(size), actions]
+        let deployment = html! {
+            @if one.deployment_number > 0 {
+                a href={ "deployments/" (one.deployment_number) } { "#" (one.deployment_number) } " "
+            }
+            @if !one.commit.is_empty() { code { (format::commit(&one.commit)) } }
+        };
+        let outcome = optional(status::outcome(one.outcome()));
+        cells![one.number, state, outcome, deployment, format::time(one.at_ms), one.by, optional(size), actions]
     });
-    let table = widget::table(["Generation", "Status", "Deployed", "By", "Closure", "Actions"], rows);
+    let table = widget::table(
+        ["Generation", "Status", "Outcome", "Deployment", "Deployed", "By", "Closure", "Actions"],
+        rows,
+    );
     page.tab("Generations", "blixard vm history", &table)
 }
 

@@ -96,7 +96,7 @@ fn drain_moves_guests_sequentially(trio: &Trio, host: &Host, queried: &Host) -> 
     let begun = trio.watch.now();
     let printed = queried.run_ok(&["blixard", "node", "drain", "--deadline", "10m", host.name()])?;
     figure(SCENARIO.name, "both guests have moved", begun, trio.watch.now());
-    ensure!(printed.contains("draining, 0 VMs"), "{printed}");
+    ensure!(printed.contains("drained, 0 VMs"), "{printed}");
     ensure!(state_of(queried, host)? == "draining");
     for ((guest, before), downs) in guests.into_iter().zip(&before).zip(downs) {
         let shown = guest.await_status("healthy")?;
@@ -180,7 +180,7 @@ fn unplaceable_vm_stays_until_deadline(trio: &Trio, queried: &Host) -> anyhow::R
     let drain = ["blixard", "node", "drain", "--max-parallel", "2", "--deadline", "5s", &from];
     let printed = queried.run_ok(&drain)?;
     figure(SCENARIO.name, "empty after a deadline of 5 s", began, trio.watch.now());
-    ensure!(printed.contains("draining, 0 VMs"), "{printed}");
+    ensure!(printed.contains("drained, 0 VMs"), "{printed}");
     let waits = guest.await_status("pending")?;
     let reason = field(&waits, "reason").as_str().unwrap_or_default();
     ensure!(reason.contains("accepts no new VMs"), "{waits}");

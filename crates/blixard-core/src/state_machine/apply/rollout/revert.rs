@@ -114,7 +114,7 @@ impl ClusterState {
     }
 
     /// Whether the VM is a task without a schedule. Returning it to an earlier generation would run that again.
-    pub(super) fn runs_once(&self, vm: &Vm) -> bool {
+    pub(crate) fn runs_once(&self, vm: &Vm) -> bool {
         self.is_task(vm) && self.target_spec(vm).is_some_and(|spec| spec.schedule.is_none())
     }
 }

@@ -67,7 +67,7 @@ impl ClusterState {
     }
 
     /// With a policy, two tenants may use the same name for different flakes.
-    fn is_same_flake(&self, one: &Deployment, other: &Deployment) -> bool {
+    pub(crate) fn is_same_flake(&self, one: &Deployment, other: &Deployment) -> bool {
         let shares_tenant = || {
             let scope = self.flake_scope(one.vms());
             other.vms().any(|vm| scope.contains(vm))

@@ -16,7 +16,7 @@ use super::super::liveness::{Liveness, PROBES_MAX, Round};
 use super::*;
 
 /// n2 runs an older version. n3 is behind this channel, and never responds without one.
-struct Hosts(Option<Channel>);
+pub(super) struct Hosts(pub(super) Option<Channel>);
 
 impl ConsoleAccess for Hosts {
     fn of(&self, _: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
@@ -98,8 +98,8 @@ async fn health_without_quorum_names_the_dead_server_within_a_second() {
         (MonitoringApi::new(bench.server.clone(), Arc::new(Hosts(None))), Caller::unrestricted());
     let both = async {
         tokio::try_join!(
-            api.read(caller.clone(), |view| Ok(health::health(view))),
-            api.read(caller.clone(), |view| Ok(health::health(view)))
+            api.read(caller.clone(), |view| Ok(health::health(view, ClusterHealthRequest::default()))),
+            api.read(caller.clone(), |view| Ok(health::health(view, ClusterHealthRequest::default())))
         )
     };
     let (health, _) = tokio::time::timeout(Duration::from_millis(1100), both).await.unwrap().unwrap();

@@ -221,6 +221,7 @@ fn deployments() -> Vec<Case> {
         rejected(case("DeploymentService/Resume", Deployer, Object, &control)),
         rejected(case("DeploymentService/Abort", Deployer, Object, &control)),
         rejected(case("DeploymentService/Rollback", Deployer, Object, &rollback)),
+        rejected(case("DeploymentService/PreviewRollback", Deployer, Object, &rollback)),
         rejected(case("DeploymentService/RollbackVm", Deployer, Object, &rollback_vm)),
     ]
 }

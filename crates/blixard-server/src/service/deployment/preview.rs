@@ -1,0 +1,111 @@
+//! The preview of a rollback, and its refusals.
+
+use std::collections::BTreeMap;
+
+use blixard_core::deploy::rollback::{self, Undone};
+use blixard_core::state_machine::apply::{Rejection, RolloutRejection};
+use blixard_core::state_machine::state::{ClusterState, Deployment};
+use blixard_proto::hint::with_hint;
+use blixard_proto::v1::{DeploymentRecord, RollbackPreview};
+use blixard_types::RequestId;
+use tonic::Status;
+
+use super::{find, view};
+use crate::{Caller, Server, status};
+
+pub(super) async fn run(
+    server: &Server,
+    caller: &Caller,
+    to: Option<u64>,
+) -> Result<RollbackPreview, Status> {
+    let (request, now) = (RequestId(server.entropy.id()), server.clock.wall());
+    // The checks of a rollback visit every VM, so they must not block `apply`.
+    let (state, caller) = (server.replica.read(ClusterState::clone), caller.clone());
+    let previewed = tokio::task::spawn_blocking(move || {
+        match rollback::preview(state.clone(), to, caller.principal(), request, now) {
+            Ok(record) => describe(&state, &caller, record.as_ref()),
+            Err(rejection) => Err(refusal(&state, &caller, &rejection)),
+        }
+    });
+    previewed.await.map_err(|error| Status::internal(format!("cannot preview the rollback: {error}")))?
+}
+
+fn describe(
+    state: &ClusterState,
+    caller: &Caller,
+    record: Option<&Deployment>,
+) -> Result<RollbackPreview, Status> {
+    let (record, undone) = record
+        .and_then(|record| Some((record, Undone::by(record)?)))
+        .ok_or_else(|| Status::internal("the preview of the rollback has no record"))?;
+    let (number, waiting) = (undone.named(), BTreeMap::new());
+    let named = view(state, caller, number, find(state, number)?, &waiting);
+    let visible = undone.records(state).filter(|(_, one)| one.vms().any(|vm| caller.sees(vm.tenant())));
+    Ok(RollbackPreview {
+        deployment: Some(DeploymentRecord { steps: Vec::new(), removed: Vec::new(), ..named }),
+        undone: visible.map(|(number, _)| number).collect(),
+        steps: view(state, caller, 0, record, &waiting).steps,
+        not_restored: not_restored(state, caller, undone),
+    })
+}
+
+/// What a rollback cannot restore in the caller's tenants.
+pub(super) fn not_restored(state: &ClusterState, caller: &Caller, undone: Undone) -> Vec<String> {
+    let left = undone.not_restored(state).into_iter().filter(|change| caller.sees(change.vm().tenant()));
+    left.map(|change| change.to_string()).collect()
+}
+
+/// `apply` compares only the generations of existing services, so its "nothing to do" may hide other changes.
+fn refusal(state: &ClusterState, caller: &Caller, rejection: &Rejection) -> Status {
+    let (undone, problem) = match *rejection {
+        Rejection::Rollout(RolloutRejection::NothingToUndo { number }) => (
+            Undone { from: number, to: None },
+            format!(
+                "undoing deployment {number} would change nothing, because a rollback cannot undo these changes"
+            ),
+        ),
+        Rejection::Rollout(RolloutRejection::AlreadyThere { number }) => (
+            Undone { from: number.saturating_add(1), to: Some(number) },
+            format!(
+                "a rollback cannot undo these changes since deployment {number}, and there are no others"
+            ),
+        ),
+        _ => return status::rejection(rejection),
+    };
+    let left = not_restored(state, caller, undone);
+    if left.is_empty() {
+        return status::rejection(rejection);
+    }
+    let text = format!("{problem}:\n{}", status::listed(left.iter()).join("\n"));
+    with_hint(
+        Status::failed_precondition(text),
+        "check out the earlier version of the flake, and run `blixard plan`",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::leader::leases::tests::bench::{Bench, OPEN};
+
+    #[tokio::test]
+    async fn preview_names_the_deployment_and_changes_nothing() {
+        let bench = Bench::elected(None);
+        bench.deployed("web", 64);
+        bench.deployed("web", 128);
+        let before = bench.server.replica.read(ClusterState::clone);
+        let preview = run(&bench.server, &Caller::unrestricted(), None).await.unwrap();
+        assert_eq!((preview.deployment.unwrap().number, preview.undone), (2, vec![2]));
+        assert_eq!((preview.steps[0].generation_before, preview.steps[0].generation), (Some(2), 1));
+        assert!(bench.server.replica.read(|state| *state == before));
+    }
+
+    #[tokio::test]
+    async fn refusal_names_the_changes_that_remain() {
+        let bench = Bench::elected(None);
+        bench.deployed_on(OPEN);
+        let vm = bench.deployed("new", 64);
+        let refused = run(&bench.server, &Caller::unrestricted(), None).await.unwrap_err();
+        assert!(refused.message().ends_with(&format!(":\n{vm} was added, and is not deleted")), "{refused}");
+    }
+}
