@@ -3,8 +3,10 @@
 //! The format of a token is `blx1.<secret>.<pin>.<address>[,<address>…]`. The secret authenticates the user, the pin
 //! authenticates the cluster, and the addresses locate its servers. Secret and pin are base64url without padding.
 //!
-//! All servers share one key, which is derived from the cluster key. A token therefore survives the rotation of the CA
-//! and the replacement of servers.
+//! All servers derive the listener's keys from one seed. A token therefore survives the rotation of the CA and the
+//! replacement of servers.
+
+mod certificates;
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -12,17 +14,17 @@ use std::{fmt, io};
 
 use blixard_types::{NodeAddress, Sha256Hash};
 use data_encoding::BASE64URL_NOPAD;
-use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair, PKCS_ED25519};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::crypto::ring::default_provider;
-use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::version::TLS13;
 use rustls::{CertificateError, DigitallySignedStruct, ServerConfig, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, client, server};
 
+use self::certificates::Certificates;
 use crate::tls::{TlsSetupError, acceptor, builder_of_clients, connector};
 use crate::token::{KeyPin, TokenSecret, trimmed};
 
@@ -30,8 +32,6 @@ use crate::token::{KeyPin, TokenSecret, trimmed};
 const HASH_DOMAIN: &[u8] = b"blixard-api-token-v1\0";
 /// The name in the listener's certificate.
 const SERVER_NAME: &str = "blixard";
-/// The PKCS #8 encoding of an Ed25519 key, up to its seed (RFC 8410, section 7).
-const PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
 /// The token with which a client finds a cluster, authenticates it, and acts as a user.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,7 +101,7 @@ impl fmt::Display for AccessToken {
     }
 }
 
-/// The TLS server of the API listener. Its self-signed certificate depends only on the seed.
+/// The TLS server of the API listener. Its self-signed certificates depend only on the seed.
 #[derive(Clone)]
 pub struct ApiTls {
     acceptor: TlsAcceptor,
@@ -114,26 +114,22 @@ pub struct ApiTls {
 pub enum ApiTlsError {
     #[error("cannot create the certificate of the API listener")]
     Certificate(#[from] rcgen::Error),
+    #[error("cannot derive the P-256 key of the API listener")]
+    P256,
     #[error("cannot configure TLS for the API listener")]
     Settings(#[from] rustls::Error),
 }
 
 impl ApiTls {
-    /// Creates the key and the certificate from `ClusterKey::derive("api-tls")`.
+    /// Creates the keys and the certificates from `ClusterKey::derive("api-tls")`.
     pub fn new(seed: [u8; 32]) -> Result<Self, ApiTlsError> {
-        let private = PrivatePkcs8KeyDer::from([PKCS8_PREFIX.as_slice(), &seed].concat());
-        let key = KeyPair::from_pkcs8_der_and_sign_algo(&private, &PKCS_ED25519)?;
-        // The default validity is fixed and lasts for millennia, and the serial number is a hash of the key.
-        let mut parameters = CertificateParams::new([SERVER_NAME.to_owned()])?;
-        parameters.distinguished_name.push(DnType::CommonName, SERVER_NAME);
-        parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        let certificate = parameters.self_signed(&key)?;
+        let certificates = Certificates::new(&seed)?;
+        let (pin, certificate_pem) = (pin_of(certificates.pinned()?)?, certificates.pem());
         let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
             .with_protocol_versions(&[&TLS13])?
             .with_no_client_auth()
-            .with_single_cert(vec![certificate.der().clone()], private.into())?;
-        let pin = pin_of(certificate.der())?;
-        Ok(Self { acceptor: acceptor(config), pin, certificate_pem: certificate.pem() })
+            .with_cert_resolver(Arc::new(certificates));
+        Ok(Self { acceptor: acceptor(config), pin, certificate_pem })
     }
 
     #[must_use]
@@ -141,7 +137,7 @@ impl ApiTls {
         self.pin
     }
 
-    /// The certificate, for clients that cannot pin a key.
+    /// The Ed25519 certificate and then the P-256 one, for clients that cannot pin a key.
     #[must_use]
     pub fn certificate_pem(&self) -> String {
         self.certificate_pem.clone()
@@ -170,7 +166,7 @@ fn pin_of(certificate: &CertificateDer<'_>) -> Result<KeyPin, rustls::Error> {
 /// Why a client cannot connect to an API listener.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiClientError {
-    /// The server belongs to another cluster, or is not an API listener.
+    /// The server belongs to another cluster, has rotated its key, or is not an API listener.
     #[error("the server's key does not match the token")]
     WrongKey,
     #[error("the TLS handshake failed")]

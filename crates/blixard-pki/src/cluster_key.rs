@@ -131,7 +131,7 @@ impl ClusterKey {
     }
 }
 
-fn mac(key: &[u8], data: &[u8]) -> [u8; 32] {
+pub(crate) fn mac(key: &[u8], data: &[u8]) -> [u8; 32] {
     let mut tag = [0; 32];
     tag.copy_from_slice(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), data).as_ref());
     tag
