@@ -30,7 +30,7 @@ use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
 pub use caller::{Caller, is_root_or_declared_admin};
-pub(crate) use identity::token_id;
+pub(crate) use identity::{TokenCall, token_id};
 pub use identity::{ApiClient, LOGIN, LocalLogin};
 pub use observer::CallObserver;
 
@@ -188,6 +188,9 @@ impl Gate {
         }
         let Call { method, credential, .. } = call;
         let record = Record::new(Arc::clone(&self.server), method, identity.principal, credential.token());
+        if credential.token().is_some() {
+            request.extensions_mut().insert(TokenCall);
+        }
         let caller = Caller::admitted(identity.principal, identity.grants, record);
         let validity = identity.revocable.then(|| Validity::new(self.clone(), credential, &caller));
         request.extensions_mut().insert(caller.clone());

@@ -32,6 +32,10 @@ const NEW_TOKEN: &str = "ask an admin for a new one from `blixard token create`"
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalLogin(pub String);
 
+/// Present in the extensions of a request that an API token has authenticated.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TokenCall;
+
 /// A connection to the TLS API listener. Present in the extensions of its requests.
 #[derive(Debug, Clone)]
 pub struct ApiClient {

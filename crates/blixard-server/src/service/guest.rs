@@ -1,5 +1,7 @@
 //! `GuestService`: relays sessions and journal queries to a VM's host.
 
+mod leaderless;
+
 use std::sync::Arc;
 
 use blixard_core::access::TenantRole;
@@ -15,8 +17,10 @@ use blixard_types::{NodeId, VmId};
 use futures_util::{StreamExt as _, stream};
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use self::leaderless::Deadline;
 use super::ResponseStream;
 use super::console::ConsoleAccess;
+use crate::gate::TokenCall;
 use crate::{Server, status};
 
 pub struct GuestApi {
@@ -33,6 +37,7 @@ impl GuestService for GuestApi {
         &self,
         request: Request<Streaming<GuestInput>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
+        let has_token = request.extensions().get::<TokenCall>().is_some();
         let (mut input, caller) = self.server.called(request)?;
         let Some(GuestInput { input: Some(Input::Open(open)) }) = input.message().await? else {
             return Err(Status::invalid_argument("the first message must be `open`"));
@@ -49,8 +54,9 @@ impl GuestService for GuestApi {
         let input = stream::iter([first]).chain(input.filter_map(|message| std::future::ready(message.ok())));
         let failed = self.explain_failure(vm, host);
         let mut client = self.hosts.guests_of(host).await.map_err(&failed)?;
-        let output = client.session(input).await.map_err(&failed)?.into_inner();
-        Ok(Response::new(Box::pin(output.map(move |message| message.map_err(&failed)))))
+        let deadline = Deadline::new(has_token.then(|| self.server.clone()));
+        let output = client.session(deadline.input(input)).await.map_err(&failed)?.into_inner();
+        Ok(Response::new(deadline.output(output.map(move |message| message.map_err(&failed)))))
     }
 
     async fn journal(

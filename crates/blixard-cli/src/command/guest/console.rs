@@ -186,10 +186,17 @@ async fn relay(
         std::future::pending().await
     };
     let receive = async {
-        while let Ok(Output::Data(bytes)) = outputs.next().await {
-            display.show(&bytes)?;
+        loop {
+            match outputs.next().await {
+                Ok(Output::Data(bytes)) => display.show(&bytes)?,
+                // Other errors are normal when the VM or a daemon restarts.
+                Err(status) if status.message().contains("API token") => {
+                    display.notice(&one_line(status.message()));
+                    return Ok(());
+                }
+                _ => return Ok(()),
+            }
         }
-        Ok(())
     };
     tokio::select! {
         result = send => result,
