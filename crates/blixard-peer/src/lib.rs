@@ -21,7 +21,7 @@ pub use channels::{ChannelKind, Channels, Link};
 pub use client::GrpcPeers;
 pub use dialer::{DialError, Dialer, PlainDialer, configure};
 pub use keepalive::Keepalive;
-pub use server::{PeerService, configure_server, service};
+pub use server::{CANCELLED_CALLS_MAX, PeerService, configure_server, service};
 
 /// The maximum size of a Raft message between nodes. Append messages are about 1 MiB and snapshot chunks are smaller.
 /// The rest leaves space for a final command of almost 1 MiB.

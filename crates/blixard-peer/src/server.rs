@@ -15,6 +15,10 @@ use crate::MAX_MESSAGE_BYTES;
 use crate::dialer::WINDOW_BYTES;
 use crate::keepalive;
 
+/// How many cancelled calls may arrive before a listener has accepted them. One more closes the connection. A node that
+/// was stalled receives at once all the calls that timed out meanwhile, so the HTTP/2 layer's default of 20 is too low.
+pub const CANCELLED_CALLS_MAX: usize = 1024;
+
 /// The server implementation of the gRPC service `RaftService`.
 pub struct PeerService {
     endpoint: SharedPeerEndpoint,
@@ -41,6 +45,7 @@ pub fn configure_server(server: Server) -> Server {
         .http2_keepalive_timeout(Some(keepalive::BULK_MAX))
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(2 * WINDOW_BYTES)
+        .http2_max_pending_accept_reset_streams(Some(CANCELLED_CALLS_MAX))
 }
 
 fn status(refusal: &PeerRefusal) -> Status {

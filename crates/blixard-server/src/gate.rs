@@ -5,6 +5,7 @@
 //! is about, so it checks that one with [`Caller::require`].
 
 mod caller;
+mod drained;
 mod identity;
 mod limits;
 mod observer;
@@ -36,6 +37,7 @@ pub use observer::CallObserver;
 
 use crate::audit::AuditResult;
 use crate::{LocalUser, Server};
+use drained::Drains;
 use identity::{Credential, Identity};
 use limits::{Account, Limits};
 use observer::ObservedCall;
@@ -62,6 +64,7 @@ pub enum Listener {
 pub struct Gate {
     server: Arc<Server>,
     limits: Arc<Limits>,
+    drains: Drains,
     fixed_limit: Option<RateLimit>,
     observer: Option<Arc<dyn CallObserver>>,
 }
@@ -77,7 +80,7 @@ pub struct Guarded {
 impl Gate {
     #[must_use]
     pub fn new(server: Server) -> Self {
-        Self { server: Arc::new(server), limits: Arc::default(), fixed_limit: None, observer: None }
+        Self { server: Arc::new(server), limits: Arc::default(), drains: Drains::default(), fixed_limit: None, observer: None }
     }
 
     /// Uses `limit` instead of the policy's rate limits. For benchmarks.
@@ -257,12 +260,13 @@ impl tower::Service<Request<Body>> for Guarded {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
         let (listener, routes) = (self.listener, self.routes.clone());
         let method = methods::find(request.uri().path());
         if method.is_some_and(|method| self.is_internal(method, &request)) {
             return Box::pin(routes.oneshot(request));
         }
+        let mut request = request.map(|body| self.gate.drains.wrap(body));
         let credential = Credential::take(listener, &mut request);
         let Some(method) = method else {
             return Box::pin(std::future::ready(Ok(self.unknown_method(&credential).into_http())));

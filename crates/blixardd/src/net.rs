@@ -3,6 +3,7 @@
 pub(crate) mod api_listener;
 pub(crate) mod cluster;
 mod connection_limit;
+pub(crate) mod http2;
 pub(crate) mod incoming;
 pub(crate) mod join;
 pub(crate) mod local;

@@ -1,5 +1,7 @@
 //! Tests of the gate in front of real services.
 
+mod connection;
+
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 

@@ -94,7 +94,7 @@ pub(super) async fn local(
         .add_service(InterceptedService::new(network.service(), admit_root))
         .add_service(InterceptedService::new(usage, admit_root))
         .add_service(console::service(Arc::new(Journalctl::new("journalctl")), &state_dir));
-    tonic::transport::Server::builder()
+    crate::net::http2::socket_server()
         .layer(InterceptorLayer::new(move |request| access.admit(request)))
         .serve_with_incoming(gate.guard(Listener::Socket, routes), incoming(listener))
         .await?;

@@ -134,7 +134,7 @@ async fn local(
     socket_access: SocketAccess,
 ) -> Result<(), RunError> {
     let servers = &servers;
-    tonic::transport::Server::builder()
+    crate::net::http2::socket_server()
         .layer(InterceptorLayer::new(move |request| socket_access.admit(request)))
         .add_service(Forwarded::<VmServiceServer<()>>::to(servers))
         .add_service(Forwarded::<GuestServiceServer<()>>::to(servers))

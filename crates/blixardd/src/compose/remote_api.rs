@@ -10,14 +10,11 @@ use tokio::net::TcpListener;
 
 use super::RunError;
 use crate::net::api_listener::incoming;
+use crate::net::http2::api_server;
 
 /// The file in the data directory from which generic clients get the listener's certificate.
 pub(super) const CERTIFICATE_FILE: &str = "api.crt";
 
-/// Maximum number of concurrent calls on one connection.
-const STREAMS_MAX: u32 = 256;
-/// How often a silent client is pinged, and how long it has to respond. A laptop may sleep during `logs -f`.
-const KEEPALIVE: Duration = Duration::from_secs(30);
 const KEY_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The attempt after which the wait for the cluster key is logged. Earlier ones are normal while a cluster starts.
 const KEY_ATTEMPT_LOGGED: u32 = 4;
@@ -39,10 +36,7 @@ pub(super) async fn serve(
     if let Err(error) = std::fs::write(&certificate, tls.certificate_pem()) {
         tracing::warn!(%error, file = %certificate.display(), "cannot write the API's certificate");
     }
-    tonic::transport::Server::builder()
-        .max_concurrent_streams(STREAMS_MAX)
-        .http2_keepalive_interval(Some(KEEPALIVE))
-        .http2_keepalive_timeout(Some(KEEPALIVE))
+    api_server()
         .serve_with_incoming(services, incoming(listener, tls))
         .await?;
     Ok(())

@@ -1,5 +1,6 @@
 //! Calls a daemon's TLS listener at a fixed rate, whether or not earlier calls have finished.
 
+use std::error::Error as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -64,6 +65,8 @@ struct Figures {
     latencies: Vec<f64>,
     /// The number of calls that the rate limit refused.
     limited: u32,
+    /// The number of calls that failed because the server closed the connection. The next call opens a new one.
+    disconnected: u32,
     /// The time until the last response.
     seconds: f64,
 }
@@ -72,6 +75,8 @@ impl Figures {
     fn record(&mut self, (result, took): (Result<(), Status>, Duration)) -> anyhow::Result<()> {
         match result {
             Ok(()) => self.latencies.push(took.as_secs_f64() * 1000.0),
+            // A status that the server sent has no source.
+            Err(status) if status.source().is_some() => self.disconnected += 1,
             Err(status) => {
                 ensure!(status.code() == Code::ResourceExhausted, "a call failed: {status}");
                 self.limited += 1;

@@ -10,6 +10,7 @@ use super::Size;
 use crate::bench::Outcome;
 use crate::bench::outcome::{Better, Limit, NO_LIMIT, Rounds};
 use crate::bench::servers::{cluster_status, form_cluster, leader_address};
+use crate::step;
 
 /// `flooder` has the default rate limit.
 const POLICY: &str = r#"{ outputs = _: { blixard.cluster = {
@@ -31,6 +32,7 @@ struct Calls {
     /// Of the successful calls, in milliseconds.
     latencies: Vec<f64>,
     limited: u32,
+    disconnected: u32,
     seconds: f64,
 }
 
@@ -95,6 +97,7 @@ pub(super) fn measure(
         writes.push((flooded_writes, quiet_writes));
         let flood = Calls::read(client, "flood")?;
         ensure!(flood.limited > 0, "the flood was not rate-limited");
+        step::say(&format!("{} calls of the flood lost their connection", flood.disconnected));
         slowest_flood = slowest_flood.min(flood.rate()?);
     }
 
@@ -141,6 +144,7 @@ fn round(client: &Host, size: &Size, flooded: bool) -> anyhow::Result<[Calls; 2]
     ))?;
     let results = [Calls::read(client, "reads")?, Calls::read(client, "writes")?];
     ensure!(results.iter().all(|calls| calls.limited == 0), "the other user was rate-limited");
+    ensure!(results.iter().all(|calls| calls.disconnected == 0), "the other user lost a connection");
     Ok(results)
 }
 
