@@ -1,4 +1,4 @@
-//! `rollout`: failed requests and the duration of a rolling update, and the time that `plan` takes.
+//! `rollout`: failed requests during rolling updates and daemon restarts, and the time that an update and `plan` take.
 //!
 //! One host runs three replicas of a web server without a hypervisor. docs/reference/benchmarks.md describes the method.
 
@@ -15,7 +15,7 @@ use crate::step;
 
 pub(super) const BENCH: Bench = Bench {
     name: "rollout",
-    measures: "rolling update of 3 replicas: failed requests and duration; unchanged `plan` compared with `deploy`",
+    measures: "rolling update of 3 replicas: failed requests and duration; daemon restart under load; unchanged `plan` compared with `deploy`",
     run,
 };
 
@@ -27,6 +27,9 @@ const WEB: Web<'_> = Web { version: "first", replicas: 3, boot_seconds: 3, updat
 const MIN_HEALTHY_SECONDS: f64 = 10.0;
 const ROUNDS: u32 = 2;
 const PLAN_ROUNDS: u32 = 31;
+const RESTARTS_PER_ROUND: u32 = 3;
+/// How long the load continues after a restart. It covers the new daemon's first health checks.
+const AFTER_RESTART_SECONDS: u32 = 8;
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     let (rounds, binaries, name) = if std::env::var_os(SMOKE_VARIABLE).is_some() {
@@ -48,6 +51,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     let mut outcome = Outcome::new(name, rounds);
     let pairs = step::step("planning and deploying without changes", || plan_and_deploy(host, flake))?;
     step::step("updating the replicas", || updates(host, rounds, &mut outcome))?;
+    step::step("restarting the daemon", || daemon_restarts(host, rounds, &mut outcome))?;
     let metric = "unchanged plan / unchanged deploy";
     outcome.add_rounds(&Rounds { metric, unit: "ms", pairs, must: 1.0, goal: 1.0 });
     test_cluster.end()?;
@@ -84,12 +88,8 @@ fn updates(host: &Host, rounds: u32, outcome: &mut Outcome) -> anyhow::Result<()
         durations.push(timed(host, &["blixard", "deploy", flake])?);
         client.await_version(version)?;
     }
-    let requests = client.stop()?;
+    count_failures(client, "failed requests", outcome)?;
     step::say(&format!("restarts: {restarts:.2} s; rollouts: {durations:.2?} s"));
-    step::say(&format!("{} requests succeeded; failed: {:?}", requests.pages.len(), requests.failures));
-
-    let failed = f64::from(u32::try_from(requests.failures.len())?);
-    outcome.add_limit(&Limit { metric: "failed requests", unit: "", ours: failed, must: 0.0 }, Better::Lower);
     for (metric, baseline, must, goal) in [
         ("rollout / restarts + minHealthy", restarts + observation, 1.25, 1.0),
         ("rollout / guest boots + minHealthy", guests_alone, NO_LIMIT, NO_LIMIT),
@@ -97,5 +97,24 @@ fn updates(host: &Host, rounds: u32, outcome: &mut Outcome) -> anyhow::Result<()
         let pairs = durations.iter().map(|&duration| (duration, baseline)).collect();
         outcome.add_rounds(&Rounds { metric, unit: "s", pairs, must, goal });
     }
+    Ok(())
+}
+
+fn daemon_restarts(host: &Host, rounds: u32, outcome: &mut Outcome) -> anyhow::Result<()> {
+    let client = Client::start(host)?;
+    for _ in 0..rounds * RESTARTS_PER_ROUND {
+        host.run_ok(&["systemctl", "restart", "blixardd"])?;
+        host.await_success("blixard vm list")?;
+        host.run_ok(&["sleep", &AFTER_RESTART_SECONDS.to_string()])?;
+    }
+    count_failures(client, "failed requests, daemon restarts", outcome)
+}
+
+/// Stops the client, and adds a row that allows no failed request.
+fn count_failures(client: Client<'_>, metric: &str, outcome: &mut Outcome) -> anyhow::Result<()> {
+    let requests = client.stop()?;
+    step::say(&format!("{} requests succeeded; failed: {:?}", requests.pages.len(), requests.failures));
+    let failed = f64::from(u32::try_from(requests.failures.len())?);
+    outcome.add_limit(&Limit { metric, unit: "", ours: failed, must: 0.0 }, Better::Lower);
     Ok(())
 }
