@@ -47,6 +47,14 @@ with subtest("the guest has its secret and its SSH host key"):
     assert query("secret list")["secrets"][0]["usedBy"] == ["default/web"]
     assert machine.execute("blixard secret delete db-password")[0] == 6
 
+with subtest("rotating the cluster key keeps the guest, its secret and its SSH host key"):
+    main_pid = "systemctl show --value --property=MainPID blixard-vm-default-web-run.service"
+    before = (machine.succeed(main_pid), query("vm host-key web"))
+    rotated = query("cluster rotate-key")
+    assert rotated["finished"] and rotated["secrets"] == 1, rotated
+    assert machine.succeed("printf swordfish | blixard secret set db-password").endswith("version 1; unchanged\n")
+    assert (machine.succeed(main_pid), query("vm host-key web")) == before
+
 with subtest("durations and sizes with units are stored as numbers"):
     spec = query("vm show web")["spec"]
     assert (spec["stopTimeoutMs"], spec["resources"]["overheadMib"]) == (90000, 1536), spec

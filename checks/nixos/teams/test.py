@@ -72,3 +72,12 @@ with subtest("a revoked token is refused"):
     token_id = next(token["id"] for token in listed if token["user"] == "ci")
     server.succeed(f"blixard token revoke {token_id}")
     assert "revoked" in refused("ci", "vm list", 4)
+
+with subtest("rotating the API's key needs a confirmation, and replaces all tokens"):
+    status, output = server.execute("blixard cluster rotate-api-key")
+    assert status == 6 and "alice" in output, output
+    succeed("alice", "vm list")
+    server.succeed("blixard cluster rotate-api-key --confirm")
+    assert "key was rotated" in refused("alice", "vm list", 4)
+    tokens["alice"] = server.succeed("blixard token create alice --address server:7443").strip()
+    assert "hello" in succeed("alice", "vm list")

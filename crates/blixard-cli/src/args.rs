@@ -15,6 +15,7 @@ pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod plan;
 pub(crate) mod rotate_ca;
+pub(crate) mod rotate_key;
 pub(crate) mod secret;
 pub(crate) mod selector;
 pub(crate) mod task;

@@ -31,6 +31,7 @@ mod placement;
 mod progress;
 mod proxy;
 mod rotate_ca;
+mod rotate_key;
 mod secret;
 mod status;
 mod targets;
@@ -269,6 +270,8 @@ async fn cluster_command(session: &mut Session<'_, '_>, command: ClusterCommand)
         ClusterCommand::Network(command) => network::run(session, command).await,
         ClusterCommand::Backup(args) => backup::run(session, args).await,
         ClusterCommand::RotateCa(args) => rotate_ca::run(session, args).await,
+        ClusterCommand::RotateKey(args) => rotate_key::cluster_key(session, args).await,
+        ClusterCommand::RotateApiKey(args) => rotate_key::api_key(session, args).await,
         ClusterCommand::Status { digest } => cluster::status(session, digest).await,
         ClusterCommand::Preemption { to } => placement::preemption(session, to).await,
     }

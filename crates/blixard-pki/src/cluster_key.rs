@@ -4,8 +4,11 @@
 //! cluster key ─ HKDF-SHA256 ─┬─ "fingerprint"              names the key in the cluster state
 //!                            ├─ "secret/TENANT/NAME"       ChaCha20-Poly1305 key of one secret
 //!                            ├─ "secret-nonce/TENANT/NAME" HMAC key that derives the nonce from the value
-//!                            └─ "ssh-host-key/TENANT/VM"   Ed25519 seed of one VM
+//!                            ├─ "ssh-host-key/TENANT/VM"   Ed25519 seed of one VM
+//!                            └─ "api-tls"                  seed of the API listener's keys
 //! ```
+//!
+//! After a rotation, the cluster uses different keys of this type for secrets, host keys and the API.
 
 use std::fmt;
 

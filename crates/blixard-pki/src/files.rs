@@ -6,7 +6,7 @@
 //! ca.key    the CA key                          servers only
 //! node.pem  this node's key and certificate     one file, so that renewal replaces both atomically
 //! next.key  a key awaiting its certificate      while joining or renewing
-//! cluster-*.key  the cluster key, by fingerprint  servers only
+//! cluster-*.key  cluster and API keys, by fingerprint  servers only
 //! rotation/ the next CA and this node's key     while the CA is being rotated
 //! ```
 

@@ -31,8 +31,8 @@ use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
 pub use caller::{Caller, is_root_or_declared_admin};
-pub(crate) use identity::{TokenCall, token_id};
 pub use identity::{ApiClient, LOGIN, LocalLogin};
+pub(crate) use identity::{TokenCall, token_id};
 pub use observer::CallObserver;
 
 use crate::audit::AuditResult;
@@ -80,7 +80,13 @@ pub struct Guarded {
 impl Gate {
     #[must_use]
     pub fn new(server: Server) -> Self {
-        Self { server: Arc::new(server), limits: Arc::default(), drains: Drains::default(), fixed_limit: None, observer: None }
+        Self {
+            server: Arc::new(server),
+            limits: Arc::default(),
+            drains: Drains::default(),
+            fixed_limit: None,
+            observer: None,
+        }
     }
 
     /// Uses `limit` instead of the policy's rate limits. For benchmarks.

@@ -4,6 +4,7 @@
 //! because the files are a few kilobytes and rarely written.
 
 mod cluster_key;
+mod reencrypt;
 mod rotation;
 
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -22,7 +23,8 @@ use tokio::sync::watch;
 use tonic::Status;
 use tonic::transport::Channel;
 
-pub use cluster_key::follow_cluster_key;
+pub(crate) use reencrypt::Encrypted;
+pub use reencrypt::follow_cluster_key;
 pub(crate) use rotation::begin_rotation;
 pub use rotation::{RotationServers, TrustError, follow_rotation};
 

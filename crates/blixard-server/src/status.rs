@@ -2,6 +2,7 @@
 
 mod list;
 mod rollout;
+mod secret;
 
 use std::error::Error as _;
 use std::fmt::Write as _;
@@ -12,7 +13,7 @@ use blixard_core::ports::nix::{
 };
 use blixard_core::ports::sources::TakeError;
 use blixard_core::state_machine::apply::{
-    AccessRejection, MembershipRejection, NetworkRejection, Rejection, SecretRejection, VolumeRejection,
+    AccessRejection, MembershipRejection, NetworkRejection, Rejection, VolumeRejection,
 };
 use blixard_proto::hint::with_hint;
 use blixard_proto::missing_input::with_missing_input;
@@ -46,7 +47,7 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         }
         Rejection::Membership(rejection) => membership(rejection),
         Rejection::Network(rejection) => network(rejection),
-        Rejection::Secret(rejection) => secret(rejection),
+        Rejection::Secret(rejection) => secret::rejection(rejection),
         Rejection::Access(rejection) => access(rejection),
         Rejection::Task(rejection) => crate::service::task::rejection(rejection),
         Rejection::Rollout(rejection) => rollout::rejection(rejection),
@@ -174,25 +175,6 @@ fn network(rejection: &NetworkRejection) -> Status {
         NetworkRejection::ReservedPort { .. } => precondition("choose another number for `publish`"),
         NetworkRejection::InvalidTunnel { .. } => Status::invalid_argument(text),
         NetworkRejection::KeyTaken { .. } => Status::already_exists(text),
-    }
-}
-
-fn secret(rejection: &SecretRejection) -> Status {
-    let text = rejection.to_string();
-    let precondition = |hint: &str| with_hint(Status::failed_precondition(rejection.to_string()), hint);
-    match rejection {
-        SecretRejection::Unsupported => precondition("upgrade every server first"),
-        SecretRejection::NoKey => Status::unavailable(text),
-        SecretRejection::Unknown { .. } => {
-            with_hint(Status::not_found(text), "run `blixard secret list` to see the secrets")
-        }
-        SecretRejection::Missing { id, .. } => precondition(&format!("run `blixard secret set {id} < FILE`")),
-        SecretRejection::InUse { .. } => {
-            precondition("remove it from `blixard.vm.secrets` and deploy, or delete the VM")
-        }
-        SecretRejection::Full { .. } => {
-            with_hint(Status::resource_exhausted(text), "delete unused secrets with `blixard secret delete`")
-        }
     }
 }
 

@@ -11,6 +11,7 @@ use super::duration::duration;
 use super::failover::FailoverCommand;
 use super::network::ClusterNetworkCommand;
 use super::rotate_ca::RotateCaArgs;
+use super::rotate_key::{RotateApiKeyArgs, RotateKeyArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
@@ -52,6 +53,8 @@ pub(crate) enum ClusterCommand {
     Network(ClusterNetworkCommand),
     Backup(BackupArgs),
     RotateCa(RotateCaArgs),
+    RotateKey(RotateKeyArgs),
+    RotateApiKey(RotateApiKeyArgs),
     /// Show or set whether VMs may preempt VMs of lower priority.
     ///
     /// Preemption is off by default. When it is on, a VM with `placement.preempts` that fits on no host stops VMs of

@@ -53,8 +53,8 @@ pub(super) async fn remove(session: &mut Session<'_, '_>, args: &RemoveArgs) -> 
     let answer = session.cluster().remove_node(waiting_call(request, wait)).await?.into_inner();
     if answer.was_server {
         session.reporter.warning(format_args!(
-            "{} still has the cluster's CA key; after the removal, run `blixard cluster rotate-ca` as root on \
-             a server",
+            "{} still has the cluster's keys; after the removal, run `blixard cluster rotate-ca` as root on \
+             a server, and then `rotate-key` and `rotate-api-key`",
             args.node
         ));
     }

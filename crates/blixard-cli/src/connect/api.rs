@@ -118,7 +118,10 @@ impl Api {
     fn failed(&self, error: NoServer) -> Failure {
         if error.0.iter().any(|(_, error)| matches!(error, AttemptError::Tls(ApiClientError::WrongKey))) {
             return Failure::new(ErrorKind::Permission, error)
-                .context(format!("the token of {} belongs to another cluster", self.description()))
+                .context(format!(
+                    "the token of {} belongs to another cluster, or the API's key was rotated",
+                    self.description()
+                ))
                 .hint("ask an admin of this cluster for a token: `blixard token create USER`");
         }
         Failure::new(ErrorKind::Unreachable, error)

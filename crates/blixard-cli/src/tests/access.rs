@@ -94,6 +94,16 @@ impl AccessService for Services {
     async fn revoke_token(&self, request: Request<v1::RevokeApiTokenRequest>) -> Reply<v1::ApiToken> {
         self.reply(request, |request| stored(request.id, NOW_MS))
     }
+
+    async fn rotate_api_key(
+        &self,
+        request: Request<v1::RotateApiKeyRequest>,
+    ) -> Reply<v1::RotateApiKeyResponse> {
+        self.reply(request, |request| {
+            let id = if request.confirm { "confirmed" } else { "3f9a" };
+            v1::RotateApiKeyResponse { tokens: vec![stored(id.to_owned(), NOW_MS + 1000)] }
+        })
+    }
 }
 
 #[tonic::async_trait]
@@ -186,6 +196,16 @@ async fn token_context_connects_over_tls() {
     let url = format!("tls://{}", cluster.token.addresses[0]);
     assert_eq!(cluster.with_variable(None, "context list --json").await.json()["contexts"][1]["url"], url);
     assert_eq!(cluster.with_variable(None, "context add prod ssh://alpha").await.code, 6);
+}
+
+#[tokio::test]
+async fn rotating_the_api_key_lists_tokens_and_needs_confirmation() {
+    let cluster = Cluster::start().await;
+    let ran = cluster.blixard("cluster rotate-api-key").await;
+    assert!(ran.out.starts_with("would rotate the API's key and revoke 1 token\n"), "{ran}");
+    assert!(ran.code == 6 && ran.out.contains("3f9a") && ran.err.contains("--confirm"), "{ran}");
+    let rotated = cluster.blixard("cluster rotate-api-key --confirm --json").await.json();
+    assert_eq!([&rotated["tokens"][0]["id"], &rotated["tokens"][0]["status"]], ["confirmed", "revoked"]);
 }
 
 #[tokio::test]

@@ -12,6 +12,7 @@ mod deploy;
 mod evaluation;
 mod failover;
 mod fence;
+mod key_rotation;
 mod lifecycle;
 mod membership;
 mod network;

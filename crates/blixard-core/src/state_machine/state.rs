@@ -59,7 +59,7 @@ pub use registry::{PeerStatus, Registry, RemovedNode, TOKENS_MAX, Token, TokenUs
 pub use request::{REQUESTS_KEPT_MS, REQUESTS_MAX, RequestLog};
 pub use rollout::{Budget, Budgets, RolloutChange, Rollouts, VmRollout};
 pub use rotation::{Rotation, RotationPhase, RotationProgress};
-pub use secret::{SECRETS_MAX, SECRETS_MAX_BYTES, Secret, Secrets};
+pub use secret::{KeyPurpose, SECRETS_MAX, SECRETS_MAX_BYTES, Secret, Secrets};
 pub use sharing::{DirectoryUse, NoShare, ShareRequirement, Sharing};
 pub use source::{SourceId, SourceIdError};
 pub use standby::{ClosureThere, Standby, Standbys};

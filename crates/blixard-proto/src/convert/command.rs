@@ -20,7 +20,7 @@ use prost::Message;
 use super::fence::{fence_from, fence_to};
 use super::membership::{membership_from, membership_to};
 use super::placement::{placement_from, placement_to};
-use super::secret::{adopt_key_from, delete_secret_from, secret_to, set_secret_from};
+use super::secret::{self, adopt_key_from, delete_secret_from, secret_to, set_secret_from};
 use super::task::{fire_from, task_to};
 use super::vm::{desired, desired_to};
 use super::volume::{volume_from, volume_to};
@@ -235,6 +235,10 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
         From::AdoptClusterKey(adopt) => adopt_key_from(&adopt)?,
         From::SetSecret(set) => set_secret_from(set)?,
         From::DeleteSecret(delete) => delete_secret_from(&delete)?,
+        From::SetSecretWithKey(set) => secret::set_with_key_from(set)?,
+        From::RotateClusterKey(rotate) => secret::rotate_key_from(&rotate)?,
+        From::ReencryptSecret(set) => secret::reencrypt_from(set)?,
+        From::RotateApiKey(rotate) => secret::rotate_api_key_from(&rotate)?,
         From::ApplyPolicy(apply) => access::apply_policy_from(&apply)?,
         From::CreateApiToken(create) => access::create_token_from(create)?,
         From::RevokeApiToken(revoke) => access::revoke_token_from(&revoke)?,

@@ -1,7 +1,7 @@
 //! Converts the commands for secrets.
 
 use blixard_core::state_machine::command::{Command, SecretCommand};
-use blixard_types::SecretId;
+use blixard_types::{SecretId, Sha256Hash};
 
 use super::{ConvertError, hash, hash_bytes};
 use crate::v1::envelope;
@@ -13,14 +13,26 @@ pub fn secret_id(text: &str) -> Result<SecretId, ConvertError> {
 
 pub(super) fn secret_to(command: &SecretCommand) -> envelope::Command {
     use envelope::Command as To;
+    let key = |fingerprint: &Sha256Hash| envelope::AdoptClusterKey { fingerprint: hash_bytes(*fingerprint) };
+    let encrypted = |id: &SecretId, ciphertext: &str, key: &Sha256Hash| envelope::EncryptedSecret {
+        secret: id.to_string(),
+        ciphertext: ciphertext.to_owned(),
+        key: hash_bytes(*key),
+    };
     match command {
-        SecretCommand::AdoptKey { fingerprint } => {
-            To::AdoptClusterKey(envelope::AdoptClusterKey { fingerprint: hash_bytes(*fingerprint) })
-        }
+        SecretCommand::AdoptKey { fingerprint } => To::AdoptClusterKey(key(fingerprint)),
         SecretCommand::Set { id, ciphertext } => {
             To::SetSecret(envelope::SetSecret { secret: id.to_string(), ciphertext: ciphertext.clone() })
         }
         SecretCommand::Delete { id } => To::DeleteSecret(envelope::DeleteSecret { secret: id.to_string() }),
+        SecretCommand::SetWithKey { id, ciphertext, key } => {
+            To::SetSecretWithKey(encrypted(id, ciphertext, key))
+        }
+        SecretCommand::RotateKey { fingerprint } => To::RotateClusterKey(key(fingerprint)),
+        SecretCommand::Reencrypt { id, ciphertext, key } => {
+            To::ReencryptSecret(encrypted(id, ciphertext, key))
+        }
+        SecretCommand::RotateApiKey { fingerprint } => To::RotateApiKey(key(fingerprint)),
     }
 }
 
@@ -36,12 +48,37 @@ pub(super) fn delete_secret_from(delete: &envelope::DeleteSecret) -> Result<Comm
     Ok(Command::Secret(SecretCommand::Delete { id: secret_id(&delete.secret)? }))
 }
 
+pub(super) fn set_with_key_from(set: envelope::EncryptedSecret) -> Result<Command, ConvertError> {
+    let (id, key) = (secret_id(&set.secret)?, hash("key", &set.key)?);
+    Ok(Command::Secret(SecretCommand::SetWithKey { id, ciphertext: set.ciphertext, key }))
+}
+
+pub(super) fn reencrypt_from(set: envelope::EncryptedSecret) -> Result<Command, ConvertError> {
+    let (id, key) = (secret_id(&set.secret)?, hash("key", &set.key)?);
+    Ok(Command::Secret(SecretCommand::Reencrypt { id, ciphertext: set.ciphertext, key }))
+}
+
+pub(super) fn rotate_key_from(rotate: &envelope::AdoptClusterKey) -> Result<Command, ConvertError> {
+    Ok(Command::Secret(SecretCommand::RotateKey { fingerprint: hash("fingerprint", &rotate.fingerprint)? }))
+}
+
+pub(super) fn rotate_api_key_from(rotate: &envelope::AdoptClusterKey) -> Result<Command, ConvertError> {
+    Ok(Command::Secret(SecretCommand::RotateApiKey {
+        fingerprint: hash("fingerprint", &rotate.fingerprint)?,
+    }))
+}
+
 /// One command of each kind, for the tests of the log's encoding.
 #[cfg(test)]
-pub(super) fn examples() -> [SecretCommand; 3] {
+pub(super) fn examples() -> [SecretCommand; 7] {
+    let (id, key) = (|| "shop/key".parse().unwrap(), Sha256Hash([3; 32]));
     [
-        SecretCommand::AdoptKey { fingerprint: blixard_types::Sha256Hash([3; 32]) },
-        SecretCommand::Set { id: "shop/key".parse().unwrap(), ciphertext: "AAAA".to_owned() },
-        SecretCommand::Delete { id: "shop/key".parse().unwrap() },
+        SecretCommand::AdoptKey { fingerprint: key },
+        SecretCommand::Set { id: id(), ciphertext: "AAAA".to_owned() },
+        SecretCommand::Delete { id: id() },
+        SecretCommand::SetWithKey { id: id(), ciphertext: "AAAA".to_owned(), key },
+        SecretCommand::RotateKey { fingerprint: key },
+        SecretCommand::Reencrypt { id: id(), ciphertext: "AAAA".to_owned(), key },
+        SecretCommand::RotateApiKey { fingerprint: key },
     ]
 }

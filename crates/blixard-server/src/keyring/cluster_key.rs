@@ -1,13 +1,14 @@
-//! Creates the cluster key at first need, and copies it between servers. The key never enters the Raft log.
+//! Creates the cluster key and its successors, and copies them between servers. No key ever enters the Raft log.
 //!
 //! A majority of the voters stores a new key before its fingerprint is proposed, so every later quorum includes a
-//! server that has it. If two servers race, the first fingerprint in the log wins.
+//! server that has it. If two servers race to create the first key, the first fingerprint in the log wins.
 
-use std::sync::{Arc, OnceLock};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use blixard_core::state_machine::command::{Command, SecretCommand};
-use blixard_core::state_machine::state::Role;
+use blixard_core::state_machine::state::{KeyPurpose, Role};
 use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_pki::ClusterKey;
 use blixard_proto::hint::with_hint;
@@ -18,49 +19,73 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tonic::Status;
 
-use super::{FETCH_RETRY_DELAY, internal};
-use crate::Server;
+use super::internal;
 use crate::service::version;
+use crate::{Server, status};
 
-/// How long another server has to store or send the key.
+/// How long another server has to store or send a key.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct ClusterKeyCache {
-    /// The key that the cluster state names. It never changes.
-    adopted: OnceLock<Arc<ClusterKey>>,
-    /// The key that this server proposes. Retries reuse it, so that they leave no further files.
+    /// The keys that have been read from their files, by fingerprint.
+    stored: Mutex<BTreeMap<Sha256Hash, Arc<ClusterKey>>>,
+    /// The first key that this server proposes. Retries reuse it, so that they leave no further files.
     proposed: OnceLock<ClusterKey>,
 }
 
 impl Server {
-    /// Returns the cluster key. Creates it, or fetches it from another server, if necessary.
-    pub async fn cluster_key(&self) -> Result<Arc<ClusterKey>, Status> {
-        if let Some(key) = self.stored_cluster_key() {
+    /// Returns the key that the local cluster state names for `purpose`. Creates the cluster key if there is none.
+    pub async fn key_for(&self, purpose: KeyPurpose) -> Result<Arc<ClusterKey>, Status> {
+        let named = || self.replica.read(|state| state.secrets.key_for(purpose));
+        if named().is_none() {
+            self.linearize().await?;
+            if named().is_none() {
+                create(self).await?;
+            }
+        }
+        self.key(named().ok_or_else(|| Status::unavailable("the cluster has no key yet"))?).await
+    }
+
+    /// Returns the key with this fingerprint. Fetches it from another server if necessary.
+    pub async fn key(&self, fingerprint: Sha256Hash) -> Result<Arc<ClusterKey>, Status> {
+        if let Some(key) = self.stored_key(fingerprint) {
             return Ok(key);
         }
         self.linearize().await?;
-        if self.replica.read(|state| state.secrets.key.is_none()) {
-            create(self).await?;
-        }
-        match self.stored_cluster_key() {
-            Some(key) => Ok(key),
-            None => fetch(self).await,
-        }
+        fetch(self, fingerprint).await
     }
 
-    /// The key that the local cluster state names, if this server has an intact copy.
-    pub(crate) fn stored_cluster_key(&self) -> Option<Arc<ClusterKey>> {
-        let adopted = &self.keyring.cluster_key.adopted;
-        if let Some(key) = adopted.get() {
+    /// The key with this fingerprint, if this server has an intact copy.
+    pub(crate) fn stored_key(&self, fingerprint: Sha256Hash) -> Option<Arc<ClusterKey>> {
+        let mut stored = self.keyring.cluster_key.stored.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(key) = stored.get(&fingerprint) {
             return Some(Arc::clone(key));
         }
-        let fingerprint = self.replica.read(|state| state.secrets.key)?;
         let read = self.keyring.files().cluster_key(fingerprint).inspect_err(|error| {
             tracing::warn!(error = chain(error), "cannot read the cluster key");
         });
-        let key = read.ok().flatten()?;
-        Some(Arc::clone(adopted.get_or_init(|| Arc::new(key))))
+        Some(Arc::clone(stored.entry(fingerprint).or_insert(Arc::new(read.ok().flatten()?))))
+    }
+
+    /// Fails unless the cluster can rotate a key now. `feature` names the rotation in the error.
+    pub(crate) async fn check_key_rotation(&self, feature: &str) -> Result<(), Status> {
+        self.linearize().await?;
+        self.replica.read(|state| {
+            version::require(state, StateMachineVersion::V10, feature)?;
+            state.check_key_rotation().map_err(|rejection| status::rejection(&rejection))
+        })
+    }
+
+    /// Creates and distributes a key for a rotation, and returns its fingerprint. A failed attempt's key is never
+    /// reused, because a server that has it may have been removed since.
+    pub(crate) async fn prepare_rotation(&self) -> Result<Sha256Hash, Status> {
+        if self.replica.read(|state| state.secrets.key.is_none()) {
+            create(self).await?;
+        }
+        let key = ClusterKey::generate().map_err(|error| internal(&error))?;
+        distribute(self, &key, true).await?;
+        Ok(key.fingerprint())
     }
 }
 
@@ -68,86 +93,79 @@ async fn create(server: &Server) -> Result<(), Status> {
     server.replica.read(|state| version::require(state, StateMachineVersion::V6, "the cluster key"))?;
     let fresh = ClusterKey::generate().map_err(|error| internal(&error))?;
     let key = server.keyring.cluster_key.proposed.get_or_init(|| fresh);
-    server.keyring.files().save_cluster_key(key).map_err(|error| internal(&error))?;
-    store_on_majority(server, key).await?;
+    distribute(server, key, false).await?;
     let command = Command::Secret(SecretCommand::AdoptKey { fingerprint: key.fingerprint() });
     server.ask_for(server.proposer().fresh_request(), None, command).await.map(drop)
 }
 
-async fn store_on_majority(server: &Server, key: &ClusterKey) -> Result<(), Status> {
+/// Stores a key here and on a majority of the voters. A rotation also waits for the other servers that respond, so that
+/// each of them can still recover the secrets alone.
+async fn distribute(server: &Server, key: &ClusterKey, rotation: bool) -> Result<(), Status> {
+    server.keyring.files().save_cluster_key(key).map_err(|error| internal(&error))?;
     let voters = server.log.raft_status().voters;
     let needed = voters.len() / 2 + 1;
     let mut stored = usize::from(voters.contains(&server.node));
-    let others = voters.iter().filter(|&&node| node != server.node);
-    let mut puts: FuturesUnordered<_> = others.map(|&node| put(server, node, key)).collect();
-    while stored < needed {
-        let Some(result) = puts.next().await else {
-            let text =
-                format!("cannot create the cluster key: {stored} servers stored it, but {needed} must");
-            return Err(with_hint(Status::unavailable(text), "run `blixard cluster status`, and retry"));
-        };
+    let request = &PutClusterKeyRequest { key: key.to_hex(), rotation };
+    let put = |node| async move { (node, put(server, node, request.clone()).await) };
+    let mut puts: FuturesUnordered<_> = other_servers(server).into_iter().map(put).collect();
+    while (rotation || stored < needed)
+        && let Some((node, result)) = puts.next().await
+    {
         match result {
-            Ok(()) => stored += 1,
+            Ok(()) => stored += usize::from(voters.contains(&node)),
             Err(status) => {
-                tracing::warn!(reason = status.message(), "cannot send the cluster key to a server");
+                tracing::warn!(%node, reason = status.message(), "cannot send a new key to a server");
             }
         }
     }
-    Ok(())
+    if stored >= needed {
+        return Ok(());
+    }
+    let text = format!("cannot create a key: {stored} servers stored it, but {needed} must");
+    Err(with_hint(Status::unavailable(text), "run `blixard cluster status`, and retry"))
+}
+
+fn other_servers(server: &Server) -> Vec<NodeId> {
+    server.replica.read(|state| {
+        let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
+        servers.map(|(&id, _)| id).filter(|&id| id != server.node).collect()
+    })
 }
 
 async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     tokio::time::timeout(PEER_TIMEOUT, call).await.map_err(|_| Status::unavailable("no response"))?
 }
 
-async fn put(server: &Server, node: NodeId, key: &ClusterKey) -> Result<(), Status> {
+async fn put(server: &Server, node: NodeId, request: PutClusterKeyRequest) -> Result<(), Status> {
     with_timeout(async {
-        let mut client = SecretPeerServiceClient::new(server.peers.channel(node).await?);
-        client.put_key(PutClusterKeyRequest { key: key.to_hex() }).await.map(drop)
+        SecretPeerServiceClient::new(server.peers.channel(node).await?).put_key(request).await.map(drop)
     })
     .await
 }
 
-async fn get(server: &Server, node: NodeId, fingerprint: Option<Sha256Hash>) -> Result<ClusterKey, Status> {
+async fn get(server: &Server, node: NodeId, fingerprint: Sha256Hash) -> Result<ClusterKey, Status> {
+    let request = GetClusterKeyRequest { fingerprint: fingerprint.0.to_vec().into() };
     let response = with_timeout(async {
-        SecretPeerServiceClient::new(server.peers.channel(node).await?).get_key(GetClusterKeyRequest {}).await
+        SecretPeerServiceClient::new(server.peers.channel(node).await?).get_key(request).await
     });
     let key = ClusterKey::from_hex(&response.await?.into_inner().key).ok();
-    key.filter(|key| Some(key.fingerprint()) == fingerprint)
-        .ok_or_else(|| Status::internal("wrong cluster key"))
+    key.filter(|key| key.fingerprint() == fingerprint).ok_or_else(|| Status::internal("wrong cluster key"))
 }
 
-/// Requests the key from all other servers, and stores the first correct response.
-async fn fetch(server: &Server) -> Result<Arc<ClusterKey>, Status> {
-    let (fingerprint, others): (_, Vec<NodeId>) = server.replica.read(|state| {
-        let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
-        (state.secrets.key, servers.map(|(&id, _)| id).filter(|&id| id != server.node).collect())
-    });
+/// Requests a key from all other servers, and stores the first correct response.
+async fn fetch(server: &Server, fingerprint: Sha256Hash) -> Result<Arc<ClusterKey>, Status> {
     let mut gets: FuturesUnordered<_> =
-        others.into_iter().map(|node| get(server, node, fingerprint)).collect();
+        other_servers(server).into_iter().map(|node| get(server, node, fingerprint)).collect();
     while let Some(result) = gets.next().await {
         let Ok(key) = result else { continue };
         server.keyring.files().save_cluster_key(&key).map_err(|error| internal(&error))?;
-        tracing::info!("fetched the cluster key");
-        return Ok(Arc::clone(server.keyring.cluster_key.adopted.get_or_init(|| Arc::new(key))));
+        tracing::info!(%fingerprint, "fetched the cluster key");
+        return Ok(Arc::new(key));
     }
     Err(with_hint(
         Status::failed_precondition("no reachable server has the cluster key"),
         "start a server that has pki/cluster-*.key in its data directory, or restore a backup",
     ))
-}
-
-/// Fetches the cluster key as soon as the cluster has one. Never returns.
-pub async fn follow_cluster_key(server: Server) {
-    while server.stored_cluster_key().is_none() {
-        if server.replica.read(|state| state.secrets.key.is_some())
-            && let Err(status) = fetch(&server).await
-        {
-            tracing::debug!(reason = status.message(), "cannot fetch the cluster key; retrying");
-        }
-        tokio::time::sleep(FETCH_RETRY_DELAY).await;
-    }
-    std::future::pending::<()>().await;
 }
 
 #[cfg(test)]
@@ -163,6 +181,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn rotation_needs_a_majority_to_store_the_key() {
+        let bench = Bench::elected(None);
+        bench.log.append(Command::Secret(SecretCommand::AdoptKey { fingerprint: Sha256Hash([1; 32]) }));
+        assert_eq!(bench.server.prepare_rotation().await.unwrap_err().code(), tonic::Code::Unavailable);
+        bench.log.voted_by(&[1]);
+        assert!(bench.server.stored_key(bench.server.prepare_rotation().await.unwrap()).is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn first_adopted_key_wins() {
         let bench = Bench::elected(None);
         let keys = [(), ()].map(|()| ClusterKey::generate().unwrap());
@@ -170,6 +197,9 @@ mod tests {
             bench.server.keyring.files().save_cluster_key(key).unwrap();
             bench.log.append(Command::Secret(SecretCommand::AdoptKey { fingerprint: key.fingerprint() }));
         }
-        assert_eq!(bench.server.cluster_key().await.unwrap().fingerprint(), keys[0].fingerprint());
+        assert_eq!(
+            bench.server.key_for(KeyPurpose::Secrets).await.unwrap().fingerprint(),
+            keys[0].fingerprint()
+        );
     }
 }

@@ -3,7 +3,7 @@
 mod tokens;
 
 use blixard_core::access::Policy;
-use blixard_core::state_machine::command::{AccessCommand, Command};
+use blixard_core::state_machine::command::{AccessCommand, Command, SecretCommand};
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state::ClusterState;
 use blixard_core::state_machine::version::StateMachineVersion;
@@ -12,11 +12,13 @@ use blixard_proto::v1::access_service_server::AccessService;
 use blixard_proto::v1::{
     ApiToken, ApplyPolicyRequest, ApplyPolicyResponse, CreateApiTokenRequest, CreateApiTokenResponse,
     ListApiTokensRequest, ListApiTokensResponse, ListTenantsRequest, ListTenantsResponse, QuotaUse,
-    RevokeApiTokenRequest, TenantUse, WhoAmIRequest, WhoAmIResponse,
+    RevokeApiTokenRequest, RotateApiKeyRequest, RotateApiKeyResponse, TenantUse, WhoAmIRequest,
+    WhoAmIResponse,
 };
 use blixard_types::NodeAddress;
 use tonic::{Request, Response, Status};
 
+use super::cluster::require_root_or_admin;
 use super::version;
 use crate::{Caller, Server};
 
@@ -122,6 +124,28 @@ impl AccessService for AccessApi {
     ) -> Result<Response<ApiToken>, Status> {
         let (request, caller) = self.server.called(request)?;
         self.revoke(&request.id, &caller).await.map(Response::new)
+    }
+
+    async fn rotate_api_key(
+        &self,
+        request: Request<RotateApiKeyRequest>,
+    ) -> Result<Response<RotateApiKeyResponse>, Status> {
+        let server = &self.server;
+        require_root_or_admin(request.extensions(), "the API's key", "rotate-api-key")?;
+        let (request, caller) = server.called(request)?;
+        if !request.confirm {
+            caller.only_reads();
+        }
+        caller.acts_on("API key");
+        let request_id = server.request_id(&request.request_id)?;
+        server.check_key_rotation("rotating the API's key").await?;
+        let fingerprint = if request.confirm { Some(server.prepare_rotation().await?) } else { None };
+        let tokens = server.replica.read(|state| tokens::list(state, &caller));
+        if let Some(fingerprint) = fingerprint {
+            let command = Command::Secret(SecretCommand::RotateApiKey { fingerprint });
+            server.ask_for(request_id, caller.principal(), command).await?;
+        }
+        Ok(Response::new(RotateApiKeyResponse { tokens }))
     }
 }
 

@@ -31,6 +31,7 @@ pub(super) use watch::visible as visible_event;
 
 use super::{ResponseStream, answers};
 use crate::{Caller, Server};
+pub(super) use rotation::require_root_or_admin;
 
 /// Responses buffered for a slow client that watches cluster events. A watcher that falls behind the retained events
 /// gets an error. It never blocks anything else.
@@ -158,7 +159,7 @@ impl ClusterService for ClusterApi {
         &self,
         request: Request<RotateCaRequest>,
     ) -> Result<Response<RotateCaResponse>, Status> {
-        rotation::require_root_or_admin(request.extensions())?;
+        require_root_or_admin(request.extensions(), "the certificate authority", "rotate-ca")?;
         let (request, caller) = self.server.called(request)?;
         if request.status_only {
             caller.only_reads();

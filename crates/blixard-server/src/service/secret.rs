@@ -1,20 +1,23 @@
-//! `SecretService`: sets, lists and deletes secrets, and shows the SSH host keys of VMs.
+//! `SecretService`: sets, lists and deletes secrets, rotates their key, and shows the SSH host keys of VMs.
 
 pub(super) mod peer;
 
 use blixard_core::access::TenantRole;
 use blixard_core::state_machine::command::{Command, Outcome, SecretCommand};
-use blixard_core::state_machine::state::ClusterState;
+use blixard_core::state_machine::principal::Principal;
+use blixard_core::state_machine::state::{ClusterState, KeyPurpose};
 use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_proto::v1::secret_service_server::SecretService;
 use blixard_proto::v1::{
     DeleteSecretRequest, DeleteSecretResponse, HostKeyRequest, HostKeyResponse, ListSecretsRequest,
-    ListSecretsResponse, SecretInfo, SetSecretRequest, SetSecretResponse,
+    ListSecretsResponse, RotateKeyRequest, RotateKeyResponse, SecretInfo, SetSecretRequest,
+    SetSecretResponse,
 };
 use blixard_proto::{secret_id, vm_id};
-use blixard_types::SECRET_MAX_BYTES;
-use tonic::{Request, Response, Status};
+use blixard_types::{RequestId, SECRET_MAX_BYTES, SecretId};
+use tonic::{Code, Request, Response, Status};
 
+use super::cluster::require_root_or_admin;
 use super::version;
 use crate::keyring::internal;
 use crate::{Caller, Server};
@@ -22,6 +25,32 @@ use crate::{Caller, Server};
 #[derive(Clone)]
 pub struct SecretApi {
     pub(super) server: Server,
+}
+
+impl SecretApi {
+    async fn store(
+        &self,
+        request: RequestId,
+        by: Option<Principal>,
+        id: &SecretId,
+        value: &[u8],
+    ) -> Result<Outcome, Status> {
+        let server = &self.server;
+        // A cluster with a key has state machine version 6, and one with a rotated key has version 10.
+        let key = server.key_for(KeyPurpose::Secrets).await?;
+        // `apply` recognises an unchanged value only under the same key. A damaged value is simply replaced.
+        match server.reencrypt(id).await {
+            Err(status) if status.code() != Code::DataLoss => return Err(status),
+            _ => {}
+        }
+        let (id, ciphertext) = (id.clone(), key.encrypt(id, value).map_err(|error| internal(&error))?);
+        let command = if server.replica.read(|state| state.secrets.first_key.is_some()) {
+            SecretCommand::SetWithKey { id, ciphertext, key: key.fingerprint() }
+        } else {
+            SecretCommand::Set { id, ciphertext }
+        };
+        server.ask_for(request, by, Command::Secret(command)).await
+    }
 }
 
 #[tonic::async_trait]
@@ -37,11 +66,10 @@ impl SecretService for SecretApi {
             let text = format!("the value of secret {id} has {size} bytes, expected 1 to {SECRET_MAX_BYTES}");
             return Err(Status::invalid_argument(text));
         }
-        // A cluster with a key has state machine version 6.
-        let key = server.cluster_key().await?;
-        let ciphertext = key.encrypt(&id, &request.value).map_err(|error| internal(&error))?;
-        let command = Command::Secret(SecretCommand::Set { id: id.clone(), ciphertext });
-        let changed = server.ask_for(request_id, caller.principal(), command).await? != Outcome::Unchanged;
+        // This server may not have applied a rotation yet.
+        server.linearize().await?;
+        let changed =
+            self.store(request_id, caller.principal(), &id, &request.value).await? != Outcome::Unchanged;
         Ok(Response::new(server.replica.read(|state| {
             let restarting = if changed { state.restarted_by_secret(&id) } else { Vec::new() };
             SetSecretResponse {
@@ -83,11 +111,40 @@ impl SecretService for SecretApi {
     async fn host_key(&self, request: Request<HostKeyRequest>) -> Result<Response<HostKeyResponse>, Status> {
         let vm = vm_id(&request.get_ref().vm)?;
         self.server.caller(&request)?.require_on(&vm, TenantRole::Viewer)?;
-        let key = self.server.cluster_key().await?.host_key(&vm).map_err(|error| internal(&error))?;
+        let key = self
+            .server
+            .key_for(KeyPurpose::HostKeys)
+            .await?
+            .host_key(&vm)
+            .map_err(|error| internal(&error))?;
         let delivered = self.server.replica.read(|state| {
             state.vms.get(&vm).and_then(|vm| state.target_spec(vm)).is_some_and(|spec| spec.host_key)
         });
         Ok(Response::new(HostKeyResponse { public_key: key.public, delivered }))
+    }
+
+    async fn rotate_key(
+        &self,
+        request: Request<RotateKeyRequest>,
+    ) -> Result<Response<RotateKeyResponse>, Status> {
+        let server = &self.server;
+        require_root_or_admin(request.extensions(), "the cluster key", "rotate-key")?;
+        let (request, caller) = server.called(request)?;
+        if request.status_only {
+            caller.only_reads();
+            server.linearize().await?;
+        } else {
+            caller.acts_on("cluster key");
+            let request_id = server.request_id(&request.request_id)?;
+            server.check_key_rotation("rotating the cluster key").await?;
+            let command = SecretCommand::RotateKey { fingerprint: server.prepare_rotation().await? };
+            server.ask_for(request_id, caller.principal(), Command::Secret(command)).await?;
+        }
+        Ok(Response::new(server.replica.read(|state| RotateKeyResponse {
+            key: state.secrets.key.map(|key| key.0.to_vec().into()).unwrap_or_default(),
+            secrets: state.secrets.values.len() as u64,
+            waiting_for: state.secrets.awaiting_reencryption().map(ToString::to_string).collect(),
+        })))
     }
 }
 

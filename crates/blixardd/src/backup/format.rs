@@ -12,8 +12,10 @@ use blixard_types::Sha256Hash;
 use serde::{Deserialize, Serialize};
 
 const MAGIC: &[u8; 16] = b"blixard-backup\n\0";
-/// The newest backup file format version. It adds the cluster key.
-const VERSION: u32 = 2;
+/// The newest backup file format version. It adds the other keys that a cluster uses after a rotation.
+const VERSION: u32 = 3;
+/// The format version of a backup whose only key is the cluster key.
+const VERSION_WITH_ONE_KEY: u32 = 2;
 /// The format version of a backup without a cluster key, which older programs can also read.
 const VERSION_WITHOUT_KEY: u32 = 1;
 
@@ -33,6 +35,9 @@ pub(super) struct Header {
     /// The cluster key in hexadecimal, if the cluster has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) cluster_key: Option<String>,
+    /// The other keys that the cluster state names, in hexadecimal.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) other_keys: Vec<String>,
 }
 
 /// The cluster's certificate authority (CA), as stored in a backup.
@@ -64,14 +69,18 @@ pub(crate) enum FormatError {
 impl Backup {
     pub(super) fn encode(&self) -> Result<Vec<u8>, serde_json::Error> {
         let header = serde_json::to_vec(&self.header)?;
-        let version = if self.header.cluster_key.is_some() { VERSION } else { VERSION_WITHOUT_KEY };
+        let version = match (&self.header.cluster_key, self.header.other_keys.as_slice()) {
+            (None, _) => VERSION_WITHOUT_KEY,
+            (Some(_), []) => VERSION_WITH_ONE_KEY,
+            (Some(_), _) => VERSION,
+        };
         Ok(frame(&[&version.to_be_bytes()[..], &header, b"\n", &self.state].concat()))
     }
 
     pub(super) fn decode(file: &[u8]) -> Result<Self, FormatError> {
         let (version, body) = unframe(file)?.split_first_chunk().ok_or(FormatError::Foreign)?;
         match u32::from_be_bytes(*version) {
-            VERSION_WITHOUT_KEY | VERSION => {}
+            VERSION_WITHOUT_KEY..=VERSION => {}
             other => return Err(FormatError::Version(other)),
         }
         let mut parts = body.splitn(2, |&byte| byte == b'\n');

@@ -28,7 +28,7 @@ pub(crate) const CLUSTER_FILES: [&str; 6] =
 /// The private keys in a backup.
 pub(super) struct Keys {
     pub(super) authority: Option<Authority>,
-    pub(super) cluster: Option<ClusterKey>,
+    pub(super) cluster: Vec<ClusterKey>,
 }
 
 pub(super) fn install(
@@ -62,7 +62,7 @@ fn stage(staging: &Path, replica: &Replica, node: NodeId, keys: &Keys, now: Unix
     // Write `node.json`, which makes the daemon ignore a join token in its configuration.
     NodeFile { version: NodeFile::VERSION, node, cluster, servers: Vec::new() }.write(staging)?;
     let files = KeyFiles::below(staging);
-    if let Some(key) = &keys.cluster {
+    for key in &keys.cluster {
         files.save_cluster_key(key)?;
     }
     let Some(authority) = &keys.authority else { return Ok(()) };

@@ -4,6 +4,7 @@
 //! inherits its volumes. Otherwise it becomes a new node. All commands are applied in memory first, so a plan or an
 //! error changes nothing on disk.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::net::UnixStream;
@@ -154,8 +155,10 @@ fn load(options: &RestoreOptions<'_>) -> Result<Loaded, Cause> {
     {
         return Err("the file's CA does not belong to its cluster".into());
     }
-    let cluster = header.cluster_key.as_deref().map(ClusterKey::from_hex).transpose()?;
-    if cluster.as_ref().map(ClusterKey::fingerprint) != replica.read(|state| state.secrets.key) {
+    let cluster = header.cluster_key.iter().chain(&header.other_keys).map(|key| ClusterKey::from_hex(key));
+    let cluster = cluster.collect::<Result<Vec<_>, _>>()?;
+    let fingerprints: BTreeSet<_> = cluster.iter().map(ClusterKey::fingerprint).collect();
+    if fingerprints != replica.read(|state| state.secrets.keys_in_use()) {
         return Err("the file's cluster key does not belong to its cluster".into());
     }
     Ok(Loaded { replica, keys: Keys { authority, cluster }, created: header.created })

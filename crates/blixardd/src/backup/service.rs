@@ -40,11 +40,13 @@ impl BackupService for BackupApi {
         let (replica, authority, created) =
             (Arc::clone(&server.replica), server.keyring.authority(), server.clock.wall());
         let recipients = request.into_inner().recipients;
-        let has_key = server.replica.read(|state| state.secrets.key.is_some());
-        let key = if has_key { Some(server.cluster_key().await?) } else { None };
+        let mut keys = Vec::new();
+        for fingerprint in server.replica.read(|state| state.secrets.keys_in_use()) {
+            keys.push(ClusterKey::clone(&*server.key(fingerprint).await?));
+        }
         let last_backup = self.last_backup.clone();
         let work = move || {
-            create(&replica, authority.as_deref(), key.as_deref(), created, &recipients)
+            create(&replica, authority.as_deref(), &keys, created, &recipients)
                 .inspect(|_| last_backup.record(replica.read(|state| state.identity), created))
         };
         let (summary, file) = tokio::task::spawn_blocking(work).await.map_err(|error| internal(&error))??;
@@ -72,7 +74,7 @@ pub(super) fn check_root(extensions: &Extensions) -> Result<(), Status> {
 pub(super) fn create(
     replica: &Replica,
     authority: Option<&Authority>,
-    key: Option<&ClusterKey>,
+    keys: &[ClusterKey],
     created: blixard_core::ports::UnixMillis,
     recipients: &[String],
 ) -> Result<(BackupSummary, Vec<u8>), Status> {
@@ -86,11 +88,19 @@ pub(super) fn create(
         return Err(with_hint(status, "run `blixard cluster rotate-ca` to wait for the rotation"));
     }
     let authority = copy.read(|state| stored_authority(state, authority))?;
-    if key.map(ClusterKey::fingerprint) != copy.read(|state| state.secrets.key) {
-        let status = Status::unavailable("this server does not have the cluster key yet");
-        return Err(with_hint(status, "retry in a few seconds"));
+    let mut header = Header { created, authority, cluster_key: None, other_keys: Vec::new() };
+    let (in_use, current) = copy.read(|state| (state.secrets.keys_in_use(), state.secrets.key));
+    for fingerprint in in_use {
+        let Some(key) = keys.iter().find(|key| key.fingerprint() == fingerprint) else {
+            let status = Status::unavailable("this server does not have the cluster key yet");
+            return Err(with_hint(status, "retry in a few seconds"));
+        };
+        if Some(fingerprint) == current {
+            header.cluster_key = Some(key.to_hex());
+        } else {
+            header.other_keys.push(key.to_hex());
+        }
     }
-    let header = Header { created, authority, cluster_key: key.map(ClusterKey::to_hex) };
     let file = Backup { header, state }.encode().map_err(|error| internal(&error))?;
     let file = encrypt(file, recipients).map_err(|error| match error {
         EncryptionError::Write(_) => internal(&error),

@@ -46,7 +46,7 @@ fn cluster(nodes: u64) -> (Replica, Option<Authority>) {
 
 fn backup(nodes: u64, recipients: &[String]) -> Vec<u8> {
     let (replica, authority) = cluster(nodes);
-    service::create(&replica, authority.as_ref(), None, NOW, recipients).unwrap().1
+    service::create(&replica, authority.as_ref(), &[], NOW, recipients).unwrap().1
 }
 
 struct Machine {
@@ -166,8 +166,8 @@ fn unusable_files_change_nothing() {
         machine.assert_refused(&damaged, "is damaged");
     }
     machine.assert_refused(b"hello", "not a Blixard backup");
-    machine.assert_refused(&format::frame(b"\0\0\0\x03anything"), "has format version 3");
-    let header = format::Header { created: NOW, authority: None, cluster_key: None };
+    machine.assert_refused(&format::frame(b"\0\0\0\x04anything"), "has format version 4");
+    let header = format::Header { created: NOW, authority: None, cluster_key: None, other_keys: Vec::new() };
     let newer_state = format::Backup { header, state: br#"{"version":9}"#.to_vec() };
     machine.assert_refused(&newer_state.encode().unwrap(), "a newer version of Blixard");
 }
@@ -188,7 +188,7 @@ fn encrypted_file_needs_its_key() {
 #[test]
 fn invalid_recipient_is_not_quoted() {
     let status =
-        service::create(&cluster(1).0, None, None, NOW, &["AGE-SECRET-KEY-1X".to_owned()]).unwrap_err();
+        service::create(&cluster(1).0, None, &[], NOW, &["AGE-SECRET-KEY-1X".to_owned()]).unwrap_err();
     assert_eq!(status.message(), "recipient 1 is not an age public key");
 }
 
@@ -199,16 +199,39 @@ fn only_backup_with_cluster_key_has_format_2() {
     let (replica, key) = (cluster(1).0, ClusterKey::generate().unwrap());
     apply(&replica, Command::Secret(SecretCommand::AdoptKey { fingerprint: key.fingerprint() }), NOW)
         .unwrap();
-    assert_eq!(service::create(&replica, None, None, NOW, &[]).unwrap_err().code(), tonic::Code::Unavailable);
-    let file = service::create(&replica, None, Some(&key), NOW, &[]).unwrap().1;
+    assert_eq!(service::create(&replica, None, &[], NOW, &[]).unwrap_err().code(), tonic::Code::Unavailable);
+    let file = service::create(&replica, None, std::slice::from_ref(&key), NOW, &[]).unwrap().1;
     assert_eq!(version(&file), 2);
     assert_eq!(format::Backup::decode(&file).unwrap().header.cluster_key, Some(key.to_hex()));
 }
 
 #[test]
+fn backup_during_a_rotation_restores_every_key_in_use() {
+    let (replica, keys) = (cluster(1).0, [(); 5].map(|()| ClusterKey::generate().unwrap()));
+    let [first, unused, earlier, current, api] = keys.each_ref().map(ClusterKey::fingerprint);
+    for command in [
+        SecretCommand::AdoptKey { fingerprint: first },
+        SecretCommand::RotateKey { fingerprint: unused },
+        SecretCommand::RotateKey { fingerprint: earlier },
+        SecretCommand::SetWithKey { id: "key".parse().unwrap(), ciphertext: "AAAA".to_owned(), key: earlier },
+        SecretCommand::RotateKey { fingerprint: current },
+        SecretCommand::RotateApiKey { fingerprint: api },
+    ] {
+        apply(&replica, Command::Secret(command), NOW).unwrap();
+    }
+    let (machine, file) =
+        (Machine::named("fresh"), service::create(&replica, None, &keys, NOW, &[]).unwrap().1);
+    assert_eq!(file[59], 3, "the format version");
+    machine.restore(&file, &[], true).unwrap();
+    let files = KeyFiles::below(&machine.config.storage.data_dir);
+    let restored = keys.map(|key| files.cluster_key(key.fingerprint()).unwrap().is_some());
+    assert_eq!(restored, [true, false, true, true, true]);
+}
+
+#[test]
 fn server_without_ca_key_refuses_backup() {
     assert_eq!(
-        service::create(&cluster(2).0, None, None, NOW, &[]).unwrap_err().code(),
+        service::create(&cluster(2).0, None, &[], NOW, &[]).unwrap_err().code(),
         tonic::Code::Unavailable
     );
 }

@@ -1,12 +1,14 @@
 //! A server's TLS listener for users with a token (`api.listen`).
 
-use std::path::PathBuf;
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use blixard_pki::ApiTls;
 use blixard_server::{Guarded, Server};
-use blixard_types::NodeAddress;
+use blixard_types::{NodeAddress, Sha256Hash};
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 
 use super::RunError;
 use crate::net::api_listener::incoming;
@@ -32,18 +34,30 @@ pub(super) async fn serve(
     listener: TcpListener,
     certificate: PathBuf,
 ) -> Result<(), RunError> {
-    let tls = await_certificate(&server).await;
-    if let Err(error) = std::fs::write(&certificate, tls.certificate_pem()) {
-        tracing::warn!(%error, file = %certificate.display(), "cannot write the API's certificate");
+    let (current, tls) = watch::channel(None);
+    tokio::select! {
+        served = api_server().serve_with_incoming(services, incoming(listener, tls)) => Ok(served?),
+        never = follow_key(&server, &current, &certificate) => match never {},
     }
-    api_server()
-        .serve_with_incoming(services, incoming(listener, tls))
-        .await?;
-    Ok(())
 }
 
-/// The certificate comes from the cluster key. Creating that key needs a quorum, once.
-async fn await_certificate(server: &Server) -> ApiTls {
+/// Keeps the listener's TLS server and the certificate file up to date. A replaced key is withdrawn at once, even if
+/// this server must still fetch the new one.
+async fn follow_key(server: &Server, current: &watch::Sender<Option<ApiTls>>, file: &Path) -> Infallible {
+    loop {
+        let (tls, fingerprint) = await_certificate(server).await;
+        if let Err(error) = std::fs::write(file, tls.certificate_pem()) {
+            tracing::warn!(%error, file = %file.display(), "cannot write the API's certificate");
+        }
+        current.send_replace(Some(tls));
+        server.api_key_replaced(fingerprint).await;
+        current.send_replace(None);
+        tracing::info!("the API's key was rotated");
+    }
+}
+
+/// Creating or fetching the certificate's key needs a quorum, once.
+async fn await_certificate(server: &Server) -> (ApiTls, Sha256Hash) {
     let mut attempts = 0_u32;
     loop {
         attempts = attempts.saturating_add(1);

@@ -16,6 +16,7 @@ use blixard_server::ApiClient;
 use futures_util::{Stream, StreamExt as _, stream};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::transport::server::Connected;
 
@@ -33,16 +34,16 @@ const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_mins(1);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 struct Shared {
-    tls: ApiTls,
+    tls: watch::Receiver<Option<ApiTls>>,
     handshakes: ConnectionLimit,
     unauthenticated: ConnectionLimit,
     authenticated: ConnectionLimit,
 }
 
-/// The connections that complete their handshake.
+/// The connections that complete their handshake. Handshakes wait while `tls` is empty.
 pub(crate) fn incoming(
     listener: TcpListener,
-    tls: ApiTls,
+    tls: watch::Receiver<Option<ApiTls>>,
 ) -> impl Stream<Item = io::Result<ApiConnection>> + Send {
     let shared = Arc::new(Shared {
         tls,
@@ -67,8 +68,12 @@ async fn handshake(shared: Arc<Shared>, stream: TcpStream, from: IpAddr) -> Opti
     let (mut slot, _) = shared.handshakes.enter(from);
     // Nagle's algorithm would add 40 ms to each small message.
     let _ = stream.set_nodelay(true);
+    let accept = async {
+        let tls = shared.tls.clone().wait_for(Option::is_some).await.ok()?.clone()?;
+        Some(tls.accept(stream).await)
+    };
     let accepted = tokio::select! {
-        accepted = timeout(HANDSHAKE_TIMEOUT, shared.tls.accept(stream)) => accepted.ok()?,
+        accepted = timeout(HANDSHAKE_TIMEOUT, accept) => accepted.ok()??,
         () = slot.evicted() => return None,
     };
     let stream =

@@ -41,7 +41,8 @@ mod tests {
     const END_HEADERS: u8 = 4;
 
     fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-        [&[0, 0, u8::try_from(payload.len()).unwrap(), kind, flags], &stream.to_be_bytes()[..], payload].concat()
+        [&[0, 0, u8::try_from(payload.len()).unwrap(), kind, flags], &stream.to_be_bytes()[..], payload]
+            .concat()
     }
 
     /// Whether a server that was stalled while a client sent and cancelled `calls` still responds to a ping.

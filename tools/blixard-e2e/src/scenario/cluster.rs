@@ -3,7 +3,9 @@
 mod all_killed_under_load;
 mod ca_rotation;
 mod cluster_join;
+mod key_rotation;
 mod leader_kill;
+mod leaderless_sessions;
 mod minority_partition;
 mod removed_node_certificate;
 mod server_disk_full;
@@ -26,6 +28,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     cluster_join::SCENARIO,
     removed_node_certificate::SCENARIO,
     ca_rotation::SCENARIO,
+    key_rotation::SCENARIO,
+    leaderless_sessions::SCENARIO,
     leader_kill::SCENARIO,
     all_killed_under_load::SCENARIO,
     minority_partition::SCENARIO,
@@ -97,6 +101,20 @@ pub(super) fn three(context: &mut Context) -> anyhow::Result<Vec<Host>> {
     }
     await_voters(first, 3)?;
     Ok(hosts)
+}
+
+/// The configuration of a server's listener for API tokens.
+const API_LISTENER: &str = "[api]\nlisten = \"0.0.0.0:7443\"\n";
+
+/// Like [`three`], on the given hosts, and every server accepts API tokens.
+fn three_with_api(binaries: &Binaries, [first, others @ ..]: [&Host; 3]) -> anyhow::Result<()> {
+    first.install_blixard_with(binaries, &(bootstrap_config(first, Kind::AllRoles) + API_LISTENER))?;
+    first.run_ok(&["blixard", "cluster", "init"])?;
+    for other in others {
+        other.write("/etc/blixard/join", token(first, &[])?, 0o600)?;
+        other.install_blixard_with(binaries, &(config(other, Kind::Witness) + API_LISTENER))?;
+    }
+    await_voters(first, 3)
 }
 
 /// Returns the output of `cluster status -o json`.

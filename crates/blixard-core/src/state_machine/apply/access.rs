@@ -87,7 +87,7 @@ impl ClusterState {
     }
 
     /// The server has checked the caller too, but a policy that demotes the caller may have been committed since.
-    fn check_admin(&self, by: Option<Principal>) -> Result<(), AccessRejection> {
+    pub(super) fn check_admin(&self, by: Option<Principal>) -> Result<(), AccessRejection> {
         by.filter(|by| !self.grants(*by).admin).map_or(Ok(()), |by| Err(AccessRejection::NotAdmin { by }))
     }
 

@@ -262,6 +262,9 @@ impl ClusterState {
     /// their volumes, until they are removed. The survivor may not know recent nodes and certificates, so new IDs and
     /// serials skip past any that could have been issued.
     fn cut_off_all_but(&mut self, survivor: NodeId, incarnation: Incarnation) {
+        if self.nodes.iter().any(|(&id, node)| id != survivor && node.roles.contains(&Role::Server)) {
+            self.expose_authority();
+        }
         for (_, node) in self.nodes.iter_mut().filter(|(id, _)| **id != survivor) {
             node.certificates.clear();
             node.roles.remove(&Role::Server);

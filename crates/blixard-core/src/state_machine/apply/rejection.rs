@@ -324,6 +324,18 @@ pub enum SecretRejection {
         SECRETS_MAX_BYTES >> 20
     )]
     Full { id: SecretId },
+    #[error("rotating a key needs state machine version 10")]
+    RotationUnsupported,
+    #[error("the cluster key was rotated while secret {id} was being stored")]
+    KeyChanged { id: SecretId },
+    #[error("server {name} is being removed, and would receive the new key")]
+    ServerLeaving { name: NodeName },
+    #[error(
+        "a former server has the key of the certificate authority, and could use it to fetch the new key"
+    )]
+    AuthorityExposed,
+    #[error("the certificate authority is being rotated, and its old key could still fetch the new key")]
+    AuthorityRotating,
 }
 
 fn from_suffix(by: Option<&Principal>) -> String {

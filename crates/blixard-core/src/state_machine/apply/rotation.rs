@@ -11,6 +11,7 @@ use super::{ApplyContext, Rejection};
 use crate::state_machine::apply::rejection::MembershipRejection as Refused;
 use crate::state_machine::command::{Outcome, RotationReport};
 use crate::state_machine::state::{ClusterState, EventKind, Rotation, RotationPhase, RotationProgress};
+use crate::state_machine::version::StateMachineVersion;
 
 impl ClusterState {
     pub(super) fn begin_rotation(
@@ -94,8 +95,17 @@ impl ClusterState {
         Ok(self.registry.highest_serial)
     }
 
+    /// Records that a former server has the key of the certificate authority.
+    pub(super) fn expose_authority(&mut self) {
+        self.registry.authority_exposed |=
+            self.registry.authority.is_some() && self.machine_version >= StateMachineVersion::V10;
+    }
+
     /// Stops a rotation of the certificate authority from waiting for a node that was removed.
     pub(super) fn leave_rotation(&mut self, node: NodeId, was_server: bool, context: ApplyContext) {
+        if was_server {
+            self.expose_authority();
+        }
         let Some(rotation) = &mut self.registry.rotation else { return };
         let was_certified = rotation.nodes.remove(&node).is_some_and(|node| node.serial.is_some());
         rotation.exposed |= rotation.origin == node || (was_server && was_certified);
@@ -122,7 +132,7 @@ impl ClusterState {
             RotationPhase::Issue => rotation.phase = RotationPhase::Retire,
             RotationPhase::Retire => {
                 registry.authority = Some(rotation.fingerprint());
-                registry.rotation = None;
+                (registry.rotation, registry.authority_exposed) = (None, false);
                 self.note(context, EventKind::CaRotated);
             }
         }

@@ -1,6 +1,6 @@
 //! Applies the commands for secrets. Every secret that a VM can be started with exists.
 
-use blixard_types::{SecretId, Spec, VmId};
+use blixard_types::{SecretId, Sha256Hash, Spec, VmId};
 
 use super::{ApplyContext, Rejection, SecretRejection};
 use crate::state_machine::command::{Outcome, SecretCommand};
@@ -22,7 +22,16 @@ impl ClusterState {
                 self.secrets.key = Some(*fingerprint);
                 Ok(context.changed())
             }
-            SecretCommand::Set { id, ciphertext } => self.set_secret(id, ciphertext, context),
+            SecretCommand::Set { id, ciphertext } => {
+                self.set_secret(id, ciphertext, self.secrets.first_key.or(self.secrets.key), context)
+            }
+            SecretCommand::SetWithKey { id, ciphertext, key } => {
+                self.check_rotation_supported()?;
+                self.set_secret(id, ciphertext, Some(*key), context)
+            }
+            SecretCommand::RotateKey { fingerprint } => self.rotate_key(*fingerprint, context),
+            SecretCommand::Reencrypt { id, ciphertext, key } => self.reencrypt(id, ciphertext, *key, context),
+            SecretCommand::RotateApiKey { fingerprint } => self.rotate_api_key(*fingerprint, context),
             SecretCommand::Delete { id } => {
                 if let Some(vm) = self.secret_users(id).into_iter().next() {
                     return Err(SecretRejection::InUse { id: id.clone(), vm }.into());
@@ -38,10 +47,14 @@ impl ClusterState {
         &mut self,
         id: &SecretId,
         ciphertext: &str,
+        key: Option<Sha256Hash>,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         if self.secrets.key.is_none() {
             return Err(SecretRejection::NoKey.into());
+        }
+        if key != self.secrets.key {
+            return Err(SecretRejection::KeyChanged { id: id.clone() }.into());
         }
         let old = self.secrets.values.get(id);
         if old.is_some_and(|old| old.ciphertext == ciphertext) {
@@ -53,7 +66,13 @@ impl ClusterState {
             return Err(SecretRejection::Full { id: id.clone() }.into());
         }
         let version = old.map_or(1, |old| old.version.saturating_add(1));
-        let secret = Secret { ciphertext: ciphertext.to_owned(), version, at: context.at, by: context.by };
+        let secret = Secret {
+            ciphertext: ciphertext.to_owned(),
+            earlier_key: None,
+            version,
+            at: context.at,
+            by: context.by,
+        };
         self.secrets.values.insert(id.clone(), secret);
         self.note_secret(context, EventKind::SecretSet { secret: id.clone(), version });
         for vm in self.restarted_by_secret(id) {

@@ -1,4 +1,4 @@
-//! The commands for secrets. They require state machine version 6, and never contain a key or plaintext.
+//! The commands for keys and secrets. They require state machine version 6, and never contain a key or plaintext.
 
 use blixard_types::{SecretId, Sha256Hash};
 
@@ -7,7 +7,8 @@ use blixard_types::{SecretId, Sha256Hash};
 pub enum SecretCommand {
     /// Selects the cluster key, which a majority of the voters has stored. Only the first such command has an effect.
     AdoptKey { fingerprint: Sha256Hash },
-    /// Stores a secret. If its value changes, the VMs that use it are restarted.
+    /// Stores a secret that is encrypted with the first cluster key. If its value changes, the VMs that use it are
+    /// restarted.
     Set {
         id: SecretId,
         /// The encrypted value in base64. Encryption is deterministic, so equal values have equal ciphertexts.
@@ -15,4 +16,15 @@ pub enum SecretCommand {
     },
     /// Deletes a secret that no VM uses.
     Delete { id: SecretId },
+    /// Like `Set`, with the cluster key `key`. Needs state machine version 10.
+    SetWithKey { id: SecretId, ciphertext: String, key: Sha256Hash },
+    /// Replaces the cluster key with one that a majority of the voters has stored. Each secret keeps its earlier key
+    /// until it is re-encrypted. Needs state machine version 10.
+    RotateKey { fingerprint: Sha256Hash },
+    /// Stores a secret's unchanged value, encrypted with the cluster key `key`. Has no effect if the secret already uses
+    /// that key. Needs state machine version 10.
+    Reencrypt { id: SecretId, ciphertext: String, key: Sha256Hash },
+    /// Replaces the key of the API listeners with one that a majority of the voters has stored, and revokes all API
+    /// tokens. Needs state machine version 10.
+    RotateApiKey { fingerprint: Sha256Hash },
 }

@@ -42,6 +42,9 @@ pub struct Registry {
     /// The rotation of the certificate authority, while one is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<Rotation>,
+    /// Whether a former server has the key of the certificate authority. Set only from state machine version 10.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub authority_exposed: bool,
 }
 
 /// A stored join token, which allows one machine to join the cluster.

@@ -1,6 +1,6 @@
 //! The cluster's encrypted secrets, and which VMs use them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::{SecretId, Sha256Hash, Spec, VmId};
 use serde::{Deserialize, Serialize};
@@ -18,8 +18,14 @@ pub const SECRETS_MAX_BYTES: usize = 8 << 20;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Secrets {
-    /// The fingerprint of the cluster key, once there is one. It never changes.
+    /// The fingerprint of the cluster key, once there is one.
     pub key: Option<Sha256Hash>,
+    /// The fingerprint of the first cluster key, once a rotation has replaced it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_key: Option<Sha256Hash>,
+    /// The fingerprint of the API's own key, once a rotation has created one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_key: Option<Sha256Hash>,
     pub values: BTreeMap<SecretId, Secret>,
 }
 
@@ -29,6 +35,9 @@ pub struct Secrets {
 pub struct Secret {
     /// The encrypted value in base64.
     pub ciphertext: String,
+    /// The fingerprint of the key that encrypts the value, if that is no longer the cluster key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_key: Option<Sha256Hash>,
     /// Starts at 1, and increases with each change of the value.
     pub version: u64,
     /// When this version was set.
@@ -37,7 +46,39 @@ pub struct Secret {
     pub by: Option<Principal>,
 }
 
+/// What a key is used for. The first cluster key serves every purpose, until a rotation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyPurpose {
+    Secrets,
+    /// The SSH host keys of VMs, which never change.
+    HostKeys,
+    /// The TLS keys of the API listeners.
+    Api,
+}
+
 impl Secrets {
+    /// The fingerprint of the key for `purpose`, once the cluster has a key.
+    #[must_use]
+    pub fn key_for(&self, purpose: KeyPurpose) -> Option<Sha256Hash> {
+        match purpose {
+            KeyPurpose::Secrets => self.key,
+            KeyPurpose::HostKeys => self.first_key.or(self.key),
+            KeyPurpose::Api => self.api_key.or(self.first_key).or(self.key),
+        }
+    }
+
+    /// The fingerprints of all keys that a server or a backup needs.
+    #[must_use]
+    pub fn keys_in_use(&self) -> BTreeSet<Sha256Hash> {
+        let earlier = self.values.values().map(|secret| secret.earlier_key);
+        earlier.chain([self.key, self.first_key, self.api_key]).flatten().collect()
+    }
+
+    /// The secrets that are not yet encrypted with the cluster key.
+    pub fn awaiting_reencryption(&self) -> impl Iterator<Item = &SecretId> {
+        self.values.iter().filter(|(_, secret)| secret.earlier_key.is_some()).map(|(id, _)| id)
+    }
+
     pub(super) fn is_default(&self) -> bool {
         self.key.is_none() && self.values.is_empty()
     }

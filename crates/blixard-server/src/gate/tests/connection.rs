@@ -52,7 +52,8 @@ async fn connect(services: Guarded) -> (Channel, JoinSet<()>) {
     });
     server.spawn(async { delay_frames(near, far).await.unwrap_or(()) });
     let mut only = Some(TokioIo::new(ours));
-    let connector = tower::service_fn(move |_| std::future::ready(only.take().ok_or("the connection was closed")));
+    let connector =
+        tower::service_fn(move |_| std::future::ready(only.take().ok_or("the connection was closed")));
     (Endpoint::from_static("http://blixard").connect_with_connector(connector).await.unwrap(), server)
 }
 

@@ -3,7 +3,7 @@
 use blixard_core::access::{ApiToken, UserName};
 use blixard_core::state_machine::command::{AccessCommand, Command};
 use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::{ClusterState, Role};
+use blixard_core::state_machine::state::{ClusterState, KeyPurpose, Role};
 use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_pki::{AccessToken, ApiTls, TokenSecret};
 use blixard_proto::hint::with_hint;
@@ -23,9 +23,16 @@ const ADDRESSES_MAX: usize = 16;
 const NOTE_PROPOSED_MAX: usize = 4096;
 
 impl Server {
-    /// The certificate of the TLS listener, which is the same on every server. Creates the cluster key if necessary.
-    pub async fn api_tls(&self) -> Result<ApiTls, Status> {
-        ApiTls::new(self.cluster_key().await?.derive("api-tls")).map_err(|error| internal(&error))
+    /// The TLS server of the API listener, which is the same on every server, and the fingerprint of the key that it
+    /// is derived from. Creates the cluster key if necessary.
+    pub async fn api_tls(&self) -> Result<(ApiTls, Sha256Hash), Status> {
+        let key = self.key_for(KeyPurpose::Api).await?;
+        Ok((ApiTls::new(key.derive("api-tls")).map_err(|error| internal(&error))?, key.fingerprint()))
+    }
+
+    /// Returns once a rotation has replaced this key of the API.
+    pub async fn api_key_replaced(&self, fingerprint: Sha256Hash) {
+        self.await_other_key(Some(fingerprint), |secrets| secrets.key_for(KeyPurpose::Api)).await;
     }
 }
 
@@ -48,10 +55,18 @@ impl AccessApi {
         let addresses = self.addresses(&addresses)?;
         let secret = [server.entropy.id(), server.entropy.id()].concat().try_into().map(TokenSecret);
         let secret = secret.map_err(|_| Status::internal("the token secret is not 32 bytes long"))?;
-        let token = AccessToken { secret, pin: server.api_tls().await?.pin(), addresses };
+        let (tls, key) = server.api_tls().await?;
+        let token = AccessToken { secret, pin: tls.pin(), addresses };
         let hash = token.hash();
         let command = Command::Access(AccessCommand::CreateToken { hash, user, ttl_ms, note });
         server.ask_for(server.proposer().fresh_request(), caller.principal(), command).await?;
+        if server.replica.read(|state| state.secrets.key_for(KeyPurpose::Api)) != Some(key) {
+            // The token pins the old key. Its secret is never revealed, so a failed revocation does no harm.
+            let revoke = Command::Access(AccessCommand::RevokeToken { hash });
+            let _ = server.ask_for(server.proposer().fresh_request(), caller.principal(), revoke).await;
+            let status = Status::aborted("the API's key was rotated while the token was being created");
+            return Err(with_hint(status, "run the command again"));
+        }
         caller.describe("token create", &format!("created {}", token_id(hash)));
         let info = server.replica.read(|state| state.access.tokens.get(&hash).map(|token| view(hash, token)));
         Ok(CreateApiTokenResponse { token: token.to_string(), info })

@@ -35,15 +35,18 @@ impl ClusterApi {
 }
 
 /// Rejects every caller but root on this server's socket and declared admins. A forwarded request has no local user.
-pub(super) fn require_root_or_admin(extensions: &Extensions) -> Result<(), Status> {
+pub(crate) fn require_root_or_admin(
+    extensions: &Extensions,
+    object: &str,
+    command: &str,
+) -> Result<(), Status> {
     if is_root_or_declared_admin(extensions) {
         return Ok(());
     }
-    let refused = Status::permission_denied("only root on a server may rotate the certificate authority");
-    Err(with_hint(
-        refused,
-        "run `sudo blixard cluster rotate-ca` on a server, or run it as a user who is an admin in `blixard.cluster`",
-    ))
+    let hint = format!(
+        "run `sudo blixard cluster {command}` on a server, or run it as a user who is an admin in `blixard.cluster`"
+    );
+    Err(with_hint(Status::permission_denied(format!("only root on a server may rotate {object}")), &hint))
 }
 
 /// Fails unless there is a CA, and every node that has connected can follow a rotation.
@@ -99,11 +102,11 @@ mod tests {
     #[test]
     fn only_local_root_may_rotate() {
         let mut extensions = Extensions::default();
-        require_root_or_admin(&extensions).unwrap_err();
+        require_root_or_admin(&extensions, "a key", "rotate").unwrap_err();
         extensions.insert(LocalUser(1000));
-        require_root_or_admin(&extensions).unwrap_err();
+        require_root_or_admin(&extensions, "a key", "rotate").unwrap_err();
         extensions.insert(LocalUser(0));
-        require_root_or_admin(&extensions).unwrap();
+        require_root_or_admin(&extensions, "a key", "rotate").unwrap();
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use blixard_core::state_machine::apply::SecretRejection;
-use blixard_core::state_machine::state::{ClusterState, PeerStatus};
+use blixard_core::state_machine::state::{ClusterState, KeyPurpose, PeerStatus};
 use blixard_pki::ClusterKey;
 use blixard_proto::v1::secret_peer_service_server::SecretPeerService;
 use blixard_proto::v1::{
@@ -14,7 +14,7 @@ use blixard_proto::vm_id;
 use blixard_types::{GenerationNumber, HOST_KEY_CREDENTIAL, NodeId, SecretId, VmId};
 use tonic::{Extensions, Request, Response, Status};
 
-use crate::keyring::internal;
+use crate::keyring::{Encrypted, internal};
 use crate::{CallingNode, LocalUser, PeerCertificate, Server, status};
 
 #[derive(Clone)]
@@ -25,7 +25,7 @@ pub struct SecretPeerApi {
 /// The credentials that a host may receive for one start of a VM.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Release {
-    pub(super) ciphertexts: Vec<(SecretId, String)>,
+    pub(super) ciphertexts: Vec<Encrypted>,
     pub(super) host_key: bool,
 }
 
@@ -65,14 +65,12 @@ impl SecretPeerService for SecretPeerApi {
             (vm_id(&request.get_ref().vm)?, GenerationNumber(request.get_ref().generation));
         let Release { ciphertexts, host_key } =
             self.server.replica.read(|state| release(state, node, &vm, generation))?;
-        let key = self.server.cluster_key().await?;
         let mut credentials = BTreeMap::new();
-        for (id, ciphertext) in ciphertexts {
-            let value = key.decrypt(&id, &ciphertext);
-            let value = value.map_err(|error| Status::data_loss(format!("cannot decrypt {id}: {error}")))?;
-            credentials.insert(id.name().to_owned(), value.into());
+        for secret in ciphertexts {
+            credentials.insert(secret.id.name().to_owned(), self.server.decrypt(&secret).await?.into());
         }
         if host_key {
+            let key = self.server.key_for(KeyPurpose::HostKeys).await?;
             let private = key.host_key(&vm).map_err(|error| internal(&error))?.private;
             credentials.insert(HOST_KEY_CREDENTIAL.to_owned(), private.into());
         }
@@ -86,7 +84,12 @@ impl SecretPeerService for SecretPeerApi {
     ) -> Result<Response<GetClusterKeyResponse>, Status> {
         self.server.linearize().await?;
         let node = self.require_server(self.caller(request.extensions())?)?;
-        let key = self.server.stored_cluster_key();
+        let wanted = &request.get_ref().fingerprint;
+        let fingerprint = self.server.replica.read(|state| {
+            let mut keys = state.secrets.keys_in_use().into_iter();
+            if wanted.is_empty() { state.secrets.key } else { keys.find(|key| key.0[..] == wanted[..]) }
+        });
+        let key = fingerprint.and_then(|fingerprint| self.server.stored_key(fingerprint));
         let key = key.ok_or_else(|| Status::not_found("this server does not have the cluster key"))?;
         tracing::info!(%node, "sent the cluster key to a server");
         Ok(Response::new(GetClusterKeyResponse { key: key.to_hex() }))
@@ -101,12 +104,8 @@ impl SecretPeerService for SecretPeerApi {
         let key = ClusterKey::from_hex(&request.get_ref().key);
         let key = key.map_err(|error| Status::invalid_argument(error.to_string()))?;
         // A key that has already lost the race is not needed. Its proposal has no effect.
-        if self
-            .server
-            .replica
-            .read(|state| state.secrets.key)
-            .is_none_or(|chosen| chosen == key.fingerprint())
-        {
+        let chosen = self.server.replica.read(|state| state.secrets.key);
+        if request.get_ref().rotation || chosen.is_none_or(|chosen| chosen == key.fingerprint()) {
             self.server.keyring.files().save_cluster_key(&key).map_err(|error| internal(&error))?;
         }
         Ok(Response::new(PutClusterKeyResponse {}))
@@ -131,10 +130,10 @@ pub(super) fn release(
     let mut ciphertexts = Vec::new();
     for name in &spec.secrets {
         let secret = SecretId::new(id.tenant().clone(), name).map_err(|error| internal(&error))?;
-        let Some(stored) = state.secrets.values.get(&secret) else {
+        let Some(stored) = Encrypted::of(&state.secrets, &secret) else {
             return Err(status::rejection(&SecretRejection::Missing { vm: id.clone(), id: secret }.into()));
         };
-        ciphertexts.push((secret, stored.ciphertext.clone()));
+        ciphertexts.push(stored);
     }
     Ok(Release { ciphertexts, host_key: spec.host_key })
 }

@@ -6,6 +6,7 @@ use tonic::{Code, Extensions};
 
 use super::peer::{Release, SecretPeerApi, release};
 use super::*;
+use crate::keyring::Encrypted;
 use crate::leader::leases::tests::bench::{Bench, HERE, HOST, OPEN};
 use crate::{Caller, LocalUser};
 
@@ -39,7 +40,11 @@ fn fetch(bench: &Bench, node: u64, vm: &VmId) -> Result<Release, Code> {
 #[tokio::test(start_paused = true)]
 async fn host_receives_only_secrets_in_spec() {
     let (bench, vm) = placed();
-    let ciphertexts = vec![("key".parse().unwrap(), "key".to_owned())];
+    let ciphertexts = vec![Encrypted {
+        id: "key".parse().unwrap(),
+        ciphertext: "key".to_owned(),
+        key: Sha256Hash([1; 32]),
+    }];
     assert_eq!(fetch(&bench, OPEN, &vm), Ok(Release { ciphertexts, host_key: false }));
 }
 
@@ -123,4 +128,23 @@ async fn total_size_of_secrets_is_bounded() {
         set(&bench, &format!("large/{number}"), &ciphertext);
     }
     assert_eq!(bench.server.replica.read(|state| views(state, &Caller::unrestricted(), "large")).len(), 15);
+}
+
+#[tokio::test(start_paused = true)]
+async fn same_value_restarts_no_vm_during_a_rotation() {
+    let bench = Bench::elected(None);
+    let api = SecretApi { server: Server { consensus: bench.log.clone(), ..bench.server.clone() } };
+    let [old, new] = [(), ()].map(|()| blixard_pki::ClusterKey::generate().unwrap());
+    for key in [&old, &new] {
+        api.server.keyring.files().save_cluster_key(key).unwrap();
+    }
+    let id = "key".parse().unwrap();
+    let set = async |value: &[u8]| {
+        api.store(api.server.proposer().fresh_request(), None, &id, value).await.unwrap()
+            != Outcome::Unchanged
+    };
+    bench.log.append(Command::Secret(SecretCommand::AdoptKey { fingerprint: old.fingerprint() }));
+    assert!(set(b"value").await);
+    bench.log.append(Command::Secret(SecretCommand::RotateKey { fingerprint: new.fingerprint() }));
+    assert_eq!([set(b"value").await, set(b"other").await], [false, true]);
 }

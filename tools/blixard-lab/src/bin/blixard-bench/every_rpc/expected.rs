@@ -251,6 +251,8 @@ fn admin(objects: &Objects) -> Vec<Case> {
         admin("ClusterService/ListTokens", &()),
         admin("ClusterService/RevokeToken", &()).failing(NotFound),
         admin("ClusterService/RotateCa", &v1::RotateCaRequest { status_only: true, ..Default::default() }),
+        admin("SecretService/RotateKey", &v1::RotateKeyRequest { status_only: true, ..Default::default() }),
+        admin("AccessService/RotateApiKey", &()),
         admin("ClusterService/RemoveNode", &()).failing(NotFound),
         admin("ClusterService/RenameNode", &()).failing(InvalidArgument),
         admin("ClusterService/SetAdmission", &()).failing(InvalidArgument),

@@ -1,0 +1,112 @@
+//! `blixard cluster rotate-key` and `blixard cluster rotate-api-key`.
+
+use std::io::Write as _;
+
+use blixard_proto::v1::{RotateApiKeyRequest, RotateKeyRequest, RotateKeyResponse};
+use data_encoding::HEXLOWER;
+use serde_json::json;
+use tonic::{Code, Response, Status};
+
+use super::{Session, call, request_id, unconfirmed};
+use crate::args::rotate_key::{RotateApiKeyArgs, RotateKeyArgs};
+use crate::error::{ErrorKind, Failure};
+use crate::output::access::{self, ApiToken};
+use crate::output::{Format, count, json, one_line};
+
+const NEW_BACKUP: &str = "create a new backup with `blixard cluster backup`";
+
+pub(super) async fn cluster_key(session: &mut Session<'_, '_>, args: RotateKeyArgs) -> Result<(), Failure> {
+    let request = RotateKeyRequest { request_id: request_id()?.to_vec().into(), status_only: false };
+    let mut progress = response(session.secrets().rotate_key(call(request)).await)?;
+    if !args.no_wait {
+        let followed = tokio::time::timeout(args.timeout, follow(session, &mut progress)).await;
+        followed.unwrap_or_else(|_| Err(timed_out(&progress)))?;
+    }
+    let RotateKeyResponse { key, secrets, waiting_for } = progress;
+    let (key, finished) = (HEXLOWER.encode(&key), waiting_for.is_empty());
+    match session.format {
+        Format::Json => json::write(
+            session.out,
+            &json!({ "key": key, "finished": finished, "secrets": secrets, "waitingFor": waiting_for }),
+        ),
+        Format::Table if finished => {
+            writeln!(session.out, "rotated the cluster key to {key:.16}")?;
+            writeln!(session.out, "re-encrypted secrets: {secrets}")?;
+            session.out.flush()?;
+            session
+                .reporter
+                .line("the old key's holder may know the values; replace them with `blixard secret set`");
+            session.reporter.line(NEW_BACKUP);
+            Ok(())
+        }
+        Format::Table => Ok(writeln!(session.out, "rotating the cluster key to {key:.16}")?),
+    }
+}
+
+/// Polls until every secret is re-encrypted.
+async fn follow(session: &mut Session<'_, '_>, progress: &mut RotateKeyResponse) -> Result<(), Failure> {
+    if !progress.waiting_for.is_empty() {
+        session.reporter.line(format_args!("re-encrypting {}", count(progress.waiting_for.len(), "secret")));
+    }
+    while !progress.waiting_for.is_empty() {
+        tokio::time::sleep(session.poll_interval).await;
+        let request = RotateKeyRequest { status_only: true, ..RotateKeyRequest::default() };
+        match response(session.secrets().rotate_key(call(request)).await) {
+            Ok(response) => *progress = response,
+            Err(failure) if failure.is_temporary() => {}
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(())
+}
+
+fn timed_out(progress: &RotateKeyResponse) -> Failure {
+    let first = one_line(progress.waiting_for.first().map_or("", String::as_str));
+    let waiting = count(progress.waiting_for.len(), "secret");
+    let message = format!("the key rotation has not finished: waiting for {waiting}, starting with {first}");
+    Failure::new(ErrorKind::Unfinished, message)
+        .hint("the rotation continues in the background; see `journalctl -u blixardd` on the leader")
+        .hint("replace a secret that cannot be decrypted with `blixard secret set`")
+}
+
+pub(super) async fn api_key(session: &mut Session<'_, '_>, args: RotateApiKeyArgs) -> Result<(), Failure> {
+    let request = RotateApiKeyRequest { request_id: request_id()?.to_vec().into(), confirm: args.confirm };
+    let listed = response(session.access().rotate_api_key(call(request)).await)?;
+    let now_ms = (session.out.now_ms)();
+    let view = |token| match ApiToken::new(token, now_ms) {
+        token if args.confirm => ApiToken { status: "revoked", ..token },
+        token => token,
+    };
+    let tokens: Vec<_> = listed.tokens.into_iter().map(view).collect();
+    if session.format == Format::Json {
+        json::write(session.out, &json!({ "rotated": args.confirm, "tokens": tokens }))?;
+    } else {
+        let (rotated, revoked) =
+            if args.confirm { ("rotated", "revoked") } else { ("would rotate", "revoke") };
+        writeln!(session.out, "{rotated} the API's key and {revoked} {}", count(tokens.len(), "token"))?;
+        if !tokens.is_empty() {
+            access::tokens(session.out, &tokens)?;
+        }
+        session.out.flush()?;
+        if args.confirm {
+            session.reporter.line("create new tokens with `blixard token create` as root on a server");
+            session.reporter.line(NEW_BACKUP);
+        }
+    }
+    if args.confirm {
+        return Ok(());
+    }
+    Err(unconfirmed()
+        .hint("no token works afterwards, so you need root on a server or an SSH context to create one"))
+}
+
+/// Unwraps a response, and explains the error of a daemon that predates the rotations.
+fn response<T>(result: Result<Response<T>, Status>) -> Result<T, Failure> {
+    match result {
+        Err(status) if status.code() == Code::Unimplemented => {
+            Err(Failure::new(ErrorKind::Refused, "this daemon does not support rotating keys")
+                .hint("upgrade blixardd on every server"))
+        }
+        result => Ok(result?.into_inner()),
+    }
+}

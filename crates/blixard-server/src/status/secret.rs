@@ -1,0 +1,33 @@
+//! Statuses and hints for the rejections of secrets and key rotations.
+
+use blixard_core::state_machine::apply::SecretRejection;
+use blixard_proto::hint::with_hint;
+use tonic::Status;
+
+pub(super) fn rejection(rejection: &SecretRejection) -> Status {
+    let text = rejection.to_string();
+    let precondition = |hint: &str| with_hint(Status::failed_precondition(rejection.to_string()), hint);
+    match rejection {
+        SecretRejection::Unsupported | SecretRejection::RotationUnsupported => {
+            precondition("upgrade every server first")
+        }
+        SecretRejection::NoKey => Status::unavailable(text),
+        SecretRejection::Unknown { .. } => {
+            with_hint(Status::not_found(text), "run `blixard secret list` to see the secrets")
+        }
+        SecretRejection::Missing { id, .. } => precondition(&format!("run `blixard secret set {id} < FILE`")),
+        SecretRejection::InUse { .. } => {
+            precondition("remove it from `blixard.vm.secrets` and deploy, or delete the VM")
+        }
+        SecretRejection::Full { .. } => {
+            with_hint(Status::resource_exhausted(text), "delete unused secrets with `blixard secret delete`")
+        }
+        SecretRejection::KeyChanged { .. } => with_hint(Status::aborted(text), "run the command again"),
+        SecretRejection::ServerLeaving { name } => precondition(&format!(
+            "wait for the removal with `blixard node remove {name}`, and then run `blixard cluster rotate-ca`"
+        )),
+        SecretRejection::AuthorityExposed | SecretRejection::AuthorityRotating => {
+            precondition("run `blixard cluster rotate-ca` first")
+        }
+    }
+}
