@@ -30,9 +30,10 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
+pub(crate) use blixard_core::access::token_id;
 pub use caller::{Caller, is_root_or_declared_admin};
+pub(crate) use identity::TokenCall;
 pub use identity::{ApiClient, LOGIN, LocalLogin};
-pub(crate) use identity::{TokenCall, token_id};
 pub use observer::CallObserver;
 
 use crate::audit::AuditResult;

@@ -40,6 +40,9 @@ pub(crate) struct RecoverArguments {
     /// Confirm that this node is powered off, so that its VMs may start here and it is removed. Can be repeated
     #[arg(long, value_name = "NAME")]
     node_off: Vec<NodeName>,
+    /// Revoke all API tokens, because some may have been revoked after the recovered state
+    #[arg(long)]
+    revoke_tokens: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -86,15 +89,18 @@ fn recover(config: &Config, arguments: &RecoverArguments) -> Result<Recovery, Re
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             Ok(runtime.block_on(crate::compose::no_vms(config))?)
         };
-        return Ok(restore(config, &RestoreOptions { file, identity, off, confirm, now }, no_leftovers)?);
+        let options =
+            RestoreOptions { file, identity, off, confirm, revoke_tokens: arguments.revoke_tokens, now };
+        return Ok(restore(config, &options, no_leftovers)?);
     }
     let data_dir = &config.storage.data_dir;
     let node = NodeFile::read(data_dir)?.map_or(FIRST_NODE, |member| member.node);
     check_certificate(node, data_dir)?;
     let replica = Replica::default();
     let decide = || {
-        let recovery = replica
+        let mut recovery = replica
             .read(|state| recovery::plan(state, node, now)?.with_nodes_off(state, &arguments.node_off))?;
+        recovery.tokens.revoke = arguments.revoke_tokens;
         let encode = |command| {
             encode_envelope(&Envelope { request: RequestId(KernelEntropy.id()), at: now, by: None, command })
         };

@@ -4,11 +4,13 @@
 //! server becomes the only voter.
 
 mod text;
+mod tokens;
 
 use std::collections::BTreeMap;
 
 use blixard_types::{Incarnation, NodeId, NodeName, RequestId, VmId, VolumeId};
 
+pub use self::tokens::RecoveredTokens;
 use crate::ports::UnixMillis;
 use crate::state_machine::command::{Command, Envelope, FenceCommand, MembershipCommand};
 use crate::state_machine::state::{ClusterState, Deletion, Node, Role, SourceId, Vm};
@@ -46,6 +48,9 @@ pub struct Recovery {
     pub own_volumes: Vec<VolumeId>,
     /// The flakes that must be deployed again, with the VMs whose closures the survivor may lack.
     pub flakes: BTreeMap<SourceId, Vec<VmId>>,
+    pub tokens: RecoveredTokens,
+    /// Whether the state has a policy, which may be older than the last one that was applied.
+    pub has_policy: bool,
 }
 
 /// A node that the operator confirms to be powered off, during a recovery.
@@ -122,6 +127,8 @@ pub fn plan(state: &ClusterState, survivor: NodeId, now: UnixMillis) -> Result<R
         backup: None,
         own_volumes: Vec::new(),
         flakes: flakes(state, |vm| !has_closure(survivor, vm)),
+        tokens: RecoveredTokens::of(state, now),
+        has_policy: state.access.policy.is_some(),
     })
 }
 
@@ -156,13 +163,13 @@ impl Recovery {
         Command::Fence(FenceCommand::BeginIncarnation { incarnation, survivor })
     }
 
-    /// All commands of the recovery, in order: [`Self::command`], and those for the nodes that the operator confirms to
-    /// be powered off.
+    /// All commands of the recovery, in order: [`Self::command`], those for the nodes that the operator confirms to
+    /// be powered off, and the revocation of API tokens.
     #[must_use]
     pub fn commands(&self) -> Vec<Command> {
         let lost = self.off.iter().map(|off| Command::Fence(FenceCommand::DeclareLost { node: off.node }));
         let removed = self.off.iter().filter(|off| off.removed).map(|off| remove(off.node));
-        std::iter::once(self.command()).chain(lost).chain(removed).collect()
+        std::iter::once(self.command()).chain(lost).chain(removed).chain(self.tokens.commands()).collect()
     }
 
     /// Adds the operator's confirmation that these nodes are off.

@@ -229,9 +229,3 @@ impl Identity {
         )
     }
 }
-
-/// A token's ID: the first 48 bits of its hash, in hex. They are enough to distinguish the tokens that a cluster stores.
-pub(crate) fn token_id(hash: Sha256Hash) -> String {
-    let bits = hash.0.iter().take(6).fold(0_u64, |bits, &byte| (bits << 8) | u64::from(byte));
-    format!("{bits:012x}")
-}

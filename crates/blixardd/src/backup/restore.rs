@@ -39,6 +39,7 @@ pub(crate) struct RestoreOptions<'a> {
     /// The nodes that the operator has confirmed to be powered off (`--node-off`).
     pub(crate) off: &'a [NodeName],
     pub(crate) confirm: bool,
+    pub(crate) revoke_tokens: bool,
     pub(crate) now: UnixMillis,
 }
 
@@ -108,12 +109,13 @@ pub(crate) fn restore(
     let apply = |command| apply(&replica, command, options.now).map_err(RestoreError::Apply);
     apply(Command::RegisterNode { node, name: name.clone(), roles: config.node.roles.clone() })?;
     let others: Vec<_> = options.off.iter().filter(|off| **off != name).cloned().collect();
-    let recovery = replica.read(|state| {
+    let mut recovery = replica.read(|state| {
         let recovery = recovery::plan(state, node, options.now)?.with_nodes_off(state, &others)?;
         let replaces = known.is_some();
         let source = recovery::BackupSource { age_ms: options.now.since(created), name, replaces };
         Ok::<_, CannotRecover>(recovery.with_backup(state, source))
     })?;
+    recovery.tokens.revoke = options.revoke_tokens;
     recovery.commands().into_iter().try_for_each(apply)?;
     if keys.authority.is_some() {
         // A node's two newest certificates are valid. Issue two new ones, so that all certificates of the machine that

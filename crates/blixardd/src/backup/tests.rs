@@ -76,8 +76,14 @@ impl Machine {
         let file = self.dir.path().join("backup");
         fs::write(&file, bytes).unwrap();
         let off: Vec<_> = off.iter().map(|name| name.parse().unwrap()).collect();
-        let options =
-            RestoreOptions { file: &file, identity: self.identity.as_deref(), off: &off, confirm, now: NOW };
+        let options = RestoreOptions {
+            file: &file,
+            identity: self.identity.as_deref(),
+            off: &off,
+            confirm,
+            revoke_tokens: false,
+            now: NOW,
+        };
         restore(&self.config, &options, || Ok(())).map_err(|error| chain(&error))
     }
 

@@ -62,7 +62,7 @@ impl fmt::Display for Recovery {
                 "These nodes stay listed as lost, unless you pass --node-off NAME for each: {unconfirmed}."
             )?;
         }
-        Ok(())
+        self.tokens.fmt(out)
     }
 }
 
@@ -100,6 +100,11 @@ impl Recovery {
     #[must_use]
     pub fn next_steps(&self) -> Vec<String> {
         let mut steps = vec!["systemctl start blixardd".to_owned()];
+        steps.extend(self.tokens.next_step());
+        steps.extend(
+            self.has_policy
+                .then(|| "blixard cluster apply  # restores later changes of the policy".to_owned()),
+        );
         let listed = |name: &&NodeName| !self.off.iter().any(|node| node.name == **name && node.removed);
         for node in self.cut_off.iter().filter(listed) {
             let lost = format!("blixard node lost {node} --confirm  # only once {node} is off");
