@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_proto::http2::SESSION_WINDOW_BYTES;
 use blixard_proto::v1::StatusRequest;
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use hyper_util::rt::TokioIo;
@@ -131,7 +132,8 @@ where
 
 fn endpoint() -> Endpoint {
     // HTTP/2 requires a host name, so use a placeholder: a Unix socket has none.
-    let endpoint = Endpoint::from_static("http://blixardd");
+    let endpoint =
+        Endpoint::from_static("http://blixardd").initial_connection_window_size(SESSION_WINDOW_BYTES);
     // Accept large HTTP/2 headers, because gRPC errors are sent in headers and an older daemon does not shorten them.
     endpoint.http2_max_header_list_size(4 << 20)
 }

@@ -10,7 +10,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::keepalive::{self, Keepalive};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The HTTP/2 flow control window per stream. A connection gets twice as much. It holds several large messages, so that
+/// The HTTP/2 flow control window per stream. A client's connection gets twice as much. It holds several large messages, so that
 /// the sender does not wait for a round trip between them.
 pub(crate) const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 

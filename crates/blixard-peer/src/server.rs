@@ -5,6 +5,7 @@
 
 use blixard_core::ports::BoxStream;
 use blixard_core::ports::peer::{Arriving, PeerCall, PeerRefusal, SenderGone, SharedPeerEndpoint};
+use blixard_proto::http2::SESSION_WINDOW_BYTES;
 use blixard_proto::v1::PeerMessage;
 use blixard_proto::v1::raft_service_server::{RaftService, RaftServiceServer};
 use futures_util::stream::{self, StreamExt as _};
@@ -44,7 +45,7 @@ pub fn configure_server(server: Server) -> Server {
         .http2_keepalive_interval(Some(keepalive::INTERVAL))
         .http2_keepalive_timeout(Some(keepalive::BULK_MAX))
         .initial_stream_window_size(WINDOW_BYTES)
-        .initial_connection_window_size(2 * WINDOW_BYTES)
+        .initial_connection_window_size(SESSION_WINDOW_BYTES)
         .http2_max_pending_accept_reset_streams(Some(CANCELLED_CALLS_MAX))
 }
 

@@ -9,6 +9,7 @@
 
 mod convert;
 pub mod hint;
+pub mod http2;
 pub mod missing_input;
 pub mod position;
 pub mod principal;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use blixard_peer::CANCELLED_CALLS_MAX;
+use blixard_proto::http2::SESSION_WINDOW_BYTES;
 use tonic::transport::Server;
 
 /// Maximum number of concurrent calls on one connection to `api.listen`.
@@ -12,10 +13,13 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// The server of the Unix socket.
 pub(crate) fn socket_server() -> Server {
-    Server::builder().http2_max_pending_accept_reset_streams(Some(CANCELLED_CALLS_MAX))
+    Server::builder()
+        .initial_connection_window_size(SESSION_WINDOW_BYTES)
+        .http2_max_pending_accept_reset_streams(Some(CANCELLED_CALLS_MAX))
 }
 
-/// The server of `api.listen`. A client may cancel all its calls at once.
+/// The server of `api.listen`. A client may cancel all its calls at once. Anyone may connect, so the window stays at
+/// 1 MiB, which allows about 2,000 unread small messages.
 pub(crate) fn api_server() -> Server {
     Server::builder()
         .max_concurrent_streams(STREAMS_MAX)

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use blixard_core::ports::BoxFuture;
 use blixard_host::{AccessError, ServerAccess};
+use blixard_proto::http2::SESSION_WINDOW_BYTES;
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_proto::v1::host_guest_service_client::HostGuestServiceClient;
 use blixard_proto::v1::host_monitoring_service_client::HostMonitoringServiceClient;
@@ -32,7 +33,8 @@ impl LocalNode {
             async move { UnixStream::connect(socket).await.map(TokioIo::new) }
         });
         // The URI is a placeholder that the connector ignores.
-        Endpoint::from_static("http://localhost").connect_with_connector(connect).await
+        let endpoint = Endpoint::from_static("http://localhost");
+        endpoint.initial_connection_window_size(SESSION_WINDOW_BYTES).connect_with_connector(connect).await
     }
 }
 

@@ -9,6 +9,7 @@ mod leaderless_sessions;
 mod minority_partition;
 mod removed_node_certificate;
 mod server_disk_full;
+mod stalled_sessions;
 mod three_node_cluster;
 mod writers;
 mod wrong_token;
@@ -30,6 +31,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     ca_rotation::SCENARIO,
     key_rotation::SCENARIO,
     leaderless_sessions::SCENARIO,
+    stalled_sessions::SCENARIO,
     leader_kill::SCENARIO,
     all_killed_under_load::SCENARIO,
     minority_partition::SCENARIO,

@@ -11,6 +11,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::peer::PeerAddress;
 use blixard_peer::{Channels, DialError, Dialer, GrpcPeers, Keepalive};
 use blixard_pki::{MutualTls, connected_peer};
+use blixard_proto::http2::SESSION_WINDOW_BYTES;
 use blixard_server::PeerChannels;
 use blixard_types::{NodeAddress, NodeId};
 use hyper_util::rt::TokioIo;
@@ -79,7 +80,7 @@ impl Mesh {
     /// data fills a connection's HTTP/2 flow control window and blocks its other streams.
     pub(crate) fn dial_bulk(&self, node: NodeId) -> Channel {
         self.lazy_channel(node, None, Some(Arc::clone(&self.0.bulk_permits)), |endpoint| {
-            self.1.bulk(endpoint)
+            self.1.bulk(endpoint).initial_connection_window_size(SESSION_WINDOW_BYTES)
         })
     }
 
