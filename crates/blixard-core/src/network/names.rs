@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use blixard_types::VmId;
+use blixard_types::network::AddressRange;
 
 use super::map::{MapVm, NetworkMap};
 
@@ -11,7 +12,9 @@ use super::map::{MapVm, NetworkMap};
 pub enum Resolved {
     /// The address of a VM, or those of a group's healthy replicas. Never empty.
     Addresses(Vec<Ipv4Addr>),
-    /// The VM or group exists, but is not healthy.
+    /// The VM that has the address of a reverse lookup.
+    Pointer(VmId),
+    /// The name exists without a record: a VM or group that is not healthy, or a name with others below it (RFC 8020).
     NoAddress,
     /// The VM does not exist, or the caller may not reach it.
     NoSuchName,
@@ -20,11 +23,14 @@ pub enum Resolved {
 }
 
 impl NetworkMap {
-    /// Resolves `NAME` or `NAME.TENANT.internal`, given as lower-case labels.
+    /// Resolves `NAME`, `NAME.TENANT.internal` or the reverse name of an address, given as lower-case labels.
     #[must_use]
     pub fn resolve(&self, caller: &VmId, labels: &[&str]) -> Resolved {
         let own = caller.tenant();
         let (name, tenant, unknown) = match labels {
+            [octets @ .., "in-addr", "arpa"] => return self.resolve_reverse(caller, octets),
+            ["internal"] => (&"internal", own.as_str(), Resolved::NoAddress),
+            [tenant, "internal"] if self.has_tenant(tenant) => return Resolved::NoAddress,
             [name] => (name, own.as_str(), Resolved::Forward),
             // Organisations and clouds have their own names below `internal`, so only tenants' names are reserved.
             [name, tenant, "internal"] if self.has_tenant(tenant) => (name, *tenant, Resolved::NoSuchName),
@@ -43,6 +49,31 @@ impl NetworkMap {
         let addresses: Vec<_> =
             found.filter(|(id, vm)| is_listed(id, vm)).map(|(_, vm)| vm.address).collect();
         if addresses.is_empty() { Resolved::NoAddress } else { Resolved::Addresses(addresses) }
+    }
+
+    /// Answers for the cluster's range, which no other name server knows (RFC 6303). `labels` precede `in-addr.arpa`.
+    fn resolve_reverse(&self, caller: &VmId, labels: &[&str]) -> Resolved {
+        let octets: Vec<u8> = labels.iter().rev().take(4).map_while(|label| label.parse().ok()).collect();
+        let bits = octets.iter().zip([24, 16, 8, 0]).map(|(&octet, shift)| u32::from(octet) << shift).sum();
+        let address = Ipv4Addr::from_bits(bits);
+        let covers = |range: AddressRange| {
+            range.contains(address) && usize::from(range.net().prefix_len()) <= octets.len() * 8
+        };
+        if !self.range.is_some_and(covers) {
+            return Resolved::Forward;
+        }
+        if labels.len() > octets.len() {
+            return Resolved::NoSuchName;
+        }
+        if octets.len() < 4 {
+            return Resolved::NoAddress;
+        }
+        match self.vms.iter().find(|(_, vm)| vm.address == address) {
+            Some((id, vm)) if id.tenant() == caller.tenant() || vm.allow_from.contains(caller.tenant()) => {
+                Resolved::Pointer(id.clone())
+            }
+            _ => Resolved::NoSuchName,
+        }
     }
 
     /// The VM with this name, and the replicas of the group with this name. Both exist while a VM becomes a group.
@@ -118,6 +149,25 @@ mod tests {
             ("shop/web", "git.corp.internal", Resolved::Forward),
         ] {
             assert_eq!(resolve(&example(), caller, name), expected, "{caller}: {name}");
+        }
+    }
+
+    #[test]
+    fn parents_of_cluster_names_exist() {
+        for name in ["shop.internal", "internal", "0.213.10.in-addr.arpa", "213.10.in-addr.arpa"] {
+            assert_eq!(resolve(&example(), "shop/web", name), Resolved::NoAddress, "{name}");
+        }
+        for name in ["corp.internal", "10.in-addr.arpa", "3.0.214.10.in-addr.arpa", "in-addr.arpa"] {
+            assert_eq!(resolve(&example(), "shop/web", name), Resolved::Forward, "{name}");
+        }
+    }
+
+    #[test]
+    fn reverse_lookup_shows_only_reachable_vms() {
+        let found = |labels| resolve(&example(), "ops/probe", &format!("{labels}.213.10.in-addr.arpa"));
+        assert_eq!(found("3.0"), Resolved::Pointer("shop/db".parse().unwrap()));
+        for labels in ["2.0", "1.0", "99.0", "x.3.0", "x.0"] {
+            assert_eq!(found(labels), Resolved::NoSuchName, "{labels}");
         }
     }
 
