@@ -3,5 +3,8 @@
 pub mod attach;
 pub mod map;
 pub mod names;
+pub mod peers;
 pub mod plan;
+pub mod ports;
+pub mod report;
 pub mod rules;

@@ -8,16 +8,17 @@ use std::time::Duration;
 
 use blixard_core::fencing::assignment::Attachment;
 use blixard_core::network::map::NetworkMap;
+use blixard_core::network::report::ReportBudget;
 use blixard_core::ports::host_network::{HostNetwork, HostNetworkError};
-use blixard_proto::decode_map_change;
 use blixard_proto::v1::host_network_service_server::{HostNetworkService, HostNetworkServiceServer};
 use blixard_proto::v1::{
     AnnounceTunnelRequest, InspectNetworkRequest, InspectNetworkResponse, PeerProbe, WatchNetworkRequest,
 };
+use blixard_proto::{decode_map_change, encode_network_report};
 use blixard_types::network::GUEST_MTU;
 use blixard_types::{NodeId, VmId};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
 
 use crate::ServerAccess;
@@ -28,6 +29,8 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 /// How often a leader without the cluster network is asked again.
 const OLD_LEADER_DELAY: Duration = Duration::from_secs(5);
+/// How often a cluster that cannot record reports yet is asked again.
+const OLD_CLUSTER_DELAY: Duration = Duration::from_secs(30);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a VM's start waits for the rules that cover it.
 const READY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -62,7 +65,12 @@ impl ClusterNetwork {
         let Some(shared) = self.0 else { return };
         let wanted = watch::Sender::new(shared.kernel.stored_map().await);
         let servers = servers.as_ref();
-        tokio::join!(follow(servers, &wanted), shared.apply(wanted.subscribe()), shared.announce(servers));
+        tokio::join!(
+            follow(servers, &wanted),
+            shared.apply(wanted.subscribe()),
+            shared.announce(servers),
+            shared.report(servers)
+        );
     }
 
     #[must_use]
@@ -122,12 +130,8 @@ impl Shared {
             if map.tunnel_of(self.node).is_some_and(|known| known.key == key && known.port == port) {
                 continue;
             }
-            let call = async {
-                let mut leader =
-                    servers.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
-                leader.announce_tunnel(AnnounceTunnelRequest { key, port: port.into() }).await
-            };
-            if let Ok(Err(status)) = timeout(CALL_TIMEOUT, call).await {
+            let request = AnnounceTunnelRequest { key, port: port.into(), report: None };
+            if let Ok(Err(status)) = timeout(CALL_TIMEOUT, send(servers, request)).await {
                 tracing::warn!(
                     reason = status.message(),
                     "cannot announce this host's WireGuard key; retrying"
@@ -135,6 +139,36 @@ impl Shared {
             }
         }
     }
+
+    /// Sends the host's addresses and port conflicts to the leader whenever the map has others.
+    async fn report(&self, servers: &dyn ServerAccess) {
+        let (mut applied, mut budget, start) =
+            (self.applied.subscribe(), ReportBudget::default(), Instant::now());
+        while applied.changed().await.is_ok() {
+            let Some(report) = self.kernel.report().await else { continue };
+            if applied.borrow_and_update().map.nodes.get(&self.node).is_none_or(|own| own.report == report) {
+                continue;
+            }
+            let request =
+                AnnounceTunnelRequest { report: Some(encode_network_report(&report)), ..Default::default() };
+            let pause = match timeout(CALL_TIMEOUT, send(servers, request)).await {
+                Ok(Ok(())) => budget.spend(start.elapsed()),
+                Ok(Err(status))
+                    if matches!(status.code(), Code::InvalidArgument | Code::FailedPrecondition) =>
+                {
+                    OLD_CLUSTER_DELAY
+                }
+                _ => Duration::ZERO,
+            };
+            // The map needs a moment to return with the report.
+            sleep(pause.max(RECONNECT_DELAY)).await;
+        }
+    }
+}
+
+async fn send(servers: &dyn ServerAccess, request: AnnounceTunnelRequest) -> Result<(), Status> {
+    let mut leader = servers.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    leader.announce_tunnel(request).await.map(drop)
 }
 
 async fn follow(servers: &dyn ServerAccess, wanted: &watch::Sender<Option<NetworkMap>>) {

@@ -1,6 +1,6 @@
-//! Implements [`HostNetwork`]: applies a network map, and repairs what has been removed since.
+//! Implements [`HostNetwork`]: applies a network map, and repairs what has been changed since.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::net::IpAddr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -11,6 +11,8 @@ use std::time::Duration;
 use atomic_write_file::AtomicWriteFile;
 use blixard_core::network::map::NetworkMap;
 use blixard_core::network::plan::Underlay;
+use blixard_core::network::ports::{PortConflict, PortTable};
+use blixard_core::network::report::{ENTRIES_MAX, NodeReport};
 use blixard_core::network::rules::{self, HostView};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{
@@ -22,8 +24,10 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::command::run;
+use crate::conntrack::Flows;
+use crate::firewall::Firewall;
 use crate::tunnel::Tunnel;
-use crate::{MAP_FILE, inspect};
+use crate::{MAP_FILE, inspect, interfaces, listeners, routes};
 
 const DNS_UNIT: &str = "blixard-dns.service";
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -44,7 +48,7 @@ pub struct NetworkSettings {
     pub program: PathBuf,
 }
 
-/// Configures a host's network with `ip`, `nft` and `wg`.
+/// Configures a host's network with `ip`, `nft`, `ss` and `wg`.
 pub struct LinuxNetwork {
     settings: NetworkSettings,
     services: Arc<dyn NetworkServices>,
@@ -55,7 +59,10 @@ pub struct LinuxNetwork {
 #[derive(Default)]
 struct Applied {
     map: Option<NetworkMap>,
-    rules: String,
+    firewall: Firewall,
+    flows: Flows,
+    conflicts: BTreeSet<PortConflict>,
+    report: Option<NodeReport>,
     tunnel: Tunnel,
     resolved: BTreeMap<String, (IpAddr, Instant)>,
     problems: Vec<String>,
@@ -88,21 +95,27 @@ impl LinuxNetwork {
             applied.map = Some(map.clone());
         }
         let underlay = self.underlay(map, &mut applied.resolved).await;
-        let listening = inspect::listening(map).await;
-        let host = HostView { node: self.settings.node, range, underlay: &underlay, listening: &listening };
-        let rules = rules::table(map, &host);
-        if applied.rules != rules || run("nft list chain ip blixard redirect_own", "").await.is_err() {
-            run("nft -f -", &rules).await?;
-            applied.rules = rules;
+        let (node, interfaces) = (self.settings.node, interfaces::read()?);
+        // Isolation must not wait for `ss`, so the previous listeners count if it fails.
+        let listed = listeners::conflicts(map, &interfaces).await.map(|found| applied.conflicts = found);
+        let own = interfaces::addresses(&interfaces);
+        applied.report = Some(NodeReport::new(range, own.clone(), &applied.conflicts));
+        let ports = PortTable::new(map, node, range, &applied.conflicts);
+        let script = rules::table(map, &HostView { node, underlay: &underlay, ports: &ports });
+        if applied.firewall.apply(script).await? {
+            // Flows that began without the rules are not translated.
+            applied.flows = Flows::default();
         }
         if !tokio::fs::read("/proc/sys/net/ipv4/ip_forward").await.is_ok_and(|value| value.starts_with(b"1"))
         {
             set_kernel_parameter(self.services.as_ref(), "net.ipv4.ip_forward=1").await?;
         }
         let tunnel = applied.tunnel.apply(&self.settings, self.services.as_ref(), map, &underlay).await;
+        let routes = routes::apply(map, node, range).await;
+        let flows = applied.flows.apply(ports, own).await;
         let dns = self.services.ensure(self.dns_service(range)).await;
-        let problems = [tunnel.err().map(|error| error.0), dns.err().map(|error| chain(&error))];
-        let problems: Vec<_> = problems.into_iter().flatten().collect();
+        let steps = [listed, tunnel, routes, flows, dns.map_err(|error| HostNetworkError(chain(&error)))];
+        let problems: Vec<_> = steps.into_iter().filter_map(|step| Some(step.err()?.0)).collect();
         for problem in problems.iter().filter(|problem| !applied.problems.contains(problem)) {
             tracing::warn!(problem, "the cluster network is incomplete on this host; retrying");
         }
@@ -114,6 +127,7 @@ impl LinuxNetwork {
         if tokio::fs::try_exists(MAP_FILE).await.unwrap_or(false) {
             self.services.remove(DNS_UNIT).await.map_err(|error| HostNetworkError(chain(&error)))?;
             applied.tunnel.remove(self.services.as_ref()).await?;
+            routes::remove().await;
             run("nft -f -", rules::REMOVE).await?;
             let _ = tokio::fs::remove_file(MAP_FILE).await;
         }
@@ -133,14 +147,14 @@ impl LinuxNetwork {
         }
     }
 
-    /// Resolves the other hosts' addresses. After a failed lookup, a name keeps its last address.
+    /// Resolves the nodes' addresses. After a failed lookup, a name keeps its last address.
     async fn underlay(
         &self,
         map: &NetworkMap,
         resolved: &mut BTreeMap<String, (IpAddr, Instant)>,
     ) -> Underlay {
-        let others = map.nodes.iter().filter(|(id, _)| **id != self.settings.node);
-        let addresses: Vec<(NodeId, &str)> = others
+        let addresses: Vec<(NodeId, &str)> = map
+            .all_nodes()
             .filter_map(|(id, node)| {
                 Some((*id, self.settings.peers.get(&node.name).or(node.endpoint.as_ref())?.as_str()))
             })
@@ -189,13 +203,27 @@ impl HostNetwork for LinuxNetwork {
         })
     }
 
+    fn report(&self) -> BoxFuture<'_, Option<NodeReport>> {
+        Box::pin(async { self.applied.lock().await.report.clone() })
+    }
+
     fn inspect<'a>(&'a self, map: &'a NetworkMap, probe: bool) -> BoxFuture<'a, Inspection> {
         Box::pin(async move {
-            let routes = inspect::routes().await.unwrap_or_default();
+            let routes = inspect::routes("all").await.unwrap_or_default();
             let routes = routes.iter().map(ToString::to_string).collect();
             let mut found = Inspection { routes, ..Inspection::default() };
             if probe && map.active_range().is_some() {
-                found.problems.clone_from(&self.applied.lock().await.problems);
+                let applied = self.applied.lock().await;
+                found.problems.clone_from(&applied.problems);
+                let fix = "stop the program, or publish another port";
+                found.problems.extend(applied.conflicts.iter().map(|conflict| format!("{conflict}: {fix}")));
+                if applied.report.as_ref().is_some_and(|report| report.addresses.len() == ENTRIES_MAX) {
+                    found.problems.push(format!(
+                        "guests of other hosts are kept only from the first {ENTRIES_MAX} addresses of this host: \
+                         protect the others with its firewall"
+                    ));
+                }
+                drop(applied);
                 found.problems.extend(inspect::problems(map).await);
                 found.peers = inspect::peers(map, self.settings.node).await;
             }

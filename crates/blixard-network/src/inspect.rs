@@ -1,6 +1,5 @@
-//! Reads the host's routes, listening ports and firewall, and tests the tunnel.
+//! Reads the host's routes and firewall, and tests the tunnel.
 
-use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -12,7 +11,6 @@ use blixard_core::network::rules::PROBE_PORT;
 use blixard_core::ports::host_network::{HostNetworkError, PeerProbe};
 use blixard_types::NodeId;
 use blixard_types::network::{AddressRange, GUEST_MTU};
-use blixard_types::spec::Protocol;
 use ipnet::Ipv4Net;
 use serde_json::Value;
 use tokio::net::UdpSocket;
@@ -26,9 +24,9 @@ const PROBE_ATTEMPTS: u32 = 3;
 /// The UDP payload that fills a packet of a guest.
 const FULL_PAYLOAD: usize = GUEST_MTU as usize - 28;
 
-/// The host's own routes. Routes wider than /8 are left out, because VPNs use them as default routes.
-pub(crate) async fn routes() -> Result<Vec<Ipv4Net>, HostNetworkError> {
-    Ok(parse_routes(&run("ip -4 -json route show", "").await?))
+/// The host's own routes in one table, or in `all`. Routes wider than /8 are left out, because VPNs use them as default routes.
+pub(crate) async fn routes(table: &str) -> Result<Vec<Ipv4Net>, HostNetworkError> {
+    Ok(parse_routes(&run(&format!("ip -4 -json route show table {table}"), "").await?))
 }
 
 fn parse_routes(json: &str) -> Vec<Ipv4Net> {
@@ -42,46 +40,24 @@ fn parse_routes(json: &str) -> Vec<Ipv4Net> {
     all.iter().filter_map(route).filter(|net| net.prefix_len() >= 8).collect()
 }
 
+/// Only the main table counts. The routing rule for the range overrides other tables, which [`problems`] reports.
 pub(crate) async fn check_range(range: AddressRange) -> Result<(), HostNetworkError> {
-    match routes().await?.into_iter().find(|route| range.overlaps(*route)) {
-        Some(route) => Err(HostNetworkError(format!(
-            "the cluster's range {range} overlaps this host's route {route}: stop the VMs that have an address, and \
-             choose another range with `blixard cluster network enable --range CIDR`"
-        ))),
-        None => Ok(()),
-    }
+    overlap(range, routes("main").await?).map_or(Ok(()), |text| Err(HostNetworkError(text)))
 }
 
-/// The published ports on which a program of this host listens.
-pub(crate) async fn listening(map: &NetworkMap) -> BTreeSet<(Protocol, u16)> {
-    let published = map.vms.values().flat_map(|vm| &vm.published);
-    let published: BTreeSet<_> = published.map(|port| (port.protocol, port.publish)).collect();
-    let mut found = BTreeSet::new();
-    // The states are those of a listening TCP socket and an unconnected UDP socket.
-    for (protocol, state) in [(Protocol::Tcp, "0A"), (Protocol::Udp, "07")] {
-        if published.iter().any(|(wanted, _)| *wanted == protocol) {
-            for family in ["", "6"] {
-                let table = tokio::fs::read_to_string(format!("/proc/net/{protocol}{family}")).await;
-                found.extend(ports_in(&table.unwrap_or_default(), state).map(|port| (protocol, port)));
-            }
-        }
-    }
-    &found & &published
-}
-
-fn ports_in<'a>(table: &'a str, state: &'a str) -> impl Iterator<Item = u16> + 'a {
-    table.lines().filter_map(move |line| {
-        let mut fields = line.split_whitespace();
-        let (_, port) = fields.nth(1)?.rsplit_once(':')?;
-        u16::from_str_radix(port, 16).ok().filter(|_| fields.nth(1) == Some(state))
-    })
+fn overlap(range: AddressRange, routes: Vec<Ipv4Net>) -> Option<String> {
+    let route = routes.into_iter().find(|route| range.overlaps(*route))?;
+    Some(format!(
+        "the cluster's range {range} overlaps this host's route {route}: stop the VMs that have an address, and \
+         choose another range with `blixard cluster network enable --range CIDR`"
+    ))
 }
 
 pub(crate) async fn problems(map: &NetworkMap) -> Vec<String> {
-    let taken = listening(map).await.into_iter().map(|(protocol, port)| {
-        format!("port {port}/{protocol} is not published here, because a program of this host listens on it")
-    });
-    taken.chain(dropping_chains(&run("nft -json list ruleset", "").await.unwrap_or_default())).collect()
+    let routes = routes("all").await.unwrap_or_default();
+    let mut problems = dropping_chains(&run("nft -json list ruleset", "").await.unwrap_or_default());
+    problems.extend(map.range.and_then(|range| overlap(range, routes)));
+    problems
 }
 
 /// Other tables that drop forwarded packets by default, and never mention the guests' links. An `accept` in Blixard's
@@ -167,11 +143,5 @@ mod tests {
         let json = r#"[{"dst":"default"},{"dst":"0.0.0.0/1"},{"dst":"10.0.0.0/8","dev":"eno1"},{"dst":"192.0.2.7"},
             {"dst":"10.213.0.0/16","dev":"blixard-wg"},{"dst":"10.213.0.2","dev":"bx0ad50002"}]"#;
         assert_eq!(format!("{:?}", parse_routes(json)), "[10.0.0.0/8, 192.0.2.7/32]");
-    }
-
-    #[test]
-    fn only_listening_sockets_take_a_port() {
-        let table = "sl local_address rem_address st\n0: 00000000:1F90 00000000:0000 0A\n1: 0100007F:0050 0100007F:9C40 01";
-        assert_eq!(ports_in(table, "0A").collect::<Vec<_>>(), [8080]);
     }
 }

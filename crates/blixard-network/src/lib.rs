@@ -4,12 +4,19 @@
 //! of the VM creates. See docs/design/network.md.
 
 mod command;
+mod conntrack;
 pub mod dns;
+mod firewall;
 mod host;
 mod inspect;
+mod interfaces;
+mod listeners;
+mod netlink;
+mod routes;
 mod tunnel;
 
 pub use host::{LinuxNetwork, NetworkSettings};
+pub use interfaces::own_addresses;
 
 /// The current network map as JSON. The DNS server reads it, and so does a daemon that restarts without a quorum.
 const MAP_FILE: &str = "/run/blixard/network.json";

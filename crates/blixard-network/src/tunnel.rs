@@ -1,14 +1,15 @@
 //! The WireGuard link between hosts. It is the kernel's if possible, and otherwise `wireguard-go` in a unit.
 
+mod peers;
+
 use std::io::ErrorKind;
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use blixard_core::network::map::NetworkMap;
+use blixard_core::network::peers::{PeerChanges, Peers};
 use blixard_core::network::plan::{TUNNEL_LINK, Underlay};
 use blixard_core::ports::host_network::{HostNetworkError, NetworkService, NetworkServices, ServiceKind};
 use blixard_types::chain;
-use blixard_types::network::GUEST_MTU;
 
 use crate::command::run;
 use crate::host::{NetworkSettings, set_kernel_parameter, write_file};
@@ -21,9 +22,9 @@ const START_POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Default)]
 pub(crate) struct Tunnel {
     public_key: Option<String>,
-    /// The link's index and address. A link that was created again has another index.
-    link: Option<(String, Ipv4Addr)>,
-    peers: Option<String>,
+    /// The index of the link whose kernel settings are made. A link that was created again has another index.
+    index: Option<String>,
+    peers: Peers,
 }
 
 impl Tunnel {
@@ -45,34 +46,35 @@ impl Tunnel {
         map: &NetworkMap,
         underlay: &Underlay,
     ) -> Result<(), HostNetworkError> {
-        let Some(range) = map.range.filter(|_| map.needs_tunnel()) else {
+        if !map.needs_tunnel() {
             return self.remove(services).await;
-        };
-        self.public_key(settings).await?;
+        }
+        let public_key = self.public_key(settings).await?;
         // The cluster allocates the host's address once the host has announced its key.
-        let Some(own) = map.tunnel_of(settings.node) else { return Ok(()) };
+        if map.tunnel_of(settings.node).is_none() {
+            return Ok(());
+        }
         let index = match link_index().await {
             Some(index) => index,
             None => create(services).await?,
         };
-        let link = Some((index, own.address));
-        let peers = map.peers(settings.node, underlay);
-        if self.link != link || self.peers.as_ref() != Some(&peers) {
-            let (key, port) = (private_key(settings).await?, settings.port);
-            let text = format!("[Interface]\nPrivateKey = {key}\nListenPort = {port}\n{peers}");
-            run(&format!("wg syncconf {TUNNEL_LINK} /dev/stdin"), &text).await?;
-            self.peers = Some(peers);
+        let mut device = peers::read().await?;
+        if device.public_key != public_key || device.port != settings.port {
+            let command =
+                format!("wg set {TUNNEL_LINK} listen-port {} private-key /dev/stdin", settings.port);
+            run(&command, &private_key(settings).await?).await?;
         }
-        if self.link != link {
-            let address = own.address;
-            let commands = format!(
-                "address replace {address}/32 dev {TUNNEL_LINK}\nlink set {TUNNEL_LINK} mtu {GUEST_MTU} up\n\
-                 route replace {range} dev {TUNNEL_LINK} src {address}\n"
-            );
-            run("ip -batch -", &commands).await?;
+        // WireGuard follows a peer that sends from another address, so compare the endpoint that was last set.
+        for (key, peer) in &mut device.peers {
+            peer.endpoint = peer.endpoint.and(self.peers.get(key).and_then(|set| set.endpoint));
+        }
+        let wanted = map.peers(settings.node, underlay);
+        peers::update(PeerChanges::between(&device.peers, &wanted)).await?;
+        self.peers = wanted;
+        if self.index.as_ref() != Some(&index) {
             // Lets a published port on 127.0.0.1 reach a VM on another host.
             set_kernel_parameter(services, &format!("net.ipv4.conf.{TUNNEL_LINK}.route_localnet=1")).await?;
-            self.link = link;
+            self.index = Some(index);
         }
         Ok(())
     }
@@ -84,7 +86,7 @@ impl Tunnel {
         if link_index().await.is_some() {
             run(&format!("ip link delete {TUNNEL_LINK}"), "").await?;
         }
-        (self.link, self.peers) = (None, None);
+        (self.index, self.peers) = (None, Peers::new());
         Ok(())
     }
 }

@@ -48,6 +48,7 @@ pub use convert::host::{decode_grant, decode_heartbeat, decode_host_report, enco
 pub use convert::host::{decode_hello, encode_hello, encode_host_report};
 pub use convert::membership::roles_to;
 pub use convert::network::{address_range, address_view, decode_map_change, encode_map_change, port_number};
+pub use convert::network::{decode_network_report, encode_network_report};
 pub use convert::outcome::{OutcomeError, decode_outcome, encode_outcome};
 pub use convert::placement::{preemption, rebalance_view};
 pub use convert::secret::secret_id;

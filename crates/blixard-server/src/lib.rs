@@ -46,6 +46,7 @@ pub use proposer::{ProposeFailure, Proposer};
 pub use replica::{Changes, NoMoreChanges, Replica, StateDigest};
 pub use service::console::ConsoleAccess;
 pub use service::failover::{pause_before_shutdown, resume_after_restart};
+pub use service::network::report::report_addresses;
 pub use service::{Bounded, CallingNode, HostStoreApi, PeerCertificate, Services, StoreService};
 pub use service::{DownNodes, access_service, host_store_service, services, store_service};
 

@@ -11,7 +11,7 @@ mod guest;
 mod host;
 mod join;
 mod monitoring;
-mod network;
+pub(crate) mod network;
 mod peer;
 mod placement;
 mod secret;

@@ -173,7 +173,9 @@ fn network(rejection: &NetworkRejection) -> Status {
             "run `blixard vm stop` for this VM and for every VM that has an address in `blixard vm list`",
         ),
         NetworkRejection::ReservedPort { .. } => precondition("choose another number for `publish`"),
-        NetworkRejection::InvalidTunnel { .. } => Status::invalid_argument(text),
+        NetworkRejection::InvalidTunnel { .. } | NetworkRejection::InvalidReport { .. } => {
+            Status::invalid_argument(text)
+        }
         NetworkRejection::KeyTaken { .. } => Status::already_exists(text),
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::future::ready;
 
 use blixard_core::network::map::NetworkMap;
+use blixard_core::network::report::NodeReport;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{
     HostNetwork, HostNetworkError, Inspection, NetworkService, NetworkServices, ServiceKind,
@@ -29,12 +30,17 @@ pub struct HostState {
     /// The number of calls of `apply`, including failed ones.
     pub attempts: usize,
     failure: Option<HostNetworkError>,
+    report: Option<NodeReport>,
 }
 
 impl FakeHostNetwork {
     /// Makes `apply` fail with this message, or succeed again.
     pub fn set_failure(&self, message: Option<&str>) {
         self.state.send_modify(|state| state.failure = message.map(|text| HostNetworkError(text.to_owned())));
+    }
+
+    pub fn set_report(&self, report: NodeReport) {
+        self.state.send_modify(|state| state.report = Some(report));
     }
 
     #[must_use]
@@ -69,6 +75,11 @@ impl HostNetwork for FakeHostNetwork {
             });
             failure.map_or(Ok(()), Err)
         })
+    }
+
+    fn report(&self) -> BoxFuture<'_, Option<NodeReport>> {
+        let state = self.state();
+        Box::pin(ready(state.map.and(state.report)))
     }
 
     fn inspect<'a>(&'a self, _: &'a NetworkMap, _: bool) -> BoxFuture<'a, Inspection> {

@@ -30,7 +30,7 @@ use super::{Session, call, journal, request_id};
 use crate::args::DeployArgs;
 use crate::error::{ErrorKind, Failure};
 use crate::flake::{Input, LockOptions, LockedFlake, Nix, local_tree, missing_file_hint, position_text};
-use crate::output::network::address_line;
+use crate::output::network::address_lines;
 use crate::output::{Format, count, json, lines, one_line};
 use outcome::{Outcome, verb};
 use progress::{Operation, Progress};
@@ -274,7 +274,7 @@ async fn finish(session: &mut Session<'_, '_>, outcome: Outcome) -> Result<(), F
     };
     if deployment.good {
         session.reporter.line(outcome.success());
-        deployment.vms.iter().filter_map(address_line).for_each(|line| session.reporter.line(line));
+        address_lines(&deployment.vms).for_each(|line| session.reporter.line(line));
         if !left.is_empty() {
             return Err(Failure::new(ErrorKind::Unfinished, DeployError::NotRemoved(left)));
         }

@@ -1,5 +1,6 @@
 //! Text and JSON output about the cluster network, and the ports of a VM.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, Write as _};
 
@@ -20,6 +21,9 @@ pub(crate) struct Port {
     /// The port on every host; null if the port is not published.
     publish: Option<u32>,
     protocol: &'static str,
+    /// The programs of hosts that listen on the published port.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    conflicts: Vec<String>,
 }
 
 impl From<v1::VmPort> for Port {
@@ -29,7 +33,7 @@ impl From<v1::VmPort> for Port {
             v1::PortProtocol::Udp => "udp",
             v1::PortProtocol::Unspecified => "unknown",
         };
-        Self { name: port.name, port: port.port, publish: port.publish, protocol }
+        Self { name: port.name, port: port.port, publish: port.publish, protocol, conflicts: port.conflicts }
     }
 }
 
@@ -46,14 +50,23 @@ impl fmt::Display for Port {
     }
 }
 
+/// The addresses of deployed VMs, and then a warning for each conflict on their ports.
+pub(crate) fn address_lines(vms: &[DeployedVm]) -> impl Iterator<Item = String> {
+    let conflicts: BTreeSet<_> =
+        vms.iter().flat_map(|vm| &vm.ports).flat_map(|port| &port.conflicts).collect();
+    let warnings = conflicts.into_iter().map(|conflict| format!("warning: {}", one_line(conflict)));
+    vms.iter().filter_map(address_line).chain(warnings)
+}
+
 /// The line with a deployed VM's DNS name, address and published ports, if the VM has an address.
-pub(crate) fn address_line(vm: &DeployedVm) -> Option<String> {
+fn address_line(vm: &DeployedVm) -> Option<String> {
     let (name, address) = (vm.dns_name.as_ref()?, vm.address.as_ref()?);
     let mut line = format!("{}: {name} ({address})", vm.vm);
     let published: Vec<String> =
         vm.ports.iter().filter(|port| port.publish.is_some()).map(ToString::to_string).collect();
     if !published.is_empty() {
-        line.push_str(&format!(", published on every host: {}", published.join(", ")));
+        let scope = if vm.ports.iter().all(|port| port.conflicts.is_empty()) { " on every host" } else { "" };
+        line.push_str(&format!(", published{scope}: {}", published.join(", ")));
     }
     Some(one_line(&line))
 }

@@ -52,6 +52,12 @@ pub fn namespace_name(vm: &VmId) -> String {
     format!("blixard-{}.{}", vm.tenant(), vm.name())
 }
 
+/// The name of the host's end of the link to the VM with this address.
+#[must_use]
+pub fn link_name(address: Ipv4Addr) -> String {
+    format!("{LINK_PREFIX}{:08x}", address.to_bits())
+}
+
 /// The commands that create and remove a VM's namespace. `lan` is the host's interface for guests on the LAN.
 pub fn namespace(
     vm: &VmId,
@@ -87,7 +93,7 @@ fn add_tap(namespace: &str, spec: &Spec) -> Vec<String> {
 }
 
 fn routed(namespace: &str, address: Ipv4Addr, range: AddressRange) -> Vec<Vec<String>> {
-    let link = format!("{LINK_PREFIX}{:08x}", address.to_bits());
+    let link = link_name(address);
     // Forged sources and IPv6 end here, where a flush of the host's rules has no effect.
     let filter = format!(
         "ip daddr 127.0.0.0/8 drop; ip saddr {address} fwd to outer; arp saddr ip {address} fwd to outer;"
@@ -100,7 +106,8 @@ fn routed(namespace: &str, address: Ipv4Addr, range: AddressRange) -> Vec<Vec<St
         words(&format!("ip -n {namespace} link set outer addrgenmode none up")),
         // Lets a published port answer on 127.0.0.1.
         words(&format!("sysctl -q -w net.ipv4.conf.{link}.route_localnet=1")),
-        words(&format!("ip address add {}/32 dev {link}", range.gateway())),
+        // The daemon may have added the address already, to repair the link.
+        words(&format!("ip address replace {}/32 dev {link}", range.gateway())),
         words(&format!("ip link set {link} addrgenmode none up")),
         words(&format!("ip route replace {address}/32 dev {link}")),
     ]

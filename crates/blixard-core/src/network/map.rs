@@ -10,8 +10,9 @@ use blixard_types::spec::{Port, Protocol};
 use blixard_types::{NodeAddress, NodeId, NodeName, Revision, Spec, TenantName, VmId};
 use serde::{Deserialize, Serialize};
 
+use super::report::NodeReport;
 use crate::state_machine::state::{
-    ClusterState, Deletion, EventKind, HealthStatus, Identity, Phase, Presence, Role, Run, Subject,
+    ClusterState, Deletion, EventKind, HealthStatus, Identity, Node, Phase, Presence, Role, Run, Subject,
 };
 
 /// The hosts and VMs of the cluster network.
@@ -21,11 +22,14 @@ pub struct NetworkMap {
     pub range: Option<AddressRange>,
     /// The nodes with the host role.
     pub nodes: BTreeMap<NodeId, MapNode>,
+    /// The nodes without it, from which guests must be kept too. Older hosts ignore them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub servers: BTreeMap<NodeId, MapNode>,
     /// The VMs that have an address.
     pub vms: BTreeMap<VmId, MapVm>,
 }
 
-/// A host in the network map.
+/// A node in the network map.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MapNode {
     pub name: NodeName,
@@ -33,6 +37,9 @@ pub struct MapNode {
     pub endpoint: Option<NodeAddress>,
     /// `None` until the host has announced its tunnel.
     pub tunnel: Option<Tunnel>,
+    /// Empty until the node has reported, which older nodes never do.
+    #[serde(default)]
+    pub report: NodeReport,
 }
 
 /// A host's end of the encrypted tunnel.
@@ -80,6 +87,7 @@ pub struct MapChange {
     /// The range after the change, even if it is the same as before.
     pub range: Option<AddressRange>,
     pub nodes: BTreeMap<NodeId, Option<MapNode>>,
+    pub servers: BTreeMap<NodeId, Option<MapNode>>,
     pub vms: BTreeMap<VmId, Option<MapVm>>,
 }
 
@@ -87,9 +95,15 @@ impl NetworkMap {
     /// Computes the map from the cluster state.
     #[must_use]
     pub fn of(state: &ClusterState) -> Self {
-        let nodes = state.nodes.keys().filter_map(|&id| Some((id, MapNode::of(state, id)?)));
+        let nodes = state.nodes.keys().filter_map(|&id| Some((id, MapNode::host(state, id)?)));
+        let servers = state.nodes.keys().filter_map(|&id| Some((id, MapNode::server(state, id)?)));
         let vms = state.network.addresses.keys().filter_map(|id| Some((id.clone(), MapVm::of(state, id)?)));
-        Self { range: state.network.range, nodes: nodes.collect(), vms: vms.collect() }
+        Self {
+            range: state.network.range,
+            nodes: nodes.collect(),
+            servers: servers.collect(),
+            vms: vms.collect(),
+        }
     }
 
     /// The change that replaces any map with this one.
@@ -99,6 +113,7 @@ impl NetworkMap {
             whole: true,
             range: self.range,
             nodes: self.nodes.iter().map(|(&id, node)| (id, Some(node.clone()))).collect(),
+            servers: self.servers.iter().map(|(&id, node)| (id, Some(node.clone()))).collect(),
             vms: self.vms.iter().map(|(id, vm)| (id.clone(), Some(vm.clone()))).collect(),
         }
     }
@@ -110,6 +125,7 @@ impl NetworkMap {
         }
         self.range = change.range;
         update(&mut self.nodes, &change.nodes);
+        update(&mut self.servers, &change.servers);
         update(&mut self.vms, &change.vms);
     }
 }
@@ -124,10 +140,29 @@ fn update<K: Ord + Clone, V: Clone>(entries: &mut BTreeMap<K, V>, changes: &BTre
 }
 
 impl MapNode {
-    fn of(state: &ClusterState, id: NodeId) -> Option<Self> {
-        let node = state.nodes.get(&id).filter(|node| node.roles.contains(&Role::Host))?;
-        let tunnel = state.network.tunnels.get(&id).cloned();
-        Some(Self { name: node.name.clone(), endpoint: node.address.clone(), tunnel })
+    fn host(state: &ClusterState, id: NodeId) -> Option<Self> {
+        state
+            .nodes
+            .get(&id)
+            .filter(|node| node.roles.contains(&Role::Host))
+            .map(|node| Self::of(state, id, node))
+    }
+
+    fn server(state: &ClusterState, id: NodeId) -> Option<Self> {
+        state
+            .nodes
+            .get(&id)
+            .filter(|node| !node.roles.contains(&Role::Host))
+            .map(|node| Self::of(state, id, node))
+    }
+
+    fn of(state: &ClusterState, id: NodeId, node: &Node) -> Self {
+        Self {
+            name: node.name.clone(),
+            endpoint: node.address.clone(),
+            tunnel: state.network.tunnels.get(&id).cloned(),
+            report: state.network.reports.get(&id).cloned().unwrap_or_default(),
+        }
     }
 }
 
@@ -191,17 +226,29 @@ impl MapTracker {
     /// Updates the map from the cluster state, and returns the change, if any.
     pub fn follow(&mut self, state: &ClusterState) -> Option<MapChange> {
         let outdated = self.named_by_events(state).unwrap_or_else(|| Outdated {
-            nodes: self.map.nodes.keys().chain(state.nodes.keys()).copied().collect(),
+            nodes: self
+                .map
+                .nodes
+                .keys()
+                .chain(self.map.servers.keys())
+                .chain(state.nodes.keys())
+                .copied()
+                .collect(),
             vms: self.map.vms.keys().chain(state.network.addresses.keys()).cloned().collect(),
         });
         (self.identity, self.seen) = (state.identity, state.applied.revision());
         let change = MapChange {
             whole: false,
             range: state.network.range,
-            nodes: changed(&self.map.nodes, outdated.nodes, |&id| MapNode::of(state, id)),
+            nodes: changed(&self.map.nodes, outdated.nodes.clone(), |&id| MapNode::host(state, id)),
+            servers: changed(&self.map.servers, outdated.nodes, |&id| MapNode::server(state, id)),
             vms: changed(&self.map.vms, outdated.vms, |id| MapVm::of(state, id)),
         };
-        if change.range == self.map.range && change.nodes.is_empty() && change.vms.is_empty() {
+        if change.range == self.map.range
+            && change.nodes.is_empty()
+            && change.servers.is_empty()
+            && change.vms.is_empty()
+        {
             return None;
         }
         self.map.apply(&change);
@@ -216,7 +263,7 @@ impl MapTracker {
         }
         let mut outdated = Outdated::default();
         if state.network.tunnel_revision > self.seen {
-            outdated.nodes.extend(state.network.tunnels.keys());
+            outdated.nodes.extend(state.nodes.keys());
         }
         let mut presence_changed = BTreeSet::new();
         for event in state.events_after(self.seen).ok()? {

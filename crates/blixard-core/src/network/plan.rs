@@ -1,17 +1,17 @@
-//! What the network map means for one host: whether it takes part, and its WireGuard peers.
+//! What the network map means for one host: whether it takes part, and whether it needs a tunnel.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::IpAddr;
 
 use blixard_types::NodeId;
 use blixard_types::network::AddressRange;
 
-use super::map::{NetworkMap, Tunnel};
+use super::map::{MapNode, NetworkMap, Tunnel};
 
 /// The name of the WireGuard link.
 pub const TUNNEL_LINK: &str = "blixard-wg";
 
-/// The addresses at which the other hosts are reached outside the tunnel.
+/// The addresses at which the nodes are reached outside the tunnel.
 pub type Underlay = BTreeMap<NodeId, IpAddr>;
 
 impl NetworkMap {
@@ -27,53 +27,34 @@ impl NetworkMap {
         self.active_range().is_some() && self.nodes.len() > 1
     }
 
+    /// The nodes of every role.
+    pub fn all_nodes(&self) -> impl Iterator<Item = (&NodeId, &MapNode)> {
+        self.nodes.iter().chain(&self.servers)
+    }
+
     /// The tunnel settings that a host has announced.
     #[must_use]
     pub fn tunnel_of(&self, node: NodeId) -> Option<&Tunnel> {
         self.nodes.get(&node)?.tunnel.as_ref()
-    }
-
-    /// The `[Peer]` sections of wg(8) for a host. WireGuard accepts a VM's packets only from the VM's current host.
-    #[must_use]
-    pub fn peers(&self, own: NodeId, underlay: &Underlay) -> String {
-        let mut placed: BTreeMap<NodeId, Vec<Ipv4Addr>> = BTreeMap::new();
-        for vm in self.vms.values() {
-            if let Some(node) = vm.node {
-                placed.entry(node).or_default().push(vm.address);
-            }
-        }
-        // Other hosts cannot connect to a host without an address, so it keeps the tunnel open itself.
-        let is_hidden = self.nodes.get(&own).is_some_and(|node| node.endpoint.is_none());
-        let mut text = String::new();
-        for (id, node) in self.nodes.iter().filter(|(id, _)| **id != own) {
-            let Some(Tunnel { address, key, port }) = &node.tunnel else { continue };
-            text += &format!("[Peer]\nPublicKey = {key}\n");
-            for address in std::iter::once(address).chain(placed.get(id).into_iter().flatten()) {
-                text += &format!("AllowedIPs = {address}/32\n");
-            }
-            if let Some(&host) = underlay.get(id) {
-                text += &format!("Endpoint = {}\n", SocketAddr::new(host, *port));
-            }
-            if is_hidden {
-                text += "PersistentKeepalive = 25\n";
-            }
-        }
-        text
     }
 }
 
 /// Two hosts. `shop/web` runs on the first; `shop/db`, which admits the tenant `ops`, and `ops/probe` on the second.
 #[cfg(test)]
 pub(super) fn example() -> NetworkMap {
+    use std::net::Ipv4Addr;
+
     use blixard_types::spec::Protocol;
 
-    use super::map::{MapNode, MapVm, Published};
+    use super::map::{MapVm, Published};
+    use super::report::NodeReport;
 
     let address = |last| Ipv4Addr::new(10, 213, 0, last);
     let node = |id: u8| MapNode {
         name: format!("n{id}").parse().unwrap(),
         endpoint: Some(format!("192.0.2.{id}:7440").parse().unwrap()),
         tunnel: Some(Tunnel { address: address(100 + id), key: format!("key{id}"), port: 7441 }),
+        report: NodeReport::default(),
     };
     let vm = |last, node| MapVm {
         address: address(last),
@@ -92,6 +73,7 @@ pub(super) fn example() -> NetworkMap {
     NetworkMap {
         range: Some(AddressRange::DEFAULT),
         nodes: [(NodeId(1), node(1)), (NodeId(2), node(2))].into(),
+        servers: BTreeMap::new(),
         vms: vms.map(|(id, vm)| (id.parse().unwrap(), vm)).into(),
     }
 }
@@ -99,6 +81,8 @@ pub(super) fn example() -> NetworkMap {
 /// Like [`example`], but `shop/web` is a group of three replicas with the addresses 10.213.0.10 to 10.213.0.12.
 #[cfg(test)]
 pub(super) fn example_with_replicas() -> NetworkMap {
+    use std::net::Ipv4Addr;
+
     use super::map::MapVm;
 
     let (mut map, group) = (example(), "shop/web".parse().unwrap());
@@ -114,16 +98,6 @@ pub(super) fn example_with_replicas() -> NetworkMap {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn peer_may_send_only_from_its_own_vms() {
-        let underlay = [(NodeId(1), "192.0.2.1".parse().unwrap())].into();
-        assert_eq!(
-            example().peers(NodeId(2), &underlay),
-            "[Peer]\nPublicKey = key1\nAllowedIPs = 10.213.0.101/32\nAllowedIPs = 10.213.0.2/32\n\
-             Endpoint = 192.0.2.1:7441\n"
-        );
-    }
 
     #[test]
     fn network_is_idle_without_addresses() {

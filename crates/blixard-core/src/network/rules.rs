@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::net::{IpAddr, SocketAddrV4};
+use std::net::IpAddr;
 
 use blixard_types::network::{AddressRange, DNS_PORT};
 use blixard_types::spec::Protocol;
@@ -14,6 +14,7 @@ use blixard_types::{NodeId, TenantName};
 use super::attach::LINK_PREFIX;
 use super::map::NetworkMap;
 use super::plan::{TUNNEL_LINK, Underlay};
+use super::ports::{Backend, PortTable};
 
 /// Removes the table. Declaring it first makes that succeed if it does not exist.
 pub const REMOVE: &str = "table ip blixard\ndelete table ip blixard\n";
@@ -24,24 +25,23 @@ pub const PROBE_PORT: u16 = 9;
 /// The inputs of a host's rules, other than the map.
 pub struct HostView<'a> {
     pub node: NodeId,
-    pub range: AddressRange,
     pub underlay: &'a Underlay,
-    /// The ports on which the host's own programs listen. No VM takes them over.
-    pub listening: &'a BTreeSet<(Protocol, u16)>,
+    pub ports: &'a PortTable,
 }
 
 /// An `nft` script that replaces the table in one transaction.
 #[must_use]
 pub fn table(map: &NetworkMap, host: &HostView<'_>) -> String {
+    let range = host.ports.range;
     let nodes = map.nodes.values().filter_map(|node| Some(node.tunnel.as_ref()?.address));
-    let hosts = host.underlay.values().copied().filter(IpAddr::is_ipv4);
-    let parts = [
-        set("nodes", nodes),
-        set("hosts", hosts),
-        tenants(map, host.node),
-        ports(map, host),
-        chains(host.range),
-    ];
+    let endpoints = host.underlay.values().filter_map(|address| match address {
+        IpAddr::V4(address) => Some(*address),
+        IpAddr::V6(_) => None,
+    });
+    let reported = map.all_nodes().flat_map(|(_, node)| &node.report.addresses).copied();
+    let hosts = endpoints.chain(reported).filter(|address| !range.contains(*address));
+    let parts =
+        [set("nodes", nodes), set("hosts", hosts), tenants(map, host.node), ports(host.ports), chains(range)];
     format!("{REMOVE}table ip blixard {{\n{}}}\n", parts.concat())
 }
 
@@ -73,60 +73,43 @@ fn tenants(map: &NetworkMap, node: NodeId) -> String {
     format!("{sets}chain tenants {{\n{rules}}}\n")
 }
 
-fn ports(map: &NetworkMap, host: &HostView<'_>) -> String {
-    let mut backends: BTreeMap<(Protocol, u16), Vec<SocketAddrV4>> = BTreeMap::new();
-    for vm in map.vms.values() {
-        for port in &vm.published {
-            let backend = vm.healthy.then_some(SocketAddrV4::new(vm.address, port.port));
-            backends.entry((port.protocol, port.publish)).or_default().extend(backend);
-        }
-    }
-    backends.retain(|port, _| !host.listening.contains(port));
-    let (mut here, mut elsewhere, mut closed) = (String::new(), String::new(), String::new());
-    for ((protocol, port), backends) in backends {
+fn ports(table: &PortTable) -> String {
+    let [mut listeners, mut published, mut closed, mut outbound] = [const { String::new() }; 4];
+    for (&(protocol, port), entry) in &table.entries {
         let matched = format!("{protocol} dport {port}");
-        if !backends.is_empty() {
-            here += &round_robin(&matched, &backends);
-            elsewhere += &format!(
-                "{matched} accept
-"
-            );
-        } else if protocol == Protocol::Udp {
-            // Otherwise the kernel would track the flow, and not translate it when the port opens again.
-            closed += &format!(
-                "{matched} ct state new reject
-"
-            );
+        for address in &entry.reserved {
+            let only = if address.is_unspecified() { String::new() } else { format!(" ip daddr {address}") };
+            listeners += &format!("{matched}{only} accept\n");
+        }
+        published += &round_robin(&matched, &entry.backends);
+        if entry.backends.is_empty() {
+            // Otherwise an unprivileged listener would get the port while its VM is not healthy.
+            let how = if protocol == Protocol::Tcp { " with tcp reset" } else { "" };
+            closed += &format!("{matched} ct state new reject{how}\n");
+        }
+        if protocol == Protocol::Udp {
+            let others: Vec<_> = entry.senders(port).map(|sender| format!("ip saddr != {sender} ")).collect();
+            outbound += &format!("udp sport {port} {}masquerade random\n", others.concat());
         }
     }
     format!(
-        "chain published {{
-{here}}}
-chain to_other_host {{
-{elsewhere}reject
-}}
-chain closed {{
-{closed}}}
-"
+        "chain host_listeners {{\n{listeners}}}\nchain published {{\n{published}}}\nchain closed {{\n{closed}}}\n\
+         chain outbound {{\n{outbound}masquerade\n}}\n"
     )
 }
 
 /// Rules that send new connections to the backends in turn. Of N rules, the first takes every Nth connection, the second
 /// every (N-1)th of the rest, and so on.
-fn round_robin(matched: &str, backends: &[SocketAddrV4]) -> String {
-    let rule = |(backend, remaining): (&SocketAddrV4, usize)| match remaining {
-        1 => format!(
-            "{matched} dnat to {backend}
-"
-        ),
-        _ => format!(
-            "{matched} numgen inc mod {remaining} == 0 dnat to {backend}
-"
-        ),
+fn round_robin(matched: &str, backends: &[Backend]) -> String {
+    let rule = |(backend, remaining): (&Backend, usize)| match remaining {
+        1 => format!("{matched} dnat to {}\n", backend.address),
+        _ => format!("{matched} numgen inc mod {remaining} == 0 dnat to {}\n", backend.address),
     };
     backends.iter().zip((1..=backends.len()).rev()).map(rule).collect()
 }
 
+/// A guest's connection to a published port of any node is translated here, so no packet of a guest needs to reach a
+/// node. Destination NAT to an address outside the range comes from another table, such as Docker's.
 fn chains(range: AddressRange) -> String {
     let (gateway, guest, tunnel) =
         (range.gateway(), format!("\"{LINK_PREFIX}*\""), format!("\"{TUNNEL_LINK}\""));
@@ -134,24 +117,28 @@ fn chains(range: AddressRange) -> String {
         r#"chain redirect_incoming {{
 type nat hook prerouting priority -100;
 iifname {guest} ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport 53 dnat to {gateway}:{DNS_PORT}
+iifname != {guest} jump host_listeners
 fib daddr type local jump published
+iifname {guest} ip daddr @hosts jump published
 }}
 chain redirect_own {{
 type nat hook output priority -100;
+jump host_listeners
 fib daddr type local jump published
 }}
 chain translate_source {{
 type nat hook postrouting priority 100;
 oifname {tunnel} ct status dnat masquerade
 oifname {guest} ct status dnat ip saddr {{ 127.0.0.0/8, {range} }} masquerade
-ip saddr {range} ip daddr != {range} masquerade
+ip saddr {range} ip daddr != {range} goto outbound
 }}
 chain no_plaintext {{
 type filter hook postrouting priority 0;
 ip daddr {range} oifname != {guest} oifname != {tunnel} oifname != "lo" drop
 }}
 chain guest_to_host {{
-ct state established,related accept
+ct state related accept
+ct state established ct direction reply accept
 ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport {DNS_PORT} accept
 ip daddr {gateway} icmp type echo-request accept
 reject
@@ -166,10 +153,12 @@ type filter hook input priority -10;
 iifname {guest} goto guest_to_host
 iifname {tunnel} goto tunnel_to_host
 iifname != "lo" ip daddr {range} drop
+jump host_listeners
 jump closed
 }}
 chain from_host {{
 type filter hook output priority -10;
+jump host_listeners
 meta l4proto udp fib daddr type local jump closed
 }}
 chain to_guest {{
@@ -181,7 +170,8 @@ drop
 }}
 chain from_guest {{
 ip daddr {{ 169.254.0.0/16, 224.0.0.0/4 }} reject
-ip daddr @hosts goto to_other_host
+ip daddr @hosts reject
+ct status dnat ip daddr != {range} reject
 }}
 chain through_host {{
 type filter hook forward priority -10;
@@ -199,11 +189,13 @@ oifname {tunnel} drop
 #[cfg(test)]
 mod tests {
     use super::super::plan::{example, example_with_replicas};
+    use super::super::ports::PortConflict;
     use super::*;
 
-    fn rules(map: &NetworkMap, node: u64, listening: &[(Protocol, u16)]) -> String {
-        let (underlay, listening) = (&Underlay::new(), &listening.iter().copied().collect());
-        table(map, &HostView { node: NodeId(node), range: AddressRange::DEFAULT, underlay, listening })
+    fn rules(map: &NetworkMap, node: u64, conflicts: &[PortConflict]) -> String {
+        let (node, conflicts) = (NodeId(node), conflicts.iter().copied().collect());
+        let ports = &PortTable::new(map, node, AddressRange::DEFAULT, &conflicts);
+        table(map, &HostView { node, underlay: &Underlay::new(), ports })
     }
 
     #[test]
@@ -235,11 +227,18 @@ mod tests {
     }
 
     #[test]
-    fn port_needs_healthy_vm_and_no_listener() {
-        let (mut map, rule) = (example(), "tcp dport 8080 dnat to 10.213.0.2:80");
-        assert!(rules(&map, 2, &[(Protocol::Udp, 8080)]).contains(rule));
-        assert!(!rules(&map, 2, &[(Protocol::Tcp, 8080)]).contains(rule));
-        map.vms.values_mut().for_each(|vm| vm.healthy = false);
-        assert!(!rules(&map, 2, &[]).contains(rule));
+    fn only_privileged_listener_keeps_its_address() {
+        for (address, privileged, kept) in [
+            ("127.0.0.53", true, "tcp dport 8080 ip daddr 127.0.0.53 accept\n"),
+            ("0.0.0.0", true, "tcp dport 8080 accept\n"),
+            ("0.0.0.0", false, ""),
+        ] {
+            let address = address.parse().unwrap();
+            let conflict = PortConflict { protocol: Protocol::Tcp, port: 8080, address, uid: 7, privileged };
+            let expected = format!(
+                "chain host_listeners {{\n{kept}}}\nchain published {{\ntcp dport 8080 dnat to 10.213.0.2:80\n}}"
+            );
+            assert!(rules(&example(), 2, &[conflict]).contains(&expected), "{conflict:?}");
+        }
     }
 }

@@ -5,6 +5,7 @@ use blixard_types::NodeName;
 use super::BoxFuture;
 use super::units::UnitError;
 use crate::network::map::NetworkMap;
+use crate::network::report::NodeReport;
 
 /// Why a host's network cannot be configured. The text includes the fix, if one is known.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -36,9 +37,12 @@ pub trait HostNetwork: Send + Sync + 'static {
     /// The host's public WireGuard key and its port. Creates the key if there is none.
     fn tunnel_identity(&self) -> BoxFuture<'_, Result<(String, u16), HostNetworkError>>;
 
-    /// Makes the host match `map`, and repairs what was removed since the last call. Fails if local VMs would not be
+    /// Makes the host match `map`, and repairs what was changed since the last call. Fails if local VMs would not be
     /// isolated. Other problems are retried by the next call, and reported by [`Self::inspect`].
     fn apply<'a>(&'a self, map: &'a NetworkMap) -> BoxFuture<'a, Result<(), HostNetworkError>>;
+
+    /// The host's addresses and port conflicts at the last call of [`Self::apply`]. `None` while no VM has an address.
+    fn report(&self) -> BoxFuture<'_, Option<NodeReport>>;
 
     /// Looks for problems. With `probe`, also tests the tunnel to every other host.
     fn inspect<'a>(&'a self, map: &'a NetworkMap, probe: bool) -> BoxFuture<'a, Inspection>;

@@ -188,7 +188,7 @@ impl Command {
                 | PlacementCommand::SetStandby { .. },
             )
             | Self::Fence(_)
-            | Self::Network(NetworkCommand::AnnounceTunnel { .. })
+            | Self::Network(NetworkCommand::AnnounceTunnel { .. } | NetworkCommand::Report { .. })
             | Self::Task(TaskCommand::Fire { .. })
             | Self::Rollout(RolloutCommand::Advance)
             | Self::CheckDigest { .. }

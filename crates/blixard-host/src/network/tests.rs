@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use blixard_core::network::map::{MapChange, MapNode, MapVm, Published, Tunnel};
+use blixard_core::network::report::NodeReport;
 use blixard_core::ports::BoxFuture;
 use blixard_fakes::host_network::{FakeHostNetwork, TUNNEL_KEY};
 use blixard_proto::encode_map_change;
@@ -178,11 +179,21 @@ fn vm(number: u32) -> (VmId, MapVm) {
 
 /// A map with this many hosts, and these VMs on the first.
 fn map(hosts: u64, vms: impl IntoIterator<Item = u32>) -> NetworkMap {
-    let node =
-        |id| (NodeId(id), MapNode { name: format!("n{id}").parse().unwrap(), endpoint: None, tunnel: None });
+    let node = |id| {
+        (
+            NodeId(id),
+            MapNode {
+                name: format!("n{id}").parse().unwrap(),
+                endpoint: None,
+                tunnel: None,
+                report: NodeReport::default(),
+            },
+        )
+    };
     NetworkMap {
         range: Some(AddressRange::DEFAULT),
         nodes: (1..=hosts).map(node).collect(),
+        servers: [].into(),
         vms: vms.into_iter().map(vm).collect(),
     }
 }
@@ -269,7 +280,8 @@ async fn failed_apply_blocks_starts_until_retry_succeeds() {
 async fn tunnel_is_announced_until_map_has_its_key_and_port() {
     let (_follower, mut calls) = Follower::with_leader().await;
     let feed = calls.next_feed().await;
-    let expected = AnnounceTunnelRequest { key: TUNNEL_KEY.to_owned(), port: TUNNEL_PORT.into() };
+    let expected =
+        AnnounceTunnelRequest { key: TUNNEL_KEY.to_owned(), port: TUNNEL_PORT.into(), report: None };
     for outdated in [map(2, [1]), map(2, [1, 2]), with_tunnel(map(2, [1]), 9000)] {
         feed.send(&outdated.whole());
         assert_eq!(soon(calls.announcements.recv()).await.as_ref(), Some(&expected));
@@ -284,6 +296,22 @@ impl ServerAccess for Counting {
     fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
         self.0.send_modify(|attempts| *attempts += 1);
         Box::pin(std::future::pending())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_outdated_report_is_sent() {
+    let report = NodeReport { addresses: [Ipv4Addr::new(192, 0, 2, 1)].into(), ..NodeReport::default() };
+    for (recorded, is_sent) in [(NodeReport::default(), true), (report.clone(), false)] {
+        let (kernel, servers) = (FakeHostNetwork::default(), Arc::new(Counting::default()));
+        let mut stored = map(1, [1]);
+        stored.nodes.get_mut(&NODE).unwrap().report = recorded;
+        kernel.apply(&stored).await.unwrap();
+        kernel.set_report(report.clone());
+        let access: Arc<Counting> = Arc::clone(&servers);
+        let following = ClusterNetwork::new(NODE, None, Arc::new(kernel)).run(access);
+        timeout(Duration::from_secs(30), following).await.unwrap_err();
+        assert_eq!(*servers.0.borrow() > 1, is_sent);
     }
 }
 

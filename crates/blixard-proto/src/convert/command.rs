@@ -232,6 +232,7 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
         From::Membership(change) => Command::Membership(membership_from(change)?),
         From::EnableNetwork(enable) => enable_from(&enable)?,
         From::AnnounceTunnel(tunnel) => tunnel_from(tunnel)?,
+        From::ReportNetwork(report) => report_network_from(report)?,
         From::AdoptClusterKey(adopt) => adopt_key_from(&adopt)?,
         From::SetSecret(set) => set_secret_from(set)?,
         From::DeleteSecret(delete) => delete_secret_from(&delete)?,
@@ -266,7 +267,16 @@ fn network_to(command: &NetworkCommand) -> envelope::Command {
             let (node, key, port) = (node.0, key.clone(), u32::from(*port));
             envelope::Command::AnnounceTunnel(envelope::AnnounceTunnel { node, key, port })
         }
+        NetworkCommand::Report { node, report } => {
+            let report = Some(super::network::encode_network_report(report));
+            envelope::Command::ReportNetwork(envelope::ReportNetwork { node: node.0, report })
+        }
     }
+}
+
+fn report_network_from(message: envelope::ReportNetwork) -> Result<Command, ConvertError> {
+    let report = super::network::decode_network_report(message.report.unwrap_or_default())?;
+    Ok(Command::Network(NetworkCommand::Report { node: NodeId(message.node), report }))
 }
 
 fn enable_from(enable: &envelope::EnableNetwork) -> Result<Command, ConvertError> {

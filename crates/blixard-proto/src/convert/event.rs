@@ -21,6 +21,7 @@ pub fn event_view(state: &ClusterState, event: &Event) -> v1::Event {
     v1::Event { by, node_name, ..view }
 }
 
+#[expect(clippy::too_many_lines, reason = "one arm for each kind of event")]
 fn base_view(event: &Event) -> v1::Event {
     let of = |kind: &str| v1::Event {
         revision: event.revision.0,
@@ -96,6 +97,12 @@ fn base_view(event: &Event) -> v1::Event {
         }
         EventKind::LeaseTimingsSet { timings } => {
             with(of("lease-times-set"), format!("{} ms", timings.lease_ms))
+        }
+        EventKind::PortConflict { node: id, conflict } => {
+            with(node("port-conflict", *id), conflict.to_string())
+        }
+        EventKind::PortConflictEnded { node: id, conflict } => {
+            with(node("port-conflict-ended", *id), format!("port {}/{}", conflict.port, conflict.protocol))
         }
         EventKind::RebalanceBegun { moves } => {
             with(of("rebalance-begun"), blixard_types::text::count(*moves, "move"))

@@ -3,13 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::network::map::{MapChange, MapNode, MapVm, Published, Tunnel};
+use blixard_core::network::ports::PortConflict;
+use blixard_core::network::report::NodeReport;
 use blixard_core::state_machine::state::ClusterState;
 use blixard_types::network::AddressRange;
 use blixard_types::spec::Protocol;
 use blixard_types::{NodeId, Spec, TenantName, VmId};
 
 use super::{ConvertError, node_address, node_name, vm_id};
-use crate::v1::{self, network_map_change as wire};
+use crate::v1::{self, network_map_change as wire, network_report};
+
+/// How many hosts the text of a port conflict names.
+const HOSTS_NAMED: usize = 5;
 
 /// Encodes a change of the network map.
 #[must_use]
@@ -27,6 +32,12 @@ pub fn encode_map_change(change: &MapChange) -> v1::NetworkMapChange {
         match node {
             Some(node) => message.nodes.push(node_to(*id, node)),
             None => message.removed_nodes.push(id.0),
+        }
+    }
+    for (id, node) in &change.servers {
+        match node {
+            Some(node) => message.servers.push(node_to(*id, node)),
+            None => message.removed_servers.push(id.0),
         }
     }
     for (id, vm) in &change.vms {
@@ -48,6 +59,10 @@ pub fn decode_map_change(message: v1::NetworkMapChange) -> Result<MapChange, Con
     for node in message.nodes {
         change.nodes.insert(NodeId(node.node), Some(node_from(node)?));
     }
+    change.servers.extend(message.removed_servers.into_iter().map(|id| (NodeId(id), None)));
+    for node in message.servers {
+        change.servers.insert(NodeId(node.node), Some(node_from(node)?));
+    }
     for id in &message.removed_vms {
         change.vms.insert(vm_id(id)?, None);
     }
@@ -55,6 +70,32 @@ pub fn decode_map_change(message: v1::NetworkMapChange) -> Result<MapChange, Con
         change.vms.insert(vm_id(&vm.vm)?, Some(vm_from(vm, &tenants)?));
     }
     Ok(change)
+}
+
+/// Encodes a node's addresses and port conflicts.
+#[must_use]
+pub fn encode_network_report(report: &NodeReport) -> v1::NetworkReport {
+    let conflicts = report.conflicts.iter().map(|conflict| network_report::Conflict {
+        protocol: protocol_to(conflict.protocol).into(),
+        port: conflict.port.into(),
+        address: conflict.address.into(),
+        uid: conflict.uid,
+        privileged: conflict.privileged,
+    });
+    let addresses = report.addresses.iter().map(|address| address.to_bits()).collect();
+    v1::NetworkReport { addresses, conflicts: conflicts.collect() }
+}
+
+/// Decodes a node's addresses and port conflicts.
+pub fn decode_network_report(message: v1::NetworkReport) -> Result<NodeReport, ConvertError> {
+    let conflict = |network_report::Conflict { protocol, port, address, uid, privileged }| {
+        let (protocol, port) = (protocol_from(protocol)?, port_number(port)?);
+        Ok(PortConflict { protocol, port, address: address.into(), uid, privileged })
+    };
+    Ok(NodeReport {
+        addresses: message.addresses.into_iter().map(Into::into).collect(),
+        conflicts: message.conflicts.into_iter().map(conflict).collect::<Result<_, ConvertError>>()?,
+    })
 }
 
 /// Parses an address range. Empty text means that there is none.
@@ -74,12 +115,34 @@ pub fn port_number(number: u32) -> Result<u16, ConvertError> {
 #[must_use]
 pub fn address_view(state: &ClusterState, id: &VmId) -> Option<v1::VmAddress> {
     let (address, spec) = (state.address_in_use(id)?, state.target_spec(state.vms.get(id)?)?);
+    let ports = port_views(spec)
+        .into_iter()
+        .map(|port| v1::VmPort { conflicts: conflict_views(state, &port), ..port });
     Some(v1::VmAddress {
         vm: id.to_string(),
         address: address.to_string(),
         dns_name: dns_name(id),
-        ports: port_views(spec),
+        ports: ports.collect(),
     })
+}
+
+/// One text for each kind of conflict on the port, with the hosts that have it.
+fn conflict_views(state: &ClusterState, port: &v1::VmPort) -> Vec<String> {
+    let Some(publish) = port.publish else { return Vec::new() };
+    let mut hosts: BTreeMap<&PortConflict, Vec<NodeId>> = BTreeMap::new();
+    for (node, conflict) in state.network.conflicts() {
+        if u32::from(conflict.port) == publish && protocol_to(conflict.protocol) == port.protocol() {
+            hosts.entry(conflict).or_default().push(node);
+        }
+    }
+    let text = |(conflict, hosts): (&PortConflict, Vec<NodeId>)| {
+        let names: Vec<_> = hosts.iter().take(HOSTS_NAMED).map(|&host| state.name_of(host)).collect();
+        match hosts.len() - names.len() {
+            0 => format!("{}: {conflict}", names.join(", ")),
+            more => format!("{} and {more} more: {conflict}", names.join(", ")),
+        }
+    };
+    hosts.into_iter().map(text).collect()
 }
 
 pub(super) fn dns_name(id: &VmId) -> String {
@@ -92,6 +155,7 @@ pub(super) fn port_views(spec: &Spec) -> Vec<v1::VmPort> {
         port: port.port.into(),
         publish: port.publish.map(u32::from),
         protocol: protocol_to(port.protocol).into(),
+        conflicts: Vec::new(),
     });
     ports.collect()
 }
@@ -106,6 +170,7 @@ fn node_to(id: NodeId, node: &MapNode) -> wire::Node {
             key: tunnel.key.clone(),
             port: tunnel.port.into(),
         }),
+        report: Some(encode_network_report(&node.report)),
     }
 }
 
@@ -117,6 +182,7 @@ fn node_from(node: wire::Node) -> Result<MapNode, ConvertError> {
         name: node_name(&node.name)?,
         endpoint: (!node.endpoint.is_empty()).then(|| node_address(&node.endpoint)).transpose()?,
         tunnel: node.tunnel.map(tunnel).transpose()?,
+        report: decode_network_report(node.report.unwrap_or_default())?,
     })
 }
 
@@ -177,6 +243,13 @@ fn protocol_from(number: i32) -> Result<Protocol, ConvertError> {
 }
 
 #[cfg(test)]
+pub(super) fn example_report() -> NodeReport {
+    let address = [192, 0, 2, 1].into();
+    let conflict = PortConflict { protocol: Protocol::Udp, port: 53, address, uid: 991, privileged: true };
+    NodeReport { addresses: [address].into(), conflicts: [conflict].into() }
+}
+
+#[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
 
@@ -187,7 +260,7 @@ mod tests {
     fn node() -> MapNode {
         let tunnel = Tunnel { address: Ipv4Addr::new(10, 213, 0, 9), key: "k".repeat(44), port: 7441 };
         let endpoint = Some("192.0.2.1:7440".parse().unwrap());
-        MapNode { name: "n1".parse().unwrap(), endpoint, tunnel: Some(tunnel) }
+        MapNode { name: "n1".parse().unwrap(), endpoint, tunnel: Some(tunnel), report: example_report() }
     }
 
     fn vm(allow_from: &[&str]) -> MapVm {
@@ -214,6 +287,7 @@ mod tests {
             whole: false,
             range: Some(AddressRange::DEFAULT),
             nodes: [(NodeId(1), Some(node())), (NodeId(2), Some(bare)), (NodeId(3), None)].into(),
+            servers: [(NodeId(3), Some(node())), (NodeId(4), None)].into(),
             vms: vms.into_iter().map(|(id, vm)| (id.parse().unwrap(), vm)).collect(),
         }
     }
@@ -247,6 +321,7 @@ mod tests {
             whole: true,
             range: Some(AddressRange::DEFAULT),
             nodes: (0..1000).map(|number| (NodeId(number), Some(node()))).collect(),
+            servers: BTreeMap::new(),
             vms: (0..10_000).map(|number| (id(number), Some(vm.clone()))).collect(),
         };
         assert!(encode_map_change(&whole).encoded_len() < 4 << 20);

@@ -1,6 +1,7 @@
 //! `NetworkService`: enables the cluster network, reports its status, and collects the hosts' checks.
 
 pub(super) mod feed;
+pub(crate) mod report;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use blixard_proto::v1::{
     EnableNetworkResponse, HostNetworkCheck, InspectNetworkRequest, InspectNetworkResponse, NetworkHost,
     NetworkStatusRequest, NetworkStatusResponse,
 };
-use blixard_proto::{address_range, port_number};
+use blixard_proto::{address_range, decode_network_report, port_number};
 use blixard_types::NodeId;
 use blixard_types::network::AddressRange;
 use futures_util::future::join_all;
@@ -125,12 +126,15 @@ impl NetworkService for NetworkApi {
     }
 }
 
-/// Records the public key and the port of a node's tunnel.
+/// Records the public key and the port of a node's tunnel, or the node's report.
 pub(super) async fn announce_tunnel(
     server: &Server,
     node: NodeId,
-    AnnounceTunnelRequest { key, port }: AnnounceTunnelRequest,
+    AnnounceTunnelRequest { key, port, report }: AnnounceTunnelRequest,
 ) -> Result<(), Status> {
+    if let Some(report) = report {
+        return report::record(server, node, decode_network_report(report)?).await;
+    }
     // The state machine checks the key too. This check keeps arbitrary amounts of text out of the log.
     if key.len() != KEY_LENGTH {
         return Err(Status::invalid_argument(format!("key: expected {KEY_LENGTH} bytes, got {}", key.len())));

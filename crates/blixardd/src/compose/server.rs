@@ -155,6 +155,11 @@ async fn serve(
     if let Some(host) = host {
         parts.spawn(background(host.network.clone().run(Arc::clone(&host.servers))));
         parts.spawn(shutdown.clone().run_agent(host));
+    } else {
+        parts.spawn(background(blixard_server::report_addresses(
+            server.clone(),
+            blixard_network::own_addresses,
+        )));
     }
     parts.spawn(shutdown.clone().guard_quorum(server.clone()));
     parts.spawn(run_until_stopped(leader::leases::run(server.clone(), asks, config.fencing.timings())));

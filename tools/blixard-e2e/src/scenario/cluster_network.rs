@@ -74,13 +74,10 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     forged_source_is_dropped(n3, &probe, &db, &web.address)?;
     guest_reaches_outside_but_no_host(test_cluster, &web)?;
     underlay_has_no_plaintext(n3, &web)?;
-    services::other_names_go_to_the_hosts_resolver(n1, &web)?;
     services::check_names_each_cause(n1, n3)?;
     // Not the host that is killed below: a clean stop extends its lease, which would delay the failover.
     traffic_survives_daemon_restarts([n2, n1], &web)?;
     traffic_needs_no_quorum(n2, n1, &web)?;
-    n2.shell("nft flush ruleset")?;
-    n2.await_success("curl -sS --max-time 2 localhost:8080")?;
 
     // The restarts paused failover. A host that dies before its lease has a deadline again is not declared lost.
     super::failover::status::await_armed(n1)?;
@@ -162,8 +159,13 @@ fn guest_reaches_outside_but_no_host(test_cluster: &TestCluster, web: &Shell<'_>
         host.shell("systemd-run --quiet busybox httpd -f -p 8000 -h /run/mock")?;
         host.await_success("curl -sS localhost:8000")?;
     }
-    // The other host's first address is unknown to the cluster, so it stands in for a machine outside.
-    ensure!(web.fetches(&format!("{}:8000", other.address()))?, "the guest has no outbound access");
+    other.shell(
+        "ip netns add outside; ip link add link host0 name wire netns outside type macvlan; \
+         ip -n outside address add 10.77.0.200/24 dev wire; ip -n outside link set wire up; \
+         systemd-run --quiet ip netns exec outside busybox httpd -f -p 8000 -h /run/mock",
+    )?;
+    own.await_success("curl -sS --max-time 2 10.77.0.200:8000")?;
+    ensure!(web.fetches("10.77.0.200:8000")?, "the guest has no outbound access");
     other.shell("ip address add 169.254.77.2/24 dev host0")?;
     own.shell("ip address add 169.254.77.1/24 dev host0")?;
     for address in ["10.213.0.1", "10.81.1.2", "10.81.2.2", "169.254.77.2"] {

@@ -182,6 +182,7 @@ impl ClusterState {
         let (name, was_server) = (node.name.clone(), node.roles.contains(&Role::Server));
         self.nodes.remove(&id);
         self.network.tunnels.remove(&id);
+        self.network.reports.remove(&id);
         if was_server && self.machine_version >= StateMachineVersion::V3 {
             // Drop the unused join tokens. They identify the removed server by its key, so a joining machine would
             // still send its token to that server.

@@ -11,8 +11,9 @@ use blixard_types::{NodeAddress, NodeId, Spec, VmId};
 
 use super::{ApplyContext, NetworkRejection, Rejection};
 use crate::network::map::Tunnel;
+use crate::network::report::NodeReport;
 use crate::state_machine::command::{DeployedVm, NetworkCommand, Outcome, VmChange, VmDefinition};
-use crate::state_machine::state::{ClusterState, Role, Vm};
+use crate::state_machine::state::{ClusterState, EventKind, Role, Vm};
 use crate::state_machine::version::StateMachineVersion;
 
 const SSH_PORT: u16 = 22;
@@ -31,7 +32,33 @@ impl ClusterState {
             NetworkCommand::AnnounceTunnel { node, key, port } => {
                 self.announce_tunnel(*node, key, *port, context)
             }
+            NetworkCommand::Report { node, report } => self.record_report(*node, report, context),
         }
+    }
+
+    fn record_report(
+        &mut self,
+        node: NodeId,
+        report: &NodeReport,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        self.known_node(node)?;
+        if self.machine_version < StateMachineVersion::V10 || !report.is_within_limits() {
+            return Err(NetworkRejection::InvalidReport { node }.into());
+        }
+        let before = self.network.reports.get(&node).cloned().unwrap_or_default();
+        if before == *report {
+            return Ok(Outcome::Unchanged);
+        }
+        for &conflict in before.conflicts.difference(&report.conflicts) {
+            self.note(context, EventKind::PortConflictEnded { node, conflict });
+        }
+        for &conflict in report.conflicts.difference(&before.conflicts) {
+            self.note(context, EventKind::PortConflict { node, conflict });
+        }
+        self.network.reports.insert(node, report.clone());
+        self.network.tunnel_revision = context.revision;
+        Ok(context.changed())
     }
 
     fn enable_network(&mut self, range: AddressRange, context: ApplyContext) -> Result<Outcome, Rejection> {

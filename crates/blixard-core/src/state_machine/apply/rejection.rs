@@ -302,6 +302,10 @@ pub enum NetworkRejection {
     InvalidTunnel { node: NodeId },
     #[error("the tunnel key of node {node} is already used by node {other}")]
     KeyTaken { node: NodeId, other: NodeId },
+    #[error(
+        "the network report of node {node} is too large, or the cluster is below state machine version 10"
+    )]
+    InvalidReport { node: NodeId },
 }
 
 /// Why the state machine rejects a command that affects a secret.

@@ -3,6 +3,8 @@
 use blixard_types::NodeId;
 use blixard_types::network::AddressRange;
 
+use crate::network::report::NodeReport;
+
 /// A change of the cluster network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NetworkCommand {
@@ -16,4 +18,6 @@ pub enum NetworkCommand {
         /// The UDP port on which the host listens.
         port: u16,
     },
+    /// Replaces a node's addresses and port conflicts. Requires state machine version 10.
+    Report { node: NodeId, report: NodeReport },
 }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Desired, Eligibility, Phase, Preemption, Roles, RolloutChange, TaskChange};
 use crate::access::UserName;
 use crate::fencing::LeaseTimings;
+use crate::network::ports::PortConflict;
 use crate::ports::UnixMillis;
 use crate::state_machine::principal::Principal;
 
@@ -122,6 +123,10 @@ pub enum EventKind {
         #[serde(rename = "times")]
         timings: LeaseTimings,
     },
+    /// A program of a host listens on a published port. Recorded from state machine version 10.
+    PortConflict { node: NodeId, conflict: PortConflict },
+    /// A port conflict has ended.
+    PortConflictEnded { node: NodeId, conflict: PortConflict },
     /// A rebalance started to move VMs between hosts.
     RebalanceBegun { moves: u64 },
     /// A rebalance of VMs between hosts ended.
@@ -179,6 +184,8 @@ impl EventKind {
             | Self::NodeBack { node }
             | Self::NodeFenced { node }
             | Self::LeaseExtended { node, .. }
+            | Self::PortConflict { node, .. }
+            | Self::PortConflictEnded { node, .. }
             | Self::EligibilitySet { node, .. } => Subject::Node(*node),
             Self::GenerationAdded { vm, .. }
             | Self::Rollback { vm, .. }

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
 use crate::network::map::Tunnel;
+use crate::network::ports::PortConflict;
+use crate::network::report::NodeReport;
 
 /// The range of the cluster network, and the addresses that VMs and hosts have in it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -24,13 +26,24 @@ pub struct ClusterNetwork {
     pub cursor: u32,
     /// The revision that last set the range. That change emits no event.
     pub range_revision: Revision,
-    /// The revision that last announced a tunnel. That change emits no event.
+    /// The revision that last announced a tunnel or changed a report. Those changes may emit no event.
     pub tunnel_revision: Revision,
+    /// Recorded from state machine version 10.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub reports: BTreeMap<NodeId, NodeReport>,
 }
 
 impl ClusterNetwork {
     pub(super) fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// The hosts' listeners on published ports. A host reports nothing while no VM has an address, so the port of a
+    /// conflict may no longer be published.
+    pub fn conflicts(&self) -> impl Iterator<Item = (NodeId, &PortConflict)> {
+        self.reports
+            .iter()
+            .flat_map(|(&node, report)| report.conflicts.iter().map(move |conflict| (node, conflict)))
     }
 
     /// Chooses `count` free addresses, which the caller must record. Returns fewer if the range is full or unset.

@@ -265,7 +265,9 @@ fn commands() -> Vec<Command> {
     all.extend(membership());
     let enable = NetworkCommand::Enable { range: "172.20.0.0/24".parse().unwrap() };
     let tunnel = NetworkCommand::AnnounceTunnel { node: NodeId(2), key: "key".to_owned(), port: u16::MAX };
-    all.extend([enable, tunnel].map(Command::Network));
+    let network =
+        NetworkCommand::Report { node: NodeId(2), report: crate::convert::network::example_report() };
+    all.extend([enable, tunnel, network].map(Command::Network));
     all.extend(crate::convert::secret::examples().map(Command::Secret));
     all.extend(super::access::examples().map(Command::Access));
     all.extend(crate::convert::task::examples().map(Command::Task));
@@ -301,6 +303,7 @@ fn kind(command: &Command) -> usize {
         Command::KillVm { .. } => 500,
         Command::Network(NetworkCommand::Enable { .. }) => 700,
         Command::Network(NetworkCommand::AnnounceTunnel { .. }) => 701,
+        Command::Network(NetworkCommand::Report { .. }) => 702,
         Command::Secret(_) => 800,
         Command::Access(_) => 900,
         Command::Task(_) => 1000,
@@ -330,7 +333,7 @@ fn kind(command: &Command) -> usize {
 fn every_command_round_trips() {
     let commands = commands();
     let kinds: std::collections::BTreeSet<_> = commands.iter().map(kind).collect();
-    assert_eq!(kinds.len(), 35);
+    assert_eq!(kinds.len(), 36);
     for command in commands {
         let envelope = envelope(command);
         let bytes = encode_envelope(&envelope).unwrap();

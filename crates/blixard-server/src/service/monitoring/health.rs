@@ -1,7 +1,9 @@
 //! The cluster's totals, and the problems that need attention.
 
+use std::cell::LazyCell;
 use std::cmp::Reverse;
 
+use blixard_core::network::map::NetworkMap;
 use blixard_core::rollout;
 use blixard_core::state_machine::state::{Deployment, FlakeIdentity, Node};
 use blixard_proto::v1::problem::Subject;
@@ -53,6 +55,7 @@ pub(super) fn health(view: &ClusterView<'_>, request: ClusterHealthRequest) -> C
 fn problems(view: &ClusterView<'_>, vms: &[VmRow<'_>], max: usize) -> (Vec<Problem>, u64) {
     let mut problems: Vec<_> = quorum_problem(view).into_iter().chain(failover_problem(view)).collect();
     problems.extend(view.state.nodes.iter().filter_map(|(id, node)| node_problem(view, *id, node)));
+    problems.extend(port_problems(view));
     problems.extend(deployment_problems(view));
     let mut affected: Vec<_> = vms.iter().filter_map(|row| Some((row.problem?, row))).collect();
     let total = problems.len() + affected.len();
@@ -102,6 +105,23 @@ fn node_problem(view: &ClusterView<'_>, id: NodeId, node: &Node) -> Option<Probl
     let (severity, free_mib) = (view.disk_problem(id)?, view.observed.free_bytes.get(&id)? >> 20);
     let summary = format!("has only {free_mib} MiB free on the disk of its Raft log");
     Some(problem(severity, subject(), summary, "gc"))
+}
+
+fn port_problems(view: &ClusterView<'_>) -> Vec<Problem> {
+    let published = LazyCell::new(|| NetworkMap::of(view.state).published_ports());
+    let mut problems = Vec::new();
+    for (node, conflict) in view.state.network.conflicts() {
+        if !view.is_down(node) && published.contains(&(conflict.protocol, conflict.port)) {
+            let subject = Some(Subject::Node(view.state.name_of(node)));
+            problems.push(problem(
+                Severity::Warning,
+                subject,
+                format!("has a conflict: {conflict}"),
+                "network check",
+            ));
+        }
+    }
+    problems
 }
 
 fn vm_problem(view: &ClusterView<'_>, severity: Severity, row: &VmRow<'_>) -> Problem {

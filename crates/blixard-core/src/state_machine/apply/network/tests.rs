@@ -1,5 +1,7 @@
 //! Tests of address allocation, published ports and the network map.
 
+mod reports;
+
 use std::net::Ipv4Addr;
 
 use blixard_types::spec::{Check, Identity, Network, NetworkMode, Port};

@@ -1,0 +1,109 @@
+//! Deletes the tracked UDP flows whose address translation is outdated.
+//!
+//! The kernel translates a flow as it translated its first datagram, and each datagram renews the entry. A client with a
+//! fixed source port would therefore never reach another backend.
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+
+use blixard_core::network::ports::{Flow, PortTable};
+use blixard_core::ports::host_network::HostNetworkError;
+use netlink_packet_netfilter::conntrack::{
+    ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Tuple,
+};
+use netlink_packet_netfilter::{
+    NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
+};
+use rustix::net::netlink::NETFILTER;
+
+use crate::netlink::{self, Netlink};
+
+/// The UDP ports and the host's addresses with which the tracked flows last agreed.
+#[derive(Default)]
+pub(crate) struct Flows(Option<(PortTable, BTreeSet<Ipv4Addr>)>);
+
+impl Flows {
+    /// Reads all tracked flows, but only after a change.
+    pub(crate) async fn apply(
+        &mut self,
+        ports: PortTable,
+        own: BTreeSet<Ipv4Addr>,
+    ) -> Result<(), HostNetworkError> {
+        let ports = ports.udp();
+        let is_unused = ports.is_empty();
+        let current = (ports, if is_unused { BTreeSet::new() } else { own });
+        if self.0.as_ref() == Some(&current) {
+            return Ok(());
+        }
+        let (ports, own) = current.clone();
+        let action = "delete outdated UDP flows, which needs the kernel module nf_conntrack_netlink";
+        let work = move |netlink: &mut Netlink| delete(netlink, |flow| ports.is_stale(flow, &own));
+        let deleted = netlink::with_socket(NETFILTER, action, work).await;
+        // A host that publishes no UDP port works without the module.
+        let deleted = deleted.or_else(|error| if is_unused { Ok(()) } else { Err(error) });
+        self.0 = deleted.is_ok().then_some(current);
+        deleted
+    }
+}
+
+fn delete(netlink: &mut Netlink, is_stale: impl Fn(Flow) -> bool) -> io::Result<()> {
+    let message =
+        |inner| NetfilterMessage::new(NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0), inner);
+    let mut stale = Vec::new();
+    netlink.dump(message(ConntrackMessage::Get(Vec::new())), |entry| {
+        if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = entry.inner
+            && let Some((flow, key)) = udp_flow(attributes)
+            && is_stale(flow)
+        {
+            stale.push(key);
+        }
+    })?;
+    for key in stale {
+        match netlink.request(message(ConntrackMessage::Delete(vec![key]))) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Also returns the attribute that identifies the entry.
+fn udp_flow(attributes: Vec<ConntrackAttribute>) -> Option<(Flow, ConntrackAttribute)> {
+    let (mut original, mut reply) = (None, None);
+    for attribute in attributes {
+        match attribute {
+            ConntrackAttribute::CtaTupleOrig(tuple) => original = Some(tuple),
+            ConntrackAttribute::CtaTupleReply(tuple) => reply = Some(tuple),
+            _ => {}
+        }
+    }
+    let original = original?;
+    let [source, destination] = udp_ends(&original)?;
+    let [translated_destination, translated_source] = udp_ends(&reply?)?;
+    let flow = Flow { source, destination, translated_source, translated_destination };
+    Some((flow, ConntrackAttribute::CtaTupleOrig(original)))
+}
+
+/// The source and the destination.
+fn udp_ends(tuple: &[Tuple]) -> Option<[SocketAddrV4; 2]> {
+    let [mut source, mut destination] = [SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0); 2];
+    let mut is_udp = false;
+    for part in tuple {
+        match part {
+            Tuple::Ip(fields) => fields.iter().for_each(|field| match field {
+                IPTuple::SourceAddress(IpAddr::V4(address)) => source.set_ip(*address),
+                IPTuple::DestinationAddress(IpAddr::V4(address)) => destination.set_ip(*address),
+                _ => {}
+            }),
+            Tuple::Proto(fields) => fields.iter().for_each(|field| match field {
+                ProtoTuple::Protocol(protocol) => is_udp = *protocol == Protocol::Udp,
+                ProtoTuple::SourcePort(port) => source.set_port(*port),
+                ProtoTuple::DestinationPort(port) => destination.set_port(*port),
+                _ => {}
+            }),
+            _ => {}
+        }
+    }
+    is_udp.then_some([source, destination])
+}

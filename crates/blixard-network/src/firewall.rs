@@ -1,0 +1,65 @@
+//! Loads the host's nftables table, and restores it when another program has changed it.
+
+use blixard_core::ports::host_network::HostNetworkError;
+use netlink_packet_netfilter::nftables::{GenAttribute, GenMessage, NfTablesMessage};
+use netlink_packet_netfilter::{
+    NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
+};
+use rustix::net::netlink::NETFILTER;
+
+use crate::command::run;
+use crate::netlink;
+
+const LIST: &str = "nft list table ip blixard";
+
+/// The table as it was loaded.
+#[derive(Default)]
+pub(crate) struct Firewall {
+    script: String,
+    /// The table as `nft` printed it. `None` if another transaction may have changed it before that.
+    listing: Option<String>,
+    /// The generation of the rule set in which the table was last known to be intact.
+    intact_at: Option<u32>,
+}
+
+impl Firewall {
+    /// Returns whether the previous table may have been damaged.
+    pub(crate) async fn apply(&mut self, script: String) -> Result<bool, HostNetworkError> {
+        let before = generation().await?;
+        let is_intact = self.intact_at == Some(before)
+            || self.listing.is_some() && self.listing == run(LIST, "").await.ok();
+        if is_intact && self.script == script {
+            self.intact_at = Some(before);
+            return Ok(false);
+        }
+        if !is_intact && self.listing.is_some() {
+            tracing::warn!("another program has changed the nftables table `ip blixard`; restoring it");
+        }
+        *self = Self::default();
+        run("nft -f -", &script).await?;
+        let (listing, after) = (run(LIST, "").await.ok(), generation().await?);
+        if after == before.wrapping_add(1) {
+            *self = Self { script, listing, intact_at: Some(after) };
+        }
+        Ok(!is_intact)
+    }
+}
+
+/// The kernel counts the transactions of all tables.
+async fn generation() -> Result<u32, HostNetworkError> {
+    netlink::with_socket(NETFILTER, "read the state of nftables", |netlink| {
+        let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, 0);
+        let request = NfTablesMessage::GetGen(GenMessage { attributes: Vec::new() });
+        let attributes =
+            match netlink.request(NetfilterMessage::new(header, request))?.map(|reply| reply.inner) {
+                Some(NetfilterMessageInner::NfTables(NfTablesMessage::NewGen(reply))) => reply.attributes,
+                _ => Vec::new(),
+            };
+        let id = |attribute| if let GenAttribute::Id(id) = attribute { Some(id) } else { None };
+        attributes
+            .into_iter()
+            .find_map(id)
+            .ok_or_else(|| std::io::Error::other("the reply has no generation"))
+    })
+    .await
+}

@@ -1,0 +1,50 @@
+//! Records the nodes' addresses and port conflicts in the cluster state.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use blixard_core::network::report::{ENTRIES_MAX, NodeReport};
+use blixard_core::ports::host_network::HostNetworkError;
+use blixard_core::state_machine::command::{Command, NetworkCommand};
+use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_types::NodeId;
+use tonic::Status;
+
+use crate::service::version;
+use crate::{Server, status};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Proposes nothing if the state has this report already.
+pub(super) async fn record(server: &Server, node: NodeId, report: NodeReport) -> Result<(), Status> {
+    if !report.is_within_limits() {
+        return Err(Status::invalid_argument(format!("report: a list has more than {ENTRIES_MAX} entries")));
+    }
+    let is_known = server.replica.read(|state| {
+        version::require(state, StateMachineVersion::V10, "a report of a node's network")
+            .map(|()| *state.network.reports.get(&node).unwrap_or(&NodeReport::default()) == report)
+    })?;
+    if is_known {
+        return Ok(());
+    }
+    let (proposer, command) = (server.proposer(), Command::Network(NetworkCommand::Report { node, report }));
+    let proposed = proposer.propose_with_retry(proposer.fresh_request(), command).await;
+    proposed.map(drop).map_err(|failure| status::propose(&failure))
+}
+
+/// Keeps the addresses of a server without the host role up to date while any VM has an address. Never returns.
+pub async fn report_addresses(server: Server, read: fn() -> Result<BTreeSet<Ipv4Addr>, HostNetworkError>) {
+    loop {
+        let range =
+            server.replica.read(|state| state.network.range.filter(|_| !state.network.addresses.is_empty()));
+        if let Some(range) = range
+            && let Ok(addresses) = read()
+            && let Err(status) =
+                record(&server, server.node, NodeReport::new(range, addresses, &BTreeSet::new())).await
+        {
+            tracing::debug!(reason = status.message(), "cannot report this server's addresses; retrying");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
