@@ -32,6 +32,7 @@ mod large_deployment;
 mod local_flake_upload;
 mod manual_rollback;
 mod migration;
+mod network_repair;
 mod nix_adapter;
 mod nix_builds;
 mod nix_evaluates;
@@ -46,6 +47,7 @@ mod plan;
 mod profiles_boot;
 mod quotas;
 mod real_guest;
+mod real_kernel;
 mod real_nixos;
 mod remote_access;
 mod rolling_update;
@@ -121,8 +123,10 @@ const UNGROUPED: &[Scenario] = &[
     guest_health::SCENARIO,
     guest_shutdown::SCENARIO,
     guest_identity::SCENARIO,
+    network_repair::SCENARIO,
     cluster_network::SCENARIO,
     cluster_network::lan::SCENARIO,
+    real_kernel::SCENARIO,
     generic_client::SCENARIO,
     observability::SCENARIO,
     dashboard::SCENARIO,

@@ -4,6 +4,7 @@
 # Usage: server.pl VERSION
 #   GET /          returns "page VERSION ADDRESS"
 #   GET /dns/NAME  returns the addresses that the cluster's DNS server has for NAME
+# It also answers pings, and datagrams to any port with its page.
 #
 # TCP needs no state here: a request fits into one segment, and a retransmitted request is answered again.
 use strict;
@@ -12,7 +13,7 @@ use warnings;
 my ($version) = @ARGV;
 my ($TUNSETIFF, $IFF_TAP_NO_PI) = (0x400454ca, 0x1002);
 my ($FIN, $SYN, $PSH, $ACK) = (1, 2, 8, 16);
-my ($TCP, $UDP) = (6, 17);
+my ($ICMP, $TCP, $UDP) = (1, 6, 17);
 my $MAC = "\x02\0\0\0\0\1";
 my $GATEWAY = pack("C4", 10, 213, 0, 1);
 
@@ -68,6 +69,20 @@ sub handle_dns {
     $respond->(join(" ", sort map { sprintf("%vd", $_) } $message =~ /\0\x01\0\x01....\0\x04(....)/gs));
 }
 
+sub handle_udp {
+    my ($peer, $datagram) = @_;
+    my ($peer_port, $port, $message) = unpack("nn x4 a*", $datagram);
+    return handle_dns($message) if $peer_port == 53;
+    my $page = "page $version " . sprintf("%vd\n", $own);
+    send_ip($peer, $UDP, pack("n4", $port, $peer_port, 8 + length $page, 0) . $page);
+}
+
+sub handle_icmp {
+    my ($peer, $message) = @_;
+    my ($type, $echo) = unpack("C x3 a*", $message);
+    send_ip($peer, $ICMP, "\0\0" . checksum($echo) . $echo) if $type == 8;
+}
+
 while (sysread($tap, my $frame, 65536)) {
     ($host_mac, my $type, my $packet) = unpack("x6 a6 n a*", $frame);
     if ($type == 0x0806) {
@@ -79,7 +94,8 @@ while (sysread($tap, my $frame, 65536)) {
         (my $length, my $protocol, my $peer, $own) = unpack("x2 n x5 C x2 a4 a4", $packet);
         my $payload = substr($packet, 20, $length - 20);
         handle_tcp($peer, $payload) if $protocol == $TCP;
-        handle_dns(substr($payload, 8)) if $protocol == $UDP;
+        handle_udp($peer, $payload) if $protocol == $UDP;
+        handle_icmp($peer, $payload) if $protocol == $ICMP;
     }
 }
 die "cannot read from the tap: $!";
