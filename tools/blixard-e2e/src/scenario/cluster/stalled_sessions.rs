@@ -15,15 +15,20 @@ pub(super) const SCENARIO: Scenario = Scenario {
     run,
 };
 
-/// Writes lines of 64 bytes with pauses, so that each becomes a message of its own.
-const WRITER: &str = r#"$| = 1; for (1..60000) { print "x" x 63, "\n"; select undef, undef, undef, 0.0003 }"#;
+/// Fills the pipes, and then writes short lines with pauses, so that each becomes a message of its own. Creates the file
+/// in its argument at the end.
+const WRITER: &str = r#"$| = 1; print "x" x 1e6;
+    for (1..40000) { print "\n"; select undef, undef, undef, 0.0005 }
+    open my $done, ">", $ARGV[0] or die $!"#;
 
-/// Stalls a session's output and another's input. Each prints the number of lines that it received.
-const SESSIONS: &str = "set -o pipefail
-    writer='/usr/bin/perl /usr/local/lib/writer.pl' reader='/bin/sleep 40; /usr/bin/wc -l'
-    blixard vm exec -n web -- $writer | sh -c \"$reader\" & output=$!
-    $writer | blixard vm exec web -- /bin/sh -c \"$reader\"
-    wait $output";
+/// Stalls a session's output and another's input until their writers are done. Each prints the number of lines that it
+/// received. The guest and the host share the VM's runtime directory.
+const SESSIONS: &str = r#"set -o pipefail
+    writer='/usr/bin/perl /usr/local/lib/writer.pl' dir=/run/blixard-vms/default/web
+    reader() { echo "until [ -e $dir/$1 ]; do /bin/sleep 1; done; /usr/bin/wc -l"; }
+    { blixard vm exec -n web -- $writer $dir/output || { touch $dir/output; false; }; } | sh -c "$(reader output)" &
+    $writer $dir/input | blixard vm exec web -- /bin/sh -c "$(reader input)"
+    wait $!"#;
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
@@ -36,6 +41,6 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.write("/usr/local/lib/writer.pl", WRITER, 0o644)?;
     // From the host, each session passes its socket, the server, and the host again.
     let counts = host.run_within(5 * LIMIT, &["bash", "-ec", SESSIONS], &[])?.ok()?;
-    ensure!(counts == "60000\n60000\n", "{counts}");
+    ensure!(counts == "40000\n40000\n", "{counts}");
     Ok(())
 }
