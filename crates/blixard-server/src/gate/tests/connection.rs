@@ -13,27 +13,35 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 
 use super::*;
+use crate::leader::leases::tests::bench::settle;
 
 /// More than twice the frames at which a connection is closed.
 const FRAMES: usize = 5000;
+const DATA_WITHOUT_FLAGS: [u8; 2] = [0, 0];
+/// The size of a refused request, and so its number of frames.
+const REQUEST_BYTES: usize = 200;
 
-/// Forwards a client's frames one at a time, so that a request's message arrives after its headers have been handled.
+/// Forwards a client's frames like a slow network: a request's message arrives after its headers have been handled. Each
+/// of its bytes gets a frame of its own, so that a few calls stand for many.
 async fn delay_frames(client: DuplexStream, server: DuplexStream) -> std::io::Result<()> {
     let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (split(client), split(server));
     let requests = async {
-        // The connection's preface has 24 bytes, and a frame's header 9. These frames are shorter than 64 KiB.
-        let mut length = 24;
+        let mut preface = [0; 24];
+        from_client.read_exact(&mut preface).await?;
+        to_server.write_all(&preface).await?;
         loop {
-            let mut bytes = vec![0; length];
-            from_client.read_exact(&mut bytes).await?;
-            to_server.write_all(&bytes).await?;
-            for _ in 0..4 {
-                tokio::task::yield_now().await;
-            }
+            // The length, the type, the flags and the stream (RFC 9113, section 4.1).
             let mut header = [0; 9];
             from_client.read_exact(&mut header).await?;
-            to_server.write_all(&header).await?;
-            length = u16::from_be_bytes([header[1], header[2]]).into();
+            let mut payload = vec![0; u16::from_be_bytes([header[1], header[2]]).into()];
+            from_client.read_exact(&mut payload).await?;
+            let frames = if header[3..5] == DATA_WITHOUT_FLAGS {
+                payload.iter().flat_map(|&byte| [&[0, 0, 1], &header[3..], &[byte]].concat()).collect()
+            } else {
+                [&header[..], &payload].concat()
+            };
+            to_server.write_all(&frames).await?;
+            settle().await;
         }
     };
     tokio::select! {
@@ -62,9 +70,10 @@ async fn rate_limited_client_keeps_its_connection() {
     let (bench, token) = cluster();
     let (channel, _server) = connect(guarded(&bench, Listener::Api)).await;
     let (mut client, mut refused) = (VmServiceClient::new(channel), 0);
-    while refused < FRAMES {
-        let request = GetVmRequest { vm: "shop/web".to_owned(), stale: true };
-        if let Err(status) = client.get(with_token(&token, request)).await {
+    while refused < FRAMES / REQUEST_BYTES {
+        let request = GetVmRequest { vm: "x".repeat(REQUEST_BYTES), stale: true };
+        let status = client.get(with_token(&token, request)).await.unwrap_err();
+        if status.code() != Code::InvalidArgument {
             assert!(status.message().starts_with("too many calls"), "after {refused} refusals: {status:?}");
             refused += 1;
         }
@@ -89,9 +98,12 @@ async fn typing_client_keeps_its_connection() {
     let (channel, _server) = connect(Gate::new(bench.server.clone()).guard(Listener::Api, routes)).await;
     let (keys, input) = mpsc::channel(1);
     let typing = async move {
-        for _ in 0..FRAMES {
+        // A key's message has 8 bytes.
+        for _ in 0..FRAMES / 8 {
             keys.send(GuestInput { input: Some(Input::Data("k".into())) }).await.unwrap();
-            received.recv().await.unwrap();
+            for _ in 0..8 {
+                received.recv().await.unwrap();
+            }
         }
         received
     };
