@@ -6,7 +6,7 @@ use blixard_types::spec::{OnFailure, Promote, Rollout};
 use super::*;
 
 /// Deploys `store`, and the replicas of `app`, which are updated after it.
-fn flake(runner: &str, replicas: u32) -> Command {
+pub(super) fn flake(runner: &str, replicas: u32) -> Command {
     let definitions =
         (0..replicas).map(|index| format!("app-{index}")).chain(["store".to_owned()]).map(|name| {
             let Command::Deploy(one) = deploy(&name, runner, |_| {}) else { panic!() };

@@ -1,0 +1,76 @@
+//! The golden log of state machine version 10.
+
+use blixard_core::network::report::NodeReport;
+use blixard_core::state_machine::command::RolloutCommand;
+
+use super::version_9::flake;
+use super::*;
+
+/// A node joins under a name that the policy reserves, is cut off by a recovery, and returns.
+fn reserved_name() -> Vec<Command> {
+    let policy =
+        Box::new(Policy::parse(r#"{ "nodes": { "edge": { "labels": { "zone": "dmz" } } } }"#).unwrap());
+    let join = |byte, is_named: bool, rejoins| {
+        let (token, name) = (Sha256Hash([byte; 32]), "edge".parse::<blixard_types::NodeName>().unwrap());
+        let (roles, allowed) = ([Role::Host], is_named.then(|| name.clone()));
+        let create =
+            MembershipCommand::CreateToken { token, roles: roles.into(), ttl_ms: 60_000, name: allowed };
+        let admit = AdmitNode { token, key: token, name, roles: roles.into(), address: None, rejoins };
+        [create, MembershipCommand::AdmitNode(admit)].map(Command::Membership)
+    };
+    let recovery = FenceCommand::BeginIncarnation { incarnation: Incarnation(77), survivor: Some(NodeId(1)) };
+    let mut log = vec![Command::Access(AccessCommand::ApplyPolicy { policy })];
+    log.extend([join(71, false, None), join(72, true, None)].concat());
+    log.push(Command::Fence(recovery));
+    log.extend([join(73, false, Some(NodeId(4))), join(74, true, Some(NodeId(4)))].concat());
+    log
+}
+
+/// Both key rotations, a write with a replaced key, and a report of addresses.
+fn keys_and_network() -> Vec<Command> {
+    let (id, key) = (|| "key".parse().unwrap(), |byte| Sha256Hash([byte; 32]));
+    let set = |byte| SecretCommand::SetWithKey { id: id(), ciphertext: "AAAA".to_owned(), key: key(byte) };
+    let secrets = [
+        SecretCommand::AdoptKey { fingerprint: key(1) },
+        set(1),
+        SecretCommand::RotateKey { fingerprint: key(2) },
+        set(1),
+        SecretCommand::Reencrypt { id: id(), ciphertext: "BBBB".to_owned(), key: key(2) },
+        SecretCommand::RotateApiKey { fingerprint: key(3) },
+    ];
+    let report = NodeReport { addresses: [[192, 0, 2, 1].into()].into(), ..NodeReport::default() };
+    let report = Command::Network(NetworkCommand::Report { node: NodeId(1), report });
+    secrets.into_iter().map(Command::Secret).chain([report]).collect()
+}
+
+#[test]
+fn version_10_log_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V10 };
+    let advance = || Command::Rollout(RolloutCommand::Advance);
+    let runs = |vm, number, health| {
+        let running = VmReport::Running { generation: GenerationNumber(number), health };
+        vec![report(1, number * 2, vm, 1, running), advance(), advance()]
+    };
+    let healthy = |vm, number| runs(vm, number, HealthStatus::Healthy);
+    let spare =
+        PlacementCommand::SetStandby { vm: "store".parse().unwrap(), epoch: Epoch(0), node: Some(NodeId(1)) };
+    let log = [
+        members(),
+        vec![announce(1), announce(2), flake("a", 2), Command::Placement(spare), place("store", 1, 1)],
+        healthy("store", 1),
+        vec![place("app-0", 1, 1), place("app-1", 1, 1)],
+        healthy("app-0", 1),
+        healthy("app-1", 1),
+        // The surplus replica stays after a failure, and goes after a success.
+        vec![flake("b", 1)],
+        runs("store", 2, HealthStatus::Unhealthy { reason: "no answer".to_owned() }),
+        healthy("store", 1),
+        vec![flake("a", 1), advance()],
+        keys_and_network(),
+        instances(),
+        troubles(),
+        reserved_name(),
+    ];
+    let digests = made_of(log.concat());
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-Nh+QJhKybem352b6OQ1sR4e9phPxZ5HWoOAeoG3bUWM=");
+}
