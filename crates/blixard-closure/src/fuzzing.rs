@@ -1,6 +1,6 @@
 //! Entry points for `cargo fuzz`, covering every parser of untrusted input. Each panics when an invariant is violated.
 
-use blixard_core::state_machine::signature::NodeKey;
+use blixard_core::model::signature::NodeKey;
 use blixard_proto::ManifestReader;
 use blixard_proto::v1::ManifestPart;
 use blixard_types::{ClosureRef, Sha256Hash};

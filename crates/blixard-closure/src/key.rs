@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use atomic_write_file::AtomicWriteFile;
 use atomic_write_file::unix::OpenOptionsExt as _;
+use blixard_core::model::signature::NodeKey;
 use blixard_core::ports::Entropy;
 use blixard_core::ports::signer::Signer;
-use blixard_core::state_machine::signature::NodeKey;
 use ed25519_dalek::{Signer as _, SigningKey};
 
 /// Name of the signing key's file, relative to the data directory.
@@ -69,7 +69,7 @@ impl Signer for FileSigner {
 mod tests {
     use std::os::unix::fs::MetadataExt as _;
 
-    use blixard_core::state_machine::signature::{BuilderSignature, verify};
+    use blixard_core::model::signature::{BuilderSignature, verify};
     use blixard_types::NodeId;
 
     use super::*;

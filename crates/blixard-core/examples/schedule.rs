@@ -16,13 +16,13 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use blixard_core::ports::UnixMillis;
-use blixard_core::scheduler::{PlacementDecision, Planner};
-use blixard_core::state_machine::command::{
+use blixard_core::model::command::{
     Command, Deploy, DeployRollout, Envelope, FenceCommand, TakeOver, VmDefinition,
 };
-use blixard_core::state_machine::state::{ClusterState, HostPolicy, NodeFacts, Role, Usage, VmReport};
-use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
+use blixard_core::model::version::SUPPORTED_VERSIONS;
+use blixard_core::model::{ClusterState, HostPolicy, NodeFacts, Role, Usage, VmReport};
+use blixard_core::scheduler::{PlacementDecision, Planner};
+use blixard_core::time::UnixMillis;
 use blixard_types::spec::{Constraint, ConstraintOperator, Strategy};
 use blixard_types::{
     ClosureRef, ClusterId, DaemonId, DeploymentId, LogPosition, NodeId, RequestId, Sha256Hash, Spec, VmId,
@@ -142,7 +142,7 @@ fn plain(state: &ClusterState, vms: usize) -> f64 {
     let started = Instant::now();
     for vm in state.vms.values().take(vms) {
         let (generation, spec) = (vm.target_generation().unwrap(), state.target_spec(vm).unwrap());
-        let fits = |(&id, node): (&NodeId, &blixard_core::state_machine::state::Node)| {
+        let fits = |(&id, node): (&NodeId, &blixard_core::model::Node)| {
             let facts = &node.session.as_ref()?.facts;
             facts
                 .capacity()

@@ -1,6 +1,7 @@
 //! The decisions of a deployment, from an evaluated flake to running VMs: validation, dry runs, plans and progress.
 
 pub mod batches;
+pub mod cache_key;
 pub mod closure_diff;
 pub mod dry_run;
 pub mod history;
@@ -8,8 +9,8 @@ pub mod microvm_nix;
 pub mod older_commit;
 pub mod partition;
 pub mod plan_id;
+pub mod progress;
 pub mod replicas;
 pub mod rollback;
-pub mod rollout;
 pub mod spec_diff;
 pub mod validate;

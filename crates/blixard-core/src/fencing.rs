@@ -1,12 +1,12 @@
 //! Leases and fencing: at most one host runs a VM, despite partitions, pauses, crashes and clock drift.
 //!
-//! - [`timings`]: the lease duration and the heartbeat timeout.
+//! - [`crate::model::timings`]: the lease duration and the heartbeat timeout.
 //! - [`leader`]: when a leader may grant a lease, and when it may declare a host lost.
 //! - [`grant`]: which grants a host accepts.
-//! - [`host`]: what a host may start while the lease watchdog enforces the deadline.
+//! - [`crate::host::lease`]: what a host may start while the lease watchdog enforces the deadline.
 //! - [`clock`]: whether a clock can be trusted.
 //!
-//! The replicated part is [`crate::state_machine::state::Fencing`]. Out of scope: killing VMs, which the lease watchdog
+//! The replicated part is [`crate::model::Fencing`]. Out of scope: killing VMs, which the lease watchdog
 //! does, and reading clocks. docs/design/fencing.md defines the numbered lease rules.
 //!
 //! ```text
@@ -23,12 +23,8 @@ pub mod assignment;
 pub mod clock;
 pub mod declare_lost;
 pub mod grant;
-pub mod host;
 pub mod leader;
 #[cfg(test)]
 mod tests;
-pub mod timings;
 
-pub use host::{HostLease, LeaseStatus};
 pub use leader::{Duty, GrantDenied, LeaderLeases};
-pub use timings::{LeaseTimings, Profile, TimingsError};

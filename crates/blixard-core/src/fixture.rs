@@ -3,22 +3,21 @@
 use blixard_types::spec::{Share, ShareProtocol, Volume, VolumeKind};
 use blixard_types::{
     ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, GenerationNumber, Incarnation, LogPosition,
+    Manifest, NodeId, PathRecord, RequestId, Sha256Hash, Spec, StorePath, VmId,
 };
-use blixard_types::{Manifest, NodeId, PathRecord, RequestId, Sha256Hash, Spec, StorePath, VmId};
 
-use crate::access::{AccessCommand, Policy};
-use crate::ports::UnixMillis;
+use crate::model::access::Policy;
+use crate::model::command::{
+    AccessCommand, Command, Deploy, DeployRollout, Envelope, FenceCommand, Outcome, PlacementCommand,
+    TakeOver, VmDefinition, VolumeCommand,
+};
+use crate::model::rejection::Rejection;
+use crate::model::version::SUPPORTED_VERSIONS;
+use crate::model::{
+    ClusterState, Desired, Files, HealthStatus, HostPolicy, LeaderStamp, NodeFacts, Principal, Role, VmReport,
+};
 use crate::scheduler::StandbyChange;
-use crate::state_machine::apply::Rejection;
-use crate::state_machine::command::{
-    Command, Deploy, DeployRollout, Envelope, FenceCommand, Outcome, PlacementCommand, TakeOver,
-    VmDefinition, VolumeCommand,
-};
-use crate::state_machine::principal::Principal;
-use crate::state_machine::state::{
-    ClusterState, Desired, Files, HealthStatus, HostPolicy, LeaderStamp, NodeFacts, Role, VmReport,
-};
-use crate::state_machine::version::SUPPORTED_VERSIONS;
+use crate::time::UnixMillis;
 
 /// The default Nix platform of test hosts and test VMs.
 pub(crate) const SYSTEM: &str = "x86_64-linux";
@@ -310,7 +309,7 @@ impl Cluster {
     }
 
     #[track_caller]
-    pub(crate) fn vm(&self, name: &str) -> &crate::state_machine::state::Vm {
+    pub(crate) fn vm(&self, name: &str) -> &crate::model::Vm {
         &self.state.vms[&vm(name)]
     }
 }

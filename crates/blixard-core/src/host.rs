@@ -1,9 +1,10 @@
 //! What a host does with the VMs assigned to it: the plan that reconciles them with the running units, and the systemd
 //! units, shares and disk images that they need.
 
-pub mod exit;
+pub mod attach;
+pub mod failure;
 pub mod images;
-pub mod kill;
+pub mod lease;
 pub(crate) mod paths;
 pub mod reconcile;
 pub mod shares;

@@ -4,7 +4,8 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`state_machine`] | the replicated state, its commands, and `apply`, the only function that changes it |
+//! | [`model`] | the replicated state and its commands |
+//! | [`apply`] | the only function that changes the state |
 //! | [`deploy`] | validation of an evaluated flake, dry runs and rollout progress |
 //! | [`scheduler`] | placement, preemption, draining, rebalancing and standby copies |
 //! | [`fencing`] | leases, heartbeats, grants and each host's assignments |
@@ -19,15 +20,18 @@
 //! A deployment passes through the first five in that order.
 
 pub mod access;
+pub mod apply;
 pub mod cluster;
 pub mod deploy;
 pub mod fencing;
 #[cfg(test)]
 mod fixture;
 pub mod host;
+pub mod model;
 pub mod network;
 pub mod ports;
 pub mod rollout;
+pub mod rules;
 pub mod scheduler;
-pub mod state_machine;
 pub mod store;
+pub mod time;

@@ -1,6 +1,5 @@
 //! The cluster network: the map that servers derive from the state, and the configuration that a host derives from it.
 
-pub mod attach;
 pub mod map;
 pub mod names;
 pub mod peers;

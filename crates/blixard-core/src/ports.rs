@@ -17,16 +17,16 @@ pub mod journal;
 pub mod lease_watchdog;
 pub mod members;
 pub mod meter;
-pub mod networks;
 pub mod nix;
 pub mod peer;
 pub mod sandbox;
 pub mod signer;
 pub mod sleep_inhibitor;
 pub mod sources;
+pub mod taps;
 pub mod units;
 pub mod volumes;
 
-pub use clock::{BootMillis, Clock, Entropy, RawMillis, UnixMillis};
+pub use clock::{Clock, Entropy};
 pub use futures_core::future::BoxFuture;
 pub use futures_core::stream::BoxStream;

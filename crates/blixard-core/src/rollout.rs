@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::VmId;
 
-use crate::ports::UnixMillis;
-use crate::state_machine::state::{Cause, ClusterState, Step, StepPhase};
+use crate::model::{Cause, ClusterState, Step, StepPhase};
+use crate::time::UnixMillis;
 
 /// How long a replica keeps running after it has left DNS and its published ports. This covers the lifetime of a DNS
 /// answer, which is 2 s, and the time that hosts need to update their rules.

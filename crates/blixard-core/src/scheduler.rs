@@ -15,7 +15,6 @@ pub mod explain;
 mod filter;
 mod planner;
 pub mod preempt;
-mod reason;
 pub mod rebalance;
 mod requirements;
 mod score;
@@ -27,11 +26,11 @@ use std::collections::BTreeMap;
 use blixard_types::spec::VmKind;
 use blixard_types::{Epoch, NodeId, Spec, VmId};
 
-use crate::ports::UnixMillis;
-use crate::state_machine::state::{ClusterState, Node, Run, Unplaced, Vm};
+use crate::model::{ClusterState, Node, Run, Unplaced, Vm};
+use crate::time::UnixMillis;
 
+use crate::model::pending::{RefusalReason, WaitingOn};
 pub use planner::{Planner, StandbyChange, StandbyPlan};
-pub use reason::{HostRefusal, REFUSALS_SHOWN, RefusalReason, WaitingOn};
 use requirements::{Requirement, Rules};
 pub use score::Points;
 

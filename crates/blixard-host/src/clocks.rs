@@ -5,7 +5,7 @@
 
 use std::io::{ErrorKind, Result};
 
-use blixard_core::ports::{BootMillis, RawMillis};
+use blixard_core::time::{BootMillis, RawMillis};
 
 use crate::files::Files;
 

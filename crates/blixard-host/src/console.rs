@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use blixard_core::host::unit::HostLayout;
-use blixard_core::ports::UnixMillis;
 use blixard_core::ports::journal::{Journal, LogQuery};
+use blixard_core::time::UnixMillis;
 use blixard_proto::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
 use blixard_proto::v1::{LogLine, LogsRequest, StateDirRequest, StateDirResponse};
 use blixard_proto::vm_id;

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use blixard_core::host::exit::CONSOLE_TAIL;
-use blixard_core::ports::UnixMillis;
+use blixard_core::model::exit::CONSOLE_TAIL;
 use blixard_core::ports::journal::{Journal, JournalError, LogLine, LogQuery};
+use blixard_core::time::UnixMillis;
 use blixard_types::unit::RunUnitName;
 use blixard_types::{VmId, chain};
 use futures_util::TryStreamExt;
@@ -84,6 +84,6 @@ mod tests {
             append_tail("it ended".to_owned(), &[line(10, &format!("x{}", "é".repeat(500)))], UnixMillis(10));
         let last = told.lines().last().unwrap();
         assert_eq!(last.len(), 199);
-        assert!(told.len() < blixard_core::state_machine::state::REASON_MAX_BYTES / 2);
+        assert!(told.len() < blixard_core::model::REASON_MAX_BYTES / 2);
     }
 }

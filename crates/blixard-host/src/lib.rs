@@ -37,9 +37,9 @@ use blixard_core::ports::health::HealthProbe;
 use blixard_core::ports::hypervisor::Hypervisor;
 use blixard_core::ports::journal::Journal;
 use blixard_core::ports::lease_watchdog::LeaseWatchdog;
-use blixard_core::ports::networks::Networks;
 use blixard_core::ports::nix::NixStore;
 use blixard_core::ports::sleep_inhibitor::SleepInhibitor;
+use blixard_core::ports::taps::Networks;
 use blixard_core::ports::units::UnitManager;
 use blixard_core::ports::volumes::Volumes;
 use blixard_core::ports::{BoxFuture, Clock};
@@ -117,7 +117,7 @@ pub trait ServerAccess: Send + Sync + 'static {
 
 /// Measures the disk of a host.
 pub trait DiskGauge: Send + Sync + 'static {
-    /// The current capacity for volumes in MiB, as in [`blixard_core::state_machine::state::NodeFacts`]. `None` if it
+    /// The current capacity for volumes in MiB, as in [`blixard_core::model::NodeFacts`]. `None` if it
     /// cannot be measured.
     fn disk_mib(&self) -> BoxFuture<'_, Option<u64>>;
 }

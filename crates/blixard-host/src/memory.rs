@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::host::reconcile::{ActiveSpell, Checks, Started, VmMemory, Work};
-use blixard_core::ports::BootMillis;
+use blixard_core::model::{HealthStatus, VmReport};
 use blixard_core::ports::units::{ObservedUnit, UnitState};
-use blixard_core::state_machine::state::{HealthStatus, VmReport};
+use blixard_core::time::BootMillis;
 use blixard_types::VmId;
 
 /// The state of every VM that is assigned, observed or busy.

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::networks::{NetworkError, Networks, Tap};
+use blixard_core::ports::taps::{NetworkError, Networks, Tap};
 use blixard_types::VmId;
 use tokio::sync::Mutex;
 

@@ -22,9 +22,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use blixard_core::model::Creation;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
-use blixard_core::state_machine::state::Creation;
 use blixard_types::spec::{Account, OwnNumber};
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName, chain};
 use tokio::sync::Mutex;

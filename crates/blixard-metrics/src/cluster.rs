@@ -5,11 +5,9 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use blixard_core::access::QuotaResource;
+use blixard_core::model::access::QuotaResource;
+use blixard_core::model::{ClusterState, Departure, DeploymentResult, Eligibility, Presence, Role};
 use blixard_core::ports::members::Progress;
-use blixard_core::state_machine::state::{
-    ClusterState, Departure, DeploymentResult, Eligibility, Presence, Role,
-};
 use blixard_proto::v1::VmStatus;
 use blixard_proto::vm_status;
 use blixard_types::NodeId;

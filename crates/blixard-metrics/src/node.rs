@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_core::ports::BoxFuture;
 use blixard_core::ports::consensus::RaftStatus;
 use blixard_core::ports::members::StorageUse;
 use blixard_core::ports::meter::{Meter, Readings};
-use blixard_core::ports::{BoxFuture, UnixMillis};
+use blixard_core::time::UnixMillis;
 
 use crate::samples::vm_labels;
 use crate::{Samples, Source};

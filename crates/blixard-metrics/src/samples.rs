@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use blixard_core::ports::{BoxFuture, UnixMillis};
+use blixard_core::ports::BoxFuture;
+use blixard_core::time::UnixMillis;
 use blixard_types::{NodeName, VmId};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use blixard_core::cluster::directory::{Directory, Listed};
-use blixard_core::state_machine::state::Role;
+use blixard_core::model::Role;
 use blixard_types::{NodeAddress, NodeId};
 use serde_json::{Value, json};
 use tonic::codegen::http::uri::Authority;

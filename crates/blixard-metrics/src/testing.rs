@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use blixard_core::ports::Clock;
 use blixard_core::ports::units::{ObservedUnit, UnitState};
-use blixard_core::ports::{BootMillis, Clock, RawMillis, UnixMillis};
+use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_types::{ClosureRef, Epoch, Manifest, PathRecord, Sha256Hash, StorePath, VmId};
 use prometheus_client::encoding::prometheus_text::encode;
 use tokio::time::Instant;

@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use blixard_core::ports::units::{
     GracefulStop, ObservedUnit, ShutdownOutcome, TransientUnit, UnitChange, UnitError, UnitManager,
 };
-use blixard_core::ports::{BootMillis, BoxFuture, BoxStream, Clock};
+use blixard_core::ports::{BoxFuture, BoxStream, Clock};
+use blixard_core::time::BootMillis;
 use blixard_types::unit::RunUnitName;
 use blixard_types::{Epoch, VmId};
 

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use atomic_write_file::AtomicWriteFile;
+use blixard_core::model::{NodeReport, PortConflict, REPORT_ENTRIES_MAX};
 use blixard_core::network::map::NetworkMap;
 use blixard_core::network::plan::Underlay;
-use blixard_core::network::ports::{PortConflict, PortTable};
-use blixard_core::network::report::{ENTRIES_MAX, NodeReport};
+use blixard_core::network::ports::PortTable;
 use blixard_core::network::rules::{self, HostView};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{
@@ -217,9 +217,10 @@ impl HostNetwork for LinuxNetwork {
                 found.problems.clone_from(&applied.problems);
                 let fix = "stop the program, or publish another port";
                 found.problems.extend(applied.conflicts.iter().map(|conflict| format!("{conflict}: {fix}")));
-                if applied.report.as_ref().is_some_and(|report| report.addresses.len() == ENTRIES_MAX) {
+                if applied.report.as_ref().is_some_and(|report| report.addresses.len() == REPORT_ENTRIES_MAX)
+                {
                     found.problems.push(format!(
-                        "guests of other hosts are kept only from the first {ENTRIES_MAX} addresses of this host: \
+                        "guests of other hosts are kept only from the first {REPORT_ENTRIES_MAX} addresses of this host: \
                          protect the others with its firewall"
                     ));
                 }

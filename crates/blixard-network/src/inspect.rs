@@ -4,9 +4,8 @@ use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use blixard_core::network::attach::LINK_PREFIX;
 use blixard_core::network::map::{MapNode, NetworkMap};
-use blixard_core::network::plan::TUNNEL_LINK;
+use blixard_core::network::plan::{LINK_PREFIX, TUNNEL_LINK};
 use blixard_core::network::rules::PROBE_PORT;
 use blixard_core::ports::host_network::{HostNetworkError, PeerProbe};
 use blixard_types::NodeId;

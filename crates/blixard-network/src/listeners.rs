@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
+use blixard_core::model::PortConflict;
 use blixard_core::network::map::NetworkMap;
-use blixard_core::network::ports::PortConflict;
 use blixard_core::ports::host_network::HostNetworkError;
 use blixard_types::spec::Protocol;
 

@@ -5,9 +5,8 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use blixard_core::network::attach::link_name;
 use blixard_core::network::map::NetworkMap;
-use blixard_core::network::plan::TUNNEL_LINK;
+use blixard_core::network::plan::{TUNNEL_LINK, link_name};
 use blixard_core::ports::host_network::HostNetworkError;
 use blixard_types::NodeId;
 use blixard_types::network::{AddressRange, GUEST_MTU};

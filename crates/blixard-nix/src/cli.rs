@@ -9,10 +9,11 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, Evaluated, FlakeEvaluator, Garbage, GarbageCollector,
     GuestContents, LockedSource, NixCommandError, NixStore, PartialSink, ProgramError, ProgressSink,
-    RootError, RootName, Selection, Sharing,
+    RootError, Selection, Sharing,
 };
 use blixard_core::ports::sandbox::{Limits, Network, Sandbox};
 use blixard_core::ports::sources::{ContentSource, IncomingSource, TakeError, UploadSpool};
+use blixard_core::store::gc_roots::RootName;
 use blixard_types::{Manifest, STORE_DIR, Sha256Hash, StorePath};
 
 use crate::build::Client;

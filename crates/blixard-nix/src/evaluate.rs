@@ -16,12 +16,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use blixard_core::deploy::batches::BatchSizer;
+use blixard_core::model::FlakeName;
 use blixard_core::ports::nix::{
     BuildError, EvaluateError, Evaluated, EvaluatedVm, FlakeOutput, NixCommandError, NixProgress,
     PartialSink, ProgressSink, Selection,
 };
 use blixard_core::ports::sandbox::LimitReached;
-use blixard_core::state_machine::state::FlakeName;
 use blixard_types::spec::OnFailure;
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::Instant;

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use blixard_core::ports::nix::{Garbage, NixCommandError, RootName};
+use blixard_core::ports::nix::{Garbage, NixCommandError};
+use blixard_core::store::gc_roots::RootName;
 use blixard_types::StorePath;
 
 use crate::batches::batches;

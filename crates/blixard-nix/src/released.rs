@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 
-use blixard_core::ports::nix::{NixCommandError, RootName};
-use blixard_core::store::gc_roots::generation_of;
+use blixard_core::ports::nix::NixCommandError;
+use blixard_core::store::gc_roots::{RootName, generation_of};
 use blixard_types::StorePath;
 
 use crate::batches::batches;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use blixard_core::ports::nix::RootName;
+use blixard_core::store::gc_roots::RootName;
 
 /// Maximum length of one component of a GC root's name: `NAME_MAX` on Linux.
 const COMPONENT_MAX: usize = 255;

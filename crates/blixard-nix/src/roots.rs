@@ -10,7 +10,8 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use blixard_core::ports::nix::{RootError, RootName, Sharing};
+use blixard_core::ports::nix::{RootError, Sharing};
+use blixard_core::store::gc_roots::RootName;
 use blixard_types::StorePath;
 
 use crate::released::ReleasedPaths;

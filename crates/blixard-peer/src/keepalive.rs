@@ -55,7 +55,7 @@ impl Keepalive {
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::fencing::Profile;
+    use blixard_core::model::timings::Profile;
 
     use super::*;
 

@@ -20,9 +20,11 @@ pub(crate) mod task;
 pub(crate) mod vm;
 pub(crate) mod volume;
 
-use blixard_core::state_machine::state::{HealthStatus, Role, Roles, VmReport};
-use blixard_types::{ClosureRef, GenerationNumber, NodeAddress, NodeName, Sha256Hash, Spec, StorePath, VmId};
-use blixard_types::{VolumeId, VolumeName};
+use blixard_core::model::{HealthStatus, Role, Roles, VmReport};
+use blixard_types::{
+    ClosureRef, GenerationNumber, NodeAddress, NodeName, Sha256Hash, Spec, StorePath, VmId, VolumeId,
+    VolumeName,
+};
 
 use crate::v1;
 pub(crate) use facts::{facts_from, facts_to};

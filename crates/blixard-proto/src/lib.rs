@@ -30,9 +30,8 @@ pub mod v1 {
 /// The `FileDescriptorSet` of [`v1`], encoded, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-pub use blixard_core::host::exit::split_console;
+pub use blixard_core::model::exit::split_console;
 pub use blixard_core::ports::nix::SourcePosition;
-pub use convert::ConvertError;
 pub use convert::closure::{ManifestReader, closure_from, fetch_closure, manifest_parts, manifest_request};
 pub use convert::cluster::{HostLoad, host_loads, node_state, node_view, node_view_with, role_name};
 pub use convert::command::compress::{UNCOMPRESSED_MAX_BYTES, compress_envelope};
@@ -43,16 +42,19 @@ pub use convert::diff::{closure_diff, spec_changes};
 pub use convert::directory::{directory_from, directory_to};
 pub use convert::event::event_view;
 pub use convert::fence::eligibility_from;
-pub use convert::host::{Hello, HostReport, SESSION_TAKEN};
-pub use convert::host::{decode_grant, decode_heartbeat, decode_host_report, encode_grant, encode_heartbeat};
-pub use convert::host::{decode_hello, encode_hello, encode_host_report};
+pub use convert::host::{
+    Hello, HostReport, SESSION_TAKEN, decode_grant, decode_heartbeat, decode_hello, decode_host_report,
+    encode_grant, encode_heartbeat, encode_hello, encode_host_report,
+};
 pub use convert::membership::roles_to;
-pub use convert::network::{address_range, address_view, decode_map_change, encode_map_change, port_number};
-pub use convert::network::{decode_network_report, encode_network_report};
+pub use convert::network::{
+    address_range, address_view, decode_map_change, decode_network_report, encode_map_change,
+    encode_network_report, port_number,
+};
 pub use convert::outcome::{OutcomeError, decode_outcome, encode_outcome};
 pub use convert::placement::{preemption, rebalance_view};
 pub use convert::secret::secret_id;
 pub use convert::task::task_run_view;
 pub use convert::vm::{desired, explanation_view, vm_status, vm_view, vm_view_at};
 pub use convert::volume::volume_view;
-pub use convert::{node_address, node_name, random_id, roles_from as roles, vm_id, volume_id};
+pub use convert::{ConvertError, node_address, node_name, random_id, roles_from as roles, vm_id, volume_id};

@@ -1,7 +1,7 @@
 //! Carries the original caller (principal) of a forwarded gRPC call in its metadata. A node uses this to name the local
 //! user that it acts for.
 
-use blixard_core::state_machine::principal::Principal;
+use blixard_core::model::Principal;
 use blixard_types::NodeId;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 

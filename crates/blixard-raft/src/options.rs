@@ -18,7 +18,7 @@ use crate::offload::Offload;
 use crate::types::Peer;
 
 /// The maximum size of one command in the Raft log. Commands carry references to closures, not their content.
-pub const MAX_COMMAND_BYTES: usize = blixard_core::state_machine::command::COMMAND_MAX_BYTES;
+pub const MAX_COMMAND_BYTES: usize = blixard_core::model::command::COMMAND_MAX_BYTES;
 
 /// Default number of log entries between checkpoints. A checkpoint writes the whole state, which may be tens of
 /// megabytes. At 24,000 writes per second, an interval of 10,000 entries would mean more than two checkpoints per

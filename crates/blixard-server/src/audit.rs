@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use blixard_core::ports::UnixMillis;
+use blixard_core::time::UnixMillis;
 use blixard_proto::v1::AuditBatch;
 use blixard_types::NodeId;
 use serde::{Deserialize, Serialize};

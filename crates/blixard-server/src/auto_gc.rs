@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::ports::nix::{Garbage, GarbageCollector, NixStore, RootName};
+use blixard_core::ports::nix::{Garbage, GarbageCollector, NixStore};
+use blixard_core::store::gc_roots::RootName;
 use blixard_types::{StorePath, chain};
 
 const INTERVAL: Duration = Duration::from_secs(30);

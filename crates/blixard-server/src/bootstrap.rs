@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use blixard_core::state_machine::apply::{MembershipRejection, Rejection};
-use blixard_core::state_machine::command::{Command, MembershipCommand};
-use blixard_core::state_machine::state::{ClusterState, Roles};
-use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
+use blixard_core::model::command::{Command, MembershipCommand};
+use blixard_core::model::rejection::{MembershipRejection, Rejection};
+use blixard_core::model::version::SUPPORTED_VERSIONS;
+use blixard_core::model::{ClusterState, Roles};
 use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
 
 use crate::proposer::Proposer;
@@ -172,7 +172,7 @@ async fn attempt(
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::state_machine::state::Role;
+    use blixard_core::model::Role;
     use blixard_types::Sha256Hash;
     use tokio::task::JoinSet;
 

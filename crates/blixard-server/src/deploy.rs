@@ -27,12 +27,11 @@ mod unresponsive_hosts;
 
 use std::sync::Arc;
 
+use blixard_core::apply::KeptSize;
+use blixard_core::model::command::{Command, Deploy, DeployRollout, DeployedVm, Outcome, TakeOver};
+use blixard_core::model::signature::{BuilderSignature, statement};
+use blixard_core::model::{FlakeIdentity, NamedFlake, Principal, SourceId};
 use blixard_core::ports::nix::{LockedSource, NixProgress, ProgressSink, Selection};
-use blixard_core::state_machine::apply::KeptSize;
-use blixard_core::state_machine::command::{Command, Deploy, DeployRollout, DeployedVm, Outcome, TakeOver};
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::signature::{BuilderSignature, statement};
-use blixard_core::state_machine::state::{FlakeIdentity, NamedFlake, SourceId};
 use blixard_proto::v1::{DeployEvent, UnlistedVm, deploy_event};
 use blixard_types::{DeploymentId, RequestId, Revision, VmId};
 use tokio::sync::mpsc;
@@ -46,10 +45,9 @@ pub(crate) use self::prepare::builder;
 use self::prepare::{Prepared, prepare};
 use self::prune::Listed;
 use self::trace::Stage;
-use crate::Server;
 use crate::gate::Caller;
 use crate::roots::{BuildGuard, BuildsInFlight};
-use crate::status;
+use crate::{Server, status};
 
 /// A validated deployment request.
 #[derive(Clone)]
@@ -203,8 +201,7 @@ async fn accept(
     let record = server.replica.read(|state| {
         let (&number, record) =
             state.rollouts.deployments.iter().rev().find(|(_, one)| one.revision == revision)?;
-        let is_deferred =
-            |id| state.vms.get(id).is_some_and(blixard_core::state_machine::state::Vm::is_retiring);
+        let is_deferred = |id| state.vms.get(id).is_some_and(blixard_core::model::Vm::is_retiring);
         let removed = record.removed.iter().map(|id| prune::scaled_away(id, is_deferred(id)));
         Some((number, removed.collect::<Vec<_>>()))
     });
@@ -272,7 +269,7 @@ fn sink(events: &Events) -> ProgressSink {
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::state_machine::command::VmChange;
+    use blixard_core::model::command::VmChange;
     use blixard_types::GenerationNumber;
 
     use super::*;

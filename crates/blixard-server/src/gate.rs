@@ -21,8 +21,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use blixard_core::access::RateLimit;
 use blixard_core::access::methods::{self, Method, Need};
+use blixard_core::model::access::RateLimit;
 use futures_util::future::BoxFuture;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -30,7 +30,7 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
-pub(crate) use blixard_core::access::token_id;
+pub(crate) use blixard_core::model::access::token_id;
 pub use caller::{Caller, is_root_or_declared_admin};
 pub(crate) use identity::TokenCall;
 pub use identity::{ApiClient, LOGIN, LocalLogin};

@@ -10,9 +10,10 @@ mod rotation;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use blixard_core::ports::{Clock, UnixMillis};
-use blixard_core::state_machine::command::{Command, MembershipCommand};
-use blixard_core::state_machine::state::{PeerStatus, Role};
+use blixard_core::model::command::{Command, MembershipCommand};
+use blixard_core::model::{PeerStatus, Role};
+use blixard_core::ports::Clock;
+use blixard_core::time::UnixMillis;
 use blixard_pki::{
     Authority, Credentials, FileError, KeyFiles, MutualTls, PeerIdentity, Root, SigningRequest,
 };
@@ -299,8 +300,8 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use blixard_core::ports::{BootMillis, RawMillis};
-    use blixard_core::state_machine::command::FenceCommand;
+    use blixard_core::model::command::FenceCommand;
+    use blixard_core::time::{BootMillis, RawMillis};
     use blixard_pki::Subject;
     use blixard_types::{ClusterId, Incarnation};
     use tokio::time::{Instant, timeout};

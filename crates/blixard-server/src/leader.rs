@@ -14,14 +14,13 @@ mod standbys;
 use std::time::Duration;
 
 use blixard_core::fencing::assignment::trace::{TRACE_TARGET, deployment_of};
-use blixard_core::ports::UnixMillis;
+use blixard_core::model::command::{Command, PlacementCommand, RolloutCommand};
 use blixard_core::rollout;
-use blixard_core::scheduler::Planner;
-use blixard_core::scheduler::drain;
 use blixard_core::scheduler::preempt::{self, Eviction};
 use blixard_core::scheduler::rebalance::execute;
 use blixard_core::scheduler::rebalance::execute::RebalanceStep;
-use blixard_core::state_machine::command::{Command, PlacementCommand, RolloutCommand};
+use blixard_core::scheduler::{Planner, drain};
+use blixard_core::time::UnixMillis;
 use blixard_types::{NodeId, VmId};
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};

@@ -6,10 +6,9 @@
 //! API listener ─ token ───────▶ the token's user
 //! ```
 
-use blixard_core::access::Grants;
-use blixard_core::state_machine::command::{Command, Outcome};
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::{ClusterState, Role};
+use blixard_core::model::access::Grants;
+use blixard_core::model::command::{Command, Outcome};
+use blixard_core::model::{ClusterState, Principal, Role};
 use blixard_proto::principal::told_principal;
 use blixard_types::{NodeId, RequestId};
 use tonic::metadata::MetadataMap;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_core::model::Principal;
+use blixard_core::model::command::{COMMAND_MAX_BYTES, Command, Envelope, Outcome};
+use blixard_core::model::rejection::Rejection;
+use blixard_core::model::version::StateMachineVersion;
 use blixard_core::ports::consensus::{ProposeError, SharedConsensus};
 use blixard_core::ports::{Clock, Entropy};
-use blixard_core::state_machine::apply::Rejection;
-use blixard_core::state_machine::command::{COMMAND_MAX_BYTES, Command, Envelope, Outcome};
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_proto::{
     ConvertError, OutcomeError, UNCOMPRESSED_MAX_BYTES, compress_envelope, decode_outcome, encode_envelope,
 };

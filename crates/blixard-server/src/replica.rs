@@ -10,9 +10,9 @@ mod digest;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use blixard_core::fencing::assignment::AssignmentSet;
+use blixard_core::model::ClusterState;
+use blixard_core::model::version::{SUPPORTED_VERSIONS, StateMachineVersion, SupportedVersions};
 use blixard_core::ports::consensus::{ApplyHalt, Checkpoint, ReplicatedMachine, RestoreError};
-use blixard_core::state_machine::state::ClusterState;
-use blixard_core::state_machine::version::{SUPPORTED_VERSIONS, StateMachineVersion, SupportedVersions};
 use blixard_proto::{decode_envelope, encode_outcome};
 use blixard_types::{LogPosition, NodeId, Revision, Sha256Hash};
 use serde::{Deserialize, Serialize};

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use blixard_core::model::Vm;
 use blixard_core::ports::consensus::{Consensus, SharedConsensus};
-use blixard_core::ports::nix::{NixStore, RootName};
-use blixard_core::state_machine::state::Vm;
-use blixard_core::store::gc_roots::{build_of, upload_of};
+use blixard_core::ports::nix::NixStore;
+use blixard_core::store::gc_roots::{RootName, build_of, upload_of};
 use blixard_types::{DeploymentId, UploadId, VmId};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;

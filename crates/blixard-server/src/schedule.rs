@@ -1,6 +1,6 @@
 //! Computes the due times of schedules, with the time zone data that is built into this program.
 
-use blixard_core::ports::UnixMillis;
+use blixard_core::time::UnixMillis;
 use blixard_types::spec::Schedule;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use croner::{Cron, CronError};

@@ -25,8 +25,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_core::model::ClusterState;
 use blixard_core::ports::nix::{GarbageCollector, NixStore};
-use blixard_core::state_machine::state::ClusterState;
 use blixard_proto::v1::access_service_server::AccessServiceServer;
 use blixard_proto::v1::audit_peer_service_server::AuditPeerServiceServer;
 use blixard_proto::v1::audit_service_server::AuditServiceServer;
@@ -52,11 +52,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::Server;
 use crate::audit::service::{AuditApi, AuditPeerApi};
 use crate::roots::BuildsInFlight;
 use crate::service::console::ConsoleAccess;
-use crate::status;
+use crate::{Server, status};
 
 pub use bounded::Bounded;
 pub(crate) use cluster::admission_action;
@@ -255,9 +254,9 @@ where
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
+    use blixard_core::model::Role;
+    use blixard_core::model::command::Command;
     use blixard_core::ports::consensus::LinearizeError;
-    use blixard_core::state_machine::command::Command;
-    use blixard_core::state_machine::state::Role;
     use blixard_proto::hint::hint_of;
     use tonic::Code;
 

@@ -7,14 +7,14 @@ mod secret;
 use std::error::Error as _;
 use std::fmt::Write as _;
 
+use blixard_core::model::rejection::{
+    AccessRejection, MembershipRejection, NetworkRejection, Rejection, VolumeRejection,
+};
 use blixard_core::ports::consensus::{LinearizeError, ProposeError};
 use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, NixCommandError, Restriction, RootError,
 };
 use blixard_core::ports::sources::TakeError;
-use blixard_core::state_machine::apply::{
-    AccessRejection, MembershipRejection, NetworkRejection, Rejection, VolumeRejection,
-};
 use blixard_proto::hint::with_hint;
 use blixard_proto::missing_input::with_missing_input;
 use blixard_proto::position::with_position;

@@ -20,8 +20,8 @@ mod standard_services;
 mod web;
 
 use blixard_closure::SignerError;
+use blixard_core::model::Role;
 use blixard_core::ports::units::UnitError;
-use blixard_core::state_machine::state::Role;
 use blixard_host::AgentError;
 use blixard_pki::{FileError, JoinTokenError};
 use blixard_raft::{NodeStopped, OpenError};

@@ -18,7 +18,7 @@ mod web;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use blixard_core::state_machine::state::{CPU_OVERCOMMIT, Role, Roles, SharedStorage};
+use blixard_core::model::{CPU_OVERCOMMIT, Role, Roles, SharedStorage};
 use blixard_types::spec::{Account, Hypervisor, is_pci_address};
 use blixard_types::{NodeAddress, NodeName, TenantName, VolumeName};
 use serde::Deserialize;

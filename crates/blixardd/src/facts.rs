@@ -10,9 +10,9 @@ use std::process::Command;
 use std::sync::Arc;
 
 use blixard_core::deploy::validate::is_supported;
+use blixard_core::model::version::SUPPORTED_VERSIONS;
+use blixard_core::model::{HostPolicy, NodeFacts, Sharing};
 use blixard_core::ports::BoxFuture;
-use blixard_core::state_machine::state::{HostPolicy, NodeFacts, Sharing};
-use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_core::store::disk_reserve::Space;
 use blixard_host::DiskGauge;
 use blixard_types::spec::{Hypervisor, LABEL_LAN};

@@ -230,7 +230,7 @@ pub(crate) fn node_name(configured: Option<NodeName>) -> Result<NodeName, Identi
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::ports::UnixMillis;
+    use blixard_core::time::UnixMillis;
     use blixard_pki::{Authority, Subject};
     use blixard_types::CertificateSerial;
 

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use blixard_core::cluster::recovery::{self, CannotRecover, Recovery};
+use blixard_core::model::command::Envelope;
 use blixard_core::ports::{Clock as _, Entropy as _};
-use blixard_core::state_machine::command::Envelope;
 use blixard_proto::{ConvertError, encode_envelope};
 use blixard_raft::{ForceSingleVoterError, RaftNode, RaftOptions};
 use blixard_server::Replica;

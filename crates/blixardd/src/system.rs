@@ -2,7 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use blixard_core::ports::{BootMillis, Clock, Entropy, RawMillis, UnixMillis};
+use blixard_core::ports::{Clock, Entropy};
+use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use rustix::rand::{GetRandomFlags, getrandom};
 use rustix::time::{ClockId, clock_gettime};
 

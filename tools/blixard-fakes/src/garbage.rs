@@ -3,7 +3,8 @@
 use std::sync::{Mutex, PoisonError};
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::nix::{Garbage, GarbageCollector, NixCommandError, RootName};
+use blixard_core::ports::nix::{Garbage, GarbageCollector, NixCommandError};
+use blixard_core::store::gc_roots::RootName;
 
 #[derive(Debug, Default)]
 pub struct FakeCollector {

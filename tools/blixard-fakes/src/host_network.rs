@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::future::ready;
 
+use blixard_core::model::NodeReport;
 use blixard_core::network::map::NetworkMap;
-use blixard_core::network::report::NodeReport;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{
     HostNetwork, HostNetworkError, Inspection, NetworkService, NetworkServices, ServiceKind,

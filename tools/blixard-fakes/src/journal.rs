@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use blixard_core::ports::BoxFuture;
 use blixard_core::ports::journal::{Journal, JournalError, LogLine, LogLines, LogQuery};
-use blixard_core::ports::{BoxFuture, UnixMillis};
+use blixard_core::time::UnixMillis;
 use blixard_types::unit::RunUnitName;
 use futures_util::{StreamExt, stream};
 use tokio::sync::mpsc;

@@ -95,7 +95,7 @@ impl LeaseWatchdog for FakeWatchdog {
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::ports::{BootMillis, RawMillis, UnixMillis};
+    use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 
     use super::*;
 

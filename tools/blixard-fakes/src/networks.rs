@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::networks::{NetworkError, Networks, Tap};
+use blixard_core::ports::taps::{NetworkError, Networks, Tap};
 use blixard_types::VmId;
 
 /// Clones share state.

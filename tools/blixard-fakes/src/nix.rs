@@ -12,8 +12,9 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, Evaluated, EvaluatedVm, FlakeEvaluator, FlakeOutput,
     GuestContents, LockedSource, NixCommandError, NixProgress, NixStore, ProgramError, ProgressSink,
-    RootError, RootName, Selection, Sharing, SourcePosition,
+    RootError, Selection, Sharing, SourcePosition,
 };
+use blixard_core::store::gc_roots::RootName;
 use blixard_types::{Manifest, PathRecord, Sha256Hash, StorePath};
 
 use store::{Recipe, Store};

@@ -8,9 +8,9 @@ mod import;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use blixard_core::model::Creation;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
-use blixard_core::state_machine::state::Creation;
 use blixard_types::spec::Account;
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_core::state_machine::state::{ClusterState, HealthStatus, Phase, Run, Vm};
+use blixard_core::model::{ClusterState, HealthStatus, Phase, Run, Vm};
 use blixard_types::{GenerationNumber, VmId};
 use serde_json::{Value, json};
 

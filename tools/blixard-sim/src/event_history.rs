@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use blixard_core::state_machine::state::{Run, Vm};
+use blixard_core::model::{Run, Vm};
 use blixard_proto::event_view;
 use blixard_proto::v1::Event;
 use blixard_server::Replica;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use blixard_core::model::version::SUPPORTED_VERSIONS;
+use blixard_core::model::{HostPolicy, NodeFacts};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::consensus::SharedConsensus;
 use blixard_core::ports::health::{CheckFailure, HealthProbe};
-use blixard_core::state_machine::state::{HostPolicy, NodeFacts};
-use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_fakes::devices::FakeDevices;
 use blixard_fakes::hypervisor::FakeHypervisor;
 use blixard_fakes::journal::FakeJournal;

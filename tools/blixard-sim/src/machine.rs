@@ -15,8 +15,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use blixard_core::host::unit::{ENV_KEPT, HostLayout};
+use blixard_core::ports::Clock;
 use blixard_core::ports::units::{ObservedUnit, UnitManager as _, UnitState};
-use blixard_core::ports::{BootMillis, Clock, RawMillis, UnixMillis};
+use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_fakes::accounts::FakeAccounts;
 use blixard_fakes::lease_watchdog::FakeWatchdog;
 use blixard_fakes::networks::FakeNetworks;

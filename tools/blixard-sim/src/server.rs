@@ -16,18 +16,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_closure::FileSigner;
-use blixard_core::fencing::Profile;
+use blixard_core::model::command::{Command, MembershipCommand};
+use blixard_core::model::timings::Profile;
+use blixard_core::model::version::SUPPORTED_VERSIONS;
+use blixard_core::model::{ClusterState, EVENTS_KEPT, Role, Roles};
 use blixard_core::ports::Clock;
 use blixard_core::ports::consensus::SharedConsensus;
-use blixard_core::state_machine::command::{Command, MembershipCommand};
-use blixard_core::state_machine::state::{ClusterState, EVENTS_KEPT, Role, Roles};
-use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_pki::KeyFiles;
 use blixard_raft::RaftNode;
 use blixard_server::leader::leases::LeaseRequests;
 use blixard_server::roots::BuildsInFlight;
-use blixard_server::{Builder, Forwarding, Keyring, LeaseManagerHandle, Replica, Server, services};
-use blixard_server::{bootstrap, leader, roots};
+use blixard_server::{
+    Builder, Forwarding, Keyring, LeaseManagerHandle, Replica, Server, bootstrap, leader, roots, services,
+};
 use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;

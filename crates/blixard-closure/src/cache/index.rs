@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use blixard_core::ports::nix::{NixStore, RootName};
+use blixard_core::ports::nix::NixStore;
+use blixard_core::store::gc_roots::RootName;
 use blixard_types::{PathRecord, StorePath};
 use tokio::sync::Mutex;
 

@@ -4,7 +4,7 @@ mod peers;
 
 use std::ffi::OsString;
 
-use blixard_core::ports::{BootMillis, RawMillis, UnixMillis};
+use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_types::{Manifest, PathRecord, Sha256Hash};
 use rustix::time::{ClockId, clock_gettime};
 

@@ -5,8 +5,8 @@ use std::fmt::Display;
 
 use blixard_types::text::count;
 
-use super::{HostResource, Policy, QuotaResource, RateLimit, Tenant, User, UserName};
-use crate::state_machine::state::ClusterState;
+use crate::model::ClusterState;
+use crate::model::access::{HostResource, Policy, QuotaResource, RateLimit, Tenant, User, UserName};
 
 impl Policy {
     /// One line for each tenant, user or node that is added (`+`), changed (`~`) or removed (`-`). The list is empty only if

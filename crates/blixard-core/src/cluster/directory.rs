@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use blixard_types::{CertificateSerial, NodeAddress, NodeId, NodeName};
 use serde::{Deserialize, Serialize};
 
-use crate::state_machine::state::{ClusterState, Node, PeerStatus, Role, Roles};
+use crate::model::{ClusterState, Node, PeerStatus, Role, Roles};
 
 /// The list of a cluster's nodes at one moment, as kept by a node without a copy of the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

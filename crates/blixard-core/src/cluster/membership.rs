@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 
 use blixard_types::{NodeAddress, NodeId, NodeName};
 
+use crate::model::{ClusterState, Departure, Node, Role};
 use crate::ports::members::{Change, MemberRole, Progress};
-use crate::state_machine::state::{ClusterState, Departure, Node, Role};
 
 /// Maximum number of voters. Five tolerate two failures, and more only slow down every write.
 pub const VOTERS_MAX: usize = 5;

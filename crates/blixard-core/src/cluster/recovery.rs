@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use blixard_types::{Incarnation, NodeId, NodeName, RequestId, VmId, VolumeId};
 
 pub use self::tokens::RecoveredTokens;
-use crate::ports::UnixMillis;
-use crate::state_machine::command::{Command, Envelope, FenceCommand, MembershipCommand};
-use crate::state_machine::state::{ClusterState, Deletion, Node, Role, SourceId, Vm};
+use crate::model::command::{Command, Envelope, FenceCommand, MembershipCommand};
+use crate::model::{ClusterState, Deletion, SourceId, Vm};
+use crate::time::UnixMillis;
 
 /// The date 2020-01-01, in minutes since 1970. Incarnation numbers that are derived from the time count from this date.
 const EPOCH_MINUTES: u64 = 26_297_280;
@@ -84,15 +84,6 @@ pub enum CannotRecover {
     UnknownNode(NodeName),
     #[error("invalid --node-off: {0} is this server")]
     SurvivorOff(NodeName),
-}
-
-impl ClusterState {
-    /// Whether a recovery has excluded the node, and it has not rejoined. A node that was not excluded is a server or has a
-    /// certificate.
-    pub fn is_cut_off(&self, node: &Node) -> bool {
-        let has_no_access = node.certificates.is_empty() && !node.roles.contains(&Role::Server);
-        has_no_access && node.session.is_none() && self.incarnation() > Incarnation(1)
-    }
 }
 
 /// Plans a recovery in which `survivor` continues without the other nodes.
@@ -190,7 +181,7 @@ impl Recovery {
         // Only `apply` knows which nodes can be removed, so try the removal commands on a copy of the cluster state.
         let (mut trial, mut request) = (state.clone(), 0_u128);
         // Clear the copy's deduplication table, or an earlier request with the same ID would return its old outcome.
-        trial.requests = crate::state_machine::state::RequestLog::default();
+        trial.requests = crate::model::RequestLog::default();
         let mut accepts = |command| {
             request += 1;
             let envelope =
@@ -297,8 +288,8 @@ mod tests {
 
     #[test]
     fn recovery_ends_placements_and_cuts_off_other_nodes() {
-        use crate::state_machine::apply::Rejection;
-        use crate::state_machine::state::{PeerStatus, Role, Token};
+        use crate::model::rejection::Rejection;
+        use crate::model::{PeerStatus, Role, Token};
         use blixard_types::{CertificateSerial, Sha256Hash};
         let mut cluster = cluster();
         for node in [1, 2] {
@@ -333,7 +324,7 @@ mod tests {
 
     #[test]
     fn recovery_cuts_off_nodes_unknown_to_survivor() {
-        use crate::state_machine::state::PeerStatus;
+        use crate::model::PeerStatus;
         use blixard_types::CertificateSerial;
         let mut cluster = cluster();
         cluster.state.registry.highest_serial = CertificateSerial(2);

@@ -1,6 +1,6 @@
 //! Dry run of a deployment: predicts what would happen to each VM.
 //!
-//! It runs [`crate::state_machine::apply`] and [`crate::scheduler`] on a copy of the state, so it rejects exactly what
+//! It runs [`crate::apply`] and [`crate::scheduler`] on a copy of the state, so it rejects exactly what
 //! they reject. Out of scope: building the VMs.
 
 use std::collections::BTreeSet;
@@ -9,19 +9,19 @@ use blixard_types::{
     ClosureRef, DeploymentId, GenerationNumber, NodeId, RequestId, Sha256Hash, VmId, VmName,
 };
 
-use crate::access::{Grants, TenantRole};
 use crate::deploy::microvm_nix::LABEL_DECLARED_IN;
 use crate::deploy::spec_diff::{self, SpecChange};
 use crate::deploy::validate::ValidatedVm;
-use crate::ports::UnixMillis;
-use crate::rollout::order::{self, Position};
-use crate::scheduler::{Planner, SchedulePlan, WaitingOn};
-use crate::state_machine::apply::Rejection;
-use crate::state_machine::command::{
+use crate::model::access::{Grants, TenantRole};
+use crate::model::command::{
     Command, Deploy, DeployRollout, DeployedVm, Envelope, Outcome, TakeOver, VmChange, VmDefinition,
 };
-use crate::state_machine::principal::Principal;
-use crate::state_machine::state::{ClusterState, Deletion, Desired, FlakeIdentity, Phase, Run, Vm};
+use crate::model::pending::WaitingOn;
+use crate::model::rejection::Rejection;
+use crate::model::{ClusterState, Deletion, Desired, FlakeIdentity, Phase, Principal, Run, Vm};
+use crate::rollout::order::{self, Position};
+use crate::scheduler::{Planner, SchedulePlan};
+use crate::time::UnixMillis;
 
 /// The predicted effect of a deployment on one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use blixard_types::{GenerationNumber, VmId};
 
-use crate::state_machine::state::{
+use crate::model::{
     ClusterState, Deployment, Generation, HealthHistory, HealthStatus, Phase, Run, RunResult, StepPhase,
     Unplaced, Vm,
 };

@@ -2,8 +2,8 @@
 //!
 //! The cluster does not have the repository's history, so commits are ordered by their time.
 
+use crate::model::{FlakeCommit, NamedFlake};
 use crate::ports::nix::LockedSource;
-use crate::state_machine::state::{FlakeCommit, NamedFlake};
 
 /// The commit of a source, if it is in a repository.
 #[must_use]

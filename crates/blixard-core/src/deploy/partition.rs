@@ -3,8 +3,8 @@
 use blixard_types::spec::OnPartition;
 
 use crate::deploy::validate::ValidatedVm;
-use crate::state_machine::state::ClusterState;
-use crate::state_machine::version::StateMachineVersion;
+use crate::model::ClusterState;
+use crate::model::version::StateMachineVersion;
 
 /// Replaces `placement.onPartition = "auto"` with `stop`, the former default, while some server does not know `auto`,
 /// and in each VM that would otherwise be unchanged. So an upgrade restarts no VM, and `auto` takes effect with the

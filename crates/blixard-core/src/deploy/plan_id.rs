@@ -8,8 +8,8 @@ use blixard_types::spec::OnFailure;
 use blixard_types::{Sha256Hash, VmId};
 use serde_json::{Value, json};
 
-use crate::state_machine::command::{DeployRollout, VmDefinition};
-use crate::state_machine::state::ClusterState;
+use crate::model::ClusterState;
+use crate::model::command::{DeployRollout, VmDefinition};
 
 /// Returns the ID, as 16 hexadecimal digits, of the plan that deploys `vms` and prunes `removed`.
 #[must_use]

@@ -8,11 +8,10 @@ use std::fmt;
 use blixard_types::text::count;
 use blixard_types::{RequestId, VmId};
 
-use crate::ports::UnixMillis;
-use crate::state_machine::apply::Rejection;
-use crate::state_machine::command::{Command, Envelope, RolloutCommand};
-use crate::state_machine::principal::Principal;
-use crate::state_machine::state::{ClusterState, Deletion, Deployment, DeploymentKind, EventKind};
+use crate::model::command::{Command, Envelope, RolloutCommand};
+use crate::model::rejection::Rejection;
+use crate::model::{ClusterState, Deletion, Deployment, DeploymentKind, EventKind, Principal};
+use crate::time::UnixMillis;
 
 /// Returns the record that a rollback would create now. `state` is a copy that is discarded.
 ///

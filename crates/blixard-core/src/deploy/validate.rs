@@ -10,8 +10,7 @@ use blixard_types::{NameError, Spec, SpecError, StorePath, VmId, VmName};
 use serde_json::Value;
 
 use crate::deploy::microvm_nix;
-use crate::network::attach::LINK_PREFIX;
-use crate::network::plan::TUNNEL_LINK;
+use crate::network::plan::{LINK_PREFIX, TUNNEL_LINK};
 use crate::ports::nix::{EvaluatedVm, FlakeOutput};
 
 /// Maximum size of a spec's JSON. A host receives the specs of all its VMs in one message, and at this size 2,000 specs

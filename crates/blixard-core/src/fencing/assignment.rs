@@ -16,7 +16,7 @@ use blixard_types::{
     ClosureRef, DeploymentId, Epoch, GenerationNumber, NodeId, Sha256Hash, Spec, VmId, VolumeName,
 };
 
-use crate::state_machine::state::{ClusterState, Creation, Presence, Run, Vm, Volume, VolumeDisposition};
+use crate::model::{ClusterState, Creation, Presence, Run, Vm, Volume, VolumeDisposition};
 
 pub use index::{AffectedHosts, Index};
 pub use standby::{StandbyCopy, WantedClosure};

@@ -6,7 +6,7 @@
 
 use blixard_types::{NodeId, VmId};
 
-use crate::state_machine::state::{ClusterState, Fence, InPartition, Node, Presence};
+use crate::model::{ClusterState, Fence, InPartition, Node, Presence};
 
 /// Whether a node's daemon responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use blixard_types::{DaemonId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, VmId};
 
-use crate::fencing::LeaseTimings;
 use crate::fencing::assignment::AssignmentSet;
-use crate::ports::BootMillis;
+use crate::model::timings::LeaseTimings;
+use crate::time::BootMillis;
 
 /// Maximum number of a host's heartbeats that may await a reply. A reply to an older heartbeat would be too late
 /// anyway.

@@ -21,9 +21,9 @@ use blixard_types::{DaemonId, NodeId, Revision};
 use self::extensions::Extensions;
 use super::clock::Trust;
 use crate::fencing::grant::Heartbeat;
-use crate::ports::BootMillis;
-use crate::state_machine::command::FenceCommand;
-use crate::state_machine::state::{ClusterState, Fence, LeaderStamp, Node, Presence, Quarantine};
+use crate::model::command::FenceCommand;
+use crate::model::{ClusterState, Fence, LeaderStamp, Node, Presence, Quarantine};
+use crate::time::BootMillis;
 
 /// The heartbeat timeouts of one leadership.
 ///

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
     use crate::fencing::assignment::VolumeInstance;
     use crate::fixture::{closure, spec, volume};
-    use crate::state_machine::state::Creation;
+    use crate::model::Creation;
 
     fn run() -> RunIntent {
         let mut spec = spec(100);

@@ -6,8 +6,8 @@ use blixard_types::lease_watchdog::EPOCHS_DIR;
 use blixard_types::unit::RunUnitName;
 use blixard_types::{Spec, VmId, VolumeName};
 
+use crate::model::Sharing;
 use crate::ports::units::Credential;
-use crate::state_machine::state::Sharing;
 
 /// A host's directories and resources for VMs. All paths are absolute.
 #[derive(Debug, Clone, PartialEq, Eq)]

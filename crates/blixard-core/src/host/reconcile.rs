@@ -20,12 +20,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_types::{Epoch, GenerationNumber, VmId, VolumeName};
 
 use crate::fencing::assignment::{Assignment, AssignmentSet, Intent, RunIntent, WantedClosure};
-use crate::host::exit::ProcessExit;
 use crate::host::unit::graceful_stop;
-use crate::ports::BootMillis;
+use crate::model::exit::ProcessExit;
+use crate::model::{HealthStatus, VmReport};
 use crate::ports::hypervisor::Pause;
 use crate::ports::units::{GracefulStop, ObservedUnit, UnitState};
-use crate::state_machine::state::{HealthStatus, VmReport};
+use crate::time::BootMillis;
 
 pub use ended::{Ended, Exit};
 use health::{Health, health, restart};

@@ -9,8 +9,8 @@ use blixard_types::unit::FilesUnitName;
 
 use crate::fencing::assignment::RunIntent;
 use crate::host::paths::HostLayout;
+use crate::model::{NoShare, ShareRequirement};
 use crate::ports::units::{FilesUnit, TransientUnit};
-use crate::state_machine::state::{NoShare, ShareRequirement};
 
 /// The `blixard-lease` subcommand that shares host directories with a guest over virtiofs.
 pub const SERVE: &str = "serve";
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
     use crate::fixture::{closure, share, spec, vm};
     use crate::host::unit::run_unit;
-    use crate::state_machine::state::{DirectoryUse, Sharing};
+    use crate::model::{DirectoryUse, Sharing};
 
     fn unit_of(shares: Vec<Share>, layout: &HostLayout) -> Result<TransientUnit, NoShare> {
         let (vm, mut spec) = (vm("web"), spec(100));

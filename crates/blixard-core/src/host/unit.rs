@@ -12,9 +12,9 @@ use blixard_types::unit::{
 use blixard_types::{Epoch, Spec, VmId};
 
 use crate::fencing::assignment::{Attachment, RunIntent};
+use crate::host::attach;
 use crate::host::images::shared_paths;
-use crate::network::attach;
-use crate::ports::networks::Tap;
+use crate::ports::taps::Tap;
 use crate::ports::units::{GracefulStop, ObservedUnit, Readiness, RestartPolicy, TransientUnit, UnitState};
 
 pub use crate::host::paths::HostLayout;

@@ -10,9 +10,9 @@ use blixard_types::spec::{Port, Protocol};
 use blixard_types::{NodeAddress, NodeId, NodeName, Revision, Spec, TenantName, VmId};
 use serde::{Deserialize, Serialize};
 
-use super::report::NodeReport;
-use crate::state_machine::state::{
-    ClusterState, Deletion, EventKind, HealthStatus, Identity, Node, Phase, Presence, Role, Run, Subject,
+use crate::model::{
+    ClusterState, Deletion, EventKind, HealthStatus, Identity, Node, NodeReport, Phase, Presence, Role, Run,
+    Subject, Tunnel,
 };
 
 /// The hosts and VMs of the cluster network.
@@ -40,17 +40,6 @@ pub struct MapNode {
     /// Empty until the node has reported, which older nodes never do.
     #[serde(default)]
     pub report: NodeReport,
-}
-
-/// A host's end of the encrypted tunnel.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tunnel {
-    /// The host's own address in the cluster's range.
-    pub address: Ipv4Addr,
-    /// The public key, in base64.
-    pub key: String,
-    /// The UDP port on which the host listens.
-    pub port: u16,
 }
 
 /// A VM in the network map. Its settings are those of the running generation, or else of the target generation.

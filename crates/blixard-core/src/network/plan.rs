@@ -1,12 +1,13 @@
 //! What the network map means for one host: whether it takes part, and whether it needs a tunnel.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use blixard_types::NodeId;
 use blixard_types::network::AddressRange;
 
-use super::map::{MapNode, NetworkMap, Tunnel};
+use super::map::{MapNode, NetworkMap};
+use crate::model::Tunnel;
 
 /// The name of the WireGuard link.
 pub const TUNNEL_LINK: &str = "blixard-wg";
@@ -47,7 +48,7 @@ pub(super) fn example() -> NetworkMap {
     use blixard_types::spec::Protocol;
 
     use super::map::{MapVm, Published};
-    use super::report::NodeReport;
+    use crate::model::NodeReport;
 
     let address = |last| Ipv4Addr::new(10, 213, 0, last);
     let node = |id: u8| MapNode {
@@ -93,6 +94,15 @@ pub(super) fn example_with_replicas() -> NetworkMap {
         map.vms.insert(group.replica(index.into()).unwrap(), replica);
     }
     map
+}
+
+/// The host's end of each VM's veth has this prefix, followed by the VM's address in hexadecimal.
+pub const LINK_PREFIX: &str = "bx";
+
+/// The name of the host's end of the link to the VM with this address.
+#[must_use]
+pub fn link_name(address: Ipv4Addr) -> String {
+    format!("{LINK_PREFIX}{:08x}", address.to_bits())
 }
 
 #[cfg(test)]

@@ -1,47 +1,14 @@
 //! Where a host sends the traffic of each published port, and which tracked UDP flows contradict that.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use blixard_types::NodeId;
 use blixard_types::network::AddressRange;
 use blixard_types::spec::Protocol;
-use serde::{Deserialize, Serialize};
 
 use super::map::NetworkMap;
-
-/// A program of a host that listens on a published port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct PortConflict {
-    pub protocol: Protocol,
-    pub port: u16,
-    /// `0.0.0.0` stands for every address of the host.
-    pub address: Ipv4Addr,
-    /// The owner of the socket.
-    pub uid: u32,
-    /// Whether the listener keeps its address. Otherwise any local user could take a port from a VM.
-    pub privileged: bool,
-}
-
-impl fmt::Display for PortConflict {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { protocol, port, address, uid, privileged } = self;
-        let at = if address.is_unspecified() { "any address".to_owned() } else { address.to_string() };
-        if *privileged {
-            write!(
-                out,
-                "port {port}/{protocol} is not published on {at}, where a program of user {uid} listens"
-            )
-        } else {
-            write!(
-                out,
-                "port {port}/{protocol} is published, so a program of user {uid} cannot use it on {at}"
-            )
-        }
-    }
-}
+use crate::model::PortConflict;
 
 /// A healthy VM behind a published port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

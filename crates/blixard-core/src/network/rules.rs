@@ -11,9 +11,8 @@ use blixard_types::network::{AddressRange, DNS_PORT};
 use blixard_types::spec::Protocol;
 use blixard_types::{NodeId, TenantName};
 
-use super::attach::LINK_PREFIX;
 use super::map::NetworkMap;
-use super::plan::{TUNNEL_LINK, Underlay};
+use super::plan::{LINK_PREFIX, TUNNEL_LINK, Underlay};
 use super::ports::{Backend, PortTable};
 
 /// Removes the table. Declaring it first makes that succeed if it does not exist.
@@ -189,8 +188,8 @@ oifname {tunnel} drop
 #[cfg(test)]
 mod tests {
     use super::super::plan::{example, example_with_replicas};
-    use super::super::ports::PortConflict;
     use super::*;
+    use crate::model::PortConflict;
 
     fn rules(map: &NetworkMap, node: u64, conflicts: &[PortConflict]) -> String {
         let (node, conflicts) = (NodeId(node), conflicts.iter().copied().collect());

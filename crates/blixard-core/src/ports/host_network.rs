@@ -4,8 +4,8 @@ use blixard_types::NodeName;
 
 use super::BoxFuture;
 use super::units::UnitError;
+use crate::model::NodeReport;
 use crate::network::map::NetworkMap;
-use crate::network::report::NodeReport;
 
 /// Why a host's network cannot be configured. The text includes the fix, if one is known.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -2,7 +2,8 @@
 
 use blixard_types::unit::RunUnitName;
 
-use super::{BoxFuture, BoxStream, UnixMillis};
+use super::{BoxFuture, BoxStream};
+use crate::time::UnixMillis;
 
 /// One line of a guest's console.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,7 +12,8 @@ use serde_json::Value;
 
 use super::BoxFuture;
 use super::sandbox::LimitReached;
-use crate::state_machine::state::{FlakeName, FlakeNameError};
+use crate::model::{FlakeName, FlakeNameError};
+use crate::store::gc_roots::RootName;
 
 pub use garbage::{Garbage, GarbageCollector};
 pub use guest_contents::{GuestContents, ListedPath};
@@ -408,10 +409,6 @@ pub enum ProgramError {
     #[error("the program is not executable")]
     NotExecutable,
 }
-
-/// The name of a Blixard GC root: a path relative to the directory of roots.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RootName(pub String);
 
 /// Why a GC root could not be created, listed or removed.
 #[derive(Debug, thiserror::Error)]

@@ -1,6 +1,6 @@
 //! The node's signing key.
 
-use crate::state_machine::signature::NodeKey;
+use crate::model::signature::NodeKey;
 
 /// Signs with the node's private key, which is never exposed.
 pub trait Signer: Send + Sync + 'static {

@@ -7,7 +7,7 @@ use blixard_types::unit::{FilesUnitName, RunUnitName, StopUnitName};
 use blixard_types::{Epoch, GenerationNumber, VmId};
 
 use super::{BoxFuture, BoxStream};
-use crate::host::exit::ProcessExit;
+use crate::model::exit::ProcessExit;
 
 /// When systemd considers a unit started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

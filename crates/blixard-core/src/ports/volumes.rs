@@ -4,7 +4,7 @@ use blixard_types::spec::{Account, FileSystem, NoAccount};
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
 
 use super::BoxFuture;
-use crate::state_machine::state::Creation;
+use crate::model::Creation;
 
 /// The file name suffix of an imported disk image that waits in the VM's directory, after the volume's name.
 pub const IMPORT_SUFFIX: &str = ".import";

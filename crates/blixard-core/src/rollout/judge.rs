@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use blixard_types::{Epoch, VmId};
 
 use super::{Action, Planner};
-use crate::host::exit::without_console;
-use crate::state_machine::state::{
+use crate::model::exit::without_console;
+use crate::model::{
     Cause, Deletion, HealthStatus, Phase, Quarantine, Run, RunResult, Step, StepPhase, Unplaced, Vm,
 };
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_types::VmId;
 use blixard_types::spec::Rollout;
 
-use crate::state_machine::state::{ClusterState, Deployment, DeploymentKind, Step, StepPhase, Vm};
+use crate::model::{ClusterState, Deployment, DeploymentKind, Step, StepPhase, Vm};
 
 /// A VM with its step in a deployment.
 #[derive(Debug, Clone, Copy)]

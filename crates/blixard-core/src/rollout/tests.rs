@@ -11,12 +11,12 @@ use blixard_types::{Epoch, GenerationNumber, NodeId, Spec};
 use super::*;
 use crate::fencing::assignment::{Intent, assignments_of};
 use crate::fixture::{self, Cluster, definition, failed, report, running, spec, starting, vm};
-use crate::scheduler;
-use crate::state_machine::apply::Rejection;
-use crate::state_machine::command::{
+use crate::model::command::{
     Command, Control, Deploy, DeployRollout, NetworkCommand, Outcome, RolloutCommand,
 };
-use crate::state_machine::state::{DeploymentResult, HealthStatus, Phase, Run, VmReport};
+use crate::model::rejection::Rejection;
+use crate::model::{DeploymentResult, HealthStatus, Phase, Run, VmReport};
+use crate::scheduler;
 
 const WEB: [&str; 3] = ["web-0", "web-1", "web-2"];
 

@@ -8,7 +8,7 @@ use blixard_types::spec::Promote;
 use super::judge::STUCK_MS;
 use super::order::{self, Member};
 use super::{Action, Planner, WITHDRAW_MS, Wait};
-use crate::state_machine::state::{
+use crate::model::{
     Budget, Cause, Deployment, DeploymentKind, Desired, HealthHistory, HealthStatus, Phase, Run, StepPhase,
 };
 

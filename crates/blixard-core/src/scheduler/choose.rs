@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_types::NodeId;
 use blixard_types::spec::Strategy;
 
-use crate::state_machine::state::{Capacity, Usage};
+use crate::model::{Capacity, Usage};
 
 /// A host's sort key. Greater is better: by score, then by free memory, then by the lower node ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -13,10 +13,11 @@ use std::collections::BTreeMap;
 
 use blixard_types::{Epoch, NodeId, VmId};
 
-use crate::ports::UnixMillis;
+use crate::model::pending::WaitingOn;
+use crate::model::{Budgets, ClusterState, Eligibility, Run, Vm};
 use crate::scheduler::standby::moves::Destination;
-use crate::scheduler::{Planner, StandbyChange, WaitingOn};
-use crate::state_machine::state::{Budgets, ClusterState, Eligibility, Run, Vm};
+use crate::scheduler::{Planner, StandbyChange};
+use crate::time::UnixMillis;
 
 /// The VMs that leave draining hosts now, and those that wait.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -68,7 +69,7 @@ fn list(vms: &[VmId]) -> String {
 #[must_use]
 pub fn plan(state: &ClusterState, now: UnixMillis) -> DrainPlan {
     let mut plan = DrainPlan::default();
-    let drains = |(&node, of): (&NodeId, &crate::state_machine::state::Node)| match of.eligibility {
+    let drains = |(&node, of): (&NodeId, &crate::model::Node)| match of.eligibility {
         Eligibility::Draining { max_parallel, deadline } => Some((node, max_parallel, deadline)),
         Eligibility::Open | Eligibility::Cordoned => None,
     };

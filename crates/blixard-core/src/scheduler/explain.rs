@@ -5,10 +5,10 @@ use blixard_types::{NodeId, NodeName, VmId};
 use super::choose::{Rank, comes_close};
 use super::filter::Gate;
 use super::planner::{Planner, Subject};
-use super::reason::{RefusalReason, WaitingOn};
 use super::score::Points;
-use crate::ports::UnixMillis;
-use crate::state_machine::state::{ClosureThere, ClusterState, Run};
+use crate::model::pending::{RefusalReason, WaitingOn};
+use crate::model::{ClosureThere, ClusterState, Run};
+use crate::time::UnixMillis;
 
 /// Where a VM would be placed now, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,15 +1,13 @@
 //! Checks of whether a host is eligible for a VM that do not depend on other VMs.
-//! [`crate::state_machine::state::Capacity`] checks capacity.
+//! [`crate::model::Capacity`] checks capacity.
 
 use blixard_types::NodeId;
 use blixard_types::spec::LABEL_LAN;
 
-use super::reason::RefusalReason;
 use super::requirements::{Kvm, Requirement};
-use crate::state_machine::state::{
-    ClusterState, Departure, Eligibility, Node, Presence, Quarantine, Role, Vm, offers,
-};
-use crate::state_machine::version::StateMachineVersion;
+use crate::model::pending::RefusalReason;
+use crate::model::version::StateMachineVersion;
+use crate::model::{ClusterState, Departure, Eligibility, Node, Presence, Quarantine, Role, Vm, offers};
 
 /// Checks that a host's state allows placing new VMs on it.
 pub(super) fn admits(node: &Node) -> Result<(), RefusalReason> {

@@ -21,12 +21,12 @@ use super::affinity::AffinityIndex;
 use super::choose::{FreeCapacity, Rank};
 use super::explain::HostScore;
 use super::filter::{self, Gate};
-use super::reason::{HostRefusal, REFUSALS_SHOWN, RefusalReason, WaitingOn};
 use super::requirements::{Requirement, Rules, VmRequirements};
 use super::volumes::{Tie, name};
 use super::{PlacementDecision, SchedulePlan, backoff, score};
-use crate::ports::UnixMillis;
-use crate::state_machine::state::{ClusterState, Node, Preemption, Usage, Vm};
+use crate::model::pending::{HostRefusal, REFUSALS_SHOWN, RefusalReason, WaitingOn};
+use crate::model::{ClusterState, Node, Preemption, Usage, Vm};
+use crate::time::UnixMillis;
 use ranking::Orders;
 pub use standby::{StandbyChange, StandbyPlan};
 
@@ -56,7 +56,7 @@ pub struct Planner {
 #[derive(Debug, Default)]
 struct Host {
     /// The host's total capacity. `None` if the host has no connected daemon or accepts no new VMs.
-    capacity: Option<crate::state_machine::state::Capacity>,
+    capacity: Option<crate::model::Capacity>,
     used: Usage,
 }
 

@@ -14,8 +14,8 @@ use super::filter::{self, Gate};
 use super::planner::Planner;
 use super::requirements::VmRequirements;
 use super::volumes::Tie;
-use crate::ports::UnixMillis;
-use crate::state_machine::state::{ClusterState, Preemption, Run, Usage, Vm};
+use crate::model::{ClusterState, Preemption, Run, Usage, Vm};
+use crate::time::UnixMillis;
 
 /// A VM that is stopped for a higher-priority VM.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_types::spec::{Constraint, Hypervisor, KvmUse, LABEL_VM, NetworkMode, Strategy, VolumeKind};
 use blixard_types::{Spec, TenantName, VmId, VolumeName};
 
-use crate::state_machine::state::{Generation, ShareRequirement, Usage};
-use crate::state_machine::version::StateMachineVersion;
+use crate::model::version::StateMachineVersion;
+use crate::model::{Generation, ShareRequirement, Usage};
 
 /// The rules by which hosts are chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

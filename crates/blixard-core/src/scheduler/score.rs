@@ -7,7 +7,7 @@ use blixard_types::NodeId;
 
 use super::affinity::AffinityIndex;
 use super::requirements::VmRequirements;
-use crate::state_machine::state::{ClusterState, Run, Unplaced, Vm};
+use crate::model::{ClusterState, Run, Unplaced, Vm};
 
 /// Score added for each placement preference that the host's labels match.
 const PREFERENCE: i32 = 10;

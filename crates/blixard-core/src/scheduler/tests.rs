@@ -16,7 +16,7 @@ use crate::fixture::{
     Cluster, daemon, definition, delete, deploy, desired, facts, failed, place, register, report, report_of,
     running, session, spec,
 };
-use crate::state_machine::state::{Desired, HealthStatus, Role, VmReport};
+use crate::model::{Desired, HealthStatus, Role, VmReport};
 
 /// The plan as text: placements in order, then the pending VMs with their reasons.
 fn shown(state: &ClusterState, now: u64) -> String {
@@ -66,7 +66,7 @@ fn old_host_gets_only_specs_that_it_can_read() {
     let mut cluster = Cluster::with_hosts(&[]);
     cluster.ok(register(1, &[Role::Host]));
     let mut old = facts(1000);
-    old.machine_version = crate::state_machine::version::StateMachineVersion::V3;
+    old.machine_version = crate::model::version::StateMachineVersion::V3;
     cluster.ok(session(1, 1, old));
     let mut new = spec(1);
     new.health.restart_after_ms = Some(5000);

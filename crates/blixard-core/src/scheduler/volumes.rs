@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use blixard_types::{NodeId, Spec, VmId};
 
 use super::filter;
-use super::reason::RefusalReason;
-use crate::state_machine::state::{ClusterState, Pin, PinReason, Usage, Vm};
+use crate::model::pending::RefusalReason;
+use crate::model::{ClusterState, Pin, PinReason, Usage, Vm};
 
 /// The constraints that a VM's volumes and previous host put on its next host.
 #[derive(Debug, Default)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use blixard_types::{Manifest, PathRecord, StorePath, VmId};
 
 use super::gc_roots::generation_of;
-use crate::ports::nix::RootName;
+use crate::store::gc_roots::RootName;
 
 /// The block size of erofs, which aligns compressed data to its blocks.
 pub const BLOCK_BYTES: usize = 4096;

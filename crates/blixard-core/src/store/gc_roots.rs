@@ -9,8 +9,6 @@
 
 use blixard_types::{DeploymentId, GenerationNumber, StorePath, UploadId, VmId};
 
-use crate::ports::nix::RootName;
-
 const BUILDS: &str = "builds";
 const VMS: &str = "vms";
 const UPLOADS: &str = "uploads";
@@ -53,6 +51,10 @@ pub fn upload_of(root: &RootName) -> Option<UploadId> {
     let (upload, _) = root.0.strip_prefix(UPLOADS)?.strip_prefix('/')?.split_once('/')?;
     upload.parse().ok()
 }
+
+/// The name of a Blixard GC root: a path relative to the directory of roots.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RootName(pub String);
 
 #[cfg(test)]
 mod tests {

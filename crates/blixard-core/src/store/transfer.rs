@@ -16,9 +16,9 @@ use std::fmt;
 
 use blixard_types::StorePath;
 
-use crate::ports::BootMillis;
-use crate::ports::nix::RootName;
 use crate::store::disk_reserve::Space;
+use crate::store::gc_roots::RootName;
+use crate::time::BootMillis;
 
 /// Maximum bytes of a closure that are requested from one peer and not yet received: enough for 1 Gbit/s at 60 ms.
 pub const WINDOW_BYTES: u64 = 8 << 20;

@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use blixard_core::fencing::clock::{ClockWatch, Trust, may_renew};
 use blixard_core::fencing::grant::{Grant, HostTimings};
-use blixard_core::fencing::host::order;
-use blixard_core::fencing::timings::timeout_ms;
-use blixard_core::fencing::{HostLease, LeaseStatus};
+use blixard_core::host::lease::{HostLease, LeaseStatus, order};
 use blixard_core::host::unit::UnitLease;
-use blixard_core::ports::BootMillis;
+use blixard_core::model::timings::timeout_ms;
 use blixard_core::ports::lease_watchdog::WatchdogError;
+use blixard_core::time::BootMillis;
 use blixard_types::lease_watchdog::{LeaseName, Until};
 use blixard_types::{Epoch, Revision, VmId, chain};
 use tokio::task::JoinSet;

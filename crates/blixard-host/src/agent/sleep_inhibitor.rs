@@ -75,8 +75,8 @@ fn must_stay_awake<'a>(
 mod tests {
     use std::collections::BTreeMap;
 
-    use blixard_core::ports::BootMillis;
     use blixard_core::ports::units::UnitState;
+    use blixard_core::time::BootMillis;
 
     use super::*;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::fencing::assignment::trace::TRACE_TARGET;
 use blixard_core::host::reconcile::{Action, Exit, StopCause};
-use blixard_core::state_machine::state::{HealthStatus, VmReport};
+use blixard_core::model::{HealthStatus, VmReport};
 use blixard_types::{GenerationNumber, VmId};
 use tracing::Span;
 use tracing::field::Empty;

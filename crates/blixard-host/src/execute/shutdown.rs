@@ -4,8 +4,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use blixard_core::host::reconcile::StopCause;
-use blixard_core::ports::UnixMillis;
 use blixard_core::ports::units::{GracefulStop, ShutdownOutcome};
+use blixard_core::time::UnixMillis;
 use blixard_types::unit::RunUnitName;
 use blixard_types::{VmId, chain};
 use futures_util::FutureExt as _;

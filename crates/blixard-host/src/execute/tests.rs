@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use blixard_core::fencing::assignment::VolumeInstance;
 use blixard_core::host::unit::HostLayout;
+use blixard_core::model::version::SUPPORTED_VERSIONS;
+use blixard_core::model::{Creation, HostPolicy, NodeFacts};
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::ports::health::{CheckFailure, HealthProbe};
-use blixard_core::ports::{BootMillis, BoxFuture, Clock, RawMillis};
-use blixard_core::state_machine::state::{Creation, HostPolicy, NodeFacts};
-use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
+use blixard_core::ports::{BoxFuture, Clock};
+use blixard_core::time::{BootMillis, RawMillis};
 use blixard_fakes::accounts::FakeAccounts;
 use blixard_fakes::devices::FakeDevices;
 use blixard_fakes::devices::contract::{DISK, FIXTURE};

@@ -2,8 +2,8 @@
 
 use std::net::Ipv4Addr;
 
-use blixard_core::network::map::{MapChange, MapNode, MapVm, Published, Tunnel};
-use blixard_core::network::report::NodeReport;
+use blixard_core::model::{NodeReport, Tunnel};
+use blixard_core::network::map::{MapChange, MapNode, MapVm, Published};
 use blixard_core::ports::BoxFuture;
 use blixard_fakes::host_network::{FakeHostNetwork, TUNNEL_KEY};
 use blixard_proto::encode_map_change;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use blixard_core::network::attach::namespace_name;
+use blixard_core::host::attach::namespace_name;
 use blixard_types::VmId;
 use blixard_types::network::GUEST_TAP;
 

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use blixard_core::ports::networks::{NetworkError, Tap, add_tap_arguments};
+use blixard_core::ports::taps::{NetworkError, Tap, add_tap_arguments};
 use blixard_types::spec::Macvtap;
 use blixard_types::{STORE_DIR, VmId};
 

@@ -1,6 +1,6 @@
 //! Parses the output of `ip -json -details link show`. An interface's alias marks the VM that owns it.
 
-use blixard_core::ports::networks::NetworkError;
+use blixard_core::ports::taps::NetworkError;
 use blixard_types::VmId;
 use serde::Deserialize;
 

@@ -10,11 +10,11 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use blixard_core::model::Creation;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{
     IMPORT_SUFFIX, ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage,
 };
-use blixard_core::state_machine::state::Creation;
 use blixard_types::{VolumeName, chain};
 
 use crate::volume::image::VmDir;

@@ -6,8 +6,8 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use blixard_core::model::Creation;
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes as _};
-use blixard_core::state_machine::state::Creation;
 use blixard_fakes::volumes::contract::{self, Content, Fixture};
 use blixard_linux::volume::DiskVolumes;
 use blixard_types::spec::{Account, FileSystem, OwnNumber};

@@ -66,7 +66,7 @@ async fn ip_networks_pass_contract() {
 #[ignore = "needs root, ip and /dev/net/tun"]
 #[allow(clippy::disallowed_methods, reason = "runs the command in place of the tap unit")]
 async fn removal_command_spares_foreign_interface() {
-    use blixard_core::ports::networks::{Networks as _, Tap};
+    use blixard_core::ports::taps::{Networks as _, Tap};
     let dir = tempfile::tempdir().unwrap();
     let namespace = Namespace::new(dir.path());
     let tap = Tap { id: "vm-web".to_owned(), account: None, multi_queue: false, bridge: None, macvtap: None };
@@ -84,7 +84,7 @@ async fn removal_command_spares_foreign_interface() {
 #[tokio::test]
 #[ignore = "needs root, ip and /dev/net/tun"]
 async fn tap_has_settings_that_runner_expects() {
-    use blixard_core::ports::networks::{Networks as _, Tap};
+    use blixard_core::ports::taps::{Networks as _, Tap};
     use blixard_types::spec::Account;
     let dir = tempfile::tempdir().unwrap();
     let namespace = Namespace::new(dir.path());
@@ -120,7 +120,7 @@ async fn tap_has_settings_that_runner_expects() {
 #[tokio::test]
 #[ignore = "needs root, ip and /dev/net/tun"]
 async fn remove_finds_interfaces_missing_from_cache() {
-    use blixard_core::ports::networks::Networks as _;
+    use blixard_core::ports::taps::Networks as _;
     let dir = tempfile::tempdir().unwrap();
     let namespace = Namespace::new(dir.path());
     let vm: blixard_types::VmId = "web".parse().unwrap();
@@ -140,7 +140,7 @@ async fn remove_finds_interfaces_missing_from_cache() {
 #[tokio::test]
 #[ignore = "needs root, ip and /dev/net/tun"]
 async fn missing_ip_only_affects_taps() {
-    use blixard_core::ports::networks::{Networks as _, Tap};
+    use blixard_core::ports::taps::{Networks as _, Tap};
     let networks = IpNetworks::new("/nowhere/ip");
     let vm: blixard_types::VmId = "web".parse().unwrap();
     networks.prepare(vm.clone(), Vec::new()).await.unwrap();

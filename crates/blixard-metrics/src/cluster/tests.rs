@@ -1,12 +1,12 @@
 //! Tests of the metrics of a small cluster state.
 
-use blixard_core::access::Policy;
-use blixard_core::ports::UnixMillis;
-use blixard_core::state_machine::command::{
+use blixard_core::model::access::Policy;
+use blixard_core::model::command::{
     AccessCommand, Command, Deploy, DeployRollout, Envelope, TakeOver, VmDefinition,
 };
-use blixard_core::state_machine::state::{DeploymentEnd, Desired, HealthStatus, Phase, Run};
-use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
+use blixard_core::model::version::SUPPORTED_VERSIONS;
+use blixard_core::model::{DeploymentEnd, Desired, HealthStatus, Phase, Run};
+use blixard_core::time::UnixMillis;
 use blixard_types::{ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, RequestId, Spec};
 
 use super::*;

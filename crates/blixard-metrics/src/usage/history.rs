@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use blixard_core::ports::{BootMillis, UnixMillis};
+use blixard_core::time::{BootMillis, UnixMillis};
 use blixard_proto::v1::UsageSample;
 use blixard_types::VmId;
 

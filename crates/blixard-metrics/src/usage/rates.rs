@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use blixard_core::ports::meter::{Readings, VmReading};
-use blixard_core::ports::{BootMillis, UnixMillis};
+use blixard_core::time::{BootMillis, UnixMillis};
 use blixard_proto::v1::{HostUsageResponse, UsageSample};
 use blixard_types::VmId;
 

@@ -1,7 +1,7 @@
 //! Parses the JSON output of `evaluate.nix`.
 
+use blixard_core::model::FlakeName;
 use blixard_core::ports::nix::{EvaluateError, Evaluated, EvaluatedVm, FlakeOutput};
-use blixard_core::state_machine::state::FlakeName;
 use blixard_types::StorePath;
 use blixard_types::spec::OnFailure;
 use serde::Deserialize;

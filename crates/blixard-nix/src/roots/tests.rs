@@ -1,7 +1,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use blixard_core::ports::nix::RootName;
+use blixard_core::store::gc_roots::RootName;
 use blixard_types::StorePath;
 
 use super::RootsDir;

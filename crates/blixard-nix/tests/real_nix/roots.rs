@@ -1,6 +1,7 @@
 //! Interaction of GC roots with the garbage collector.
 
-use blixard_core::ports::nix::{NixStore as _, RootName};
+use blixard_core::ports::nix::NixStore as _;
+use blixard_core::store::gc_roots::RootName;
 use blixard_types::StorePath;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufStream};
 use tokio::net::{UnixListener, UnixStream};

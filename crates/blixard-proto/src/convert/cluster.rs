@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_core::state_machine::state::{ClusterState, Departure, Eligibility, Node, Presence, Usage};
+use blixard_core::model::{ClusterState, Departure, Eligibility, Node, Presence, Usage};
 use blixard_types::NodeId;
 
 use super::{facts_to, role_to};

@@ -5,14 +5,13 @@ pub(crate) mod compress;
 mod flake_name;
 mod rollout;
 
-use blixard_core::ports::UnixMillis;
-use blixard_core::state_machine::command::{
+use blixard_core::model::command::{
     CacheEvaluation, Command, Deploy, Envelope, NetworkCommand, TakeOver, TaskCommand, VmDefinition,
 };
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::signature::{BuilderSignature, NodeKey};
-use blixard_core::state_machine::state::{CachedVm, EvaluationKey, Files};
-use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_core::model::signature::{BuilderSignature, NodeKey};
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{CachedVm, EvaluationKey, Files, Principal};
+use blixard_core::time::UnixMillis;
 use blixard_types::spec::OnFailure;
 use blixard_types::{ClusterId, DaemonId, DeploymentId, Epoch, NodeId, RequestId, Revision};
 use prost::Message;
@@ -26,9 +25,8 @@ use super::vm::{desired, desired_to};
 use super::volume::{volume_from, volume_to};
 use super::{
     ConvertError, closure_from, closure_to, facts_from, facts_to, hash, hash_bytes, random_id, report_from,
-    report_to,
+    report_to, role_to, roles_from, spec_from, spec_to, store_path, vm_id,
 };
-use super::{role_to, roles_from, spec_from, spec_to, store_path, vm_id};
 use crate::v1::{self, envelope};
 
 /// The newest format version of Raft log entries that this build can read. It is written only for entries that record

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use blixard_core::deploy::dry_run::{PlannedAction, VmPreview};
-use blixard_core::deploy::rollout::Stage;
+use blixard_core::deploy::progress::Stage;
+use blixard_core::model::ClusterState;
+use blixard_core::model::command::{DeployedVm, VmChange};
 use blixard_core::ports::nix::{GitTree, LockedSource};
 use blixard_core::ports::sources::ContentSource;
-use blixard_core::state_machine::command::{DeployedVm, VmChange};
-use blixard_core::state_machine::state::ClusterState;
 use blixard_types::{DeploymentId, NodeId, VmId};
 
 use super::vm::vm_status;

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_core::rollout::Wait;
-use blixard_core::state_machine::state::{
+use blixard_core::model::{
     ClusterState, Deployment, DeploymentKind, DeploymentResult, Failure, Step, StepPhase,
 };
+use blixard_core::rollout::Wait;
 use blixard_types::VmId;
 use blixard_types::spec::OnFailure;
 
@@ -97,8 +97,8 @@ fn step_view(vm: &VmId, step: &Step, wait: Option<&Wait>) -> v1::DeploymentStep 
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::ports::UnixMillis;
-    use blixard_core::state_machine::state::Cause;
+    use blixard_core::model::Cause;
+    use blixard_core::time::UnixMillis;
     use blixard_types::{GenerationNumber, Revision};
 
     use super::*;

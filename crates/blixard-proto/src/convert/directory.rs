@@ -51,7 +51,7 @@ pub fn directory_from(message: NodeDirectory) -> Result<Directory, ConvertError>
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::state_machine::state::Role;
+    use blixard_core::model::Role;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! Converts cluster events to their client API form.
 
-use blixard_core::state_machine::state::{ClusterState, Eligibility, Event, EventKind, HealthStatus, Phase};
+use blixard_core::model::{ClusterState, Eligibility, Event, EventKind, HealthStatus, Phase};
 use blixard_types::{Epoch, GenerationNumber, NodeId, VmId, VolumeName};
 
 use crate::v1;

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::state_machine::state::{
-    CPU_OVERCOMMIT, DirectoryUse, HostPolicy, NodeFacts, SharedStorage, Sharing,
-};
-use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{CPU_OVERCOMMIT, DirectoryUse, HostPolicy, NodeFacts, SharedStorage, Sharing};
 use blixard_types::VolumeName;
 use blixard_types::spec::Hypervisor;
 

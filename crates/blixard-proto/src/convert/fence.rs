@@ -1,9 +1,9 @@
 //! Converts the commands that concern hosts and their leases.
 
-use blixard_core::fencing::LeaseTimings;
-use blixard_core::ports::UnixMillis;
-use blixard_core::state_machine::command::FenceCommand;
-use blixard_core::state_machine::state::{Eligibility, LeaderStamp};
+use blixard_core::model::command::FenceCommand;
+use blixard_core::model::timings::LeaseTimings;
+use blixard_core::model::{Eligibility, LeaderStamp};
+use blixard_core::time::UnixMillis;
 use blixard_types::{DaemonId, Incarnation, NodeId, Revision};
 
 use super::{ConvertError, random_id};

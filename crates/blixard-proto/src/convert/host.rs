@@ -4,19 +4,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::fencing::assignment::{
-    Assignment, AssignmentSet, Attachment, Intent, RunIntent, StandbyCopy, Unreadable,
+    Assignment, AssignmentSet, Attachment, Intent, RunIntent, StandbyCopy, Unreadable, VolumeInstance,
+    WantedClosure,
 };
-use blixard_core::fencing::assignment::{VolumeInstance, WantedClosure};
 use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat, HostTimings, RunningVm};
-use blixard_core::state_machine::state::{Creation, NodeFacts, VmReport};
+use blixard_core::model::{Creation, NodeFacts, VmReport};
 use blixard_types::{
     DaemonId, DeploymentId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, VmId, VolumeName,
 };
 
 use super::{
     ConvertError, closure_from, closure_to, facts_from, facts_to, random_id, report_from, report_to,
+    spec_from, spec_to, vm_id, volume_name,
 };
-use super::{spec_from, spec_to, vm_id, volume_name};
 use crate::v1::{self, assignment, grant};
 
 /// The gRPC status code with which a server permanently rejects a daemon that a newer daemon on the same node has

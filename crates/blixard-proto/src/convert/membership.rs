@@ -1,7 +1,7 @@
 //! Converts the commands that change cluster membership.
 
-use blixard_core::state_machine::command::{AdmitNode, MembershipCommand, RotationReport};
-use blixard_core::state_machine::state::Roles;
+use blixard_core::model::Roles;
+use blixard_core::model::command::{AdmitNode, MembershipCommand, RotationReport};
 use blixard_types::{CertificateSerial, NodeId, Sha256Hash};
 
 use super::{ConvertError, hash, hash_bytes, role_to, roles_from};

@@ -2,10 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_core::network::map::{MapChange, MapNode, MapVm, Published, Tunnel};
-use blixard_core::network::ports::PortConflict;
-use blixard_core::network::report::NodeReport;
-use blixard_core::state_machine::state::ClusterState;
+use blixard_core::model::{ClusterState, NodeReport, PortConflict, Tunnel};
+use blixard_core::network::map::{MapChange, MapNode, MapVm, Published};
 use blixard_types::network::AddressRange;
 use blixard_types::spec::Protocol;
 use blixard_types::{NodeId, Spec, TenantName, VmId};

@@ -1,7 +1,7 @@
 //! Encodes the outcome of applying a command. An outcome is returned to the proposer and is never stored in the log.
 
-use blixard_core::state_machine::apply::Rejection;
-use blixard_core::state_machine::command::Outcome;
+use blixard_core::model::command::Outcome;
+use blixard_core::model::rejection::Rejection;
 
 /// The outcome of a replicated command could not be encoded or decoded.
 #[derive(Debug, thiserror::Error)]

@@ -1,8 +1,8 @@
 //! Converts placement commands and rebalance plans.
 
+use blixard_core::model::command::PlacementCommand;
+use blixard_core::model::{ClusterState, Preemption};
 use blixard_core::scheduler::rebalance::plan::{Move, RebalancePlan, Share};
-use blixard_core::state_machine::command::PlacementCommand;
-use blixard_core::state_machine::state::{ClusterState, Preemption};
 use blixard_types::{Epoch, NodeId};
 
 use super::{ConvertError, vm_id};

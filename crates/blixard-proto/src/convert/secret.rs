@@ -1,6 +1,6 @@
 //! Converts the commands for secrets.
 
-use blixard_core::state_machine::command::{Command, SecretCommand};
+use blixard_core::model::command::{Command, SecretCommand};
 use blixard_types::{SecretId, Sha256Hash};
 
 use super::{ConvertError, hash, hash_bytes};

@@ -1,16 +1,16 @@
 //! Converts VMs to their client API form.
 
 use blixard_core::deploy::history::{self, GenerationOutcome};
-use blixard_core::deploy::rollout::runs_on;
-use blixard_core::host::exit::describe_failure;
-use blixard_core::ports::UnixMillis;
-use blixard_core::scheduler::WaitingOn;
-use blixard_core::scheduler::explain::{Explanation, Verdict};
-use blixard_core::scheduler::standby::locations::closure_locations;
-use blixard_core::state_machine::state::{
+use blixard_core::deploy::progress::runs_on;
+use blixard_core::host::failure::describe_failure;
+use blixard_core::model::pending::WaitingOn;
+use blixard_core::model::{
     ClosureThere, ClusterState, Deletion, DeploymentKind, Desired, Generation, HealthStatus, Phase, Run,
     Unplaced, Vm,
 };
+use blixard_core::scheduler::explain::{Explanation, Verdict};
+use blixard_core::scheduler::standby::locations::closure_locations;
+use blixard_core::time::UnixMillis;
 use blixard_types::{GenerationNumber, NodeId, VmId};
 
 use super::event::event_view;

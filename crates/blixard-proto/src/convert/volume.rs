@@ -1,7 +1,7 @@
 //! Converts volume commands, and volumes to their client API form.
 
-use blixard_core::state_machine::command::VolumeCommand;
-use blixard_core::state_machine::state::{ClusterState, Creation, Presence, Volume, VolumeDisposition};
+use blixard_core::model::command::VolumeCommand;
+use blixard_core::model::{ClusterState, Creation, Presence, Volume, VolumeDisposition};
 use blixard_types::{Epoch, VolumeId, VolumeName};
 
 use super::{ConvertError, vm_id, volume_id, volume_name};

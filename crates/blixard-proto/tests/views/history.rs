@@ -1,9 +1,9 @@
 //! A VM after a generation has failed.
 
-use blixard_core::deploy::rollout::Stage;
+use blixard_core::deploy::progress::Stage;
+use blixard_core::model::HealthStatus;
+use blixard_core::model::command::{Command, RolloutCommand};
 use blixard_core::scheduler::explain::explain;
-use blixard_core::state_machine::command::{Command, RolloutCommand};
-use blixard_core::state_machine::state::HealthStatus;
 use blixard_proto::v1::deploy_event::Event;
 use blixard_proto::v1::{self, GenerationOutcome};
 use blixard_proto::{explanation_view, stage_reached, vm_view};

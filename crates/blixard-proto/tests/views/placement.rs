@@ -1,9 +1,9 @@
 //! `vm explain` and `cluster rebalance`.
 
+use blixard_core::model::HealthStatus;
+use blixard_core::model::command::{Command, PlacementCommand};
 use blixard_core::scheduler::explain::explain;
 use blixard_core::scheduler::rebalance::plan::plan;
-use blixard_core::state_machine::command::{Command, PlacementCommand};
-use blixard_core::state_machine::state::HealthStatus;
 use blixard_proto::v1::VmStatus;
 use blixard_proto::v1::node_verdict::Verdict;
 use blixard_proto::{explanation_view, rebalance_view};

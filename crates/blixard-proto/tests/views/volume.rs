@@ -1,6 +1,6 @@
 //! Volumes, and VMs that are deleted with their files.
 
-use blixard_core::state_machine::state::{Desired, HealthStatus, NodeFacts, VmReport};
+use blixard_core::model::{Desired, HealthStatus, NodeFacts, VmReport};
 use blixard_proto::v1::{self, VmStatus, VolumeState};
 use blixard_proto::{vm_view, volume_view};
 use blixard_types::Spec;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use blixard_core::state_machine::state::Role;
+use blixard_core::model::Role;
 use blixard_proto::v1::audit_peer_service_client::AuditPeerServiceClient;
 use blixard_proto::v1::{AuditBatch, FollowAuditRequest};
 use blixard_types::NodeId;

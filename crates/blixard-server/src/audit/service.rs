@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use blixard_core::access::TenantRole;
-use blixard_core::state_machine::state::PeerStatus;
+use blixard_core::model::PeerStatus;
+use blixard_core::model::access::TenantRole;
 use blixard_proto::v1::audit_peer_service_server::AuditPeerService;
 use blixard_proto::v1::audit_service_server::AuditService;
 use blixard_proto::v1::{AuditBatch, AuditedCall, FollowAuditRequest, ListAuditRequest, ListAuditResponse};

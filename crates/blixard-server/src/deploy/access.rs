@@ -4,9 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::access::TenantRole;
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::state_machine::state::ClusterState;
+use blixard_core::model::ClusterState;
+use blixard_core::model::access::TenantRole;
 use blixard_proto::v1::DeployEvent;
 use blixard_proto::v1::deploy_event::Event;
 use blixard_types::VmId;
@@ -100,7 +100,8 @@ mod tests {
     #[test]
     fn refusal_names_every_vm_in_a_wrong_tenant() {
         let roles = [("shop".parse().unwrap(), TenantRole::Deployer)].into();
-        let caller = Caller::unaudited(None, blixard_core::access::Grants { roles, ..Default::default() });
+        let caller =
+            Caller::unaudited(None, blixard_core::model::access::Grants { roles, ..Default::default() });
         let vms = ["shop/web", "api", "blog/db"].map(|name| name.parse::<VmId>().unwrap());
         let denied = require_deployer(&caller, vms.iter()).unwrap_err();
         assert!(denied.message().ends_with("the refused VMs are: default/api, blog/db"), "{denied}");

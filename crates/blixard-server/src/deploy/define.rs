@@ -10,10 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::host::unit::RUN_PROGRAM;
-use blixard_core::ports::nix::RootName;
-use blixard_core::state_machine::command::{DeployedVm, VmChange, VmDefinition};
-use blixard_core::state_machine::state::ClusterState;
-use blixard_core::store::gc_roots::build_root;
+use blixard_core::model::ClusterState;
+use blixard_core::model::command::{DeployedVm, VmChange, VmDefinition};
+use blixard_core::store::gc_roots::{RootName, build_root};
 use blixard_proto::hint::with_hint;
 use blixard_types::{ClosureRef, DeploymentId, Sha256Hash, StorePath, VmId};
 use tonic::Status;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use blixard_core::deploy::closure_diff::{self, Inventories, Inventory};
 use blixard_core::deploy::{history, spec_diff};
+use blixard_core::model::ClusterState;
+use blixard_core::model::rejection::Rejection;
 use blixard_core::ports::nix::NixStore;
-use blixard_core::state_machine::apply::Rejection;
-use blixard_core::state_machine::state::ClusterState;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::{ClosureDiff, DiffRequest, DiffResponse};
 use blixard_types::{ClosureRef, GenerationNumber, StorePath, VmId};

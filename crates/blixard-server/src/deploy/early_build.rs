@@ -63,7 +63,7 @@ impl EarlyBuild<'_> {
 mod tests {
     use std::sync::Arc;
 
-    use blixard_core::access::{Grants, TenantRole};
+    use blixard_core::model::access::{Grants, TenantRole};
     use blixard_core::ports::nix::{FlakeEvaluator as _, Selection};
     use blixard_fakes::nix::{FakeFlake, FakeNix, FakeVm};
     use futures_util::FutureExt as _;

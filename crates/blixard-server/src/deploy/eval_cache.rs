@@ -8,10 +8,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_core::deploy::cache_key::cache_key;
 use blixard_core::deploy::validate::{ValidatedVm, admit};
+use blixard_core::model::command::{COMMAND_MAX_BYTES, CacheEvaluation, Command};
+use blixard_core::model::{CachedVm, ClusterState, EvaluationKey, FlakeName};
 use blixard_core::ports::nix::{Evaluated, EvaluatedVm, FlakeOutput, NixCommandError};
-use blixard_core::state_machine::command::{COMMAND_MAX_BYTES, CacheEvaluation, Command};
-use blixard_core::state_machine::state::{CachedVm, ClusterState, EvaluationKey, FlakeName};
 use blixard_core::store::gc_roots::build_root;
 use blixard_types::StorePath;
 use blixard_types::spec::OnFailure;
@@ -34,7 +35,7 @@ pub(super) struct Recalled {
 
 /// The evaluation cache key, which covers every input of the evaluation.
 pub(super) fn key(builder: &Builder, order: &DeployOrder) -> EvaluationKey {
-    EvaluationKey::of(&order.source, &order.selection, builder.evaluator.fingerprint())
+    cache_key(&order.source, &order.selection, builder.evaluator.fingerprint())
 }
 
 /// Returns the cached evaluation, if this builder can use it.

@@ -1,9 +1,9 @@
 //! Evaluates a deployment's flake, and validates the specs of its VMs.
 
 use blixard_core::deploy::validate::{ValidationError, admit};
+use blixard_core::model::EvaluationKey;
+use blixard_core::model::command::CacheEvaluation;
 use blixard_core::ports::nix::{EvaluateError, Evaluated, PartialResult, group_vm_errors};
-use blixard_core::state_machine::command::CacheEvaluation;
-use blixard_core::state_machine::state::EvaluationKey;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::deploy_event::{self, Evaluating, Event};
 use blixard_types::StorePath;

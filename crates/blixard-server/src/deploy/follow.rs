@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use blixard_core::deploy::rollout::{Stage, after_rollback, rollback_of, stages};
-use blixard_core::ports::{BootMillis, UnixMillis};
+use blixard_core::deploy::progress::{Stage, after_rollback, rollback_of, stages};
+use blixard_core::model::Vm;
+use blixard_core::model::command::DeployedVm;
 use blixard_core::scheduler;
-use blixard_core::state_machine::command::DeployedVm;
-use blixard_core::state_machine::state::Vm;
+use blixard_core::time::{BootMillis, UnixMillis};
 use blixard_proto::v1::DeployEvent;
 use blixard_proto::v1::deploy_event::{Addresses, Event, Finished, Message};
 use blixard_types::VmId;
@@ -141,7 +141,7 @@ fn current(
         let frees_capacity = some_wait && state.vms.values().any(goes);
         // After a recovery, no VM is placed for a fixed period (the quarantine). That period ends by itself, so the
         // placement timeout starts after it.
-        if state.fencing.quarantine == blixard_core::state_machine::state::Quarantine::Waiting {
+        if state.fencing.quarantine == blixard_core::model::Quarantine::Waiting {
             since.unplaced.clear();
         }
         let wait_limit = if frees_capacity { CAPACITY_TIMEOUT_MS } else { PLACEMENT_TIMEOUT_MS };
@@ -183,9 +183,9 @@ fn fail_on_timeout(
 
 #[cfg(test)]
 mod tests {
+    use blixard_core::model::Desired;
+    use blixard_core::model::command::{Command, MembershipCommand, VmChange};
     use blixard_core::ports::consensus::LinearizeError;
-    use blixard_core::state_machine::command::{Command, MembershipCommand, VmChange};
-    use blixard_core::state_machine::state::Desired;
     use blixard_proto::v1;
     use blixard_types::spec::{Identity, Network, Port, Protocol};
     use blixard_types::{GenerationNumber, NodeId, Spec};

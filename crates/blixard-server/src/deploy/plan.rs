@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use blixard_core::deploy::dry_run::{DryRunOptions, preview_built};
 use blixard_core::deploy::plan_id::plan_id;
-use blixard_core::state_machine::command::VmDefinition;
-use blixard_core::state_machine::state::Vm;
+use blixard_core::model::Vm;
+use blixard_core::model::command::VmDefinition;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::UnlistedVm;
 use blixard_proto::v1::deploy_event::{Event, Finished, Planned};

@@ -7,10 +7,10 @@ use blixard_core::deploy::older_commit::commit_of;
 use blixard_core::deploy::partition::keep_former_default;
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::deploy::{dry_run, replicas};
+use blixard_core::model::command::{CacheEvaluation, DeployRollout, TakeOver};
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{ClusterState, NamedFlake};
 use blixard_core::ports::nix::NixStore;
-use blixard_core::state_machine::command::{CacheEvaluation, DeployRollout, TakeOver};
-use blixard_core::state_machine::state::{ClusterState, NamedFlake};
-use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_core::store::gc_roots::{build_root, upload_root};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::deploy_event::{self, Building, Event};
@@ -295,9 +295,9 @@ pub(super) async fn build(
 mod tests {
     use std::sync::Arc;
 
+    use blixard_core::model::signature::NodeKey;
     use blixard_core::ports::nix::{EvaluatedVm, FlakeEvaluator as _, Selection};
     use blixard_core::ports::signer::Signer;
-    use blixard_core::state_machine::signature::NodeKey;
     use blixard_fakes::nix::{FakeFlake, FakeNix, FakeVm, fake_store_path};
     use blixard_proto::v1::DeployEvent;
     use blixard_types::spec::{OnFailure, Rollout};

@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 
 use blixard_core::deploy::dry_run::{self, Absence};
+use blixard_core::model::command::{Command, DeployedVm, VmChange};
+use blixard_core::model::rejection::Rejection;
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{ClusterState, Files};
 use blixard_core::ports::nix::Selection;
-use blixard_core::state_machine::apply::Rejection;
-use blixard_core::state_machine::command::{Command, DeployedVm, VmChange};
-use blixard_core::state_machine::state::{ClusterState, Files};
-use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_proto::v1::UnlistedVm;
 use blixard_proto::v1::deploy_event::{self, Event};
 use blixard_types::{Revision, VmId};

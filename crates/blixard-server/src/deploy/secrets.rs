@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::state_machine::apply::SecretRejection;
-use blixard_core::state_machine::state::ClusterState;
-use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_core::model::ClusterState;
+use blixard_core::model::rejection::SecretRejection;
+use blixard_core::model::version::StateMachineVersion;
 use blixard_proto::hint::with_hint;
 use blixard_types::{SecretId, Spec, VmId};
 use tonic::Status;

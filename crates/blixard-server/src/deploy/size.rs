@@ -4,11 +4,11 @@
 //! proposer enforces the limit.
 
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::ports::UnixMillis;
+use blixard_core::model::command::{Command, Deploy, Envelope, VmDefinition};
+use blixard_core::model::signature::BuilderSignature;
+use blixard_core::model::version::StateMachineVersion;
 use blixard_core::ports::consensus::ProposeError;
-use blixard_core::state_machine::command::{Command, Deploy, Envelope, VmDefinition};
-use blixard_core::state_machine::signature::BuilderSignature;
-use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_core::time::UnixMillis;
 use blixard_proto::hint::with_hint;
 use blixard_types::{ClosureRef, DeploymentId, NodeId, Revision, Sha256Hash};
 use tonic::Status;
@@ -89,10 +89,10 @@ fn largest(vm: &ValidatedVm) -> VmDefinition {
 
 #[cfg(test)]
 mod tests {
+    use blixard_core::model::Principal;
+    use blixard_core::model::command::{COMMAND_MAX_BYTES, DeployRollout, Outcome, TakeOver};
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::ports::nix::{LockedSource, Selection};
-    use blixard_core::state_machine::command::{COMMAND_MAX_BYTES, DeployRollout, Outcome, TakeOver};
-    use blixard_core::state_machine::principal::Principal;
     use blixard_proto::hint::hint_of;
     use blixard_proto::{decode_outcome, encode_envelope};
     use blixard_types::spec::Rollout;

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use blixard_core::fencing::assignment::trace::{ROOT_SPAN, TRACE_TARGET};
-use blixard_core::state_machine::state::{ClusterState, DeploymentResult};
+use blixard_core::model::{ClusterState, DeploymentResult};
 use blixard_types::DeploymentId;
 use tonic::Status;
 use tracing::Span;

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use blixard_core::deploy::rollout::Stage;
-use blixard_core::ports::BootMillis;
-use blixard_core::state_machine::command::DeployedVm;
-use blixard_core::state_machine::state::{ClusterState, Fence, Presence};
+use blixard_core::deploy::progress::Stage;
+use blixard_core::model::command::DeployedVm;
+use blixard_core::model::{ClusterState, Fence, Presence};
+use blixard_core::time::BootMillis;
 use blixard_proto::v1::LeaderRequest;
 use blixard_proto::v1::deploy_event::{Event, Message};
 use blixard_proto::v1::peer_service_client::PeerServiceClient;

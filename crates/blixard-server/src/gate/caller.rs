@@ -3,10 +3,9 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use blixard_core::access::{Grants, TenantRole};
-use blixard_core::host::exit::split_console;
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::ClusterState;
+use blixard_core::model::access::{Grants, TenantRole};
+use blixard_core::model::exit::split_console;
+use blixard_core::model::{ClusterState, Principal};
 use blixard_proto::hint::with_hint;
 use blixard_types::{TenantName, VmId};
 use tonic::{Extensions, Status};

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use blixard_core::access::methods::{Method, Need};
-use blixard_core::access::{Grants, UserName};
-use blixard_core::ports::UnixMillis;
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::{ClusterState, Role};
+use blixard_core::model::access::{Grants, UserName};
+use blixard_core::model::{ClusterState, Principal, Role};
+use blixard_core::time::UnixMillis;
 use blixard_pki::AccessToken;
 use blixard_proto::hint::with_hint;
 use blixard_proto::principal::told_principal;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use blixard_core::access::{RateLimit, UserName};
+use blixard_core::model::access::{RateLimit, UserName};
 use blixard_types::NodeId;
 use governor::clock::Clock as _;
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};

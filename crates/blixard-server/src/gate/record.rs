@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use blixard_core::access::UserName;
 use blixard_core::access::methods::Method;
-use blixard_core::state_machine::principal::Principal;
+use blixard_core::model::Principal;
+use blixard_core::model::access::UserName;
 use blixard_types::Sha256Hash;
 
 use super::token_id;

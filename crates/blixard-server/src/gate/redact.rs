@@ -1,7 +1,7 @@
 //! Removes other tenants' names from texts such as the scheduler's reasons.
 
-use blixard_core::access::{Grants, TenantRole};
-use blixard_core::state_machine::state::ClusterState;
+use blixard_core::model::ClusterState;
+use blixard_core::model::access::{Grants, TenantRole};
 use blixard_types::TenantName;
 
 const REPLACEMENT: &str = "(another tenant)";

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
 use blixard_core::access::methods::METHODS;
-use blixard_core::access::{Grants, Policy, TenantRole};
-use blixard_core::state_machine::command::{AccessCommand, Command};
+use blixard_core::model::access::{Grants, Policy, TenantRole};
+use blixard_core::model::command::{AccessCommand, Command};
 use blixard_pki::{AccessToken, KeyPin, TokenSecret};
 use blixard_proto::principal::PRINCIPAL;
 use blixard_proto::v1::access_service_client::AccessServiceClient;

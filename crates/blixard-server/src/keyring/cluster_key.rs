@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use blixard_core::state_machine::command::{Command, SecretCommand};
-use blixard_core::state_machine::state::{KeyPurpose, Role};
-use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_core::model::command::{Command, SecretCommand};
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{KeyPurpose, Role};
 use blixard_pki::ClusterKey;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;

@@ -1,8 +1,8 @@
 //! Follows the cluster's keys: every server fetches those in use, and the leader re-encrypts the secrets after a
 //! rotation. The progress is in the cluster state, so the next leader continues it.
 
-use blixard_core::state_machine::command::{Command, SecretCommand};
-use blixard_core::state_machine::state::Secrets;
+use blixard_core::model::Secrets;
+use blixard_core::model::command::{Command, SecretCommand};
 use blixard_types::{SecretId, Sha256Hash};
 use tonic::{Code, Status};
 

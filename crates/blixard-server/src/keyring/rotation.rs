@@ -6,10 +6,9 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use blixard_core::model::command::{Command, MembershipCommand};
+use blixard_core::model::{Principal, Role};
 use blixard_core::ports::BoxFuture;
-use blixard_core::state_machine::command::{Command, MembershipCommand};
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::Role;
 use blixard_pki::{Authority, FileError, MutualTls, Root, TlsSetupError};
 use blixard_proto::v1::peer_service_client::PeerServiceClient;
 use blixard_proto::v1::{RotationPhase, RotationRequest, RotationResponse};

@@ -1,7 +1,7 @@
 //! The leader periodically writes a hash of its cluster state to the Raft log. A server whose own hash differs has
 //! diverged, and stops.
 
-use blixard_core::state_machine::command::Command;
+use blixard_core::model::command::Command;
 
 use crate::{Server, StateDigest};
 
@@ -27,10 +27,10 @@ pub async fn run(server: Server) {
 mod tests {
     use std::sync::Arc;
 
-    use blixard_core::ports::UnixMillis;
+    use blixard_core::model::command::Envelope;
+    use blixard_core::model::version::SUPPORTED_VERSIONS;
     use blixard_core::ports::consensus::ReplicatedMachine as _;
-    use blixard_core::state_machine::command::Envelope;
-    use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
+    use blixard_core::time::UnixMillis;
     use blixard_proto::encode_envelope;
     use blixard_types::{ClusterId, LogPosition, RequestId, Revision};
     use tokio::task::JoinSet;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use blixard_core::cluster::membership::{Group, MembershipStep, plan};
-use blixard_core::ports::UnixMillis;
+use blixard_core::model::command::{Command, MembershipCommand};
 use blixard_core::ports::members::MembershipError;
-use blixard_core::state_machine::command::{Command, MembershipCommand};
+use blixard_core::time::UnixMillis;
 
 use crate::Server;
 

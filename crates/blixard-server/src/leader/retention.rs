@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use blixard_core::state_machine::command::Command;
-use blixard_core::state_machine::retention::forgettable;
-use blixard_core::state_machine::state::GENERATIONS_KEPT;
+use blixard_core::model::GENERATIONS_KEPT;
+use blixard_core::model::command::Command;
+use blixard_core::rules::retention::forgettable;
 
 use crate::Server;
 

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use blixard_core::ports::UnixMillis;
-use blixard_core::state_machine::command::{Command, TaskCommand};
-use blixard_core::state_machine::state::ClusterState;
+use blixard_core::model::ClusterState;
+use blixard_core::model::command::{Command, TaskCommand};
+use blixard_core::time::UnixMillis;
 use blixard_types::VmId;
 use blixard_types::spec::Schedule;
 use futures_util::future::join_all;
@@ -76,7 +76,7 @@ impl Timetable {
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::state_machine::state::Trigger;
+    use blixard_core::model::Trigger;
     use blixard_types::Spec;
     use blixard_types::spec::VmKind;
 

@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use blixard_core::ports::BootMillis;
+use blixard_core::model::ClusterState;
+use blixard_core::model::command::{Command, PlacementCommand};
 use blixard_core::scheduler::{Planner, StandbyChange};
-use blixard_core::state_machine::command::{Command, PlacementCommand};
-use blixard_core::state_machine::state::ClusterState;
+use blixard_core::time::BootMillis;
 use blixard_types::{Revision, VmId};
 use futures_util::future::join_all;
 

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use blixard_core::fencing::assignment::{AffectedHosts, AssignmentSet, Index};
-use blixard_core::state_machine::command::Command;
-use blixard_core::state_machine::state::ClusterState;
+use blixard_core::model::ClusterState;
+use blixard_core::model::command::Command;
 use blixard_types::{NodeId, Revision};
 use tokio::sync::watch;
 
@@ -89,13 +89,15 @@ impl Known {
 #[cfg(test)]
 mod tests {
     use blixard_core::fencing::assignment;
-    use blixard_core::ports::UnixMillis;
+    use blixard_core::model::command::{Deploy, DeployRollout, Envelope, TakeOver, VmDefinition};
+    use blixard_core::model::version::SUPPORTED_VERSIONS;
+    use blixard_core::model::{Desired, HostPolicy, NodeFacts, Role};
     use blixard_core::ports::consensus::ReplicatedMachine as _;
-    use blixard_core::state_machine::command::{Deploy, DeployRollout, Envelope, TakeOver, VmDefinition};
-    use blixard_core::state_machine::state::{Desired, HostPolicy, NodeFacts, Role};
-    use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
-    use blixard_types::{ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, RequestId};
-    use blixard_types::{Sha256Hash, Spec, StorePath};
+    use blixard_core::time::UnixMillis;
+    use blixard_types::{
+        ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, RequestId, Sha256Hash, Spec,
+        StorePath,
+    };
 
     use super::super::{CHECKPOINT_VERSION, CheckpointFile, Replica};
     use super::*;

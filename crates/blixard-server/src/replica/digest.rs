@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use blixard_core::state_machine::command::{Command, Envelope};
-use blixard_core::state_machine::state::ClusterState;
-use blixard_core::state_machine::version::{StateMachineVersion, SupportedVersions};
+use blixard_core::model::ClusterState;
+use blixard_core::model::command::{Command, Envelope};
+use blixard_core::model::version::{StateMachineVersion, SupportedVersions};
 use blixard_types::{LogPosition, Revision, Sha256Hash};
 use tokio::sync::watch;
 

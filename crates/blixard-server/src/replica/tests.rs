@@ -1,6 +1,6 @@
-use blixard_core::ports::UnixMillis;
-use blixard_core::state_machine::command::{Command, Envelope};
-use blixard_core::state_machine::state::Files;
+use blixard_core::model::Files;
+use blixard_core::model::command::{Command, Envelope};
+use blixard_core::time::UnixMillis;
 use blixard_proto::{decode_outcome, encode_envelope};
 use blixard_types::{ClusterId, RequestId};
 use futures_util::FutureExt as _;

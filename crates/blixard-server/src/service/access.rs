@@ -2,11 +2,10 @@
 
 mod tokens;
 
-use blixard_core::access::Policy;
-use blixard_core::state_machine::command::{AccessCommand, Command, SecretCommand};
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::ClusterState;
-use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_core::model::access::Policy;
+use blixard_core::model::command::{AccessCommand, Command, SecretCommand};
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{ClusterState, Principal};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::access_service_server::AccessService;
 use blixard_proto::v1::{

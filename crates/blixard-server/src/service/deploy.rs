@@ -3,11 +3,10 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use blixard_core::access::TenantRole;
+use blixard_core::model::access::TenantRole;
+use blixard_core::model::command::TakeOver;
+use blixard_core::model::{ClusterState, Departure, Node, Principal, Role};
 use blixard_core::ports::nix::Selection;
-use blixard_core::state_machine::command::TakeOver;
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::{ClusterState, Departure, Node, Role};
 use blixard_proto::hint::with_hint;
 use blixard_proto::principal::{PRINCIPAL, principal_value};
 use blixard_proto::v1::deploy_service_client::DeployServiceClient;
@@ -28,8 +27,7 @@ use super::{ResponseStream, answers};
 use crate::deploy::{DeployOrder, Effect, Unlisted, diff, redact, run};
 use crate::gate::Caller;
 use crate::roots::BuildsInFlight;
-use crate::upload;
-use crate::{Server, status};
+use crate::{Server, status, upload};
 
 /// Number of deployment progress events buffered for a slow caller. Only build logs are dropped when the buffer is
 /// full.
@@ -287,13 +285,13 @@ fn order(
         effect,
         unlisted: if request.prune { Unlisted::Remove } else { Unlisted::Keep },
         show_trace: request.show_trace,
-        rollout: blixard_core::state_machine::command::DeployRollout::default(),
+        rollout: blixard_core::model::command::DeployRollout::default(),
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::state_machine::state::Fence;
+    use blixard_core::model::Fence;
     use blixard_proto::hint::hint_of;
     use tonic::transport::Endpoint;
 

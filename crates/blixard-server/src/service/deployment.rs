@@ -4,12 +4,12 @@ mod preview;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_core::access::TenantRole;
 use blixard_core::deploy::rollback::Undone;
+use blixard_core::model::access::TenantRole;
+use blixard_core::model::command::{Command, Control, DeployedVm, Outcome, RolloutCommand};
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{ClusterState, Deployment};
 use blixard_core::rollout::{self, Wait};
-use blixard_core::state_machine::command::{Command, Control, DeployedVm, Outcome, RolloutCommand};
-use blixard_core::state_machine::state::{ClusterState, Deployment};
-use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::deploy_event::{Event, Message};
 use blixard_proto::v1::deployment_service_server::DeploymentService;
@@ -317,9 +317,9 @@ pub(super) fn view(
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::access::Grants;
-    use blixard_core::ports::UnixMillis;
-    use blixard_core::state_machine::state::{DeploymentEnd, DeploymentKind, DeploymentResult};
+    use blixard_core::model::access::Grants;
+    use blixard_core::model::{DeploymentEnd, DeploymentKind, DeploymentResult};
+    use blixard_core::time::UnixMillis;
     use blixard_types::Revision;
     use blixard_types::spec::OnFailure;
     use tonic::Code;

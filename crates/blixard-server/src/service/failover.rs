@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use blixard_core::fencing::timings::timeout_ms;
-use blixard_core::state_machine::command::{Command, FenceCommand};
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::{ClusterState, Fence, Node, Presence};
-use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_core::model::command::{Command, FenceCommand};
+use blixard_core::model::timings::timeout_ms;
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{ClusterState, Fence, Node, Presence, Principal};
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::{FailoverStatus, SetFailoverRequest, StatusRequest};
 use blixard_types::{NodeId, chain};

@@ -4,9 +4,9 @@ mod leaderless;
 
 use std::sync::Arc;
 
-use blixard_core::access::TenantRole;
-use blixard_core::state_machine::apply::Rejection;
-use blixard_core::state_machine::state::ClusterState;
+use blixard_core::model::ClusterState;
+use blixard_core::model::access::TenantRole;
+use blixard_core::model::rejection::Rejection;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::guest_input::Input;
 use blixard_proto::v1::guest_open::Operation;

@@ -9,20 +9,20 @@ use std::sync::Arc;
 use blixard_core::fencing::GrantDenied;
 use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::fencing::grant::{Grant, GrantContent};
+use blixard_core::model::command::Command;
+use blixard_core::model::rejection::Rejection;
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{ClusterState, Phase, Run, Session, Vm, VmReport};
 use blixard_core::ports::consensus::LinearizeError;
-use blixard_core::state_machine::apply::Rejection;
-use blixard_core::state_machine::command::Command;
-use blixard_core::state_machine::state::{ClusterState, Phase, Run, Session, Vm, VmReport};
-use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_proto::v1::host_service_server::HostService;
 use blixard_proto::v1::{
-    AnnounceTunnelRequest, AnnounceTunnelResponse, NetworkMapChange, WatchNetworkRequest,
+    AnnounceTunnelRequest, AnnounceTunnelResponse, HostMessage, NetworkMapChange, News, Report, ReportAnswer,
+    ServerMessage, WatchNetworkRequest, host_message, server_message,
 };
-use blixard_proto::v1::{
-    HostMessage, News, Report, ReportAnswer, ServerMessage, host_message, server_message,
+use blixard_proto::{
+    Hello, HostReport, SESSION_TAKEN, decode_heartbeat, decode_hello, decode_host_report, encode_grant,
+    encode_host_report,
 };
-use blixard_proto::{Hello, HostReport, SESSION_TAKEN};
-use blixard_proto::{decode_heartbeat, decode_hello, decode_host_report, encode_grant, encode_host_report};
 use blixard_types::{Incarnation, NodeId, Revision, VmId};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};

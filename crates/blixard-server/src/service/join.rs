@@ -1,10 +1,9 @@
 //! `JoinService`: admits a machine that has a join token. This is the only service open to unauthenticated peers.
 
-use blixard_core::ports::UnixMillis;
-use blixard_core::state_machine::apply::MembershipRejection;
-use blixard_core::state_machine::command::{AdmitNode, Command, MembershipCommand, Outcome};
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::{ClusterState, Role};
+use blixard_core::model::command::{AdmitNode, Command, MembershipCommand, Outcome};
+use blixard_core::model::rejection::MembershipRejection;
+use blixard_core::model::{ClusterState, Principal, Role};
+use blixard_core::time::UnixMillis;
 use blixard_pki::{SigningRequest, TokenSecret};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::join_service_server::JoinService;
@@ -61,7 +60,7 @@ impl JoinService for JoinApi {
         tracing::info!(%node, %name, ?roles, "node joined the cluster");
         let (cluster_id, servers) = self.server.replica.read(|state| {
             let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
-            let address = |(id, node): (&NodeId, &blixard_core::state_machine::state::Node)| {
+            let address = |(id, node): (&NodeId, &blixard_core::model::Node)| {
                 Some(PeerAddress { node: id.0, address: node.address.as_ref()?.to_string() })
             };
             let cluster = state.identity.map(|identity| identity.cluster.0.to_vec()).unwrap_or_default();

@@ -17,7 +17,7 @@ mod view;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use blixard_core::access::TenantRole;
+use blixard_core::model::access::TenantRole;
 use blixard_core::scheduler::Planner;
 use blixard_proto::v1::monitoring_service_server::MonitoringService;
 use blixard_proto::v1::{

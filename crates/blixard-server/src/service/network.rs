@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_core::model::command::{Command, NetworkCommand, Outcome};
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{ClusterState, Role};
 use blixard_core::network::map::NetworkMap;
-use blixard_core::state_machine::command::{Command, NetworkCommand, Outcome};
-use blixard_core::state_machine::state::{ClusterState, Role};
-use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::network_service_server::NetworkService;
 use blixard_proto::v1::{

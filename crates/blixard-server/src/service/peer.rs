@@ -3,18 +3,18 @@
 mod rotation;
 
 use blixard_core::cluster::directory::Directory;
+use blixard_core::model::Principal;
+use blixard_core::model::command::{Command, MembershipCommand, Outcome};
 use blixard_core::ports::consensus::{LinearizeError, ProposeError};
-use blixard_core::state_machine::command::{Command, MembershipCommand, Outcome};
-use blixard_core::state_machine::principal::Principal;
 use blixard_pki::{PeerIdentity, SigningRequest, Subject};
 use blixard_proto::v1::peer_service_server::PeerService;
 use blixard_proto::v1::propose_response::{Applied, OutcomeUnknown, Result as Proposed};
 use blixard_proto::v1::read_index_response::{NoQuorum, Result as Read};
-use blixard_proto::v1::{AnnounceRequest, AnnounceResponse};
-use blixard_proto::v1::{AuthorityRequest, AuthorityResponse, NotLeader, ProposeRequest, ProposeResponse};
-use blixard_proto::v1::{DirectoryRequest, DirectoryResponse, LeaderRequest, LeaderResponse};
-use blixard_proto::v1::{ReadIndexRequest, ReadIndexResponse, RenewRequest, RenewResponse};
-use blixard_proto::v1::{RotationRequest, RotationResponse};
+use blixard_proto::v1::{
+    AnnounceRequest, AnnounceResponse, AuthorityRequest, AuthorityResponse, DirectoryRequest,
+    DirectoryResponse, LeaderRequest, LeaderResponse, NotLeader, ProposeRequest, ProposeResponse,
+    ReadIndexRequest, ReadIndexResponse, RenewRequest, RenewResponse, RotationRequest, RotationResponse,
+};
 use blixard_proto::{decode_envelope, directory_to, node_address, node_name};
 use blixard_types::{CertificateSerial, NodeId};
 use tonic::{Request, Response, Status};

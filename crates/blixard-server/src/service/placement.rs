@@ -1,9 +1,8 @@
 //! `PlacementService`: rebalancing and preemption.
 
+use blixard_core::model::command::{Command, PlacementCommand};
+use blixard_core::model::{ClusterState, HealthStatus, Phase, Principal, Run};
 use blixard_core::scheduler::rebalance::plan::{self, Move, RebalancePlan};
-use blixard_core::state_machine::command::{Command, PlacementCommand};
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::{ClusterState, HealthStatus, Phase, Run};
 use blixard_proto::v1::placement_service_server::PlacementService;
 use blixard_proto::v1::{RebalanceRequest, RebalanceResponse, SetPreemptionRequest, SetPreemptionResponse};
 use blixard_proto::{preemption, rebalance_view};

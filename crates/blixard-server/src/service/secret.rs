@@ -2,11 +2,10 @@
 
 pub(super) mod peer;
 
-use blixard_core::access::TenantRole;
-use blixard_core::state_machine::command::{Command, Outcome, SecretCommand};
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::{ClusterState, KeyPurpose};
-use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_core::model::access::TenantRole;
+use blixard_core::model::command::{Command, Outcome, SecretCommand};
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{ClusterState, KeyPurpose, Principal};
 use blixard_proto::v1::secret_service_server::SecretService;
 use blixard_proto::v1::{
     DeleteSecretRequest, DeleteSecretResponse, HostKeyRequest, HostKeyResponse, ListSecretsRequest,

@@ -9,15 +9,15 @@ mod nodes;
 
 use std::collections::BTreeSet;
 
-use blixard_core::ports::nix::RootName;
-use blixard_core::state_machine::command::Command;
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::retention::forgettable;
-use blixard_core::state_machine::state::ClusterState;
-use blixard_core::store::gc_roots::{build_root, generation_root};
+use blixard_core::model::command::Command;
+use blixard_core::model::{ClusterState, Principal};
+use blixard_core::rules::retention::forgettable;
+use blixard_core::store::gc_roots::{RootName, build_root, generation_root};
 use blixard_proto::v1::store_service_server::StoreService;
-use blixard_proto::v1::{CollectGarbageRequest, CollectGarbageResponse, ForgottenGeneration};
-use blixard_proto::v1::{CollectStoreRequest, CollectStoreResponse};
+use blixard_proto::v1::{
+    CollectGarbageRequest, CollectGarbageResponse, CollectStoreRequest, CollectStoreResponse,
+    ForgottenGeneration,
+};
 use blixard_types::{GenerationNumber, VmId};
 use tonic::{Request, Response, Status};
 
@@ -141,10 +141,9 @@ fn roots_of(state: &ClusterState, old: &[(VmId, GenerationNumber)]) -> BTreeSet<
     let of = |(id, number): &(VmId, GenerationNumber)| {
         let vm = state.vms.get(id)?;
         let deployment = vm.generations.get(number)?.deployment;
-        let stays =
-            |(other, generation): (&GenerationNumber, &blixard_core::state_machine::state::Generation)| {
-                generation.deployment == deployment && !old.contains(&(id.clone(), *other))
-            };
+        let stays = |(other, generation): (&GenerationNumber, &blixard_core::model::Generation)| {
+            generation.deployment == deployment && !old.contains(&(id.clone(), *other))
+        };
         let shared = vm.generations.iter().any(stays);
         let build = (!shared).then(|| build_root(deployment, id));
         Some([Some(generation_root(id, *number)), build].into_iter().flatten().collect::<Vec<_>>())

@@ -2,14 +2,14 @@
 
 use std::cell::OnceCell;
 
-use blixard_core::access::TenantRole;
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::ports::UnixMillis;
+use blixard_core::model::access::TenantRole;
+use blixard_core::model::command::{Command, Outcome, TaskCommand};
+use blixard_core::model::rejection::{Rejection, TaskRejection};
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{ClusterState, TaskRun, TaskState, Vm};
 use blixard_core::scheduler::{self, SchedulePlan};
-use blixard_core::state_machine::apply::{Rejection, TaskRejection};
-use blixard_core::state_machine::command::{Command, Outcome, TaskCommand};
-use blixard_core::state_machine::state::{ClusterState, TaskRun, TaskState, Vm};
-use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_core::time::UnixMillis;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::task_service_server::TaskService;
 use blixard_proto::v1::{

@@ -1,7 +1,7 @@
 //! Rejects commands that some server's version does not support yet, because a server stops at an unknown command.
 
-use blixard_core::state_machine::state::{ClusterState, Role};
-use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{ClusterState, Role};
 use blixard_proto::hint::with_hint;
 use tonic::Status;
 
@@ -26,7 +26,7 @@ pub(crate) fn require(
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::state_machine::state::{Fence, Node};
+    use blixard_core::model::{Fence, Node};
     use blixard_proto::hint::hint_of;
     use blixard_types::NodeId;
 

@@ -8,21 +8,21 @@ mod test_hosts;
 
 use std::sync::Arc;
 
-use blixard_core::access::TenantRole;
+use blixard_core::model::access::TenantRole;
+use blixard_core::model::command::Command;
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{
+    ClusterState, Desired, EventKind, Files, HealthStatus, Phase, Restart, Run, Unplaced, Vm as VmState,
+};
 use blixard_core::scheduler;
 use blixard_core::scheduler::explain::explain;
-use blixard_core::state_machine::command::Command;
-use blixard_core::state_machine::state::{
-    ClusterState, Desired, Files, HealthStatus, Phase, Restart, Run, Unplaced,
-};
-use blixard_core::state_machine::state::{EventKind, Vm as VmState};
-use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::node_verdict::Verdict;
 use blixard_proto::v1::vm_service_server::VmService;
-use blixard_proto::v1::{DeleteVmRequest, DeleteVmResponse, ExplainVmRequest, ExplainVmResponse};
-use blixard_proto::v1::{GetVmRequest, ListVmsRequest, ListVmsResponse};
-use blixard_proto::v1::{LogLine, LogsRequest, RestartVmRequest, SetDesiredRequest, Vm};
+use blixard_proto::v1::{
+    DeleteVmRequest, DeleteVmResponse, ExplainVmRequest, ExplainVmResponse, GetVmRequest, ListVmsRequest,
+    ListVmsResponse, LogLine, LogsRequest, RestartVmRequest, SetDesiredRequest, Vm,
+};
 use blixard_proto::{explanation_view, vm_id, vm_view_at};
 use blixard_types::{NodeId, Revision, TenantName, VmId};
 use futures_util::StreamExt as _;
@@ -95,7 +95,7 @@ pub(crate) fn desired_action(request: &SetDesiredRequest) -> &'static str {
 }
 
 fn unknown(vm: &VmId) -> Status {
-    status::rejection(&blixard_core::state_machine::apply::Rejection::UnknownVm { vm: vm.clone() })
+    status::rejection(&blixard_core::model::rejection::Rejection::UnknownVm { vm: vm.clone() })
 }
 
 /// Converts a failure to read a VM's console. Passes on the host's own errors, and adds context to transport errors.

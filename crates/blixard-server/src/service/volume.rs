@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::access::TenantRole;
-use blixard_core::state_machine::apply::Rejection;
-use blixard_core::state_machine::command::{Command, VolumeCommand};
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::ClusterState;
+use blixard_core::model::access::TenantRole;
+use blixard_core::model::command::{Command, VolumeCommand};
+use blixard_core::model::rejection::Rejection;
+use blixard_core::model::{ClusterState, Principal};
 use blixard_proto::v1::volume_service_server::VolumeService;
-use blixard_proto::v1::{DeleteVolumeRequest, DeleteVolumeResponse, ForgetVolumesRequest};
-use blixard_proto::v1::{ForgetVolumesResponse, ForgottenVolume, ListVolumesRequest, ListVolumesResponse};
+use blixard_proto::v1::{
+    DeleteVolumeRequest, DeleteVolumeResponse, ForgetVolumesRequest, ForgetVolumesResponse, ForgottenVolume,
+    ListVolumesRequest, ListVolumesResponse,
+};
 use blixard_proto::{vm_id, volume_id, volume_view};
 use blixard_types::{Epoch, NodeId, TenantName, VmId, VolumeId, VolumeName};
 use tonic::{Request, Response, Status};

@@ -1,6 +1,6 @@
 //! The gRPC codes and hints for rejected rollouts and rollbacks.
 
-use blixard_core::state_machine::apply::RolloutRejection;
+use blixard_core::model::rejection::RolloutRejection;
 use blixard_proto::hint::with_hint;
 use tonic::{Code, Status};
 

@@ -1,6 +1,6 @@
 //! Statuses and hints for the rejections of secrets and key rotations.
 
-use blixard_core::state_machine::apply::SecretRejection;
+use blixard_core::model::rejection::SecretRejection;
 use blixard_proto::hint::with_hint;
 use tonic::Status;
 

@@ -2,8 +2,8 @@
 //!
 //! Format: <https://systemd.io/JOURNAL_EXPORT_FORMATS/#journal-json-format>.
 
-use blixard_core::ports::UnixMillis;
 use blixard_core::ports::journal::LogLine;
+use blixard_core::time::UnixMillis;
 use blixard_types::unit::RunUnitName;
 use serde::Deserialize;
 

@@ -87,6 +87,6 @@ async fn missing_program_fails_immediately() {
 
 #[test]
 fn since_is_passed_with_millisecond_precision() {
-    let query = LogQuery { since: Some(blixard_core::ports::UnixMillis(1_700_000_000_050)), ..ALL };
+    let query = LogQuery { since: Some(blixard_core::time::UnixMillis(1_700_000_000_050)), ..ALL };
     assert!(arguments(&unit(), query).contains(&"--since=@1700000000.050".to_owned()));
 }

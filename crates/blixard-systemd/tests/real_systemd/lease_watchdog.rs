@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use blixard_core::ports::{BootMillis, Clock, RawMillis, UnixMillis};
+use blixard_core::ports::Clock;
+use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_fakes::lease_watchdog::contract;
 use blixard_systemd::SystemdWatchdog;
 

@@ -7,7 +7,7 @@
 //! Everything up to the format version is the same in all versions. The checksum covers the version, so that damage is
 //! never reported as a newer format.
 
-use blixard_core::ports::UnixMillis;
+use blixard_core::time::UnixMillis;
 use blixard_types::Sha256Hash;
 use serde::{Deserialize, Serialize};
 

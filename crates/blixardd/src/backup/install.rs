@@ -9,8 +9,8 @@ use std::io;
 use std::path::Path;
 
 use blixard_core::cluster::recovery::CannotRecover;
-use blixard_core::ports::UnixMillis;
 use blixard_core::ports::consensus::ReplicatedMachine as _;
+use blixard_core::time::UnixMillis;
 use blixard_pki::{Authority, ClusterKey, KeyFiles, NodeKey, Subject};
 use blixard_raft::{RaftNode, RaftOptions};
 use blixard_server::Replica;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use blixard_core::ports::UnixMillis;
-use blixard_core::state_machine::state::Identity;
+use blixard_core::model::Identity;
+use blixard_core::time::UnixMillis;
 use serde::{Deserialize, Serialize};
 
 use crate::file;

@@ -11,10 +11,11 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use blixard_core::cluster::recovery::{self, CannotRecover, Recovery};
+use blixard_core::model::command::{Command, Envelope, MembershipCommand};
+use blixard_core::model::{Departure, Role};
+use blixard_core::ports::Entropy as _;
 use blixard_core::ports::consensus::ReplicatedMachine as _;
-use blixard_core::ports::{Entropy as _, UnixMillis};
-use blixard_core::state_machine::command::{Command, Envelope, MembershipCommand};
-use blixard_core::state_machine::state::{Departure, Role};
+use blixard_core::time::UnixMillis;
 use blixard_pki::{Authority, ClusterKey, Root};
 use blixard_proto::encode_envelope;
 use blixard_raft::{ForceSingleVoterError, RaftNode, RaftOptions};

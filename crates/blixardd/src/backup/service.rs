@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use blixard_core::model::ClusterState;
 use blixard_core::ports::consensus::ReplicatedMachine as _;
-use blixard_core::state_machine::state::ClusterState;
 use blixard_pki::{Authority, ClusterKey};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::backup_service_server::BackupService;
@@ -75,7 +75,7 @@ pub(super) fn create(
     replica: &Replica,
     authority: Option<&Authority>,
     keys: &[ClusterKey],
-    created: blixard_core::ports::UnixMillis,
+    created: blixard_core::time::UnixMillis,
     recipients: &[String],
 ) -> Result<(BackupSummary, Vec<u8>), Status> {
     let state = replica.checkpoint()();

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use age::secrecy::ExposeSecret as _;
 use blixard_core::cluster::recovery::Recovery;
-use blixard_core::ports::UnixMillis;
-use blixard_core::state_machine::command::{Command, MembershipCommand, SecretCommand};
-use blixard_core::state_machine::state::{ClusterState, PeerStatus, Role};
-use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
+use blixard_core::model::command::{Command, MembershipCommand, SecretCommand};
+use blixard_core::model::version::SUPPORTED_VERSIONS;
+use blixard_core::model::{ClusterState, PeerStatus, Role};
+use blixard_core::time::UnixMillis;
 use blixard_pki::{Authority, ClusterKey, KeyFiles};
 use blixard_raft::{RaftNode, RaftOptions};
 use blixard_server::{LocalUser, Replica};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use blixard_closure::{Downloads, Fetcher};
 use blixard_core::host::unit::HostLayout;
+use blixard_core::model::NodeFacts;
 use blixard_core::ports::{Clock, Entropy as _};
-use blixard_core::state_machine::state::NodeFacts;
 use blixard_host::guest::Guests;
 use blixard_host::network::ClusterNetwork;
 use blixard_host::probe::NetworkProbe;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use blixard_core::state_machine::state::{ClusterState, Role};
+use blixard_core::model::{ClusterState, Role};
 use blixard_pki::JoinToken;
 use blixard_raft::{RaftNode, RaftOptions};
 use blixard_server::Replica;
@@ -156,11 +156,11 @@ pub(super) fn addresses(config: &Config, member: Option<&NodeFile>, replica: &Ar
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::ports::UnixMillis;
+    use blixard_core::model::command::{Command, Envelope, MembershipCommand};
+    use blixard_core::model::version::SUPPORTED_VERSIONS;
+    use blixard_core::model::{Creation, Volume, VolumeDisposition};
     use blixard_core::ports::consensus::ReplicatedMachine as _;
-    use blixard_core::state_machine::command::{Command, Envelope, MembershipCommand};
-    use blixard_core::state_machine::state::{Creation, Volume, VolumeDisposition};
-    use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
+    use blixard_core::time::UnixMillis;
     use blixard_proto::encode_envelope;
     use blixard_types::{ClusterId, Epoch, LogPosition, NodeId, RequestId, VmId, VolumeName};
 

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use blixard_closure::{ClosureServer, FileSigner};
 use blixard_core::cluster::directory::Directory;
-use blixard_core::state_machine::state::Role;
+use blixard_core::model::Role;
 use blixard_nix::NixCli;
 use blixard_pki::KeyFiles;
 use blixard_raft::{NodeStopped, RaftNode};
 use blixard_server::roots::BuildsInFlight;
-use blixard_server::{AuditLog, Listener, Services, access_service, auto_gc};
-use blixard_server::{Builder, Forwarding, Keyring, LeaseManagerHandle, Replica, Server};
 use blixard_server::{
-    bootstrap, fetch_authority, leader, roots, run_certificate_renewal, services, store_service,
+    AuditLog, Builder, Forwarding, Keyring, LeaseManagerHandle, Listener, Replica, Server, Services,
+    access_service, auto_gc, bootstrap, fetch_authority, leader, roots, run_certificate_renewal, services,
+    store_service,
 };
 use blixard_systemd::Systemd;
 use blixard_types::NodeId;

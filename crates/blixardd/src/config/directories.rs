@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use blixard_core::state_machine::state::DirectoryUse;
+use blixard_core::model::DirectoryUse;
 use blixard_types::spec::is_plain_directory;
 use serde::Deserialize;
 

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use blixard_core::fencing::timings::{RESTART_LEASE_MAX_MS, RESTART_LEASE_MS};
-use blixard_core::fencing::{LeaseTimings, Profile};
+use blixard_core::model::timings::{LeaseTimings, Profile, RESTART_LEASE_MAX_MS, RESTART_LEASE_MS};
 use blixard_peer::Keepalive;
 use blixard_raft::ElectionTiming;
 use serde::Deserialize;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use blixard_core::state_machine::state::GENERATIONS_KEPT;
+use blixard_core::model::GENERATIONS_KEPT;
 use serde::Deserialize;
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]

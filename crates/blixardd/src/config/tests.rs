@@ -1,4 +1,4 @@
-use blixard_core::fencing::Profile;
+use blixard_core::model::timings::Profile;
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use blixard_core::state_machine::state::Role;
+use blixard_core::model::Role;
 use blixard_types::NodeAddress;
 use blixard_web::PublicUrl;
 use serde::{Deserialize, Deserializer};

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use blixard_core::state_machine::state::Roles;
+use blixard_core::model::Roles;
 use blixard_pki::{
     Credentials, CredentialsError, FileError, JoinToken, JoiningError, KeyFiles, NodeKey, Root, RootError,
     joining_client,

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use blixard_core::fencing::assignment::trace::{ROOT_SPAN, TRACE_TARGET};
-use blixard_core::ports::{BootMillis, Clock, Entropy, UnixMillis};
+use blixard_core::ports::{Clock, Entropy};
+use blixard_core::time::{BootMillis, UnixMillis};
 use blixard_types::{DeploymentId, Sha256Hash};
 use opentelemetry::trace::{SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState};
 use opentelemetry::{InstrumentationScope, KeyValue, Value};

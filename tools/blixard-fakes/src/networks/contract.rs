@@ -1,7 +1,7 @@
 //! The contract of [`Networks`], for both the adapter and the fake.
 
 use anyhow::ensure;
-use blixard_core::ports::networks::{NetworkError, Networks, Tap};
+use blixard_core::ports::taps::{NetworkError, Networks, Tap};
 use blixard_types::VmId;
 
 /// Interfaces that must exist beforehand.

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, ensure};
 use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, FlakeEvaluator, LockedSource, NixProgress, NixStore,
-    ProgramError, ProgressSink, RootName, Selection, Sharing,
+    ProgramError, ProgressSink, Selection, Sharing,
 };
+use blixard_core::store::gc_roots::RootName;
 use blixard_types::StorePath;
 
 /// Fixtures that the implementation must provide.

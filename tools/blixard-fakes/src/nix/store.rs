@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use blixard_core::ports::nix::{BuildError, ClosureError, RootError, RootName, Sharing};
+use blixard_core::ports::nix::{BuildError, ClosureError, RootError, Sharing};
+use blixard_core::store::gc_roots::RootName;
 use blixard_types::{Manifest, PathRecord, STORE_DIR, Sha256Hash, StorePath};
 
 use super::{FakeVm, record};

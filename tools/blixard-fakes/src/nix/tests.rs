@@ -2,7 +2,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::nix::{BuildError, EvaluateError, FlakeEvaluator, NixStore, RootName, Selection};
+use blixard_core::ports::nix::{BuildError, EvaluateError, FlakeEvaluator, NixStore, Selection};
+use blixard_core::store::gc_roots::RootName;
 use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 

@@ -1,8 +1,8 @@
 //! Contract tests for every [`Volumes`], run against the fake and the real implementation.
 
 use anyhow::ensure;
+use blixard_core::model::Creation;
 use blixard_core::ports::volumes::{ImageOrigin, Import, VolumeError, VolumeImage, Volumes};
-use blixard_core::state_machine::state::Creation;
 use blixard_types::{Epoch, VmId};
 
 /// The content of a file.

@@ -1,10 +1,10 @@
 //! Imports into [`FakeVolumes`]. A disk's content is the text written at offset 0.
 
+use blixard_core::model::Creation;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{
     IMPORT_SUFFIX, ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage,
 };
-use blixard_core::state_machine::state::Creation;
 use blixard_types::{VmId, VolumeId, VolumeName};
 
 use super::contract::Content;

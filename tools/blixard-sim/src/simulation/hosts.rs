@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use blixard_core::state_machine::state::{ClusterState, Desired, HealthStatus, Phase, Run};
+use blixard_core::model::{ClusterState, Desired, HealthStatus, Phase, Run};
 
 use super::checks;
 use crate::budget::REPLICAS;

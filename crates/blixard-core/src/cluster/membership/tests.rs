@@ -1,7 +1,7 @@
 use super::*;
 use crate::fixture::{Cluster, register};
+use crate::model::command::{Command, MembershipCommand};
 use crate::ports::members::Member;
-use crate::state_machine::command::{Command, MembershipCommand};
 
 /// Servers with these IDs, each with an address, and node 9, which is only a host.
 fn cluster(servers: &[u64]) -> Cluster {

@@ -5,7 +5,7 @@ use blixard_types::spec::{OnPartition, Spec, VolumeKind};
 use super::*;
 use crate::fencing::assignment::{Intent, assignments_of};
 use crate::fixture::{Cluster, facts, place, register, report, running, session, spec, vm, volume};
-use crate::state_machine::state::{Departure, HealthStatus, Quarantine};
+use crate::model::{Departure, HealthStatus, Quarantine, Role};
 
 const NOW: UnixMillis = UnixMillis(1_767_225_660_000);
 

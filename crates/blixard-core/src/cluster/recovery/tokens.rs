@@ -5,10 +5,10 @@ use std::fmt;
 use blixard_types::Sha256Hash;
 use blixard_types::text::count;
 
-use crate::access::{AccessCommand, ApiToken, token_id};
-use crate::ports::UnixMillis;
-use crate::state_machine::command::Command;
-use crate::state_machine::state::ClusterState;
+use crate::model::ClusterState;
+use crate::model::access::{ApiToken, token_id};
+use crate::model::command::{AccessCommand, Command};
+use crate::time::UnixMillis;
 
 /// The API tokens of a recovered state that have not expired.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,9 +63,9 @@ mod tests {
     use blixard_types::NodeId;
 
     use super::*;
-    use crate::access::UserName;
     use crate::cluster::recovery::{Recovery, plan};
     use crate::fixture::Cluster;
+    use crate::model::access::UserName;
 
     /// Recovers a cluster with one valid and one expired token.
     fn recover(revoke: bool) -> (Recovery, Cluster) {

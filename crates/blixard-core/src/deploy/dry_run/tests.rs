@@ -5,7 +5,7 @@ use crate::fixture::{
     Cluster, SOURCE, SYSTEM, definition, delete, deploy, desired, place, report, running, spec, starting,
     store_path, vm,
 };
-use crate::state_machine::state::{Files, HealthStatus, SourceId};
+use crate::model::{Files, HealthStatus, SourceId};
 
 fn admitted(name: &str, runner: &str, spec: Spec) -> ValidatedVm {
     let (drv, out) = (store_path(&format!("{runner}.drv")), store_path(runner));
@@ -37,7 +37,7 @@ fn without(
         DryRunOptions {
             take_over: TakeOver::Refuse,
             removed,
-            rollout: &crate::state_machine::command::DeployRollout::default(),
+            rollout: &crate::model::command::DeployRollout::default(),
         },
         vms,
         UnixMillis(0),

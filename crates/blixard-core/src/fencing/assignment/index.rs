@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::{ClosureRef, NodeId, Revision, Sha256Hash, VmId};
 
-use crate::state_machine::state::{ClusterState, Subject};
+use crate::model::{ClusterState, Subject};
 
 /// An index from each host to the VMs that concern it, and from each Nix closure to the VMs that use it.
 #[derive(Debug, Default)]

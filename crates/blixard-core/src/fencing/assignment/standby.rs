@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use blixard_types::{ClosureRef, Epoch, GenerationNumber, NodeId};
 
 use super::{Index, RunIntent};
-use crate::state_machine::state::{ClusterState, Deletion, Vm};
+use crate::model::{ClusterState, Deletion, Vm};
 
 /// A standby copy: the Nix closure that a host keeps for a VM that runs elsewhere, so that the VM can fail over
 /// quickly.

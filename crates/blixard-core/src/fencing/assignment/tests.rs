@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::fixture::{Cluster, closure, delete, desired, failed, place, report, running, spec, starting, vm};
-use crate::state_machine::state::{Desired, HealthStatus, VmReport};
+use crate::model::{Desired, HealthStatus, VmReport};
 
 fn run(generation: u64, runner: &str, memory_mib: u64) -> Intent {
     Intent::Run(Box::new(RunIntent {
@@ -166,7 +166,7 @@ fn index_rebuilds_after_events_expire() {
     let mut index = Index::of(&cluster.state);
     cluster.deploy("web", "a", spec(100));
     cluster.ok(place("web", 1, 1));
-    for _ in 0..crate::state_machine::state::EVENTS_KEPT {
+    for _ in 0..crate::model::EVENTS_KEPT {
         cluster.ok(desired("web", Desired::Stopped));
         cluster.ok(desired("web", Desired::Running));
     }

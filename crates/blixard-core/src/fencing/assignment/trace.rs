@@ -4,7 +4,7 @@
 
 use blixard_types::{DeploymentId, VmId};
 
-use crate::state_machine::state::{ClusterState, DeploymentKind, StepPhase};
+use crate::model::{ClusterState, DeploymentKind, StepPhase};
 
 /// The `tracing` target of the spans that the daemon exports. The field `deployment` is the trace ID, `name` replaces
 /// the span's name, a non-empty `error` marks a failure, and `discard` drops the span. Other fields become attributes.
@@ -38,8 +38,8 @@ mod tests {
     use super::*;
     use crate::fencing::assignment::assignments_of;
     use crate::fixture::{Cluster, place, report, running, spec, vm};
-    use crate::state_machine::command::{Command, RolloutCommand};
-    use crate::state_machine::state::{HealthStatus, VmReport};
+    use crate::model::command::{Command, RolloutCommand};
+    use crate::model::{HealthStatus, VmReport};
 
     fn traced(cluster: &Cluster) -> Option<DeploymentId> {
         assignments_of(&cluster.state, NodeId(1)).deployments.get(&vm("web")).copied()

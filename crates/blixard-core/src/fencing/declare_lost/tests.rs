@@ -2,8 +2,8 @@ use blixard_types::spec::OnPartition;
 
 use super::*;
 use crate::fixture::{Cluster, lost, place, spec, vm};
-use crate::state_machine::command::{Command, FenceCommand};
-use crate::state_machine::state::Eligibility;
+use crate::model::Eligibility;
+use crate::model::command::{Command, FenceCommand};
 
 fn said(cluster: &Cluster, node: u64, answers: Reachability) -> Vec<String> {
     let all = objections(&cluster.state, NodeId(node), answers);

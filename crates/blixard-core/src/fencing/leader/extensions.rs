@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use blixard_types::{NodeId, Revision};
 
-use crate::ports::BootMillis;
-use crate::state_machine::state::{ClusterState, LeaseExtension};
+use crate::model::{ClusterState, LeaseExtension};
+use crate::time::BootMillis;
 
 /// The longer leases for stopping daemons that this leader has seen since its election, by host.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

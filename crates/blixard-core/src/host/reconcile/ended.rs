@@ -2,8 +2,9 @@
 
 use blixard_types::{Epoch, GenerationNumber};
 
-use crate::host::kill::TOLD_TO_STOP;
-use crate::state_machine::state::VmReport;
+use crate::host::reconcile::StopCause;
+use crate::model::VmReport;
+use crate::model::exit::{STOPPED_ON_REQUEST, kill_report};
 
 /// A run of a VM that has ended on this host. None of its processes is left.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +43,7 @@ impl Ended {
     }
 
     fn told(epoch: Epoch, reason: &str) -> Self {
-        Self { epoch, generation: TOLD_TO_STOP, exit: Exit::Failed, reason: reason.to_owned() }
+        Self { epoch, generation: STOPPED_ON_REQUEST, exit: Exit::Failed, reason: reason.to_owned() }
     }
 
     /// Creates the record of a VM run that failed.
@@ -66,12 +67,12 @@ impl Ended {
     /// Whether the VM's run was stopped by the servers or by the expiry of the host's lease.
     #[must_use]
     pub fn was_told(&self) -> bool {
-        self.generation == TOLD_TO_STOP
+        self.generation == STOPPED_ON_REQUEST
     }
 
     pub(super) fn final_report(&self) -> VmReport {
         match self.exit {
-            Exit::Killed => VmReport::Failed { generation: TOLD_TO_STOP, reason: self.reason.clone() },
+            Exit::Killed => VmReport::Failed { generation: STOPPED_ON_REQUEST, reason: self.reason.clone() },
             _ if self.was_told() => VmReport::Stopped,
             Exit::Succeeded => VmReport::Succeeded { generation: self.generation },
             Exit::Failed | Exit::Unhealthy => {
@@ -80,6 +81,19 @@ impl Ended {
             Exit::HostFailed => {
                 VmReport::HostFailed { generation: self.generation, reason: self.reason.clone() }
             }
+        }
+    }
+}
+
+impl StopCause {
+    /// Returns this stop cause, marked as a kill because the guest did not shut down on request.
+    #[must_use]
+    pub fn killed(self, cause: &str) -> Self {
+        match self {
+            Self::Ended(ended) if ended.was_told() => {
+                Self::Ended(Ended { exit: Exit::Killed, reason: kill_report(cause), ..ended })
+            }
+            other => other,
         }
     }
 }

@@ -5,9 +5,9 @@ use blixard_types::spec::VmKind;
 
 use super::{ActiveSpell, Checks, Ended, Exit, Started, Step, StopCause, VmMemory, stop};
 use crate::fencing::assignment::RunIntent;
-use crate::ports::BootMillis;
+use crate::model::{HealthStatus, VmReport};
 use crate::ports::units::{ObservedUnit, UnitState};
-use crate::state_machine::state::{HealthStatus, VmReport};
+use crate::time::BootMillis;
 
 /// The result of evaluating a running VM's health.
 pub(super) enum Health {

@@ -3,8 +3,8 @@
 //! Each change between healthy and unhealthy is an entry in the Raft log, and the guest controls the results. So the
 //! reason is frozen while the VM is unhealthy, and each relapse doubles the run of successes that a recovery needs.
 
-use crate::ports::BootMillis;
-use crate::state_machine::state::{HealthStatus, cut_reason};
+use crate::model::{HealthStatus, cut_reason};
+use crate::time::BootMillis;
 
 /// Pause between rounds until the first success. It is short, because `deploy` waits for that success.
 const STARTUP_INTERVAL_MS: u64 = 1000;

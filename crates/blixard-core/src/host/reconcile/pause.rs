@@ -3,9 +3,9 @@
 //! A pause is reported as ill health with a reason of a fixed form, which the servers of every release accept.
 
 use super::{Checks, Started, VmMemory, Work};
-use crate::ports::BootMillis;
+use crate::model::HealthStatus;
 use crate::ports::hypervisor::Pause;
-use crate::state_machine::state::HealthStatus;
+use crate::time::BootMillis;
 
 const PREFIX: &str = "paused: ";
 

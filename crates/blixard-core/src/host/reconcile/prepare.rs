@@ -8,9 +8,9 @@ use blixard_types::{Epoch, GenerationNumber};
 
 use super::{Action, Step, StopCause, VmMemory, is_wanted, report, stop};
 use crate::fencing::assignment::{Assignment, RunIntent};
-use crate::ports::BootMillis;
+use crate::model::VmReport;
 use crate::ports::units::ObservedUnit;
-use crate::state_machine::state::VmReport;
+use crate::time::BootMillis;
 
 /// Delay before a failed prefetch of a VM's closure is retried. The fetch has already made several attempts.
 pub(super) const RETRY_AFTER_MS: u64 = 30_000;

@@ -7,9 +7,9 @@ use blixard_types::VmId;
 use super::prepare::RETRY_AFTER_MS;
 use super::{Action, HostPlan, Prepared, Step, VmMemory, Work, report};
 use crate::fencing::assignment::{AssignmentSet, StandbyCopy, WantedClosure};
-use crate::ports::BootMillis;
+use crate::model::VmReport;
 use crate::ports::units::ObservedUnit;
-use crate::state_machine::state::VmReport;
+use crate::time::BootMillis;
 
 /// Maximum number of closures that a host prefetches at once for failover. With only one, a slow peer would block all
 /// others.

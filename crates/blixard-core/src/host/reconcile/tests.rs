@@ -13,7 +13,7 @@ mod volumes;
 
 use super::*;
 use crate::fixture::{closure, failed, running, spec, starting, vm};
-use crate::state_machine::state::HealthStatus;
+use crate::model::HealthStatus;
 
 /// An assignment to run this generation.
 fn run(epoch: u64, generation: u64) -> Assignment {

@@ -6,8 +6,8 @@ use blixard_types::{Epoch, GenerationNumber};
 
 use super::{Action, Ended, Step, StopCause, VmMemory, down, report};
 use crate::fencing::assignment::{Assignment, Intent, Unreadable};
+use crate::model::VmReport;
 use crate::ports::units::ObservedUnit;
-use crate::state_machine::state::VmReport;
 
 /// Whether the host lets a VM's operations in this placement (epoch) continue, because it cannot decode the VM's
 /// assignment.

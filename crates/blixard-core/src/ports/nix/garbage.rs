@@ -1,7 +1,8 @@
 //! Garbage collection and disk use of the local Nix store.
 
-use super::{NixCommandError, RootName};
+use super::NixCommandError;
 use crate::ports::BoxFuture;
+use crate::store::gc_roots::RootName;
 
 /// Store paths that no GC root reaches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -1,8 +1,8 @@
 //! Failed and aborted rollouts.
 
 use super::*;
-use crate::deploy::rollout::{Stage, stages};
-use crate::state_machine::state::Failure;
+use crate::deploy::progress::{Stage, stages};
+use crate::model::Failure;
 
 fn failure(world: &World, number: u64) -> String {
     world.cluster.state.rollouts.deployments[&number].failure.as_ref().map(Failure::to_string).unwrap()

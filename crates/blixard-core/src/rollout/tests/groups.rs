@@ -1,8 +1,8 @@
 //! Scaling, the checks of `update.after`, and the budget that drains share.
 
 use super::*;
-use crate::state_machine::command::FenceCommand;
-use crate::state_machine::state::{DEPLOYMENTS_KEPT, Eligibility};
+use crate::model::command::FenceCommand;
+use crate::model::{DEPLOYMENTS_KEPT, Eligibility};
 
 fn refusal(world: &mut World, attributes: &[Attribute]) -> String {
     let before = (world.cluster.state.vms.clone(), world.cluster.state.rollouts.clone());

@@ -1,8 +1,7 @@
 //! `blixard rollback` and `blixard vm rollback`.
 
 use super::*;
-use crate::state_machine::principal::Principal;
-use crate::state_machine::state::NamedFlake;
+use crate::model::{NamedFlake, Principal};
 
 fn history(runners: &[&'static str]) -> World {
     let flake = |runner| [web(runner, |_| {}), plain("db", runner, &[])];

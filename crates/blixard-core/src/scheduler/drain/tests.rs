@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 
 use super::*;
 use crate::fixture::{Cluster, desired, failed, place, report, running, spec, vm};
+use crate::model::command::{Command, FenceCommand};
+use crate::model::{Desired, HealthStatus, VmReport};
 use crate::scheduler;
-use crate::state_machine::command::{Command, FenceCommand};
-use crate::state_machine::state::{Desired, HealthStatus, VmReport};
 
 fn eligibility(node: u64, eligibility: Eligibility) -> Command {
     Command::Fence(FenceCommand::SetEligibility { node: NodeId(node), eligibility })

@@ -9,8 +9,8 @@ use blixard_types::VmId;
 use blixard_types::network::AddressRange;
 
 use super::Planner;
+use crate::model::ClusterState;
 use crate::scheduler::requirements::Rules;
-use crate::state_machine::state::ClusterState;
 
 impl Planner {
     /// The cluster's range, if the VM needs an address from it and none is left after the planned placements.

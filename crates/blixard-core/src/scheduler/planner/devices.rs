@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use blixard_types::{NodeId, VmId};
 
 use super::{Known, Planner};
+use crate::model::NoDevice;
 use crate::scheduler::requirements::VmRequirements;
-use crate::state_machine::state::NoDevice;
 
 /// Checks that no VM on the host holds a required device. Few VMs need devices, so there is no index.
 pub(super) fn are_free(

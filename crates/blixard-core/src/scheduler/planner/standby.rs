@@ -11,12 +11,12 @@ use std::ops::Bound::{Excluded, Unbounded};
 use blixard_types::{Epoch, NodeId, VmId};
 
 use super::{Planner, score};
+use crate::model::version::StateMachineVersion;
+use crate::model::{ClosureThere, ClusterState, Phase, Run, Vm};
 use crate::scheduler::choose::{Rank, comes_close};
 use crate::scheduler::filter;
 use crate::scheduler::requirements::VmRequirements;
 use crate::scheduler::standby::spare;
-use crate::state_machine::state::{ClosureThere, ClusterState, Phase, Run, Vm};
-use crate::state_machine::version::StateMachineVersion;
 
 /// Number of eligible hosts that are compared when choosing a VM's standby host.
 const CANDIDATES: usize = 16;

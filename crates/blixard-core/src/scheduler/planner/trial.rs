@@ -6,12 +6,12 @@ use std::sync::Arc;
 use blixard_types::{NodeId, VmId};
 
 use super::Planner;
-use crate::scheduler::WaitingOn;
+use crate::model::pending::WaitingOn;
+use crate::model::{ClusterState, Usage};
 use crate::scheduler::affinity::AffinityIndex;
 use crate::scheduler::filter::Gate;
 use crate::scheduler::rebalance::plan::{Share, leaving};
 use crate::scheduler::requirements::VmRequirements;
-use crate::state_machine::state::{ClusterState, Usage};
 
 impl Planner {
     pub(in crate::scheduler) fn affinity_index(&self) -> &AffinityIndex {

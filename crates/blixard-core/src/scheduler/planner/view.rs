@@ -6,9 +6,9 @@ use std::sync::Arc;
 use blixard_types::{NodeId, VmId};
 
 use super::{Known, Planner, rank};
+use crate::model::{ClusterState, Generation, Subject, Vm};
 use crate::scheduler::requirements::VmRequirements;
 use crate::scheduler::{filter, volumes};
-use crate::state_machine::state::{ClusterState, Generation, Subject, Vm};
 
 impl Planner {
     /// Updates the planner's cached view from the cluster events since the last call.

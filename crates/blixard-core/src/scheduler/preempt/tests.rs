@@ -5,10 +5,10 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::fixture::{Cluster, place, report, running, spec, vm};
+use crate::model::command::{Command, PlacementCommand};
+use crate::model::rejection::Rejection;
+use crate::model::{Desired, HealthStatus, VmReport};
 use crate::scheduler;
-use crate::state_machine::apply::Rejection;
-use crate::state_machine::command::{Command, PlacementCommand};
-use crate::state_machine::state::{Desired, HealthStatus, VmReport};
 
 fn preemption(preemption: Preemption) -> Command {
     Command::Placement(PlacementCommand::SetPreemption { preemption })

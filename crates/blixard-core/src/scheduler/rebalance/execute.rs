@@ -10,30 +10,11 @@
 //! A VM leaves once its destination has its closure. Each move names the epoch that it ends. A move is skipped if its
 //! VM has been placed again, should no longer run, or has no other eligible host.
 
-use std::collections::{BTreeSet, VecDeque};
-
 use blixard_types::{Epoch, VmId};
-use serde::{Deserialize, Serialize};
 
+use crate::model::{Budgets, ClusterState, Phase, Run};
 use crate::scheduler::standby::moves::Destination;
 use crate::scheduler::{Planner, StandbyChange};
-use crate::state_machine::state::{Budgets, ClusterState, Phase, Run};
-
-/// Maximum number of moves in one rebalance, so that they fit into one command.
-pub const MOVES_MAX: usize = 256;
-
-/// A rebalance in progress, which moves VMs to even out the load of the hosts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Rebalancing {
-    /// Maximum number of VMs that move at the same time.
-    pub max_parallel: u32,
-    /// The VMs that the rebalance has yet to move, in order.
-    pub moves: VecDeque<(VmId, Epoch)>,
-    /// The VMs that the rebalance has started to move.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub moved: BTreeSet<VmId>,
-}
 
 /// The next step of a rebalance, which moves VMs between hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]

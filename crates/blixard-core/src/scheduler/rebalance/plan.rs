@@ -16,12 +16,11 @@ use std::fmt;
 use blixard_types::spec::Strategy;
 use blixard_types::{Epoch, NodeId, VmId};
 
+use crate::model::pending::RefusalReason;
+use crate::model::{ClusterState, Eligibility, HealthStatus, MOVES_MAX, Phase, Run, Vm};
 use crate::scheduler::filter::{self, Gate};
 use crate::scheduler::planner::Planner;
-use crate::scheduler::reason::RefusalReason;
-use crate::scheduler::rebalance::execute::MOVES_MAX;
 use crate::scheduler::score;
-use crate::state_machine::state::{ClusterState, Eligibility, HealthStatus, Phase, Run, Vm};
 
 /// The minimum by which a VM's move must lower the utilisation of the fuller host to justify a guest restart.
 pub const GAIN: Share = Share(50);

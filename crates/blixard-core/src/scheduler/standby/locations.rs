@@ -2,7 +2,7 @@
 
 use blixard_types::{NodeId, VmId};
 
-use crate::state_machine::state::{ClusterState, HealthStatus, Phase, Presence, Run, Unplaced, Vm};
+use crate::model::{ClusterState, HealthStatus, Phase, Presence, Run, Unplaced, Vm};
 
 /// The nodes that have the closure of a VM's target generation.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

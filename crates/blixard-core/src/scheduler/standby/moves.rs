@@ -6,8 +6,8 @@
 
 use blixard_types::{NodeId, VmId};
 
+use crate::model::{ClosureThere, Vm};
 use crate::scheduler::StandbyChange;
-use crate::state_machine::state::{ClosureThere, Vm};
 
 /// Whether the destination of a move has the VM's closure.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,8 +43,8 @@ mod tests {
 
     use super::*;
     use crate::fixture::{Cluster, place, report, running, spec, vm};
-    use crate::state_machine::command::{Command, FenceCommand};
-    use crate::state_machine::state::HealthStatus;
+    use crate::model::HealthStatus;
+    use crate::model::command::{Command, FenceCommand};
 
     #[test]
     fn prefetch_uses_running_epoch_after_recovery() {

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use blixard_types::{NodeId, VmId};
 
 use super::locations::holders;
-use crate::state_machine::state::{ClusterState, Deletion, Desired, Eligibility, Node, Presence, Role, Vm};
-use crate::state_machine::version::StateMachineVersion;
+use crate::model::version::StateMachineVersion;
+use crate::model::{ClusterState, Deletion, Desired, Eligibility, Node, Presence, Role, Vm};
 
 /// Whether a node is up, and is not expected to go down.
 fn stays(node: &Node) -> bool {

@@ -7,9 +7,9 @@ use super::shown;
 use crate::fixture::{
     Cluster, definition, deploy, discard, facts, failed, place, register, report, running, session, spec, vm,
 };
-use crate::state_machine::command::{Command, NetworkCommand};
-use crate::state_machine::state::{HealthStatus, Role};
-use crate::state_machine::version::StateMachineVersion;
+use crate::model::command::{Command, NetworkCommand};
+use crate::model::version::StateMachineVersion;
+use crate::model::{HealthStatus, Role};
 
 /// A cluster that was upgraded to version 5, so its network is disabled. The hosts have this much memory.
 fn upgraded(memory_mib: &[u64]) -> Cluster {

@@ -8,9 +8,9 @@ use super::super::explain::explain;
 use super::*;
 use crate::fencing::assignment::{AffectedHosts, Assignment, AssignmentSet, Index, Intent, assignments_of};
 use crate::fixture::vm;
-use crate::state_machine::command::{Command, FenceCommand};
-use crate::state_machine::state::{Eligibility, LeaderStamp};
-use crate::state_machine::version::SUPPORTED_VERSIONS;
+use crate::model::command::{Command, FenceCommand};
+use crate::model::version::SUPPORTED_VERSIONS;
+use crate::model::{Eligibility, LeaderStamp};
 
 const NODES: u64 = 4;
 const VMS: u64 = 8;
@@ -319,7 +319,7 @@ fn planner_rebuilds_after_events_expire() {
     let (mut cluster, mut planner) = (cluster(), Planner::default());
     cluster.deploy("web", "a", spec(100));
     planner.plan(&cluster.state, UnixMillis(0));
-    for _ in 0..crate::state_machine::state::EVENTS_KEPT {
+    for _ in 0..crate::model::EVENTS_KEPT {
         cluster.ok(desired("web", Desired::Stopped));
         cluster.ok(desired("web", Desired::Running));
     }

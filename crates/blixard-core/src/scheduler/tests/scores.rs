@@ -3,14 +3,14 @@
 use std::fmt::Write as _;
 
 use blixard_types::spec::{
-    Constraint, ConstraintOperator, Hypervisor, LABEL_NODE, LABEL_VM, ShareProtocol, Strategy, Volume,
+    Constraint, ConstraintOperator, Hypervisor, LABEL_NODE, LABEL_VM, ShareProtocol, Spec, Strategy, Volume,
+    VolumeKind,
 };
-use blixard_types::spec::{Spec, VolumeKind};
 
 use super::super::explain::explain;
 use super::*;
 use crate::fixture::{deploy_replicas, share, vm};
-use crate::state_machine::state::{DirectoryUse, HostPolicy, NodeFacts, SharedStorage, Sharing};
+use crate::model::{DirectoryUse, HostPolicy, NodeFacts, SharedStorage, Sharing};
 
 /// Hosts with these facts, numbered from 1.
 fn hosts(of: impl IntoIterator<Item = NodeFacts>) -> Cluster {

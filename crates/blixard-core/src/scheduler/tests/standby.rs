@@ -6,9 +6,9 @@ use blixard_types::spec::{OnPartition, Placement, VmKind, VolumeKind};
 use super::super::explain::explain;
 use super::*;
 use crate::fixture::{back, copied, lost, standby, vm, volume};
+use crate::model::command::{Command, FenceCommand};
+use crate::model::{ClosureThere, Eligibility};
 use crate::scheduler::standby::spare::sole_copies;
-use crate::state_machine::command::{Command, FenceCommand};
-use crate::state_machine::state::{ClosureThere, Eligibility};
 
 /// `hosts` hosts of 1000 MiB, each running `vms` VMs of 100 MiB.
 fn cluster(hosts: u64, vms: u64) -> Cluster {

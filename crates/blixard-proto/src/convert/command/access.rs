@@ -1,7 +1,7 @@
 //! Converts the commands for the policy and for API tokens.
 
-use blixard_core::access::{AccessCommand, Policy, UserName};
-use blixard_core::state_machine::command::Command;
+use blixard_core::model::access::{Policy, UserName};
+use blixard_core::model::command::{AccessCommand, Command};
 
 use crate::convert::{ConvertError, hash, hash_bytes};
 use crate::v1::envelope;

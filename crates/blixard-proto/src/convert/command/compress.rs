@@ -50,8 +50,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<v1::Envelope, ConvertError> {
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::ports::UnixMillis;
-    use blixard_core::state_machine::command::{Command, Envelope};
+    use blixard_core::model::command::{Command, Envelope};
+    use blixard_core::time::UnixMillis;
     use blixard_types::RequestId;
 
     use super::*;

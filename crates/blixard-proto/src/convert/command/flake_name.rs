@@ -1,6 +1,6 @@
 //! Converts a flake's name and commit to and from their form in the Raft log.
 
-use blixard_core::state_machine::state::{FlakeCommit, FlakeName, NamedFlake};
+use blixard_core::model::{FlakeCommit, FlakeName, NamedFlake};
 
 use super::{ConvertError, envelope};
 

@@ -1,6 +1,6 @@
 //! Encodes the rollout commands and a deployment's rollout settings for the Raft log. Like specs, they are JSON.
 
-use blixard_core::state_machine::command::{DeployRollout, RolloutCommand};
+use blixard_core::model::command::{DeployRollout, RolloutCommand};
 
 use crate::ConvertError;
 

@@ -2,15 +2,14 @@
 
 mod size;
 
-use blixard_core::state_machine::command::RotationReport;
-use blixard_core::state_machine::command::{
+use blixard_core::model::command::{
     AdmitNode, Control, DeployRollout, FenceCommand, MembershipCommand, PlacementCommand, RolloutCommand,
-    VolumeCommand,
+    RotationReport, VolumeCommand,
 };
-use blixard_core::state_machine::state::{
-    Desired, DirectoryUse, Files, HealthStatus, NodeFacts, Preemption, Role, SharedStorage, Sharing,
+use blixard_core::model::{
+    Desired, DirectoryUse, Files, HealthStatus, HostPolicy, NodeFacts, Preemption, Role, SharedStorage,
+    Sharing, VmReport,
 };
-use blixard_core::state_machine::state::{HostPolicy, VmReport};
 use blixard_types::spec::{Check, Hypervisor, OnPartition, Rollout};
 use blixard_types::{CertificateSerial, ClosureRef, GenerationNumber, Sha256Hash, Spec, StorePath, VmId};
 

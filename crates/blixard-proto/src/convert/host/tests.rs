@@ -1,7 +1,7 @@
 //! Round-trip tests for heartbeats, grants and reports.
 
-use blixard_core::state_machine::state::{HealthStatus, HostPolicy, SharedStorage};
-use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
+use blixard_core::model::version::SUPPORTED_VERSIONS;
+use blixard_core::model::{HealthStatus, HostPolicy, SharedStorage};
 use blixard_types::{ClosureRef, Sha256Hash, Spec};
 use prost::Message;
 

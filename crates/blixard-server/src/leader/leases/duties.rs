@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use blixard_core::fencing::LeaseTimings;
+use blixard_core::model::LeaderStamp;
+use blixard_core::model::command::{Command, FenceCommand};
+use blixard_core::model::timings::LeaseTimings;
 use blixard_core::ports::consensus::ProposeError;
-use blixard_core::state_machine::command::{Command, FenceCommand};
-use blixard_core::state_machine::state::LeaderStamp;
 use blixard_types::NodeId;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;

@@ -4,9 +4,9 @@ pub(crate) mod bench;
 
 use std::sync::Arc;
 
-use blixard_core::fencing::Profile;
-use blixard_core::state_machine::command::{Command, FenceCommand};
-use blixard_core::state_machine::state::{Presence, Role};
+use blixard_core::model::command::{Command, FenceCommand};
+use blixard_core::model::timings::Profile;
+use blixard_core::model::{Presence, Role};
 use blixard_types::NodeId;
 
 use super::*;

@@ -9,19 +9,18 @@ mod version_10;
 mod version_8;
 mod version_9;
 
-use blixard_core::access::{AccessCommand, Policy};
-use blixard_core::state_machine::command::SecretCommand;
+use blixard_core::model::access::Policy;
+use blixard_core::model::command::{AccessCommand, SecretCommand};
 use std::fmt::Write as _;
 
-use blixard_core::fencing::Profile;
-use blixard_core::state_machine::command::{
+use blixard_core::model::command::{
     AdmitNode, CacheEvaluation, Deploy, DeployRollout, FenceCommand, MembershipCommand, NetworkCommand,
     PlacementCommand, TakeOver, VmDefinition, VolumeCommand,
 };
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::{
+use blixard_core::model::timings::Profile;
+use blixard_core::model::{
     CachedVm, Desired, Eligibility, EvaluationKey, FlakeCommit, HealthStatus, HostPolicy, LeaderStamp,
-    NamedFlake, NodeFacts, Preemption, Role, VmReport,
+    NamedFlake, NodeFacts, Preemption, Principal, Role, VmReport,
 };
 use blixard_types::spec::{Identity, Network, OnPartition, Port, Protocol, VmKind, Volume, VolumeKind};
 use blixard_types::{

@@ -1,6 +1,6 @@
 //! Tests binaries whose state machine versions differ from the cluster's, and logs that predate versioning.
 
-use blixard_core::state_machine::state::Role;
+use blixard_core::model::Role;
 use blixard_types::{NodeId, Sha256Hash};
 
 use super::*;

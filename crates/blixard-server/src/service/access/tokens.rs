@@ -1,10 +1,9 @@
 //! Creates, lists and revokes API tokens.
 
-use blixard_core::access::{ApiToken, UserName};
-use blixard_core::state_machine::command::{AccessCommand, Command};
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::{ClusterState, KeyPurpose, Role};
-use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_core::model::access::{ApiToken, UserName};
+use blixard_core::model::command::{AccessCommand, Command};
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{ClusterState, KeyPurpose, Principal, Role};
 use blixard_pki::{AccessToken, ApiTls, TokenSecret};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::{self, CreateApiTokenRequest, CreateApiTokenResponse};
@@ -157,7 +156,7 @@ fn view(hash: Sha256Hash, token: &ApiToken) -> v1::ApiToken {
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::state_machine::state::{Fence, Node};
+    use blixard_core::model::{Fence, Node};
 
     use super::*;
 

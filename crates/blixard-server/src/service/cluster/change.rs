@@ -3,17 +3,18 @@
 use std::time::Duration;
 
 use blixard_core::cluster::membership::obstacle;
-use blixard_core::state_machine::apply::MembershipRejection;
-use blixard_core::state_machine::command::{Command, MembershipCommand};
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::{ClusterState, Departure, Node, Role, Roles};
-use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_core::model::command::{Command, MembershipCommand};
+use blixard_core::model::rejection::MembershipRejection;
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{ClusterState, Departure, Node, Principal, Role, Roles};
 use blixard_pki::{JoinToken, KeyPin, TokenSecret};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::peer_service_client::PeerServiceClient;
-use blixard_proto::v1::{CreateTokenRequest, CreateTokenResponse, InitResponse, LeaderRequest};
-use blixard_proto::v1::{RemoveNodeRequest, RemoveNodeResponse, RenameNodeRequest, RenameNodeResponse};
+use blixard_proto::v1::{
+    CreateTokenRequest, CreateTokenResponse, InitResponse, LeaderRequest, RemoveNodeRequest,
+    RemoveNodeResponse, RenameNodeRequest, RenameNodeResponse,
+};
 use blixard_proto::{roles, roles_to};
 use blixard_types::{NodeAddress, NodeId, Sha256Hash};
 use futures_util::future::join_all;
@@ -276,7 +277,7 @@ fn addresses(state: &ClusterState, here: NodeId) -> Vec<NodeAddress> {
 mod tests {
     use std::sync::Arc;
 
-    use blixard_core::state_machine::state::Fence;
+    use blixard_core::model::Fence;
     use blixard_proto::v1::cluster_service_server::ClusterServiceServer;
     use futures_util::future::BoxFuture;
     use tokio::net::TcpListener;

@@ -1,16 +1,16 @@
 //! Operator requests that change a node's scheduling eligibility or declare it lost.
 
 use blixard_core::fencing::declare_lost::{Objection, Reachability, objections};
-use blixard_core::ports::UnixMillis;
+use blixard_core::model;
+use blixard_core::model::command::{Command, FenceCommand};
+use blixard_core::model::{ClusterState, Principal};
 use blixard_core::scheduler::drain;
 use blixard_core::scheduler::standby::spare::{SoleCopy, sole_copies};
-use blixard_core::state_machine::command::{Command, FenceCommand};
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state;
-use blixard_core::state_machine::state::ClusterState;
+use blixard_core::time::UnixMillis;
 use blixard_proto::hint::with_hint;
-use blixard_proto::v1::{DeclareLostRequest, DeclareLostResponse, StayingVm};
-use blixard_proto::v1::{NodeState, SetAdmissionRequest, SetAdmissionResponse};
+use blixard_proto::v1::{
+    DeclareLostRequest, DeclareLostResponse, NodeState, SetAdmissionRequest, SetAdmissionResponse, StayingVm,
+};
 use blixard_proto::{eligibility_from, node_state};
 use blixard_types::NodeId;
 use tonic::Status;
@@ -31,13 +31,13 @@ impl ClusterApi {
         let command = match eligibility {
             // The leader enforces the drain's deadline, so the deadline is sent as a duration and measured on the
             // leader's clock.
-            state::Eligibility::Draining { max_parallel, .. } => {
+            model::Eligibility::Draining { max_parallel, .. } => {
                 FenceCommand::Drain { node, max_parallel, within_ms: request.deadline_in_ms }
             }
             eligibility => FenceCommand::SetEligibility { node, eligibility },
         };
         self.server.ask_for(id, by, Command::Fence(command)).await?;
-        if matches!(eligibility, state::Eligibility::Draining { .. }) {
+        if matches!(eligibility, model::Eligibility::Draining { .. }) {
             self.server.wait(request.wait_ms, |state| is_drained(state, node)).await?;
         }
         let now = self.server.clock.wall();

@@ -1,9 +1,8 @@
 //! Starts a rotation of the certificate authority (CA), and reports its progress. The nodes advance it by themselves.
 
-use blixard_core::state_machine::apply::MembershipRejection;
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::{ClusterState, Node};
-use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_core::model::rejection::MembershipRejection;
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{ClusterState, Node, Principal};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::{RotateCaRequest, RotateCaResponse};
 use tonic::{Extensions, Status};

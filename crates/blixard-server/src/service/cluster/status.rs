@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use blixard_core::model::{ClusterState, HealthStatus, Phase, Preemption, Run};
 use blixard_core::ports::members::Member;
-use blixard_core::state_machine::state::{ClusterState, HealthStatus, Phase, Preemption, Run};
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::{MemberReport, MemberStatus, StatusRequest, StatusResponse, StorageUse};
 use blixard_types::{LogPosition, NodeId};

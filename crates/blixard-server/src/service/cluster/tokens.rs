@@ -1,10 +1,9 @@
 //! Lists and revokes join tokens.
 
-use blixard_core::ports::UnixMillis;
-use blixard_core::state_machine::command::{Command, MembershipCommand};
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::{ClusterState, Token};
-use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_core::model::command::{Command, MembershipCommand};
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{ClusterState, Principal, Token};
+use blixard_core::time::UnixMillis;
 use blixard_pki::JoinToken;
 use blixard_proto::hint::with_hint;
 use blixard_proto::roles_to;

@@ -1,7 +1,7 @@
 //! Streams events in order, starting after a revision. Events are part of the replicated state, so a watcher can resume
 //! on another server without gaps or duplicates.
 
-use blixard_core::state_machine::state::{ClusterState, Compacted};
+use blixard_core::model::{ClusterState, Compacted};
 use blixard_proto::event_view;
 use blixard_proto::v1::watch_response::Answer;
 use blixard_proto::v1::{Compacted as ShownCompacted, Event, WatchRequest, WatchResponse};
@@ -165,9 +165,9 @@ async fn send(
 
 #[cfg(test)]
 mod tests {
+    use blixard_core::model::command::{Command, FenceCommand};
+    use blixard_core::model::{EVENTS_KEPT, Eligibility};
     use blixard_core::ports::consensus::LinearizeError;
-    use blixard_core::state_machine::command::{Command, FenceCommand};
-    use blixard_core::state_machine::state::{EVENTS_KEPT, Eligibility};
     use blixard_types::NodeId;
     use futures_util::FutureExt as _;
 

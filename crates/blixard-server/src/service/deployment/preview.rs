@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use blixard_core::deploy::rollback::{self, Undone};
-use blixard_core::state_machine::apply::{Rejection, RolloutRejection};
-use blixard_core::state_machine::state::{ClusterState, Deployment};
+use blixard_core::model::rejection::{Rejection, RolloutRejection};
+use blixard_core::model::{ClusterState, Deployment};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::{DeploymentRecord, RollbackPreview};
 use blixard_types::RequestId;

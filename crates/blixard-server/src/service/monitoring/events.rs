@@ -1,6 +1,6 @@
 //! Searches the retained events.
 
-use blixard_core::state_machine::state::ClusterState;
+use blixard_core::model::ClusterState;
 use blixard_proto::v1::{Event, RecentEventsRequest, RecentEventsResponse};
 use blixard_proto::{event_view, vm_id};
 use tonic::Status;

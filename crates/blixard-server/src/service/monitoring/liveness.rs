@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_core::ports::BootMillis;
-use blixard_core::state_machine::state::{ClusterState, Presence, Role};
+use blixard_core::model::{ClusterState, Presence, Role};
+use blixard_core::time::BootMillis;
 use blixard_types::NodeId;
 
 /// A node is silent after this many missed heartbeats, but not before [`SILENT_AFTER_MIN_MS`].

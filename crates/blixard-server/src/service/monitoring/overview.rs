@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use blixard_core::state_machine::state::Node;
+use blixard_core::model::Node;
 use blixard_proto::v1::{
     NodeOverview, OverviewRequest, OverviewResponse, SearchVmsRequest, SearchVmsResponse, VmStatus,
 };

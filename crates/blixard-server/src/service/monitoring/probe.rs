@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::ports::BootMillis;
-use blixard_core::state_machine::state::Role;
+use blixard_core::model::Role;
+use blixard_core::time::BootMillis;
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::{ListNodesRequest, StatusRequest};
 use blixard_types::NodeId;

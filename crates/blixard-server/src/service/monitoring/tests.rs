@@ -3,14 +3,14 @@
 mod console;
 mod hosts;
 
-use blixard_core::access::Grants;
-use blixard_core::ports::UnixMillis;
-use blixard_core::scheduler;
-use blixard_core::state_machine::command::{Command, FenceCommand};
-use blixard_core::state_machine::state::{
+use blixard_core::model::access::Grants;
+use blixard_core::model::command::{Command, FenceCommand};
+use blixard_core::model::{
     Cause, ClusterState, DeploymentEnd, DeploymentResult, Desired, Failure, HealthStatus, Pause, Presence,
     VmReport,
 };
+use blixard_core::scheduler;
+use blixard_core::time::UnixMillis;
 use blixard_proto::v1::Problem;
 use blixard_types::{Epoch, GenerationNumber, Revision};
 use tonic::Code;

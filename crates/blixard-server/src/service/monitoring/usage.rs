@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use blixard_core::state_machine::apply::Rejection;
-use blixard_core::state_machine::state::Role;
+use blixard_core::model::Role;
+use blixard_core::model::rejection::Rejection;
 use blixard_proto::hint::with_hint;
 use blixard_proto::host_loads;
 use blixard_proto::v1::{

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use blixard_core::ports::UnixMillis;
+use blixard_core::model::pending::WaitingOn;
+use blixard_core::model::{ClusterState, Node, Presence, Role, Usage, Vm};
 use blixard_core::ports::consensus::RaftStatus;
-use blixard_core::scheduler::WaitingOn;
-use blixard_core::state_machine::state::{ClusterState, Node, Presence, Role, Usage, Vm};
+use blixard_core::time::UnixMillis;
 use blixard_proto::v1::{Allocation, Severity, VmStatus, VmSummary};
 use blixard_proto::{split_console, vm_status};
 use blixard_types::{NodeId, VmId};

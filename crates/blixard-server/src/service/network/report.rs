@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use blixard_core::network::report::{ENTRIES_MAX, NodeReport};
+use blixard_core::model::command::{Command, NetworkCommand};
+use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{NodeReport, REPORT_ENTRIES_MAX};
 use blixard_core::ports::host_network::HostNetworkError;
-use blixard_core::state_machine::command::{Command, NetworkCommand};
-use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_types::NodeId;
 use tonic::Status;
 
@@ -19,7 +19,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Proposes nothing if the state has this report already.
 pub(super) async fn record(server: &Server, node: NodeId, report: NodeReport) -> Result<(), Status> {
     if !report.is_within_limits() {
-        return Err(Status::invalid_argument(format!("report: a list has more than {ENTRIES_MAX} entries")));
+        return Err(Status::invalid_argument(format!(
+            "report: a list has more than {REPORT_ENTRIES_MAX} entries"
+        )));
     }
     let is_known = server.replica.read(|state| {
         version::require(state, StateMachineVersion::V10, "a report of a node's network")

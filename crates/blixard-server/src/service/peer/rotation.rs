@@ -3,9 +3,9 @@
 //! A certificate from the old CA proves little, because its key may be stolen. It is enough only to register a key and
 //! to receive a certificate for that key. Everything else, including the new CA key, needs the new certificate.
 
-use blixard_core::state_machine::command::{Command, MembershipCommand, RotationReport};
-use blixard_core::state_machine::principal::Principal;
-use blixard_core::state_machine::state::{self, PeerStatus, Rotation};
+use blixard_core::model;
+use blixard_core::model::command::{Command, MembershipCommand, RotationReport};
+use blixard_core::model::{PeerStatus, Principal, Rotation};
 use blixard_pki::{Authority, PeerIdentity, Root, SigningRequest, Subject};
 use blixard_proto::v1::{RotationPhase, RotationRequest, RotationResponse};
 use blixard_types::Sha256Hash;
@@ -37,11 +37,11 @@ pub(crate) async fn answer_rotation(
 }
 
 /// Converts a phase to its proto enum.
-pub(in crate::service) fn phase_to(phase: state::RotationPhase) -> RotationPhase {
+pub(in crate::service) fn phase_to(phase: model::RotationPhase) -> RotationPhase {
     match phase {
-        state::RotationPhase::Trust => RotationPhase::Trust,
-        state::RotationPhase::Issue => RotationPhase::Issue,
-        state::RotationPhase::Retire => RotationPhase::Retire,
+        model::RotationPhase::Trust => RotationPhase::Trust,
+        model::RotationPhase::Issue => RotationPhase::Issue,
+        model::RotationPhase::Retire => RotationPhase::Retire,
     }
 }
 
@@ -103,11 +103,11 @@ async fn record(
     let node = caller.node;
     let is_known = rotation.nodes.get(&node).is_some_and(|known| match report {
         RotationReport::Trusts { key, .. } => {
-            let needs_serial = rotation.phase == state::RotationPhase::Issue && known.serial.is_none();
+            let needs_serial = rotation.phase == model::RotationPhase::Issue && known.serial.is_none();
             known.disputed || (key == known.key && !needs_serial)
         }
-        RotationReport::Switched => known.completed >= state::RotationPhase::Issue,
-        RotationReport::Retired => known.completed >= state::RotationPhase::Retire,
+        RotationReport::Switched => known.completed >= model::RotationPhase::Issue,
+        RotationReport::Retired => known.completed >= model::RotationPhase::Retire,
     });
     // After a recovery, a phase may be complete although no report has ended it.
     let is_due = !rotation.exposed && server.replica.read(|state| state.rotation_waits_for().is_empty());
@@ -144,7 +144,7 @@ fn issue(
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::ports::UnixMillis;
+    use blixard_core::time::UnixMillis;
     use blixard_pki::{Credentials, NodeKey};
     use blixard_types::{CertificateSerial, ClusterId};
     use tonic::Code;

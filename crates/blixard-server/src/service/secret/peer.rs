@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use blixard_core::state_machine::apply::SecretRejection;
-use blixard_core::state_machine::state::{ClusterState, KeyPurpose, PeerStatus};
+use blixard_core::model::rejection::SecretRejection;
+use blixard_core::model::{ClusterState, KeyPurpose, PeerStatus};
 use blixard_pki::ClusterKey;
 use blixard_proto::v1::secret_peer_service_server::SecretPeerService;
 use blixard_proto::v1::{

@@ -1,6 +1,6 @@
 //! Which node may receive secrets and the cluster key, and how secrets affect VMs.
 
-use blixard_core::state_machine::state::Restart;
+use blixard_core::model::Restart;
 use blixard_types::{Epoch, GenerationNumber, NodeId, Sha256Hash, Spec, VmId};
 use tonic::{Code, Extensions};
 

@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::ports::nix::{Garbage, GarbageCollector, NixCommandError, NixStore, RootName};
+use blixard_core::ports::nix::{Garbage, GarbageCollector, NixCommandError, NixStore};
+use blixard_core::store::gc_roots::RootName;
 use blixard_proto::v1::store_service_server::{StoreService, StoreServiceServer};
-use blixard_proto::v1::{CollectGarbageRequest, CollectGarbageResponse};
-use blixard_proto::v1::{CollectStoreRequest, CollectStoreResponse};
+use blixard_proto::v1::{
+    CollectGarbageRequest, CollectGarbageResponse, CollectStoreRequest, CollectStoreResponse,
+};
 use blixard_types::NodeId;
 use tonic::{Request, Response, Status};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blixard_core::state_machine::state::Node;
+use blixard_core::model::Node;
 use blixard_proto::v1::store_service_client::StoreServiceClient;
 use blixard_proto::v1::{CollectStoreRequest, CollectStoreResponse, StoreGarbage};
 use blixard_types::NodeId;

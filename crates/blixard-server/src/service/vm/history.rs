@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::ready;
 use std::time::Duration;
 
-use blixard_core::state_machine::state::{ClusterState, EventKind, Presence, Role};
+use blixard_core::model::{ClusterState, EventKind, Presence, Role};
 use blixard_proto::v1::{LogLine, LogLineKind, LogsRequest};
 use blixard_types::{GenerationNumber, NodeId, VmId};
 use futures_util::future::join_all;

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use blixard_core::state_machine::state::{ClusterState, Files};
+use blixard_core::model::{ClusterState, Files};
 use blixard_proto::v1::StateDirRequest;
 use blixard_types::{NodeId, VmId};
 use futures_util::future::join_all;

@@ -4,8 +4,8 @@ mod second_release;
 
 use std::os::unix::fs::FileExt as _;
 
+use blixard_core::model::{ClusterState, Creation, Desired};
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes as _};
-use blixard_core::state_machine::state::{ClusterState, Creation, Desired};
 use blixard_linux::volume::DiskVolumes;
 use blixard_types::{Epoch, VmId, VolumeName};
 use tempfile::TempDir;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use blixard_core::state_machine::state::{ClusterState, PeerStatus, Role};
+use blixard_core::model::{ClusterState, PeerStatus, Role};
 use blixard_pki::{PeerGate, PeerIdentity, PeerRefusal};
 use blixard_server::{CallingNode, Replica};
 use tonic::{Request, Status};

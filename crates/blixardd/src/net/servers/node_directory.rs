@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use blixard_core::cluster::directory::{Directory, Listed};
-use blixard_core::state_machine::state::{PeerStatus, Role};
+use blixard_core::model::{PeerStatus, Role};
 use blixard_pki::{PeerGate, PeerIdentity, PeerRefusal};
 use blixard_proto::directory_to;
 use blixard_types::{NodeAddress, NodeId, NodeName};
@@ -182,7 +182,7 @@ fn step(step: &'static str, path: &Path) -> impl FnOnce(io::Error) -> NodeDirect
 mod tests {
     use std::fs;
 
-    use blixard_core::ports::UnixMillis;
+    use blixard_core::time::UnixMillis;
     use blixard_types::{CertificateSerial, ClusterId, Sha256Hash};
 
     use super::*;

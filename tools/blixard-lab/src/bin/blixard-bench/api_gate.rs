@@ -11,8 +11,8 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
-use blixard_core::access::Policy;
-use blixard_core::state_machine::command::{AccessCommand, Command};
+use blixard_core::model::access::Policy;
+use blixard_core::model::command::{AccessCommand, Command};
 use blixard_pki::{AccessToken, ApiTls, TokenSecret};
 use blixard_server::roots::BuildsInFlight;
 use blixard_server::{AuditLog, Gate, Listener, Server, services};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use blixard_core::access::Policy;
-use blixard_core::state_machine::command::{AccessCommand, Command};
+use blixard_core::model::access::Policy;
+use blixard_core::model::command::{AccessCommand, Command};
 use blixard_pki::{AccessToken, ApiTls, TokenSecret};
 use blixard_proto::v1::ListVmsRequest;
 use blixard_proto::v1::vm_service_client::VmServiceClient;

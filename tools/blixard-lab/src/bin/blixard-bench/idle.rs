@@ -10,19 +10,20 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
+use blixard_core::model::command::{Command, Deploy, DeployRollout, TakeOver, VmDefinition};
+use blixard_core::model::version::SUPPORTED_VERSIONS;
+use blixard_core::model::{ClusterState, Role};
 use blixard_core::ports::consensus::Consensus as _;
-use blixard_core::ports::{BootMillis, Clock, Entropy, RawMillis, UnixMillis};
-use blixard_core::state_machine::command::{Command, Deploy, DeployRollout, TakeOver, VmDefinition};
-use blixard_core::state_machine::state::{ClusterState, Role};
-use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
+use blixard_core::ports::{Clock, Entropy};
+use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_pki::KeyFiles;
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_raft::{Place, RaftNode, RaftOptions};
 use blixard_server::roots::BuildsInFlight;
 use blixard_server::{
-    CallingNode, ConsoleAccess, Disk, Keyring, LeaseManagerHandle, PeerChannels, Replica, Server,
+    CallingNode, ConsoleAccess, Disk, Keyring, LeaseManagerHandle, PeerChannels, Replica, Server, leader,
+    services,
 };
-use blixard_server::{leader, services};
 use blixard_types::{ClosureRef, ClusterId, DeploymentId, NodeId, Sha256Hash, Spec, StorePath};
 use clap::Args;
 use futures_util::future::BoxFuture;

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use blixard_core::model::command::{Command, NetworkCommand, PlacementCommand};
+use blixard_core::model::{ClusterState, Run};
 use blixard_core::network::map::MapVm;
-use blixard_core::state_machine::command::{Command, NetworkCommand, PlacementCommand};
-use blixard_core::state_machine::state::{ClusterState, Run};
 use blixard_server::Server;
 use blixard_types::network::TUNNEL_PORT;
 use blixard_types::spec::{Identity, Network};

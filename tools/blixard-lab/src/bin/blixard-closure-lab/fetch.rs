@@ -12,7 +12,7 @@ use blixard_closure::{
 };
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::closure::{ClosureFetcher as _, FetchProgress};
-use blixard_core::ports::nix::RootName;
+use blixard_core::store::gc_roots::RootName;
 use blixard_types::{ClosureRef, NodeId};
 use clap::Args;
 use tokio::sync::oneshot;

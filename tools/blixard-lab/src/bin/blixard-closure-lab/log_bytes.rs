@@ -1,10 +1,8 @@
 //! Measures the Raft log size of a deployed VM.
 
-use blixard_core::ports::UnixMillis;
-use blixard_core::state_machine::command::{
-    Command, Deploy, DeployRollout, Envelope, TakeOver, VmDefinition,
-};
-use blixard_core::state_machine::signature::BuilderSignature;
+use blixard_core::model::command::{Command, Deploy, DeployRollout, Envelope, TakeOver, VmDefinition};
+use blixard_core::model::signature::BuilderSignature;
+use blixard_core::time::UnixMillis;
 use blixard_proto::encode_envelope;
 use blixard_types::{
     DeploymentId, Manifest, NodeId, PathRecord, RequestId, Revision, Sha256Hash, Spec, StorePath,

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use blixard_core::ports::Clock;
 use blixard_core::ports::nix::NixStore;
 use blixard_core::ports::sandbox::Sandbox;
-use blixard_core::ports::{BootMillis, Clock, RawMillis, UnixMillis};
+use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_fakes::sandbox::ChildProcesses;
 use blixard_nix::{NixCli, NixCliOptions};
 use blixard_types::StorePath;

@@ -4,10 +4,10 @@ use blixard_types::spec::{OnPartition, Volume, VolumeKind};
 
 use super::*;
 use crate::fencing::assignment::{Intent, assignments_of};
-use crate::fencing::timings::RESTART_LEASE_MS;
-use crate::state_machine::command::{Outcome, VolumeCommand};
-use crate::state_machine::state::{NodeFacts, VmReport};
-use crate::state_machine::version::StateMachineVersion;
+use crate::model::command::{Outcome, VolumeCommand};
+use crate::model::timings::RESTART_LEASE_MS;
+use crate::model::version::StateMachineVersion;
+use crate::model::{NodeFacts, VmReport};
 
 fn pause(server: Option<u64>) -> Command {
     fence(FenceCommand::PauseFailover { server: server.map(NodeId) })

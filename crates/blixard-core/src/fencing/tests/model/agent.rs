@@ -13,9 +13,9 @@ use super::event::{Event, Message, Order, Outcome, Step};
 use super::machine::{Process, Watchdog};
 use crate::fencing::assignment::{AssignmentSet, Intent};
 use crate::fencing::grant::{Grant, GrantGate, Heartbeat, LeaseDeadline};
-use crate::ports::BootMillis;
-use crate::state_machine::command::Command;
-use crate::state_machine::state::{HealthStatus, VmReport};
+use crate::model::command::Command;
+use crate::model::{HealthStatus, VmReport};
+use crate::time::BootMillis;
 
 const AGENT_EVERY: u64 = SECOND / 5;
 const REPORT_AGAIN_AFTER: u64 = 2 * SECOND;

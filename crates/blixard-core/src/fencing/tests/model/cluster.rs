@@ -13,9 +13,9 @@ use super::outage::{Exceptions, PINNED};
 use super::raft::{Base, Disk, Raft};
 use super::rng::Rng;
 use crate::fixture::{Cluster, definition, deploy, register, session, spec, vm};
-use crate::ports::{BootMillis, UnixMillis};
-use crate::state_machine::command::{Command, Envelope};
-use crate::state_machine::state::{ClusterState, NodeFacts, Role};
+use crate::model::command::{Command, Envelope};
+use crate::model::{ClusterState, NodeFacts, Role};
+use crate::time::{BootMillis, UnixMillis};
 
 pub(super) const SECOND: u64 = 1_000_000;
 
@@ -387,10 +387,8 @@ impl Model {
                 .filter_map(|node| Some((node, self.machines[node].processes.get(id)?.epoch)))
                 .collect();
             let placed = match vm.run {
-                crate::state_machine::state::Run::Placed { node, epoch, .. } => {
-                    Some((node_index(node), epoch))
-                }
-                crate::state_machine::state::Run::Unplaced { .. } => None,
+                crate::model::Run::Placed { node, epoch, .. } => Some((node_index(node), epoch)),
+                crate::model::Run::Unplaced { .. } => None,
             };
             let right = if vm.wanted() { placed.is_some_and(|at| runs == [at]) } else { runs.is_empty() };
             if !right {

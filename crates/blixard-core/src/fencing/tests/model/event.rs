@@ -7,9 +7,9 @@ use blixard_types::{DaemonId, Epoch, NodeId, VmId};
 use super::raft::RaftMessage;
 use crate::fencing::assignment::AssignmentSet;
 use crate::fencing::grant::{Grant, Heartbeat, LeaseDeadline};
-use crate::ports::BootMillis;
-use crate::state_machine::command::Envelope;
-use crate::state_machine::state::LeaderStamp;
+use crate::model::LeaderStamp;
+use crate::model::command::Envelope;
+use crate::time::BootMillis;
 
 #[derive(Debug, Clone)]
 pub(super) enum Event {

@@ -8,10 +8,10 @@ use super::event::Event;
 use super::machine::MachineClock;
 use super::outage::Exceptions;
 use super::raft::{Base, Disk, Payload, Raft};
-use crate::fencing::Profile;
 use crate::fixture::{desired, register, restart};
-use crate::state_machine::command::{Command, FenceCommand};
-use crate::state_machine::state::{ClusterState, Desired, Fence, Role};
+use crate::model::command::{Command, FenceCommand};
+use crate::model::timings::Profile;
+use crate::model::{ClusterState, Desired, Fence, Role};
 
 /// The longest pause of a whole machine, for example by an outer hypervisor, that the timings tolerate. In
 /// microseconds: W − L − G of the fast profile, minus the clock error.

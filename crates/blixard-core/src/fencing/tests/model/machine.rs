@@ -7,7 +7,7 @@ use blixard_types::{Epoch, VmId};
 use super::agent::Agent;
 use super::raft::{Disk, Raft};
 use super::server::Leading;
-use crate::ports::BootMillis;
+use crate::time::BootMillis;
 
 /// The clock of one boot. True time is in microseconds.
 #[derive(Debug, Clone, Copy)]

@@ -8,9 +8,9 @@ use super::cluster::{MACHINES, Model, SECOND};
 use super::event::Step;
 use super::rng::Rng;
 use crate::fixture::{Cluster, facts, session, spec};
-use crate::state_machine::command::{Command, FenceCommand};
-use crate::state_machine::state::{ClusterState, Fence, NodeFacts};
-use crate::state_machine::version::StateMachineVersion;
+use crate::model::command::{Command, FenceCommand};
+use crate::model::version::StateMachineVersion;
+use crate::model::{ClusterState, Fence, NodeFacts};
 
 /// A VM with `onPartition = "auto"`. It has no volume here, so that only the lease rules keep it on one host.
 pub(super) const PINNED: &str = "pinned";

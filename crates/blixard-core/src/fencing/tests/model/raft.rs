@@ -5,8 +5,8 @@ use std::rc::Rc;
 
 use blixard_types::LogPosition;
 
-use crate::state_machine::command::Envelope;
-use crate::state_machine::state::ClusterState;
+use crate::model::ClusterState;
+use crate::model::command::Envelope;
 
 #[derive(Debug, Clone)]
 pub(super) enum Payload {

@@ -13,10 +13,10 @@ use super::raft::{Output, Payload, Raft, RaftMessage};
 use crate::fencing::assignment::{AssignmentSet, assignments_of};
 use crate::fencing::grant::{Grant, GrantContent, Heartbeat, HostTimings};
 use crate::fencing::{GrantDenied, LeaderLeases};
-use crate::ports::BootMillis;
+use crate::model::command::{Command, Envelope, FenceCommand};
+use crate::model::{ClusterState, Fence, LeaderStamp};
 use crate::scheduler;
-use crate::state_machine::command::{Command, Envelope, FenceCommand};
-use crate::state_machine::state::{ClusterState, Fence, LeaderStamp};
+use crate::time::BootMillis;
 
 const RAFT_EVERY: u64 = SECOND / 10;
 
@@ -389,7 +389,7 @@ impl Model {
 
 /// Hides `last_host` from the scheduler. Its preference for the last host is irrelevant to the lease rules, and it
 /// would mask the violation that these runs look for: one VM on two hosts.
-fn placements(state: &ClusterState, wall: crate::ports::UnixMillis) -> Vec<Command> {
+fn placements(state: &ClusterState, wall: crate::time::UnixMillis) -> Vec<Command> {
     let mut state = state.clone();
     state.vms.values_mut().for_each(|vm| vm.last_host = None);
     let plan = scheduler::plan(&state, wall);

@@ -4,7 +4,7 @@ use super::Flaw;
 use super::cluster::{FaultLevel, MACHINES, Model, SECOND, VMS, node_index};
 use super::outage::{Exceptions, PINNED, REPLACED};
 use crate::fixture::vm;
-use crate::state_machine::command::{Command, FenceCommand};
+use crate::model::command::{Command, FenceCommand};
 
 /// When fault injection ends, and when the cluster must have converged.
 const FAULTS_END: u64 = 100 * SECOND;

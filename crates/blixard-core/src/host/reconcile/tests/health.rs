@@ -7,10 +7,10 @@ use super::{active, run, started, unit};
 use crate::fencing::assignment::{Assignment, Intent};
 use crate::fixture::running;
 use crate::host::reconcile::{ActiveSpell, Checks, Started, VmMemory};
-use crate::ports::BootMillis;
+use crate::model::HealthStatus;
 use crate::ports::hypervisor::Pause;
 use crate::ports::units::{ObservedUnit, UnitState};
-use crate::state_machine::state::HealthStatus;
+use crate::time::BootMillis;
 
 const PENDING: &str = "report at 1: running 1, pending";
 const HEALTHY: &str = "report at 1: running 1, healthy";

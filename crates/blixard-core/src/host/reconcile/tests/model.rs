@@ -13,10 +13,10 @@ use self::host::Host;
 use super::super::*;
 use crate::fencing::assignment::assignments_of;
 use crate::fixture::{Cluster, daemon, definition, delete, deploy, desired, facts, place, session, spec, vm};
-use crate::ports::UnixMillis;
+use crate::model::command::Command;
+use crate::model::{Desired, HealthStatus, Phase, Run};
 use crate::scheduler;
-use crate::state_machine::command::Command;
-use crate::state_machine::state::{Desired, HealthStatus, Phase, Run};
+use crate::time::UnixMillis;
 
 const VMS: [&str; 2] = ["web", "db"];
 

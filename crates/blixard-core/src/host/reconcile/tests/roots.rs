@@ -8,9 +8,9 @@ use super::{active, run};
 use crate::fencing::assignment::AssignmentSet;
 use crate::fixture::vm;
 use crate::host::reconcile::{Action, StopCause, VmMemory, Work, orphaned, plan, stale_generations};
-use crate::ports::BootMillis;
+use crate::model::VmReport;
 use crate::ports::units::ObservedUnit;
-use crate::state_machine::state::VmReport;
+use crate::time::BootMillis;
 
 #[test]
 fn only_unused_gc_roots_are_stale() {

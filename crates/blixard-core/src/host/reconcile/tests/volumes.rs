@@ -8,9 +8,9 @@ use super::{acknowledged, active, nothing, run, shown};
 use crate::fencing::assignment::AssignmentSet;
 use crate::fixture::vm;
 use crate::host::reconcile::{VmMemory, plan};
-use crate::ports::BootMillis;
+use crate::model::VmReport;
 use crate::ports::units::ObservedUnit;
-use crate::state_machine::state::VmReport;
+use crate::time::BootMillis;
 
 fn going() -> AssignmentSet {
     let volumes = [("data".parse().unwrap(), Epoch(1)), ("more".parse().unwrap(), Epoch(2))];

@@ -2,11 +2,11 @@
 
 use super::*;
 use crate::fixture::{Cluster, desired, place, report, running, spec, vm, volume};
-use crate::ports::UnixMillis;
+use crate::model::command::{Command, FenceCommand, PlacementCommand};
+use crate::model::rejection::Rejection;
+use crate::model::{Desired, Eligibility, HealthStatus, MOVES_MAX, VmReport};
 use crate::scheduler;
-use crate::state_machine::apply::Rejection;
-use crate::state_machine::command::{Command, FenceCommand, PlacementCommand};
-use crate::state_machine::state::{Desired, Eligibility, HealthStatus, VmReport};
+use crate::time::UnixMillis;
 use blixard_types::spec::VolumeKind;
 use blixard_types::{NodeId, Spec};
 

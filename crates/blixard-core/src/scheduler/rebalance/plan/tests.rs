@@ -8,11 +8,11 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::fixture::{Cluster, facts, place, report, running, session, spec, volume};
-use crate::ports::UnixMillis;
+use crate::model::VmReport;
+use crate::model::command::{Command, FenceCommand, PlacementCommand};
 use crate::scheduler;
 use crate::scheduler::rebalance::execute::{RebalanceStep, next};
-use crate::state_machine::command::{Command, FenceCommand, PlacementCommand};
-use crate::state_machine::state::VmReport;
+use crate::time::UnixMillis;
 
 /// Deploys and places a healthy VM.
 fn runs(cluster: &mut Cluster, name: &str, node: u64, spec: Spec) {

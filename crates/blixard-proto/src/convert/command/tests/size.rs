@@ -46,5 +46,5 @@ fn deployment_of_500_vms_fits_in_one_command() {
         definition(&vm, &format!("microvm-qemu-{name}-{number}"), rich_spec())
     });
     let size = encode_envelope(&envelope(deploy(TakeOver::Allow, vms.collect()))).unwrap().len();
-    assert!(size <= blixard_core::state_machine::command::COMMAND_MAX_BYTES, "{size} bytes");
+    assert!(size <= blixard_core::model::command::COMMAND_MAX_BYTES, "{size} bytes");
 }

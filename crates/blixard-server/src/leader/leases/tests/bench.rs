@@ -4,20 +4,20 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use blixard_core::ports::BoxStream;
+use blixard_core::model::command::{Command, Deploy, DeployRollout, Envelope, TakeOver, VmDefinition};
+use blixard_core::model::rejection::Rejection;
+use blixard_core::model::version::SUPPORTED_VERSIONS;
+use blixard_core::model::{HostPolicy, NodeFacts, Role};
 use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, RaftStatus, ReplicatedMachine};
 use blixard_core::ports::members::{Membership, MembershipError, Progress, StorageUse};
-use blixard_core::ports::{Clock, Entropy, RawMillis, UnixMillis};
-use blixard_core::state_machine::apply::Rejection;
-use blixard_core::state_machine::command::{
-    Command, Deploy, DeployRollout, Envelope, TakeOver, VmDefinition,
-};
-use blixard_core::state_machine::state::{HostPolicy, NodeFacts, Role};
-use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
+use blixard_core::ports::{BoxStream, Clock, Entropy};
+use blixard_core::time::{RawMillis, UnixMillis};
 use blixard_pki::KeyFiles;
 use blixard_proto::{decode_envelope, encode_envelope, encode_outcome};
-use blixard_types::{ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, NodeId, RequestId};
-use blixard_types::{Sha256Hash, Spec, StorePath, VmId};
+use blixard_types::{
+    ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, NodeId, RequestId, Sha256Hash, Spec,
+    StorePath, VmId,
+};
 use futures_util::FutureExt;
 use tokio::task::JoinSet;
 use tonic::Status;

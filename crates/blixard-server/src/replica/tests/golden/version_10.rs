@@ -1,7 +1,7 @@
 //! The golden log of state machine version 10.
 
-use blixard_core::network::report::NodeReport;
-use blixard_core::state_machine::command::RolloutCommand;
+use blixard_core::model::NodeReport;
+use blixard_core::model::command::RolloutCommand;
 
 use super::version_9::flake;
 use super::*;

@@ -1,6 +1,6 @@
 //! The golden log of state machine version 8: the runs of tasks.
 
-use blixard_core::state_machine::command::TaskCommand;
+use blixard_core::model::command::TaskCommand;
 use blixard_types::spec::Schedule;
 
 use super::*;

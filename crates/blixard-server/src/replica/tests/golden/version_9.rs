@@ -1,6 +1,6 @@
 //! The golden log of state machine version 9: replicas, rollouts and rollbacks.
 
-use blixard_core::state_machine::command::{Control, RolloutCommand};
+use blixard_core::model::command::{Control, RolloutCommand};
 use blixard_types::spec::{OnFailure, Promote, Rollout};
 
 use super::*;

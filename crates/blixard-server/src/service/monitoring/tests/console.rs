@@ -1,6 +1,6 @@
 //! Who can read the console lines in a failure's reason.
 
-use blixard_core::host::exit::CONSOLE_TAIL;
+use blixard_core::model::exit::CONSOLE_TAIL;
 use blixard_proto::v1::vm_service_server::VmService as _;
 use blixard_proto::v1::{ExplainVmRequest, GetVmRequest, ListVmsRequest};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use blixard_core::ports::BootMillis;
-use blixard_core::state_machine::state::Role;
+use blixard_core::model::Role;
+use blixard_core::time::BootMillis;
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_proto::v1::host_monitoring_service_client::HostMonitoringServiceClient;
 use blixard_proto::v1::host_monitoring_service_server::{HostMonitoringService, HostMonitoringServiceServer};

@@ -1,7 +1,7 @@
 //! Tests with a VM that was placed on n2 and is read as if n3 were its current host.
 
-use blixard_core::state_machine::command::Command;
-use blixard_core::state_machine::state::{Desired, EVENTS_KEPT};
+use blixard_core::model::command::Command;
+use blixard_core::model::{Desired, EVENTS_KEPT};
 use tokio::time::Instant;
 
 use super::super::test_hosts::{LIVE_MS, TestHosts};

@@ -1,6 +1,6 @@
 //! Opens the data directories that commit 316d61b7 wrote, at state machine version 9.
 
-use blixard_core::state_machine::state::RunResult;
+use blixard_core::model::RunResult;
 use blixard_pki::KeyFiles;
 
 use super::*;

@@ -4,7 +4,8 @@ mod unread;
 
 use std::sync::Mutex;
 
-use blixard_core::ports::{Clock as _, UnixMillis};
+use blixard_core::ports::Clock as _;
+use blixard_core::time::UnixMillis;
 use blixard_pki::{Authority, Credentials, NodeKey, PeerRefusal, Subject, joining_client};
 use blixard_types::{CertificateSerial, ClusterId};
 use tokio::io::AsyncReadExt as _;

@@ -1,0 +1,143 @@
+//! `apply`: the only place where the cluster state changes.
+//!
+//! Every invariant of the state is checked here, because proposers can race and only the log decides who was first.
+//! Time comes from the command, and there is no randomness. The principal is recorded with a change, and decides only
+//! whether it is permitted. A rejected command changes nothing, except that its outcome is stored for
+//! deduplication.
+
+mod access;
+mod admission;
+mod claims;
+mod deploy;
+mod evaluation;
+mod failover;
+mod fence;
+mod key_rotation;
+mod lifecycle;
+mod membership;
+mod network;
+mod node;
+mod placement;
+mod relocation;
+mod retention;
+mod rollback;
+mod rollout;
+mod rotation;
+mod secret;
+mod standby;
+mod task;
+mod version;
+mod volume;
+
+use blixard_types::{DaemonId, LogPosition, NodeId, Revision};
+
+pub use admission::Admission;
+pub use volume::KeptSize;
+
+use crate::model::command::{Command, Envelope, Outcome};
+use crate::model::rejection::Rejection;
+use crate::model::{ClusterState, Event, EventKind, Principal};
+use crate::time::UnixMillis;
+
+/// The log position and time of the command being applied, and who requested it.
+#[derive(Debug, Clone, Copy)]
+struct ApplyContext {
+    revision: Revision,
+    term: u64,
+    at: UnixMillis,
+    by: Option<Principal>,
+}
+
+impl ClusterState {
+    /// Applies one committed command.
+    ///
+    /// A repeated request ID returns the outcome of its first application.
+    ///
+    /// # Errors
+    /// Fails, without changing the state, if an invariant forbids the change.
+    pub fn apply(&mut self, envelope: &Envelope, position: LogPosition) -> Result<Outcome, Rejection> {
+        self.applied = position;
+        self.requests.advance(position.term, envelope.at);
+        if let Some(outcome) = self.requests.outcome(envelope.request) {
+            return outcome.clone();
+        }
+        if self.requests.is_full(envelope.command.caller()) {
+            // This rejection is not stored in the request deduplication table, so a retry of the request can succeed.
+            return Err(Rejection::TooManyCalls);
+        }
+        let (revision, term) = (position.revision(), position.term);
+        let context = ApplyContext { revision, term, at: envelope.at, by: envelope.by };
+        let outcome = self.change(&envelope.command, context);
+        self.requests.remember(envelope.request, outcome.clone());
+        outcome
+    }
+
+    fn change(&mut self, command: &Command, context: ApplyContext) -> Result<Outcome, Rejection> {
+        if self.identity.is_none() && !matches!(command, Command::InitCluster { .. }) {
+            return Err(Rejection::NotInitialised);
+        }
+        match command {
+            Command::InitCluster { cluster, machine_version } => {
+                self.init_cluster(*cluster, *machine_version, context)
+            }
+            Command::RegisterNode { node, name, roles } => self.register_node(*node, name, roles, context),
+            Command::OpenSession { node, daemon, boot, facts } => {
+                self.open_session(*node, *daemon, boot, facts, context)
+            }
+            Command::SetNodeKey { node, key } => self.set_node_key(*node, *key, context),
+            Command::Deploy(deploy) => self.deploy(deploy, context),
+            Command::Place { vm, node, epoch } => self.place(vm, *node, *epoch, context),
+            Command::Report { node, daemon, sequence, vm, epoch, report } => {
+                let reporter = Reporter { node: *node, daemon: *daemon, sequence: *sequence };
+                self.report(reporter, vm, *epoch, report, context)
+            }
+            Command::SetDesired { vm, desired } => self.set_desired(vm, *desired, context),
+            Command::KillVm { vm } => self.kill_vm(vm, context),
+            Command::RestartVm { vm } => self.restart_vm(vm, context),
+            Command::MoveVm { vm, epoch } => self.move_vm(vm, *epoch, context),
+            Command::DeleteVm { vm, files, source, base_revision } => {
+                self.check_source(vm, source.as_ref())?;
+                self.check_seen(vm, *base_revision)?;
+                self.delete_vm(vm, *files, context)
+            }
+            Command::ForgetGenerations { keep } => Ok(self.forget_generations(*keep, context)),
+            Command::CacheEvaluation(remember) => Ok(self.remember_evaluation(remember, context)),
+            Command::Volume(command) => self.change_volume(command, context),
+            Command::Placement(command) => self.change_placement(command, context),
+            Command::Fence(command) => self.fence(command, context),
+            Command::Membership(command) => self.change_membership(command, context),
+            Command::Network(command) => self.change_network(command, context),
+            Command::Secret(command) => self.change_secret(command, context),
+            Command::Access(command) => self.change_access(command, context),
+            Command::Task(command) => self.change_task(command, context),
+            Command::Rollout(command) => self.change_rollout(command, context),
+            Command::AnnounceVersion { node, newest } => self.announce_version(*node, *newest, context),
+            // Each server compares the hash of its state outside `apply`, so this command changes nothing here.
+            Command::CheckDigest { .. } => Ok(Outcome::Unchanged),
+        }
+    }
+
+    fn note(&mut self, context: ApplyContext, kind: EventKind) {
+        let event = Event { revision: context.revision, at: context.at, by: context.by, kind };
+        if let Some(forgotten) = self.events.push(event) {
+            self.events_forgotten = forgotten.revision;
+        }
+    }
+}
+
+/// The sender and sequence number of a host's status report about a VM.
+#[derive(Debug, Clone, Copy)]
+struct Reporter {
+    node: NodeId,
+    daemon: DaemonId,
+    sequence: u64,
+}
+
+impl ApplyContext {
+    const fn changed(self) -> Outcome {
+        Outcome::Changed { revision: self.revision }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,73 @@
+//! Claims: resources that are fixed in a runner at evaluation and that only one VM may have.
+//!
+//! They are unique across the cluster, not just on a host, so that any VM can be placed on any host. A VM holds the
+//! claims of its target generation, and those of its running generation until that run ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blixard_types::spec::Claim;
+use blixard_types::{Spec, VmId};
+
+use crate::model::rejection::Rejection;
+use crate::model::{ClusterState, Deletion, Vm};
+
+impl ClusterState {
+    /// Checks that no other VM holds the exclusive resources (claims) of these specs, such as MAC addresses.
+    pub(super) fn check_claims(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Rejection> {
+        if defined.values().all(|spec| spec.claims().is_empty()) {
+            return Ok(());
+        }
+        let mut owners: BTreeMap<Claim, &VmId> = BTreeMap::new();
+        for (id, vm) in &self.vms {
+            let target = if defined.contains_key(id) { None } else { self.wanted_spec(vm) };
+            let specs = target.into_iter().chain(self.running_spec(vm));
+            owners.extend(specs.flat_map(Spec::claims).map(|claim| (claim, id)));
+        }
+        for (&id, spec) in defined {
+            let claims: BTreeSet<Claim> = spec.claims();
+            if let Some((claim, owner)) = claims.iter().find_map(|claim| {
+                let owner = *owners.get(claim).filter(|owner| **owner != id)?;
+                // The replicas of a group share its published ports.
+                let is_shared =
+                    matches!(claim, Claim::Port(..)) && self.future_unit(owner) == self.future_unit(id);
+                (!is_shared).then_some((claim, owner))
+            }) {
+                let (vm, claim, owner) = (id.clone(), claim.stored_text(), owner.clone());
+                return Err(Rejection::Claimed { vm, claim, owner });
+            }
+            owners.extend(claims.into_iter().map(|claim| (claim, id)));
+        }
+        Ok(())
+    }
+
+    /// Whether [`Self::check_claims`] would allow a VM to roll back from the spec `now` to the spec `then`. Many VMs
+    /// can roll back at once, so the full check is avoided where possible: no other VM targets the claims of `now`,
+    /// although one may still run an older generation with them.
+    pub(super) fn may_return(&self, id: &VmId, now: &Spec, then: &Spec) -> bool {
+        let claims = then.claims();
+        let goes_on = |vm: &Vm| {
+            vm.deletion != Deletion::Keep || vm.run.generation().is_some_and(|runs| runs != vm.target)
+        };
+        let others = self.vms.iter().filter(|&(other, vm)| other != id && goes_on(vm));
+        let mut theirs = others.filter_map(|(_, vm)| self.running_spec(vm));
+        let free = claims.is_subset(&now.claims()) && theirs.all(|spec| spec.claims().is_disjoint(&claims));
+        free || self.check_claims(&BTreeMap::from([(id, then)])).is_ok()
+    }
+
+    fn wanted_spec(&self, vm: &Vm) -> Option<&Spec> {
+        self.target_spec(vm).filter(|_| vm.deletion == Deletion::Keep)
+    }
+
+    /// The spec of the generation that the VM runs. Until its host has reported, this is the generation that it should
+    /// run.
+    fn running_spec(&self, vm: &Vm) -> Option<&Spec> {
+        vm.run.host()?;
+        match vm.run.generation() {
+            Some(generation) => self.specs.get(&vm.generations.get(&generation)?.spec),
+            None => self.target_spec(vm),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

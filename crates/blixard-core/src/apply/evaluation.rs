@@ -1,0 +1,42 @@
+//! Adds entries to the evaluation cache.
+
+use blixard_types::spec::{OnFailure, Rollout};
+
+use super::ApplyContext;
+use crate::model::command::{CacheEvaluation, Outcome};
+use crate::model::version::StateMachineVersion;
+use crate::model::{ClusterState, Evaluation};
+
+impl ClusterState {
+    /// Caches a flake evaluation, provided that the cluster state still has the specs of its VMs. The specs arrive with
+    /// the deployment, and a VM may have been deleted since.
+    pub(super) fn remember_evaluation(
+        &mut self,
+        remember: &CacheEvaluation,
+        context: ApplyContext,
+    ) -> Outcome {
+        let mut bytes = remember.configurations.iter().flatten().map(String::len).sum::<usize>();
+        let name = remember.name.clone().filter(|_| self.machine_version >= StateMachineVersion::V6);
+        bytes += name.as_ref().map_or(0, |name| name.as_str().len());
+        let (mut vms, mut on_failure) = (remember.vms.clone(), remember.on_failure);
+        if self.machine_version < StateMachineVersion::V9 {
+            // Older servers do not decode these fields.
+            on_failure = OnFailure::default();
+            for vm in &mut vms {
+                vm.rollout = Rollout::default();
+            }
+        }
+        for vm in &vms {
+            let spec = self.specs.get(&vm.spec).and_then(|spec| spec.to_canonical_json().ok());
+            let Some(spec) = spec else { return Outcome::Unchanged };
+            bytes += vm.bytes(spec.len());
+        }
+        let evaluation =
+            Evaluation { vms, configurations: remember.configurations.clone(), name, on_failure, bytes };
+        if !self.evaluations.remember(remember.key, evaluation) {
+            return Outcome::Unchanged;
+        }
+        self.drop_unused_specs();
+        context.changed()
+    }
+}

@@ -1,0 +1,103 @@
+//! Rotates the cluster key and the API's key.
+//!
+//! A rotation takes effect in one entry. Each secret names its earlier key until a later entry re-encrypts it, so the
+//! state is usable after every entry, and another rotation may begin at any time.
+
+use std::collections::BTreeSet;
+
+use blixard_types::{SecretId, Sha256Hash};
+
+use super::ApplyContext;
+use crate::model::command::Outcome;
+use crate::model::rejection::{Rejection, SecretRejection};
+use crate::model::version::StateMachineVersion;
+use crate::model::{ClusterState, Departure, EventKind, Role};
+
+impl ClusterState {
+    pub(super) fn check_rotation_supported(&self) -> Result<(), SecretRejection> {
+        if self.machine_version < StateMachineVersion::V10 {
+            return Err(SecretRejection::RotationUnsupported);
+        }
+        Ok(())
+    }
+
+    /// Checks that a new key would be known only to the servers that stay.
+    ///
+    /// # Errors
+    /// Fails if a leaving or former server could obtain it.
+    pub fn check_key_rotation(&self) -> Result<(), Rejection> {
+        self.check_rotation_supported()?;
+        let mut servers = self.nodes.values().filter(|node| node.roles.contains(&Role::Server));
+        if let Some(server) = servers.find(|node| node.departure == Departure::Requested) {
+            return Err(SecretRejection::ServerLeaving { name: server.name.clone() }.into());
+        }
+        if self.registry.rotation.is_some() {
+            return Err(SecretRejection::AuthorityRotating.into());
+        }
+        if self.registry.authority_exposed {
+            return Err(SecretRejection::AuthorityExposed.into());
+        }
+        Ok(())
+    }
+
+    /// Returns the current cluster key if the rotation may begin.
+    fn admit_key_rotation(&self, context: ApplyContext) -> Result<Sha256Hash, Rejection> {
+        self.check_key_rotation()?;
+        self.check_admin(context.by)?;
+        Ok(self.secrets.key.ok_or(SecretRejection::NoKey)?)
+    }
+
+    pub(super) fn rotate_key(
+        &mut self,
+        key: Sha256Hash,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        let old = self.admit_key_rotation(context)?;
+        if old == key {
+            return Ok(Outcome::Unchanged);
+        }
+        for secret in self.secrets.values.values_mut() {
+            secret.earlier_key.get_or_insert(old);
+        }
+        self.secrets.first_key.get_or_insert(old);
+        self.secrets.key = Some(key);
+        Ok(context.changed())
+    }
+
+    /// A secret that was set or deleted since the proposer read it has no earlier key, unless the key was rotated again.
+    pub(super) fn reencrypt(
+        &mut self,
+        id: &SecretId,
+        ciphertext: &str,
+        key: Sha256Hash,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        self.check_rotation_supported()?;
+        if self.secrets.key != Some(key) {
+            return Err(SecretRejection::KeyChanged { id: id.clone() }.into());
+        }
+        let Some(secret) = self.secrets.values.get_mut(id).filter(|secret| secret.earlier_key.is_some())
+        else {
+            return Ok(Outcome::Unchanged);
+        };
+        (secret.ciphertext, secret.earlier_key) = (ciphertext.to_owned(), None);
+        Ok(context.changed())
+    }
+
+    /// The tokens pin the old key. Its holder could collect their secrets, so they are revoked.
+    pub(super) fn rotate_api_key(
+        &mut self,
+        key: Sha256Hash,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        self.admit_key_rotation(context)?;
+        if self.secrets.api_key.replace(key) == Some(key) {
+            return Ok(Outcome::Unchanged);
+        }
+        let tokens = std::mem::take(&mut self.access.tokens);
+        for user in tokens.values().map(|token| token.user).collect::<BTreeSet<_>>() {
+            self.note(context, EventKind::ApiTokenRevoked { user });
+        }
+        Ok(context.changed())
+    }
+}

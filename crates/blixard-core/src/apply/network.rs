@@ -1,0 +1,207 @@
+//! Applies the commands of the cluster network, and allocates the addresses of VMs.
+//!
+//! The attachment of a placed VM changes only together with its target generation: addresses are allocated by a new
+//! generation or a new placement, and the range cannot change while a placed VM has an address.
+
+use std::collections::BTreeSet;
+
+use blixard_types::network::{AddressRange, DNS_PORT, TUNNEL_PORT};
+use blixard_types::spec::Protocol;
+use blixard_types::{NodeAddress, NodeId, Spec, VmId};
+
+use super::ApplyContext;
+use crate::model::command::{DeployedVm, NetworkCommand, Outcome, VmChange, VmDefinition};
+use crate::model::rejection::{NetworkRejection, Rejection};
+use crate::model::version::StateMachineVersion;
+use crate::model::{ClusterState, EventKind, NodeReport, Role, Tunnel, Vm};
+
+const SSH_PORT: u16 = 22;
+
+impl ClusterState {
+    pub(super) fn change_network(
+        &mut self,
+        command: &NetworkCommand,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        if self.machine_version < StateMachineVersion::V5 {
+            return Err(NetworkRejection::Unsupported.into());
+        }
+        match command {
+            NetworkCommand::Enable { range } => self.enable_network(*range, context),
+            NetworkCommand::AnnounceTunnel { node, key, port } => {
+                self.announce_tunnel(*node, key, *port, context)
+            }
+            NetworkCommand::Report { node, report } => self.record_report(*node, report, context),
+        }
+    }
+
+    fn record_report(
+        &mut self,
+        node: NodeId,
+        report: &NodeReport,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        self.known_node(node)?;
+        if self.machine_version < StateMachineVersion::V10 || !report.is_within_limits() {
+            return Err(NetworkRejection::InvalidReport { node }.into());
+        }
+        let before = self.network.reports.get(&node).cloned().unwrap_or_default();
+        if before == *report {
+            return Ok(Outcome::Unchanged);
+        }
+        for &conflict in before.conflicts.difference(&report.conflicts) {
+            self.note(context, EventKind::PortConflictEnded { node, conflict });
+        }
+        for &conflict in report.conflicts.difference(&before.conflicts) {
+            self.note(context, EventKind::PortConflict { node, conflict });
+        }
+        self.network.reports.insert(node, report.clone());
+        self.network.tunnel_revision = context.revision;
+        Ok(context.changed())
+    }
+
+    fn enable_network(&mut self, range: AddressRange, context: ApplyContext) -> Result<Outcome, Rejection> {
+        if let Some(current) = self.network.range {
+            if current == range {
+                return Ok(Outcome::Unchanged);
+            }
+            let is_placed = |id: &&VmId| self.vms.get(*id).is_some_and(|vm| vm.run.host().is_some());
+            if let Some(vm) = self.network.addresses.keys().find(is_placed) {
+                return Err(NetworkRejection::RangeInUse { range: current, vm: vm.clone() }.into());
+            }
+        }
+        self.check_range(range, &BTreeSet::new(), None)?;
+        let network = &mut self.network;
+        let (vms, tunnels) = (std::mem::take(&mut network.addresses), std::mem::take(&mut network.tunnels));
+        (network.range, network.cursor, network.range_revision) = (Some(range), 0, context.revision);
+        network.addresses = vms.keys().cloned().zip(network.allocate(vms.len())).collect();
+        let free = network.allocate(tunnels.len());
+        let moved = tunnels.into_iter().zip(free);
+        network.tunnels =
+            moved.map(|((node, tunnel), address)| (node, Tunnel { address, ..tunnel })).collect();
+        Ok(context.changed())
+    }
+
+    fn announce_tunnel(
+        &mut self,
+        node: NodeId,
+        key: &str,
+        port: u16,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        if !self.known_node(node)?.roles.contains(&Role::Host) {
+            return Err(Rejection::NotAHost { node });
+        }
+        let range = self.network.range.ok_or(NetworkRejection::Disabled)?;
+        if !is_tunnel_key(key) || port == 0 {
+            return Err(NetworkRejection::InvalidTunnel { node }.into());
+        }
+        let tunnels = &self.network.tunnels;
+        if let Some((&other, _)) = tunnels.iter().find(|&(&other, tunnel)| other != node && tunnel.key == key)
+        {
+            return Err(NetworkRejection::KeyTaken { node, other }.into());
+        }
+        let address = match tunnels.get(&node) {
+            Some(tunnel) if tunnel.key == key && tunnel.port == port => return Ok(Outcome::Unchanged),
+            Some(tunnel) => tunnel.address,
+            None => {
+                let needed = self.check_range(range, &BTreeSet::new(), Some(node))?;
+                self.network.allocate(1).pop().ok_or(NetworkRejection::RangeFull { range, needed })?
+            }
+        };
+        self.network.tunnels.insert(node, Tunnel { address, key: key.to_owned(), port });
+        self.network.tunnel_revision = context.revision;
+        Ok(context.changed())
+    }
+
+    /// Checks that the network can provide the addresses and ports that a deployment's new generations need.
+    pub(super) fn check_network(&self, vms: &[VmDefinition]) -> Result<(), NetworkRejection> {
+        let is_unchanged = |one: &VmDefinition| {
+            let target = self.vms.get(&one.vm).and_then(Vm::target_generation);
+            target.is_some_and(|target| {
+                target.closure == one.closure && self.specs.get(&target.spec) == Some(&one.spec)
+            })
+        };
+        let mut added = BTreeSet::new();
+        for one in vms.iter().filter(|one| one.spec.uses_cluster_network() && !is_unchanged(one)) {
+            if self.network.range.is_none() && one.spec.needs_address() {
+                return Err(NetworkRejection::NeedsAddress { vm: one.vm.clone() });
+            }
+            let mut published =
+                one.spec.ports.values().filter_map(|port| Some((port.protocol, port.publish?)));
+            if let Some((protocol, port)) =
+                published.find(|&(protocol, port)| self.is_reserved(protocol, port))
+            {
+                return Err(NetworkRejection::ReservedPort { vm: one.vm.clone(), protocol, port });
+            }
+            if !self.network.addresses.contains_key(&one.vm) {
+                added.insert(&one.vm);
+            }
+        }
+        if let Some(range) = self.network.range.filter(|_| !added.is_empty()) {
+            self.check_range(range, &added, None)?;
+        }
+        Ok(())
+    }
+
+    fn is_reserved(&self, protocol: Protocol, port: u16) -> bool {
+        let mut cluster_ports =
+            self.nodes.values().filter_map(|node| node.address.as_ref()).map(NodeAddress::port);
+        let mut tunnel_ports = self.network.tunnels.values().map(|tunnel| tunnel.port);
+        match protocol {
+            Protocol::Tcp => [SSH_PORT, DNS_PORT].contains(&port) || cluster_ports.any(|used| used == port),
+            Protocol::Udp => [TUNNEL_PORT, DNS_PORT].contains(&port) || tunnel_ports.any(|used| used == port),
+        }
+    }
+
+    /// Checks that the range is large enough once the VMs in `added` and the node `joining` have an address too, and
+    /// returns the number of addresses needed. VMs that were deployed while the network was disabled count, so that
+    /// their next placement finds an address.
+    fn check_range(
+        &self,
+        range: AddressRange,
+        added: &BTreeSet<&VmId>,
+        joining: Option<NodeId>,
+    ) -> Result<usize, NetworkRejection> {
+        let waiting = self.vms.iter().filter(|(id, vm)| self.lacks_address(id, vm) && !added.contains(id));
+        let allocated = self.network.addresses.len() + self.network.tunnels.len();
+        let needed = allocated + waiting.count() + added.len() + usize::from(joining.is_some());
+        if u32::try_from(needed).is_ok_and(|needed| needed <= range.capacity()) {
+            Ok(needed)
+        } else {
+            Err(NetworkRejection::RangeFull { range, needed })
+        }
+    }
+
+    pub(crate) fn lacks_address(&self, id: &VmId, vm: &Vm) -> bool {
+        !self.network.addresses.contains_key(id)
+            && self.target_spec(vm).is_some_and(Spec::uses_cluster_network)
+    }
+
+    /// Allocates addresses to the VMs that a deployment has added or changed. An unchanged VM keeps running, and so
+    /// could not use one.
+    pub(super) fn address_deployed(&mut self, deployed: &[DeployedVm]) {
+        self.allocate_addresses(
+            deployed.iter().filter(|one| one.change != VmChange::Unchanged).map(|one| &one.vm),
+        );
+    }
+
+    /// Allocates an address to each of these VMs that uses the cluster network and has none.
+    pub(super) fn allocate_addresses<'a>(&mut self, vms: impl IntoIterator<Item = &'a VmId>) {
+        let lacks = |id: &&VmId| self.vms.get(*id).is_some_and(|vm| self.lacks_address(id, vm));
+        let vms: Vec<VmId> = vms.into_iter().filter(lacks).cloned().collect();
+        let free = self.network.allocate(vms.len());
+        self.network.addresses.extend(vms.into_iter().zip(free));
+    }
+}
+
+/// Whether the text is the canonical base64 of 32 bytes, so that equal keys have equal texts.
+fn is_tunnel_key(text: &str) -> bool {
+    let [digits @ .., last, b'='] = text.as_bytes() else { return false };
+    digits.len() == 42
+        && digits.iter().all(|digit| digit.is_ascii_alphanumeric() || b"+/".contains(digit))
+        && b"AEIMQUYcgkosw048".contains(last)
+}
+
+#[cfg(test)]
+mod tests;

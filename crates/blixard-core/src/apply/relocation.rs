@@ -1,0 +1,164 @@
+//! Decides whether placed VMs can run their new generation on their current host.
+//!
+//! A VM stays if its host meets the new requirements and has the capacity, all of its volumes, and its devices free.
+//! Otherwise it moves, if another host is eligible. If none is, the deployment is rejected, so that no VM is stopped
+//! for a generation that cannot run anywhere.
+
+use std::collections::BTreeMap;
+
+use blixard_types::spec::VolumeKind;
+use blixard_types::{NodeId, Spec, VmId};
+
+use super::ApplyContext;
+use crate::model::command::VmDefinition;
+use crate::model::rejection::Rejection;
+use crate::model::{ClusterState, EventKind, Restart, Usage, Vm};
+use crate::scheduler::{self, Planner};
+
+impl ClusterState {
+    /// The VMs whose new definition cannot run on their current host.
+    pub(super) fn leaving(&self, vms: &[VmDefinition], defined: &BTreeMap<&VmId, &Spec>) -> Vec<VmId> {
+        let leaves = |one: &&VmDefinition| !self.stays(defined, &one.vm, &one.system, &one.spec);
+        vms.iter().filter(leaves).map(|one| one.vm.clone()).collect()
+    }
+
+    /// Whether a VM can run this spec on its current host. True if it has no host.
+    pub(super) fn stays(
+        &self,
+        defined: &BTreeMap<&VmId, &Spec>,
+        id: &VmId,
+        system: &str,
+        spec: &Spec,
+    ) -> bool {
+        let placed = self.vms.get(id).and_then(|vm| Some((vm, vm.run.host()?)));
+        let Some((vm, node)) = placed else { return true };
+        if vm.restart == Restart::Leaves {
+            return false;
+        }
+        // A host that already fails the requirements of the VM's old generation does not force the VM to move for the
+        // new one.
+        let host = self.nodes.get(&node).filter(|host| scheduler::meets(self, vm, host).is_ok());
+        let suits = host.is_none_or(|host| scheduler::suits(host, system, spec).is_ok());
+        let had_volumes = self.target_spec(vm).is_none_or(|spec| self.has_volumes(id, spec, node));
+        let has_volumes = !had_volumes || self.has_volumes(id, spec, node);
+        let has_devices = self.check_devices(defined, node, id, spec).is_ok();
+        suits && has_volumes && has_devices && self.check_growth_there(defined, id, spec).is_ok()
+    }
+
+    /// Checks that each VM that must leave its host finds another, counting the moves before it.
+    pub(super) fn check_places(&self, leaving: &[VmId], context: ApplyContext) -> Result<(), Rejection> {
+        let mut planner = Planner::for_apply(self);
+        planner.placements(self, context.at);
+        for id in leaving {
+            if planner.move_away(self, id).is_some() {
+                continue;
+            }
+            if let Some(waiting) = planner.refusals_aside(self, id) {
+                return Err(Rejection::NoPlace { vm: id.clone(), waiting: Box::new(waiting) });
+            }
+        }
+        Ok(())
+    }
+
+    /// Restarts the VMs whose new generation cannot run in their current placement. No capacity is reserved at their
+    /// destination. A VM that will return to its host keeps its capacity there.
+    pub(super) fn leave_hosts(&mut self, leaving: &[VmId], context: ApplyContext) {
+        for id in leaving {
+            let comes_back = self.vms.get(id).is_some_and(|vm| self.only_lacks_volumes(id, vm));
+            let Some(vm) = self.vms.get_mut(id).filter(|vm| vm.restart != Restart::Leaves) else { continue };
+            vm.restart = if comes_back { vm.restart.asked() } else { Restart::Leaves };
+            self.note(context, EventKind::RestartRequested { vm: id.clone() });
+        }
+    }
+
+    /// Whether a VM only needs a new placement to create more volumes on the same host. Until that placement, the host
+    /// is told to stop the VM, regardless of later changes.
+    fn only_lacks_volumes(&self, id: &VmId, vm: &Vm) -> bool {
+        let there = self.target_spec(vm).zip(vm.run.host());
+        there.is_some_and(|(spec, node)| {
+            self.volumes_on(id, spec) == Some(node) && !self.has_volumes(id, spec, node)
+        })
+    }
+
+    /// Checks that the growth of each VM with local volumes, and of its volumes, fits on its host, because such a VM
+    /// cannot move.
+    pub(super) fn check_pinned_growth(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Rejection> {
+        for (&id, &spec) in defined {
+            let placed = self.vms.get(id).and_then(|vm| vm.run.host());
+            let Some(node) = self.volumes_on(id, spec) else { continue };
+            let new = self.new_volumes(id, spec);
+            if placed == Some(node) {
+                self.check_growth_there(defined, id, spec)?;
+            } else if self.volumes_grow(id, spec) || new.disk_mib > 0 {
+                let disk_mib = new.disk_mib + self.images_then(defined, id, node);
+                self.check_capacity_then(defined, id, node, Usage { disk_mib, ..new })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a VM that grows still fits on its host.
+    pub(super) fn check_growth_there(
+        &self,
+        defined: &BTreeMap<&VmId, &Spec>,
+        id: &VmId,
+        spec: &Spec,
+    ) -> Result<(), Rejection> {
+        let placed = self.vms.get(id).and_then(|vm| Some((vm, vm.run.host()?)));
+        let Some((vm, node)) = placed else { return Ok(()) };
+        let (takes, then) = (self.taken_by(id, vm), self.taken_with(id, vm, Some(spec)));
+        let volumes_grow = self.volumes_on(id, spec) == Some(node) && self.volumes_grow(id, spec);
+        let more_disk = volumes_grow || then.disk_mib > takes.disk_mib;
+        if !more_disk && takes.at_least(then) == takes {
+            return Ok(());
+        }
+        // The VM keeps the disk space that it has, even if the host is now overcommitted.
+        let disk_mib = if more_disk { then.disk_mib + self.images_then(defined, id, node) } else { 0 };
+        self.check_capacity_then(defined, id, node, Usage { disk_mib, ..then })
+    }
+
+    fn new_volumes(&self, id: &VmId, spec: &Spec) -> Usage {
+        self.needs(id, spec).without(Usage::of(spec))
+    }
+
+    /// Checks that `wanted` fits on a host alongside the other VMs, as they will be after the deployment.
+    fn check_capacity_then(
+        &self,
+        defined: &BTreeMap<&VmId, &Spec>,
+        id: &VmId,
+        node: NodeId,
+        wanted: Usage,
+    ) -> Result<(), Rejection> {
+        let session = self.nodes.get(&node).and_then(|node| node.session.as_ref());
+        let Some(session) = session else { return Ok(()) };
+        let others = self.vms.iter().filter(|&(other, of)| other != id && of.run.host() == Some(node));
+        let then = |(other, of): (&VmId, &Vm)| match defined.get(other) {
+            Some(spec) => self.taken_with(other, of, Some(spec)),
+            None => self.taken_by(other, of),
+        };
+        let used = others.map(then).fold(Usage::default(), Usage::and);
+        let others = self.volumes.keys().filter(|&other| other != id);
+        let images_mib: u64 = others.map(|other| self.images_then(defined, other, node)).sum();
+        let disk_mib = images_mib + self.abandoned_on(node);
+        let used = used.and(Usage { disk_mib, ..Usage::default() });
+        let fits = session.facts.capacity().fits(used, wanted);
+        fits.map_err(|shortage| Rejection::InsufficientCapacity { vm: id.clone(), node, shortage })
+    }
+
+    fn volumes_grow(&self, id: &VmId, spec: &Spec) -> bool {
+        self.local_volumes(id, spec)
+            .any(|(_, wanted, record)| record.is_some_and(|record| wanted.size_mib > record.size_mib))
+    }
+
+    /// The size of a VM's volumes on a host after the deployment, in MiB.
+    fn images_then(&self, defined: &BTreeMap<&VmId, &Spec>, id: &VmId, node: NodeId) -> u64 {
+        let wanted: BTreeMap<_, _> = defined
+            .get(id)
+            .into_iter()
+            .flat_map(|spec| spec.volumes_of(VolumeKind::Local))
+            .map(|(name, volume)| (name, volume.size_mib))
+            .collect();
+        let there = self.volumes_of(id).filter(|(_, record)| record.node == node);
+        there.map(|(name, record)| wanted.get(name).copied().unwrap_or_default().max(record.size_mib)).sum()
+    }
+}

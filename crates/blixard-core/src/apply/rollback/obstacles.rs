@@ -1,0 +1,116 @@
+//! Explains to a plan why a new generation would not be rolled back. `apply` does not use this.
+
+use std::collections::BTreeMap;
+
+use blixard_types::VmId;
+use blixard_types::spec::VmKind;
+
+use crate::model::{ClusterState, Restart};
+
+impl ClusterState {
+    /// The conditions of `rollback_target` that the VM's new target generation does not meet, as warnings.
+    pub(crate) fn rollback_obstacles(&self, id: &VmId) -> Vec<String> {
+        let Some(vm) = self.vms.get(id) else { return Vec::new() };
+        // A task is never rolled back, so a warning would appear in each of its plans.
+        let Some(spec) = self.target_spec(vm).filter(|spec| spec.kind == VmKind::Service) else {
+            return Vec::new();
+        };
+        if !spec.update.rollback {
+            return vec!["no automatic rollback: `update.rollback` is false".to_owned()];
+        }
+        let earlier =
+            self.fallback(id, vm).and_then(|(to, before)| Some((to, before, self.specs.get(&before.spec)?)));
+        let Some((to, before, then)) = earlier else {
+            return vec!["no automatic rollback: no earlier generation was ever healthy".to_owned()];
+        };
+        let defined = BTreeMap::from([(id, then)]);
+        // Several checks visit every VM. Skip them in the common case that only the runner changes.
+        let differs = spec != then;
+        let same_volumes = spec.volumes == then.volumes;
+        // A new volume also ends the placement, but the VM may then return to the same host.
+        let moves = vm.restart == Restart::Leaves;
+        let obstacles = [
+            (then.kind != VmKind::Service, "it is a task"),
+            (!same_volumes, "the volumes differ"),
+            (differs && !self.may_return(id, spec, then), "another VM takes one of its exclusive resources"),
+            (moves && same_volumes, "the VM moves, and the new host may be unable to run it"),
+            (
+                differs && !moves && !self.stays(&defined, id, &before.system, then),
+                "the VM's host cannot run it",
+            ),
+            (
+                differs && self.check_tenant_limits(&defined).is_err(),
+                "the tenant's quota or `allow` forbids it",
+            ),
+        ];
+        let warning = |(_, why): (bool, &str)| format!("no automatic rollback to generation {to}: {why}");
+        obstacles.into_iter().filter(|&(applies, _)| applies).map(warning).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_types::Spec;
+    use blixard_types::spec::VolumeKind;
+
+    use crate::fixture::{
+        Cluster, definition, deploy, place, policy, report, running, spec, starting, vm, volume,
+    };
+    use crate::model::HealthStatus;
+
+    fn with_web(health: HealthStatus) -> Cluster {
+        let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
+        cluster.deploy("web", "a", spec(200));
+        cluster.ok(place("web", 1, 1));
+        cluster.ok(report(1, "web", 1, starting(1)));
+        cluster.ok(report(1, "web", 1, running(1, health)));
+        cluster
+    }
+
+    /// Also checks that the warnings agree with the decision of `apply`.
+    fn obstacles(cluster: &Cluster) -> String {
+        let found = cluster.state.rollback_obstacles(&vm("web"));
+        assert_eq!(found.is_empty(), cluster.state.rollback_target(&vm("web"), cluster.vm("web")).is_some());
+        found.join("\n")
+    }
+
+    fn after(health: HealthStatus, spec: Spec) -> String {
+        let mut cluster = with_web(health);
+        cluster.deploy("web", "b", spec);
+        obstacles(&cluster)
+    }
+
+    #[test]
+    fn ordinary_change_has_no_obstacle() {
+        assert_eq!(after(HealthStatus::Healthy, spec(300)), "");
+    }
+
+    #[test]
+    fn rollback_needs_healthy_generation() {
+        assert!(after(HealthStatus::Pending, spec(200)).ends_with("was ever healthy"));
+    }
+
+    #[test]
+    fn disabled_rollback_is_reported() {
+        let mut disabled = spec(200);
+        disabled.update.rollback = false;
+        assert!(after(HealthStatus::Healthy, disabled).ends_with("`update.rollback` is false"));
+    }
+
+    #[test]
+    fn changed_volumes_block_rollback() {
+        let changed = Spec { volumes: vec![volume("data", 10, VolumeKind::Local)], ..spec(200) };
+        assert_eq!(
+            after(HealthStatus::Healthy, changed),
+            "no automatic rollback to generation 1: the volumes differ"
+        );
+    }
+
+    #[test]
+    fn reduced_quota_blocks_rollback() {
+        let mut cluster = with_web(HealthStatus::Healthy);
+        cluster.ok(deploy(vec![definition("web", "b", spec(100))]));
+        cluster.ok(policy(r#"{"tenants":{"default":{"quota":{"memoryMib":150}}}}"#));
+        assert!(obstacles(&cluster).contains("quota"));
+    }
+}

@@ -1,0 +1,202 @@
+//! Applies a deployment's rollout settings: checks `update.after`, forms the groups, and finds surplus replicas.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blixard_types::spec::Rollout;
+use blixard_types::{Spec, VmId};
+
+use super::ApplyContext;
+use crate::model::command::{Deploy, TakeOver};
+use crate::model::rejection::{AccessRejection, Rejection, RolloutRejection};
+use crate::model::version::StateMachineVersion;
+use crate::model::{ClusterState, Deletion, EventKind, Files, RolloutChange, Vm};
+use crate::rollout::order;
+
+type Settings = BTreeMap<VmId, Rollout>;
+
+/// The unit of each VM in a deployment.
+fn units_of<'a>(
+    vms: impl IntoIterator<Item = &'a VmId>,
+    settings: &'a Settings,
+) -> BTreeMap<&'a VmId, &'a VmId> {
+    let unit = |id: &'a VmId| (id, group_in(settings, id).unwrap_or(id));
+    vms.into_iter().map(unit).collect()
+}
+
+/// The group that has a replica with this name.
+fn group_in<'a>(settings: &'a Settings, id: &VmId) -> Option<&'a VmId> {
+    let (name, index) = id.name().as_str().rsplit_once('-').filter(|_| !settings.is_empty())?;
+    let (group, index) = (VmId::new(id.tenant().clone(), name.parse().ok()?).ok()?, index.parse().ok()?);
+    let (group, found) = settings.get_key_value(&group)?;
+    (index < found.replicas? && group.replica(index).ok()? == *id).then_some(group)
+}
+
+impl ClusterState {
+    /// The VM's unit, also for a replica that is about to be added.
+    pub(in crate::apply) fn future_unit<'a>(&'a self, id: &'a VmId) -> &'a VmId {
+        if self.vms.contains_key(id) {
+            self.unit_of(id)
+        } else {
+            group_in(&self.rollouts.settings, id).unwrap_or(id)
+        }
+    }
+
+    /// Checks the names in `update.after`, and that they form no cycle, also together with the deployed VMs.
+    ///
+    /// # Errors
+    /// Names the first problem.
+    pub fn check_order(&self, vms: &BTreeMap<&VmId, &Spec>, settings: &Settings) -> Result<(), Rejection> {
+        if settings.values().all(|one| one.after.is_empty()) {
+            return Ok(());
+        }
+        let units = units_of(vms.keys().copied(), settings);
+        let deployed: BTreeSet<&VmId> = units.values().copied().collect();
+        for (vm, after) in
+            settings.iter().flat_map(|(vm, one)| one.after.iter().map(move |after| (vm, after)))
+        {
+            let present = self.members_of(after).first().map(|&(_, vm)| vm);
+            let present = present.filter(|vm| vm.deletion == Deletion::Keep && !deployed.contains(after));
+            let spec = vms.get(after).copied().or_else(|| self.target_spec(present?));
+            let is_replica = units.get(after).copied().unwrap_or_else(|| self.unit_of(after)) != after;
+            let (vm, after_id) = (vm.clone(), after.clone());
+            return Err(Rejection::from(if is_replica {
+                RolloutRejection::ReplicaAsPrerequisite { vm, after: after_id }
+            } else if present.is_none() && !deployed.contains(after) {
+                RolloutRejection::UnknownPrerequisite { vm, after: after_id }
+            } else if spec.is_some_and(|spec| spec.schedule.is_some()) {
+                RolloutRejection::ScheduledPrerequisite { vm, after: after_id }
+            } else {
+                continue;
+            }));
+        }
+        let others = self.rollouts.settings.iter().filter(|(unit, _)| !deployed.contains(unit));
+        let sorted = order::sorted(&others.chain(settings).collect());
+        sorted.map(drop).map_err(|cycle| RolloutRejection::Cycle { cycle }.into())
+    }
+
+    /// Like [`Self::check_tenant_limits`], but without the VMs that the deployment removes by scaling.
+    ///
+    /// # Errors
+    /// Names the first resource that the VMs add against the policy.
+    pub fn check_limits_after_scaling(
+        &self,
+        vms: &BTreeMap<&VmId, &Spec>,
+        settings: &Settings,
+    ) -> Result<(), AccessRejection> {
+        self.check_tenant_limits(vms).or_else(|_| {
+            let mut scaled = self.clone();
+            scaled.regroup(&units_of(vms.keys().copied(), settings), settings);
+            scaled.check_tenant_limits(vms)
+        })
+    }
+
+    /// The VMs that deploying `vms` deletes: surplus replicas, and a VM or group that is replaced by the other.
+    #[must_use]
+    pub fn surplus<'a>(&self, vms: impl IntoIterator<Item = &'a VmId>, settings: &'a Settings) -> Vec<VmId> {
+        self.surplus_of(&units_of(vms, settings))
+    }
+
+    fn surplus_of(&self, units: &BTreeMap<&VmId, &VmId>) -> Vec<VmId> {
+        let deployed: BTreeSet<&VmId> = units.values().copied().collect();
+        let surplus = self.vms.iter().filter(|&(id, vm)| {
+            let unit = vm.rollout.group.as_ref().unwrap_or(id);
+            vm.deletion == Deletion::Keep && deployed.contains(unit) && !units.contains_key(id)
+        });
+        surplus.map(|(id, _)| id.clone()).collect()
+    }
+
+    /// If the deployment changes settings or groups, returns a copy of the state with those changes, and the VMs that
+    /// it deletes. The deployment is checked against the copy, so that a rejection changes nothing.
+    pub(in crate::apply) fn regrouped(
+        &self,
+        deploy: &Deploy,
+        context: ApplyContext,
+    ) -> Result<Option<(Self, Vec<VmId>)>, Rejection> {
+        let settings = &deploy.rollout.settings;
+        if settings.is_empty() && self.rollouts.settings.is_empty() {
+            return Ok(None);
+        }
+        self.check_order(&deploy.vms.iter().map(|one| (&one.vm, &one.spec)).collect(), settings)?;
+        let units = units_of(deploy.vms.iter().map(|one| &one.vm), settings);
+        let is_retiring = |id: &VmId| self.vms.get(id).is_some_and(Vm::is_retiring);
+        let mut surplus = self.surplus_of(&units);
+        surplus.retain(|id| !is_retiring(id));
+        surplus.iter().try_for_each(|id| self.check_removal(id, deploy))?;
+        let joins = |(id, unit): &(&&VmId, &&VmId)| self.vms.contains_key(id) && self.unit_of(id) != **unit;
+        let joining: Vec<&VmId> = units.iter().filter(joins).map(|(&id, _)| id).collect();
+        let is_same = |unit: &&VmId| self.rollouts.settings.get(*unit) == settings.get(*unit);
+        let returns = units.keys().copied().any(is_retiring);
+        if surplus.is_empty() && joining.is_empty() && !returns && units.values().all(is_same) {
+            return Ok(None);
+        }
+        let mut next = self.clone();
+        next.regroup(&units, settings);
+        for id in joining {
+            next.note_rollout(id, RolloutChange::GroupChanged, context);
+        }
+        for id in &surplus {
+            if self.machine_version >= StateMachineVersion::V10 {
+                next.supersede_step(id);
+                continue;
+            }
+            if self.vms.get(id).is_some_and(|vm| self.has_clients(id, vm)) {
+                next.withdraw(id, context);
+            }
+            next.note(context, EventKind::DeletionRequested { vm: id.clone() });
+        }
+        Ok(Some((next, surplus)))
+    }
+
+    fn check_removal(&self, id: &VmId, deploy: &Deploy) -> Result<(), Rejection> {
+        let Some(vm) = self.vms.get(id) else { return Ok(()) };
+        let flake = self.flake_of(deploy);
+        if !flake.matches(vm.flake()) && deploy.take_over == TakeOver::Refuse {
+            let (owner, source_id) = (vm.flake().label(), flake.label());
+            return Err(Rejection::OtherSource { vm: id.clone(), owner, source_id });
+        }
+        self.check_seen(id, deploy.base_revision)?;
+        self.check_written(id)?;
+        let stays_group =
+            deploy.rollout.settings.get(self.unit_of(id)).is_some_and(|one| one.replicas.is_some());
+        let is_renamed = vm.rollout.group.is_none() || !stays_group;
+        if is_renamed && self.volumes_of(id).next().is_some() {
+            return Err(RolloutRejection::RenamesVolume { vm: id.clone() }.into());
+        }
+        Ok(())
+    }
+
+    fn regroup(&mut self, units: &BTreeMap<&VmId, &VmId>, settings: &Settings) {
+        for id in self.surplus_of(units) {
+            if let Some(vm) = self.vms.get_mut(&id) {
+                vm.rollout.surplus = true;
+                if self.machine_version < StateMachineVersion::V10 {
+                    (vm.deletion, vm.files) = (Deletion::Requested, Files::Keep);
+                }
+            }
+        }
+        for (&id, &unit) in units {
+            match settings.get(unit) {
+                Some(own) => self.rollouts.settings.insert(unit.clone(), own.clone()),
+                None => self.rollouts.settings.remove(unit),
+            };
+            if id != unit {
+                self.rollouts.settings.remove(id);
+            }
+            if let Some(vm) = self.vms.get_mut(id) {
+                vm.rollout.group = (id != unit).then(|| unit.clone());
+                vm.rollout.surplus &= !vm.is_retiring();
+            }
+        }
+    }
+
+    /// Removes the traces of a VM whose record has just been removed.
+    pub(in crate::apply) fn forget_rollout(&mut self, id: &VmId, unit: &VmId) {
+        self.rollouts.withdrawn.remove(id);
+        if self.members_of(unit).is_empty() {
+            self.rollouts.settings.remove(unit);
+        }
+        for step in self.rollouts.deployments.values_mut().filter_map(|one| one.steps.get_mut(id)) {
+            step.deleted = true;
+        }
+    }
+}

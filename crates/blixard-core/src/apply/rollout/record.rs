@@ -1,0 +1,196 @@
+//! Creates and ends the records of deployments.
+
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+
+use blixard_types::spec::OnFailure;
+use blixard_types::{GenerationNumber, VmId};
+
+use super::ApplyContext;
+use crate::model::command::{Deploy, DeployedVm, VmChange};
+use crate::model::{
+    ClusterState, DEPLOYMENTS_KEPT, Deployment, DeploymentEnd, DeploymentKind, DeploymentResult, Failure,
+    FlakeIdentity, RolloutChange, STEPS_KEPT, Step, StepPhase, Vm,
+};
+use crate::rollout::order;
+
+pub(super) const fn new_step(
+    before: Option<GenerationNumber>,
+    after: GenerationNumber,
+    phase: StepPhase,
+) -> Step {
+    Step { before, after, phase, reverts: false, deleted: false, cause: None }
+}
+
+pub(super) fn new_record(
+    kind: DeploymentKind,
+    flake: FlakeIdentity<'_>,
+    context: ApplyContext,
+) -> Deployment {
+    Deployment {
+        kind,
+        source: flake.source.clone(),
+        named: flake.named.cloned(),
+        commit: None,
+        by: context.by,
+        started: context.at,
+        revision: context.revision,
+        on_failure: OnFailure::default(),
+        paused: false,
+        promoted: BTreeSet::new(),
+        failure: None,
+        end: None,
+        steps: BTreeMap::new(),
+        removed: Vec::new(),
+        kept: Vec::new(),
+    }
+}
+
+impl ClusterState {
+    /// The generation that each VM of a deployment would be reverted to. A deployment that replaces an unfinished one
+    /// inherits its starting point, so that it never reverts to a generation that had not succeeded.
+    pub(in crate::apply) fn starting_points(&self, deploy: &Deploy) -> Vec<Option<GenerationNumber>> {
+        let unfinished = self.unfinished_units();
+        let point = |id: &VmId| {
+            let vm = self.vms.get(id).filter(|vm| !vm.rollout.held)?;
+            self.revert_point(id).filter(|_| unfinished.contains(self.unit_of(id))).or(Some(vm.target))
+        };
+        deploy.vms.iter().map(|one| point(&one.vm)).collect()
+    }
+
+    /// The units that a deployment in progress may still update or revert. The set is computed on first use, because
+    /// that visits every open step, and only VMs that have an open step need it.
+    fn unfinished_units(&self) -> impl Deref<Target = BTreeSet<&VmId>> {
+        LazyCell::new(|| {
+            let open = self.rollouts.deployments.values().filter(|one| one.is_open());
+            let steps = open.flat_map(|one| one.steps.iter().map(|(id, step)| (id, step, one.on_failure)));
+            let unfinished = steps
+                .filter(|(_, step, on_failure)| !step.is_finished() || *on_failure == OnFailure::RevertAll);
+            unfinished.map(|(id, ..)| self.unit_of(id)).collect()
+        })
+    }
+
+    /// Records a deployment whose generations have been added, unless it changes nothing, and starts its first VMs.
+    pub(in crate::apply) fn record_deploy(
+        &mut self,
+        deploy: &Deploy,
+        deployed: &[DeployedVm],
+        before: &[Option<GenerationNumber>],
+        removed: Vec<VmId>,
+        context: ApplyContext,
+    ) {
+        let (needed, unfinished) = (order::prerequisites(self), self.unfinished_units());
+        let (mut steps, mut changes) = (BTreeMap::new(), !removed.is_empty());
+        for (DeployedVm { vm: id, generation, change }, &before) in deployed.iter().zip(before) {
+            let open = self.open_step(id).filter(|_| unfinished.contains(self.unit_of(id)));
+            let same = open.filter(|step| step.after == *generation && !step.reverts);
+            let same = same.filter(|step| !matches!(step.phase, StepPhase::Failed | StepPhase::Skipped));
+            let is_held = self.vms.get(id).is_some_and(|vm| vm.rollout.held);
+            let cancels = open.is_some_and(|step| step.phase == StepPhase::Waiting);
+            let is_rolled = self.is_rolled(id);
+            let step = match same {
+                // The deployment continues the unfinished one, so that both are one rollout with one result.
+                Some(step) if is_rolled || needed.contains(id) || step.phase == StepPhase::Waiting => {
+                    step.clone()
+                }
+                None if *change != VmChange::Unchanged || is_held || cancels => {
+                    changes = true;
+                    let started = StepPhase::Started { at: context.at, stuck: false };
+                    new_step(
+                        before,
+                        *generation,
+                        if is_rolled || is_held { StepPhase::Waiting } else { started },
+                    )
+                }
+                _ => continue,
+            };
+            steps.insert(id.clone(), step);
+        }
+        drop(unfinished);
+        for id in &removed {
+            if self.vms.get(id).is_some_and(|vm| vm.run.host().is_none() && !vm.is_retiring()) {
+                self.forget(id, context);
+            }
+        }
+        if changes {
+            let (commit, on_failure) = (deploy.rollout.commit.clone(), deploy.rollout.on_failure);
+            let record = new_record(DeploymentKind::Deploy, self.flake_of(deploy), context);
+            self.open_deployment(Deployment { commit, on_failure, steps, removed, ..record }, context);
+        }
+    }
+
+    /// Whether a VM's unit has rollout settings, so that the VM waits for its turn.
+    pub(in crate::apply) fn is_rolled(&self, id: &VmId) -> bool {
+        self.rollouts.settings.contains_key(self.future_unit(id))
+    }
+
+    /// Adds a record, which takes its VMs over from earlier deployments.
+    pub(super) fn open_deployment(&mut self, deployment: Deployment, context: ApplyContext) {
+        let last = self.rollouts.deployments.keys().next_back().copied();
+        let number = last.unwrap_or_default().max(self.rollouts.forgotten) + 1;
+        // A deployment that only removes replicas ends at once.
+        let mut waits = deployment.removed.iter().any(|id| self.vms.get(id).is_some_and(Vm::is_retiring));
+        for (id, step) in &deployment.steps {
+            let earlier = self.vms.get_mut(id).and_then(|vm| vm.rollout.deployment.replace(number));
+            let earlier = earlier.and_then(|earlier| self.rollouts.deployments.get_mut(&earlier));
+            // If this record has the starting point of a finished step, the earlier one is no point to return to.
+            let is_inherited =
+                |old: &Step| old.phase == StepPhase::Done && !old.reverts && old.before == step.before;
+            let old = earlier.filter(|one| one.is_open()).and_then(|one| one.steps.get_mut(id));
+            if let Some(old) = old.filter(|old| !old.is_finished() || is_inherited(old)) {
+                old.phase = StepPhase::Superseded;
+            }
+            if step.phase == StepPhase::Waiting {
+                waits = true;
+                self.note_rollout(id, RolloutChange::Queued, context);
+            }
+        }
+        self.rollouts.deployments.insert(number, deployment);
+        self.drop_old_deployments();
+        if waits {
+            self.advance(context);
+        }
+    }
+
+    fn drop_old_deployments(&mut self) {
+        let deployments = &mut self.rollouts.deployments;
+        let ended: Vec<u64> =
+            deployments.iter().filter(|(_, one)| !one.is_open()).map(|(&number, _)| number).collect();
+        let mut steps: usize = deployments.values().map(|one| one.steps.len()).sum();
+        for (dropped, number) in ended.iter().enumerate() {
+            if ended.len() - dropped < DEPLOYMENTS_KEPT && steps <= STEPS_KEPT {
+                break;
+            }
+            steps -= deployments.remove(number).map_or(0, |one| one.steps.len());
+            self.rollouts.forgotten = self.rollouts.forgotten.max(*number);
+        }
+    }
+
+    /// Whether a step has left no service on its new generation.
+    pub(super) fn is_undone(&self, id: &VmId, step: &Step) -> bool {
+        let expected = if step.reverts { StepPhase::Done } else { StepPhase::Skipped };
+        step.phase == expected || self.vms.get(id).is_none_or(|vm| self.runs_once(vm))
+    }
+
+    pub(super) fn end_deployment(&mut self, number: u64, context: ApplyContext) {
+        let Some(deployment) = self.rollouts.deployments.get(&number) else { return };
+        let is_undone = |(id, step)| self.is_undone(id, step);
+        let steps = &deployment.steps;
+        let result = match deployment.failure {
+            Some(Failure::Aborted) => DeploymentResult::Aborted,
+            Some(_) if steps.values().any(|step| step.reverts) && steps.iter().all(is_undone) => {
+                DeploymentResult::Reverted
+            }
+            Some(_) => DeploymentResult::Failed,
+            None if steps.values().any(|step| step.phase == StepPhase::Superseded) => {
+                DeploymentResult::Superseded
+            }
+            None => DeploymentResult::Succeeded,
+        };
+        if let Some(deployment) = self.rollouts.deployments.get_mut(&number) {
+            (deployment.end, deployment.paused) = (Some(DeploymentEnd { at: context.at, result }), false);
+        }
+        self.settle_retiring(number, context);
+    }
+}

@@ -1,0 +1,117 @@
+//! Deletes the VMs that a change of `replicas` removes once their deployment has succeeded, or keeps them.
+
+use std::collections::BTreeMap;
+
+use blixard_types::VmId;
+use blixard_types::spec::OnFailure;
+
+use super::ApplyContext;
+use crate::model::{
+    ClusterState, Deletion, Deployment, DeploymentKind, DeploymentResult, Files, Step, StepPhase,
+};
+
+impl ClusterState {
+    /// Ends the part of an earlier deployment in a VM that is now retiring.
+    pub(super) fn supersede_step(&mut self, id: &VmId) {
+        if let Some((number, ..)) = self.latest_step(id).filter(|(_, _, step)| !step.is_finished()) {
+            self.set_phase(number, id, StepPhase::Superseded);
+        }
+    }
+
+    /// Decides about the retiring VMs of each unit that no deployment is changing. Deployment `ended` has just ended.
+    pub(super) fn settle_retiring(&mut self, ended: u64, context: ApplyContext) {
+        let mut units: BTreeMap<VmId, Vec<VmId>> = BTreeMap::new();
+        for (id, _) in self.vms.iter().filter(|(_, vm)| vm.is_retiring()) {
+            units.entry(self.unit_of(id).clone()).or_default().push(id.clone());
+        }
+        let mut has_kept = false;
+        for (unit, retiring) in units {
+            match self.has_replacement(&unit, &retiring) {
+                None => {}
+                Some(true) => retiring.iter().for_each(|id| self.delete_surplus(id, context)),
+                Some(false) => {
+                    self.keep(&unit, &retiring, context);
+                    has_kept = true;
+                }
+            }
+        }
+        let is_gone = |id: &VmId| self.vms.get(id).is_none_or(|vm| vm.deletion == Deletion::Requested);
+        let record = self.rollouts.deployments.get(&ended).filter(|_| has_kept);
+        let is_undone = record.is_some_and(|record| {
+            record.steps.iter().all(|(id, step)| is_gone(id) || self.is_undone(id, step))
+        });
+        let end = self.rollouts.deployments.get_mut(&ended).and_then(|record| record.end.as_mut());
+        if let Some(end) = end.filter(|end| is_undone && end.result == DeploymentResult::Failed) {
+            end.result = DeploymentResult::Reverted;
+        }
+    }
+
+    /// Whether the unit's members have taken over from its retiring VMs. `None` while that is not decided.
+    fn has_replacement(&self, unit: &VmId, retiring: &[VmId]) -> Option<bool> {
+        let origin = |id| self.rollouts.deployments.iter().rev().find(|(_, one)| one.removed.contains(id));
+        let origins: BTreeMap<&u64, &Deployment> = retiring.iter().filter_map(origin).collect();
+        let mut members = self.members_of(unit);
+        members.retain(|(_, vm)| vm.deletion == Deletion::Keep && !vm.rollout.surplus);
+        if origins.values().any(|one| one.is_open())
+            || members.iter().any(|(id, _)| self.open_step(id).is_some())
+        {
+            return None;
+        }
+        // The failure of another unit does not matter, unless the deployment as a whole was reverted.
+        let stands = |one: &Deployment| {
+            one.failure.is_none()
+                || one.on_failure == OnFailure::RevertVm
+                    && one.end.is_some_and(|end| end.result == DeploymentResult::Failed)
+        };
+        let first = origins.keys().next().map_or(0, |number| **number);
+        let has_succeeded = |(number, record, step): (u64, &Deployment, &Step)| {
+            number < first
+                || record.kind == DeploymentKind::Deploy && step.phase == StepPhase::Done && !step.reverts
+        };
+        let is_ready =
+            members.iter().all(|(id, vm)| !vm.rollout.held && self.latest_step(id).is_none_or(has_succeeded));
+        Some(is_ready && !members.is_empty() && origins.values().all(|one| stands(one)))
+    }
+
+    fn delete_surplus(&mut self, id: &VmId, context: ApplyContext) {
+        if self.vms.get(id).is_some_and(|vm| self.has_clients(id, vm)) {
+            self.withdraw(id, context);
+        }
+        // This fails only while a lost host may write to the VM's shared volume. The next deployment finds it again.
+        let is_deleted = self.delete_vm(id, Files::Keep, context).is_ok();
+        if let Some(vm) = self.vms.get_mut(id) {
+            vm.rollout.surplus = is_deleted;
+        }
+    }
+
+    /// Makes the retiring VMs members of their unit again.
+    fn keep(&mut self, unit: &VmId, retiring: &[VmId], context: ApplyContext) {
+        let index = |id: &VmId| id.name().as_str().rsplit_once('-')?.1.parse::<u32>().ok();
+        let replicas = retiring.iter().filter(|id| *id != unit).filter_map(index).max().map(|last| last + 1);
+        // Two changes in a row can leave both a VM and replicas of its name retiring. The VM then stays alone.
+        let replicas = replicas.filter(|_| !retiring.contains(unit));
+        let of_unit =
+            self.vms.iter().filter(|(id, vm)| self.unit_of(id) == unit && vm.deletion == Deletion::Keep);
+        let (others, kept): (Vec<VmId>, Vec<VmId>) =
+            of_unit.map(|(id, _)| id.clone()).partition(|id| (id == unit) == replicas.is_some());
+        let settings = self.rollouts.settings.entry(unit.clone()).or_default();
+        settings.replicas = replicas;
+        if settings.is_default() {
+            self.rollouts.settings.remove(unit);
+        }
+        for id in kept.iter().filter(|id| retiring.contains(id)) {
+            if let Some(vm) = self.vms.get_mut(id) {
+                vm.rollout.surplus = false;
+            }
+            if let Some(record) =
+                self.rollouts.deployments.values_mut().rev().find(|one| one.removed.contains(id))
+            {
+                record.removed.retain(|removed| removed != id);
+                record.kept.push(id.clone());
+            }
+        }
+        for id in &others {
+            self.delete_surplus(id, context);
+        }
+    }
+}

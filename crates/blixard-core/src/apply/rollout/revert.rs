@@ -1,0 +1,120 @@
+//! What a failure or an abort does to the other steps of a deployment.
+
+use blixard_types::VmId;
+use blixard_types::spec::OnFailure;
+
+use crate::model::{Cause, ClusterState, Failure, HealthHistory, Step, StepPhase, Vm};
+
+/// The VMs that are reverted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    /// The group or VM that has failed.
+    Unit,
+    Deployment,
+}
+
+impl ClusterState {
+    /// Whether a failure of this VM can change other steps of its deployment.
+    pub(super) fn affects_others(&self, number: u64, id: &VmId) -> bool {
+        let deployment = self.rollouts.deployments.get(&number);
+        self.unit_of(id) != id || deployment.is_some_and(|one| one.on_failure == OnFailure::RevertAll)
+    }
+
+    pub(super) fn fail_step(&mut self, number: u64, id: &VmId, cause: Cause) {
+        let unit =
+            self.members_of(self.unit_of(id)).into_iter().map(|(id, _)| id.clone()).collect::<Vec<_>>();
+        let Some(deployment) = self.rollouts.deployments.get_mut(&number) else { return };
+        let Some(step) = deployment.steps.get_mut(id) else { return };
+        deployment.failure.get_or_insert_with(|| Failure::Vm { vm: id.clone(), cause: cause.clone() });
+        let (was_reverting, has_run) = (step.reverts, step.phase != StepPhase::Waiting);
+        step.phase = if has_run || was_reverting { StepPhase::Failed } else { StepPhase::Skipped };
+        step.cause = Some(cause);
+        if was_reverting {
+            // The earlier generation does not work either, so leave the other replicas as they are.
+            for other in &unit {
+                if let Some(step) =
+                    deployment.steps.get_mut(other).filter(|step| step.phase == StepPhase::Waiting)
+                {
+                    step.phase = StepPhase::Skipped;
+                }
+            }
+        } else if deployment.on_failure == OnFailure::RevertAll {
+            let all: Vec<VmId> = deployment.steps.keys().cloned().collect();
+            self.revert(number, &all, Scope::Deployment);
+        } else {
+            self.revert(number, &unit, Scope::Unit);
+        }
+    }
+
+    /// Reverts a deployment. If it is already being reverted, leaves the VMs as they are.
+    pub(super) fn abort(&mut self, number: u64) {
+        let Some(deployment) = self.rollouts.deployments.get_mut(&number) else { return };
+        deployment.failure.get_or_insert(Failure::Aborted);
+        let is_reverting = deployment.steps.values().all(|step| step.is_finished() || step.reverts);
+        let all: Vec<VmId> = deployment.steps.keys().cloned().collect();
+        if !is_reverting {
+            self.revert(number, &all, Scope::Deployment);
+        }
+        let steps =
+            self.rollouts.deployments.get_mut(&number).into_iter().flat_map(|one| one.steps.values_mut());
+        for step in steps.filter(|step| !step.is_finished() && (is_reverting || !step.reverts)) {
+            step.phase = if step.phase == StepPhase::Waiting { StepPhase::Skipped } else { StepPhase::Done };
+        }
+    }
+
+    /// Skips those of `vms` that have not been updated, and sends the others back where that is possible.
+    fn revert(&mut self, number: u64, vms: &[VmId], scope: Scope) {
+        let own =
+            |id: &VmId| self.latest_step(id).filter(|(latest, _, step)| *latest == number && !step.reverts);
+        let is_update = vms.iter().filter_map(own).any(|(_, _, step)| step.before.is_some());
+        let changed = |id: &VmId| {
+            let (vm, step) = (self.vms.get(id)?, own(id)?.2.clone());
+            let back = Step { phase: StepPhase::Waiting, reverts: true, ..step.clone() };
+            // An earlier deployment, which this one took over, may have updated the VM already.
+            let is_displaced = step.before.is_some_and(|before| before != vm.target);
+            let step = match step.phase {
+                StepPhase::Waiting | StepPhase::Skipped
+                    if is_displaced && self.may_revert(id, vm, &step, scope, is_update) =>
+                {
+                    back
+                }
+                StepPhase::Waiting => Step { phase: StepPhase::Skipped, ..step },
+                StepPhase::Skipped | StepPhase::Superseded => return None,
+                // The VM's automatic rollback has already chosen a generation.
+                _ if vm.target != step.after => Step { before: Some(vm.target), ..back },
+                _ if self.may_revert(id, vm, &step, scope, is_update) => back,
+                _ => return None,
+            };
+            Some((id.clone(), step))
+        };
+        let changed: Vec<(VmId, Step)> = vms.iter().filter_map(changed).collect();
+        for (id, step) in changed {
+            // A generation that was healthy only briefly must not become the target of a later rollback.
+            let generations = self.vms.get_mut(&id).into_iter().flat_map(|vm| &mut vm.generations);
+            let is_undone = |number| step.reverts && step.before < Some(number) && number <= step.after;
+            for (_, generation) in generations.filter(|(number, _)| is_undone(**number)) {
+                generation.health_history = HealthHistory::None;
+            }
+            if let Some(known) = self.step_mut(number, &id) {
+                *known = step;
+            }
+        }
+    }
+
+    fn may_revert(&self, id: &VmId, vm: &Vm, step: &Step, scope: Scope, is_update: bool) -> bool {
+        let Some(spec) = self.target_spec(vm).filter(|_| !self.runs_once(vm)) else { return false };
+        let is_wanted =
+            scope == Scope::Deployment || (is_update && self.is_rolled(id) && spec.update.rollback);
+        let Some(before) = step.before else { return is_wanted };
+        let Some(before) = vm.generations.get(&before) else { return false };
+        // The new generation may have changed the data on a volume that the old one does not expect.
+        let same_volumes = self.specs.get(&before.spec).is_some_and(|then| then.volumes == spec.volumes);
+        let is_proven = scope == Scope::Deployment || before.health_history == HealthHistory::EverHealthy;
+        is_wanted && same_volumes && is_proven
+    }
+
+    /// Whether the VM is a task without a schedule. Returning it to an earlier generation would run that again.
+    pub(crate) fn runs_once(&self, vm: &Vm) -> bool {
+        self.is_task(vm) && self.target_spec(vm).is_some_and(|spec| spec.schedule.is_none())
+    }
+}

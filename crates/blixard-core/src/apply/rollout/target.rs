@@ -1,0 +1,117 @@
+//! Makes a stored generation the target of its VM. The cluster may have changed since the generation was deployed, so
+//! the checks of a deployment run again.
+
+use blixard_types::{GenerationNumber, VmId};
+
+use super::super::fence::runs_next;
+use super::ApplyContext;
+use crate::model::command::VmDefinition;
+use crate::model::rejection::{Rejection, RolloutRejection};
+use crate::model::{ClusterState, Generation, RolloutChange, StepPhase};
+
+impl ClusterState {
+    /// Starts a step. Without a goal, the VM is stopped.
+    pub(super) fn start_goal(
+        &mut self,
+        id: &VmId,
+        goal: Option<GenerationNumber>,
+        context: ApplyContext,
+    ) -> Result<(), Rejection> {
+        let target = self.vms.get(id).map(|vm| vm.target);
+        let new = goal.filter(|_| goal != target);
+        let leaving = new.map(|goal| self.check_target(id, goal, context)).transpose()?;
+        if let Some(vm) = self.vms.get_mut(id) {
+            vm.rollout.held = goal.is_none();
+        }
+        self.rollouts.withdrawn.remove(id);
+        if let Some(goal) = new {
+            self.set_target(id, goal, context);
+        } else {
+            self.track_generation(id, self.schedule_of(id).as_ref(), context);
+        }
+        self.allocate_addresses([id]);
+        self.note_rollout(id, RolloutChange::Started, context);
+        self.leave_hosts(&leaving.unwrap_or_default(), context);
+        Ok(())
+    }
+
+    /// Returns the VM if it must leave its host for this generation.
+    fn check_target(
+        &self,
+        id: &VmId,
+        goal: GenerationNumber,
+        context: ApplyContext,
+    ) -> Result<Vec<VmId>, Rejection> {
+        let generation = self.generation(id, goal)?;
+        // Several checks visit every VM. Skip them in the common case that only the runner changes.
+        if !self.changes_spec(id, goal) {
+            return Ok(Vec::new());
+        }
+        let leaving = self.check_definitions(&[self.definition_of(id, generation)?])?;
+        if !leaving.is_empty() {
+            let mut then = self.clone();
+            then.set_target(id, goal, context);
+            then.check_places(&leaving, context)?;
+        }
+        Ok(leaving)
+    }
+
+    /// Whether a generation needs something else of the cluster than the VM's target does.
+    pub(super) fn changes_spec(&self, id: &VmId, goal: GenerationNumber) -> bool {
+        let both = self.vms.get(id).and_then(|vm| vm.target_generation().zip(vm.generations.get(&goal)));
+        both.is_none_or(|(now, then)| now.spec != then.spec || now.system != then.system)
+    }
+
+    pub(super) fn generation(
+        &self,
+        id: &VmId,
+        generation: GenerationNumber,
+    ) -> Result<&Generation, RolloutRejection> {
+        let found = self.vms.get(id).and_then(|vm| vm.generations.get(&generation));
+        found.ok_or_else(|| RolloutRejection::UnknownGeneration { vm: id.clone(), generation })
+    }
+
+    pub(super) fn definition_of(
+        &self,
+        id: &VmId,
+        generation: &Generation,
+    ) -> Result<VmDefinition, Rejection> {
+        let spec = self.specs.get(&generation.spec).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
+        let Generation { drv, system, closure, .. } = generation.clone();
+        Ok(VmDefinition { vm: id.clone(), drv, system, closure, spec: spec.clone() })
+    }
+
+    /// Points a VM at one of its generations.
+    pub(in crate::apply) fn set_target(
+        &mut self,
+        id: &VmId,
+        number: GenerationNumber,
+        context: ApplyContext,
+    ) {
+        let schedule = self.schedule_of(id);
+        let spec = self.generation(id, number).ok().and_then(|generation| self.specs.get(&generation.spec));
+        let Some(spec) = spec.cloned() else { return };
+        let rule = self.partition_rule(&spec, self.vms.get(id).and_then(|vm| vm.run.host()));
+        let Some(vm) = self.vms.get_mut(id) else { return };
+        runs_next(vm, rule);
+        (vm.target, vm.preparing, vm.rollback) = (number, None, None);
+        // Failures of other generations do not count against this one.
+        vm.reset_failures();
+        self.rollouts.withdrawn.remove(id);
+        self.grow_volumes(id, &spec);
+        self.track_generation(id, schedule.as_ref(), context);
+    }
+
+    /// Starts the waiting steps of these VMs at once. Only for the copy of the state on which a dry run works.
+    pub(crate) fn skip_turns<'a>(&mut self, vms: impl IntoIterator<Item = &'a VmId>) {
+        let (revision, term) = (self.applied.revision(), self.applied.term);
+        for id in vms {
+            let Some((_, deployment, step)) = self.latest_step(id) else { continue };
+            let context = ApplyContext { revision, term, at: deployment.started, by: None };
+            if step.phase == StepPhase::Waiting {
+                // The deployment was accepted, so its checks have passed on this state.
+                drop(self.start_goal(id, step.goal(), context));
+            }
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Manual rollbacks. They use only the generations in the state, so they need neither the flake nor a builder.
+
+use std::collections::BTreeMap;
+
+use blixard_types::{GenerationNumber, VmId};
+
+use super::ApplyContext;
+use super::record::{new_record, new_step};
+use crate::model::command::{DeployedVm, Outcome, VmChange};
+use crate::model::rejection::{Rejection, RolloutRejection};
+use crate::model::{
+    ClusterState, Deletion, Deployment, DeploymentKind, DeploymentResult, Generation, HealthHistory, Step,
+    StepPhase, Vm,
+};
+
+/// For each VM, the generation to return to. That may be one of another replica of its group, because a replica that
+/// was added later lacks the earlier generations.
+type Goals = BTreeMap<VmId, (VmId, GenerationNumber)>;
+
+fn has_succeeded(deployment: &Deployment) -> bool {
+    deployment.end.is_some_and(|end| end.result == DeploymentResult::Succeeded)
+}
+
+impl ClusterState {
+    pub(super) fn undo_deployments(
+        &mut self,
+        to: Option<u64>,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        let (from, anchor) = match to {
+            Some(number) => (number.saturating_add(1), self.return_point(number, context)?),
+            None => self.last_to_undo(context)?,
+        };
+        let is_related = |one: &&Deployment| self.is_same_flake(one, anchor);
+        let deployments = &self.rollouts.deployments;
+        let mut points: BTreeMap<&VmId, Option<GenerationNumber>> = BTreeMap::new();
+        for deployment in deployments.range(from..).map(|(_, one)| one).filter(is_related) {
+            for (id, step) in deployment.steps.iter().filter(|(_, step)| !step.deleted) {
+                points.entry(id).or_insert(step.before);
+            }
+        }
+        let is_included = |id: &VmId, vm: &Vm| {
+            let is_own = vm.flake().matches(anchor.flake()) && self.check_roles([id], context).is_ok();
+            is_own && vm.deletion == Deletion::Keep && !vm.rollout.held && !self.runs_once(vm)
+        };
+        let point = |id: &VmId, vm: &Vm| points.get(id).copied().unwrap_or(Some(vm.target));
+        let goal = |id: &VmId| {
+            let vm = self.vms.get(id).filter(|vm| is_included(id, vm))?;
+            let siblings = || self.members_of(self.unit_of(id));
+            let own = point(id, vm).map(|generation| (id.clone(), generation));
+            let goal = own
+                .or_else(|| siblings().into_iter().find_map(|(id, vm)| Some((id.clone(), point(id, vm)?))));
+            Some((id.clone(), goal?))
+        };
+        let goals = points.keys().copied().filter_map(goal).collect();
+        let mut earlier = deployments.range(..from).rev().map(|(_, one)| one).filter(is_related);
+        let commit =
+            earlier.find(|one| has_succeeded(one)).filter(|one| self.check_roles(one.vms(), context).is_ok());
+        let commit = commit.and_then(|one| one.commit.clone());
+        let record = Deployment {
+            commit,
+            ..new_record(DeploymentKind::Rollback { from, to }, anchor.flake(), context)
+        };
+        let nothing = to.map_or(RolloutRejection::NothingToUndo { number: from }, |number| {
+            RolloutRejection::AlreadyThere { number }
+        });
+        self.begin_rollback(record, &goals, context)?.ok_or_else(|| nothing.into())
+    }
+
+    /// With a policy, two tenants may use the same name for different flakes.
+    pub(crate) fn is_same_flake(&self, one: &Deployment, other: &Deployment) -> bool {
+        let shares_tenant = || {
+            let scope = self.flake_scope(one.vms());
+            other.vms().any(|vm| scope.contains(vm))
+        };
+        one.flake().matches(other.flake()) && (one.source == other.source || shares_tenant())
+    }
+
+    /// Keeps the deployments that a rollback undoes from starting further VMs, such as a migration task.
+    fn cancel_waiting(&mut self, rollback: &Deployment, context: ApplyContext) {
+        let DeploymentKind::Rollback { from, .. } = rollback.kind else { return };
+        let undone = self.rollouts.deployments.range(from..);
+        let undone = undone.filter(|(_, one)| one.is_open() && self.is_same_flake(one, rollback));
+        let steps =
+            undone.flat_map(|(&number, one)| one.steps.iter().map(move |(id, step)| (number, id, step)));
+        let waiting = steps.filter(|&(_, id, step)| {
+            step.phase == StepPhase::Waiting && !step.reverts && self.check_roles([id], context).is_ok()
+        });
+        let waiting: Vec<(u64, VmId)> = waiting.map(|(number, id, _)| (number, id.clone())).collect();
+        for (number, id) in waiting {
+            self.set_phase(number, &id, StepPhase::Superseded);
+        }
+    }
+
+    fn return_point(&self, number: u64, context: ApplyContext) -> Result<&Deployment, Rejection> {
+        // All later records are needed, because each has only the VMs that it changed.
+        let found = self.rollouts.deployments.get(&number).filter(|_| number > self.rollouts.forgotten);
+        let deployment = found.ok_or(RolloutRejection::Unknown { number })?;
+        self.check_roles(deployment.vms(), context)?;
+        if has_succeeded(deployment) {
+            Ok(deployment)
+        } else {
+            Err(RolloutRejection::NotSucceeded { number }.into())
+        }
+    }
+
+    /// The latest deployment that the caller may change, and that no rollback has undone.
+    fn last_to_undo(&self, context: ApplyContext) -> Result<(u64, &Deployment), RolloutRejection> {
+        let (mut below, mut anchor) = (u64::MAX, None::<&Deployment>);
+        for (&number, deployment) in self.rollouts.deployments.range(self.rollouts.forgotten..).rev() {
+            let is_related = anchor.is_none_or(|anchor| self.is_same_flake(anchor, deployment));
+            if number >= below || !is_related || self.check_roles(deployment.vms(), context).is_err() {
+                continue;
+            }
+            anchor = Some(deployment);
+            match deployment.kind {
+                DeploymentKind::Rollback { from, .. } if deployment.failure.is_none() => below = from,
+                DeploymentKind::Rollback { .. } => {}
+                DeploymentKind::Deploy | DeploymentKind::VmRollback => return Ok((number, deployment)),
+            }
+        }
+        Err(RolloutRejection::NoDeployment)
+    }
+
+    pub(super) fn undo_generation(
+        &mut self,
+        name: &VmId,
+        generation: Option<GenerationNumber>,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        self.check_roles([name], context)?;
+        let mut members = self.members_of(name);
+        members.retain(|(_, vm)| vm.deletion == Deletion::Keep);
+        // The numbers of a group's generations are those of its first replica.
+        let Some(&(first, vm)) = members.first() else {
+            let vm = name.clone();
+            let exists = self.vms.contains_key(name);
+            return Err(if exists { Rejection::BeingDeleted { vm } } else { Rejection::UnknownVm { vm } });
+        };
+        // After an earlier rollback, the generation before the latest deployment is not the next lower one.
+        let step = self.latest_step(first).filter(|(_, record, _)| record.kind == DeploymentKind::Deploy);
+        let step = step.map(|(_, _, step)| step).filter(|step| step.after == vm.target);
+        let before = step.and_then(|step| step.before).filter(|before| *before < vm.target);
+        let before = before.and_then(|before| vm.generations.get_key_value(&before));
+        let mut earlier = before.into_iter().chain(vm.generations.range(..vm.target).rev());
+        let previous = earlier.find(|(_, one)| one.health_history == HealthHistory::EverHealthy);
+        let unfinished = self.open_step(first).filter(|step| step.phase == StepPhase::Waiting);
+        let previous = unfinished.and_then(|step| step.before).or(previous.map(|(&number, _)| number));
+        let generation = generation.or(previous);
+        let generation =
+            generation.ok_or_else(|| RolloutRejection::NoEarlierGeneration { vm: name.clone() })?;
+        let goals = members.iter().map(|&(id, _)| (id.clone(), (first.clone(), generation))).collect();
+        let record = new_record(DeploymentKind::VmRollback, vm.flake(), context);
+        let nothing = RolloutRejection::AlreadyAt { vm: name.clone(), generation };
+        self.begin_rollback(record, &goals, context)?.ok_or_else(|| nothing.into())
+    }
+
+    /// Checks and starts a rollback. Returns `None` if it would change nothing.
+    fn begin_rollback(
+        &mut self,
+        mut record: Deployment,
+        goals: &Goals,
+        context: ApplyContext,
+    ) -> Result<Option<Outcome>, Rejection> {
+        let (mut definitions, mut copies) = (Vec::new(), Vec::new());
+        for (id, (owner, number)) in goals {
+            let (Some(vm), wanted) = (self.vms.get(id), self.generation(owner, *number)?) else { continue };
+            let is_same = |one: &Generation| one.closure == wanted.closure && one.spec == wanted.spec;
+            let own = [vm.target, *number].into_iter().chain(vm.generations.keys().rev().copied());
+            let own = own
+                .filter(|own| id != owner || own == number)
+                .find(|own| vm.generations.get(own).is_some_and(is_same));
+            if own == Some(vm.target)
+                && self.open_step(id).is_none_or(|step| step.phase != StepPhase::Waiting)
+            {
+                continue;
+            }
+            let next = vm.generations.keys().next_back().map_or(GenerationNumber(1), |last| last.next());
+            if own.is_none() {
+                copies.push((id, next, Generation { revision: context.revision, ..wanted.clone() }));
+            }
+            definitions.push(self.definition_of(id, wanted)?);
+            record
+                .steps
+                .insert(id.clone(), new_step(Some(vm.target), own.unwrap_or(next), StepPhase::Waiting));
+        }
+        if record.steps.is_empty() {
+            return Ok(None);
+        }
+        self.check_definitions(&definitions)?;
+        for (id, number, generation) in copies {
+            if let Some(vm) = self.vms.get_mut(id) {
+                vm.generations.insert(number, generation);
+            }
+        }
+        let changed = |(id, step): (&VmId, &Step)| DeployedVm {
+            vm: id.clone(),
+            generation: step.after,
+            change: VmChange::Changed,
+        };
+        let vms = record.steps.iter().map(changed).collect();
+        self.cancel_waiting(&record, context);
+        self.open_deployment(record, context);
+        Ok(Some(Outcome::Deployed { revision: context.revision, vms }))
+    }
+}

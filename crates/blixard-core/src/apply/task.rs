@@ -1,0 +1,206 @@
+//! Starts, cancels and records the runs of tasks. Before state machine version 8, nothing here changes the state.
+//!
+//! A run is in progress while the task is placed, or waits to be placed. The leader computes due times, so this module
+//! uses no time zone data.
+
+use blixard_types::spec::Schedule;
+use blixard_types::{GenerationNumber, NodeId, VmId};
+
+use super::ApplyContext;
+use super::lifecycle::try_again;
+use crate::model::command::{Outcome, TaskCommand};
+use crate::model::exit::without_console;
+use crate::model::rejection::{Rejection, TaskRejection};
+use crate::model::version::StateMachineVersion;
+use crate::model::{
+    ClusterState, Deletion, Desired, EventKind, RUNS_KEPT, Restart, Run, RunEnd, RunResult, TaskChange,
+    TaskRun, Trigger, Unplaced, Vm,
+};
+use crate::scheduler::retry_policy;
+use crate::time::UnixMillis;
+
+impl ClusterState {
+    pub(super) fn change_task(
+        &mut self,
+        command: &TaskCommand,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        if self.machine_version < StateMachineVersion::V8 {
+            return Err(TaskRejection::Unsupported.into());
+        }
+        let (TaskCommand::Run { vm: id } | TaskCommand::Cancel { vm: id } | TaskCommand::Fire { vm: id, .. }) =
+            command;
+        let vm = self.vms.get(id).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
+        if !self.is_task(vm) {
+            return Err(TaskRejection::NotATask { vm: id.clone() }.into());
+        }
+        if vm.deletion == Deletion::Requested {
+            return Err(Rejection::BeingDeleted { vm: id.clone() });
+        }
+        let in_progress = self.run_result(vm).is_none();
+        let change = match command {
+            TaskCommand::Run { .. } if vm.desired == Desired::Stopped => {
+                return Err(TaskRejection::Stopped { vm: id.clone() }.into());
+            }
+            TaskCommand::Run { .. } if in_progress => {
+                return Err(TaskRejection::InProgress { vm: id.clone() }.into());
+            }
+            TaskCommand::Run { .. } => self.start_run(id, Trigger::Request, context),
+            TaskCommand::Cancel { .. } if !in_progress => {
+                return Err(TaskRejection::NotInProgress { vm: id.clone() }.into());
+            }
+            TaskCommand::Cancel { .. } => self.cancel_run(id, context),
+            TaskCommand::Fire { generation, due, .. } => {
+                self.accept_due_time(id, *generation, *due, in_progress)?;
+                if in_progress {
+                    TaskChange::Skipped
+                } else {
+                    self.start_run(id, Trigger::Schedule { due: *due }, context)
+                }
+            }
+        };
+        self.note(context, EventKind::Task { vm: id.clone(), change });
+        Ok(context.changed())
+    }
+
+    fn accept_due_time(
+        &mut self,
+        id: &VmId,
+        generation: GenerationNumber,
+        due: UnixMillis,
+        is_skipped: bool,
+    ) -> Result<(), TaskRejection> {
+        let vm = self.vms.get(id).filter(|vm| vm.target == generation);
+        let is_due = vm.and_then(|vm| self.active_schedule(vm)).is_some_and(|(_, until)| due > until);
+        let Some(vm) = self.vms.get_mut(id).filter(|_| is_due) else {
+            return Err(TaskRejection::NotDue { vm: id.clone() });
+        };
+        vm.task.scheduled_until = Some(due);
+        vm.task.skipped += u64::from(is_skipped);
+        Ok(())
+    }
+
+    fn start_run(&mut self, id: &VmId, trigger: Trigger, context: ApplyContext) -> TaskChange {
+        if let Some(vm) = self.vms.get_mut(id) {
+            try_again(vm);
+            vm.reset_failures();
+        }
+        self.open_run(id, trigger, context);
+        TaskChange::Started
+    }
+
+    fn cancel_run(&mut self, id: &VmId, context: ApplyContext) -> TaskChange {
+        // A run that began before version 8 has no record yet.
+        self.open_run(id, Trigger::Deployment, context);
+        if let Some(vm) = self.vms.get_mut(id) {
+            (vm.task.idle, vm.moves_from, vm.preempted_by) = (true, None, None);
+            if vm.restart == Restart::Requested {
+                vm.restart = Restart::No;
+            }
+        }
+        self.close_run(id, context);
+        TaskChange::Cancelled
+    }
+
+    /// The result of a task's latest run, or `None` while it is in progress.
+    pub(crate) fn run_result(&self, vm: &Vm) -> Option<RunResult> {
+        match &vm.run {
+            _ if !self.is_task(vm) => Some(RunResult::Cancelled),
+            Run::Placed { .. } => None,
+            Run::Unplaced { .. } if vm.is_done() => Some(RunResult::Succeeded),
+            Run::Unplaced { why: Unplaced::Failed { reason, host_failed: false, .. } }
+                if vm.failures >= retry_policy(self, vm).attempts =>
+            {
+                Some(RunResult::Failed { status: vm.exit_status(), reason: without_console(reason) })
+            }
+            Run::Unplaced { .. } => (!vm.wanted()).then_some(RunResult::Cancelled),
+        }
+    }
+
+    /// Records the start of a run, if the task should be running and has no recorded run in progress.
+    pub(super) fn open_run(&mut self, id: &VmId, trigger: Trigger, context: ApplyContext) {
+        let starts = |vm: &Vm| vm.wanted() && vm.task.current().is_none() && self.run_result(vm).is_none();
+        if self.machine_version < StateMachineVersion::V8 || !self.vms.get(id).is_some_and(starts) {
+            return;
+        }
+        let Some(vm) = self.vms.get_mut(id) else { return };
+        let runs = &mut vm.task.runs;
+        let number = runs.last().map_or(1, |last| last.number + 1);
+        if runs.len() >= RUNS_KEPT {
+            runs.remove(0);
+        }
+        runs.push(TaskRun {
+            number,
+            trigger,
+            by: context.by,
+            revision: context.revision,
+            started: context.at,
+            generation: vm.target,
+            attempts: u32::from(vm.run.host().is_some()),
+            node: vm.run.host(),
+            end: None,
+        });
+    }
+
+    /// Records the result of the run in progress, if it has one now.
+    pub(super) fn close_run(&mut self, id: &VmId, context: ApplyContext) {
+        let vm = self.vms.get(id).filter(|vm| vm.task.current().is_some());
+        let Some(result) = vm.and_then(|vm| self.run_result(vm)) else { return };
+        if let Some(run) = self.vms.get_mut(id).and_then(|vm| vm.task.current_mut()) {
+            run.end = Some(RunEnd { at: context.at, result });
+        }
+    }
+
+    /// Updates a task's runs after a request that may have started or stopped it.
+    pub(super) fn track_request(&mut self, id: &VmId, context: ApplyContext) {
+        self.close_run(id, context);
+        self.open_run(id, Trigger::Request, context);
+    }
+
+    /// Updates a task's runs and schedule after it got a new generation. `before` is the previous one's schedule.
+    pub(super) fn track_generation(&mut self, id: &VmId, before: Option<&Schedule>, context: ApplyContext) {
+        if self.machine_version < StateMachineVersion::V8 {
+            return;
+        }
+        let schedule = self.schedule_of(id);
+        let Some(vm) = self.vms.get_mut(id) else { return };
+        // An unchanged schedule keeps its position, so that a deployment does not drop a due time.
+        if schedule.as_ref() != before {
+            vm.task.scheduled_until = schedule.as_ref().map(|_| context.at);
+        }
+        if schedule.is_none() {
+            vm.task.idle = false;
+        }
+        await_schedule(vm);
+        self.close_run(id, context);
+        if let Some(vm) = self.vms.get_mut(id)
+            && let Some(run) = vm.task.current_mut()
+        {
+            run.generation = vm.target;
+        }
+        self.open_run(id, Trigger::Deployment, context);
+    }
+
+    pub(super) fn schedule_of(&self, id: &VmId) -> Option<Schedule> {
+        self.target_spec(self.vms.get(id)?)?.schedule.clone()
+    }
+}
+
+/// Keeps a scheduled task without a run in progress from starting before its next due time.
+pub(super) fn await_schedule(vm: &mut Vm) {
+    if vm.task.scheduled_until.is_some() && vm.task.current().is_none() {
+        vm.task.idle = true;
+    }
+}
+
+/// Drops the due times that passed while a task was stopped.
+pub(super) fn resume_schedule(vm: &mut Vm, now: UnixMillis) {
+    vm.task.scheduled_until = vm.task.scheduled_until.map(|until| until.max(now));
+}
+
+/// Counts a placement as an attempt of the run in progress.
+pub(super) fn count_attempt(vm: &mut Vm, node: NodeId) {
+    if let Some(run) = vm.task.current_mut() {
+        (run.attempts, run.node) = (run.attempts.saturating_add(1), Some(node));
+    }
+}

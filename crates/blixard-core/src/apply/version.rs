@@ -1,0 +1,34 @@
+//! Activates newer state machine versions ([`crate::model::version`]).
+
+use blixard_types::NodeId;
+
+use super::ApplyContext;
+use crate::model::command::Outcome;
+use crate::model::rejection::Rejection;
+use crate::model::version::StateMachineVersion;
+use crate::model::{ClusterState, Role};
+
+impl ClusterState {
+    /// Records the newest state machine version that a server supports. It may decrease after a downgrade.
+    pub(super) fn announce_version(
+        &mut self,
+        server: NodeId,
+        newest: StateMachineVersion,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        let node = self.known_node(server)?;
+        if std::mem::replace(&mut node.machine_version, newest) == newest {
+            return Ok(Outcome::Unchanged);
+        }
+        self.review_version();
+        Ok(context.changed())
+    }
+
+    /// Activates the newest state machine version that all servers support, from the next entry on. The active version
+    /// never decreases, because an older one cannot continue from a state that a newer one produced.
+    pub(super) fn review_version(&mut self) {
+        let servers = self.nodes.values().filter(|node| node.roles.contains(&Role::Server));
+        let known_to_all = servers.map(|node| node.machine_version).min();
+        self.machine_version = self.machine_version.max(known_to_all.unwrap_or_default());
+    }
+}

@@ -1,0 +1,128 @@
+//! The key under which the result of an evaluation is cached.
+
+use std::collections::BTreeSet;
+
+use blixard_types::Sha256Hash;
+
+use crate::model::EvaluationKey;
+use crate::ports::nix::{LockedSource, Selection};
+
+/// Prefix hashed into every evaluation cache key, to separate it from other hashes.
+const KEY_DOMAIN: &[u8] = b"blixard-evaluation-v1\0";
+
+/// Computes the cache key for evaluating the selected VMs of a flake source with this evaluator.
+///
+/// The source's hash covers its lock file. A substitute lock file is identified by its content-addressed path. The
+/// key also includes everything else that a flake can read about itself: its path, directory, revision and dates.
+#[must_use]
+pub fn cache_key(source: &LockedSource, selection: &Selection, evaluator: Sha256Hash) -> EvaluationKey {
+    let mut text = KEY_DOMAIN.to_vec();
+    text.extend(evaluator.0);
+    text.extend(source.nar_hash.0);
+    put(&mut text, source.path.as_str());
+    put(&mut text, &source.subdir);
+    put_option(&mut text, source.rev.as_deref());
+    for number in [source.rev_count, source.last_modified] {
+        put_option(&mut text, number.map(|number| number.to_string()).as_deref());
+    }
+    if let Some(lock) = &source.lock {
+        put(&mut text, "lock");
+        put(&mut text, lock.as_str());
+    }
+    if let Some(git) = &source.git {
+        put(&mut text, "git");
+        put_option(&mut text, git.dirty_rev.as_deref());
+        text.push(u8::from(git.submodules));
+    }
+    let (kind, names) = match selection {
+        Selection::All => (0, &[][..]),
+        Selection::Named(names) => (1, names.as_slice()),
+        Selection::Configurations(names) => (2, names.as_slice()),
+        Selection::Mixed { named, configurations } => {
+            let first = cache_key(source, &Selection::Named(named.clone()), evaluator);
+            text.push(3);
+            text.extend(first.0.0);
+            (2, configurations.as_slice())
+        }
+    };
+    text.push(kind);
+    // The order and repetition of VM names must not affect the cache key, because the evaluator sorts and
+    // deduplicates them.
+    let names: BTreeSet<&String> = names.iter().collect();
+    for name in names {
+        put(&mut text, name);
+    }
+    EvaluationKey(Sha256Hash::of(&text))
+}
+
+fn put(text: &mut Vec<u8>, part: &str) {
+    text.extend((part.len() as u64).to_le_bytes());
+    text.extend(part.as_bytes());
+}
+
+fn put_option(text: &mut Vec<u8>, part: Option<&str>) {
+    text.push(u8::from(part.is_some()));
+    put(text, part.unwrap_or_default());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::store_path;
+
+    fn source() -> LockedSource {
+        LockedSource {
+            path: store_path("source"),
+            nar_hash: Sha256Hash::of(b"source"),
+            rev: None,
+            rev_count: None,
+            last_modified: Some(12),
+            subdir: String::new(),
+            lock: None,
+            git: None,
+        }
+    }
+
+    fn key(source: &LockedSource) -> EvaluationKey {
+        cache_key(source, &Selection::All, Sha256Hash::of(b"evaluator"))
+    }
+
+    fn named(names: &[&str]) -> EvaluationKey {
+        let names = names.iter().map(|name| (*name).to_owned()).collect();
+        cache_key(&source(), &Selection::Named(names), Sha256Hash::of(b"evaluator"))
+    }
+
+    #[test]
+    fn key_covers_everything_a_flake_can_observe() {
+        let own = source();
+        let git = |dirty_rev: Option<&str>, submodules| {
+            Some(crate::ports::nix::GitTree { dirty_rev: dirty_rev.map(str::to_owned), submodules })
+        };
+        let others = [
+            LockedSource { git: git(None, false), ..own.clone() },
+            LockedSource { git: git(None, true), ..own.clone() },
+            LockedSource { git: git(Some("1-dirty"), false), ..own.clone() },
+            LockedSource { git: git(Some("2-dirty"), false), ..own.clone() },
+            LockedSource { path: store_path("other"), ..own.clone() },
+            LockedSource { nar_hash: Sha256Hash::of(b"other"), ..own.clone() },
+            LockedSource { rev: Some("12".to_owned()), ..own.clone() },
+            LockedSource { rev: Some(String::new()), ..own.clone() },
+            LockedSource { rev_count: Some(12), ..own.clone() },
+            LockedSource { last_modified: None, ..own.clone() },
+            LockedSource { last_modified: Some(13), ..own.clone() },
+            LockedSource { subdir: "a".to_owned(), ..own.clone() },
+            LockedSource { lock: Some(own.path.clone()), ..own.clone() },
+        ];
+        let mut keys: Vec<_> = others.iter().chain([&own]).map(key).collect();
+        keys.push(cache_key(&own, &Selection::All, Sha256Hash::of(b"another evaluator")));
+        keys.extend([named(&[]), named(&["a"]), named(&["b"]), named(&["a", "b"]), named(&["ab"])]);
+        let distinct: BTreeSet<_> = keys.iter().copied().collect();
+        assert_eq!(distinct.len(), keys.len());
+    }
+
+    #[test]
+    fn key_ignores_order_of_names() {
+        assert_eq!(named(&["b", "a", "b"]), named(&["a", "b"]));
+        assert_eq!(key(&source()), key(&source()));
+    }
+}

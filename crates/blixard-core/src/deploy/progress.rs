@@ -1,0 +1,261 @@
+//! Progress of a deployment, per VM.
+
+use std::collections::BTreeMap;
+
+use blixard_types::{GenerationNumber, NodeId, VmId};
+
+use crate::host::failure::describe_failure;
+use crate::model::command::{DeployedVm, VmChange};
+use crate::model::pending::WaitingOn;
+use crate::model::{
+    Cause, ClusterState, HealthStatus, Phase, Preparing, Presence, Rollback, Run, StepPhase, Unplaced, Vm,
+};
+use crate::rollout::Wait;
+
+/// The rollout stage of one VM.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Stage {
+    /// It is not the VM's turn yet. Holds the reason.
+    Waiting(String),
+    /// The VM has no host yet. Holds the reason, if known.
+    Placing(Option<WaitingOn>),
+    /// This host is fetching the VM's Nix closure from other nodes.
+    Fetching(NodeId),
+    /// This host is starting the VM, or replacing its previous generation.
+    Starting(NodeId),
+    /// The VM runs on this host, but is not yet known to be healthy.
+    Checking(NodeId),
+    /// The VM runs on this host and is healthy.
+    Healthy(NodeId),
+    /// A task (a VM that runs to completion) is running. The deployment does not wait for its result.
+    Runs(NodeId),
+    /// A task (a VM that runs to completion) has finished successfully.
+    Succeeded,
+    /// A task waits for its schedule. A deployment does not start it.
+    Scheduled,
+    /// An operator stopped the VM. A deployment does not start it.
+    Stopped,
+    /// The VM failed to start or to become healthy.
+    Failed(String),
+    /// Another deployment changed the target generation, or the VM was deleted.
+    Superseded,
+}
+
+impl Stage {
+    /// Whether the deployment stops waiting for this VM.
+    pub fn is_final(&self) -> bool {
+        match self {
+            Self::Waiting(_)
+            | Self::Placing(_)
+            | Self::Fetching(_)
+            | Self::Starting(_)
+            | Self::Checking(_) => false,
+            Self::Healthy(_)
+            | Self::Runs(_)
+            | Self::Succeeded
+            | Self::Scheduled
+            | Self::Stopped
+            | Self::Failed(_)
+            | Self::Superseded => true,
+        }
+    }
+
+    /// Whether the VM has reached its desired state.
+    pub fn is_good(&self) -> bool {
+        matches!(self, Self::Healthy(_) | Self::Runs(_) | Self::Succeeded | Self::Scheduled | Self::Stopped)
+    }
+}
+
+/// Returns the rollout stage of each VM of a deployment. `waiting` is the scheduler's latest result, and `turns`
+/// is that of [`crate::rollout::plan`].
+///
+/// A VM that was rolled back passes through the stages of its earlier generation, and then fails.
+#[must_use]
+pub fn stages(
+    state: &ClusterState,
+    vms: &[DeployedVm],
+    waiting: &BTreeMap<VmId, WaitingOn>,
+    turns: &BTreeMap<VmId, Wait>,
+) -> Vec<(VmId, Stage)> {
+    let stage = |deployed: &DeployedVm| {
+        if let Some(stage) =
+            discarded(state, deployed).or_else(|| stage_of_step(state, deployed, waiting, turns))
+        {
+            return stage;
+        }
+        let wanted = rollback_of(state, deployed).map_or(deployed.generation, |(_, target)| target);
+        after_rollback(state, deployed, stage(state, &deployed.vm, wanted, waiting))
+    };
+    vms.iter().map(|deployed| (deployed.vm.clone(), stage(deployed))).collect()
+}
+
+/// The stage of a new VM that is deleted again, because it failed to replace a VM or a group with its name.
+fn discarded(state: &ClusterState, deployed: &DeployedVm) -> Option<Stage> {
+    let id = &deployed.vm;
+    if deployed.change != VmChange::Added || state.vms.get(id).is_some_and(|vm| !vm.rollout.surplus) {
+        return None;
+    }
+    let record = state.rollouts.deployments.values().rev().find(|record| record.steps.contains_key(id))?;
+    let failure = record.failure.as_ref().filter(|_| !record.kept.is_empty())?;
+    Some(Stage::Failed(format!("deleted by the revert: {failure}")))
+}
+
+/// The stage of a VM whose step says more than its own status does.
+fn stage_of_step(
+    state: &ClusterState,
+    deployed: &DeployedVm,
+    waiting: &BTreeMap<VmId, WaitingOn>,
+    turns: &BTreeMap<VmId, Wait>,
+) -> Option<Stage> {
+    let id = &deployed.vm;
+    let (vm, (_, deployment, step)) = (state.vms.get(id)?, state.latest_step(id)?);
+    let is_past = deployed.change == VmChange::Unchanged && !deployment.is_open() && vm.target == step.after;
+    if step.after != deployed.generation || is_past || rollback_of(state, deployed).is_some() {
+        return None;
+    }
+    let failure = || {
+        step.cause
+            .as_ref()
+            .map(ToString::to_string)
+            .or_else(|| Some(deployment.failure.as_ref()?.to_string()))
+    };
+    let failure = || failure().unwrap_or_default();
+    let live = |generation| stage(state, id, generation, waiting);
+    match (step.phase, step.goal()) {
+        (StepPhase::Waiting, _) => {
+            let reason = turns.get(id).unwrap_or(&Wait::Turn);
+            Some(Stage::Waiting(if step.reverts {
+                format!("to be reverted; {reason}")
+            } else {
+                reason.to_string()
+            }))
+        }
+        (StepPhase::Skipped, _) if step.reverts => {
+            Some(Stage::Failed(format!("not reverted: {}", failure())))
+        }
+        (StepPhase::Skipped, _) => Some(Stage::Failed(format!("not updated: {}", failure()))),
+        (StepPhase::Superseded, _) => Some(Stage::Superseded),
+        (_, None) => Some(Stage::Failed(format!("stopped by the revert: {}", failure()))),
+        (StepPhase::Failed, Some(goal)) if step.reverts => {
+            Some(Stage::Failed(format!("the revert to generation {goal} failed too: {}", failure())))
+        }
+        (_, Some(goal)) if step.reverts => Some(match live(goal) {
+            stage if stage.is_final() => {
+                Stage::Failed(format!("reverted to generation {goal}: {}", failure()))
+            }
+            stage => stage,
+        }),
+        (StepPhase::Failed, _) if step.cause == Some(Cause::Unstable) => Some(Stage::Failed(failure())),
+        (StepPhase::Started { .. } | StepPhase::Healthy { .. }, Some(goal)) if state.min_healthy(id) > 0 => {
+            let Stage::Healthy(node) = live(goal) else { return None };
+            Some(Stage::Checking(node))
+        }
+        _ => None,
+    }
+}
+
+/// If the deployed generation of a VM was rolled back, returns that rollback and the generation that replaces it.
+#[must_use]
+pub fn rollback_of<'a>(
+    state: &'a ClusterState,
+    deployed: &DeployedVm,
+) -> Option<(&'a Rollback, GenerationNumber)> {
+    let vm = state.vms.get(&deployed.vm)?;
+    let rollback = vm.rollback.as_ref().filter(|rollback| rollback.from == deployed.generation)?;
+    Some((rollback, vm.target))
+}
+
+/// If a VM's deployed generation was rolled back, turns the final rollout stage of the earlier generation into a
+/// failure that reports the rollback. Other stages are unchanged.
+#[must_use]
+pub fn after_rollback(state: &ClusterState, deployed: &DeployedVm, stage: Stage) -> Stage {
+    let Some((rollback, target)) = rollback_of(state, deployed).filter(|_| stage.is_final()) else {
+        return stage;
+    };
+    let summary = rollback.told(target);
+    Stage::Failed(match stage {
+        // Continue on a new line, because the rollback summary may end with the guest's console output.
+        Stage::Failed(reason) => {
+            format!("{}\ngeneration {target} is not healthy either: {reason}", summary.trim_end())
+        }
+        _ => summary,
+    })
+}
+
+/// Explains why a VM's new generation has not replaced the running one yet.
+#[must_use]
+pub fn runs_on(vm: &Vm, reason: &str) -> String {
+    let runs = vm
+        .run
+        .generation()
+        .map(|generation| format!("generation {generation} is still running: "))
+        .unwrap_or_default();
+    format!("{runs}{reason}")
+}
+
+/// Describes a VM that may still run on its lost host. Only an operator can confirm that it does not.
+fn lost_host(state: &ClusterState, vm: &Vm) -> Option<String> {
+    let host = state.nodes.get(&vm.run.host()?).filter(|host| host.presence == Presence::Lost)?;
+    Some(format!(
+        "its host {name} is lost and may still be running it (the VM has a local volume, or its \
+         `placement.onPartition` is `keep`), so it \
+         waits for {name} to return; if {name} is powered off, run `blixard node lost {name} --confirm` to \
+         move it",
+        name = host.name
+    ))
+}
+
+fn stage(
+    state: &ClusterState,
+    id: &VmId,
+    wanted: GenerationNumber,
+    waiting: &BTreeMap<VmId, WaitingOn>,
+) -> Stage {
+    let Some(vm) = state.vms.get(id) else {
+        return Stage::Superseded;
+    };
+    if vm.target != wanted {
+        return Stage::Superseded;
+    }
+    if state.active_schedule(vm).is_some() {
+        return vm.run.host().filter(|_| vm.wanted()).map_or(Stage::Scheduled, Stage::Runs);
+    }
+    if vm.is_done() {
+        return Stage::Succeeded;
+    }
+    if !vm.wanted() {
+        return Stage::Stopped;
+    }
+    if let Some(lost) = lost_host(state, vm) {
+        return Stage::Failed(lost);
+    }
+    match &vm.run {
+        Run::Unplaced { why: Unplaced::Failed { generation, .. } }
+            if *generation == wanted && !state.awaits_last_attempt(id, vm) =>
+        {
+            Stage::Failed(describe_failure(state, vm, waiting.get(id), None))
+        }
+        Run::Unplaced { .. } => Stage::Placing(waiting.get(id).cloned()),
+        Run::Placed { node, phase: Phase::Running { generation, health }, .. } if *generation == wanted => {
+            match health {
+                HealthStatus::Pending => Stage::Checking(*node),
+                HealthStatus::Healthy if state.is_task(vm) => Stage::Runs(*node),
+                HealthStatus::Healthy => Stage::Healthy(*node),
+                HealthStatus::Unhealthy { reason } => Stage::Failed(reason.clone()),
+            }
+        }
+        Run::Placed { node, phase: Phase::Fetching { generation }, .. } if *generation == wanted => {
+            Stage::Fetching(*node)
+        }
+        Run::Placed { node, .. } => match vm.preparing.as_ref().filter(|next| next.generation == wanted) {
+            None => Stage::Starting(*node),
+            Some(Preparing { last_error: None, .. }) => Stage::Fetching(*node),
+            Some(Preparing { last_error: Some(reason), .. }) => {
+                Stage::Failed(format!("{}; its host keeps retrying", runs_on(vm, reason)))
+            }
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests;

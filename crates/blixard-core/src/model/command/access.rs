@@ -1,0 +1,17 @@
+//! The commands for the policy and for API tokens. They require state machine version 7, and never contain a token's
+//! secret.
+
+use blixard_types::Sha256Hash;
+
+use crate::model::access::{Policy, UserName};
+
+/// A change of the policy or of an API token.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AccessCommand {
+    /// Replaces the policy, and revokes the tokens of the users that it lacks. Needs an admin.
+    ApplyPolicy { policy: Box<Policy> },
+    /// Stores the hash of a new API token. Needs an admin.
+    CreateToken { hash: Sha256Hash, user: UserName, ttl_ms: u64, note: String },
+    /// Removes an API token. Needs an admin, or the token's user.
+    RevokeToken { hash: Sha256Hash },
+}

@@ -1,0 +1,23 @@
+//! The commands of the cluster network. They require state machine version 5.
+
+use blixard_types::NodeId;
+use blixard_types::network::AddressRange;
+
+use crate::model::NodeReport;
+
+/// A change of the cluster network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NetworkCommand {
+    /// Enables the network, or moves it to another range.
+    Enable { range: AddressRange },
+    /// Publishes a host's end of the tunnel, and gives the host an address.
+    AnnounceTunnel {
+        node: NodeId,
+        /// The public key: 32 bytes in base64.
+        key: String,
+        /// The UDP port on which the host listens.
+        port: u16,
+    },
+    /// Replaces a node's addresses and port conflicts. Requires state machine version 10.
+    Report { node: NodeId, report: NodeReport },
+}

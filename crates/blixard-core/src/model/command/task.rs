@@ -1,0 +1,22 @@
+//! The commands for tasks. They require state machine version 8.
+
+use blixard_types::{GenerationNumber, VmId};
+
+use crate::time::UnixMillis;
+
+/// Starts or cancels a run of a task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TaskCommand {
+    /// Starts a run. It is rejected while another one is in progress.
+    Run { vm: VmId },
+    /// Stops the run in progress. The task's schedule continues.
+    Cancel { vm: VmId },
+    /// Starts the run of a due time, unless a run is in progress. Due times must increase, so a new leader cannot repeat
+    /// one.
+    Fire {
+        vm: VmId,
+        /// The generation from whose schedule the leader computed `due`.
+        generation: GenerationNumber,
+        due: UnixMillis,
+    },
+}

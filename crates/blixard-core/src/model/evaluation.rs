@@ -1,0 +1,118 @@
+//! The evaluation cache, which avoids evaluating the same source twice.
+//!
+//! A pure evaluation is a function of its key, so an entry is never stale, only evicted. The store paths that it names
+//! may have been garbage collected, so users must check them. Out of scope: evaluating a flake.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use blixard_types::spec::{OnFailure, Rollout};
+use blixard_types::{Sha256Hash, StorePath};
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of cached flake evaluations. The oldest is evicted first. A cluster repeatedly deploys the newest
+/// state of a few dozen flakes and selections, and rarely needs older ones.
+pub const EVALUATIONS_KEPT: usize = 64;
+
+/// Maximum total size of the flake evaluation cache, including specs. Every server holds the cache in memory and writes
+/// it with each checkpoint. At about 1.5 KB per VM, it fits 2,800 VMs.
+pub const EVALUATIONS_MAX_BYTES: usize = 4 << 20;
+
+/// A VM's size in the evaluation cache, in addition to its strings and spec: the spec digest and collection overhead.
+const VM_OVERHEAD: usize = 128;
+
+/// A hash of everything that a flake evaluation depends on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct EvaluationKey(pub Sha256Hash);
+
+/// The cached result of one flake evaluation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Evaluation {
+    /// The VMs that the flake defines, in the order of evaluation.
+    pub vms: Vec<CachedVm>,
+    /// The names under the flake's `nixosConfigurations`, if all VMs were selected and the flake can list them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub configurations: Option<Vec<String>>,
+    /// The flake's `blixard.name`. Set only from state machine version 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<super::FlakeName>,
+    /// The flake's `blixard.deployment.onFailure`. Set only from state machine version 9.
+    #[serde(default, skip_serializing_if = "OnFailure::is_default")]
+    pub on_failure: OnFailure,
+    /// The cached evaluation's size, counted against [`EVALUATIONS_MAX_BYTES`].
+    pub bytes: usize,
+}
+
+/// One VM of a cached evaluation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct CachedVm {
+    /// The VM's attribute name in the flake output `microvms`.
+    pub attribute: String,
+    /// The Nix derivation of the runner, the package that starts the VM.
+    pub drv: StorePath,
+    /// The store path of the runner, the package that starts the VM.
+    pub out: StorePath,
+    /// The Nix platform that the VM is built for, such as `x86_64-linux`.
+    pub system: String,
+    /// The hash of the VM's spec, under which the cluster state stores the spec.
+    pub spec: Sha256Hash,
+    /// The VM's rollout settings. Set only from state machine version 9.
+    #[serde(default, skip_serializing_if = "Rollout::is_default")]
+    pub rollout: Rollout,
+}
+
+impl CachedVm {
+    /// The size that this VM counts against the evaluation cache's limit ([`EVALUATIONS_MAX_BYTES`]), given the length
+    /// of its spec.
+    pub(crate) fn bytes(&self, spec: usize) -> usize {
+        let texts = [self.attribute.as_str(), self.drv.as_str(), self.out.as_str(), &self.system];
+        let after = self.rollout.after.iter().map(|vm| vm.tenant().as_str().len() + vm.name().as_str().len());
+        texts.iter().map(|text| text.len()).chain(after).sum::<usize>() + spec + VM_OVERHEAD
+    }
+}
+
+/// The results of the most recent flake evaluations.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EvaluationCache {
+    /// The keys of the cached evaluations, oldest first.
+    order: VecDeque<EvaluationKey>,
+    entries: BTreeMap<EvaluationKey, Evaluation>,
+}
+
+impl EvaluationCache {
+    /// The cached flake evaluation for a key, if any.
+    pub fn get(&self, key: EvaluationKey) -> Option<&Evaluation> {
+        self.entries.get(&key)
+    }
+
+    /// The hashes of all VM specs that the evaluation cache refers to.
+    pub(crate) fn specs(&self) -> impl Iterator<Item = Sha256Hash> {
+        self.entries.values().flat_map(|entry| entry.vms.iter().map(|vm| vm.spec))
+    }
+
+    /// Inserts a flake evaluation as the newest cache entry, and evicts the oldest entries beyond the limits, possibly
+    /// including this one. Returns whether the cache changed.
+    pub(crate) fn remember(&mut self, key: EvaluationKey, evaluation: Evaluation) -> bool {
+        if self.entries.get(&key) == Some(&evaluation) && self.order.back() == Some(&key) {
+            return false;
+        }
+        self.order.retain(|other| *other != key);
+        self.order.push_back(key);
+        self.entries.insert(key, evaluation);
+        while self.order.len() > EVALUATIONS_KEPT || self.bytes() > EVALUATIONS_MAX_BYTES {
+            let Some(oldest) = self.order.pop_front() else { break };
+            self.entries.remove(&oldest);
+        }
+        true
+    }
+
+    fn bytes(&self) -> usize {
+        self.entries.values().map(|entry| entry.bytes).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,187 @@
+//! How a VM's run ended, as its host encodes that in the reason of a failure.
+//!
+//! The reason begins with the exit, so that older servers store it too. Views parse the status from there.
+//!
+//! A guest that was killed because it did not shut down on request is reported as `Failed` with generation 0, which no
+//! VM has. Every released server applies that as the end of the epoch, stores the reason, and counts no failure.
+
+use std::fmt;
+
+use blixard_types::GenerationNumber;
+
+use crate::model::{EventKind, Run, Unplaced, Vm};
+
+/// The prefix of the failure reason of a VM whose process exited. It is stored in Raft logs and parsed, so it must not
+/// change.
+const EXITED: &str = "exited with status ";
+
+/// The text between a VM's failure reason and the last lines of the guest's console.
+pub const CONSOLE_TAIL: &str = "; last console output:\n";
+
+/// Maximum length of the failure reason in the record of a run or a deployment, in characters.
+const RECORDED_REASON_MAX: usize = 200;
+
+/// The first line of a failure reason, for records that viewers may read. They may not read a console.
+pub(crate) fn without_console(reason: &str) -> String {
+    let cause = reason.split(CONSOLE_TAIL).next().and_then(|cause| cause.lines().next());
+    cause.unwrap_or_default().chars().take(RECORDED_REASON_MAX).collect()
+}
+
+/// The text that older hosts put between a VM's failure reason and its last console lines.
+const OLD_CONSOLE_TAIL: &str = "; its console said last:\n";
+
+/// Splits a reason into its cause and the guest's last console lines, if it has any.
+#[must_use]
+pub fn split_console(reason: &str) -> (&str, Option<&str>) {
+    let splits = [CONSOLE_TAIL, OLD_CONSOLE_TAIL].into_iter().filter_map(|tail| reason.split_once(tail));
+    splits
+        .min_by_key(|(cause, _)| cause.len())
+        .map_or((reason, None), |(cause, console)| (cause, Some(console)))
+}
+
+/// How a process ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProcessExit {
+    /// The process exited with this status.
+    Status(i32),
+    /// This signal killed the process.
+    Signal(i32),
+}
+
+impl fmt::Display for ProcessExit {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Status(status) => write!(out, "{EXITED}{status}"),
+            Self::Signal(6) => out.write_str("killed by signal 6 (SIGABRT)"),
+            Self::Signal(9) => out.write_str("killed by signal 9 (SIGKILL)"),
+            Self::Signal(11) => out.write_str("killed by signal 11 (SIGSEGV)"),
+            Self::Signal(15) => out.write_str("killed by signal 15 (SIGTERM)"),
+            Self::Signal(signal) => write!(out, "killed by signal {signal}"),
+        }
+    }
+}
+
+impl Vm {
+    /// The exit status of the VM's last run, if it has succeeded or failed and the status is known.
+    #[must_use]
+    pub fn exit_status(&self) -> Option<i32> {
+        match &self.run {
+            Run::Unplaced { why: Unplaced::Succeeded { .. } } => Some(0),
+            Run::Unplaced { why: Unplaced::Failed { reason, .. } } => {
+                reason.strip_prefix(EXITED)?.split(';').next()?.parse().ok()
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The placeholder generation number in a host's report about a VM that it was asked to stop.
+pub(crate) const STOPPED_ON_REQUEST: GenerationNumber = GenerationNumber(0);
+
+/// The prefix of the stop reason that a host reports for a killed guest. Events have no generation, so only this prefix
+/// distinguishes a kill from a failure. It is stored in Raft logs and must not change.
+const KILLED: &str = "killed without a clean shutdown: ";
+
+/// The stop reason that a host reports for a guest that it killed for this cause.
+pub(crate) fn kill_report(cause: &str) -> String {
+    format!("{KILLED}{cause}")
+}
+
+impl Vm {
+    /// Why the guest was killed, if the VM has no host and its last stop was a kill.
+    #[must_use]
+    pub fn kill_reason(&self) -> Option<&str> {
+        match &self.run {
+            Run::Unplaced { why: Unplaced::Failed { reason, generation: STOPPED_ON_REQUEST, .. } } => {
+                Some(reason)
+            }
+            _ => None,
+        }
+    }
+}
+
+impl EventKind {
+    /// Why the guest was killed, if this event records a stop that was a kill.
+    #[must_use]
+    pub fn kill_reason(&self) -> Option<&str> {
+        match self {
+            Self::Failed { reason, .. } if reason.starts_with(KILLED) => Some(reason),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{Cluster, desired, failed, place, report, restart, spec, starting, vm};
+    use crate::model::Desired;
+    use crate::scheduler;
+
+    fn started() -> Cluster {
+        let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
+        cluster.deploy("web", "a", spec(100));
+        cluster.ok(place("web", 1, 1));
+        cluster.ok(report(1, "web", 1, starting(1)));
+        cluster
+    }
+
+    fn reasons(cluster: &Cluster) -> [Option<&str>; 2] {
+        let event = cluster.state.events.iter().next_back().unwrap();
+        [cluster.vm("web").kill_reason(), event.kind.kill_reason()]
+    }
+
+    #[test]
+    fn kill_is_recorded_but_not_counted_as_a_failure() {
+        let mut cluster = started();
+        cluster.ok(desired("web", Desired::Stopped));
+        cluster.ok(report(1, "web", 1, failed(0, &kill_report("timeout"))));
+        assert_eq!(reasons(&cluster), [Some("killed without a clean shutdown: timeout"); 2]);
+        assert_eq!(cluster.vm("web").tries(), 0);
+    }
+
+    #[test]
+    fn restart_after_a_kill_has_no_backoff() {
+        let mut cluster = started();
+        cluster.ok(restart("web"));
+        cluster.ok(report(1, "web", 1, failed(0, &kill_report("timeout"))));
+        assert!(cluster.vm("web").wanted());
+        assert_eq!(scheduler::plan(&cluster.state, cluster.at).waiting.get(&vm("web")), None);
+    }
+
+    #[test]
+    fn ordinary_failure_is_not_a_kill() {
+        let mut cluster = started();
+        cluster.ok(report(1, "web", 1, failed(1, "exit status 1")));
+        assert_eq!(reasons(&cluster), [None; 2]);
+    }
+
+    #[test]
+    fn forced_stop_applies_until_next_start() {
+        use crate::fencing::assignment::{Intent, assignments_of};
+        let intent = |cluster: &Cluster| {
+            assignments_of(&cluster.state, blixard_types::NodeId(1)).assignments[&vm("web")].intent.clone()
+        };
+        let mut cluster = started();
+        cluster.ok(desired("web", Desired::Stopped));
+        cluster.ok(crate::model::command::Command::KillVm { vm: vm("web") });
+        assert_eq!(intent(&cluster), Intent::Kill);
+        cluster.ok(desired("web", Desired::Running));
+        cluster.ok(desired("web", Desired::Stopped));
+        assert_eq!(intent(&cluster), Intent::Stop);
+    }
+
+    #[test]
+    fn forced_stop_during_restart_leaves_vm_stopped() {
+        use crate::fencing::assignment::{Intent, assignments_of};
+        let mut cluster = started();
+        cluster.ok(restart("web"));
+        cluster.ok(crate::model::command::Command::KillVm { vm: vm("web") });
+        let assigned = assignments_of(&cluster.state, blixard_types::NodeId(1));
+        assert_eq!(assigned.assignments[&vm("web")].intent, Intent::Kill);
+        // The graceful shutdown timed out before the host received the forced stop.
+        cluster.ok(report(1, "web", 1, failed(0, &kill_report("timeout"))));
+        assert!(!cluster.vm("web").wanted());
+        assert_eq!((cluster.vm("web").run.host(), cluster.vm("web").tries()), (None, 0));
+    }
+}

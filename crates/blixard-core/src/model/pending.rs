@@ -1,0 +1,240 @@
+//! Why a VM is pending, and why a host is not eligible.
+//!
+//! These types are stored in the state as part of a `Rejection`. Their messages are not stored, but their `String`
+//! fields are.
+
+use blixard_types::network::AddressRange;
+use blixard_types::{VmId, VolumeName};
+use serde::{Deserialize, Serialize};
+
+use crate::model::{NoDevice, NoShare, Shortage};
+use crate::time::UnixMillis;
+
+/// Maximum number of ineligible hosts that a pending VM's reason ([`WaitingOn::Host`]) lists. `vm explain` lists all.
+pub const REFUSALS_SHOWN: usize = 8;
+
+/// Why a VM that should run has no host.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", tag = "waitingOn")]
+pub enum WaitingOn {
+    /// No host is eligible to run the VM.
+    #[error("no eligible node: {}", list(.refusals, *.others))]
+    Host {
+        /// The ineligible hosts to show to the user, each with its reason.
+        refusals: Vec<HostRefusal>,
+        /// Number of ineligible hosts that `refusals` omits.
+        others: usize,
+    },
+    /// The VM's volumes pin it to a host that is not eligible.
+    #[error("the VM's {} on {host}, which is not eligible: {reason}{}", count(.volumes), hint(.vm, .volumes, .reason))]
+    Volume {
+        vm: VmId,
+        /// The host that has the VM's volumes.
+        host: String,
+        /// The volumes that tie the VM to one host.
+        volumes: Vec<VolumeName>,
+        /// Why the host is not eligible.
+        reason: RefusalReason,
+    },
+    /// Lower-priority VMs are being stopped to free capacity for this VM.
+    #[error("the VM is waiting for lower-priority {} to stop and free capacity", names(.vms))]
+    #[serde(rename = "room")]
+    FreeCapacity {
+        /// The lower-priority VMs that are being stopped.
+        vms: Vec<VmId>,
+    },
+    /// The VM was stopped to free capacity for a higher-priority VM.
+    #[error("the VM was preempted by higher-priority {by}; {then}")]
+    Preempted {
+        /// The higher-priority VM that preempted this one.
+        by: VmId,
+        /// The reason why the VM is still pending.
+        then: Box<WaitingOn>,
+    },
+    /// The VM needs an address in the cluster network, and none is free. `apply` never returns this.
+    #[error(
+        "the range {range} has no free address for the VM; delete an unused VM, or choose a larger range with \
+         `blixard cluster network enable --range CIDR`"
+    )]
+    Address { range: AddressRange },
+    /// The VM failed recently.
+    #[error("the VM failed {} and will be retried", blixard_types::text::count(.failures, "time"))]
+    Backoff {
+        /// How many times in a row the VM has failed.
+        failures: u32,
+        /// When the failed VM is retried.
+        until: UnixMillis,
+    },
+    /// The VM failed too often, and is not retried until an operator starts or redeploys it.
+    #[error("the VM failed {} in a row; to retry, run `blixard vm start` or deploy a new generation", blixard_types::text::count(.failures, "time"))]
+    Operator {
+        /// How many times in a row the VM has failed.
+        failures: u32,
+    },
+}
+
+/// A host that is not eligible for a VM.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[error("{name}: {reason}")]
+pub struct HostRefusal {
+    pub name: String,
+    pub reason: RefusalReason,
+}
+
+/// Why a host is not eligible.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RefusalReason {
+    /// The node does not have the role `host`, so it runs no VMs.
+    #[error("the node does not run VMs")]
+    Role,
+    /// The host is being removed from the cluster.
+    #[error("the host is leaving the cluster")]
+    Leaving,
+    /// The host's daemon has not connected to the cluster yet.
+    #[error("the host has not reported to the cluster yet")]
+    NoSession,
+    /// The host's heartbeats timed out, or an operator declared it lost.
+    #[error("the host is lost")]
+    Lost,
+    /// The host accepts no new VMs, because it is cordoned or draining.
+    #[error("the host accepts no new VMs")]
+    Cordoned,
+    /// Another host still runs VMs without a lease, so they would not stop in a network partition.
+    #[error(
+        "the host cannot accept VMs until {other} holds a lease (if this takes minutes, run \
+         `blixard vm restart` for each VM there)"
+    )]
+    BesideUnfenced {
+        /// The host that does not hold a lease yet.
+        other: String,
+    },
+    /// VMs from before a recovery or restore may still run.
+    #[error("the host cannot accept VMs until the leases from before the recovery or restore expire")]
+    Quarantine,
+    /// The VM is built for a different platform than the host's.
+    #[error("the host is {host}, but the VM is built for {vm}")]
+    System {
+        /// The host's Nix platform, such as `x86_64-linux`.
+        host: String,
+        /// The Nix platform that the VM is built for.
+        vm: String,
+    },
+    /// The VM requires KVM, and the host has none that is usable.
+    #[error("the host has no usable KVM, which the VM requires")]
+    Kvm,
+    /// The host's configuration does not allow the hypervisor.
+    #[error("the host does not allow the hypervisor {hypervisor}")]
+    Hypervisor { hypervisor: String },
+    /// The host's configuration does not allow the tenant.
+    #[error("the host does not accept VMs of tenant {tenant}")]
+    Tenant { tenant: String },
+    /// The host does not match one of the VM's placement constraints.
+    #[error("the host does not match the constraint: {}", blixard_types::text::one_line(.constraint))]
+    Constraint {
+        /// The placement constraint as text. It is stored in the replicated state, so `Constraint`'s `Display` must not
+        /// change.
+        constraint: String,
+    },
+    /// The host has too little free capacity for the VM.
+    #[error("{0}")]
+    #[serde(rename = "room")]
+    FreeCapacity(Shortage),
+    /// The VM's volume is on another host.
+    #[error("the host does not have volume {volume}, which is on {host}")]
+    VolumeElsewhere {
+        volume: VolumeName,
+        /// The host that has the volume.
+        host: String,
+    },
+    /// The host's configuration does not list the shared volume.
+    #[error("the host does not have the shared volume {volume}")]
+    NotShared { volume: VolumeName },
+    /// The host's configuration forbids sharing a directory that the VM needs.
+    #[error("{0}")]
+    Share(NoShare),
+    /// The host policy does not offer one of the VM's devices, or another VM has it.
+    #[error("{0}")]
+    Device(NoDevice),
+    /// The VM's previous host is lost, and may still write to the VM's shared volume.
+    #[error("the lost host {host} may still write to the VM's shared volume {volume}")]
+    MayBeWritten {
+        volume: VolumeName,
+        /// The lost host that may still write to the shared volume.
+        host: String,
+    },
+    /// The VM's volume is being deleted.
+    #[error("the VM's volume {volume} is still being deleted")]
+    VolumeGoing { volume: VolumeName },
+    /// The host's daemon cannot read keys of the VM's spec. Only from state machine version 4.
+    #[error("the host's version of Blixard is too old for the VM's settings: upgrade the host")]
+    Outdated,
+    /// The host has no interface for guests on the LAN. `apply` never returns this.
+    #[error("the host has no interface for `network.mode = \"lan\"`: set `network.lan` in its blixardd.toml")]
+    NoLan,
+}
+
+impl WaitingOn {
+    /// Whether the only reason that the VM is pending is that no host is eligible.
+    pub(crate) fn is_for_a_host(&self) -> bool {
+        match self {
+            Self::Host { .. } | Self::Volume { .. } => true,
+            Self::Preempted { then, .. } => then.is_for_a_host(),
+            Self::FreeCapacity { .. }
+            | Self::Address { .. }
+            | Self::Backoff { .. }
+            | Self::Operator { .. } => false,
+        }
+    }
+}
+
+fn names(vms: &[VmId]) -> String {
+    vms.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+fn count(volumes: &[VolumeName]) -> String {
+    match volumes {
+        [one] => format!("volume {one} is"),
+        more => {
+            let names: Vec<_> = more.iter().map(VolumeName::as_str).collect();
+            format!("volumes {} are", names.join(", "))
+        }
+    }
+}
+
+/// Suggests `volume forget` for a VM that is pinned to a host that may never return. The hint names each volume,
+/// because without a name `volume forget` would abandon all volumes of the VM on every host.
+fn hint(vm: &VmId, volumes: &[VolumeName], reason: &RefusalReason) -> String {
+    let forget = |volume: &VolumeName| format!("`blixard volume forget {vm}:{volume}`");
+    match reason {
+        RefusalReason::Lost => {
+            let each: Vec<String> = volumes.iter().map(forget).collect();
+            let them = if volumes.len() == 1 { "the volume" } else { "the volumes" };
+            format!(
+                "; wait for that host to return, or abandon {them} with {} and start without the data",
+                each.join(" and ")
+            )
+        }
+        // The host may be about to connect, or may never return, so the hint is conditional.
+        RefusalReason::NoSession | RefusalReason::Role => {
+            let each: Vec<String> = volumes.iter().map(forget).collect();
+            let them = if volumes.len() == 1 { "the volume" } else { "the volumes" };
+            format!(
+                "; if that host does not return, abandon {them} with {} and start without the data",
+                each.join(" and ")
+            )
+        }
+        RefusalReason::VolumeGoing { volume } => {
+            format!("; if that host does not return, run {} to stop waiting", forget(volume))
+        }
+        _ => String::new(),
+    }
+}
+
+fn list(refusals: &[HostRefusal], others: usize) -> String {
+    if refusals.is_empty() {
+        return "the cluster has no nodes".to_owned();
+    }
+    let named = refusals.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+    if others == 0 { named } else { format!("{named}; and {others} more") }
+}

@@ -1,0 +1,40 @@
+//! Why a command for a secret or a key is rejected.
+
+use blixard_types::{NodeName, SecretId, VmId};
+use serde::{Deserialize, Serialize};
+
+use crate::model::{SECRETS_MAX, SECRETS_MAX_BYTES};
+
+/// Why the state machine rejects a command that affects a secret.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", tag = "secret")]
+#[expect(missing_docs, reason = "the fields are named in each message")]
+pub enum SecretRejection {
+    #[error("secrets need state machine version 6")]
+    Unsupported,
+    #[error("the cluster has no key for secrets yet")]
+    NoKey,
+    #[error("secret {id} does not exist")]
+    Unknown { id: SecretId },
+    #[error("VM {vm} needs the secret {id}, which does not exist")]
+    Missing { vm: VmId, id: SecretId },
+    #[error("secret {id} is used by VM {vm}")]
+    InUse { id: SecretId, vm: VmId },
+    #[error(
+        "cannot store secret {id}: a cluster holds at most {SECRETS_MAX} secrets, and {} MiB of them after encryption",
+        SECRETS_MAX_BYTES >> 20
+    )]
+    Full { id: SecretId },
+    #[error("rotating a key needs state machine version 10")]
+    RotationUnsupported,
+    #[error("the cluster key was rotated while secret {id} was being stored")]
+    KeyChanged { id: SecretId },
+    #[error("server {name} is being removed, and would receive the new key")]
+    ServerLeaving { name: NodeName },
+    #[error(
+        "a former server has the key of the certificate authority, and could use it to fetch the new key"
+    )]
+    AuthorityExposed,
+    #[error("the certificate authority is being rotated, and its old key could still fetch the new key")]
+    AuthorityRotating,
+}

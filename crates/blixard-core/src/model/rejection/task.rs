@@ -1,0 +1,24 @@
+//! Why a command for a task is rejected.
+
+use blixard_types::VmId;
+use serde::{Deserialize, Serialize};
+
+/// Why the state machine rejects a command for a task.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", tag = "task")]
+#[expect(missing_docs, reason = "the fields are named in each message")]
+pub enum TaskRejection {
+    #[error("task runs need state machine version 8")]
+    Unsupported,
+    #[error("VM {vm} is not a task")]
+    NotATask { vm: VmId },
+    #[error("task {vm} is stopped")]
+    Stopped { vm: VmId },
+    #[error("task {vm} already has a run in progress")]
+    InProgress { vm: VmId },
+    #[error("task {vm} has no run in progress")]
+    NotInProgress { vm: VmId },
+    /// The due time was already handled, or belongs to a schedule that is no longer active.
+    #[error("task {vm} is not due")]
+    NotDue { vm: VmId },
+}

@@ -1,0 +1,122 @@
+//! The cluster's encrypted secrets, and which VMs use them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blixard_types::{SecretId, Sha256Hash, Spec, VmId};
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterState, HealthHistory, Vm};
+use crate::model::Principal;
+use crate::time::UnixMillis;
+
+/// Maximum number of secrets in a cluster.
+pub const SECRETS_MAX: usize = 4096;
+/// Maximum size of all ciphertexts together. Every server holds them in memory and writes them to each checkpoint.
+pub const SECRETS_MAX_BYTES: usize = 8 << 20;
+
+/// The secrets of all tenants.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Secrets {
+    /// The fingerprint of the cluster key, once there is one.
+    pub key: Option<Sha256Hash>,
+    /// The fingerprint of the first cluster key, once a rotation has replaced it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_key: Option<Sha256Hash>,
+    /// The fingerprint of the API's own key, once a rotation has created one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_key: Option<Sha256Hash>,
+    pub values: BTreeMap<SecretId, Secret>,
+}
+
+/// The current value of a secret. Earlier values are not kept in the state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Secret {
+    /// The encrypted value in base64.
+    pub ciphertext: String,
+    /// The fingerprint of the key that encrypts the value, if that is no longer the cluster key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_key: Option<Sha256Hash>,
+    /// Starts at 1, and increases with each change of the value.
+    pub version: u64,
+    /// When this version was set.
+    pub at: UnixMillis,
+    /// Who set this version.
+    pub by: Option<Principal>,
+}
+
+/// What a key is used for. The first cluster key serves every purpose, until a rotation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyPurpose {
+    Secrets,
+    /// The SSH host keys of VMs, which never change.
+    HostKeys,
+    /// The TLS keys of the API listeners.
+    Api,
+}
+
+impl Secrets {
+    /// The fingerprint of the key for `purpose`, once the cluster has a key.
+    #[must_use]
+    pub fn key_for(&self, purpose: KeyPurpose) -> Option<Sha256Hash> {
+        match purpose {
+            KeyPurpose::Secrets => self.key,
+            KeyPurpose::HostKeys => self.first_key.or(self.key),
+            KeyPurpose::Api => self.api_key.or(self.first_key).or(self.key),
+        }
+    }
+
+    /// The fingerprints of all keys that a server or a backup needs.
+    #[must_use]
+    pub fn keys_in_use(&self) -> BTreeSet<Sha256Hash> {
+        let earlier = self.values.values().map(|secret| secret.earlier_key);
+        earlier.chain([self.key, self.first_key, self.api_key]).flatten().collect()
+    }
+
+    /// The secrets that are not yet encrypted with the cluster key.
+    pub fn awaiting_reencryption(&self) -> impl Iterator<Item = &SecretId> {
+        self.values.iter().filter(|(_, secret)| secret.earlier_key.is_some()).map(|(id, _)| id)
+    }
+
+    pub(super) fn is_default(&self) -> bool {
+        self.key.is_none() && self.values.is_empty()
+    }
+}
+
+impl ClusterState {
+    /// The specs that a VM may be started with before its next deployment: those of its target and running
+    /// generations, and that of a possible rollback.
+    pub fn startable_specs<'a>(&'a self, vm: &'a Vm) -> impl Iterator<Item = &'a Spec> {
+        let is_proven =
+            vm.target_generation().is_some_and(|target| target.health_history == HealthHistory::EverHealthy);
+        let rollback = vm.last_healthy().filter(|_| !is_proven);
+        let numbers = [Some(vm.target), vm.run.generation(), rollback].into_iter().flatten();
+        numbers.filter_map(|number| self.specs.get(&vm.generations.get(&number)?.spec))
+    }
+
+    /// The VMs that need a secret, including stopped ones.
+    #[must_use]
+    pub fn secret_users(&self, id: &SecretId) -> Vec<VmId> {
+        let uses = |(name, vm): &(&VmId, &Vm)| {
+            name.tenant() == id.tenant() && self.startable_specs(vm).any(|spec| lists(spec, id))
+        };
+        self.vms.iter().filter(uses).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The VMs that a change of a secret restarts. A task that has ended does not run again.
+    #[must_use]
+    pub fn restarted_by_secret(&self, id: &SecretId) -> Vec<VmId> {
+        let restarts = |(name, vm): &(&VmId, &Vm)| {
+            name.tenant() == id.tenant()
+                && vm.wanted()
+                && (vm.run.host().is_some() || !self.is_task(vm))
+                && self.target_spec(vm).into_iter().chain(self.spec_that_runs(vm)).any(|spec| lists(spec, id))
+        };
+        self.vms.iter().filter(restarts).map(|(name, _)| name.clone()).collect()
+    }
+}
+
+fn lists(spec: &Spec, id: &SecretId) -> bool {
+    spec.secrets.iter().any(|name| name == id.name())
+}

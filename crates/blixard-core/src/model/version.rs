@@ -1,0 +1,131 @@
+//! State machine versions: which behaviour `apply` uses, and which versions this program supports.
+//!
+//! The active version is part of the state, and every program applies each entry with it. So all servers have the same
+//! state during a rolling upgrade, and replaying a log gives the same result. A newer version becomes active after the
+//! entry in which the last server announces it.
+//!
+//! ```text
+//! InitCluster ──▶ the bootstrap node's version ── AnnounceVersion by every server ──▶ the newest that all support
+//! ```
+
+use blixard_types::NodeId;
+use serde::{Deserialize, Serialize};
+
+use crate::model::ClusterState;
+
+/// A version of the state machine's behaviour: how it applies commands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+pub struct StateMachineVersion(pub u32);
+
+/// The state machine versions that this program supports.
+///
+/// Increment `newest` for every change to how `apply` handles an entry that could already be in a log, and guard the
+/// change with [`ClusterState::machine_version`]. Raise `oldest` when the code for old versions is removed.
+pub const SUPPORTED_VERSIONS: SupportedVersions =
+    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V10 };
+
+/// An inclusive range of state machine versions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SupportedVersions {
+    pub oldest: StateMachineVersion,
+    pub newest: StateMachineVersion,
+}
+
+/// Why this program does not support the cluster's state machine version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum UnsupportedVersion {
+    /// The cluster uses a newer state machine version than this program supports.
+    #[error(
+        "the cluster uses state machine version {active}, but this program supports at most {newest}: \
+         upgrade this server to the release that the others run"
+    )]
+    Newer { active: StateMachineVersion, newest: StateMachineVersion },
+    /// The cluster's state machine version is too old for this program, because an upgrade skipped a release.
+    #[error(
+        "the cluster uses state machine version {active}, but this program needs at least {oldest}: first \
+         run an intermediate release on every server"
+    )]
+    Forgotten { active: StateMachineVersion, oldest: StateMachineVersion },
+}
+
+impl StateMachineVersion {
+    /// No state machine version: a server that has not announced one, or a log that predates versions. Programs may
+    /// apply such a log differently.
+    pub const UNNUMBERED: Self = Self(0);
+
+    /// State machine version 2. Adds the commands `RevokeToken` and `KillVm`, records when a VM started, and clears a
+    /// rollback when the flake is reverted.
+    pub const V2: Self = Self(2);
+
+    /// State machine version 3. Stops only VMs that can move when a lease expires, and adds pausing of failover, lease
+    /// extensions, `onPartition = "replace"`, prompt rollback and the rotation of the certificate authority.
+    pub const V3: Self = Self(3);
+
+    /// Rolls back a generation that its host cannot start after two attempts instead of five, and adds the spec keys
+    /// of the guest agent.
+    pub const V4: Self = Self(4);
+
+    /// Adds the cluster network: its commands, its addresses, and the spec keys `network` and `ports`.
+    pub const V5: Self = Self(5);
+
+    /// Adds the cluster key and secrets, and the spec keys `interfaces.*.macvtap`, `secrets` and `hostKey`.
+    ///
+    /// Also records the name (`blixard.name`) and commit of a VM's flake.
+    pub const V6: Self = Self(6);
+
+    /// Adds the policy, API tokens and named users. A deployment is checked against roles, quotas and `allow`.
+    ///
+    /// Also records events for secrets.
+    pub const V7: Self = Self(7);
+
+    /// Adds the commands for tasks, records their runs, and adds the spec key `schedule`.
+    pub const V8: Self = Self(8);
+
+    /// Adds replicas, rolling updates, the records of deployments, and manual rollbacks.
+    pub const V9: Self = Self(9);
+
+    /// See docs/design/consensus.md for the changes. No release has this version yet, so it may still change.
+    pub const V10: Self = Self(10);
+
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
+    pub(crate) fn is_unnumbered(&self) -> bool {
+        *self == Self::UNNUMBERED
+    }
+}
+
+impl std::fmt::Display for StateMachineVersion {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(out)
+    }
+}
+
+impl SupportedVersions {
+    /// Whether this range includes the version, so that the program applies entries exactly as others do.
+    #[must_use]
+    pub fn contain(self, machine_version: StateMachineVersion) -> bool {
+        (self.oldest..=self.newest).contains(&machine_version)
+    }
+
+    /// Checks that a program with this range can continue at version `active`.
+    ///
+    /// # Errors
+    /// Fails if it would apply the next entry differently from the other servers.
+    pub fn check(self, active: StateMachineVersion) -> Result<(), UnsupportedVersion> {
+        let Self { oldest, newest } = self;
+        match active {
+            _ if active > newest => Err(UnsupportedVersion::Newer { active, newest }),
+            _ if active < oldest && active != StateMachineVersion::UNNUMBERED => {
+                Err(UnsupportedVersion::Forgotten { active, oldest })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl ClusterState {
+    /// Whether a server has announced this as its newest state machine version.
+    #[must_use]
+    pub fn has_announced(&self, server: NodeId, machine_version: StateMachineVersion) -> bool {
+        self.nodes.get(&server).is_some_and(|node| node.machine_version == machine_version)
+    }
+}

@@ -1,0 +1,3 @@
+//! The versioned rules.
+
+pub mod retention;
