@@ -32,7 +32,7 @@ mod volume;
 use blixard_types::{DaemonId, LogPosition, NodeId, Revision};
 
 pub use admission::Admission;
-pub use volume::KeptSize;
+pub use volume::OversizedVolume;
 
 use crate::model::command::{Command, Envelope, Outcome};
 use crate::model::rejection::Rejection;

@@ -76,7 +76,7 @@ pub use rotation::{Rotation, RotationPhase, RotationProgress};
 pub use secret::{KeyPurpose, SECRETS_MAX, SECRETS_MAX_BYTES, Secret, Secrets};
 pub use sharing::{DirectoryUse, NoShare, ShareRequirement, Sharing};
 pub use source::{SourceId, SourceIdError};
-pub use standby::{ClosureThere, Standby, Standbys};
+pub use standby::{ClosurePresence, Standby, Standbys};
 pub use task::{RUNS_KEPT, RunEnd, RunResult, TaskChange, TaskRun, TaskState, Trigger};
 pub use vm::{
     Deletion, Desired, Files, GENERATIONS_KEPT, Generation, HealthHistory, HealthStatus, InPartition, Phase,
@@ -234,14 +234,14 @@ impl ClusterState {
     }
 
     /// The resources that a VM uses on its host.
-    pub(crate) fn taken_by(&self, id: &VmId, vm: &Vm) -> Usage {
-        self.taken_with(id, vm, self.target_spec(vm).filter(|_| vm.restart != Restart::Leaves))
+    pub(crate) fn usage_of(&self, id: &VmId, vm: &Vm) -> Usage {
+        self.usage_with(id, vm, self.target_spec(vm).filter(|_| vm.restart != Restart::Leaves))
     }
 
     /// The resources that a VM uses if it is to run the spec `next`: the maximum of the old and the new generation,
     /// because the running one keeps its memory and ephemeral volumes until it is replaced. New local volumes count if
     /// the VM's other volumes are on this host.
-    pub(crate) fn taken_with(&self, id: &VmId, vm: &Vm, next: Option<&Spec>) -> Usage {
+    pub(crate) fn usage_with(&self, id: &VmId, vm: &Vm, next: Option<&Spec>) -> Usage {
         let runs = self.spec_that_runs(vm).map(Usage::of).unwrap_or_default();
         let needs = |spec| match self.volumes_on(id, spec) {
             Some(node) if vm.run.host() == Some(node) => self.needs(id, spec),
@@ -257,7 +257,7 @@ impl ClusterState {
 
     /// The [`usage`](Self::usage) of all hosts that have VMs or volumes, computed in one pass.
     pub fn usage_by_host(&self) -> BTreeMap<NodeId, Usage> {
-        let vms = self.vms.iter().filter_map(|(id, vm)| Some((vm.run.host()?, self.taken_by(id, vm))));
+        let vms = self.vms.iter().filter_map(|(id, vm)| Some((vm.run.host()?, self.usage_of(id, vm))));
         let abandoned = self.abandoned.values().flatten().map(|(_, image)| image);
         let images = self.volumes.values().flat_map(BTreeMap::values).chain(abandoned);
         let images = images.map(|image| (image.node, Usage { disk_mib: image.size_mib, ..Usage::default() }));
@@ -271,7 +271,7 @@ impl ClusterState {
     /// The total usage of a host's VMs and volume images.
     pub fn usage(&self, host: NodeId) -> Usage {
         let placed = self.vms.iter().filter(|(_, vm)| vm.run.host() == Some(host));
-        let used = placed.map(|(id, vm)| self.taken_by(id, vm)).fold(Usage::default(), Usage::and);
+        let used = placed.map(|(id, vm)| self.usage_of(id, vm)).fold(Usage::default(), Usage::and);
         let volumes = self.volumes.values().flat_map(BTreeMap::values).filter(|volume| volume.node == host);
         let volumes_mib: u64 = volumes.map(|volume| volume.size_mib).sum();
         used.and(Usage { disk_mib: volumes_mib + self.abandoned_on(host), ..Usage::default() })

@@ -121,7 +121,7 @@ impl Planner<'_> {
     fn end_withdrawals(&mut self) {
         let state = self.state;
         for (id, &since) in &state.rollouts.withdrawn {
-            let stops = state.vms.get(id).is_some_and(|vm| !vm.wanted_there());
+            let stops = state.vms.get(id).is_some_and(|vm| !vm.should_keep_placement());
             if !self.withdrawn.contains(id) && (!stops || self.has_passed(since, WITHDRAW_MS)) {
                 self.plan.actions.push(Action::EndWithdrawal(id.clone()));
             }

@@ -72,7 +72,7 @@ fn was_healthy(memory: &VmMemory) -> bool {
 
 /// Drops the state of VMs that are not assigned, observed or busy.
 pub(crate) fn prune(memories: &mut Memories, granted: &AssignmentSet, units: &BTreeMap<VmId, ObservedUnit>) {
-    memories.retain(|vm, memory| memory.is_busy() || units.contains_key(vm) || granted.speaks_of(vm));
+    memories.retain(|vm, memory| memory.is_busy() || units.contains_key(vm) || granted.concerns(vm));
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ mod unresponsive_hosts;
 
 use std::sync::Arc;
 
-use blixard_core::apply::KeptSize;
+use blixard_core::apply::OversizedVolume;
 use blixard_core::model::command::{Command, Deploy, DeployRollout, DeployedVm, Outcome, TakeOver};
 use blixard_core::model::signature::{BuilderSignature, statement};
 use blixard_core::model::{FlakeIdentity, NamedFlake, Principal, SourceId};
@@ -115,7 +115,7 @@ pub(crate) async fn run(
     let guard = builds.begin(deployment);
     let root = Stage::root(&order);
     root.check(server.linearize().await)?;
-    let base_revision = server.replica.read(|state| state.applied.revision());
+    let base_revision = server.state_store.read(|state| state.applied.revision());
     let Prepared { defined, configurations, memory } =
         root.check(prepare(server, deployment, &mut order, events).await)?;
     if let Effect::ApplyPlan(id) = &order.effect {
@@ -123,10 +123,10 @@ pub(crate) async fn run(
     }
     let commit = Stage::begin(&order, "commit");
     let proposal = accept(server.clone(), guard, order, base_revision, Built { defined, configurations });
-    let (replica, tasks) = (Arc::clone(&server.replica), builds.clone());
+    let (state_store, tasks) = (Arc::clone(&server.state_store), builds.clone());
     let deployed = async move {
         let accepted = root.check(commit.end(proposal.await));
-        accepted.inspect(|accepted| root.end_with_record(accepted.number, replica, &tasks))
+        accepted.inspect(|accepted| root.end_with_record(accepted.number, state_store, &tasks))
     };
     // Run the proposal in a background task: the deployment may be committed even if the caller disconnects, so it must
     // not be cancelled.
@@ -138,7 +138,7 @@ pub(crate) async fn run(
         accepted.number = number;
     }
     send(events, accepted).await;
-    report_kept_sizes(events, kept_sizes(server, &deployed)).await;
+    report_kept_sizes(events, oversized_volumes(server, &deployed)).await;
     prune::emit(events, unlisted).await;
     if let Some(memory) = memory {
         eval_cache::remember(server, memory).await;
@@ -198,7 +198,7 @@ async fn accept(
     order.caller.committed();
     roots.settle(&server, deployment, &deployed).await?;
     let listed = Listed { vms: deployed.iter().map(|one| one.vm.clone()).collect(), configurations };
-    let record = server.replica.read(|state| {
+    let record = server.state_store.read(|state| {
         let (&number, record) =
             state.rollouts.deployments.iter().rev().find(|(_, one)| one.revision == revision)?;
         let is_deferred = |id| state.vms.get(id).is_some_and(blixard_core::model::Vm::is_retiring);
@@ -221,11 +221,11 @@ fn own_outcome(outcome: Outcome, proposed: &[VmId]) -> Result<(Revision, Vec<Dep
     }
 }
 
-fn kept_sizes(server: &Server, deployed: &[DeployedVm]) -> Vec<KeptSize> {
-    server.replica.read(|state| {
+fn oversized_volumes(server: &Server, deployed: &[DeployedVm]) -> Vec<OversizedVolume> {
+    server.state_store.read(|state| {
         let kept = |one: &DeployedVm| {
             let spec = state.target_spec(state.vms.get(&one.vm)?)?;
-            Some(state.kept_sizes(&one.vm, spec))
+            Some(state.oversized_volumes(&one.vm, spec))
         };
         deployed.iter().filter_map(kept).flatten().collect()
     })
@@ -233,7 +233,7 @@ fn kept_sizes(server: &Server, deployed: &[DeployedVm]) -> Vec<KeptSize> {
 
 /// Tells the caller about volumes that are larger than the flake specifies, for example after a size increase was
 /// reverted. Such volumes are not shrunk.
-async fn report_kept_sizes(events: &Events, kept: Vec<KeptSize>) {
+async fn report_kept_sizes(events: &Events, kept: Vec<OversizedVolume>) {
     for one in kept {
         let message = deploy_event::Message { text: one.to_string() };
         emit(events, deploy_event::Event::Message(message)).await;

@@ -110,12 +110,12 @@ impl Gate {
 
     fn identify(&self, credential: &Credential) -> Result<Identity, Status> {
         let (here, now) = (self.server.node, self.server.clock.wall());
-        self.server.replica.read(|state| credential.identify(state, here, now))
+        self.server.state_store.read(|state| credential.identify(state, here, now))
     }
 
     /// Counts one call against the rate limit of its caller.
     fn charge(&self, account: Account) -> Result<(), Status> {
-        let from_policy = || self.server.replica.read(|state| state.rate_limit(account.user()));
+        let from_policy = || self.server.state_store.read(|state| state.rate_limit(account.user()));
         self.limits.charge(account, self.fixed_limit.unwrap_or_else(from_policy))
     }
 
@@ -145,7 +145,7 @@ impl Gate {
         match self.identify(&call.credential) {
             Ok(identity) if call.is_allowed(&identity) => Ok(identity),
             Ok(identity) => {
-                let status = self.server.replica.read(|state| identity.lacks(state, call.method));
+                let status = self.server.state_store.read(|state| identity.lacks(state, call.method));
                 Err(refusal(status, Some(identity)))
             }
             Err(status) if matches!(caught_up, Ok(Ok(()))) || call.credential.token().is_none() => {

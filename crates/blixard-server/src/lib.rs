@@ -8,6 +8,7 @@
 mod audit;
 pub mod auto_gc;
 pub mod bootstrap;
+mod cron;
 mod deploy;
 mod election;
 mod forward;
@@ -16,10 +17,9 @@ mod keyring;
 pub mod leader;
 mod principal;
 mod proposer;
-mod replica;
 pub mod roots;
-mod schedule;
 mod service;
+mod state_store;
 mod status;
 mod upload;
 
@@ -33,22 +33,27 @@ use blixard_core::ports::sources::UploadSpool;
 use blixard_core::ports::{Clock, Entropy};
 use blixard_types::{NodeAddress, NodeId};
 
+pub use crate::state_store::{Changes, NoMoreChanges, StateDigest, StateStore};
 pub use audit::{AuditLog, follow_audit};
 pub use election::{leader_other_than, succession};
 pub use forward::{Forwarding, PeerChannels};
-pub use gate::CallObserver;
-pub use gate::{ApiClient, Caller, Gate, Guarded, LOGIN, Listener, LocalLogin, is_root_or_declared_admin};
-pub use keyring::{Keyring, fetch_authority, run_certificate_renewal, run_certificate_renewal_with};
-pub use keyring::{RotationServers, TrustError, follow_cluster_key, follow_rotation};
+pub use gate::{
+    ApiClient, CallObserver, Caller, Gate, Guarded, LOGIN, Listener, LocalLogin, is_root_or_declared_admin,
+};
+pub use keyring::{
+    Keyring, RotationServers, TrustError, fetch_authority, follow_cluster_key, follow_rotation,
+    run_certificate_renewal, run_certificate_renewal_with,
+};
 pub use leader::leases::LeaseManagerHandle;
 pub use principal::LocalUser;
 pub use proposer::{ProposeFailure, Proposer};
-pub use replica::{Changes, NoMoreChanges, Replica, StateDigest};
 pub use service::console::ConsoleAccess;
 pub use service::failover::{pause_before_shutdown, resume_after_restart};
 pub use service::network::report::report_addresses;
-pub use service::{Bounded, CallingNode, HostStoreApi, PeerCertificate, Services, StoreService};
-pub use service::{DownNodes, access_service, host_store_service, services, store_service};
+pub use service::{
+    Bounded, CallingNode, DownNodes, HostStoreApi, PeerCertificate, Services, StoreService, access_service,
+    host_store_service, services, store_service,
+};
 
 /// The components of a server.
 #[derive(Clone)]
@@ -56,7 +61,7 @@ pub struct Server {
     pub node: NodeId,
     /// The version of this binary.
     pub version: &'static str,
-    pub replica: Arc<Replica>,
+    pub state_store: Arc<StateStore>,
     /// The Raft log, with writes and reads forwarded to the leader.
     pub consensus: SharedConsensus,
     /// This server's Raft log, which does not forward requests to the leader.
@@ -99,13 +104,13 @@ impl Server {
     #[must_use]
     pub fn proposer(&self) -> Proposer {
         let (clock, entropy) = (Arc::clone(&self.clock), Arc::clone(&self.entropy));
-        Proposer::new(Arc::clone(&self.consensus), clock, entropy).with_replica(&self.replica)
+        Proposer::new(Arc::clone(&self.consensus), clock, entropy).with_state_store(&self.state_store)
     }
 
     /// Returns a handle that proposes commands to the local Raft log. It fails instead of forwarding if this server is
     /// not the leader.
     pub(crate) fn proposer_here(&self) -> Proposer {
         let (clock, entropy) = (Arc::clone(&self.clock), Arc::clone(&self.entropy));
-        Proposer::new(Arc::clone(&self.log), clock, entropy).with_replica(&self.replica)
+        Proposer::new(Arc::clone(&self.log), clock, entropy).with_state_store(&self.state_store)
     }
 }

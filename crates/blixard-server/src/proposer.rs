@@ -14,7 +14,7 @@ use blixard_proto::{
 };
 use blixard_types::RequestId;
 
-use crate::Replica;
+use crate::StateStore;
 
 #[derive(Clone)]
 pub struct Proposer {
@@ -23,7 +23,7 @@ pub struct Proposer {
     entropy: Arc<dyn Entropy>,
     by: Option<Principal>,
     /// Provides the active state machine version. Without it, no entry is compressed.
-    replica: Option<Arc<Replica>>,
+    state_store: Option<Arc<StateStore>>,
 }
 
 /// Why a proposal failed. The command may still have been applied.
@@ -79,18 +79,20 @@ const CAPACITY_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl Proposer {
     pub(crate) fn new(consensus: SharedConsensus, clock: Arc<dyn Clock>, entropy: Arc<dyn Entropy>) -> Self {
-        Self { consensus, clock, entropy, by: None, replica: None }
+        Self { consensus, clock, entropy, by: None, state_store: None }
     }
 
     /// Allows the compression of large entries once the replica's state machine version supports it.
     #[must_use]
-    pub(crate) fn with_replica(self, replica: &Arc<Replica>) -> Self {
-        Self { replica: Some(Arc::clone(replica)), ..self }
+    pub(crate) fn with_state_store(self, state_store: &Arc<StateStore>) -> Self {
+        Self { state_store: Some(Arc::clone(state_store)), ..self }
     }
 
     fn active_version(&self) -> StateMachineVersion {
-        let replica = self.replica.as_ref();
-        replica.map_or(StateMachineVersion::UNNUMBERED, |replica| replica.read(|state| state.machine_version))
+        let state_store = self.state_store.as_ref();
+        state_store.map_or(StateMachineVersion::UNNUMBERED, |state_store| {
+            state_store.read(|state| state.machine_version)
+        })
     }
 
     /// Sets the caller that each proposed command is attributed to.

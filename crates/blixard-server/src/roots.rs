@@ -15,7 +15,7 @@ use blixard_types::{DeploymentId, UploadId, VmId};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 
-use crate::{Replica, Server};
+use crate::{Server, StateStore};
 
 /// Delay before retrying a linearizable read without a quorum.
 const QUORUM_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -139,12 +139,12 @@ pub async fn run(server: Server, builds: BuildsInFlight) {
     // Catch up with the Raft log first. With an outdated cluster state, GC roots that are still needed would be
     // removed.
     catch_up(server.consensus.as_ref()).await;
-    let mut changes = server.replica.changes();
+    let mut changes = server.state_store.changes();
     let mut seen = None;
     loop {
         changes.mark_unchanged();
-        if seen.as_ref() != Some(&needed_builds(&server.replica)) {
-            seen = sweep(builder.store.as_ref(), &server.replica, &builds).await;
+        if seen.as_ref() != Some(&needed_builds(&server.state_store)) {
+            seen = sweep(builder.store.as_ref(), &server.state_store, &builds).await;
         }
         tokio::select! {
             biased;
@@ -161,16 +161,20 @@ pub async fn run(server: Server, builds: BuildsInFlight) {
 /// Identifies one build: a deployment, and the VM that was built for it.
 type Build = (DeploymentId, VmId);
 
-fn needed_builds(replica: &Replica) -> BTreeSet<Build> {
+fn needed_builds(state_store: &StateStore) -> BTreeSet<Build> {
     let builds_of = |(id, vm): (&VmId, &Vm)| {
         let deployments = vm.generations.values().map(|generation| (generation.deployment, id.clone()));
         deployments.collect::<Vec<_>>()
     };
-    replica.read(|state| state.vms.iter().flat_map(builds_of).collect())
+    state_store.read(|state| state.vms.iter().flat_map(builds_of).collect())
 }
 
 /// Removes unneeded GC roots. Returns the needed builds if no deployment or upload was in progress.
-async fn sweep(store: &dyn NixStore, replica: &Replica, builds: &BuildsInFlight) -> Option<BTreeSet<Build>> {
+async fn sweep(
+    store: &dyn NixStore,
+    state_store: &StateStore,
+    builds: &BuildsInFlight,
+) -> Option<BTreeSet<Build>> {
     let roots = match store.roots().await {
         Ok(roots) => roots,
         Err(error) => {
@@ -181,7 +185,7 @@ async fn sweep(store: &dyn NixStore, replica: &Replica, builds: &BuildsInFlight)
     // The order matters: list the GC roots, then read the work in progress, then the cluster state. The deployment or
     // upload behind each listed root is then either still in progress or has already finished.
     let in_flight = builds.work().clone();
-    let needed = needed_builds(replica);
+    let needed = needed_builds(state_store);
     for (name, _) in roots {
         if !is_leftover(&name, &needed, &in_flight) {
             continue;

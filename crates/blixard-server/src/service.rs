@@ -183,11 +183,11 @@ impl Server {
             // The caller's command was just applied here, so this server's copy of the cluster state is recent enough.
             return Ok(());
         }
-        let mut changes = self.replica.changes();
+        let mut changes = self.state_store.changes();
         let there = async {
             loop {
                 changes.mark_unchanged();
-                if self.replica.read(&arrived) {
+                if self.state_store.read(&arrived) {
                     return Ok(());
                 }
                 if changes.changed().await.is_err() {

@@ -1,8 +1,8 @@
 //! `blixardd`, the Blixard daemon. This crate parses the configuration, wires the other crates together, and maps
 //! errors to exit codes.
 
-mod backup;
 mod binary_cache;
+mod cluster_backup;
 mod compose;
 mod config;
 mod disk;

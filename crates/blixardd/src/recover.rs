@@ -12,11 +12,11 @@ use blixard_core::model::command::Envelope;
 use blixard_core::ports::{Clock as _, Entropy as _};
 use blixard_proto::{ConvertError, encode_envelope};
 use blixard_raft::{ForceSingleVoterError, RaftNode, RaftOptions};
-use blixard_server::Replica;
+use blixard_server::StateStore;
 use blixard_types::{NodeName, RequestId};
 use clap::Args;
 
-use crate::backup::{RestoreError, RestoreOptions, restore};
+use crate::cluster_backup::{RestoreError, RestoreOptions, restore};
 use crate::config::Config;
 use crate::fail;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, check_certificate};
@@ -96,9 +96,9 @@ fn recover(config: &Config, arguments: &RecoverArguments) -> Result<Recovery, Re
     let data_dir = &config.storage.data_dir;
     let node = NodeFile::read(data_dir)?.map_or(FIRST_NODE, |member| member.node);
     check_certificate(node, data_dir)?;
-    let replica = Replica::default();
+    let state_store = StateStore::default();
     let decide = || {
-        let mut recovery = replica
+        let mut recovery = state_store
             .read(|state| recovery::plan(state, node, now)?.with_nodes_off(state, &arguments.node_off))?;
         recovery.tokens.revoke = arguments.revoke_tokens;
         let encode = |command| {
@@ -108,7 +108,7 @@ fn recover(config: &Config, arguments: &RecoverArguments) -> Result<Recovery, Re
         Ok((recovery, entries))
     };
     let mut planned = None;
-    RaftNode::force_single_voter(&RaftOptions::new(node, data_dir), &replica, || {
+    RaftNode::force_single_voter(&RaftOptions::new(node, data_dir), &state_store, || {
         let (recovery, entries) = match decide() {
             Ok((recovery, entries)) => (Ok(recovery), if arguments.confirm { entries } else { Vec::new() }),
             Err(error) => (Err(error), Vec::new()),

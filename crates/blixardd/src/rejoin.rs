@@ -20,7 +20,7 @@ use blixard_proto::v1::Rejoin;
 use blixard_types::text::count;
 use clap::Args;
 
-use crate::backup::{CLUSTER_FILES, move_durably};
+use crate::cluster_backup::{CLUSTER_FILES, move_durably};
 use crate::compose::{LOG_MARKER, applicant};
 use crate::config::Config;
 use crate::drain::{DrainError, end_all_guests};

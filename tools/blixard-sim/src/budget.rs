@@ -66,5 +66,5 @@ impl BudgetCheck {
 
 fn is_healthy(vm: &Vm) -> bool {
     let healthy = Phase::Running { generation: vm.target, health: HealthStatus::Healthy };
-    vm.wanted_there() && matches!(&vm.run, Run::Placed { phase, .. } if *phase == healthy)
+    vm.should_keep_placement() && matches!(&vm.run, Run::Placed { phase, .. } if *phase == healthy)
 }

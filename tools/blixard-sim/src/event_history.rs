@@ -1,6 +1,6 @@
 //! The complete event history, including events that servers have dropped, and the placements that have ended.
 //!
-//! The simulation driver updates it after every step, from the most advanced replica. What watchers and clients
+//! The simulation driver updates it after every step, from the most advanced server. What watchers and clients
 //! received is checked against it. Events are part of the replicated state, which is compared between replicas
 //! separately.
 
@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use blixard_core::model::{Run, Vm};
 use blixard_proto::event_view;
 use blixard_proto::v1::Event;
-use blixard_server::Replica;
+use blixard_server::StateStore;
 use blixard_types::{Epoch, NodeId, Revision, VmId};
 
 use crate::budget::BudgetCheck;
@@ -40,10 +40,10 @@ struct Inner {
 }
 
 impl EventHistory {
-    /// Records the replica's events that are not yet in the history, and checks the unavailability budget.
-    pub(crate) fn look(&self, replica: &Replica, invariants: &InvariantChecker) {
+    /// Records a server's events that are not yet in the history, and checks the unavailability budget.
+    pub(crate) fn look(&self, state_store: &StateStore, invariants: &InvariantChecker) {
         let mut inner = self.lock();
-        replica.read(|state| {
+        state_store.read(|state| {
             let newest = state.applied.revision();
             if newest <= inner.up_to {
                 return;

@@ -8,21 +8,19 @@ use blixard_core::ports::consensus::{Consensus as _, ReplicatedMachine};
 use blixard_core::ports::members::Membership as _;
 use blixard_host::{AgentError, Host, RestartLease, RestartLeaseRequests};
 use blixard_raft::{Offload, Peer, RaftNode, RaftOptions};
-use blixard_server::Replica;
+use blixard_server::StateStore;
 use blixard_server::roots::BuildsInFlight;
 use blixard_types::NodeId;
 use futures_util::StreamExt as _;
 use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinSet};
 
-use crate::host;
 use crate::invariants::Violation;
 use crate::join::join;
-use crate::net;
 use crate::profile::Program;
 use crate::registers::{Registers, Set};
-use crate::server;
 use crate::shared::{Machine, Order, Phase, Shared, Status};
+use crate::{host, net, server};
 
 /// Few, so that clients contend for them.
 const REGISTERS: u64 = 4;
@@ -47,8 +45,8 @@ pub(crate) async fn run(shared: Shared, id: NodeId) -> turmoil::Result {
             (Machine::Registers(Arc::clone(&registers)), registers)
         }
         Program::Servers | Program::Cluster => {
-            let replica = Arc::new(Replica::with_digest_interval(DIGEST_INTERVAL));
-            (Machine::Server(Arc::clone(&replica)), replica)
+            let state_store = Arc::new(StateStore::with_digest_interval(DIGEST_INTERVAL));
+            (Machine::Server(Arc::clone(&state_store)), state_store)
         }
     };
     let opened = RaftNode::open_on(options(&shared, id), replicated, shared.disk(id).log());
@@ -76,7 +74,7 @@ pub(crate) async fn run(shared: Shared, id: NodeId) -> turmoil::Result {
                 tasks.spawn(client(shared.clone(), node.clone(), Arc::clone(&registers)));
             }
         }
-        Machine::Server(replica) => start_server(&shared, id, &node, replica, served, &mut tasks),
+        Machine::Server(state_store) => start_server(&shared, id, &node, state_store, served, &mut tasks),
     }
     while let Some(ended) = tasks.join_next().await {
         if let Err(Ok(panic)) = ended.map_err(JoinError::try_into_panic) {
@@ -97,11 +95,11 @@ fn start_server(
     shared: &Shared,
     id: NodeId,
     node: &RaftNode,
-    replica: Arc<Replica>,
+    state_store: Arc<StateStore>,
     ends: mpsc::UnboundedReceiver<net::End>,
     tasks: &mut JoinSet<()>,
 ) {
-    let Some((server, requests)) = server::compose(shared, id, node, replica) else { return };
+    let Some((server, requests)) = server::compose(shared, id, node, state_store) else { return };
     let builds = BuildsInFlight::default();
     tasks.spawn(server::serve(server.clone(), builds.clone(), ends));
     if let Some(machine) = shared.machine(id) {

@@ -27,7 +27,7 @@ use blixard_raft::RaftNode;
 use blixard_server::leader::leases::LeaseRequests;
 use blixard_server::roots::BuildsInFlight;
 use blixard_server::{
-    Builder, Forwarding, Keyring, LeaseManagerHandle, Replica, Server, bootstrap, leader, roots, services,
+    Builder, Forwarding, Keyring, LeaseManagerHandle, Server, StateStore, bootstrap, leader, roots, services,
 };
 use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
 use futures_util::{StreamExt as _, stream};
@@ -61,7 +61,7 @@ pub(crate) fn compose(
     shared: &Shared,
     id: NodeId,
     node: &RaftNode,
-    replica: Arc<Replica>,
+    state_store: Arc<StateStore>,
 ) -> Option<(Server, LeaseRequests)> {
     let outside = Arc::new(Outside { rng: shared.rng.fork() });
     let log: SharedConsensus = match shared.profile.broken {
@@ -76,7 +76,7 @@ pub(crate) fn compose(
         audit: blixard_server::AuditLog::disabled(),
         node: id,
         version: "simulated",
-        replica,
+        state_store,
         consensus: Arc::new(Forwarding::new(log.clone(), peers.clone())),
         log,
         membership: Arc::new(node.clone()),
@@ -131,7 +131,7 @@ pub(crate) fn start_duties(
     let (name, announced) = (name(&node_name(server.node))?, server.clone());
     tasks.spawn(async move {
         let known = |state: &ClusterState| state.nodes.contains_key(&announced.node);
-        while !announced.replica.read(known) {
+        while !announced.state_store.read(known) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         bootstrap::announce(announced, name, every_role()).await;
@@ -241,7 +241,7 @@ async fn client(shared: Shared, server: Server, (least, most): (u64, u64)) {
             _ => tokio::time::timeout(TIMEOUT, server.consensus.linearize_by_lease()).await,
         };
         if matches!(read, Ok(Ok(_))) {
-            let found = server.replica.read(|state| register_of(state, register));
+            let found = server.state_store.read(|state| register_of(state, register));
             shared.history.read(register, found, begun);
         }
     }

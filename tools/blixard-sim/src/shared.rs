@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use blixard_raft::{Pace, RaftNode};
-use blixard_server::Replica;
+use blixard_server::StateStore;
 use blixard_types::NodeId;
 use tokio::sync::mpsc;
 
@@ -52,7 +52,7 @@ pub(crate) enum Status {
 #[derive(Clone)]
 pub(crate) enum Machine {
     Registers(Arc<Registers>),
-    Server(Arc<Replica>),
+    Server(Arc<StateStore>),
 }
 
 /// An operator request. A node that is not the leader ignores it.

@@ -23,15 +23,13 @@ use turmoil::Sim;
 
 use crate::disk::{Keep, Trouble};
 use crate::invariants::Violation;
-use crate::log_corruption;
 use crate::machine::SimMachine;
-use crate::node;
 use crate::profile::{BrokenRule, FaultProfile};
 use crate::rng::SeededRng;
-use crate::server;
 use crate::server::watcher::{self, WATCHERS};
 use crate::shared::{Order, Phase, Shared, Status};
 use crate::workload::{self, WORKLOAD};
+use crate::{log_corruption, node, server};
 
 /// How far one host advances before the next one runs.
 const TICK: Duration = Duration::from_millis(2);
@@ -190,8 +188,8 @@ impl Simulation {
         let now = self.sim.elapsed();
         self.shared.time.set(now);
         self.step_machines();
-        for (_, replica) in checks::replicas(&self.shared) {
-            self.shared.event_history.look(&replica, &self.shared.invariants);
+        for (_, state_store) in checks::replicas(&self.shared) {
+            self.shared.event_history.look(&state_store, &self.shared.invariants);
         }
         for id in self.shared.nodes() {
             if self.restarts.contains_key(&id) {
@@ -283,7 +281,9 @@ impl Simulation {
         self.until("the cluster state is initialized", |shared| {
             let servers = shared.founders().len();
             let replicas = checks::replicas(shared);
-            replicas.iter().all(|(_, replica)| replica.read(|state| server::is_prepared(state, servers)))
+            replicas
+                .iter()
+                .all(|(_, state_store)| state_store.read(|state| server::is_prepared(state, servers)))
         });
         if self.shared.profile.program.hosts() {
             self.shared.workload.begin();

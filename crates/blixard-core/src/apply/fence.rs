@@ -357,9 +357,9 @@ pub(super) fn in_partition(vm: &Vm, next: InPartition) -> InPartition {
 /// Updates whether a VM keeps running in a network partition, when it gets a new target generation. The behaviour is
 /// fixed per placement, so a change requests a restart. Otherwise the placement would stay ambiguous (`Either`)
 /// indefinitely, and the VM would not fail over from a lost host.
-pub(super) fn runs_next(vm: &mut Vm, next: InPartition) {
+pub(super) fn set_partition_rule(vm: &mut Vm, next: InPartition) {
     vm.in_partition = in_partition(vm, next);
     if vm.in_partition == InPartition::Either && vm.run.host().is_some() && vm.wanted() {
-        vm.restart = vm.restart.asked();
+        vm.restart = vm.restart.requested();
     }
 }

@@ -50,7 +50,7 @@ impl ClusterState {
         vm.in_partition = in_partition(vm, rule);
         vm.run = Run::Placed { node, epoch, phase: Phase::Assigned };
         vm.last_epoch = epoch;
-        vm.goes_to(node);
+        vm.record_placement(node);
         count_attempt(vm, node);
         vm.standbys.leave(node);
         // A VM that is placed back on the host that it was leaving is no longer moving.
@@ -298,7 +298,7 @@ impl ClusterState {
             return Err(Rejection::BeingDeleted { vm: id.clone() });
         }
         vm.desired_state_requests += 1;
-        let again = desired == Desired::Running && try_again(vm);
+        let again = desired == Desired::Running && reset_for_retry(vm);
         if desired == Desired::Stopped {
             (vm.moves_from, vm.preempted_by) = (None, None);
             if vm.restart == Restart::Requested {
@@ -354,7 +354,7 @@ impl ClusterState {
         if asked {
             vm.restart = Restart::Requested;
         }
-        if !asked && !try_again(vm) {
+        if !asked && !reset_for_retry(vm) {
             return Ok(Outcome::Unchanged);
         }
         self.track_request(id, context);
@@ -391,8 +391,8 @@ impl ClusterState {
         }
         self.admit_move(id, node, context)?;
         let vm = self.known_vm(id)?;
-        (vm.restart, vm.moves_from, vm.balances) = (vm.restart.asked(), Some(node), !drained);
-        self.is_moved(id);
+        (vm.restart, vm.moves_from, vm.balances) = (vm.restart.requested(), Some(node), !drained);
+        self.mark_move_started(id);
         self.note(context, EventKind::MoveRequested { vm: id.clone(), node });
         Ok(context.changed())
     }
@@ -415,7 +415,7 @@ impl ClusterState {
         }
         // Refuse while a lost host may still write to the VM's shared volumes. A new VM with this name would not know
         // about those writes.
-        self.check_written(id)?;
+        self.check_no_lost_writer(id)?;
         let vm = self.known_vm(id)?;
         (vm.deletion, vm.files) = (Deletion::Requested, files);
         let runs_nowhere = vm.run.host().is_none() && vm.discards().is_none();
@@ -441,7 +441,7 @@ impl ClusterState {
 }
 
 /// Resets a failed or held VM, or a finished or idle task, so that it runs again immediately. Returns whether it did.
-pub(super) fn try_again(vm: &mut Vm) -> bool {
+pub(super) fn reset_for_retry(vm: &mut Vm) -> bool {
     let over = Run::Unplaced { why: Unplaced::Stopped };
     let again = match &vm.run {
         Run::Unplaced { why } => matches!(why, Unplaced::Failed { .. } | Unplaced::Succeeded { .. }),

@@ -114,7 +114,7 @@ impl ClusterState {
         }
         let session = Session { daemon, boot: boot.to_owned(), facts, opened: context.revision };
         if node.session.replace(session).is_none_or(|before| before.daemon != daemon) {
-            self.daemon_begins(id);
+            self.reset_for_new_daemon(id);
             self.restart_health_periods(id, context);
         }
         // Emit this event even when the same daemon only updates the node's facts, because the scheduler learns of
@@ -125,7 +125,7 @@ impl ClusterState {
 
     /// Resets the state of a host's VMs for a new daemon, which numbers its reports from 1. The new daemon does not
     /// know which volumes a start by its predecessor has created, so it cannot undo that start.
-    fn daemon_begins(&mut self, host: NodeId) {
+    fn reset_for_new_daemon(&mut self, host: NodeId) {
         let mut starting = Vec::new();
         for (id, vm) in self.vms.iter_mut().filter(|(_, vm)| vm.run.host() == Some(host)) {
             vm.last_report_sequence = 0;

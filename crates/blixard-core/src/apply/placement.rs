@@ -66,7 +66,7 @@ impl ClusterState {
     }
 
     /// Marks a VM's move in a rebalance as started, so that it is not repeated.
-    pub(super) fn is_moved(&mut self, id: &VmId) {
+    pub(super) fn mark_move_started(&mut self, id: &VmId) {
         let Some(rebalancing) = &mut self.rebalancing else { return };
         let before = rebalancing.moves.len();
         rebalancing.moves.retain(|(vm, _)| vm != id);
@@ -115,7 +115,7 @@ impl ClusterState {
         if higher.is_none_or(|(other, own)| !other.preempts || other.priority <= own.priority) {
             return Err(Rejection::NoHigherPriority { vm: id.clone(), by: by.clone() });
         }
-        if !vm.wanted_there() {
+        if !vm.should_keep_placement() {
             return Ok(Outcome::Unchanged);
         }
         if let Some(vm) = self.vms.get_mut(id) {

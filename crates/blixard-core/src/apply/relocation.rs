@@ -66,7 +66,7 @@ impl ClusterState {
         for id in leaving {
             let comes_back = self.vms.get(id).is_some_and(|vm| self.only_lacks_volumes(id, vm));
             let Some(vm) = self.vms.get_mut(id).filter(|vm| vm.restart != Restart::Leaves) else { continue };
-            vm.restart = if comes_back { vm.restart.asked() } else { Restart::Leaves };
+            vm.restart = if comes_back { vm.restart.requested() } else { Restart::Leaves };
             self.note(context, EventKind::RestartRequested { vm: id.clone() });
         }
     }
@@ -106,7 +106,7 @@ impl ClusterState {
     ) -> Result<(), Rejection> {
         let placed = self.vms.get(id).and_then(|vm| Some((vm, vm.run.host()?)));
         let Some((vm, node)) = placed else { return Ok(()) };
-        let (takes, then) = (self.taken_by(id, vm), self.taken_with(id, vm, Some(spec)));
+        let (takes, then) = (self.usage_of(id, vm), self.usage_with(id, vm, Some(spec)));
         let volumes_grow = self.volumes_on(id, spec) == Some(node) && self.volumes_grow(id, spec);
         let more_disk = volumes_grow || then.disk_mib > takes.disk_mib;
         if !more_disk && takes.at_least(then) == takes {
@@ -133,8 +133,8 @@ impl ClusterState {
         let Some(session) = session else { return Ok(()) };
         let others = self.vms.iter().filter(|&(other, of)| other != id && of.run.host() == Some(node));
         let then = |(other, of): (&VmId, &Vm)| match defined.get(other) {
-            Some(spec) => self.taken_with(other, of, Some(spec)),
-            None => self.taken_by(other, of),
+            Some(spec) => self.usage_with(other, of, Some(spec)),
+            None => self.usage_of(other, of),
         };
         let used = others.map(then).fold(Usage::default(), Usage::and);
         let others = self.volumes.keys().filter(|&other| other != id);

@@ -8,7 +8,7 @@ use blixard_types::spec::VmKind;
 use blixard_types::{GenerationNumber, VmId};
 
 use super::ApplyContext;
-use super::fence::runs_next;
+use super::fence::set_partition_rule;
 use crate::model::command::Outcome;
 use crate::model::version::StateMachineVersion;
 use crate::model::{
@@ -58,7 +58,7 @@ impl ClusterState {
             return without;
         };
         let Some(vm) = self.vms.get_mut(id) else { return without };
-        runs_next(vm, rule);
+        set_partition_rule(vm, rule);
         let from = std::mem::replace(&mut vm.target, to);
         vm.preparing = None;
         vm.rollback = Some(Rollback { from, reason: reason.to_owned() });
@@ -92,7 +92,8 @@ impl ClusterState {
         let alike =
             spec.kind == VmKind::Service && then.kind == VmKind::Service && spec.volumes == then.volumes;
         let defined = BTreeMap::from([(id, then)]);
-        let fits = alike && self.may_return(id, spec, then) && self.stays(&defined, id, &before.system, then);
+        let fits =
+            alike && self.can_reclaim(id, spec, then) && self.stays(&defined, id, &before.system, then);
         // The tenant may have used the quota that the failed generation freed.
         let fits = fits && self.check_tenant_limits(&defined).is_ok();
         fits.then(|| (to, self.partition_rule(then, vm.run.host())))

@@ -7,7 +7,7 @@ use blixard_types::spec::Schedule;
 use blixard_types::{GenerationNumber, NodeId, VmId};
 
 use super::ApplyContext;
-use super::lifecycle::try_again;
+use super::lifecycle::reset_for_retry;
 use crate::model::command::{Outcome, TaskCommand};
 use crate::model::exit::without_console;
 use crate::model::rejection::{Rejection, TaskRejection};
@@ -82,7 +82,7 @@ impl ClusterState {
 
     fn start_run(&mut self, id: &VmId, trigger: Trigger, context: ApplyContext) -> TaskChange {
         if let Some(vm) = self.vms.get_mut(id) {
-            try_again(vm);
+            reset_for_retry(vm);
             vm.reset_failures();
         }
         self.open_run(id, trigger, context);

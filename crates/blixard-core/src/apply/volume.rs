@@ -7,7 +7,7 @@ use blixard_types::spec::VolumeKind;
 use blixard_types::{Epoch, GenerationNumber, NodeId, Spec, VmId, VolumeId, VolumeName};
 
 use super::ApplyContext;
-use super::lifecycle::try_again;
+use super::lifecycle::reset_for_retry;
 use super::task::await_schedule;
 use crate::model::command::{Outcome, VmDefinition, VolumeCommand};
 use crate::model::rejection::{Rejection, VolumeRejection as Refused};
@@ -18,14 +18,14 @@ use crate::model::{
 
 /// A volume that is larger than its flake specifies, for example after a reverted commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeptSize {
+pub struct OversizedVolume {
     pub id: VolumeId,
     pub size_mib: u64,
     /// The volume size that the VM's spec requests, in MiB.
     pub wanted_mib: u64,
 }
 
-impl fmt::Display for KeptSize {
+impl fmt::Display for OversizedVolume {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { id, size_mib, wanted_mib } = self;
         write!(
@@ -81,10 +81,10 @@ impl ClusterState {
     }
 
     /// The volumes that stay larger than the spec, because volumes are never truncated.
-    pub fn kept_sizes(&self, vm: &VmId, spec: &Spec) -> Vec<KeptSize> {
+    pub fn oversized_volumes(&self, vm: &VmId, spec: &Spec) -> Vec<OversizedVolume> {
         let kept = |(name, wanted, record): (VolumeName, &blixard_types::spec::Volume, Option<&Volume>)| {
             let (size_mib, wanted_mib) = (record?.size_mib, wanted.size_mib);
-            (wanted_mib < size_mib).then(|| KeptSize { id: named(vm, &name), size_mib, wanted_mib })
+            (wanted_mib < size_mib).then(|| OversizedVolume { id: named(vm, &name), size_mib, wanted_mib })
         };
         self.local_volumes(vm, spec).filter_map(kept).collect()
     }
@@ -119,7 +119,7 @@ impl ClusterState {
     /// Checks that a host has the VM's local and shared volumes.
     pub(super) fn check_pin(&self, id: &VmId, vm: &Vm, node: NodeId) -> Result<(), Rejection> {
         let spec = self.target_spec(vm).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
-        if let Some(name) = self.going_volume(id, spec) {
+        if let Some(name) = self.volume_being_deleted(id, spec) {
             return Err(Refused::Going { id: named(id, &name) }.into());
         }
         let session = self.nodes.get(&node).and_then(|host| host.session.as_ref());
@@ -138,8 +138,8 @@ impl ClusterState {
     }
 
     /// Fails if a lost host may still write to one of the VM's shared volumes.
-    pub(super) fn check_written(&self, id: &VmId) -> Result<(), Rejection> {
-        let written = self.vms.get(id).and_then(|vm| self.may_be_written(vm, self.target_spec(vm)?));
+    pub(super) fn check_no_lost_writer(&self, id: &VmId) -> Result<(), Rejection> {
+        let written = self.vms.get(id).and_then(|vm| self.lost_writer(vm, self.target_spec(vm)?));
         match written.and_then(|(host, names)| Some((host, names.into_iter().next()?))) {
             Some((host, name)) => Err(Refused::MayBeWritten { host, name }.into()),
             None => Ok(()),
@@ -355,7 +355,7 @@ impl ClusterState {
             self.abandoned.entry(id.clone()).or_default().extend(taken);
         }
         if let Some(vm) = self.vms.get_mut(id) {
-            try_again(vm);
+            reset_for_retry(vm);
             await_schedule(vm);
             if shared && matches!(vm.run, Run::Unplaced { why: Unplaced::Lost { .. } }) {
                 vm.run = Run::Unplaced { why: Unplaced::Stopped };
@@ -378,7 +378,7 @@ impl ClusterState {
         let recorded = self.volumes_of(id).map(|(name, record)| (name.clone(), record.node));
         let mut found: BTreeMap<_, _> = recorded.filter(|(name, _)| meant(name)).collect();
         let vm = self.vms.get(id);
-        let written = vm.and_then(|vm| self.may_be_written(vm, self.target_spec(vm)?));
+        let written = vm.and_then(|vm| self.lost_writer(vm, self.target_spec(vm)?));
         if let Some((node, volumes)) = written {
             found.extend(volumes.into_iter().filter(meant).map(|name| (name, node)));
         }

@@ -264,7 +264,7 @@ fn forecast(
     let action = match (&vm.run, placement) {
         _ if vm.desired == Desired::Stopped || vm.task.idle => PlannedAction::Stopped,
         _ if vm.is_done() => PlannedAction::Done,
-        (Run::Placed { node, .. }, _) if !vm.wanted_there() => {
+        (Run::Placed { node, .. }, _) if !vm.should_keep_placement() => {
             PlannedAction::Restarts(planner.move_away(after, &id).unwrap_or(*node))
         }
         (Run::Placed { node, phase, .. }, _) => match phase {

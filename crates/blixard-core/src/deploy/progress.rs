@@ -172,7 +172,7 @@ pub fn after_rollback(state: &ClusterState, deployed: &DeployedVm, stage: Stage)
     let Some((rollback, target)) = rollback_of(state, deployed).filter(|_| stage.is_final()) else {
         return stage;
     };
-    let summary = rollback.told(target);
+    let summary = rollback.describe(target);
     Stage::Failed(match stage {
         // Continue on a new line, because the rollback summary may end with the guest's console output.
         Stage::Failed(reason) => {

@@ -42,7 +42,7 @@ pub struct AssignmentSet {
 impl AssignmentSet {
     /// Whether these assignments require the host to do anything for this VM.
     #[must_use]
-    pub fn speaks_of(&self, vm: &VmId) -> bool {
+    pub fn concerns(&self, vm: &VmId) -> bool {
         self.assignments.contains_key(vm)
             || self.discarded.contains_key(vm)
             || self.deleted_volumes.contains_key(vm)
@@ -199,7 +199,7 @@ impl Index {
             return Intent::Kill;
         }
         // A withdrawn replica keeps running until its clients have left.
-        let runs = vm.wanted_there() || state.rollouts.withdrawn.contains_key(id);
+        let runs = vm.should_keep_placement() || state.rollouts.withdrawn.contains_key(id);
         let run = vm.target_generation().zip(state.target_spec(vm)).filter(|_| runs);
         let run = run.filter(|(_, spec)| state.has_volumes(id, spec, host));
         run.map_or(Intent::Stop, |(generation, spec)| {

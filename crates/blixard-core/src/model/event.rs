@@ -269,7 +269,7 @@ impl EventLog {
     }
 
     /// The latest user request for a VM among the recent events that the state still has.
-    pub fn last_asked(&self, vm: &VmId) -> Option<&Event> {
+    pub fn last_request(&self, vm: &VmId) -> Option<&Event> {
         self.iter().rev().find(|event| event.by.is_some() && event.kind.is_request_for(vm))
     }
 }

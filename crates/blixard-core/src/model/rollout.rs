@@ -165,7 +165,7 @@ impl ClusterState {
         let Run::Placed { phase: Phase::Running { generation, health }, .. } = &vm.run else { return false };
         *generation == vm.target
             && *health == HealthStatus::Healthy
-            && vm.wanted_there()
+            && vm.should_keep_placement()
             && !self.is_offline(vm)
     }
 

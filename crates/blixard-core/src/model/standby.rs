@@ -94,7 +94,7 @@ impl Standbys {
 
 /// Whether a host has the closure of a VM's target generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub enum ClosureThere {
+pub enum ClosurePresence {
     /// The host has not reported that it has the VM's closure.
     #[default]
     No,
@@ -117,14 +117,14 @@ impl Vm {
 
     /// Whether `node` has prefetched the closure of the generation that the VM should run.
     #[must_use]
-    pub fn closure_at(&self, node: NodeId) -> ClosureThere {
+    pub fn closure_at(&self, node: NodeId) -> ClosurePresence {
         let next = self.standbys.next.as_ref().filter(|next| next.node == node && next.last_error.is_none());
         if self.standbys.has(node, self.target) {
-            ClosureThere::Yes
+            ClosurePresence::Yes
         } else if next.is_some() && self.run.host().is_some() {
-            ClosureThere::Coming
+            ClosurePresence::Coming
         } else {
-            ClosureThere::No
+            ClosurePresence::No
         }
     }
 }

@@ -158,12 +158,12 @@ impl Vm {
     }
 
     /// Whether the VM should keep running on its current host.
-    pub fn wanted_there(&self) -> bool {
+    pub fn should_keep_placement(&self) -> bool {
         self.wanted() && self.restart == Restart::No
     }
 
     /// Records the VM's placement on `node`, and the host that it came from.
-    pub(crate) fn goes_to(&mut self, node: NodeId) {
+    pub(crate) fn record_placement(&mut self, node: NodeId) {
         // Keep the earliest host that the VM came from. After failed starts on several hosts, it is still the one with
         // the closure.
         let from = self.came_from.or(self.last_host);
@@ -195,7 +195,7 @@ impl Vm {
 impl Rollback {
     /// Describes the rollback to generation `to` for users.
     #[must_use]
-    pub fn told(&self, to: GenerationNumber) -> String {
+    pub fn describe(&self, to: GenerationNumber) -> String {
         format!(
             "rolled back to generation {to}: generation {} did not become healthy: {}",
             self.from, self.reason
@@ -258,7 +258,7 @@ pub enum Restart {
 impl Restart {
     /// Returns the VM's restart status after a restart is requested.
     #[must_use]
-    pub(crate) fn asked(self) -> Self {
+    pub(crate) fn requested(self) -> Self {
         if self == Self::No { Self::Requested } else { self }
     }
 }

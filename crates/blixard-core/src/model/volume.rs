@@ -133,13 +133,13 @@ impl ClusterState {
             let volumes = recorded.into_iter().filter(|(_, on)| *on == node).map(|(name, _)| name).collect();
             return Some(Pin { node, volumes, hold: PinReason::Has });
         }
-        let (node, volumes) = self.may_be_written(vm, spec)?;
+        let (node, volumes) = self.lost_writer(vm, spec)?;
         Some(Pin { node, volumes, hold: PinReason::MayWrite })
     }
 
     /// The shared volumes that the VM's lost host may still write to. A VM that was killed at lease expiry can leave
     /// writes in flight to storage that does not fence.
-    pub(crate) fn may_be_written(&self, vm: &Vm, spec: &Spec) -> Option<(NodeId, BTreeSet<VolumeName>)> {
+    pub(crate) fn lost_writer(&self, vm: &Vm, spec: &Spec) -> Option<(NodeId, BTreeSet<VolumeName>)> {
         let Run::Unplaced { why: Unplaced::Lost { node } } = vm.run else { return None };
         let open = |name: &VolumeName| !self.is_fenced_from(node, name);
         let volumes: BTreeSet<_> =
@@ -159,7 +159,7 @@ impl ClusterState {
     }
 
     /// Finds a volume that the VM's spec needs but that is still being deleted.
-    pub fn going_volume(&self, id: &VmId, spec: &Spec) -> Option<VolumeName> {
+    pub fn volume_being_deleted(&self, id: &VmId, spec: &Spec) -> Option<VolumeName> {
         self.local_volumes(id, spec)
             .find(|(_, _, record)| {
                 record.is_some_and(|record| record.disposition == VolumeDisposition::Delete)

@@ -166,7 +166,7 @@ impl MapVm {
         let healthy =
             matches!(vm.run, Run::Placed { phase: Phase::Running { health: HealthStatus::Healthy, .. }, .. })
                 && running.is_some_and(Spec::uses_cluster_network)
-                && vm.wanted_there()
+                && vm.should_keep_placement()
                 && host.is_some_and(|host| host.presence == Presence::Present)
                 && (group.is_none() || state.serves(id, vm));
         // A deleted VM that has stopped holds no claims, so another VM may already publish its ports.

@@ -71,7 +71,7 @@ impl Planner<'_> {
         }
         let is_healthy = self.state.runs_healthy(vm);
         let is_undisturbed =
-            |epoch: Epoch| vm.last_epoch == epoch && vm.wanted_there() && !self.state.is_offline(vm);
+            |epoch: Epoch| vm.last_epoch == epoch && vm.should_keep_placement() && !self.state.is_offline(vm);
         match step.phase {
             StepPhase::Healthy { since, epoch } if is_undisturbed(epoch) && vm.run.host().is_some() => {
                 if !is_healthy || vm.started.is_some_and(|started| started > since) {

@@ -117,7 +117,7 @@ fn drain(
         if at != node {
             continue;
         }
-        if !vm.wanted_there() {
+        if !vm.should_keep_placement() {
             plan.staying.insert(id.clone(), DrainBlocker::Stopping);
             continue;
         }
@@ -151,7 +151,7 @@ fn drain(
 }
 
 fn is_leaving(vm: &Vm) -> bool {
-    vm.wanted() && !vm.wanted_there() && vm.run.host().is_some()
+    vm.wanted() && !vm.should_keep_placement() && vm.run.host().is_some()
 }
 
 #[cfg(test)]

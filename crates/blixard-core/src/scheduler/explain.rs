@@ -7,7 +7,7 @@ use super::filter::Gate;
 use super::planner::{Planner, Subject};
 use super::score::Points;
 use crate::model::pending::{RefusalReason, WaitingOn};
-use crate::model::{ClosureThere, ClusterState, Run};
+use crate::model::{ClosurePresence, ClusterState, Run};
 use crate::time::UnixMillis;
 
 /// Where a VM would be placed now, and why.
@@ -40,7 +40,7 @@ pub struct HostScore {
     /// The host's free memory in MiB, not counting this VM.
     pub free_mib: u64,
     /// Whether the host has the VM's closure. Such a host is preferred over hosts that are only slightly better.
-    pub closure: ClosureThere,
+    pub closure: ClosurePresence,
 }
 
 /// Explains why a VM is on its host, or has none. Returns `None` if the VM does not exist.
@@ -79,7 +79,7 @@ fn prefer_copy(good: &mut [(Rank, Verdict)]) {
     let Some((_, best)) = good.first().and_then(score) else { return };
     let copies = good.iter().enumerate().filter_map(|(at, one)| {
         let (closure, score) = score(one)?;
-        (closure != ClosureThere::No && comes_close(score, best)).then_some((at, closure))
+        (closure != ClosurePresence::No && comes_close(score, best)).then_some((at, closure))
     });
     let first = copies.max_by_key(|&(at, closure)| (closure, std::cmp::Reverse(at)));
     if let Some(good) = first.and_then(|(at, _)| good.get_mut(..=at)) {

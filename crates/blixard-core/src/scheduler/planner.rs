@@ -390,7 +390,7 @@ fn preemption_victims(state: &ClusterState) -> BTreeMap<&VmId, Vec<Victim<'_>>> 
     if state.preemption == Preemption::Off {
         return victims;
     }
-    for (id, vm) in state.vms.iter().filter(|(_, vm)| !vm.wanted_there()) {
+    for (id, vm) in state.vms.iter().filter(|(_, vm)| !vm.should_keep_placement()) {
         if let Some((by, node)) = vm.preempted_by.as_ref().zip(vm.run.host()) {
             victims.entry(by).or_default().push((id, node));
         }

@@ -58,7 +58,7 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> Vec<Eviction> {
     }
     // Sort the pending VMs by descending priority, then by name.
     waits.sort_by(|(one, a), (other, b)| other.cmp(one).then_with(|| a.cmp(b)));
-    for (id, _) in state.vms.iter().filter(|(_, vm)| vm.run.host().is_some() && !vm.wanted_there()) {
+    for (id, _) in state.vms.iter().filter(|(_, vm)| vm.run.host().is_some() && !vm.should_keep_placement()) {
         planner.leave(id);
     }
     // Compute the preemption candidates once for all pending VMs, because planning blocks log entries and lease
@@ -195,7 +195,7 @@ fn victims(
 /// The VMs that could be preempted: those that are placed and not already stopping.
 fn candidates(state: &ClusterState, planner: &Planner) -> Candidates {
     let mut candidates = Candidates::new();
-    for (id, vm) in state.vms.iter().filter(|(_, vm)| vm.wanted_there()) {
+    for (id, vm) in state.vms.iter().filter(|(_, vm)| vm.should_keep_placement()) {
         let Run::Placed { node, epoch, .. } = vm.run else { continue };
         let Some((requirements, takes)) = planner.requirements_of(id).zip(planner.takes_of(id)) else {
             continue;

@@ -29,7 +29,7 @@ impl Tie {
         let Some(spec) = state.target_spec(vm).filter(|spec| !spec.volumes.is_empty()) else {
             return Self { previous_host, ..Self::default() };
         };
-        let deleting = state.going_volume(id, spec);
+        let deleting = state.volume_being_deleted(id, spec);
         Self {
             pin: state.pin(id, vm, spec),
             deleting: deleting.map(|volume| RefusalReason::VolumeGoing { volume }),

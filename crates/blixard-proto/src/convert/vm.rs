@@ -5,7 +5,7 @@ use blixard_core::deploy::progress::runs_on;
 use blixard_core::host::failure::describe_failure;
 use blixard_core::model::pending::WaitingOn;
 use blixard_core::model::{
-    ClosureThere, ClusterState, Deletion, DeploymentKind, Desired, Generation, HealthStatus, Phase, Run,
+    ClosurePresence, ClusterState, Deletion, DeploymentKind, Desired, Generation, HealthStatus, Phase, Run,
     Unplaced, Vm,
 };
 use blixard_core::scheduler::explain::{Explanation, Verdict};
@@ -130,7 +130,7 @@ pub fn explanation_view(
 
 /// The latest request for a VM, unless a rollback or a revert has followed it.
 fn last_change(state: &ClusterState, id: &VmId, vm: &Vm) -> Option<v1::Event> {
-    let asked = state.events.last_asked(id);
+    let asked = state.events.last_request(id);
     let latest = state
         .latest_step(id)
         .filter(|(_, record, _)| asked.is_none_or(|asked| asked.revision <= record.revision));
@@ -169,7 +169,7 @@ fn verdict_view(verdict: &Verdict) -> v1::NodeVerdict {
             replicas: score.points.replicas,
             history: score.points.history,
             free_memory_mib: score.free_mib,
-            has_closure: score.closure == ClosureThere::Yes,
+            has_closure: score.closure == ClosurePresence::Yes,
         }),
     };
     v1::NodeVerdict { node: verdict.node.0, name: verdict.name.to_string(), verdict: Some(shown) }
@@ -289,7 +289,7 @@ fn reported_status(
     }
     let wanted = vm.desired == Desired::Running;
     match &vm.run {
-        Run::Placed { .. } if !vm.wanted_there() => {
+        Run::Placed { .. } if !vm.should_keep_placement() => {
             let by = vm.preempted_by.as_ref();
             let why = by.map(|by| format!("preempted by {by}, which has a higher priority"));
             (VmStatus::Stopping, why.unwrap_or_default())
@@ -307,7 +307,7 @@ fn reported_status(
                 (VmStatus::Healthy, "withdrawn from DNS and published ports before it stops".to_owned())
             }
             HealthStatus::Healthy => {
-                let rollback = vm.rollback.as_ref().map(|rollback| rollback.told(vm.target));
+                let rollback = vm.rollback.as_ref().map(|rollback| rollback.describe(vm.target));
                 (VmStatus::Healthy, rollback.unwrap_or_default())
             }
             HealthStatus::Unhealthy { reason } => match health.pause_cause() {

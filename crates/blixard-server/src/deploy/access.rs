@@ -62,12 +62,12 @@ pub(super) async fn check(server: &Server, order: &DeployOrder, found: &Recalled
     check_roles(&order.caller, &found.vms)?;
     let defined = found.vms.iter().map(|one| (&one.vm, &one.spec)).collect();
     let check = |state: &ClusterState| state.check_limits_after_scaling(&defined, &order.rollout.settings);
-    if server.replica.read(check).is_ok() {
+    if server.state_store.read(check).is_ok() {
         return Ok(());
     }
     // The quota may just have been raised, or a VM deleted, through another server.
     server.linearize().await?;
-    server.replica.read(check).map_err(|rejection| status::access(&rejection))
+    server.state_store.read(check).map_err(|rejection| status::access(&rejection))
 }
 
 /// Removes the names of other tenants' VMs from the scheduler's reasons in a progress event.
@@ -78,7 +78,7 @@ pub(crate) fn redact(server: &Server, caller: &Caller, mut event: DeployEvent) -
         _ => Vec::new(),
     };
     for detail in details.into_iter().filter(|detail| !detail.is_empty()) {
-        *detail = server.replica.read(|state| caller.redact(state, detail));
+        *detail = server.state_store.read(|state| caller.redact(state, detail));
     }
     event
 }

@@ -48,7 +48,7 @@ pub(super) async fn define(
     admitted: Vec<ValidatedVm>,
     built: &BTreeSet<StorePath>,
 ) -> Result<Defined, Status> {
-    let known = server.replica.read(|state| known(state, &admitted));
+    let known = server.state_store.read(|state| known(state, &admitted));
     let roots = builder.store.roots().await.map_err(|error| status::root(&error))?;
     let roots: BTreeMap<RootName, StorePath> = roots.into_iter().collect();
     let kept = |vm: &ValidatedVm| {
@@ -104,7 +104,7 @@ impl Roots {
         let changed: BTreeSet<&VmId> = changed.map(|one| &one.vm).collect();
         let made = |vm: &VmId| changed.contains(vm);
         let lost = self.rooted.into_iter().filter(|(vm, _)| !made(vm));
-        let roots: Vec<_> = server.replica.read(|state| {
+        let roots: Vec<_> = server.state_store.read(|state| {
             let of = |vm: &VmId| Some(state.vms.get(vm)?.target_generation()?.deployment);
             // Add GC roots for the VMs that looked unchanged but got a new generation from this deployment, because
             // another deployment changed them in the meantime.

@@ -26,9 +26,10 @@ pub(super) async fn run(server: &Server, mut order: DeployOrder, events: &Events
     let unlisted = prune::preview_unlisted(server, &order, &listed);
     let removed = unlisted.iter().filter(|one| one.removed).filter_map(|one| one.vm.parse().ok()).collect();
     let now = server.clock.wall();
-    let kept =
-        server.replica.read(|state| vms.iter().flat_map(|vm| state.kept_sizes(&vm.vm, &vm.spec)).collect());
-    let planned = server.replica.read(|state| {
+    let kept = server
+        .state_store
+        .read(|state| vms.iter().flat_map(|vm| state.oversized_volumes(&vm.vm, &vm.spec)).collect());
+    let planned = server.state_store.read(|state| {
         check_machine(state, &order, &vms)?;
         let seen = preview(
             state,

@@ -54,7 +54,7 @@ impl EarlyBuild<'_> {
         let vms = replicas::expand(vms);
         access::check_roles(&self.caller, &vms).ok()?;
         let defined = vms.iter().map(|one| (&one.vm, &one.spec)).collect();
-        self.server.replica.read(|state| state.check_limits_after_scaling(&defined, &settings)).ok()?;
+        self.server.state_store.read(|state| state.check_limits_after_scaling(&defined, &settings)).ok()?;
         Some(vms)
     }
 }

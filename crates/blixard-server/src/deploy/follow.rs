@@ -51,7 +51,7 @@ pub(crate) async fn follow(server: &Server, vms: &[DeployedVm], events: &Events)
 
 async fn emit_addresses(server: &Server, vms: &[DeployedVm], events: &Events) {
     let vms: Vec<_> = server
-        .replica
+        .state_store
         .read(|state| vms.iter().filter_map(|one| blixard_proto::address_view(state, &one.vm)).collect());
     if !vms.is_empty() {
         emit(events, Event::Addresses(Addresses { vms })).await;
@@ -64,7 +64,7 @@ async fn until_final(
     hosts: &UnresponsiveHosts,
     events: &Events,
 ) -> Result<(), Status> {
-    let mut changes = server.replica.changes();
+    let mut changes = server.state_store.changes();
     let mut told: BTreeMap<VmId, DeployEvent> = BTreeMap::new();
     let mut since = Waiting::default();
     let (mut rolled_back, mut final_since) = (BTreeSet::new(), None);
@@ -86,7 +86,7 @@ async fn until_final(
         // The leader is about to record the result, which may start a revert.
         if final_since.is_some_and(|since| !is_due || now.boot.since(since) >= RESULT_TIMEOUT_MS) {
             let good = stages.iter().all(|(_, stage, _)| stage.is_good());
-            prune::emit(events, server.replica.read(|state| prune::kept_after_failure(state, vms))).await;
+            prune::emit(events, server.state_store.read(|state| prune::kept_after_failure(state, vms))).await;
             emit_addresses(server, vms, events).await;
             emit(events, Event::Finished(Finished { good })).await;
             return Ok(());
@@ -100,7 +100,7 @@ async fn until_final(
 /// Returns a message for each VM that is being rolled back and is not in `announced` yet, and adds the VM to that set.
 /// Later progress reports for such a VM describe the generation that it rolls back to.
 fn new_rollbacks(server: &Server, vms: &[DeployedVm], announced: &mut BTreeSet<VmId>) -> Vec<String> {
-    server.replica.read(|state| {
+    server.state_store.read(|state| {
         let describe = |deployed: &DeployedVm| {
             let (_, target) = rollback_of(state, deployed)?;
             let DeployedVm { vm, generation, .. } = deployed;
@@ -127,7 +127,7 @@ fn current(
     hosts: &UnresponsiveHosts,
     since: &mut Waiting,
 ) -> (Vec<(VmId, Stage, DeployEvent)>, bool) {
-    server.replica.read(|state| {
+    server.state_store.read(|state| {
         // Running the scheduler over the whole cluster blocks log entries and lease renewals, so run it only if a VM
         // has no host.
         let is_unplaced = |vm: &Vm| vm.wanted() && vm.run.host().is_none();
@@ -136,7 +136,7 @@ fn current(
         // A VM that is stopping or being replaced may free capacity.
         let goes = |vm: &Vm| {
             let is_replaced = vm.run.generation().is_some_and(|runs| runs != vm.target);
-            vm.run.host().is_some() && (is_replaced || !vm.wanted_there())
+            vm.run.host().is_some() && (is_replaced || !vm.should_keep_placement())
         };
         let frees_capacity = some_wait && state.vms.values().any(goes);
         // After a recovery, no VM is placed for a fixed period (the quarantine). That period ends by itself, so the

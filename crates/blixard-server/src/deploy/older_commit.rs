@@ -12,7 +12,7 @@ use crate::Server;
 pub(super) async fn warn(server: &Server, order: &DeployOrder, vms: &[ValidatedVm], events: &Events) {
     let Some(named) = &order.named else { return };
     let listed: BTreeSet<_> = vms.iter().map(|one| &one.vm).collect();
-    let text = server.replica.read(|state| {
+    let text = server.state_store.read(|state| {
         let scope = state.flake_scope(listed.iter().copied());
         let is_pruned = |id| order.unlisted == Unlisted::Remove && scope.contains(id);
         let affected = state.vms.iter().filter(|&(id, _)| is_pruned(id) || listed.contains(id));

@@ -33,10 +33,11 @@ pub(super) async fn run(
     server.linearize().await?;
     let (unlisted, removed) = unlisted(server, &order, &vms, configurations);
     let now = server.clock.wall();
-    let kept =
-        server.replica.read(|state| vms.iter().flat_map(|vm| state.kept_sizes(&vm.vm, &vm.spec)).collect());
+    let kept = server
+        .state_store
+        .read(|state| vms.iter().flat_map(|vm| state.oversized_volumes(&vm.vm, &vm.spec)).collect());
     // One read, so that the ID describes the same state as the preview.
-    let (id, mut planned, closures) = server.replica.read(|state| {
+    let (id, mut planned, closures) = server.state_store.read(|state| {
         let id = plan_id(state, &vms, &removed, &order.rollout);
         let pair = |one: &VmDefinition| {
             let before = state.vms.get(&one.vm).and_then(Vm::target_generation);
@@ -71,7 +72,7 @@ pub(super) async fn check(
 ) -> Result<(), Status> {
     server.linearize().await?;
     let (_, removed) = unlisted(server, order, vms, configurations);
-    if server.replica.read(|state| plan_id(state, vms, &removed, &order.rollout)) == expected {
+    if server.state_store.read(|state| plan_id(state, vms, &removed, &order.rollout)) == expected {
         return Ok(());
     }
     let text = format!("plan {expected} is stale: the flake, the arguments or one of its VMs has changed");

@@ -58,7 +58,7 @@ pub(super) async fn prepare(
             never = early.clone().then(|_| std::future::pending()) => never,
         };
         let (Recalled { vms, missing, configurations, .. }, memory) = stage.end(found)?;
-        server.replica.read(|state| check_machine(state, order, &vms))?;
+        server.state_store.read(|state| check_machine(state, order, &vms))?;
         if first {
             older_commit::warn(server, order, &vms, events).await;
         }
@@ -157,19 +157,19 @@ pub(super) async fn admitted(
     }
     // This comes before the other checks, whose errors describe the tenant's VMs and secrets.
     access::check(server, order, &found).await?;
-    if server.replica.read(|state| keep_former_default(state, &mut found.vms)) {
+    if server.state_store.read(|state| keep_former_default(state, &mut found.vms)) {
         // Do not cache this evaluation. A cache entry refers to the deployed VM specs, and those now differ from the
         // evaluated ones.
         memory = None;
     }
-    server.replica.read(|state| check_version(state, &found.vms))?;
+    server.state_store.read(|state| check_version(state, &found.vms))?;
     crate::service::task::check_schedules(&found.vms, server.clock.wall())?;
-    server.replica.read(|state| check_name_version(state, order.named.as_ref()))?;
-    server.replica.read(|state| check_rollout_version(state, &order.rollout))?;
+    server.state_store.read(|state| check_name_version(state, order.named.as_ref()))?;
+    server.state_store.read(|state| check_rollout_version(state, &order.rollout))?;
     check_order(server, &order.rollout, &found.vms).await?;
     secrets::check(server, &found.vms).await?;
-    server.replica.read(|state| check_shares(state, &found.vms))?;
-    size::check(order, &found.vms, server.replica.read(|state| state.machine_version))?;
+    server.state_store.read(|state| check_shares(state, &found.vms))?;
+    size::check(order, &found.vms, server.state_store.read(|state| state.machine_version))?;
     Ok((found, memory))
 }
 
@@ -195,12 +195,12 @@ fn check_rollout_version(state: &ClusterState, rollout: &DeployRollout) -> Resul
 async fn check_order(server: &Server, rollout: &DeployRollout, vms: &[ValidatedVm]) -> Result<(), Status> {
     let defined = vms.iter().map(|one| (&one.vm, &one.spec)).collect();
     let check = |state: &ClusterState| state.check_order(&defined, &rollout.settings);
-    if server.replica.read(check).is_ok() {
+    if server.state_store.read(check).is_ok() {
         return Ok(());
     }
     // The named VM may just have been deployed through another server.
     server.linearize().await?;
-    server.replica.read(check).map_err(|rejection| status::rejection(&rejection))
+    server.state_store.read(check).map_err(|rejection| status::rejection(&rejection))
 }
 
 /// Rejects a share of the flake's own files, for which the VM would wait indefinitely.

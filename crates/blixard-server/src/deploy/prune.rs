@@ -28,7 +28,7 @@ pub(super) struct Listed {
 
 /// For a dry run, returns what would happen to the VMs that the flake no longer defines.
 pub(super) fn preview_unlisted(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<UnlistedVm> {
-    let (surplus, deferred) = server.replica.read(|state| {
+    let (surplus, deferred) = server.state_store.read(|state| {
         (
             state.surplus(&listed.vms, &order.rollout.settings),
             state.machine_version >= StateMachineVersion::V10,
@@ -68,7 +68,7 @@ fn skipped(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<Unliste
     if order.selection != Selection::All || order.unlisted != Unlisted::Remove {
         return Vec::new();
     }
-    server.replica.read(|state| {
+    server.state_store.read(|state| {
         let report = |(vm, node): (VmId, _)| {
             let node = state.name_of(node);
             let detail = format!("deployed from this path on {node}; run `blixard deploy --prune` there");
@@ -137,7 +137,7 @@ async fn remove(
 ) -> Result<(), String> {
     let proposer = server.proposer().by(order.by);
     // A flake with a name may have deployed the VM from another location. The command fails if that location changes.
-    let source = server.replica.read(|state| match state.vms.get(&vm) {
+    let source = server.state_store.read(|state| match state.vms.get(&vm) {
         Some(present) if order.flake().matches(present.flake()) => Ok(present.source.clone()),
         Some(present) => {
             let (owner, source_id) = (present.flake().label(), order.flake().label());
@@ -165,8 +165,9 @@ fn left(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<(VmId, Abs
         return Vec::new();
     }
     let names = listed.configurations.as_deref();
-    let mut left =
-        server.replica.read(|state| dry_run::unlisted(state, order.flake(), order.by, &listed.vms, names));
+    let mut left = server
+        .state_store
+        .read(|state| dry_run::unlisted(state, order.flake(), order.by, &listed.vms, names));
     left.retain(|(_, absence)| order.unlisted == Unlisted::Remove || *absence == Absence::Gone);
     left
 }

@@ -17,7 +17,7 @@ pub(super) async fn check(server: &Server, vms: &[ValidatedVm]) -> Result<(), St
     let Some(user) = vms.iter().find(|vm| vm.spec.has_secret_keys()) else { return Ok(()) };
     // The secret may just have been set through another server.
     server.linearize().await?;
-    server.replica.read(|state| {
+    server.state_store.read(|state| {
         version::require(state, StateMachineVersion::V6, &format!("VM {}: `secrets` or `hostKey`", user.vm))?;
         require_all(state, vms.iter().map(|one| (&one.vm, &one.spec)))
     })

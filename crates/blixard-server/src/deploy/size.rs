@@ -100,7 +100,7 @@ mod tests {
 
     use super::super::{Effect, Unlisted};
     use super::*;
-    use crate::Replica;
+    use crate::StateStore;
 
     const V8: StateMachineVersion = StateMachineVersion::V8;
     const V9: StateMachineVersion = StateMachineVersion::V9;
@@ -228,13 +228,13 @@ mod tests {
             bytes.len()
         );
 
-        let (replica, position) = (Replica::default(), |index| LogPosition { term: 1, index });
+        let (state_store, position) = (StateStore::default(), |index| LogPosition { term: 1, index });
         let command = Command::InitCluster { cluster: ClusterId([7; 16]), machine_version: V9 };
         let init = Envelope { request: RequestId([1; 16]), at: entry.at, by: None, command };
-        replica.apply(position(1), &encode_envelope(&init).unwrap()).unwrap();
-        let outcome = decode_outcome(&replica.apply(position(2), &bytes).unwrap()).unwrap();
+        state_store.apply(position(1), &encode_envelope(&init).unwrap()).unwrap();
+        let outcome = decode_outcome(&state_store.apply(position(2), &bytes).unwrap()).unwrap();
         assert!(matches!(outcome, Ok(Outcome::Deployed { .. })), "{outcome:?}");
-        assert_eq!(replica.read(|state| (state.vms.len(), state.specs.len())), (5000, 5000));
+        assert_eq!(state_store.read(|state| (state.vms.len(), state.specs.len())), (5000, 5000));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use tracing::Span;
 use tracing::field::Empty;
 
 use super::{DeployOrder, Effect};
-use crate::Replica;
+use crate::StateStore;
 use crate::roots::BuildsInFlight;
 
 /// An open span.
@@ -49,7 +49,7 @@ impl Stage {
     }
 
     /// Ends the span when the deployment with this number ends, whether or not its caller waits.
-    pub(super) fn end_with_record(self, number: u64, replica: Arc<Replica>, builds: &BuildsInFlight) {
+    pub(super) fn end_with_record(self, number: u64, state_store: Arc<StateStore>, builds: &BuildsInFlight) {
         let Self(span) = self;
         span.record("error", "");
         // A deployment that changes nothing has no record.
@@ -58,8 +58,8 @@ impl Stage {
         }
         span.record("deployment.number", number);
         drop(builds.run_detached(async move {
-            let mut changes = replica.changes();
-            while !replica.read(|state| record_result(&span, state, number)) {
+            let mut changes = state_store.changes();
+            while !state_store.read(|state| record_result(&span, state, number)) {
                 if changes.changed().await.is_err() {
                     return;
                 }

@@ -37,7 +37,7 @@ pub(super) struct ClusterKeyCache {
 impl Server {
     /// Returns the key that the local cluster state names for `purpose`. Creates the cluster key if there is none.
     pub async fn key_for(&self, purpose: KeyPurpose) -> Result<Arc<ClusterKey>, Status> {
-        let named = || self.replica.read(|state| state.secrets.key_for(purpose));
+        let named = || self.state_store.read(|state| state.secrets.key_for(purpose));
         if named().is_none() {
             self.linearize().await?;
             if named().is_none() {
@@ -71,7 +71,7 @@ impl Server {
     /// Fails unless the cluster can rotate a key now. `feature` names the rotation in the error.
     pub(crate) async fn check_key_rotation(&self, feature: &str) -> Result<(), Status> {
         self.linearize().await?;
-        self.replica.read(|state| {
+        self.state_store.read(|state| {
             version::require(state, StateMachineVersion::V10, feature)?;
             state.check_key_rotation().map_err(|rejection| status::rejection(&rejection))
         })
@@ -80,7 +80,7 @@ impl Server {
     /// Creates and distributes a key for a rotation, and returns its fingerprint. A failed attempt's key is never
     /// reused, because a server that has it may have been removed since.
     pub(crate) async fn prepare_rotation(&self) -> Result<Sha256Hash, Status> {
-        if self.replica.read(|state| state.secrets.key.is_none()) {
+        if self.state_store.read(|state| state.secrets.key.is_none()) {
             create(self).await?;
         }
         let key = ClusterKey::generate().map_err(|error| internal(&error))?;
@@ -90,7 +90,7 @@ impl Server {
 }
 
 async fn create(server: &Server) -> Result<(), Status> {
-    server.replica.read(|state| version::require(state, StateMachineVersion::V6, "the cluster key"))?;
+    server.state_store.read(|state| version::require(state, StateMachineVersion::V6, "the cluster key"))?;
     let fresh = ClusterKey::generate().map_err(|error| internal(&error))?;
     let key = server.keyring.cluster_key.proposed.get_or_init(|| fresh);
     distribute(server, key, false).await?;
@@ -126,7 +126,7 @@ async fn distribute(server: &Server, key: &ClusterKey, rotation: bool) -> Result
 }
 
 fn other_servers(server: &Server) -> Vec<NodeId> {
-    server.replica.read(|state| {
+    server.state_store.read(|state| {
         let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
         servers.map(|(&id, _)| id).filter(|&id| id != server.node).collect()
     })

@@ -7,7 +7,7 @@ use crate::{Server, StateDigest};
 
 /// Periodically makes the servers compare the hashes of their cluster states, until this server stops.
 pub async fn run(server: Server) {
-    let mut digests = server.replica.digests();
+    let mut digests = server.state_store.digests();
     while digests.changed().await.is_ok() {
         let newest = *digests.borrow_and_update();
         let Some(StateDigest { revision, machine_version, digest }) =
@@ -36,31 +36,31 @@ mod tests {
     use tokio::task::JoinSet;
 
     use super::*;
-    use crate::Replica;
+    use crate::StateStore;
     use crate::leader::leases::tests::bench::{Bench, HERE, settle};
 
     /// Applies an entry on a thread without a runtime, where the digest is computed synchronously.
-    fn apply(replica: &Replica, index: u64) {
+    fn apply(state_store: &StateStore, index: u64) {
         let command =
             Command::InitCluster { cluster: ClusterId([7; 16]), machine_version: SUPPORTED_VERSIONS.newest };
         let envelope = Envelope { request: RequestId([1; 16]), at: UnixMillis(5), by: None, command };
         let bytes = encode_envelope(&envelope).unwrap();
-        let applied = || replica.apply(LogPosition { term: 1, index }, &bytes);
+        let applied = || state_store.apply(LogPosition { term: 1, index }, &bytes);
         std::thread::scope(|scope| scope.spawn(applied).join()).unwrap().unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_leader_proposes_digest_checks() {
         let bench = Bench::elected(None);
-        let replica = Arc::new(Replica::with_digest_interval(4));
+        let state_store = Arc::new(StateStore::with_digest_interval(4));
         let mut auditing = JoinSet::new();
-        auditing.spawn(run(Server { replica: Arc::clone(&replica), ..bench.server.clone() }));
+        auditing.spawn(run(Server { state_store: Arc::clone(&state_store), ..bench.server.clone() }));
         for (leader, term, index) in [(7, 2, 4), (HERE.0, 3, 7), (HERE.0, 3, 8)] {
             bench.log.led_by(Some(leader), term).await;
-            apply(&replica, index);
+            apply(&state_store, index);
             settle().await;
         }
-        let StateDigest { revision, machine_version, digest } = replica.digests().borrow().unwrap();
+        let StateDigest { revision, machine_version, digest } = state_store.digests().borrow().unwrap();
         assert_eq!(revision, Revision(8));
         let mut said = bench.elsewhere.commands();
         said.retain(|command| matches!(command, Command::CheckDigest { .. }));

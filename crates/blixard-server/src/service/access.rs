@@ -46,7 +46,7 @@ impl AccessApi {
 impl AccessService for AccessApi {
     async fn who_am_i(&self, request: Request<WhoAmIRequest>) -> Result<Response<WhoAmIResponse>, Status> {
         let caller = self.server.caller(&request)?;
-        let name = self.server.replica.read(|state| caller.principal().map(|by| by.named(state)));
+        let name = self.server.state_store.read(|state| caller.principal().map(|by| by.named(state)));
         let roles = caller.grants().roles.iter().map(|(tenant, role)| (tenant.to_string(), role.to_string()));
         Ok(Response::new(WhoAmIResponse {
             name: name.unwrap_or_default(),
@@ -70,7 +70,7 @@ impl AccessService for AccessApi {
         let policy =
             Policy::parse(&request.policy).map_err(|error| Status::invalid_argument(error.to_string()))?;
         server.linearize().await?;
-        let (is_current, response) = server.replica.read(|state| {
+        let (is_current, response) = server.state_store.read(|state| {
             version::require(state, StateMachineVersion::V7, "a policy")?;
             if !policy.nodes.is_empty() {
                 version::require(state, StateMachineVersion::V10, "`blixard.cluster.nodes`")?;
@@ -94,7 +94,7 @@ impl AccessService for AccessApi {
         let caller = self.server.caller(&request)?;
         self.server.linearize().await?;
         Ok(Response::new(ListTenantsResponse {
-            tenants: self.server.replica.read(|state| tenants(state, &caller)),
+            tenants: self.server.state_store.read(|state| tenants(state, &caller)),
         }))
     }
 
@@ -113,7 +113,7 @@ impl AccessService for AccessApi {
         let caller = self.server.caller(&request)?;
         self.server.linearize().await?;
         Ok(Response::new(ListApiTokensResponse {
-            tokens: self.server.replica.read(|state| tokens::list(state, &caller)),
+            tokens: self.server.state_store.read(|state| tokens::list(state, &caller)),
         }))
     }
 
@@ -139,7 +139,7 @@ impl AccessService for AccessApi {
         let request_id = server.request_id(&request.request_id)?;
         server.check_key_rotation("rotating the API's key").await?;
         let fingerprint = if request.confirm { Some(server.prepare_rotation().await?) } else { None };
-        let tokens = server.replica.read(|state| tokens::list(state, &caller));
+        let tokens = server.state_store.read(|state| tokens::list(state, &caller));
         if let Some(fingerprint) = fingerprint {
             let command = Command::Secret(SecretCommand::RotateApiKey { fingerprint });
             server.ask_for(request_id, caller.principal(), command).await?;

@@ -13,15 +13,14 @@ use std::sync::Arc;
 use blixard_core::ports::consensus::RaftStatus;
 use blixard_core::ports::members::{Member, MemberRole};
 use blixard_proto::v1::cluster_service_server::ClusterService;
-use blixard_proto::v1::{Admission, FailoverStatus, Node, NodeState, SetFailoverRequest};
-use blixard_proto::v1::{CreateTokenRequest, CreateTokenResponse, InitRequest, InitResponse};
-use blixard_proto::v1::{DeclareLostRequest, DeclareLostResponse, SetAdmissionRequest, SetAdmissionResponse};
-use blixard_proto::v1::{ListNodesRequest, ListNodesResponse, RemoveNodeRequest, RemoveNodeResponse};
-use blixard_proto::v1::{ListTokensRequest, ListTokensResponse, RevokeTokenRequest, RevokeTokenResponse};
 use blixard_proto::v1::{
-    MemberRole as ShownRole, StatusRequest, StatusResponse, WatchRequest, WatchResponse,
+    Admission, CreateTokenRequest, CreateTokenResponse, DeclareLostRequest, DeclareLostResponse,
+    FailoverStatus, InitRequest, InitResponse, ListNodesRequest, ListNodesResponse, ListTokensRequest,
+    ListTokensResponse, MemberRole as ShownRole, Node, NodeState, RemoveNodeRequest, RemoveNodeResponse,
+    RenameNodeRequest, RenameNodeResponse, RevokeTokenRequest, RevokeTokenResponse, RotateCaRequest,
+    RotateCaResponse, SetAdmissionRequest, SetAdmissionResponse, SetFailoverRequest, StatusRequest,
+    StatusResponse, WatchRequest, WatchResponse,
 };
-use blixard_proto::v1::{RenameNodeRequest, RenameNodeResponse, RotateCaRequest, RotateCaResponse};
 use blixard_proto::{host_loads, node_view_with};
 use blixard_types::{NodeId, NodeName};
 use tonic::{Request, Response, Status};
@@ -97,7 +96,7 @@ impl ClusterService for ClusterApi {
         let mut response = self.status_of(StatusRequest { digest, ..request }).await;
         if !caller.grants().admin {
             (response.vms, response.vms_healthy) =
-                self.server.replica.read(|state| status::count_vms(state, &caller));
+                self.server.state_store.read(|state| status::count_vms(state, &caller));
         }
         Ok(Response::new(response))
     }
@@ -111,7 +110,7 @@ impl ClusterService for ClusterApi {
             self.server.linearize().await?;
         }
         let raft_status = self.server.log.raft_status();
-        let mut response = self.server.replica.read(|state| {
+        let mut response = self.server.state_store.read(|state| {
             let loads = host_loads(state);
             let nodes = state.nodes.iter().map(|(&id, node)| {
                 let load = loads.get(&id).copied().unwrap_or_default();

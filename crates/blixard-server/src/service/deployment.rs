@@ -47,7 +47,7 @@ impl DeploymentService for DeploymentApi {
         }
         let is_listed =
             |vm: &VmId| caller.sees(vm.tenant()) && (tenant.is_empty() || vm.tenant().as_str() == tenant);
-        let deployments = self.server.replica.read(|state| {
+        let deployments = self.server.state_store.read(|state| {
             let waiting = rollout::waiting(state, self.server.clock.wall());
             let listed = visible(state, &caller).filter(|(_, record)| record.vms().any(is_listed));
             let views = listed.map(|(number, record)| view(state, &caller, number, record, &waiting));
@@ -65,7 +65,7 @@ impl DeploymentService for DeploymentApi {
             self.server.linearize().await?;
         }
         let number =
-            if number == 0 { self.server.replica.read(|state| newest(state, &caller))? } else { number };
+            if number == 0 { self.server.state_store.read(|state| newest(state, &caller))? } else { number };
         self.respond(number, &caller)
     }
 
@@ -107,7 +107,7 @@ impl DeploymentService for DeploymentApi {
         let request = self.begin(&request_id).await?;
         if let Some(number) = to {
             caller.describe("rollback", &format!("to deployment {number}"));
-            self.server.replica.read(|state| require_deployer(state, &caller, number))?;
+            self.server.state_store.read(|state| require_deployer(state, &caller, number))?;
         }
         let command = Command::Rollout(RolloutCommand::Rollback { to });
         let outcome = match self.server.ask_for(request, caller.principal(), command).await {
@@ -132,7 +132,7 @@ impl DeploymentService for DeploymentApi {
         let (RollbackRequest { to, .. }, caller) = self.server.called(request)?;
         self.begin(&[]).await?;
         if let Some(number) = to {
-            self.server.replica.read(|state| require_deployer(state, &caller, number))?;
+            self.server.state_store.read(|state| require_deployer(state, &caller, number))?;
         }
         preview::run(&self.server, &caller, to).await.map(Response::new)
     }
@@ -162,7 +162,7 @@ impl DeploymentApi {
         let request = self.server.request_id(request_id)?;
         self.server.linearize().await?;
         let feature = "controlling or rolling back a deployment";
-        self.server.replica.read(|state| version::require(state, StateMachineVersion::V9, feature))?;
+        self.server.state_store.read(|state| version::require(state, StateMachineVersion::V9, feature))?;
         Ok(request)
     }
 
@@ -174,17 +174,18 @@ impl DeploymentApi {
     ) -> Result<Response<DeploymentRecord>, Status> {
         let (ControlDeploymentRequest { request_id, number }, caller) = self.server.called(request)?;
         let request = self.begin(&request_id).await?;
-        let replica = &self.server.replica;
-        let number = if number == 0 { replica.read(|state| in_progress(state, &caller))? } else { number };
+        let state_store = &self.server.state_store;
+        let number =
+            if number == 0 { state_store.read(|state| in_progress(state, &caller))? } else { number };
         caller.describe(action, &format!("deployment {number}"));
-        replica.read(|state| require_deployer(state, &caller, number))?;
+        state_store.read(|state| require_deployer(state, &caller, number))?;
         let command = Command::Rollout(RolloutCommand::Control { deployment: number, control });
         self.server.ask_for(request, caller.principal(), command).await?;
         self.respond(number, &caller)
     }
 
     fn respond(&self, number: u64, caller: &Caller) -> Result<Response<DeploymentRecord>, Status> {
-        self.server.replica.read(|state| {
+        self.server.state_store.read(|state| {
             let record = find(state, number)?;
             if !record.vms().any(|vm| caller.sees(vm.tenant())) {
                 return Err(denied(&format!("deployment {number} has no VM of your tenants")));
@@ -216,7 +217,7 @@ impl DeploymentApi {
         };
         caller.committed();
         let mut accepted = blixard_proto::accepted(DeploymentId(request.0), &vms);
-        let (number, left) = self.server.replica.read(|state| {
+        let (number, left) = self.server.state_store.read(|state| {
             let created = state.rollouts.deployments.iter().find(|(_, record)| record.revision == revision);
             let undone = created.and_then(|(_, record)| Undone::by(record));
             let left = undone.map(|undone| preview::not_restored(state, &caller, undone));

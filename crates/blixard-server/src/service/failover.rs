@@ -48,7 +48,7 @@ pub(super) async fn set(
 ) -> Result<FailoverStatus, Status> {
     let id = server.request_id(&request.request_id)?;
     server.linearize().await?;
-    server.replica.read(|state| version::require(state, StateMachineVersion::V3, "pausing failover"))?;
+    server.state_store.read(|state| version::require(state, StateMachineVersion::V3, "pausing failover"))?;
     let command = if request.paused {
         FenceCommand::PauseFailover { server: None }
     } else {
@@ -56,13 +56,13 @@ pub(super) async fn set(
     };
     server.ask_for(id, by, Command::Fence(command)).await?;
     await_hosts(server).await?;
-    Ok(server.replica.read(view))
+    Ok(server.state_store.read(view))
 }
 
 /// Waits until every host has confirmed that failover was paused or resumed. The wait has a timeout, because some hosts
 /// may be unreachable.
 async fn await_hosts(server: &Server) -> Result<(), Status> {
-    let wait_ms = server.replica.read(|state| timeout_ms(state.fencing.timings.heartbeat_ms, None));
+    let wait_ms = server.state_store.read(|state| timeout_ms(state.fencing.timings.heartbeat_ms, None));
     let have_followed = |state: &ClusterState| {
         let FailoverStatus { unconfirmed, disarmed, .. } = view(state);
         unconfirmed.is_empty() && disarmed.is_empty()
@@ -76,7 +76,7 @@ pub async fn pause_before_shutdown(server: &Server) {
     let can_pause = |state: &ClusterState| {
         state.machine_version >= StateMachineVersion::V3 && state.fencing.since.is_some()
     };
-    if !server.replica.read(can_pause) || !is_needed_for_quorum(server).await {
+    if !server.state_store.read(can_pause) || !is_needed_for_quorum(server).await {
         return;
     }
     let (proposer, pause) = (server.proposer(), FenceCommand::PauseFailover { server: Some(server.node) });
@@ -91,7 +91,7 @@ pub async fn pause_before_shutdown(server: &Server) {
         Err(_) => return tracing::warn!("cannot pause failover, because there is no quorum"),
     }
     let waited = await_hosts(server).await;
-    let hosts = server.replica.read(view).unconfirmed.join(", ");
+    let hosts = server.state_store.read(view).unconfirmed.join(", ");
     if waited.is_err() || !hosts.is_empty() {
         tracing::warn!(hosts, "these hosts have not confirmed the pause, so their leases may expire");
     }
@@ -117,13 +117,13 @@ async fn responds(server: &Server, voter: NodeId) -> bool {
 /// Ends the failover pause that this server requested at its last shutdown. Drop this future before calling
 /// [`pause_before_shutdown`].
 pub async fn resume_after_restart(server: Server) {
-    let mut changes = server.replica.changes();
+    let mut changes = server.state_store.changes();
     let is_awaited = |state: &ClusterState| {
         state.pause.as_ref().is_some_and(|pause| pause.for_servers.contains(&server.node))
     };
     loop {
         changes.mark_unchanged();
-        if server.replica.read(is_awaited) {
+        if server.state_store.read(is_awaited) {
             let (proposer, resume) =
                 (server.proposer(), FenceCommand::ResumeFailover { server: Some(server.node) });
             if let Err(failure) = proposer.propose(proposer.fresh_request(), Command::Fence(resume)).await {

@@ -53,7 +53,7 @@ struct Inspection {
 impl NetworkApi {
     /// Calls `Inspect` on all hosts concurrently.
     async fn inspect_hosts(&self, probe: bool) -> Vec<Inspection> {
-        let hosts: Vec<(NodeId, String)> = self.server.replica.read(|state| {
+        let hosts: Vec<(NodeId, String)> = self.server.state_store.read(|state| {
             let hosts = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Host));
             hosts.map(|(id, node)| (*id, node.name.to_string())).collect()
         });
@@ -84,7 +84,7 @@ impl NetworkService for NetworkApi {
         let requested = address_range(&request.range)?;
         self.server.linearize().await?;
         let current =
-            self.server.replica.read(|state| require_version(state).map(|()| state.network.range))?;
+            self.server.state_store.read(|state| require_version(state).map(|()| state.network.range))?;
         let range = requested.or(current).unwrap_or(AddressRange::DEFAULT);
         let inspections = self.inspect_hosts(false).await;
         check_overlap(range, &inspections)?;
@@ -104,7 +104,7 @@ impl NetworkService for NetworkApi {
         if !request.into_inner().stale {
             self.server.linearize().await?;
         }
-        Ok(Response::new(status_view(&self.server.replica.read(NetworkMap::of))))
+        Ok(Response::new(status_view(&self.server.state_store.read(NetworkMap::of))))
     }
 
     async fn check(
@@ -113,14 +113,14 @@ impl NetworkService for NetworkApi {
     ) -> Result<Response<CheckNetworkResponse>, Status> {
         let caller = self.server.caller(&request)?;
         // Use the local state, because a diagnosis must also work without a quorum.
-        let Some(range) = self.server.replica.read(|state| state.network.range) else {
+        let Some(range) = self.server.state_store.read(|state| state.network.range) else {
             return Ok(Response::new(CheckNetworkResponse::default()));
         };
         let mut hosts: Vec<_> = self.inspect_hosts(true).await.into_iter().map(check_view).collect();
         for problem in
             hosts.iter_mut().flat_map(|host| &mut host.result).flat_map(|result| &mut result.problems)
         {
-            *problem = self.server.replica.read(|state| caller.redact(state, problem));
+            *problem = self.server.state_store.read(|state| caller.redact(state, problem));
         }
         Ok(Response::new(CheckNetworkResponse { range: range.to_string(), hosts }))
     }
@@ -140,7 +140,7 @@ pub(super) async fn announce_tunnel(
         return Err(Status::invalid_argument(format!("key: expected {KEY_LENGTH} bytes, got {}", key.len())));
     }
     let command = Command::Network(NetworkCommand::AnnounceTunnel { node, key, port: port_number(port)? });
-    server.replica.read(require_version)?;
+    server.state_store.read(require_version)?;
     let proposer = server.proposer();
     let proposed = proposer.propose_with_retry(proposer.fresh_request(), command).await;
     proposed.map(drop).map_err(|failure| status::propose(&failure))

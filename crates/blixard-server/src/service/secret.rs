@@ -43,7 +43,7 @@ impl SecretApi {
             _ => {}
         }
         let (id, ciphertext) = (id.clone(), key.encrypt(id, value).map_err(|error| internal(&error))?);
-        let command = if server.replica.read(|state| state.secrets.first_key.is_some()) {
+        let command = if server.state_store.read(|state| state.secrets.first_key.is_some()) {
             SecretCommand::SetWithKey { id, ciphertext, key: key.fingerprint() }
         } else {
             SecretCommand::Set { id, ciphertext }
@@ -69,7 +69,7 @@ impl SecretService for SecretApi {
         server.linearize().await?;
         let changed =
             self.store(request_id, caller.principal(), &id, &request.value).await? != Outcome::Unchanged;
-        Ok(Response::new(server.replica.read(|state| {
+        Ok(Response::new(server.state_store.read(|state| {
             let restarting = if changed { state.restarted_by_secret(&id) } else { Vec::new() };
             SetSecretResponse {
                 version: state.secrets.values.get(&id).map_or(0, |secret| secret.version),
@@ -88,7 +88,7 @@ impl SecretService for SecretApi {
             self.server.linearize().await?;
         }
         Ok(Response::new(ListSecretsResponse {
-            secrets: self.server.replica.read(|state| views(state, &caller, &tenant)),
+            secrets: self.server.state_store.read(|state| views(state, &caller, &tenant)),
         }))
     }
 
@@ -102,7 +102,9 @@ impl SecretService for SecretApi {
         caller.acts_on(&id);
         caller.require(id.tenant(), TenantRole::Deployer)?;
         server.linearize().await?;
-        server.replica.read(|state| version::require(state, StateMachineVersion::V6, "deleting a secret"))?;
+        server
+            .state_store
+            .read(|state| version::require(state, StateMachineVersion::V6, "deleting a secret"))?;
         server.ask_for(request_id, caller.principal(), Command::Secret(SecretCommand::Delete { id })).await?;
         Ok(Response::new(DeleteSecretResponse {}))
     }
@@ -116,7 +118,7 @@ impl SecretService for SecretApi {
             .await?
             .host_key(&vm)
             .map_err(|error| internal(&error))?;
-        let delivered = self.server.replica.read(|state| {
+        let delivered = self.server.state_store.read(|state| {
             state.vms.get(&vm).and_then(|vm| state.target_spec(vm)).is_some_and(|spec| spec.host_key)
         });
         Ok(Response::new(HostKeyResponse { public_key: key.public, delivered }))
@@ -139,7 +141,7 @@ impl SecretService for SecretApi {
             let command = SecretCommand::RotateKey { fingerprint: server.prepare_rotation().await? };
             server.ask_for(request_id, caller.principal(), Command::Secret(command)).await?;
         }
-        Ok(Response::new(server.replica.read(|state| RotateKeyResponse {
+        Ok(Response::new(server.state_store.read(|state| RotateKeyResponse {
             key: state.secrets.key.map(|key| key.0.to_vec().into()).unwrap_or_default(),
             secrets: state.secrets.values.len() as u64,
             waiting_for: state.secrets.awaiting_reencryption().map(ToString::to_string).collect(),

@@ -20,7 +20,7 @@ use blixard_types::{VmId, chain};
 use tonic::{Request, Response, Status};
 
 use super::version;
-use crate::schedule::DueTimes;
+use crate::cron::DueTimes;
 use crate::{Caller, Server, status};
 
 #[derive(Clone)]
@@ -46,7 +46,7 @@ impl TaskService for TaskApi {
         self.server.linearize().await?;
         let latest = |state: &ClusterState| Some(state.vms.get(&vm)?.task.runs.last()?.number);
         let number =
-            if request.run == 0 { self.server.replica.read(latest).unwrap_or(0) } else { request.run };
+            if request.run == 0 { self.server.state_store.read(latest).unwrap_or(0) } else { request.run };
         let has_ended = |state: &ClusterState| {
             state.vms.get(&vm).and_then(|vm| vm.task.run(number)).is_none_or(|run| run.end.is_some())
         };
@@ -72,7 +72,7 @@ impl TaskService for TaskApi {
         }
         let is_listed =
             |id: &VmId| caller.sees(id.tenant()) && (tenant.is_empty() || id.tenant().as_str() == tenant);
-        let tasks = self.server.replica.read(|state| {
+        let tasks = self.server.state_store.read(|state| {
             let views = Views::new(state, &caller, self.server.clock.wall());
             let tasks = state.vms.iter().filter(|(id, vm)| is_listed(id) && state.is_task(vm));
             tasks.map(|(id, vm)| views.task(id, vm)).collect()
@@ -91,7 +91,9 @@ impl TaskApi {
         let server = &self.server;
         let request = server.request_id(request)?;
         server.linearize().await?;
-        server.replica.read(|state| version::require(state, StateMachineVersion::V8, "`blixard task`"))?;
+        server
+            .state_store
+            .read(|state| version::require(state, StateMachineVersion::V8, "`blixard task`"))?;
         server.ask_for(request, caller.principal(), Command::Task(command)).await
     }
 
@@ -102,7 +104,7 @@ impl TaskApi {
         caller: &Caller,
         select: impl FnOnce(&TaskState) -> Option<&TaskRun>,
     ) -> Result<Response<v1::TaskRun>, Status> {
-        self.server.replica.read(|state| {
+        self.server.state_store.read(|state| {
             let unknown = || status::rejection(&Rejection::UnknownVm { vm: id.clone() });
             let vm = state.vms.get(id).ok_or_else(unknown)?;
             if let Some(run) = select(&vm.task) {

@@ -49,7 +49,7 @@ impl VmApi {
         vm: VmId,
         request: LogsRequest,
     ) -> Result<ResponseStream<LogLine>, Status> {
-        let name = self.server.replica.read(|state| state.name_of(host));
+        let name = self.server.state_store.read(|state| state.name_of(host));
         let node = name.clone();
         let failed = move |status: Status| no_console(&vm, &name, status);
         let mut console = self.consoles.of(host).await.map_err(&failed)?;
@@ -61,7 +61,7 @@ impl VmApi {
 
     fn view(&self, id: &VmId, caller: &Caller) -> Result<Vm, Status> {
         let now = self.server.clock.wall();
-        self.server.replica.read(|state| {
+        self.server.state_store.read(|state| {
             let vm = state.vms.get(id).ok_or_else(|| unknown(id))?;
             let waiting = scheduler::plan(state, now).waiting;
             Ok(redacted(state, caller, id, vm_view_at(state, id, vm, waiting.get(id), Some(now))?))
@@ -152,7 +152,7 @@ impl VmService for VmApi {
             self.server.linearize().await?;
         }
         let now = self.server.clock.wall();
-        let response = self.server.replica.read(|state| {
+        let response = self.server.state_store.read(|state| {
             let waiting = scheduler::plan(state, now).waiting;
             let wanted =
                 state.vms.iter().filter(|(id, _)| tenant.as_ref().is_none_or(|one| one == id.tenant()));
@@ -189,7 +189,7 @@ impl VmService for VmApi {
             self.server.linearize().await?;
         }
         let now = self.server.clock.wall();
-        let explained = self.server.replica.read(|state| {
+        let explained = self.server.state_store.read(|state| {
             let (vm, explanation) = (state.vms.get(&id)?, explain(state, &id, now)?);
             Some(redacted_explanation(state, &caller, explanation_view(state, &id, vm, &explanation)))
         });
@@ -206,7 +206,7 @@ impl VmService for VmApi {
         let command = if request.force && desired == Desired::Stopped {
             self.server.linearize().await?;
             self.server
-                .replica
+                .state_store
                 .read(|state| version::require(state, StateMachineVersion::V2, "a forced stop"))?;
             Command::KillVm { vm: vm.clone() }
         } else {
@@ -225,8 +225,8 @@ impl VmService for VmApi {
         caller.require_on(&vm, TenantRole::Operator)?;
         let id = self.server.request_id(&request.request_id)?;
         let epoch = |state: &ClusterState| state.vms.get(&vm).map(|vm| vm.last_epoch);
-        let before = self.server.replica.read(epoch);
-        let requested = self.server.replica.read(|state| state.applied.revision());
+        let before = self.server.state_store.read(epoch);
+        let requested = self.server.state_store.read(|state| state.applied.revision());
         let command = Command::RestartVm { vm: vm.clone() };
         self.server.ask_for(id, caller.principal(), command).await?;
         // A restart places the VM again with a higher placement number (epoch), so wait until the VM runs with a higher
@@ -234,7 +234,7 @@ impl VmService for VmApi {
         let runs_again = |vm: &VmState| Some(vm.last_epoch) > before && vm.restart == Restart::No;
         let arrived = |vm: &VmState| !vm.wanted() || runs_again(vm) && settled(vm, Desired::Running);
         self.server.wait(request.wait_ms, |state| state.vms.get(&vm).is_none_or(arrived)).await?;
-        let kill_reason = self.server.replica.read(|state| kill_since(state, &vm, requested));
+        let kill_reason = self.server.state_store.read(|state| kill_since(state, &vm, requested));
         Ok(Response::new(Vm { kill_reason, ..self.view(&vm, &caller)? }))
     }
 
@@ -244,14 +244,14 @@ impl VmService for VmApi {
         caller.require_on(&vm, TenantRole::Deployer)?;
         let id = self.server.request_id(&request.request_id)?;
         let files = if request.discard_files { Files::Discard } else { Files::Keep };
-        let kept_on = self.server.replica.read(|state| kept_on(state, &vm, files));
-        let hosts = self.server.replica.read(|state| kept_files::hosts(state, &vm, files));
+        let kept_on = self.server.state_store.read(|state| kept_on(state, &vm, files));
+        let hosts = self.server.state_store.read(|state| kept_files::hosts(state, &vm, files));
         let command = Command::DeleteVm { vm: vm.clone(), files, source: None, base_revision: None };
         self.server.ask_for(id, caller.principal(), command).await?;
         let deleted = self.server.wait(request.wait_ms, |state| !state.vms.contains_key(&vm));
         let (deleted, state_dirs) = tokio::join!(deleted, self.state_dirs(&vm, hosts));
         deleted?;
-        let gone = self.server.replica.read(|state| !state.vms.contains_key(&vm));
+        let gone = self.server.state_store.read(|state| !state.vms.contains_key(&vm));
         Ok(Response::new(DeleteVmResponse { gone, kept_on, state_dirs }))
     }
 
@@ -262,7 +262,7 @@ impl VmService for VmApi {
         let vm = vm_id(&request.vm)?;
         caller.require_on(&vm, TenantRole::Operator)?;
         self.server.linearize().await?;
-        let host = self.server.replica.read(|state| {
+        let host = self.server.state_store.read(|state| {
             let vm = state.vms.get(&vm).ok_or_else(|| unknown(&vm))?;
             Ok::<_, Status>(vm.last_host)
         })?;

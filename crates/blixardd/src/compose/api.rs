@@ -4,8 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use blixard_closure::ClosureServer;
-use blixard_host::guest;
-use blixard_host::{Host, console, import};
+use blixard_host::{Host, console, guest, import};
 use blixard_proto::v1::backup_service_server::BackupServiceServer;
 use blixard_proto::v1::host_service_server::HostServiceServer;
 use blixard_proto::v1::join_service_server::{JoinService, JoinServiceServer};
@@ -21,7 +20,7 @@ use tonic::transport::server::Router;
 use super::RunError;
 use super::live_join::LocalApi;
 use super::metrics::UsageService;
-use crate::backup::{BackupApi, LastBackup};
+use crate::cluster_backup::{BackupApi, LastBackup};
 use crate::net::cluster::{self, Incoming, StateGate, Tls, calling_node, servers_only};
 use crate::net::incoming::incoming;
 use crate::net::socket::{SocketAccess, admit_root};
@@ -110,7 +109,7 @@ pub(super) async fn cluster(
     listen: Option<NodeAddress>,
     tls: Tls,
 ) -> Result<(), RunError> {
-    let peers = Arc::new(StateGate(Arc::clone(&server.replica)));
+    let peers = Arc::new(StateGate(Arc::clone(&server.state_store)));
     let made = cluster::await_tls(&server.keyring, peers.clone(), &tls).await?;
     let renewals = cluster::follow_renewals(&server.keyring, &made);
     let Some(address) = listen else {
@@ -124,7 +123,7 @@ pub(super) async fn cluster(
     let Apis { gate, services, agent, state_dir, usage, .. } = apis;
     let (guests, network) = agent.map(|host| (host.guests, host.network)).unwrap_or_default();
     let consoles = console::service(Arc::new(Journalctl::new("journalctl")), &state_dir);
-    let servers_only = servers_only(Arc::clone(&server.replica));
+    let servers_only = servers_only(Arc::clone(&server.state_store));
     let routes = for_users
         .add_service(services.host)
         .add_service(services.peer)

@@ -16,7 +16,7 @@ use blixard_proto::hint::with_hint;
 use blixard_proto::random_id;
 use blixard_proto::v1::local_service_server::LocalService;
 use blixard_proto::v1::{JoinClusterRequest, JoinClusterResponse};
-use blixard_server::{LocalUser, Replica};
+use blixard_server::{LocalUser, StateStore};
 use blixard_types::{ClusterId, chain};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Notify};
@@ -71,14 +71,14 @@ impl PendingJoin {
 pub(super) struct LocalApi {
     config: Config,
     /// The state of this node's own single-node cluster, or `None` if the node has joined another cluster.
-    own_cluster: Option<Arc<Replica>>,
+    own_cluster: Option<Arc<StateStore>>,
     /// Whether a `blixard cluster join` request was accepted. The lock serialises these requests.
     accepted: Mutex<bool>,
     restart: Notify,
 }
 
 impl LocalApi {
-    pub(super) fn new(config: &Config, own_cluster: Option<Arc<Replica>>) -> Arc<Self> {
+    pub(super) fn new(config: &Config, own_cluster: Option<Arc<StateStore>>) -> Arc<Self> {
         Arc::new(Self {
             config: config.clone(),
             own_cluster,
@@ -96,13 +96,13 @@ impl LocalApi {
     fn check_can_join(&self) -> Result<(), Status> {
         let refused = |text: &str, hint: &str| Err(with_hint(Status::failed_precondition(text), hint));
         let start_over = format!("{}; then start blixardd again", reset_steps(&self.config.storage.data_dir));
-        let Some(replica) = &self.own_cluster else {
+        let Some(state_store) = &self.own_cluster else {
             let hint = format!(
                 "after a recovery, run `blixardd rejoin`; to join another cluster, remove this node with `blixard node remove`, {start_over}"
             );
             return refused("this node has already joined a cluster", &hint);
         };
-        if replica.read(|state| state.registry.authority.is_some()) {
+        if state_store.read(|state| state.registry.authority.is_some()) {
             let hint =
                 format!("run this command on the new node; to discard this node's cluster, {start_over}");
             return refused(
@@ -110,7 +110,7 @@ impl LocalApi {
                 &hint,
             );
         }
-        if replica.read(member::is_in_use) {
+        if state_store.read(member::is_in_use) {
             let hint = format!(
                 "let the other machines join this node; or {start_over}; `blixard vm delete --volumes` would destroy the data"
             );

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use blixard_core::ports::consensus::Consensus;
 use blixard_raft::{NodeStopped, OpenError, Place, RaftNode, RaftOptions};
-use blixard_server::Replica;
+use blixard_server::StateStore;
 use blixard_types::NodeId;
 use futures_util::StreamExt;
 
@@ -69,12 +69,12 @@ pub(super) fn move_aside(data_dir: &Path, aside: &Path) -> io::Result<()> {
 pub(super) async fn open(
     config: &Config,
     member: Option<&NodeFile>,
-    replica: &Arc<Replica>,
+    state_store: &Arc<StateStore>,
     mesh: &Mesh,
 ) -> Result<RaftNode, RunError> {
     let node = member.map_or(FIRST_NODE, |member| member.node);
     check_certificate(node, &config.storage.data_dir)?;
-    let machine = Arc::clone(replica);
+    let machine = Arc::clone(state_store);
     let mut options = RaftOptions::new(node, &config.storage.data_dir);
     options.transport = Arc::new(mesh.transport());
     options.place = Place::OwnThread;

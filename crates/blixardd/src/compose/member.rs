@@ -7,7 +7,7 @@ use std::sync::Arc;
 use blixard_core::model::{ClusterState, Role};
 use blixard_pki::JoinToken;
 use blixard_raft::{RaftNode, RaftOptions};
-use blixard_server::Replica;
+use blixard_server::StateStore;
 use blixard_types::{NodeName, chain};
 
 use super::live_join::PendingJoin;
@@ -104,11 +104,11 @@ fn token_of(config: &Config, token: Option<String>) -> Result<Option<JoinToken>,
 /// is in use.
 async fn leave_own_cluster(config: &Config) -> Result<(), RunError> {
     let data_dir = &config.storage.data_dir;
-    let replica = Arc::new(Replica::default());
-    let raft = RaftNode::open(RaftOptions::new(FIRST_NODE, data_dir), replica.clone()).await?;
+    let state_store = Arc::new(StateStore::default());
+    let raft = RaftNode::open(RaftOptions::new(FIRST_NODE, data_dir), state_store.clone()).await?;
     let in_use = if log::bootstrap_raft(&raft, FIRST_NODE).await? {
         let recovered = log::lead(&raft).await;
-        recovered.map(|()| replica.read(is_in_use))
+        recovered.map(|()| state_store.read(is_in_use))
     } else {
         Ok(true)
     };
@@ -119,7 +119,7 @@ async fn leave_own_cluster(config: &Config) -> Result<(), RunError> {
     // Also check for guests and volumes that the Raft log does not list, because the cluster that this node joins would
     // reuse such a volume.
     leftovers::no_vms(config).await?;
-    let aside = data_dir.join(format!("{ASIDE}{}", replica.read(cluster_name)));
+    let aside = data_dir.join(format!("{ASIDE}{}", state_store.read(cluster_name)));
     fs::create_dir_all(&aside)?;
     log::move_aside(data_dir, &aside)?;
     tracing::info!(aside = %aside.display(), "moved the empty single-node cluster aside");
@@ -142,11 +142,15 @@ fn cluster_name(state: &ClusterState) -> String {
 
 /// Resolves node addresses from `cluster.peers`, then from the cluster state, then from the server list received when
 /// this node joined.
-pub(super) fn addresses(config: &Config, member: Option<&NodeFile>, replica: &Arc<Replica>) -> Addresses {
+pub(super) fn addresses(
+    config: &Config,
+    member: Option<&NodeFile>,
+    state_store: &Arc<StateStore>,
+) -> Addresses {
     let first = member.map(|member| member.servers.clone()).unwrap_or_default();
-    let (peers, replica) = (config.cluster.peers.clone(), Arc::clone(replica));
+    let (peers, state_store) = (config.cluster.peers.clone(), Arc::clone(state_store));
     Arc::new(move |node| {
-        let known = replica.read(|state| {
+        let known = state_store.read(|state| {
             let node = state.nodes.get(&node)?;
             peers.get(&node.name).or(node.address.as_ref()).cloned()
         });
@@ -196,7 +200,7 @@ mod tests {
 
     #[test]
     fn configured_peer_address_overrides_state() {
-        let replica = Arc::new(Replica::default());
+        let state_store = Arc::new(StateStore::default());
         let commands = [
             Command::InitCluster { cluster: ClusterId([1; 16]), machine_version: SUPPORTED_VERSIONS.newest },
             Command::RegisterNode {
@@ -212,11 +216,12 @@ mod tests {
         for (index, command) in (1_u8..).zip(commands) {
             let (request, at) = (RequestId([index; 16]), UnixMillis(1));
             let entry = encode_envelope(&Envelope { request, at, by: None, command }).unwrap();
-            replica.apply(LogPosition { term: 1, index: index.into() }, &entry).unwrap();
+            state_store.apply(LogPosition { term: 1, index: index.into() }, &entry).unwrap();
         }
         let mut config = Config::default();
-        let at =
-            |config: &Config, node| addresses(config, None, &replica)(NodeId(node)).map(|at| at.to_string());
+        let at = |config: &Config, node| {
+            addresses(config, None, &state_store)(NodeId(node)).map(|at| at.to_string())
+        };
         assert_eq!(at(&config, 2).as_deref(), Some("old:7440"));
         config.cluster.peers = [("beta".parse().unwrap(), "10.0.0.12:7440".parse().unwrap())].into();
         assert_eq!(at(&config, 2).as_deref(), Some("10.0.0.12:7440"));

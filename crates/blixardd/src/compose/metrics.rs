@@ -16,7 +16,7 @@ use blixard_systemd::Systemd;
 use blixard_types::{NodeId, NodeName, STORE_DIR};
 use futures_util::future::{OptionFuture, join};
 
-use crate::backup::LastBackup;
+use crate::cluster_backup::LastBackup;
 use crate::config::Config;
 use crate::net::metrics_listener;
 use crate::system::SystemClock;

@@ -10,7 +10,7 @@ use blixard_pki::KeyFiles;
 use blixard_raft::{NodeStopped, RaftNode};
 use blixard_server::roots::BuildsInFlight;
 use blixard_server::{
-    AuditLog, Builder, Forwarding, Keyring, LeaseManagerHandle, Listener, Replica, Server, Services,
+    AuditLog, Builder, Forwarding, Keyring, LeaseManagerHandle, Listener, Server, Services, StateStore,
     access_service, auto_gc, bootstrap, fetch_authority, leader, roots, run_certificate_renewal, services,
     store_service,
 };
@@ -25,8 +25,8 @@ use super::metrics::NodeMetrics;
 use super::nix::nix;
 use super::shutdown::Shutdown;
 use super::{Next, RunError, api, background, log, member, remote_api, standard_services, web};
-use crate::backup::LastBackup;
 use crate::binary_cache::BinaryCache;
+use crate::cluster_backup::LastBackup;
 use crate::config::Config;
 use crate::disk::DataDisk;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, node_name};
@@ -47,12 +47,12 @@ pub(super) async fn run(
         return Err(IdentityError::JoinedAsHost.into());
     }
     let (tls, tls_of_mesh) = watch::channel(None);
-    let replica = Arc::new(Replica::default());
-    let mesh = Mesh::new(tls_of_mesh, member::addresses(config, member.as_ref(), &replica))
+    let state_store = Arc::new(StateStore::default());
+    let mesh = Mesh::new(tls_of_mesh, member::addresses(config, member.as_ref(), &state_store))
         .with_keepalive(config.fencing.keepalive());
-    let raft = log::open(config, member.as_ref(), &replica, &mesh).await?;
-    let local_api = LocalApi::new(config, member.is_none().then(|| Arc::clone(&replica)));
-    let opened = Opened { raft: &raft, replica, member, mesh, tls };
+    let raft = log::open(config, member.as_ref(), &state_store, &mesh).await?;
+    let local_api = LocalApi::new(config, member.is_none().then(|| Arc::clone(&state_store)));
+    let opened = Opened { raft: &raft, state_store, member, mesh, tls };
     let shutdown = Shutdown::default();
     let ended = tokio::select! {
         ended = serve(config, opened, Arc::clone(&local_api), &shutdown) => ended.map(|()| Next::Exit),
@@ -67,7 +67,7 @@ pub(super) async fn run(
 /// The Raft log and the peer connections, which are opened before the server's tasks start.
 struct Opened<'a> {
     raft: &'a RaftNode,
-    replica: Arc<Replica>,
+    state_store: Arc<StateStore>,
     member: Option<NodeFile>,
     mesh: Mesh,
     tls: Tls,
@@ -80,7 +80,7 @@ async fn serve(
     local_api: Arc<LocalApi>,
     shutdown: &Shutdown,
 ) -> Result<(), RunError> {
-    let Opened { raft, replica, member, mesh, tls } = opened;
+    let Opened { raft, state_store, member, mesh, tls } = opened;
     let systemd = Arc::new(Systemd::connect().await?);
     let nix = nix(config, &systemd);
     let node = member.as_ref().map_or(FIRST_NODE, |member| member.node);
@@ -89,7 +89,7 @@ async fn serve(
     let server = make_server(
         config,
         raft,
-        replica,
+        state_store,
         ThisNode { node, mesh: &mesh },
         &nix,
         Handles { signer: &signer, leases },
@@ -129,8 +129,8 @@ async fn serve(
         usage: metrics.usage_service(),
         last_backup: LastBackup::below(&config.storage.data_dir),
     };
-    let replica = Arc::clone(&server.replica);
-    parts.spawn(background(metrics.run(node, Arc::new(move || replica.read(Directory::of)))));
+    let state_store = Arc::clone(&server.state_store);
+    parts.spawn(background(metrics.run(node, Arc::new(move || state_store.read(Directory::of)))));
     let for_users = apis.for_direct_users(&server, local_api);
     if let Some(address) = &config.api.listen {
         let guarded = apis.gate.guard(Listener::Api, for_users.clone());
@@ -210,7 +210,7 @@ struct Handles<'a> {
 fn make_server(
     config: &Config,
     raft: &RaftNode,
-    replica: Arc<Replica>,
+    state_store: Arc<StateStore>,
     ThisNode { node, mesh }: ThisNode<'_>,
     nix: &Arc<NixCli>,
     Handles { signer, leases }: Handles<'_>,
@@ -224,7 +224,7 @@ fn make_server(
         audit: AuditLog::open(&dir, node).map_err(|cause| RunError::Audit { dir, cause })?,
         node,
         version: env!("CARGO_PKG_VERSION"),
-        replica,
+        state_store,
         consensus: Arc::new(Forwarding::new(log.clone(), Arc::new(mesh.clone()))),
         log: log.clone(),
         membership: log,

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use blixard_core::ports::consensus::Consensus as _;
-use blixard_server::Replica;
+use blixard_server::StateStore;
 use blixard_types::NodeId;
 
 use crate::invariants::Violation;
-use crate::linear;
-use crate::log_corruption;
 use crate::shared::{Machine, Shared};
+use crate::{linear, log_corruption};
 
 /// Returns whether all nodes are up and have applied the leader's whole log.
 pub(super) fn agree(shared: &Shared) -> bool {
@@ -35,17 +34,18 @@ pub(super) fn at_the_end(shared: &Shared) {
 }
 
 /// Returns the replicas of the running servers. Empty for the register program.
-pub(super) fn replicas(shared: &Shared) -> Vec<(NodeId, Arc<Replica>)> {
-    let replica = |(id, _, machine)| match machine {
-        Machine::Server(replica) => Some((id, replica)),
+pub(super) fn replicas(shared: &Shared) -> Vec<(NodeId, Arc<StateStore>)> {
+    let state_store = |(id, _, machine)| match machine {
+        Machine::Server(state_store) => Some((id, state_store)),
         Machine::Registers(_) => None,
     };
-    shared.up().into_iter().filter_map(replica).collect()
+    shared.up().into_iter().filter_map(state_store).collect()
 }
 
 /// Returns whether the watchers have received every event.
 pub(super) fn watchers_caught_up(shared: &Shared) -> bool {
-    let applied = |(_, replica): &(_, Arc<Replica>)| replica.read(|state| state.applied.revision());
+    let applied =
+        |(_, state_store): &(_, Arc<StateStore>)| state_store.read(|state| state.applied.revision());
     replicas(shared).iter().map(applied).max().is_none_or(|newest| shared.received.all_up_to(newest))
 }
 
@@ -73,8 +73,8 @@ fn servers(shared: &Shared) {
         shared.invariants.violate(violation);
     }
     if let Some(((one, first), others)) = replicas.split_first() {
-        for (other, replica) in others {
-            if replica.digest_now() != first.digest_now() {
+        for (other, state_store) in others {
+            if state_store.digest_now() != first.digest_now() {
                 shared.invariants.violate(Violation::StatesDiffer { nodes: [*one, *other] });
             }
         }

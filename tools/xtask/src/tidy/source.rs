@@ -85,7 +85,7 @@ const REPLICATED: [&str; 4] = [
     "crates/blixard-types/src/",
     "crates/blixard-core/src/",
     "crates/blixard-proto/src/",
-    "crates/blixard-server/src/replica",
+    "crates/blixard-server/src/state_store",
 ];
 
 /// Finds nondeterministic names in replicated code. [`super::layers`] checks the dependencies of the pure crates.
@@ -190,9 +190,11 @@ mod tests {
             assert_eq!(rules("crates/blixard-core/src/a.rs", &content), ["nondeterminism"], "{line}");
             assert!(rules("crates/blixard-raft/src/a.rs", &content).is_empty(), "{line}");
             assert!(rules("crates/blixard-core/src/a/tests.rs", &content).is_empty(), "{line}");
-            for path in
-                ["blixard-proto/src/a.rs", "blixard-server/src/replica.rs", "blixard-server/src/replica/a.rs"]
-            {
+            for path in [
+                "blixard-proto/src/a.rs",
+                "blixard-server/src/state_store.rs",
+                "blixard-server/src/state_store/a.rs",
+            ] {
                 assert_eq!(rules(&format!("crates/{path}"), &content), ["nondeterminism"], "{path}: {line}");
             }
             assert!(rules("crates/blixard-server/src/service.rs", &content).is_empty(), "{line}");

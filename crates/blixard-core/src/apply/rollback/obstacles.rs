@@ -32,7 +32,7 @@ impl ClusterState {
         let obstacles = [
             (then.kind != VmKind::Service, "it is a task"),
             (!same_volumes, "the volumes differ"),
-            (differs && !self.may_return(id, spec, then), "another VM takes one of its exclusive resources"),
+            (differs && !self.can_reclaim(id, spec, then), "another VM takes one of its exclusive resources"),
             (moves && same_volumes, "the VM moves, and the new host may be unable to run it"),
             (
                 differs && !moves && !self.stays(&defined, id, &before.system, then),

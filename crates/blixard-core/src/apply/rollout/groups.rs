@@ -155,7 +155,7 @@ impl ClusterState {
             return Err(Rejection::OtherSource { vm: id.clone(), owner, source_id });
         }
         self.check_seen(id, deploy.base_revision)?;
-        self.check_written(id)?;
+        self.check_no_lost_writer(id)?;
         let stays_group =
             deploy.rollout.settings.get(self.unit_of(id)).is_some_and(|one| one.replicas.is_some());
         let is_renamed = vm.rollout.group.is_none() || !stays_group;

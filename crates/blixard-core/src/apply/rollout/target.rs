@@ -3,7 +3,7 @@
 
 use blixard_types::{GenerationNumber, VmId};
 
-use super::super::fence::runs_next;
+use super::super::fence::set_partition_rule;
 use super::ApplyContext;
 use crate::model::command::VmDefinition;
 use crate::model::rejection::{Rejection, RolloutRejection};
@@ -93,7 +93,7 @@ impl ClusterState {
         let Some(spec) = spec.cloned() else { return };
         let rule = self.partition_rule(&spec, self.vms.get(id).and_then(|vm| vm.run.host()));
         let Some(vm) = self.vms.get_mut(id) else { return };
-        runs_next(vm, rule);
+        set_partition_rule(vm, rule);
         (vm.target, vm.preparing, vm.rollback) = (number, None, None);
         // Failures of other generations do not count against this one.
         vm.reset_failures();

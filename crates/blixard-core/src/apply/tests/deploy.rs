@@ -131,12 +131,12 @@ fn placed_vm_cannot_outgrow_its_host() {
     assert!(matches!(cluster.apply(grown(1001)), Err(Rejection::NoPlace { .. })));
     assert_eq!(cluster.vm("placed").target, GenerationNumber(1));
     cluster.ok(grown(900));
-    assert!(cluster.vm("placed").wanted_there());
+    assert!(cluster.vm("placed").should_keep_placement());
     assert_eq!(cluster.state.usage(NodeId(1)).memory_mib, 1000);
     // `big` is pending too, and takes capacity first.
     cluster.ok(session(2, 2, facts(2000 + 1001)));
     cluster.ok(grown(901));
-    assert!(!cluster.vm("placed").wanted_there(), "it moves to a host with capacity");
+    assert!(!cluster.vm("placed").should_keep_placement(), "it moves to a host with capacity");
     cluster.ok(report(1, "placed", 1, VmReport::Stopped));
     cluster.ok(grown(5000));
 }
@@ -162,7 +162,7 @@ fn overcommitted_host_accepts_deployment_without_growth() {
     cluster.deploy("placed", "c", spec(90));
     let grown: Command = deploy(vec![definition("placed", "d", spec(91))]);
     cluster.ok(grown);
-    assert!(!cluster.vm("placed").wanted_there(), "it moves only when it grows");
+    assert!(!cluster.vm("placed").should_keep_placement(), "it moves only when it grows");
 }
 
 #[test]

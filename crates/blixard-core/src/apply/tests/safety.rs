@@ -350,7 +350,7 @@ fn check_capacity(before: &ClusterState, command: &Command, after: &ClusterState
     for &node in after.nodes.keys() {
         let limit = if is_fact { after } else { before }.usage(node).memory_mib.max(MEMORY_MIB);
         // A VM that leaves because of its new generation does not run that generation here.
-        let here = after.vms.values().filter(|vm| vm.run.host() == Some(node) && vm.wanted_there());
+        let here = after.vms.values().filter(|vm| vm.run.host() == Some(node) && vm.should_keep_placement());
         let next = here.map(|vm| after.specs[&vm.generations[&vm.target].spec].resources.memory_mib).sum();
         let taken = after.usage(node).memory_mib;
         assert!(taken >= next, "{node} is to run {next} MiB, and {taken} are counted");

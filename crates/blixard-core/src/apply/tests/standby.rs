@@ -5,7 +5,7 @@ use blixard_types::GenerationNumber;
 
 use crate::fencing::assignment::{Intent, assignments_of};
 use crate::fixture::{copied, running, standby};
-use crate::model::{ClosureThere, HealthStatus, Standby};
+use crate::model::{ClosurePresence, HealthStatus, Standby};
 
 /// `web` runs on host 1 of four.
 fn cluster() -> Cluster {
@@ -53,10 +53,10 @@ fn standby_fetches_new_generation_and_keeps_old() {
     let mut cluster = cluster();
     cluster.ok(standby("web", 1, Some(2)));
     cluster.ok(report(2, "web", 1, copied(1, None)));
-    assert_eq!(cluster.vm("web").closure_at(NodeId(2)), ClosureThere::Yes);
+    assert_eq!(cluster.vm("web").closure_at(NodeId(2)), ClosurePresence::Yes);
     cluster.deploy("web", "b", spec(100));
     assert_eq!(shown(&cluster), "2:1 gets 2");
-    assert_eq!(cluster.vm("web").closure_at(NodeId(2)), ClosureThere::Coming);
+    assert_eq!(cluster.vm("web").closure_at(NodeId(2)), ClosurePresence::Coming);
     cluster.ok(report(2, "web", 1, copied(2, None)));
     assert_eq!(shown(&cluster), "2:1+2");
     let kept = &assignments_of(&cluster.state, NodeId(2)).copies[&vm("web")].retained;

@@ -117,7 +117,7 @@ fn cancelled_run_ends_when_host_has_stopped_it() {
     let mut cluster = deployed(task());
     cluster.ok(place("job", 1, 1));
     cluster.ok(cancel());
-    assert!(!cluster.vm("job").wanted_there());
+    assert!(!cluster.vm("job").should_keep_placement());
     assert_eq!(results(&cluster), [None]);
     cluster.ok(report(1, "job", 1, VmReport::Stopped));
     assert_eq!((results(&cluster), is_planned(&cluster)), (vec![Some(RunResult::Cancelled)], false));

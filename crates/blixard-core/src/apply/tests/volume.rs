@@ -185,13 +185,13 @@ fn volume_grows_with_spec_and_never_shrinks() {
     cluster.deploy("db", "a", local(100));
     assert_eq!(record(&cluster, "db:data").size_mib, 300);
     let kept: Vec<_> =
-        cluster.state.kept_sizes(&vm("db"), &local(100)).iter().map(ToString::to_string).collect();
+        cluster.state.oversized_volumes(&vm("db"), &local(100)).iter().map(ToString::to_string).collect();
     assert_eq!(
         kept,
         ["volume default/db:data stays at 300 MiB although the flake specifies 100 MiB: volumes do not \
              shrink"]
     );
-    assert_eq!(cluster.state.kept_sizes(&vm("db"), &local(300)), []);
+    assert_eq!(cluster.state.oversized_volumes(&vm("db"), &local(300)), []);
     let too_large = cluster.apply(deploy(vec![definition("db", "c", local(1001))]));
     let shortage = Shortage { resource: Resource::DiskMib, needed: 1001, free: 1000 };
     assert_eq!(too_large, Err(Rejection::InsufficientCapacity { vm: vm("db"), node: NodeId(1), shortage }));

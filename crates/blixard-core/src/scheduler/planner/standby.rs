@@ -12,7 +12,7 @@ use blixard_types::{Epoch, NodeId, VmId};
 
 use super::{Planner, score};
 use crate::model::version::StateMachineVersion;
-use crate::model::{ClosureThere, ClusterState, Phase, Run, Vm};
+use crate::model::{ClosurePresence, ClusterState, Phase, Run, Vm};
 use crate::scheduler::choose::{Rank, comes_close};
 use crate::scheduler::filter;
 use crate::scheduler::requirements::VmRequirements;
@@ -53,8 +53,8 @@ pub(super) fn or_copy(
 ) -> Rank {
     let score = |rank: Rank| (rank.points(), free_mib(rank));
     let copies = vm.standbys.iter().filter_map(|one| Some((vm.closure_at(one.node), place(one.node)?)));
-    let close =
-        copies.filter(|(there, rank)| *there != ClosureThere::No && comes_close(score(*rank), score(best)));
+    let close = copies
+        .filter(|(there, rank)| *there != ClosurePresence::No && comes_close(score(*rank), score(best)));
     close.max().map_or(best, |(_, rank)| rank)
 }
 
@@ -169,7 +169,7 @@ impl Planner {
         let (Some(spec), Run::Placed { node: host, phase, .. }) = (state.target_spec(vm), &vm.run) else {
             return Need::Nothing;
         };
-        let runs = matches!(phase, Phase::Running { .. }) && vm.wanted_there();
+        let runs = matches!(phase, Phase::Running { .. }) && vm.should_keep_placement();
         let next = vm.standbys.next.as_ref().map(|next| next.node);
         // A VM with a local volume cannot move. Tasks get here only before state machine version 10.
         if state.is_task(vm) || spare::pinned_to(state, id, vm).is_some() {

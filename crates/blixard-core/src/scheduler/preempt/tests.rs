@@ -117,7 +117,7 @@ fn preemption_needs_higher_priority_and_opt_in() {
         let expected = Rejection::NoHigherPriority { vm: vm("mid"), by: vm(by) };
         assert_eq!(cluster.apply(evict("mid", by)), Err(expected));
     }
-    assert!(cluster.vm("mid").wanted_there());
+    assert!(cluster.vm("mid").should_keep_placement());
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn late_preemption_is_rejected() {
     cluster.ok(place("vip", 1, 1));
     assert_eq!(cluster.apply(evict("mid", "vip")), Err(Rejection::NotWanted { vm: vm("vip") }));
     assert_eq!(cluster.apply(evict("low", "vip")), Err(Rejection::NotPlaced { vm: vm("low") }));
-    assert!(cluster.vm("mid").wanted_there());
+    assert!(cluster.vm("mid").should_keep_placement());
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn preemption_applies_to_one_epoch_only() {
     cluster.ok(place("low", 1, 2));
     let refused = Rejection::OtherEpoch { vm: vm("low"), node: NodeId(1), epoch: Epoch(1) };
     assert_eq!(cluster.apply(evict("low", "vip")), Err(refused));
-    assert!(cluster.vm("low").wanted_there());
+    assert!(cluster.vm("low").should_keep_placement());
 }
 
 proptest! {

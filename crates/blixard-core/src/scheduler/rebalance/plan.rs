@@ -247,7 +247,7 @@ fn settled(vm: &Vm) -> Option<(NodeId, Epoch)> {
         return None;
     };
     let well = *health == HealthStatus::Healthy && *generation == vm.target;
-    (well && vm.wanted_there() && vm.moves_from.is_none()).then_some((*node, *epoch))
+    (well && vm.should_keep_placement() && vm.moves_from.is_none()).then_some((*node, *epoch))
 }
 
 /// The VM as it would be once its move has started. Standby copies do not affect the choice, because there is time to

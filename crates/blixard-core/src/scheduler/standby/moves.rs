@@ -6,7 +6,7 @@
 
 use blixard_types::{NodeId, VmId};
 
-use crate::model::{ClosureThere, Vm};
+use crate::model::{ClosurePresence, Vm};
 use crate::scheduler::StandbyChange;
 
 /// Whether the destination of a move has the VM's closure.
@@ -24,7 +24,7 @@ pub(crate) enum Destination {
 impl Destination {
     /// The status of the host that a VM would move to.
     pub(crate) fn of(id: &VmId, vm: &Vm, to: NodeId) -> Self {
-        if vm.closure_at(to) == ClosureThere::Yes {
+        if vm.closure_at(to) == ClosurePresence::Yes {
             return Self::Ready;
         }
         let told = vm.standbys.next.as_ref().filter(|next| next.node == to);

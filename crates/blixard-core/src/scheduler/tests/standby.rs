@@ -7,7 +7,7 @@ use super::super::explain::explain;
 use super::*;
 use crate::fixture::{back, copied, lost, standby, vm, volume};
 use crate::model::command::{Command, FenceCommand};
-use crate::model::{ClosureThere, Eligibility};
+use crate::model::{ClosurePresence, Eligibility};
 use crate::scheduler::standby::spare::sole_copies;
 
 /// `hosts` hosts of 1000 MiB, each running `vms` VMs of 100 MiB.
@@ -205,5 +205,5 @@ fn failover_prefers_standby_unless_much_worse() {
     let verdicts = explain(&cluster.state, &vm("web"), UnixMillis(0)).unwrap().verdicts;
     let there =
         |node| verdicts.iter().find(|one| one.node == NodeId(node)).unwrap().result.clone().unwrap().closure;
-    assert_eq!([there(2), there(3)], [ClosureThere::Yes, ClosureThere::No]);
+    assert_eq!([there(2), there(3)], [ClosurePresence::Yes, ClosurePresence::No]);
 }

@@ -22,14 +22,14 @@ impl ClusterApi {
     ) -> Result<RotateCaResponse, Status> {
         let server = &self.server;
         server.linearize().await?;
-        let exposed = server.replica.read(|state| Some(state.registry.rotation.as_ref()?.exposed));
+        let exposed = server.state_store.read(|state| Some(state.registry.rotation.as_ref()?.exposed));
         let restart = request.restart || exposed == Some(true);
         if !request.status_only && (exposed.is_none() || restart) {
             let id = self.server.request_id(&request.request_id)?;
-            server.replica.read(check_nodes)?;
+            server.state_store.read(check_nodes)?;
             keyring::begin_rotation(server, id, by, restart).await?;
         }
-        Ok(server.replica.read(progress))
+        Ok(server.state_store.read(progress))
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn refusal_names_hosts_that_need_upgrade() {
-        let mut state = Bench::elected(None).server.replica.read(ClusterState::clone);
+        let mut state = Bench::elected(None).server.state_store.read(ClusterState::clone);
         state.registry.authority = Some(Sha256Hash([7; 32]));
         for node in state.nodes.values_mut() {
             node.certificates.push_back(CertificateSerial(1));

@@ -38,7 +38,7 @@ impl ClusterApi {
     fn is_removed(&self, is_stale: bool) -> bool {
         let here = self.server.node;
         let applied =
-            self.server.replica.read(|state| state.registry.removed.iter().any(|one| one.node == here));
+            self.server.state_store.read(|state| state.registry.removed.iter().any(|one| one.node == here));
         applied || (is_stale && self.server.peers.is_rejected())
     }
 
@@ -57,13 +57,13 @@ impl ClusterApi {
     }
 
     async fn own(&self, digest: bool) -> StatusResponse {
-        let Server { node, version, replica, log, .. } = &self.server;
+        let Server { node, version, state_store, log, .. } = &self.server;
         let raft_status = log.raft_status();
         let index = |position: Option<LogPosition>| position.map(|position| position.index);
         let name = |state: &ClusterState, node: NodeId| {
             state.nodes.get(&node).map(|node| node.name.to_string()).unwrap_or_default()
         };
-        let mut response = replica.read(|state| StatusResponse {
+        let mut response = state_store.read(|state| StatusResponse {
             cluster_id: state.identity.map(|identity| identity.cluster.to_string()).unwrap_or_default(),
             incarnation: state.incarnation().0,
             node: node.0,
@@ -86,7 +86,7 @@ impl ClusterApi {
             ..StatusResponse::default()
         });
         if digest {
-            let (applied, digest) = replica.digest_now();
+            let (applied, digest) = state_store.digest_now();
             response.applied_index = response.applied_index.max(applied.0);
             response.digest = digest.0.to_vec().into();
         }
@@ -133,7 +133,7 @@ impl ClusterApi {
     /// A Raft member's name and address. Prefers the cluster state to the Raft membership, which has neither value for
     /// the first server until another one joins.
     fn name_and_address(&self, member: &Member) -> (String, String) {
-        let (name, address) = self.server.replica.read(|state| {
+        let (name, address) = self.server.state_store.read(|state| {
             let node = state.nodes.get(&member.node);
             (node.map(|node| node.name.to_string()), node.and_then(|node| node.address.clone()))
         });

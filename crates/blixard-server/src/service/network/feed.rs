@@ -1,6 +1,6 @@
 //! Streams the network map to hosts: first the whole map, then its changes.
 //!
-//! One task follows the cluster state for all streams, so the time spent under the replica's lock does not grow with the
+//! One task follows the cluster state for all streams, so the time spent under the state's lock does not grow with the
 //! number of hosts. The streams own that task, and it stops when the last one is dropped.
 
 use std::cell::LazyCell;
@@ -11,12 +11,13 @@ use blixard_core::network::map::MapTracker;
 use blixard_proto::encode_map_change;
 use blixard_proto::v1::NetworkMapChange;
 use futures_util::{StreamExt as _, stream};
-use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::broadcast::{self};
 use tokio::task::JoinSet;
 use tonic::Status;
 
 use crate::service::ResponseStream;
-use crate::{Changes, Replica, Server};
+use crate::{Changes, Server, StateStore};
 
 /// State changes within this time are sent as one change of the map.
 const COALESCE: Duration = Duration::from_millis(20);
@@ -85,9 +86,9 @@ impl MapFeed {
 
 impl Publisher {
     fn start(server: &Server) -> Self {
-        let state_changes = server.replica.changes();
+        let state_changes = server.state_store.changes();
         let mut map = SharedMap { tracker: MapTracker::default(), whole: None, changes: Some(Vec::new()) };
-        map.update(&server.replica);
+        map.update(&server.state_store);
         let map = Arc::new(Mutex::new(map));
         let mut task = JoinSet::new();
         task.spawn(publish(server.clone(), state_changes, Arc::clone(&map)));
@@ -101,7 +102,7 @@ async fn publish(server: Server, mut state_changes: Changes, map: Arc<Mutex<Shar
         while state_changes.changed().await.is_ok() && server.log.raft_status().leads() {
             tokio::time::sleep(COALESCE).await;
             state_changes.mark_unchanged();
-            let sends = locked(&map).update(&server.replica);
+            let sends = locked(&map).update(&server.state_store);
             for (at, (group, change)) in sends.into_iter().enumerate() {
                 if at > 0 {
                     tokio::time::sleep(GROUP_PAUSE).await;
@@ -122,8 +123,8 @@ async fn publish(server: Server, mut state_changes: Changes, map: Arc<Mutex<Shar
 
 impl SharedMap {
     /// Updates the map, and returns the change for each group that has streams.
-    fn update(&mut self, replica: &Replica) -> Vec<(broadcast::Sender<Message>, Message)> {
-        let Some(change) = replica.read(|state| self.tracker.follow(state)) else { return Vec::new() };
+    fn update(&mut self, state_store: &StateStore) -> Vec<(broadcast::Sender<Message>, Message)> {
+        let Some(change) = state_store.read(|state| self.tracker.follow(state)) else { return Vec::new() };
         self.whole = None;
         let groups = self.changes.iter().flatten().filter(|group| group.receiver_count() > 0);
         let message = LazyCell::new(|| Arc::new(encode_map_change(&change)));

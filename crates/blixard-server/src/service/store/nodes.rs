@@ -20,7 +20,7 @@ const GC_TIMEOUT: Duration = Duration::from_mins(25);
 impl StoreApi {
     /// The node with the given name or ID, or all nodes if `wanted` is empty.
     pub(super) fn chosen(&self, wanted: &str) -> Result<Vec<(NodeId, String)>, Status> {
-        self.server.replica.read(|state| {
+        self.server.state_store.read(|state| {
             let one = (!wanted.is_empty()).then(|| find(state, wanted)).transpose()?;
             let meant = |(id, _): &(&NodeId, &Node)| one.is_none_or(|one| **id == one);
             let nodes = state.nodes.iter().filter(meant);

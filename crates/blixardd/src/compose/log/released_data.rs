@@ -40,13 +40,13 @@ fn vm(name: &str) -> VmId {
 }
 
 /// Opens the checkpoint and the log of a cluster's only voter, and applies the whole log.
-async fn replay(data_dir: &Path, node: NodeId) -> Arc<Replica> {
-    let replica = Arc::new(Replica::default());
-    let raft = RaftNode::open(RaftOptions::new(node, data_dir), replica.clone()).await.unwrap();
+async fn replay(data_dir: &Path, node: NodeId) -> Arc<StateStore> {
+    let state_store = Arc::new(StateStore::default());
+    let raft = RaftNode::open(RaftOptions::new(node, data_dir), state_store.clone()).await.unwrap();
     lead(&raft).await.unwrap();
     assert!(is_alone(&raft, node));
     raft.shutdown().await;
-    replica
+    state_store
 }
 
 /// Formats an error together with all of its causes.
@@ -77,13 +77,13 @@ async fn released_log_and_checkpoint_restore_same_state() {
     let member = NodeFile::read(data_dir.path()).unwrap().unwrap();
     assert_eq!((member.node, member.cluster.to_string().as_str()), (SERVER, CLUSTER));
 
-    let replica = replay(data_dir.path(), SERVER).await;
-    let state = replica.read(ClusterState::clone);
+    let state_store = replay(data_dir.path(), SERVER).await;
+    let state = state_store.read(ClusterState::clone);
     assert_eq!(state.nodes.keys().collect::<Vec<_>>(), [&SERVER, &NodeId(3)]);
     assert_eq!(state.vms.keys().collect::<Vec<_>>(), [&vm("db"), &vm("idle"), &vm("web")]);
     assert_eq!(state.vms[&vm("web")].generations.len(), 3);
     assert_eq!(state.vms[&vm("idle")].desired, Desired::Stopped);
-    assert_eq!(replica.digest_now().1, format!("sha256:{DIGEST}").parse().unwrap());
+    assert_eq!(state_store.digest_now().1, format!("sha256:{DIGEST}").parse().unwrap());
 }
 
 #[tokio::test]
@@ -115,7 +115,7 @@ async fn newer_log_is_reported_as_newer_and_left_unchanged() {
             fs::write(checkpoint.unwrap().path(), "a future format").unwrap();
         }
         let opened =
-            RaftNode::open(RaftOptions::new(SERVER, data_dir.path()), Arc::new(Replica::default())).await;
+            RaftNode::open(RaftOptions::new(SERVER, data_dir.path()), Arc::new(StateStore::default())).await;
         let error = explain(opened.err().unwrap(), SERVER, data_dir.path());
         let text = report(&error);
         assert!(text.contains("newer version of Blixard") && text.contains("format version 200"), "{text}");

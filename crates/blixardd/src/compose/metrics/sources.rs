@@ -11,7 +11,7 @@ use blixard_server::{CallObserver, DownNodes, Keyring, Server};
 use tokio::time::timeout;
 use tonic::Code;
 
-use crate::backup::LastBackup;
+use crate::cluster_backup::LastBackup;
 
 /// How long a scrape waits for a quorum. It covers an election.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -43,7 +43,7 @@ impl Source for ServerSource {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         let (server, file) = (&self.server, self.last_backup.clone());
         Box::pin(async move {
-            let identity = server.replica.read(|state| state.identity);
+            let identity = server.state_store.read(|state| state.identity);
             let (read, storage, last_backup) = tokio::join!(
                 timeout(QUORUM_TIMEOUT, server.consensus.linearize_by_lease()),
                 server.membership.storage(),
@@ -60,9 +60,9 @@ pub(super) struct ClusterSource(pub(super) Server, pub(super) DownNodes);
 impl Source for ClusterSource {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         Box::pin(async {
-            let (down, replica) = (self.1.find(&self.0).await, Arc::clone(&self.0.replica));
+            let (down, state_store) = (self.1.find(&self.0).await, Arc::clone(&self.0.state_store));
             let replication = self.0.membership.progress().unwrap_or_default();
-            blocking(move || replica.read(|state| cluster::samples(state, &down, &replication))).await
+            blocking(move || state_store.read(|state| cluster::samples(state, &down, &replication))).await
         })
     }
 }

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use blixard_core::model::{ClusterState, PeerStatus, Role};
 use blixard_pki::{PeerGate, PeerIdentity, PeerRefusal};
-use blixard_server::{CallingNode, Replica};
+use blixard_server::{CallingNode, StateStore};
 use tonic::{Request, Status};
 
 use super::listener::CertifiedServer;
 
 #[derive(Debug)]
-pub(crate) struct StateGate(pub(crate) Arc<Replica>);
+pub(crate) struct StateGate(pub(crate) Arc<StateStore>);
 
 impl PeerGate for StateGate {
     fn admits(&self, peer: &PeerIdentity) -> Result<(), PeerRefusal> {
@@ -30,7 +30,7 @@ impl PeerGate for StateGate {
 /// state yet, the role in its certificate is used, because a new or lagging server may not know the servers that bring
 /// it up to date.
 pub(crate) fn servers_only(
-    replica: Arc<Replica>,
+    state_store: Arc<StateStore>,
 ) -> impl Fn(Request<()>) -> Result<Request<()>, Status> + Clone + Send + Sync + 'static {
     move |request| {
         let caller = request.extensions().get::<CallingNode>().copied();
@@ -39,7 +39,7 @@ pub(crate) fn servers_only(
         let certified = request.extensions().get().is_some_and(|&CertifiedServer(server)| server);
         let known =
             |state: &ClusterState| state.nodes.get(&caller).map(|node| node.roles.contains(&Role::Server));
-        let server = replica.read(known).unwrap_or(certified);
+        let server = state_store.read(known).unwrap_or(certified);
         if server {
             Ok(request)
         } else {
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn certificate_decides_role_of_unknown_node() {
-        let gate = servers_only(Arc::new(Replica::default()));
+        let gate = servers_only(Arc::new(StateStore::default()));
         for (certified, refused) in [
             (Some(true), None),
             (Some(false), Some(Code::PermissionDenied)),

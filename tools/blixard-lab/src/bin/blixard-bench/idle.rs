@@ -21,7 +21,7 @@ use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_raft::{Place, RaftNode, RaftOptions};
 use blixard_server::roots::BuildsInFlight;
 use blixard_server::{
-    CallingNode, ConsoleAccess, Disk, Keyring, LeaseManagerHandle, PeerChannels, Replica, Server, leader,
+    CallingNode, ConsoleAccess, Disk, Keyring, LeaseManagerHandle, PeerChannels, Server, StateStore, leader,
     services,
 };
 use blixard_types::{ClosureRef, ClusterId, DeploymentId, NodeId, Sha256Hash, Spec, StorePath};
@@ -106,16 +106,16 @@ pub(crate) async fn lead<T>(
     work: impl AsyncFnOnce(&Server) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let listener = TcpListener::bind(cluster.listen).await.context("cannot listen for hosts")?;
-    let replica = Arc::new(Replica::default());
+    let state_store = Arc::new(StateStore::default());
     let mut options = RaftOptions::new(HERE, &cluster.dir);
     options.place = Place::OwnThread;
-    let node = RaftNode::open(options, replica.clone()).await?;
+    let node = RaftNode::open(options, state_store.clone()).await?;
     node.initialize_single().await?;
     while !node.raft_status().leads() {
         tokio::time::sleep(PAUSE).await;
     }
     let (lease_manager, lease_requests) = LeaseManagerHandle::new();
-    let server = server(&node, replica, lease_manager, &cluster.dir)?;
+    let server = server(&node, state_store, lease_manager, &cluster.dir)?;
     prepare(&server, cluster.hosts).await?;
     let made = services(&server, BuildsInFlight::default(), Arc::new(Outside));
     let host = tonic::service::interceptor::InterceptedService::new(made.host, named);
@@ -146,7 +146,7 @@ fn named(mut request: Request<()>) -> Result<Request<()>, Status> {
 
 fn server(
     node: &RaftNode,
-    replica: Arc<Replica>,
+    state_store: Arc<StateStore>,
     leases: LeaseManagerHandle,
     dir: &Path,
 ) -> anyhow::Result<Server> {
@@ -156,7 +156,7 @@ fn server(
         audit: blixard_server::AuditLog::disabled(),
         node: HERE,
         version: "bench",
-        replica,
+        state_store,
         consensus: log.clone(),
         log: log.clone(),
         membership: log,
@@ -249,7 +249,7 @@ async fn measure_idle(server: &Server, seconds: u32) -> anyhow::Result<(f64, u64
 }
 
 pub(crate) async fn until(server: &Server, holds: impl Fn(&ClusterState) -> bool) {
-    while !server.replica.read(&holds) {
+    while !server.state_store.read(&holds) {
         tokio::time::sleep(PAUSE).await;
     }
 }

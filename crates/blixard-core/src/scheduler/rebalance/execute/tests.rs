@@ -155,7 +155,7 @@ fn move_after_drain_or_rebalance_is_rejected() {
     cluster.ok(eligibility(Eligibility::Draining { max_parallel: 1, deadline: None }));
     cluster.ok(eligibility(Eligibility::Open));
     assert_eq!(cluster.apply(moved("a", 1)), Err(not_leaving));
-    assert!(cluster.vm("a").wanted_there());
+    assert!(cluster.vm("a").should_keep_placement());
 }
 
 #[test]

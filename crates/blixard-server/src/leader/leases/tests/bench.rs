@@ -24,7 +24,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::*;
-use crate::{Disk, Keyring, PeerChannels, Replica};
+use crate::{Disk, Keyring, PeerChannels, StateStore};
 
 /// The server that runs the lease manager.
 pub(crate) const HERE: NodeId = NodeId(1);
@@ -61,8 +61,8 @@ impl Bench {
 
     /// Like `leading`, before the first round has ended.
     pub(crate) fn elected(timings: Option<LeaseTimings>) -> Self {
-        let replica = Arc::new(Replica::default());
-        let (log, elsewhere) = (Log::new(&replica), Log::new(&Arc::new(Replica::default())));
+        let state_store = Arc::new(StateStore::default());
+        let (log, elsewhere) = (Log::new(&state_store), Log::new(&Arc::new(StateStore::default())));
         log.append(Command::InitCluster {
             cluster: ClusterId([1; 16]),
             machine_version: SUPPORTED_VERSIONS.newest,
@@ -81,7 +81,7 @@ impl Bench {
             audit: crate::AuditLog::disabled(),
             node: HERE,
             version: "test",
-            replica,
+            state_store,
             consensus: elsewhere.clone(),
             log: log.clone(),
             membership: members.clone(),
@@ -103,7 +103,7 @@ impl Bench {
     pub(crate) fn deployed_on(&self, host: u64) -> VmId {
         let vm = self.deployed("web", 64);
         self.log.append(Command::Place { vm: vm.clone(), node: NodeId(host), epoch: Epoch(1) });
-        let placed = self.server.replica.read(|state| state.vms[&vm].run.host());
+        let placed = self.server.state_store.read(|state| state.vms[&vm].run.host());
         assert_eq!(placed, Some(NodeId(host)));
         vm
     }
@@ -245,7 +245,7 @@ pub(crate) enum ProposalResult {
 
 /// A single-server log that initially leads term 1.
 pub(crate) struct Log {
-    replica: Arc<Replica>,
+    state_store: Arc<StateStore>,
     inner: Mutex<Inner>,
 }
 
@@ -261,7 +261,7 @@ struct Inner {
 }
 
 impl Log {
-    fn new(replica: &Arc<Replica>) -> Arc<Self> {
+    fn new(state_store: &Arc<StateStore>) -> Arc<Self> {
         let voters = vec![NodeId(1), NodeId(7)];
         let raft_status =
             RaftStatus { node: HERE, term: 1, leader: Some(HERE), voters, ..RaftStatus::default() };
@@ -274,7 +274,7 @@ impl Log {
             results: VecDeque::new(),
             proposed: Vec::new(),
         };
-        Arc::new(Self { replica: Arc::clone(replica), inner: Mutex::new(inner) })
+        Arc::new(Self { state_store: Arc::clone(state_store), inner: Mutex::new(inner) })
     }
 
     fn inner<T>(&self, with: impl FnOnce(&mut Inner) -> T) -> T {
@@ -293,7 +293,7 @@ impl Log {
             inner.index += 1;
             LogPosition { term: inner.raft_status.term, index: inner.index }
         });
-        Applied { outcome: self.replica.apply(position, bytes).unwrap(), position }
+        Applied { outcome: self.state_store.apply(position, bytes).unwrap(), position }
     }
 
     /// Sets the leader and the term.

@@ -4,7 +4,7 @@ use blixard_core::model::RunResult;
 use blixard_pki::KeyFiles;
 
 use super::*;
-use crate::backup::LastBackup;
+use crate::cluster_backup::LastBackup;
 
 const SERVER_DIR: &str = "release-2/server";
 
@@ -31,10 +31,10 @@ fn assert_has_every_feature(state: &ClusterState) {
 #[tokio::test]
 async fn log_restores_same_state() {
     let data_dir = copy_of(SERVER_DIR);
-    let replica = replay(data_dir.path(), FIRST_NODE).await;
-    replica.read(assert_has_every_feature);
+    let state_store = replay(data_dir.path(), FIRST_NODE).await;
+    state_store.read(assert_has_every_feature);
     let digest = fs::read_to_string(data_dir.path().join("digest")).unwrap();
-    assert_eq!(replica.digest_now().1, digest.trim().parse().unwrap());
+    assert_eq!(state_store.digest_now().1, digest.trim().parse().unwrap());
 }
 
 #[tokio::test]

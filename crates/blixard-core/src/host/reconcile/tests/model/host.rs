@@ -79,7 +79,7 @@ impl Host {
         let (Some(held), Some(view)) = (&self.held, &self.view) else { return Vec::new() };
         let plan = super::super::plan(held, view, &self.memory, BootMillis(now));
         let busy = |memory: &VmMemory| memory.work == Work::Busy;
-        self.memory.retain(|vm, memory| memory.is_busy() || view.contains_key(vm) || held.speaks_of(vm));
+        self.memory.retain(|vm, memory| memory.is_busy() || view.contains_key(vm) || held.concerns(vm));
         let mut reports = Vec::new();
         for vm in plan.obsolete {
             self.preparing.remove(&vm);

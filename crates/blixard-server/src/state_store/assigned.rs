@@ -99,7 +99,7 @@ mod tests {
         StorePath,
     };
 
-    use super::super::{CHECKPOINT_VERSION, CheckpointFile, Replica};
+    use super::super::{CHECKPOINT_VERSION, CheckpointFile, StateStore};
     use super::*;
 
     const HOST: NodeId = NodeId(1);
@@ -236,11 +236,11 @@ mod tests {
         let mut state = cluster(&assigned);
         apply(&mut state, &assigned, place());
         let file = CheckpointFile { version: CHECKPOINT_VERSION, state };
-        let replica = Replica::default();
-        let news = replica.assignment_changes(HOST);
-        replica.restore(&serde_json::to_vec(&file).unwrap()).unwrap();
+        let state_store = StateStore::default();
+        let news = state_store.assignment_changes(HOST);
+        state_store.restore(&serde_json::to_vec(&file).unwrap()).unwrap();
         assert!(news.has_changed().unwrap());
-        let set = replica.read(|state| replica.assignments(state, HOST));
+        let set = state_store.read(|state| state_store.assignments(state, HOST));
         assert_eq!(set.assignments.len(), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! This node's replica of the cluster state.
+//! This server's copy of the cluster state.
 //!
 //! Holds the state in memory, decodes and applies committed log entries, encodes checkpoints, and notifies readers of
 //! changes.
@@ -28,7 +28,7 @@ use digest::{DIGEST_CHECK_INTERVAL, Digests};
 const CHECKPOINT_VERSION: u32 = 1;
 
 #[derive(Debug)]
-pub struct Replica {
+pub struct StateStore {
     state: RwLock<ClusterState>,
     changes: ChangeNotifier,
     digests: Arc<Digests>,
@@ -76,13 +76,13 @@ struct StateHead {
     machine_version: StateMachineVersion,
 }
 
-impl Default for Replica {
+impl Default for StateStore {
     fn default() -> Self {
         Self::with_digest_interval(DIGEST_CHECK_INTERVAL)
     }
 }
 
-impl Replica {
+impl StateStore {
     /// Creates an empty copy of the cluster state that hashes itself every `entries` log entries, to detect divergence.
     #[must_use]
     pub fn with_digest_interval(entries: u64) -> Self {
@@ -113,7 +113,7 @@ impl Replica {
         look(&self.state.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The VMs that are assigned to a host. `state` must be this replica's state, borrowed from `read`.
+    /// The VMs that are assigned to a host. `state` must be this store's state, borrowed from `read`.
     pub(crate) fn assignments(&self, state: &ClusterState, host: NodeId) -> Arc<AssignmentSet> {
         self.assigned.of(state, host)
     }
@@ -130,7 +130,7 @@ impl Replica {
     }
 }
 
-impl ReplicatedMachine for Replica {
+impl ReplicatedMachine for StateStore {
     fn apply(&self, position: LogPosition, command: &[u8]) -> Result<Vec<u8>, ApplyHalt> {
         let halt = |reason: String| ApplyHalt { position, reason };
         let envelope = decode_envelope(command).map_err(|error| {

@@ -8,7 +8,7 @@ use blixard_pki::{Authority, ClusterKey};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::backup_service_server::BackupService;
 use blixard_proto::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
-use blixard_server::{Replica, Server, is_root_or_declared_admin};
+use blixard_server::{Server, StateStore, is_root_or_declared_admin};
 use blixard_types::chain;
 use tonic::{Extensions, Request, Response, Status};
 
@@ -37,17 +37,17 @@ impl BackupService for BackupApi {
             let status = Status::unavailable(format!("cannot create a consistent backup: {error}"));
             with_hint(status, "check the servers with `blixard cluster status`")
         })?;
-        let (replica, authority, created) =
-            (Arc::clone(&server.replica), server.keyring.authority(), server.clock.wall());
+        let (state_store, authority, created) =
+            (Arc::clone(&server.state_store), server.keyring.authority(), server.clock.wall());
         let recipients = request.into_inner().recipients;
         let mut keys = Vec::new();
-        for fingerprint in server.replica.read(|state| state.secrets.keys_in_use()) {
+        for fingerprint in server.state_store.read(|state| state.secrets.keys_in_use()) {
             keys.push(ClusterKey::clone(&*server.key(fingerprint).await?));
         }
         let last_backup = self.last_backup.clone();
         let work = move || {
-            create(&replica, authority.as_deref(), &keys, created, &recipients)
-                .inspect(|_| last_backup.record(replica.read(|state| state.identity), created))
+            create(&state_store, authority.as_deref(), &keys, created, &recipients)
+                .inspect(|_| last_backup.record(state_store.read(|state| state.identity), created))
         };
         let (summary, file) = tokio::task::spawn_blocking(work).await.map_err(|error| internal(&error))??;
         tracing::info!(revision = summary.revision, "created a backup");
@@ -72,16 +72,16 @@ pub(super) fn check_root(extensions: &Extensions) -> Result<(), Status> {
 
 /// Encodes this server's current cluster state as a backup file, and encrypts it if recipients are given.
 pub(super) fn create(
-    replica: &Replica,
+    state_store: &StateStore,
     authority: Option<&Authority>,
     keys: &[ClusterKey],
     created: blixard_core::time::UnixMillis,
     recipients: &[String],
 ) -> Result<(BackupSummary, Vec<u8>), Status> {
-    let state = replica.checkpoint()();
+    let state = state_store.checkpoint()();
     // The live cluster state may have changed since the checkpoint was taken, so inspect a copy restored from the
     // checkpoint. This also proves that the checkpoint can be restored.
-    let copy = Replica::default();
+    let copy = StateStore::default();
     copy.restore(&state).map_err(|error| internal(&error))?;
     if copy.read(|state| state.registry.rotation.as_ref().is_some_and(|rotation| rotation.switching)) {
         let status = Status::failed_precondition("cannot create a backup during a rotation of the CA");

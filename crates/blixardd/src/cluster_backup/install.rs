@@ -13,7 +13,7 @@ use blixard_core::ports::consensus::ReplicatedMachine as _;
 use blixard_core::time::UnixMillis;
 use blixard_pki::{Authority, ClusterKey, KeyFiles, NodeKey, Subject};
 use blixard_raft::{RaftNode, RaftOptions};
-use blixard_server::Replica;
+use blixard_server::StateStore;
 use blixard_types::NodeId;
 
 use super::restore::Cause;
@@ -33,7 +33,7 @@ pub(super) struct Keys {
 
 pub(super) fn install(
     data_dir: &Path,
-    replica: &Replica,
+    state_store: &StateStore,
     node: NodeId,
     keys: &Keys,
     now: UnixMillis,
@@ -43,7 +43,7 @@ pub(super) fn install(
         fs::remove_dir_all(&staging)?;
     }
     prepare_data_dir(&staging)?;
-    stage(&staging, replica, node, keys, now)?;
+    stage(&staging, state_store, node, keys, now)?;
     write_log_marker(data_dir)?;
     if CLUSTER_FILES.iter().any(|name| data_dir.join(name).exists()) {
         let aside = data_dir.join(format!("before-restore-{}", now.0));
@@ -54,11 +54,17 @@ pub(super) fn install(
     Ok(fs::remove_dir(staging)?)
 }
 
-fn stage(staging: &Path, replica: &Replica, node: NodeId, keys: &Keys, now: UnixMillis) -> Result<(), Cause> {
+fn stage(
+    staging: &Path,
+    state_store: &StateStore,
+    node: NodeId,
+    keys: &Keys,
+    now: UnixMillis,
+) -> Result<(), Cause> {
     let (identity, applied, serial) =
-        replica.read(|state| (state.identity, state.applied, state.registry.highest_serial));
+        state_store.read(|state| (state.identity, state.applied, state.registry.highest_serial));
     let cluster = identity.ok_or(CannotRecover::NoCluster)?.cluster;
-    RaftNode::create_from_state(&RaftOptions::new(node, staging), applied, &replica.checkpoint()())?;
+    RaftNode::create_from_state(&RaftOptions::new(node, staging), applied, &state_store.checkpoint()())?;
     // Write `node.json`, which makes the daemon ignore a join token in its configuration.
     NodeFile { version: NodeFile::VERSION, node, cluster, servers: Vec::new() }.write(staging)?;
     let files = KeyFiles::below(staging);

@@ -240,17 +240,17 @@ fn by(principal: Principal, log: Vec<Command>) -> Vec<(Option<Principal>, Comman
 }
 
 fn made_by(log: Vec<(Option<Principal>, Command)>) -> String {
-    let (replica, mut lines) = (Replica::default(), String::new());
+    let (state_store, mut lines) = (StateStore::default(), String::new());
     for (index, (by, command)) in (1_u8..).zip(log) {
         let (request, at) = (RequestId([index; 16]), UnixMillis(index.into()));
         let entry = encode_envelope(&Envelope { request, at, by, command }).unwrap();
-        let outcome = replica.apply(position(index.into()), &entry).unwrap();
+        let outcome = state_store.apply(position(index.into()), &entry).unwrap();
         let outcome = match decode_outcome(&outcome).unwrap() {
             Ok(outcome) => format!("{outcome:?}"),
             Err(refused) => format!("{refused:?}"),
         };
         let outcome = outcome.split(' ').next().unwrap_or_default();
-        let digest = replica.digest_now().1.to_string();
+        let digest = state_store.digest_now().1.to_string();
         writeln!(lines, "{index} {} {outcome}", &digest[7..19]).unwrap();
     }
     lines

@@ -7,8 +7,8 @@ use super::*;
 
 const EVERY: u64 = 4;
 
-fn supporting(oldest: u32, newest: u32) -> Replica {
-    Replica::supporting(
+fn supporting(oldest: u32, newest: u32) -> StateStore {
+    StateStore::supporting(
         SupportedVersions { oldest: StateMachineVersion(oldest), newest: StateMachineVersion(newest) },
         EVERY,
     )
@@ -43,8 +43,8 @@ fn log(founded: u32, newest: u32) -> Vec<Vec<u8>> {
     (1..).zip(commands).map(|(index, command)| encode(index, command)).collect()
 }
 
-fn apply_all(replica: &Replica, log: &[Vec<u8>]) -> Result<(), ApplyHalt> {
-    (1..).zip(log).try_for_each(|(index, entry)| replica.apply(position(index), entry).map(drop))
+fn apply_all(state_store: &StateStore, log: &[Vec<u8>]) -> Result<(), ApplyHalt> {
+    (1..).zip(log).try_for_each(|(index, entry)| state_store.apply(position(index), entry).map(drop))
 }
 
 /// A digest check from a leader with a different state.
@@ -59,27 +59,27 @@ fn other(machine_version: u32) -> Vec<u8> {
 
 #[test]
 fn unversioned_log_ignores_digest_mismatch() {
-    let replica = supporting(1, 2);
-    apply_all(&replica, &log(0, 0)).unwrap();
-    assert_eq!(replica.digests().borrow().unwrap().machine_version, StateMachineVersion::UNNUMBERED);
-    replica.apply(position(6), &other(0)).unwrap();
+    let state_store = supporting(1, 2);
+    apply_all(&state_store, &log(0, 0)).unwrap();
+    assert_eq!(state_store.digests().borrow().unwrap().machine_version, StateMachineVersion::UNNUMBERED);
+    state_store.apply(position(6), &other(0)).unwrap();
 }
 
 #[test]
 fn digest_mismatch_in_supported_version_halts_server() {
     for machine_version in [1, 2] {
-        let replica = supporting(1, 2);
-        apply_all(&replica, &log(1, machine_version)).unwrap();
-        let own = replica.digests().borrow().unwrap();
+        let state_store = supporting(1, 2);
+        apply_all(&state_store, &log(1, machine_version)).unwrap();
+        let own = state_store.digests().borrow().unwrap();
         assert_eq!(own.machine_version, StateMachineVersion(machine_version));
-        replica.apply(position(6), &check_digests(own)).unwrap();
-        let halt = replica.apply(position(7), &other(machine_version)).unwrap_err();
+        state_store.apply(position(6), &check_digests(own)).unwrap();
+        let halt = state_store.apply(position(7), &other(machine_version)).unwrap_err();
         assert!(halt.reason.contains("at revision 4"), "{halt}");
     }
     // A server that is still unversioned while the leader is not has diverged.
-    let replica = supporting(1, 2);
-    apply_all(&replica, &log(0, 0)).unwrap();
-    assert!(replica.apply(position(6), &other(1)).is_err());
+    let state_store = supporting(1, 2);
+    apply_all(&state_store, &log(0, 0)).unwrap();
+    assert!(state_store.apply(position(6), &other(1)).is_err());
 }
 
 #[test]

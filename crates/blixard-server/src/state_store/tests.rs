@@ -22,21 +22,21 @@ fn init() -> Vec<u8> {
 
 #[test]
 fn readers_are_notified_and_see_change() {
-    let replica = Replica::default();
-    let mut changes = replica.changes();
-    let outcome = replica.apply(position(3), &init()).unwrap();
+    let state_store = StateStore::default();
+    let mut changes = state_store.changes();
+    let outcome = state_store.apply(position(3), &init()).unwrap();
     assert!(decode_outcome(&outcome).unwrap().is_ok());
     assert_eq!(changes.changed().now_or_never(), Some(Ok(())));
-    assert_eq!(replica.read(|state| state.applied.revision()), Revision(3));
-    assert_eq!(replica.read(|state| state.identity.unwrap().cluster), ClusterId([7; 16]));
+    assert_eq!(state_store.read(|state| state.applied.revision()), Revision(3));
+    assert_eq!(state_store.read(|state| state.identity.unwrap().cluster), ClusterId([7; 16]));
 }
 
 #[test]
 fn checkpoint_restores_state_as_of_its_creation() {
-    let replica = Replica::default();
-    replica.apply(position(3), &init()).unwrap();
-    let checkpoint = replica.checkpoint();
-    let before = replica.read(ClusterState::clone);
+    let state_store = StateStore::default();
+    state_store.apply(position(3), &init()).unwrap();
+    let checkpoint = state_store.checkpoint();
+    let before = state_store.read(ClusterState::clone);
     let again = Envelope {
         request: RequestId([2; 16]),
         at: UnixMillis(6),
@@ -48,41 +48,42 @@ fn checkpoint_restores_state_as_of_its_creation() {
             base_revision: None,
         },
     };
-    replica.apply(position(4), &encode_envelope(&again).unwrap()).unwrap();
+    state_store.apply(position(4), &encode_envelope(&again).unwrap()).unwrap();
 
-    let restored = Replica::default();
+    let restored = StateStore::default();
     restored.restore(&checkpoint()).unwrap();
     assert_eq!(restored.read(ClusterState::clone), before);
-    assert_ne!(replica.read(ClusterState::clone), before);
+    assert_ne!(state_store.read(ClusterState::clone), before);
 }
 
 #[test]
 fn unknown_command_halts_without_changing_state() {
-    let replica = Replica::default();
+    let state_store = StateStore::default();
     let mut newer = init();
     newer[1] = 99; // The version is the first field: its tag, then its value.
     for bytes in [newer.as_slice(), b"garbage", b""] {
-        let halt = replica.apply(position(3), bytes).unwrap_err();
+        let halt = state_store.apply(position(3), bytes).unwrap_err();
         assert_eq!(halt.position, position(3));
     }
-    assert_eq!(replica.read(ClusterState::clone), ClusterState::default());
+    assert_eq!(state_store.read(ClusterState::clone), ClusterState::default());
 }
 
 #[test]
 fn unreadable_checkpoint_leaves_state_unchanged() {
-    let replica = Replica::default();
-    replica.apply(position(3), &init()).unwrap();
-    let before = replica.read(ClusterState::clone);
-    let newer = String::from_utf8(replica.checkpoint()()).unwrap().replace("\"version\":1", "\"version\":2");
+    let state_store = StateStore::default();
+    state_store.apply(position(3), &init()).unwrap();
+    let before = state_store.read(ClusterState::clone);
+    let newer =
+        String::from_utf8(state_store.checkpoint()()).unwrap().replace("\"version\":1", "\"version\":2");
     for bytes in [newer.as_bytes(), b"{}", b""] {
-        assert!(replica.restore(bytes).is_err());
+        assert!(state_store.restore(bytes).is_err());
     }
-    assert_eq!(replica.read(ClusterState::clone), before);
+    assert_eq!(state_store.read(ClusterState::clone), before);
 }
 
 #[test]
 fn newer_checkpoint_format_is_reported_as_newer() {
-    let error = Replica::default().restore(br#"{"version":2,"tables":[]}"#).unwrap_err();
+    let error = StateStore::default().restore(br#"{"version":2,"tables":[]}"#).unwrap_err();
     assert!(
         error.reason.contains("format version 2, but this program reads version 1; a newer version"),
         "{error}"
@@ -90,7 +91,7 @@ fn newer_checkpoint_format_is_reported_as_newer() {
 }
 
 /// Applies commands that each change the digest. The one at index 4 names the VM `fourth`.
-fn apply_sample_log(replica: &Replica, fourth: &str) {
+fn apply_sample_log(state_store: &StateStore, fourth: &str) {
     let command = |index: u64, vm: &str| {
         let mut request = [0; 16];
         request[15] = u8::try_from(index).unwrap();
@@ -103,10 +104,10 @@ fn apply_sample_log(replica: &Replica, fourth: &str) {
         encode_envelope(&Envelope { request: RequestId(request), at: UnixMillis(index), by: None, command })
             .unwrap()
     };
-    replica.apply(position(1), &init()).unwrap();
+    state_store.apply(position(1), &init()).unwrap();
     for index in 2..=5 {
         let vm = if index == 4 { fourth } else { "web" };
-        replica.apply(position(index), &command(index, vm)).unwrap();
+        state_store.apply(position(index), &command(index, vm)).unwrap();
     }
 }
 
@@ -119,9 +120,9 @@ fn check_digests(said: StateDigest) -> Vec<u8> {
 #[test]
 fn diverged_server_halts_at_digest_check() {
     let [leader, same, other] = ["web", "web", "db"].map(|fourth| {
-        let replica = Replica::with_digest_interval(4);
-        apply_sample_log(&replica, fourth);
-        replica
+        let state_store = StateStore::with_digest_interval(4);
+        apply_sample_log(&state_store, fourth);
+        state_store
     });
     let said = leader.digests().borrow().unwrap();
     assert_eq!((said.revision, said.machine_version), (Revision(4), SUPPORTED_VERSIONS.newest));
@@ -129,14 +130,14 @@ fn diverged_server_halts_at_digest_check() {
     let halt = other.apply(position(6), &check_digests(said)).unwrap_err();
     assert!(halt.reason.contains("at revision 4"), "{halt}");
     // A server without a digest for that entry, as after a restart, has nothing to compare.
-    Replica::default().apply(position(6), &check_digests(said)).unwrap();
+    StateStore::default().apply(position(6), &check_digests(said)).unwrap();
 }
 
 #[test]
 fn digest_survives_checkpoint_restore() {
-    let replica = Replica::default();
-    apply_sample_log(&replica, "web");
-    let restored = Replica::default();
-    restored.restore(&replica.checkpoint()()).unwrap();
-    assert_eq!(restored.digest_now(), replica.digest_now());
+    let state_store = StateStore::default();
+    apply_sample_log(&state_store, "web");
+    let restored = StateStore::default();
+    restored.restore(&state_store.checkpoint()()).unwrap();
+    assert_eq!(restored.digest_now(), state_store.digest_now());
 }

@@ -19,7 +19,7 @@ use blixard_core::time::UnixMillis;
 use blixard_pki::{Authority, ClusterKey, Root};
 use blixard_proto::encode_envelope;
 use blixard_raft::{ForceSingleVoterError, RaftNode, RaftOptions};
-use blixard_server::Replica;
+use blixard_server::StateStore;
 use blixard_types::{LogPosition, NodeId, NodeName, RequestId, chain};
 
 use super::encryption::decrypt;
@@ -89,13 +89,13 @@ pub(crate) fn restore(
     no_leftovers: impl FnOnce() -> Result<(), Cause>,
 ) -> Result<Recovery, RestoreError> {
     let unusable = |cause| RestoreError::File(options.file.to_owned(), cause);
-    let Loaded { replica, keys, created } = load(options).map_err(unusable)?;
+    let Loaded { state_store, keys, created } = load(options).map_err(unusable)?;
     let name = node_name(config.node.name.clone())?;
     if name.is_number() {
         return Err(IdentityError::Number(name).into());
     }
     check_machine(config)?;
-    let known = replica.read(|state| state.node_by_name(&name).map(|(id, node)| (id, node.departure)));
+    let known = state_store.read(|state| state.node_by_name(&name).map(|(id, node)| (id, node.departure)));
     let node = match known {
         Some((_, Departure::Requested)) => return Err(RestoreError::Leaving(name)),
         Some(_) if options.confirm && !options.off.contains(&name) => {
@@ -104,13 +104,13 @@ pub(crate) fn restore(
         Some((node, _)) => node,
         None => {
             no_leftovers().map_err(RestoreError::Leftovers)?;
-            replica.read(|state| state.registry.highest_node.next())
+            state_store.read(|state| state.registry.highest_node.next())
         }
     };
-    let apply = |command| apply(&replica, command, options.now).map_err(RestoreError::Apply);
+    let apply = |command| apply(&state_store, command, options.now).map_err(RestoreError::Apply);
     apply(Command::RegisterNode { node, name: name.clone(), roles: config.node.roles.clone() })?;
     let others: Vec<_> = options.off.iter().filter(|off| **off != name).cloned().collect();
-    let mut recovery = replica.read(|state| {
+    let mut recovery = state_store.read(|state| {
         let recovery = recovery::plan(state, node, options.now)?.with_nodes_off(state, &others)?;
         let replaces = known.is_some();
         let source = recovery::BackupSource { age_ms: options.now.since(created), name, replaces };
@@ -126,7 +126,7 @@ pub(crate) fn restore(
     }
     if options.confirm {
         let data_dir = &config.storage.data_dir;
-        let installed = install(data_dir, &replica, node, &keys, options.now);
+        let installed = install(data_dir, &state_store, node, &keys, options.now);
         installed.map_err(|cause| RestoreError::Write(data_dir.clone(), cause))?;
     }
     Ok(recovery)
@@ -134,7 +134,7 @@ pub(crate) fn restore(
 
 /// The contents of a backup file that has been read and verified.
 struct Loaded {
-    replica: Replica,
+    state_store: StateStore,
     keys: Keys,
     created: UnixMillis,
 }
@@ -146,25 +146,26 @@ fn load(options: &RestoreOptions<'_>) -> Result<Loaded, Cause> {
         return Err(io::Error::other("the file is larger than the limit of 1 GiB").into());
     }
     let Backup { header, state } = Backup::decode(&decrypt(file, options.identity)?)?;
-    let replica = Replica::default();
-    replica.restore(&state)?;
+    let state_store = StateStore::default();
+    state_store.restore(&state)?;
     let authority = match header.authority {
         Some(StoredAuthority { certificate_der, key_pem }) => {
             Some(Authority::load(Root::new(certificate_der)?, &key_pem)?)
         }
         None => None,
     };
-    if authority.as_ref().map(|ca| ca.root().fingerprint()) != replica.read(|state| state.registry.authority)
+    if authority.as_ref().map(|ca| ca.root().fingerprint())
+        != state_store.read(|state| state.registry.authority)
     {
         return Err("the file's CA does not belong to its cluster".into());
     }
     let cluster = header.cluster_key.iter().chain(&header.other_keys).map(|key| ClusterKey::from_hex(key));
     let cluster = cluster.collect::<Result<Vec<_>, _>>()?;
     let fingerprints: BTreeSet<_> = cluster.iter().map(ClusterKey::fingerprint).collect();
-    if fingerprints != replica.read(|state| state.secrets.keys_in_use()) {
+    if fingerprints != state_store.read(|state| state.secrets.keys_in_use()) {
         return Err("the file's cluster key does not belong to its cluster".into());
     }
-    Ok(Loaded { replica, keys: Keys { authority, cluster }, created: header.created })
+    Ok(Loaded { state_store, keys: Keys { authority, cluster }, created: header.created })
 }
 
 /// Checks that this machine is a stopped server whose own cluster, if it has one, is empty.
@@ -177,7 +178,7 @@ fn check_machine(config: &Config) -> Result<(), RestoreError> {
         return Err(RestoreError::Running);
     }
     let node: NodeId = NodeFile::read(data_dir)?.map_or(FIRST_NODE, |member| member.node);
-    let own = Replica::default();
+    let own = StateStore::default();
     match RaftNode::force_single_voter(&RaftOptions::new(node, data_dir), &own, || None) {
         Ok(()) | Err(ForceSingleVoterError::NoLog(_) | ForceSingleVoterError::NoMember) => {}
         Err(ForceSingleVoterError::Open(blixard_raft::OpenError::InUse { .. })) => {
@@ -195,9 +196,9 @@ fn check_machine(config: &Config) -> Result<(), RestoreError> {
 }
 
 /// Applies a command to the restored cluster state as the next log entry, and fails if the command is rejected.
-pub(super) fn apply(replica: &Replica, command: Command, at: UnixMillis) -> Result<(), Cause> {
-    let last = replica.read(|state| state.applied);
+pub(super) fn apply(state_store: &StateStore, command: Command, at: UnixMillis) -> Result<(), Cause> {
+    let last = state_store.read(|state| state.applied);
     let entry = encode_envelope(&Envelope { request: RequestId(KernelEntropy.id()), at, by: None, command })?;
-    let outcome = replica.apply(LogPosition { index: last.index + 1, ..last }, &entry)?;
+    let outcome = state_store.apply(LogPosition { index: last.index + 1, ..last }, &entry)?;
     blixard_proto::decode_outcome(&outcome)?.map(drop).map_err(|rejection| chain(&rejection).into())
 }

@@ -67,7 +67,7 @@ impl Changes {
     /// Waits for a change of the cluster state that this subscriber has not seen yet.
     ///
     /// # Errors
-    /// Fails once the replica is dropped.
+    /// Fails once the store is dropped.
     pub async fn changed(&mut self) -> Result<(), NoMoreChanges> {
         poll_fn(|context| self.poll(context)).await
     }

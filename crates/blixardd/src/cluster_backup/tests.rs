@@ -12,7 +12,7 @@ use blixard_core::model::{ClusterState, PeerStatus, Role};
 use blixard_core::time::UnixMillis;
 use blixard_pki::{Authority, ClusterKey, KeyFiles};
 use blixard_raft::{RaftNode, RaftOptions};
-use blixard_server::{LocalUser, Replica};
+use blixard_server::{LocalUser, StateStore};
 use blixard_types::{CertificateSerial, ClusterId, NodeId, chain};
 
 use super::restore::apply;
@@ -24,9 +24,9 @@ const NOW: UnixMillis = UnixMillis(1_767_225_660_000);
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 
 /// A cluster of the servers n1, n2 and so on. A single node has no CA, as before `cluster init`.
-fn cluster(nodes: u64) -> (Replica, Option<Authority>) {
-    let replica = Replica::default();
-    let run = |command| apply(&replica, command, NOW).unwrap();
+fn cluster(nodes: u64) -> (StateStore, Option<Authority>) {
+    let state_store = StateStore::default();
+    let run = |command| apply(&state_store, command, NOW).unwrap();
     run(Command::InitCluster { cluster: CLUSTER, machine_version: SUPPORTED_VERSIONS.newest });
     let authority = (nodes > 1).then(|| Authority::create(CLUSTER, NOW).unwrap());
     if let Some(authority) = &authority {
@@ -41,12 +41,12 @@ fn cluster(nodes: u64) -> (Replica, Option<Authority>) {
             run(Command::Membership(MembershipCommand::CertifyNode { node, shown: None }));
         }
     }
-    (replica, authority)
+    (state_store, authority)
 }
 
 fn backup(nodes: u64, recipients: &[String]) -> Vec<u8> {
-    let (replica, authority) = cluster(nodes);
-    service::create(&replica, authority.as_ref(), &[], NOW, recipients).unwrap().1
+    let (state_store, authority) = cluster(nodes);
+    service::create(&state_store, authority.as_ref(), &[], NOW, recipients).unwrap().1
 }
 
 struct Machine {
@@ -95,13 +95,13 @@ impl Machine {
 
     /// Starts Raft on the data directory, and returns the node's ID and state once it leads.
     async fn start(&self) -> (NodeId, ClusterState) {
-        let (data_dir, replica) = (&self.config.storage.data_dir, Arc::new(Replica::default()));
+        let (data_dir, state_store) = (&self.config.storage.data_dir, Arc::new(StateStore::default()));
         let node = NodeFile::read(data_dir).unwrap().unwrap().node;
-        let raft = RaftNode::open(RaftOptions::new(node, data_dir), replica.clone()).await.unwrap();
+        let raft = RaftNode::open(RaftOptions::new(node, data_dir), state_store.clone()).await.unwrap();
         assert!(raft.is_only_voter().await.unwrap());
         raft.recovered().await.unwrap();
         raft.shutdown().await;
-        (node, replica.read(ClusterState::clone))
+        (node, state_store.read(ClusterState::clone))
     }
 }
 
@@ -202,18 +202,21 @@ fn invalid_recipient_is_not_quoted() {
 fn only_backup_with_cluster_key_has_format_2() {
     let version = |file: &[u8]| file[59];
     assert_eq!(version(&backup(1, &[])), 1);
-    let (replica, key) = (cluster(1).0, ClusterKey::generate().unwrap());
-    apply(&replica, Command::Secret(SecretCommand::AdoptKey { fingerprint: key.fingerprint() }), NOW)
+    let (state_store, key) = (cluster(1).0, ClusterKey::generate().unwrap());
+    apply(&state_store, Command::Secret(SecretCommand::AdoptKey { fingerprint: key.fingerprint() }), NOW)
         .unwrap();
-    assert_eq!(service::create(&replica, None, &[], NOW, &[]).unwrap_err().code(), tonic::Code::Unavailable);
-    let file = service::create(&replica, None, std::slice::from_ref(&key), NOW, &[]).unwrap().1;
+    assert_eq!(
+        service::create(&state_store, None, &[], NOW, &[]).unwrap_err().code(),
+        tonic::Code::Unavailable
+    );
+    let file = service::create(&state_store, None, std::slice::from_ref(&key), NOW, &[]).unwrap().1;
     assert_eq!(version(&file), 2);
     assert_eq!(format::Backup::decode(&file).unwrap().header.cluster_key, Some(key.to_hex()));
 }
 
 #[test]
 fn backup_during_a_rotation_restores_every_key_in_use() {
-    let (replica, keys) = (cluster(1).0, [(); 5].map(|()| ClusterKey::generate().unwrap()));
+    let (state_store, keys) = (cluster(1).0, [(); 5].map(|()| ClusterKey::generate().unwrap()));
     let [first, unused, earlier, current, api] = keys.each_ref().map(ClusterKey::fingerprint);
     for command in [
         SecretCommand::AdoptKey { fingerprint: first },
@@ -223,10 +226,10 @@ fn backup_during_a_rotation_restores_every_key_in_use() {
         SecretCommand::RotateKey { fingerprint: current },
         SecretCommand::RotateApiKey { fingerprint: api },
     ] {
-        apply(&replica, Command::Secret(command), NOW).unwrap();
+        apply(&state_store, Command::Secret(command), NOW).unwrap();
     }
     let (machine, file) =
-        (Machine::named("fresh"), service::create(&replica, None, &keys, NOW, &[]).unwrap().1);
+        (Machine::named("fresh"), service::create(&state_store, None, &keys, NOW, &[]).unwrap().1);
     assert_eq!(file[59], 3, "the format version");
     machine.restore(&file, &[], true).unwrap();
     let files = KeyFiles::below(&machine.config.storage.data_dir);
