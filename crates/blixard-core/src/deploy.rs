@@ -4,6 +4,7 @@ pub mod batches;
 pub mod cache_key;
 pub mod closure_diff;
 pub mod dry_run;
+pub mod features;
 pub mod history;
 pub mod microvm_nix;
 pub mod older_commit;

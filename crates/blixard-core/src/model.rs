@@ -11,6 +11,7 @@ mod evaluation;
 mod event;
 pub mod exit;
 mod failover;
+mod feature;
 mod fencing;
 mod flake_name;
 mod network;
@@ -57,6 +58,7 @@ pub use evaluation::{
 pub(crate) use event::Subject;
 pub use event::{Compacted, EVENTS_KEPT, Event, EventKind, EventLog};
 pub use failover::{LeaseExtension, Pause};
+pub use feature::Feature;
 pub use fencing::{Deadlines, Eligibility, Fence, Fencing, LeaderStamp, Presence, Quarantine};
 pub use flake_name::{FlakeCommit, FlakeIdentity, FlakeName, FlakeNameError, FlakeScope, NamedFlake};
 pub use network::{ClusterNetwork, NodeReport, PortConflict, REPORT_ENTRIES_MAX, Tunnel};

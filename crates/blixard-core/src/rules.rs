@@ -1,3 +1,4 @@
 //! The versioned rules.
 
 pub mod retention;
+pub mod upgrade;

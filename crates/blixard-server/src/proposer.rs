@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::model::Principal;
 use blixard_core::model::command::{COMMAND_MAX_BYTES, Command, Envelope, Outcome};
 use blixard_core::model::rejection::Rejection;
 use blixard_core::model::version::StateMachineVersion;
+use blixard_core::model::{Feature, Principal};
 use blixard_core::ports::consensus::{ProposeError, SharedConsensus};
 use blixard_core::ports::{Clock, Entropy};
+use blixard_core::rules::upgrade::NeedsUpgrade;
 use blixard_proto::{
     ConvertError, OutcomeError, UNCOMPRESSED_MAX_BYTES, compress_envelope, decode_outcome, encode_envelope,
 };
@@ -22,7 +23,7 @@ pub struct Proposer {
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
     by: Option<Principal>,
-    /// Provides the active state machine version. Without it, no entry is compressed.
+    /// Provides the active state machine version. Without it, no command is refused and none is compressed.
     state_store: Option<Arc<StateStore>>,
 }
 
@@ -32,6 +33,8 @@ pub enum ProposeFailure {
     /// The state machine rejected the command.
     #[error(transparent)]
     Rejected(#[from] Rejection),
+    #[error(transparent)]
+    Unsupported(#[from] NeedsUpgrade),
     /// The Raft log did not confirm that the command was committed.
     #[error(transparent)]
     Log(#[from] ProposeError),
@@ -50,7 +53,7 @@ pub(crate) fn encode(
     let mut bytes = encode_envelope(envelope)?;
     if bytes.len() > COMMAND_MAX_BYTES
         && matches!(envelope.command, Command::Deploy(_) | Command::CacheEvaluation(_))
-        && active_version() >= StateMachineVersion::V9
+        && active_version().has(Feature::CompressedEntries)
     {
         let too_large = ProposeError::TooLarge { size: bytes.len(), limit: UNCOMPRESSED_MAX_BYTES };
         bytes = compress_envelope(&bytes).ok_or(too_large)?;
@@ -65,7 +68,7 @@ impl ProposeFailure {
     /// Whether the command may have been, or may still be, committed.
     pub(crate) fn may_be_applied(&self) -> bool {
         match self {
-            Self::Rejected(_) | Self::Encode(_) => false,
+            Self::Rejected(_) | Self::Unsupported(_) | Self::Encode(_) => false,
             Self::Decode(_) => true,
             Self::Log(error) => {
                 !matches!(error, ProposeError::TooLarge { .. } | ProposeError::Refused { .. })
@@ -82,7 +85,7 @@ impl Proposer {
         Self { consensus, clock, entropy, by: None, state_store: None }
     }
 
-    /// Allows the compression of large entries once the replica's state machine version supports it.
+    /// Makes the proposer refuse commands, and compress large entries, according to the active state machine version.
     #[must_use]
     pub(crate) fn with_state_store(self, state_store: &Arc<StateStore>) -> Self {
         Self { state_store: Some(Arc::clone(state_store)), ..self }
@@ -109,6 +112,9 @@ impl Proposer {
 
     /// Proposes a command and waits until this server has applied it.
     pub async fn propose(&self, request: RequestId, command: Command) -> Result<Outcome, ProposeFailure> {
+        if let Some((feature, store)) = command.feature().zip(self.state_store.as_ref()) {
+            store.read(|state| state.require(feature))?;
+        }
         let envelope = Envelope { request, at: self.clock.wall(), by: self.by, command };
         let applied = self.consensus.propose(encode(&envelope, || self.active_version())?).await?;
         Ok(decode_outcome(&applied.outcome)??)
@@ -128,5 +134,36 @@ impl Proposer {
                 done => return done,
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_proto::hint::hint_of;
+    use blixard_types::ClusterId;
+
+    use super::*;
+    use crate::leader::leases::tests::bench::Bench;
+    use crate::status;
+
+    #[tokio::test(start_paused = true)]
+    async fn command_that_a_server_cannot_read_is_not_proposed() {
+        let bench = Bench::elected(None);
+        let machine_version = StateMachineVersion(1);
+        let init = Command::InitCluster { cluster: ClusterId([1; 16]), machine_version };
+        let (node, name) = (blixard_types::NodeId(1), "old".parse().unwrap());
+        let roles = [blixard_core::model::Role::Server].into();
+        bench.elsewhere.append(init);
+        bench.elsewhere.append(Command::RegisterNode { node, name, roles });
+        let proposer = bench.server.proposer().with_state_store(&bench.elsewhere.state_store);
+
+        let kill = Command::KillVm { vm: "web".parse().unwrap() };
+        let refused = status::propose(&proposer.propose(RequestId([1; 16]), kill).await.unwrap_err());
+        assert_eq!(
+            refused.message(),
+            "a forced stop needs state machine version 2, but the cluster uses version 1"
+        );
+        assert_eq!(hint_of(&refused).unwrap(), "upgrade blixardd on old");
+        assert_eq!(bench.elsewhere.commands(), []);
     }
 }

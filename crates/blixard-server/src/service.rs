@@ -17,7 +17,6 @@ mod placement;
 mod secret;
 mod store;
 pub(crate) mod task;
-pub(crate) mod version;
 mod vm;
 mod volume;
 

@@ -10,15 +10,17 @@ use std::fmt::Write as _;
 use blixard_core::model::rejection::{
     AccessRejection, MembershipRejection, NetworkRejection, Rejection, VolumeRejection,
 };
+use blixard_core::model::{ClusterState, Feature};
 use blixard_core::ports::consensus::{LinearizeError, ProposeError};
 use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, NixCommandError, Restriction, RootError,
 };
 use blixard_core::ports::sources::TakeError;
+use blixard_core::rules::upgrade::NeedsUpgrade;
 use blixard_proto::hint::with_hint;
 use blixard_proto::missing_input::with_missing_input;
 use blixard_proto::position::with_position;
-use blixard_types::chain;
+use blixard_types::{NodeName, chain};
 pub(crate) use list::listed;
 use tonic::Status;
 
@@ -250,6 +252,7 @@ fn volume(rejection: &VolumeRejection) -> Status {
 pub(crate) fn propose(failure: &ProposeFailure) -> Status {
     match failure {
         ProposeFailure::Rejected(rejected) => rejection(rejected),
+        ProposeFailure::Unsupported(error) => upgrade(error),
         ProposeFailure::Log(error) => log(error),
         ProposeFailure::Encode(_) | ProposeFailure::Decode(_) => Status::internal(chain(failure)),
     }
@@ -475,4 +478,16 @@ pub(crate) fn closure(error: &ClosureError) -> Status {
 
 pub(crate) fn root(error: &RootError) -> Status {
     Status::unavailable(chain(error))
+}
+
+/// Fails unless every server supports the feature. The proposer checks each command, so this is needed only before other
+/// work.
+pub(crate) fn require(state: &ClusterState, feature: Feature) -> Result<(), Status> {
+    state.require(feature).map_err(|error| upgrade(&error))
+}
+
+pub(crate) fn upgrade(error: &NeedsUpgrade) -> Status {
+    let servers: Vec<_> = error.servers.iter().map(NodeName::as_str).collect();
+    let hint = format!("upgrade blixardd on {}", servers.join(", "));
+    with_hint(Status::failed_precondition(error.to_string()), &hint)
 }

@@ -14,8 +14,7 @@ use crate::model::access::{
 };
 use crate::model::command::{AccessCommand, Deploy, Outcome};
 use crate::model::rejection::{AccessRejection, Rejection};
-use crate::model::version::StateMachineVersion;
-use crate::model::{ClusterState, EventKind, Principal, StepPhase};
+use crate::model::{ClusterState, EventKind, Feature, Principal, StepPhase};
 use crate::time::UnixMillis;
 
 impl ClusterState {
@@ -24,7 +23,7 @@ impl ClusterState {
         command: &AccessCommand,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        if self.machine_version < StateMachineVersion::V7 {
+        if !self.has(Feature::AccessControl) {
             return Err(AccessRejection::Unsupported.into());
         }
         match command {

@@ -5,8 +5,7 @@ use blixard_types::NodeId;
 use super::ApplyContext;
 use crate::model::command::{AdmitNode, Outcome};
 use crate::model::rejection::{MembershipRejection as Refused, Rejection};
-use crate::model::version::StateMachineVersion;
-use crate::model::{ClusterState, Departure, EventKind, Node, Role, Token, TokenUse};
+use crate::model::{ClusterState, Departure, EventKind, Feature, Node, Role, Token, TokenUse};
 use crate::time::UnixMillis;
 
 /// What a valid join request does.
@@ -63,7 +62,7 @@ impl ClusterState {
 
     /// A token for one name is an admin's approval of that name.
     fn check_token_name(&self, token: &Token, admit: &AdmitNode) -> Result<(), Refused> {
-        let is_reserved = self.machine_version >= StateMachineVersion::V10
+        let is_reserved = self.has(Feature::NamedJoinToken)
             && self.access.policy.as_ref().is_some_and(|policy| policy.reserves(&admit.name));
         let name = admit.name.clone();
         match &token.name {

@@ -7,11 +7,10 @@ use blixard_types::{Epoch, GenerationNumber, Revision, Sha256Hash, VmId};
 use super::ApplyContext;
 use crate::model::command::{Deploy, DeployedVm, Outcome, TakeOver, VmChange, VmDefinition};
 use crate::model::rejection::{Rejection, RolloutRejection};
-use crate::model::version::StateMachineVersion;
 use crate::model::{
-    ClusterState, Deletion, DeploymentKind, Desired, EventKind, Files, FlakeIdentity, GENERATIONS_KEPT,
-    Generation, HealthHistory, InPartition, NamedFlake, Node, Principal, Restart, Role, Run, SourceId,
-    Standbys, StepPhase, TaskState, Unplaced, Vm, VmRollout, signature,
+    ClusterState, Deletion, DeploymentKind, Desired, EventKind, Feature, Files, FlakeIdentity,
+    GENERATIONS_KEPT, Generation, HealthHistory, InPartition, NamedFlake, Node, Principal, Restart, Role,
+    Run, SourceId, Standbys, StepPhase, TaskState, Unplaced, Vm, VmRollout, signature,
 };
 
 impl ClusterState {
@@ -19,7 +18,7 @@ impl ClusterState {
         self.check_deployer(deploy, context.by)?;
         self.check_builder(deploy)?;
         self.check_deploy(deploy)?;
-        let has_rollouts = self.machine_version >= StateMachineVersion::V9;
+        let has_rollouts = self.has(Feature::Rollouts);
         let regrouped = has_rollouts.then(|| self.regrouped(deploy, context)).transpose()?.flatten();
         let Some((mut next, removed)) = regrouped else {
             return self.deploy_vms(deploy, Vec::new(), context);
@@ -53,7 +52,7 @@ impl ClusterState {
         self.address_deployed(&vms);
         leaving.retain(|id| !self.is_rolled(id));
         self.leave_hosts(&leaving, context);
-        if self.machine_version >= StateMachineVersion::V9 {
+        if self.has(Feature::Rollouts) {
             self.record_deploy(deploy, &vms, &before, removed, context);
         }
         self.drop_unused_specs();
@@ -74,7 +73,7 @@ impl ClusterState {
 
     /// The deployment's flake. Its name is ignored before version 6, as it is by servers that cannot read it.
     pub(super) fn flake_of<'a>(&self, deploy: &'a Deploy) -> FlakeIdentity<'a> {
-        let named = deploy.named.as_ref().filter(|_| self.machine_version >= StateMachineVersion::V6);
+        let named = deploy.named.as_ref().filter(|_| self.has(Feature::FlakeName));
         FlakeIdentity { source: &deploy.source, named }
     }
 
@@ -184,7 +183,7 @@ impl ClusterState {
 
     /// A rollback adds no generation, so it is found by its record.
     fn check_not_rolled_back(&self, deploy: &Deploy, definition: &VmDefinition) -> Result<(), Rejection> {
-        let base_revision = deploy.base_revision.filter(|_| self.machine_version >= StateMachineVersion::V10);
+        let base_revision = deploy.base_revision.filter(|_| self.has(Feature::RollbackProtection));
         let Some(((number, record, step), base_revision)) =
             self.latest_step(&definition.vm).zip(base_revision)
         else {
@@ -222,7 +221,7 @@ impl ClusterState {
         if vm.target_generation().is_some_and(same) {
             // The flake again defines the generation that the VM was rolled back to, so clear the record of the
             // rollback.
-            if self.machine_version >= StateMachineVersion::V2 {
+            if self.machine_version.has(Feature::RollbackCleared) {
                 vm.rollback = None;
             }
             // For a flake at a local path, the deployer recorded in the newest generation identifies the node that has
@@ -236,7 +235,7 @@ impl ClusterState {
             let (generation, by) = (vm.target, deploy.builder.as_ref().map(|signature| signature.node));
             // The VM's host may have failed to start it because the closure was missing. This deployment has just built
             // the closure, so retry.
-            let retries = self.machine_version >= StateMachineVersion::V3
+            let retries = self.machine_version.has(Feature::RetryOnDeploy)
                 && by.is_some()
                 && matches!(vm.run, Run::Unplaced { why: Unplaced::Failed { host_failed: true, .. } });
             if retries {

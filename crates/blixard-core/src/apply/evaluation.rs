@@ -4,8 +4,7 @@ use blixard_types::spec::{OnFailure, Rollout};
 
 use super::ApplyContext;
 use crate::model::command::{CacheEvaluation, Outcome};
-use crate::model::version::StateMachineVersion;
-use crate::model::{ClusterState, Evaluation};
+use crate::model::{ClusterState, Evaluation, Feature};
 
 impl ClusterState {
     /// Caches a flake evaluation, provided that the cluster state still has the specs of its VMs. The specs arrive with
@@ -16,10 +15,10 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Outcome {
         let mut bytes = remember.configurations.iter().flatten().map(String::len).sum::<usize>();
-        let name = remember.name.clone().filter(|_| self.machine_version >= StateMachineVersion::V6);
+        let name = remember.name.clone().filter(|_| self.has(Feature::FlakeName));
         bytes += name.as_ref().map_or(0, |name| name.as_str().len());
         let (mut vms, mut on_failure) = (remember.vms.clone(), remember.on_failure);
-        if self.machine_version < StateMachineVersion::V9 {
+        if !self.has(Feature::Rollouts) {
             // Older servers do not decode these fields.
             on_failure = OnFailure::default();
             for vm in &mut vms {

@@ -10,12 +10,11 @@ use blixard_types::{SecretId, Sha256Hash};
 use super::ApplyContext;
 use crate::model::command::Outcome;
 use crate::model::rejection::{Rejection, SecretRejection};
-use crate::model::version::StateMachineVersion;
-use crate::model::{ClusterState, Departure, EventKind, Role};
+use crate::model::{ClusterState, Departure, EventKind, Feature, Role};
 
 impl ClusterState {
     pub(super) fn check_rotation_supported(&self) -> Result<(), SecretRejection> {
-        if self.machine_version < StateMachineVersion::V10 {
+        if !self.has(Feature::KeyRotation) {
             return Err(SecretRejection::RotationUnsupported);
         }
         Ok(())

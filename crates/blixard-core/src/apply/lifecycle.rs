@@ -11,10 +11,9 @@ use super::{ApplyContext, Reporter};
 use crate::model::command::Outcome;
 use crate::model::pending::RefusalReason;
 use crate::model::rejection::{MembershipRejection, Rejection};
-use crate::model::version::StateMachineVersion;
 use crate::model::{
-    ClusterState, Deletion, Departure, Desired, Eligibility, EventKind, Files, HealthHistory, HealthStatus,
-    Phase, Preparing, Restart, Role, Run, Unplaced, Vm, VmReport, cut_reason,
+    ClusterState, Deletion, Departure, Desired, Eligibility, EventKind, Feature, Files, HealthHistory,
+    HealthStatus, Phase, Preparing, Restart, Role, Run, Unplaced, Vm, VmReport, cut_reason,
 };
 use crate::scheduler;
 
@@ -217,7 +216,7 @@ impl ClusterState {
             _ => return Outcome::Unchanged,
         };
         if let Phase::Running { generation, .. } = reached
-            && self.machine_version >= StateMachineVersion::V2
+            && self.machine_version.has(Feature::StartTime)
             && !matches!(before, Phase::Running { generation: ran, .. } if ran == generation)
         {
             vm.started = Some(context.at);
@@ -337,9 +336,7 @@ impl ClusterState {
     /// follows.
     pub(super) fn restart_vm(&mut self, id: &VmId, context: ApplyContext) -> Result<Outcome, Rejection> {
         let is_serving_replica = |vm: &Vm| vm.rollout.group.is_some() && self.has_clients(id, vm);
-        if self.machine_version >= StateMachineVersion::V10
-            && self.vms.get(id).is_some_and(is_serving_replica)
-        {
+        if self.has(Feature::WithdrawalOnRestart) && self.vms.get(id).is_some_and(is_serving_replica) {
             self.withdraw(id, context);
         }
         let vm = self.known_vm(id)?;

@@ -11,10 +11,9 @@ use blixard_types::{CertificateSerial, NodeAddress, NodeId, NodeName, Sha256Hash
 use super::ApplyContext;
 use crate::model::command::{MembershipCommand, Outcome};
 use crate::model::rejection::{MembershipRejection as Refused, Rejection};
-use crate::model::version::StateMachineVersion;
 use crate::model::{
-    CERTIFICATES_KEPT, ClusterState, Departure, EventKind, Node, REMOVED_REMEMBERED, RemovedNode, Role,
-    Roles, TOKEN_REMEMBERED_MS, TOKEN_TTL_MAX_MS, TOKENS_MAX, Token, Vm,
+    CERTIFICATES_KEPT, ClusterState, Departure, EventKind, Feature, Node, REMOVED_REMEMBERED, RemovedNode,
+    Role, Roles, TOKEN_REMEMBERED_MS, TOKEN_TTL_MAX_MS, TOKENS_MAX, Token, Vm,
 };
 use crate::time::UnixMillis;
 
@@ -181,7 +180,7 @@ impl ClusterState {
         self.nodes.remove(&id);
         self.network.tunnels.remove(&id);
         self.network.reports.remove(&id);
-        if was_server && self.machine_version >= StateMachineVersion::V3 {
+        if was_server && self.has(Feature::RevocationOnRemoval) {
             // Drop the unused join tokens. They identify the removed server by its key, so a joining machine would
             // still send its token to that server.
             self.registry.tokens.retain(|_, token| token.used.is_some());

@@ -12,8 +12,7 @@ use blixard_types::{NodeAddress, NodeId, Spec, VmId};
 use super::ApplyContext;
 use crate::model::command::{DeployedVm, NetworkCommand, Outcome, VmChange, VmDefinition};
 use crate::model::rejection::{NetworkRejection, Rejection};
-use crate::model::version::StateMachineVersion;
-use crate::model::{ClusterState, EventKind, NodeReport, Role, Tunnel, Vm};
+use crate::model::{ClusterState, EventKind, Feature, NodeReport, Role, Tunnel, Vm};
 
 const SSH_PORT: u16 = 22;
 
@@ -23,7 +22,7 @@ impl ClusterState {
         command: &NetworkCommand,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        if self.machine_version < StateMachineVersion::V5 {
+        if !self.has(Feature::ClusterNetwork) {
             return Err(NetworkRejection::Unsupported.into());
         }
         match command {
@@ -42,7 +41,7 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         self.known_node(node)?;
-        if self.machine_version < StateMachineVersion::V10 || !report.is_within_limits() {
+        if !self.has(Feature::NetworkReport) || !report.is_within_limits() {
             return Err(NetworkRejection::InvalidReport { node }.into());
         }
         let before = self.network.reports.get(&node).cloned().unwrap_or_default();

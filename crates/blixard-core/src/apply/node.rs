@@ -10,7 +10,8 @@ use crate::model::signature::NodeKey;
 use crate::model::timings::RESTART_LEASE_MAX_MS;
 use crate::model::version::StateMachineVersion;
 use crate::model::{
-    ClusterState, DAEMONS_REMEMBERED, EventKind, Identity, Node, NodeFacts, Phase, Role, Roles, Run, Session,
+    ClusterState, DAEMONS_REMEMBERED, EventKind, Feature, Identity, Node, NodeFacts, Phase, Role, Roles, Run,
+    Session,
 };
 
 impl ClusterState {
@@ -25,7 +26,7 @@ impl ClusterState {
         }
         self.identity = Some(Identity { cluster, incarnation: Incarnation(1) });
         self.machine_version = machine_version;
-        if machine_version >= StateMachineVersion::V5 {
+        if machine_version.has(Feature::ClusterNetwork) {
             self.network.range = Some(AddressRange::DEFAULT);
         }
         Ok(context.changed())
@@ -92,7 +93,7 @@ impl ClusterState {
         facts.restart_lease_ms = facts.restart_lease_ms.min(RESTART_LEASE_MAX_MS);
         // Servers with an older state machine version do not decode these node facts. The leader opens the session
         // again once the newer version is active.
-        if self.machine_version < StateMachineVersion::V3 {
+        if !self.has(Feature::HostVersions) {
             (facts.machine_version, facts.restart_lease_ms) = (StateMachineVersion::UNNUMBERED, 0);
         }
         let node = self.nodes.get_mut(&id).ok_or(Rejection::UnknownNode { node: id })?;

@@ -10,9 +10,8 @@ use blixard_types::{GenerationNumber, VmId};
 use super::ApplyContext;
 use super::fence::set_partition_rule;
 use crate::model::command::Outcome;
-use crate::model::version::StateMachineVersion;
 use crate::model::{
-    ClusterState, EventKind, Generation, HealthHistory, InPartition, Rollback, Run, Unplaced, Vm,
+    ClusterState, EventKind, Feature, Generation, HealthHistory, InPartition, Rollback, Run, Unplaced, Vm,
 };
 use crate::scheduler::{BACKOFF_FIRST_MS, FAILURES_MAX};
 
@@ -30,17 +29,16 @@ impl ClusterState {
         let has_no_time =
             self.target_spec(vm).is_some_and(|spec| spec.health.deadline_ms <= BACKOFF_FIRST_MS);
         let is_prompt = if host_failed {
-            self.machine_version >= StateMachineVersion::V4
-                && (has_no_time || vm.tries() >= HOST_ATTEMPTS_MAX)
+            self.has(Feature::HostFailureRollback) && (has_no_time || vm.tries() >= HOST_ATTEMPTS_MAX)
         } else {
-            self.machine_version >= StateMachineVersion::V3
+            self.has(Feature::PromptRollback)
         };
         is_prompt || vm.tries() >= FAILURES_MAX
     }
 
     /// Whether a VM that its host could not start is rolled back if its next attempt fails too.
     pub(crate) fn awaits_last_attempt(&self, id: &VmId, vm: &Vm) -> bool {
-        self.machine_version >= StateMachineVersion::V4
+        self.has(Feature::HostFailureRollback)
             && matches!(vm.run, Run::Unplaced { why: Unplaced::Failed { host_failed: true, .. } })
             && self.rollback_target(id, vm).is_some()
     }

@@ -15,8 +15,9 @@ use super::ApplyContext;
 use crate::model::access::TenantRole;
 use crate::model::command::{Control, Outcome, RolloutCommand};
 use crate::model::rejection::{AccessRejection, Rejection};
-use crate::model::version::StateMachineVersion;
-use crate::model::{Budgets, Cause, ClusterState, Eligibility, EventKind, RolloutChange, Step, StepPhase};
+use crate::model::{
+    Budgets, Cause, ClusterState, Eligibility, EventKind, Feature, RolloutChange, Step, StepPhase,
+};
 use crate::rollout::{self, Action, Wait};
 
 /// Maximum number of plans that one command executes. The leader proposes another command for the rest.
@@ -30,7 +31,7 @@ impl ClusterState {
         command: &RolloutCommand,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        if self.machine_version < StateMachineVersion::V9 {
+        if !self.has(Feature::Rollouts) {
             return Err(RolloutRejection::Unsupported.into());
         }
         match command {

@@ -10,8 +10,7 @@ use blixard_types::{CertificateSerial, NodeId, Sha256Hash};
 use super::ApplyContext;
 use crate::model::command::{Outcome, RotationReport};
 use crate::model::rejection::{MembershipRejection as Refused, Rejection};
-use crate::model::version::StateMachineVersion;
-use crate::model::{ClusterState, EventKind, Rotation, RotationPhase, RotationProgress};
+use crate::model::{ClusterState, EventKind, Feature, Rotation, RotationPhase, RotationProgress};
 
 impl ClusterState {
     pub(super) fn begin_rotation(
@@ -98,7 +97,7 @@ impl ClusterState {
     /// Records that a former server has the key of the certificate authority.
     pub(super) fn expose_authority(&mut self) {
         self.registry.authority_exposed |=
-            self.registry.authority.is_some() && self.machine_version >= StateMachineVersion::V10;
+            self.registry.authority.is_some() && self.has(Feature::KeyRotation);
     }
 
     /// Stops a rotation of the certificate authority from waiting for a node that was removed.

@@ -5,8 +5,7 @@ use blixard_types::{SecretId, Sha256Hash, Spec, VmId};
 use super::ApplyContext;
 use crate::model::command::{Outcome, SecretCommand};
 use crate::model::rejection::{Rejection, SecretRejection};
-use crate::model::version::StateMachineVersion;
-use crate::model::{ClusterState, EventKind, SECRETS_MAX, SECRETS_MAX_BYTES, Secret};
+use crate::model::{ClusterState, EventKind, Feature, SECRETS_MAX, SECRETS_MAX_BYTES, Secret};
 
 impl ClusterState {
     pub(super) fn change_secret(
@@ -14,7 +13,7 @@ impl ClusterState {
         command: &SecretCommand,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        if self.machine_version < StateMachineVersion::V6 {
+        if !self.has(Feature::Secrets) {
             return Err(SecretRejection::Unsupported.into());
         }
         match command {
@@ -84,7 +83,7 @@ impl ClusterState {
     }
 
     fn note_secret(&mut self, context: ApplyContext, kind: EventKind) {
-        if self.machine_version >= StateMachineVersion::V7 {
+        if self.has(Feature::SecretEvents) {
             self.note(context, kind);
         }
     }

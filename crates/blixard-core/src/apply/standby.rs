@@ -5,8 +5,7 @@ use blixard_types::{Epoch, GenerationNumber, NodeId, VmId};
 use super::ApplyContext;
 use crate::model::command::Outcome;
 use crate::model::rejection::Rejection;
-use crate::model::version::StateMachineVersion;
-use crate::model::{ClusterState, Deletion, EventKind, Role, Run, cut_reason};
+use crate::model::{ClusterState, Deletion, EventKind, Feature, Role, Run, cut_reason};
 
 /// A standby host's report on whether it prefetched a VM's closure.
 #[derive(Clone, Copy)]
@@ -35,9 +34,7 @@ impl ClusterState {
             Run::Placed { node: host, .. } if standby == Some(host) => {
                 return Err(Rejection::StillPlaced { vm: id.clone(), host, epoch });
             }
-            Run::Unplaced { .. }
-                if self.machine_version < StateMachineVersion::V10 || epoch != vm.last_epoch =>
-            {
+            Run::Unplaced { .. } if !self.has(Feature::SpareCopies) || epoch != vm.last_epoch => {
                 return Err(Rejection::NotPlaced { vm: id.clone() });
             }
             Run::Placed { .. } | Run::Unplaced { .. } => {}

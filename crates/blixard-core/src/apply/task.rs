@@ -11,10 +11,9 @@ use super::lifecycle::reset_for_retry;
 use crate::model::command::{Outcome, TaskCommand};
 use crate::model::exit::without_console;
 use crate::model::rejection::{Rejection, TaskRejection};
-use crate::model::version::StateMachineVersion;
 use crate::model::{
-    ClusterState, Deletion, Desired, EventKind, RUNS_KEPT, Restart, Run, RunEnd, RunResult, TaskChange,
-    TaskRun, Trigger, Unplaced, Vm,
+    ClusterState, Deletion, Desired, EventKind, Feature, RUNS_KEPT, Restart, Run, RunEnd, RunResult,
+    TaskChange, TaskRun, Trigger, Unplaced, Vm,
 };
 use crate::scheduler::retry_policy;
 use crate::time::UnixMillis;
@@ -25,7 +24,7 @@ impl ClusterState {
         command: &TaskCommand,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        if self.machine_version < StateMachineVersion::V8 {
+        if !self.has(Feature::TaskRuns) {
             return Err(TaskRejection::Unsupported.into());
         }
         let (TaskCommand::Run { vm: id } | TaskCommand::Cancel { vm: id } | TaskCommand::Fire { vm: id, .. }) =
@@ -120,7 +119,7 @@ impl ClusterState {
     /// Records the start of a run, if the task should be running and has no recorded run in progress.
     pub(super) fn open_run(&mut self, id: &VmId, trigger: Trigger, context: ApplyContext) {
         let starts = |vm: &Vm| vm.wanted() && vm.task.current().is_none() && self.run_result(vm).is_none();
-        if self.machine_version < StateMachineVersion::V8 || !self.vms.get(id).is_some_and(starts) {
+        if !self.has(Feature::TaskRuns) || !self.vms.get(id).is_some_and(starts) {
             return;
         }
         let Some(vm) = self.vms.get_mut(id) else { return };
@@ -159,7 +158,7 @@ impl ClusterState {
 
     /// Updates a task's runs and schedule after it got a new generation. `before` is the previous one's schedule.
     pub(super) fn track_generation(&mut self, id: &VmId, before: Option<&Schedule>, context: ApplyContext) {
-        if self.machine_version < StateMachineVersion::V8 {
+        if !self.has(Feature::TaskRuns) {
             return;
         }
         let schedule = self.schedule_of(id);

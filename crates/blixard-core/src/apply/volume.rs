@@ -11,9 +11,9 @@ use super::lifecycle::reset_for_retry;
 use super::task::await_schedule;
 use crate::model::command::{Outcome, VmDefinition, VolumeCommand};
 use crate::model::rejection::{Rejection, VolumeRejection as Refused};
-use crate::model::version::StateMachineVersion;
 use crate::model::{
-    ClusterState, Creation, EventKind, Phase, PinReason, Run, Unplaced, Vm, Volume, VolumeDisposition,
+    ClusterState, Creation, EventKind, Feature, Phase, PinReason, Run, Unplaced, Vm, Volume,
+    VolumeDisposition,
 };
 
 /// A volume that is larger than its flake specifies, for example after a reverted commit.
@@ -400,7 +400,7 @@ impl ClusterState {
     /// The placement on a lost host that ends if the VM's volumes are abandoned. The VM may still be running there.
     #[must_use]
     pub fn placement_ended_by_forget(&self, id: &VmId) -> Option<(NodeId, Epoch)> {
-        let vm = self.vms.get(id).filter(|_| self.machine_version >= StateMachineVersion::V3)?;
+        let vm = self.vms.get(id).filter(|_| self.has(Feature::ForgetOnLostHost))?;
         let Run::Placed { epoch, .. } = vm.run else { return None };
         Some((self.may_run_on_lost_host(vm)?, epoch))
     }

@@ -3,8 +3,7 @@
 use blixard_types::spec::OnPartition;
 
 use crate::deploy::validate::ValidatedVm;
-use crate::model::ClusterState;
-use crate::model::version::StateMachineVersion;
+use crate::model::{ClusterState, Feature};
 
 /// Replaces `placement.onPartition = "auto"` with `stop`, the former default, while some server does not know `auto`,
 /// and in each VM that would otherwise be unchanged. So an upgrade restarts no VM, and `auto` takes effect with the
@@ -17,7 +16,7 @@ pub fn keep_former_default(state: &ClusterState, vms: &mut [ValidatedVm]) -> boo
         let is_unchanged = target.is_some_and(|target| {
             target.closure.root == vm.out && state.specs.get(&target.spec) == Some(&vm.spec)
         });
-        if is_unchanged || state.machine_version < StateMachineVersion::V3 {
+        if is_unchanged || !state.has(Feature::AutoOnPartition) {
             altered = true;
         } else {
             vm.spec.placement.on_partition = OnPartition::Auto;
@@ -32,6 +31,7 @@ mod tests {
 
     use super::*;
     use crate::fixture::{Cluster, SYSTEM, spec, store_path, vm};
+    use crate::model::version::StateMachineVersion;
 
     fn deployed_as(state: &ClusterState, runner: &str) -> OnPartition {
         let mut spec = spec(100);

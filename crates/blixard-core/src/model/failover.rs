@@ -11,8 +11,8 @@ use blixard_types::{DaemonId, NodeId, Revision, Spec};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Fence, InPartition, Presence, Vm};
+use crate::model::Feature;
 use crate::model::timings::{CLOCK_RATE_ERROR, Profile, RESTART_LEASE_MS};
-use crate::model::version::StateMachineVersion;
 
 /// Why failover is paused. Leases then have no deadline, and no host is declared lost automatically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,7 +76,7 @@ impl ClusterState {
     #[must_use]
     pub fn recovery_quarantine_ms(&self) -> u64 {
         let ordinary = self.fencing.quarantine_ms().max(Profile::Relaxed.timings().heartbeat_timeout_ms);
-        if self.machine_version < StateMachineVersion::V3 {
+        if !self.has(Feature::LeaseExtension) {
             return ordinary;
         }
         ordinary.max(self.extension_timeout_ms(self.longest_restart_lease_ms().max(RESTART_LEASE_MS)))
@@ -101,7 +101,8 @@ impl ClusterState {
     /// version predates `auto` and `replace`, both behave like `stop`.
     pub(crate) fn partition_rule(&self, spec: &Spec, host: Option<NodeId>) -> InPartition {
         let session = host.and_then(|host| self.nodes.get(&host)?.session.as_ref());
-        let is_supported = session.is_some_and(|open| open.facts.machine_version >= StateMachineVersion::V3);
+        let is_supported =
+            session.is_some_and(|open| open.facts.machine_version.has(Feature::AutoOnPartition));
         match spec.placement.on_partition {
             OnPartition::Keep => InPartition::MayRun,
             OnPartition::Auto if is_supported => InPartition::MayRun,

@@ -20,7 +20,7 @@ pub struct StateMachineVersion(pub u32);
 /// The state machine versions that this program supports.
 ///
 /// Increment `newest` for every change to how `apply` handles an entry that could already be in a log, and guard the
-/// change with [`ClusterState::machine_version`]. Raise `oldest` when the code for old versions is removed.
+/// change with a [`super::Feature`]. Raise `oldest` when the code for old versions is removed.
 pub const SUPPORTED_VERSIONS: SupportedVersions =
     SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V10 };
 
@@ -53,38 +53,15 @@ impl StateMachineVersion {
     /// apply such a log differently.
     pub const UNNUMBERED: Self = Self(0);
 
-    /// State machine version 2. Adds the commands `RevokeToken` and `KillVm`, records when a VM started, and clears a
-    /// rollback when the flake is reverted.
+    // The versions that tests replay. `Feature` lists what each adds.
     pub const V2: Self = Self(2);
-
-    /// State machine version 3. Stops only VMs that can move when a lease expires, and adds pausing of failover, lease
-    /// extensions, `onPartition = "replace"`, prompt rollback and the rotation of the certificate authority.
     pub const V3: Self = Self(3);
-
-    /// Rolls back a generation that its host cannot start after two attempts instead of five, and adds the spec keys
-    /// of the guest agent.
     pub const V4: Self = Self(4);
-
-    /// Adds the cluster network: its commands, its addresses, and the spec keys `network` and `ports`.
     pub const V5: Self = Self(5);
-
-    /// Adds the cluster key and secrets, and the spec keys `interfaces.*.macvtap`, `secrets` and `hostKey`.
-    ///
-    /// Also records the name (`blixard.name`) and commit of a VM's flake.
     pub const V6: Self = Self(6);
-
-    /// Adds the policy, API tokens and named users. A deployment is checked against roles, quotas and `allow`.
-    ///
-    /// Also records events for secrets.
     pub const V7: Self = Self(7);
-
-    /// Adds the commands for tasks, records their runs, and adds the spec key `schedule`.
     pub const V8: Self = Self(8);
-
-    /// Adds replicas, rolling updates, the records of deployments, and manual rollbacks.
     pub const V9: Self = Self(9);
-
-    /// See docs/design/consensus.md for the changes. No release has this version yet, so it may still change.
     pub const V10: Self = Self(10);
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]

@@ -6,8 +6,9 @@ use blixard_types::spec::LABEL_LAN;
 
 use super::requirements::{Kvm, Requirement};
 use crate::model::pending::RefusalReason;
-use crate::model::version::StateMachineVersion;
-use crate::model::{ClusterState, Departure, Eligibility, Node, Presence, Quarantine, Role, Vm, offers};
+use crate::model::{
+    ClusterState, Departure, Eligibility, Feature, Node, Presence, Quarantine, Role, Vm, offers,
+};
 
 /// Checks that a host's state allows placing new VMs on it.
 pub(super) fn admits(node: &Node) -> Result<(), RefusalReason> {
@@ -57,7 +58,7 @@ pub(super) fn meets(node: &Node, requirement: &Requirement) -> Result<(), Refusa
         return Err(RefusalReason::NotShared { volume: volume.clone() });
     }
     // An older daemon does not report its LAN interface, so it may have one.
-    let reports_lan = facts.machine_version >= StateMachineVersion::V6;
+    let reports_lan = facts.machine_version.has(Feature::LanLabel);
     if requirement.lan && reports_lan && node.label(LABEL_LAN).is_none() {
         return Err(RefusalReason::NoLan);
     }

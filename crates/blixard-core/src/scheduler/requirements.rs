@@ -6,7 +6,7 @@ use blixard_types::spec::{Constraint, Hypervisor, KvmUse, LABEL_VM, NetworkMode,
 use blixard_types::{Spec, TenantName, VmId, VolumeName};
 
 use crate::model::version::StateMachineVersion;
-use crate::model::{Generation, ShareRequirement, Usage};
+use crate::model::{Feature, Generation, ShareRequirement, Usage};
 
 /// The rules by which hosts are chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -51,22 +51,8 @@ impl Requirement {
             shares: ShareRequirement::of(spec),
             devices: spec.devices.iter().cloned().collect(),
             lan: rules == Rules::All && spec.network_mode() == Some(NetworkMode::Lan),
-            host_version: host_version(spec),
+            host_version: Feature::host_version(spec),
         }
-    }
-}
-
-fn host_version(spec: &Spec) -> StateMachineVersion {
-    if spec.schedule.is_some() {
-        StateMachineVersion::V8
-    } else if spec.has_macvtap() || spec.has_secret_keys() {
-        StateMachineVersion::V6
-    } else if spec.has_network_keys() {
-        StateMachineVersion::V5
-    } else if spec.has_agent_keys() {
-        StateMachineVersion::V4
-    } else {
-        StateMachineVersion::UNNUMBERED
     }
 }
 

@@ -6,15 +6,14 @@ use std::collections::BTreeSet;
 use blixard_core::deploy::older_commit::commit_of;
 use blixard_core::deploy::partition::keep_former_default;
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::deploy::{dry_run, replicas};
+use blixard_core::deploy::{dry_run, features, replicas};
 use blixard_core::model::command::{CacheEvaluation, DeployRollout, TakeOver};
-use blixard_core::model::version::StateMachineVersion;
 use blixard_core::model::{ClusterState, NamedFlake};
 use blixard_core::ports::nix::NixStore;
 use blixard_core::store::gc_roots::{build_root, upload_root};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::deploy_event::{self, Building, Event};
-use blixard_types::spec::{OnPartition, Share};
+use blixard_types::spec::Share;
 use blixard_types::{DeploymentId, StorePath, UploadId};
 use futures_util::FutureExt as _;
 use tokio::sync::mpsc;
@@ -27,7 +26,6 @@ use super::evaluate::evaluate;
 use super::trace::Stage;
 use super::{DeployOrder, Events, access, emit, older_commit, secrets, sink, size};
 use crate::roots::{BuildsInFlight, UploadGuard};
-use crate::service::version;
 use crate::{Builder, Server, status};
 
 /// VM definitions that are ready to propose, and the evaluation cache entry to store for them.
@@ -162,33 +160,15 @@ pub(super) async fn admitted(
         // evaluated ones.
         memory = None;
     }
-    server.state_store.read(|state| check_version(state, &found.vms))?;
+    let check_features =
+        |state: &ClusterState| features::check(state, &found.vms, order.named.as_ref(), &order.rollout);
+    server.state_store.read(check_features).map_err(|error| status::upgrade(&error))?;
     crate::service::task::check_schedules(&found.vms, server.clock.wall())?;
-    server.state_store.read(|state| check_name_version(state, order.named.as_ref()))?;
-    server.state_store.read(|state| check_rollout_version(state, &order.rollout))?;
     check_order(server, &order.rollout, &found.vms).await?;
     secrets::check(server, &found.vms).await?;
     server.state_store.read(|state| check_shares(state, &found.vms))?;
     size::check(order, &found.vms, server.state_store.read(|state| state.machine_version))?;
     Ok((found, memory))
-}
-
-/// Rejects a flake's name while some server would ignore it.
-fn check_name_version(state: &ClusterState, named: Option<&NamedFlake>) -> Result<(), Status> {
-    named.map_or(Ok(()), |_| {
-        version::require(state, StateMachineVersion::V6, "the flake output `blixard.name`")
-    })
-}
-
-/// Rejects rollout settings while some server would ignore them.
-fn check_rollout_version(state: &ClusterState, rollout: &DeployRollout) -> Result<(), Status> {
-    let feature = match rollout.settings.iter().next() {
-        Some((vm, settings)) if settings.replicas.is_some() => format!("VM {vm}: `replicas`"),
-        Some((vm, _)) => format!("VM {vm}: `update.after` or `update.minHealthyMs`"),
-        None if rollout.on_failure.is_default() => return Ok(()),
-        None => "the flake output `blixard.deployment.onFailure`".to_owned(),
-    };
-    version::require(state, StateMachineVersion::V9, &feature)
 }
 
 /// Rejects a cycle or an unknown name in `update.after`, before the main build. `apply` checks this again.
@@ -213,33 +193,6 @@ fn check_shares(state: &ClusterState, vms: &[ValidatedVm]) -> Result<(), Status>
     let hint = "put the files into the guest with `environment.etc`, pass secrets with `blixard secret set`, or share a \
                 directory that is in `host.shared_directories`";
     Err(with_hint(Status::invalid_argument(text), hint))
-}
-
-/// Rejects spec keys that some server cannot read yet.
-fn check_version(state: &ClusterState, vms: &[ValidatedVm]) -> Result<(), Status> {
-    if let Some(one) = vms.iter().find(|vm| vm.spec.schedule.is_some()) {
-        version::require(state, StateMachineVersion::V8, &format!("VM {}: `schedule`", one.vm))?;
-    }
-    if let Some(one) = vms.iter().find(|vm| vm.spec.has_macvtap()) {
-        version::require(state, StateMachineVersion::V6, &format!("VM {}: a macvtap interface", one.vm))?;
-    }
-    if let Some(one) = vms.iter().find(|vm| vm.spec.has_network_keys()) {
-        let feature =
-            format!("VM {}: `network` or `ports` (a guest with explicit `interfaces` has neither)", one.vm);
-        version::require(state, StateMachineVersion::V5, &feature)?;
-    }
-    if let Some(one) = vms.iter().find(|vm| vm.spec.has_agent_keys()) {
-        let feature = format!(
-            "VM {}: the guest agent (`agent.enable`), the identity disk (`identity.enable`) or `health.restartAfterMs`",
-            one.vm
-        );
-        version::require(state, StateMachineVersion::V4, &feature)?;
-    }
-    if let Some(one) = vms.iter().find(|vm| vm.spec.placement.on_partition == OnPartition::Replace) {
-        let feature = format!("VM {}: `placement.onPartition = \"replace\"`", one.vm);
-        version::require(state, StateMachineVersion::V3, &feature)?;
-    }
-    Ok(())
 }
 
 /// Rejects VMs that were last deployed from the same local flake path on another node, where it may be a different
@@ -300,7 +253,7 @@ mod tests {
     use blixard_core::ports::signer::Signer;
     use blixard_fakes::nix::{FakeFlake, FakeNix, FakeVm, fake_store_path};
     use blixard_proto::v1::DeployEvent;
-    use blixard_types::spec::{OnFailure, Rollout};
+    use blixard_types::spec::Rollout;
     use blixard_types::{RequestId, Spec};
 
     use super::*;
@@ -377,51 +330,5 @@ mod tests {
         assert_eq!(built, BTreeSet::from([new.out.clone(), gone.out.clone()]));
         nix.collect_garbage();
         assert!(nix.missing(vec![new.out, there.out, gone.out]).await.unwrap().is_empty());
-    }
-
-    #[test]
-    fn flake_name_needs_version_6() {
-        let named = NamedFlake { name: "infra".parse().unwrap(), commit: None };
-        let at = |machine_version| ClusterState { machine_version, ..ClusterState::default() };
-        let refused = check_name_version(&at(StateMachineVersion::V5), Some(&named)).unwrap_err();
-        assert!(refused.message().contains("`blixard.name`"), "{refused}");
-        check_name_version(&at(StateMachineVersion::V5), None).unwrap();
-        check_name_version(&at(StateMachineVersion::V6), Some(&named)).unwrap();
-    }
-
-    #[test]
-    fn rollout_settings_need_version_9() {
-        let at = |machine_version| ClusterState { machine_version, ..ClusterState::default() };
-        let group = ("web".parse().unwrap(), Rollout { replicas: Some(2), ..Rollout::default() });
-        for (rollout, key) in [
-            (DeployRollout { settings: [group].into(), ..DeployRollout::default() }, "`replicas`"),
-            (DeployRollout { on_failure: OnFailure::RevertAll, ..DeployRollout::default() }, "onFailure`"),
-        ] {
-            let refused = check_rollout_version(&at(StateMachineVersion::V8), &rollout).unwrap_err();
-            assert!(refused.message().contains(key), "{refused}");
-            check_rollout_version(&at(StateMachineVersion::V9), &rollout).unwrap();
-        }
-        let plain = DeployRollout { commit: Some("abc".to_owned()), ..DeployRollout::default() };
-        check_rollout_version(&at(StateMachineVersion::V8), &plain).unwrap();
-    }
-
-    #[test]
-    fn network_keys_need_version_5() {
-        let out: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-web".parse().unwrap();
-        let spec = Spec { network: Some(blixard_types::spec::Network::default()), ..Spec::minimal(1, 64) };
-        let vms = [ValidatedVm {
-            vm: "web".parse().unwrap(),
-            drv: out.clone(),
-            out,
-            system: String::new(),
-            spec,
-            rollout: Rollout::default(),
-        }];
-        let at = |machine_version| {
-            check_version(&ClusterState { machine_version, ..ClusterState::default() }, &vms)
-        };
-        let refused = at(StateMachineVersion::V4).unwrap_err();
-        assert!(refused.message().contains("`network` or `ports`"), "{refused}");
-        at(StateMachineVersion::V5).unwrap();
     }
 }

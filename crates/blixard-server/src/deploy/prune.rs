@@ -8,8 +8,7 @@ use std::collections::BTreeSet;
 use blixard_core::deploy::dry_run::{self, Absence};
 use blixard_core::model::command::{Command, DeployedVm, VmChange};
 use blixard_core::model::rejection::Rejection;
-use blixard_core::model::version::StateMachineVersion;
-use blixard_core::model::{ClusterState, Files};
+use blixard_core::model::{ClusterState, Feature, Files};
 use blixard_core::ports::nix::Selection;
 use blixard_proto::v1::UnlistedVm;
 use blixard_proto::v1::deploy_event::{self, Event};
@@ -29,10 +28,7 @@ pub(super) struct Listed {
 /// For a dry run, returns what would happen to the VMs that the flake no longer defines.
 pub(super) fn preview_unlisted(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<UnlistedVm> {
     let (surplus, deferred) = server.state_store.read(|state| {
-        (
-            state.surplus(&listed.vms, &order.rollout.settings),
-            state.machine_version >= StateMachineVersion::V10,
-        )
+        (state.surplus(&listed.vms, &order.rollout.settings), state.has(Feature::DeferredScaleDown))
     });
     let left = left(server, order, listed);
     let left =

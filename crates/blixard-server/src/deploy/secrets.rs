@@ -5,22 +5,19 @@ use std::collections::BTreeMap;
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::model::ClusterState;
 use blixard_core::model::rejection::SecretRejection;
-use blixard_core::model::version::StateMachineVersion;
 use blixard_proto::hint::with_hint;
 use blixard_types::{SecretId, Spec, VmId};
 use tonic::Status;
 
-use crate::service::version;
 use crate::{Server, status};
 
 pub(super) async fn check(server: &Server, vms: &[ValidatedVm]) -> Result<(), Status> {
-    let Some(user) = vms.iter().find(|vm| vm.spec.has_secret_keys()) else { return Ok(()) };
+    if !vms.iter().any(|vm| vm.spec.has_secret_keys()) {
+        return Ok(());
+    }
     // The secret may just have been set through another server.
     server.linearize().await?;
-    server.state_store.read(|state| {
-        version::require(state, StateMachineVersion::V6, &format!("VM {}: `secrets` or `hostKey`", user.vm))?;
-        require_all(state, vms.iter().map(|one| (&one.vm, &one.spec)))
-    })
+    server.state_store.read(|state| require_all(state, vms.iter().map(|one| (&one.vm, &one.spec))))
 }
 
 /// The error names each missing secret, with the first VM that needs it.

@@ -4,6 +4,7 @@
 //! proposer enforces the limit.
 
 use blixard_core::deploy::validate::ValidatedVm;
+use blixard_core::model::Feature;
 use blixard_core::model::command::{Command, Deploy, Envelope, VmDefinition};
 use blixard_core::model::signature::BuilderSignature;
 use blixard_core::model::version::StateMachineVersion;
@@ -44,12 +45,12 @@ pub(super) fn check(
             let text = format!(
                 "the definitions of {count} VMs take {size} bytes in the Raft log, and the limit is {limit}"
             );
-            let hint = if version < StateMachineVersion::V9 {
+            let hint = if version.has(Feature::CompressedEntries) {
+                SPLIT_HINT.to_owned()
+            } else {
                 format!(
                     "upgrade blixardd on every server to deploy up to {VMS_MAX} VMs at once, or {SPLIT_HINT}"
                 )
-            } else {
-                SPLIT_HINT.to_owned()
             };
             Err(with_hint(Status::resource_exhausted(text), &hint))
         }

@@ -8,8 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use blixard_core::model::command::{Command, SecretCommand};
-use blixard_core::model::version::StateMachineVersion;
-use blixard_core::model::{KeyPurpose, Role};
+use blixard_core::model::{Feature, KeyPurpose, Role};
 use blixard_pki::ClusterKey;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
@@ -20,7 +19,6 @@ use futures_util::stream::FuturesUnordered;
 use tonic::Status;
 
 use super::internal;
-use crate::service::version;
 use crate::{Server, status};
 
 /// How long another server has to store or send a key.
@@ -68,11 +66,11 @@ impl Server {
         Some(Arc::clone(stored.entry(fingerprint).or_insert(Arc::new(read.ok().flatten()?))))
     }
 
-    /// Fails unless the cluster can rotate a key now. `feature` names the rotation in the error.
-    pub(crate) async fn check_key_rotation(&self, feature: &str) -> Result<(), Status> {
+    /// Fails unless the cluster can rotate a key now.
+    pub(crate) async fn check_key_rotation(&self) -> Result<(), Status> {
         self.linearize().await?;
         self.state_store.read(|state| {
-            version::require(state, StateMachineVersion::V10, feature)?;
+            status::require(state, Feature::KeyRotation)?;
             state.check_key_rotation().map_err(|rejection| status::rejection(&rejection))
         })
     }
@@ -90,7 +88,7 @@ impl Server {
 }
 
 async fn create(server: &Server) -> Result<(), Status> {
-    server.state_store.read(|state| version::require(state, StateMachineVersion::V6, "the cluster key"))?;
+    server.state_store.read(|state| status::require(state, Feature::Secrets))?;
     let fresh = ClusterKey::generate().map_err(|error| internal(&error))?;
     let key = server.keyring.cluster_key.proposed.get_or_init(|| fresh);
     distribute(server, key, false).await?;

@@ -4,8 +4,7 @@ mod tokens;
 
 use blixard_core::model::access::Policy;
 use blixard_core::model::command::{AccessCommand, Command, SecretCommand};
-use blixard_core::model::version::StateMachineVersion;
-use blixard_core::model::{ClusterState, Principal};
+use blixard_core::model::{ClusterState, Feature, Principal};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::access_service_server::AccessService;
 use blixard_proto::v1::{
@@ -18,8 +17,7 @@ use blixard_types::NodeAddress;
 use tonic::{Request, Response, Status};
 
 use super::cluster::require_root_or_admin;
-use super::version;
-use crate::{Caller, Server};
+use crate::{Caller, Server, status};
 
 #[derive(Clone)]
 pub struct AccessApi {
@@ -71,9 +69,9 @@ impl AccessService for AccessApi {
             Policy::parse(&request.policy).map_err(|error| Status::invalid_argument(error.to_string()))?;
         server.linearize().await?;
         let (is_current, response) = server.state_store.read(|state| {
-            version::require(state, StateMachineVersion::V7, "a policy")?;
+            status::require(state, Feature::AccessControl)?;
             if !policy.nodes.is_empty() {
-                version::require(state, StateMachineVersion::V10, "`blixard.cluster.nodes`")?;
+                status::require(state, Feature::NodePolicy)?;
             }
             let current = state.access.policy.as_ref();
             let (changes, warnings) = (Policy::changes(current, &policy), state.policy_warnings(&policy));
@@ -137,7 +135,7 @@ impl AccessService for AccessApi {
         }
         caller.acts_on("API key");
         let request_id = server.request_id(&request.request_id)?;
-        server.check_key_rotation("rotating the API's key").await?;
+        server.check_key_rotation().await?;
         let fingerprint = if request.confirm { Some(server.prepare_rotation().await?) } else { None };
         let tokens = server.state_store.read(|state| tokens::list(state, &caller));
         if let Some(fingerprint) = fingerprint {

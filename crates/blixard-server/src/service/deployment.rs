@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_core::deploy::rollback::Undone;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Control, DeployedVm, Outcome, RolloutCommand};
-use blixard_core::model::version::StateMachineVersion;
-use blixard_core::model::{ClusterState, Deployment};
+use blixard_core::model::{ClusterState, Deployment, Feature};
 use blixard_core::rollout::{self, Wait};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::deploy_event::{Event, Message};
@@ -22,8 +21,8 @@ use blixard_types::{DeploymentId, GenerationNumber, RequestId, VmId};
 use futures_util::StreamExt as _;
 use tonic::{Code, Request, Response, Status};
 
-use super::{ResponseStream, answers, version};
-use crate::{Caller, Server, deploy};
+use super::{ResponseStream, answers};
+use crate::{Caller, Server, deploy, status};
 
 /// Number of progress events buffered for a slow caller.
 const EVENTS_QUEUED: usize = 1024;
@@ -161,8 +160,7 @@ impl DeploymentApi {
     async fn begin(&self, request_id: &[u8]) -> Result<RequestId, Status> {
         let request = self.server.request_id(request_id)?;
         self.server.linearize().await?;
-        let feature = "controlling or rolling back a deployment";
-        self.server.state_store.read(|state| version::require(state, StateMachineVersion::V9, feature))?;
+        self.server.state_store.read(|state| status::require(state, Feature::Rollouts))?;
         Ok(request)
     }
 

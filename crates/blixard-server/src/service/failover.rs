@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use blixard_core::model::command::{Command, FenceCommand};
 use blixard_core::model::timings::timeout_ms;
-use blixard_core::model::version::StateMachineVersion;
-use blixard_core::model::{ClusterState, Fence, Node, Presence, Principal};
+use blixard_core::model::{ClusterState, Feature, Fence, Node, Presence, Principal};
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::{FailoverStatus, SetFailoverRequest, StatusRequest};
 use blixard_types::{NodeId, chain};
@@ -13,7 +12,6 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::version;
 use crate::Server;
 
 /// How long a stopping server waits for another voter to respond, before it assumes that the voter is down.
@@ -48,7 +46,6 @@ pub(super) async fn set(
 ) -> Result<FailoverStatus, Status> {
     let id = server.request_id(&request.request_id)?;
     server.linearize().await?;
-    server.state_store.read(|state| version::require(state, StateMachineVersion::V3, "pausing failover"))?;
     let command = if request.paused {
         FenceCommand::PauseFailover { server: None }
     } else {
@@ -73,9 +70,7 @@ async fn await_hosts(server: &Server) -> Result<(), Status> {
 /// Pauses failover if the cluster loses its quorum when this server stops. Otherwise every host's lease would expire,
 /// and its VMs would be killed.
 pub async fn pause_before_shutdown(server: &Server) {
-    let can_pause = |state: &ClusterState| {
-        state.machine_version >= StateMachineVersion::V3 && state.fencing.since.is_some()
-    };
+    let can_pause = |state: &ClusterState| state.has(Feature::FailoverPause) && state.fencing.since.is_some();
     if !server.state_store.read(can_pause) || !is_needed_for_quorum(server).await {
         return;
     }

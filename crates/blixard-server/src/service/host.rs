@@ -11,8 +11,7 @@ use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::fencing::grant::{Grant, GrantContent};
 use blixard_core::model::command::Command;
 use blixard_core::model::rejection::Rejection;
-use blixard_core::model::version::StateMachineVersion;
-use blixard_core::model::{ClusterState, Phase, Run, Session, Vm, VmReport};
+use blixard_core::model::{ClusterState, Feature, Phase, Run, Session, Vm, VmReport};
 use blixard_core::ports::consensus::LinearizeError;
 use blixard_proto::v1::host_service_server::HostService;
 use blixard_proto::v1::{
@@ -213,7 +212,7 @@ fn lacks_version(state: &ClusterState, hello: &Hello) -> bool {
     let is_outdated = |open: &Session| {
         open.daemon == hello.daemon && open.facts.machine_version != hello.facts.machine_version
     };
-    state.machine_version >= StateMachineVersion::V3 && session.is_some_and(is_outdated)
+    state.has(Feature::HostVersions) && session.is_some_and(is_outdated)
 }
 
 async fn send(

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::model::command::{Command, NetworkCommand, Outcome};
-use blixard_core::model::version::StateMachineVersion;
-use blixard_core::model::{ClusterState, Role};
+use blixard_core::model::{Feature, Role};
 use blixard_core::network::map::NetworkMap;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::network_service_server::NetworkService;
@@ -26,7 +25,6 @@ use ipnet::Ipv4Net;
 use tonic::{Code, Request, Response, Status};
 
 use super::console::ConsoleAccess;
-use super::version;
 use crate::{Server, status};
 
 /// How long a host has to list its routes.
@@ -83,8 +81,10 @@ impl NetworkService for NetworkApi {
         let id = self.server.request_id(&request.request_id)?;
         let requested = address_range(&request.range)?;
         self.server.linearize().await?;
-        let current =
-            self.server.state_store.read(|state| require_version(state).map(|()| state.network.range))?;
+        let current = self
+            .server
+            .state_store
+            .read(|state| status::require(state, Feature::ClusterNetwork).map(|()| state.network.range))?;
         let range = requested.or(current).unwrap_or(AddressRange::DEFAULT);
         let inspections = self.inspect_hosts(false).await;
         check_overlap(range, &inspections)?;
@@ -140,14 +140,9 @@ pub(super) async fn announce_tunnel(
         return Err(Status::invalid_argument(format!("key: expected {KEY_LENGTH} bytes, got {}", key.len())));
     }
     let command = Command::Network(NetworkCommand::AnnounceTunnel { node, key, port: port_number(port)? });
-    server.state_store.read(require_version)?;
     let proposer = server.proposer();
     let proposed = proposer.propose_with_retry(proposer.fresh_request(), command).await;
     proposed.map(drop).map_err(|failure| status::propose(&failure))
-}
-
-fn require_version(state: &ClusterState) -> Result<(), Status> {
-    version::require(state, StateMachineVersion::V5, "the cluster network")
 }
 
 /// Fails if `range` overlaps a route of a host that responded.

@@ -4,7 +4,6 @@ pub(super) mod peer;
 
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Outcome, SecretCommand};
-use blixard_core::model::version::StateMachineVersion;
 use blixard_core::model::{ClusterState, KeyPurpose, Principal};
 use blixard_proto::v1::secret_service_server::SecretService;
 use blixard_proto::v1::{
@@ -17,7 +16,6 @@ use blixard_types::{RequestId, SECRET_MAX_BYTES, SecretId};
 use tonic::{Code, Request, Response, Status};
 
 use super::cluster::require_root_or_admin;
-use super::version;
 use crate::keyring::internal;
 use crate::{Caller, Server};
 
@@ -102,9 +100,6 @@ impl SecretService for SecretApi {
         caller.acts_on(&id);
         caller.require(id.tenant(), TenantRole::Deployer)?;
         server.linearize().await?;
-        server
-            .state_store
-            .read(|state| version::require(state, StateMachineVersion::V6, "deleting a secret"))?;
         server.ask_for(request_id, caller.principal(), Command::Secret(SecretCommand::Delete { id })).await?;
         Ok(Response::new(DeleteSecretResponse {}))
     }
@@ -137,7 +132,7 @@ impl SecretService for SecretApi {
         } else {
             caller.acts_on("cluster key");
             let request_id = server.request_id(&request.request_id)?;
-            server.check_key_rotation("rotating the cluster key").await?;
+            server.check_key_rotation().await?;
             let command = SecretCommand::RotateKey { fingerprint: server.prepare_rotation().await? };
             server.ask_for(request_id, caller.principal(), Command::Secret(command)).await?;
         }

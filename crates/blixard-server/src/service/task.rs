@@ -6,8 +6,7 @@ use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Outcome, TaskCommand};
 use blixard_core::model::rejection::{Rejection, TaskRejection};
-use blixard_core::model::version::StateMachineVersion;
-use blixard_core::model::{ClusterState, TaskRun, TaskState, Vm};
+use blixard_core::model::{ClusterState, Feature, TaskRun, TaskState, Vm};
 use blixard_core::scheduler::{self, SchedulePlan};
 use blixard_core::time::UnixMillis;
 use blixard_proto::hint::with_hint;
@@ -19,7 +18,6 @@ use blixard_proto::{task_run_view, vm_id};
 use blixard_types::{VmId, chain};
 use tonic::{Request, Response, Status};
 
-use super::version;
 use crate::cron::DueTimes;
 use crate::{Caller, Server, status};
 
@@ -91,9 +89,6 @@ impl TaskApi {
         let server = &self.server;
         let request = server.request_id(request)?;
         server.linearize().await?;
-        server
-            .state_store
-            .read(|state| version::require(state, StateMachineVersion::V8, "`blixard task`"))?;
         server.ask_for(request, caller.principal(), Command::Task(command)).await
     }
 
@@ -113,7 +108,7 @@ impl TaskApi {
             if !state.is_task(vm) {
                 return Err(rejection(&TaskRejection::NotATask { vm: id.clone() }));
             }
-            version::require(state, StateMachineVersion::V8, "`blixard task`")?;
+            status::require(state, Feature::TaskRuns)?;
             let problem = if vm.task.runs.is_empty() { "has no recorded run" } else { "has no such run" };
             let hint = format!("run `blixard task list {id}` to see its recent runs");
             Err(with_hint(Status::not_found(format!("task {id} {problem}")), &hint))

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::Command;
-use blixard_core::model::version::StateMachineVersion;
 use blixard_core::model::{
     ClusterState, Desired, EventKind, Files, HealthStatus, Phase, Restart, Run, Unplaced, Vm as VmState,
 };
@@ -29,7 +28,7 @@ use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
 
 use super::console::ConsoleAccess;
-use super::{ResponseStream, answers, version};
+use super::{ResponseStream, answers};
 use crate::{Caller, Server, status};
 
 /// Number of lines buffered for a caller that follows a console. A full buffer applies backpressure to the host.
@@ -205,9 +204,6 @@ impl VmService for VmApi {
         let id = self.server.request_id(&request.request_id)?;
         let command = if request.force && desired == Desired::Stopped {
             self.server.linearize().await?;
-            self.server
-                .state_store
-                .read(|state| version::require(state, StateMachineVersion::V2, "a forced stop"))?;
             Command::KillVm { vm: vm.clone() }
         } else {
             Command::SetDesired { vm: vm.clone(), desired }

@@ -14,6 +14,7 @@ use crate::fixture::{
     register, report, restart, running, session, spec, vm,
 };
 use crate::model::command::{Command, FenceCommand, MembershipCommand, RolloutCommand};
+use crate::model::version::StateMachineVersion;
 use crate::model::{Desired, HealthStatus, VmReport};
 use crate::network::map::{MapChange, MapTracker, NetworkMap};
 

@@ -8,8 +8,7 @@ use blixard_types::{Spec, VmId};
 use super::ApplyContext;
 use crate::model::command::{Deploy, TakeOver};
 use crate::model::rejection::{AccessRejection, Rejection, RolloutRejection};
-use crate::model::version::StateMachineVersion;
-use crate::model::{ClusterState, Deletion, EventKind, Files, RolloutChange, Vm};
+use crate::model::{ClusterState, Deletion, EventKind, Feature, Files, RolloutChange, Vm};
 use crate::rollout::order;
 
 type Settings = BTreeMap<VmId, Rollout>;
@@ -135,7 +134,7 @@ impl ClusterState {
             next.note_rollout(id, RolloutChange::GroupChanged, context);
         }
         for id in &surplus {
-            if self.machine_version >= StateMachineVersion::V10 {
+            if self.has(Feature::DeferredScaleDown) {
                 next.supersede_step(id);
                 continue;
             }
@@ -169,7 +168,7 @@ impl ClusterState {
         for id in self.surplus_of(units) {
             if let Some(vm) = self.vms.get_mut(&id) {
                 vm.rollout.surplus = true;
-                if self.machine_version < StateMachineVersion::V10 {
+                if !self.machine_version.has(Feature::DeferredScaleDown) {
                     (vm.deletion, vm.files) = (Deletion::Requested, Files::Keep);
                 }
             }

@@ -2,8 +2,7 @@
 
 use blixard_core::model::access::{ApiToken, UserName};
 use blixard_core::model::command::{AccessCommand, Command};
-use blixard_core::model::version::StateMachineVersion;
-use blixard_core::model::{ClusterState, KeyPurpose, Principal, Role};
+use blixard_core::model::{ClusterState, Feature, KeyPurpose, Principal, Role};
 use blixard_pki::{AccessToken, ApiTls, TokenSecret};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::{self, CreateApiTokenRequest, CreateApiTokenResponse};
@@ -13,8 +12,7 @@ use tonic::Status;
 use super::AccessApi;
 use crate::gate::token_id;
 use crate::keyring::internal;
-use crate::service::version;
-use crate::{Caller, Server};
+use crate::{Caller, Server, status};
 
 /// Maximum number of addresses in a token.
 const ADDRESSES_MAX: usize = 16;
@@ -50,7 +48,7 @@ impl AccessApi {
             return Err(Status::invalid_argument("the note is too long"));
         }
         server.linearize().await?;
-        server.state_store.read(|state| version::require(state, StateMachineVersion::V7, "an API token"))?;
+        server.state_store.read(|state| status::require(state, Feature::AccessControl))?;
         let addresses = self.addresses(&addresses)?;
         let secret = [server.entropy.id(), server.entropy.id()].concat().try_into().map(TokenSecret);
         let secret = secret.map_err(|_| Status::internal("the token secret is not 32 bytes long"))?;

@@ -5,7 +5,6 @@ use std::time::Duration;
 use blixard_core::cluster::membership::obstacle;
 use blixard_core::model::command::{Command, MembershipCommand};
 use blixard_core::model::rejection::MembershipRejection;
-use blixard_core::model::version::StateMachineVersion;
 use blixard_core::model::{ClusterState, Departure, Node, Principal, Role, Roles};
 use blixard_pki::{JoinToken, KeyPin, TokenSecret};
 use blixard_proto::hint::with_hint;
@@ -24,7 +23,6 @@ use super::ClusterApi;
 use super::status::in_time;
 use crate::leader::members::group;
 use crate::service::join::new_node_name;
-use crate::service::version;
 use crate::{keyring, status};
 
 /// The TLS alert that a node with a revoked certificate receives (RFC 8446, section 6.2).
@@ -61,11 +59,6 @@ impl ClusterApi {
         self.server.linearize().await?;
         self.authorize_token(&allowed, by)?;
         let name = (!request.node.is_empty()).then(|| new_node_name(&request.node)).transpose()?;
-        if name.is_some() {
-            self.server
-                .state_store
-                .read(|state| version::require(state, StateMachineVersion::V10, "a token for one node"))?;
-        }
         let (authority, addresses) = self
             .server
             .state_store

@@ -1,18 +1,14 @@
 //! Starts a rotation of the certificate authority (CA), and reports its progress. The nodes advance it by themselves.
 
 use blixard_core::model::rejection::MembershipRejection;
-use blixard_core::model::version::StateMachineVersion;
-use blixard_core::model::{ClusterState, Node, Principal};
+use blixard_core::model::{ClusterState, Feature, Node, Principal};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::{RotateCaRequest, RotateCaResponse};
 use tonic::{Extensions, Status};
 
 use super::ClusterApi;
 use crate::service::peer::phase_to;
-use crate::service::version;
 use crate::{is_root_or_declared_admin, keyring, status};
-
-const FEATURE: &str = "rotating the certificate authority";
 
 impl ClusterApi {
     pub(super) async fn rotate(
@@ -53,17 +49,17 @@ fn check_nodes(state: &ClusterState) -> Result<(), Status> {
     if state.registry.authority.is_none() {
         return Err(status::rejection(&MembershipRejection::NoAuthority.into()));
     }
-    version::require(state, StateMachineVersion::V3, FEATURE)?;
+    status::require(state, Feature::CaRotation)?;
     let is_older = |node: &&Node| {
         let version = node.session.as_ref().map(|session| session.facts.machine_version);
-        version.is_some_and(|version| version.max(node.machine_version) < StateMachineVersion::V3)
+        version.is_some_and(|version| !version.max(node.machine_version).has(Feature::CaRotation))
     };
     let older: Vec<_> = certified(state).filter(is_older).map(|node| node.name.as_str()).collect();
     if older.is_empty() {
         return Ok(());
     }
     let older = older.join(", ");
-    let text = format!("{FEATURE} needs a newer blixardd on {older}");
+    let text = format!("{} needs a newer blixardd on {older}", Feature::CaRotation.label());
     Err(with_hint(Status::failed_precondition(text), &format!("upgrade blixardd on {older}")))
 }
 
@@ -91,6 +87,7 @@ fn progress(state: &ClusterState) -> RotateCaResponse {
 
 #[cfg(test)]
 mod tests {
+    use blixard_core::model::version::StateMachineVersion;
     use blixard_proto::hint::hint_of;
     use blixard_types::{CertificateSerial, NodeId, Sha256Hash};
 

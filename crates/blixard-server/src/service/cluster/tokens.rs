@@ -1,8 +1,7 @@
 //! Lists and revokes join tokens.
 
 use blixard_core::model::command::{Command, MembershipCommand};
-use blixard_core::model::version::StateMachineVersion;
-use blixard_core::model::{ClusterState, Principal, Token};
+use blixard_core::model::{ClusterState, Feature, Principal, Token};
 use blixard_core::time::UnixMillis;
 use blixard_pki::JoinToken;
 use blixard_proto::hint::with_hint;
@@ -13,7 +12,7 @@ use tonic::Status;
 
 use super::ClusterApi;
 use crate::gate::token_id;
-use crate::service::version;
+use crate::status;
 
 impl ClusterApi {
     pub(super) async fn tokens(&self) -> Result<ListTokensResponse, Status> {
@@ -35,7 +34,7 @@ impl ClusterApi {
         self.server.linearize().await?;
         let now = self.server.clock.wall();
         let (token, shown) = self.server.state_store.read(|state| {
-            version::require(state, StateMachineVersion::V2, "revoking a join token")?;
+            status::require(state, Feature::JoinTokenRevocation)?;
             let (hash, token) = find(state, &request.token)?;
             Ok::<_, Status>((hash, view(state, hash, token, now)))
         })?;

@@ -5,13 +5,11 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use blixard_core::model::command::{Command, NetworkCommand};
-use blixard_core::model::version::StateMachineVersion;
-use blixard_core::model::{NodeReport, REPORT_ENTRIES_MAX};
+use blixard_core::model::{Feature, NodeReport, REPORT_ENTRIES_MAX};
 use blixard_core::ports::host_network::HostNetworkError;
 use blixard_types::NodeId;
 use tonic::Status;
 
-use crate::service::version;
 use crate::{Server, status};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -24,7 +22,7 @@ pub(super) async fn record(server: &Server, node: NodeId, report: NodeReport) ->
         )));
     }
     let is_known = server.state_store.read(|state| {
-        version::require(state, StateMachineVersion::V10, "a report of a node's network")
+        status::require(state, Feature::NetworkReport)
             .map(|()| *state.network.reports.get(&node).unwrap_or(&NodeReport::default()) == report)
     })?;
     if is_known {

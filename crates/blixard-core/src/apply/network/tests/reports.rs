@@ -1,6 +1,7 @@
 //! Tests of the nodes' reports of their addresses and port conflicts.
 
 use super::*;
+use crate::model::version::StateMachineVersion;
 use crate::model::{PortConflict, REPORT_ENTRIES_MAX};
 
 fn report_addresses(node: u64, count: usize) -> Command {

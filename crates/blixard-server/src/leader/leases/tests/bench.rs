@@ -245,7 +245,7 @@ pub(crate) enum ProposalResult {
 
 /// A single-server log that initially leads term 1.
 pub(crate) struct Log {
-    state_store: Arc<StateStore>,
+    pub(crate) state_store: Arc<StateStore>,
     inner: Mutex<Inner>,
 }
 

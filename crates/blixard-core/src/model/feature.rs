@@ -1,0 +1,211 @@
+//! The features of Blixard, each with the state machine version that introduced it.
+//!
+//! This table is the only place that compares versions with numbers. Replaying a log depends on it, so the version of a
+//! released feature never changes. Versions 1 and 9 were released, and 2 to 8 occur only in logs of test clusters.
+
+use blixard_types::Spec;
+use blixard_types::spec::OnPartition;
+
+use super::ClusterState;
+use super::command::{AccessCommand, AdmitNode, Command, NetworkCommand, SecretCommand};
+use super::version::StateMachineVersion;
+use crate::model::command::{FenceCommand, MembershipCommand};
+
+macro_rules! features {
+    ($($version:literal => { $($name:ident: $label:literal,)* })*) => {
+        /// A behaviour that the oldest supported programs lack.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum Feature {
+            $($(#[doc = $label] $name,)*)*
+        }
+
+        impl Feature {
+            /// The first version that has the feature.
+            #[must_use]
+            pub const fn since(self) -> StateMachineVersion {
+                match self {
+                    $($(Self::$name)|* => StateMachineVersion($version),)*
+                }
+            }
+
+            /// The feature's name in messages.
+            #[must_use]
+            pub const fn label(self) -> &'static str {
+                match self {
+                    $($(Self::$name => $label,)*)*
+                }
+            }
+        }
+    };
+}
+
+features! {
+    2 => {
+        JoinTokenRevocation: "revoking a join token",
+        ForcedStop: "a forced stop",
+        StartTime: "recording when a VM started",
+        RollbackCleared: "clearing a rollback when the flake is reverted",
+    }
+    3 => {
+        FailoverPause: "pausing failover",
+        LeaseExtension: "the longer lease of a daemon that restarts",
+        HostVersions: "recording the version of each host",
+        AutoOnPartition: "`placement.onPartition = \"auto\"`",
+        ReplaceOnPartition: "`placement.onPartition = \"replace\"`",
+        ForgetOnLostHost: "abandoning a volume that is in use on a lost host",
+        PromptRollback: "a rollback after the first failure of a guest",
+        RetryOnDeploy: "retrying a VM with a host failure when it is deployed again",
+        CaRotation: "rotating the certificate authority",
+        RevocationOnRemoval: "revoking the unused join tokens when a server is removed",
+    }
+    4 => {
+        HostFailureRollback: "a rollback after two host failures",
+        AgentKeys: "the guest agent (`agent.enable`), the identity disk (`identity.enable`) or `health.restartAfterMs`",
+    }
+    5 => {
+        ClusterNetwork: "the cluster network",
+        NetworkKeys: "`network` or `ports` (a guest with explicit `interfaces` has neither)",
+    }
+    6 => {
+        Secrets: "storing secrets in the cluster",
+        SecretKeys: "`secrets` or `hostKey`",
+        Macvtap: "a macvtap interface",
+        LanLabel: "reporting a host's LAN interface",
+        FlakeName: "the flake output `blixard.name`",
+    }
+    7 => {
+        AccessControl: "access control with users, API tokens and auditing",
+        SecretEvents: "recording events for secrets",
+    }
+    8 => {
+        TaskRuns: "`blixard task`",
+        Schedule: "`schedule`",
+    }
+    9 => {
+        Rollouts: "the history and rollback of deployments",
+        CompressedEntries: "compressing log entries",
+        ClusterBackup: "`blixard cluster backup`",
+        GuestAccess: "reaching guest agents",
+        Dashboard: "the dashboard",
+        Top: "`blixard top`",
+    }
+    10 => {
+        DeferredScaleDown: "deleting surplus replicas after their deployment has succeeded",
+        WithdrawalOnRestart: "withdrawing a replica before its restart",
+        RollbackProtection: "rejecting a deployment that would overwrite a newer rollback",
+        SpareCopies: "standby hosts for tasks and unplaced VMs",
+        NamedJoinToken: "a token for one node",
+        NodePolicy: "`blixard.cluster.nodes`",
+        NetworkReport: "a report of a node's network",
+        KeyRotation: "rotating a key",
+    }
+}
+
+/// Whether a spec has the keys of a feature.
+type UsedBy = fn(&Spec) -> bool;
+
+/// The keys of a spec that older programs cannot decode, newest first.
+const SPEC_KEYS: [(Feature, UsedBy); 6] = [
+    (Feature::Schedule, |spec| spec.schedule.is_some()),
+    (Feature::Macvtap, Spec::has_macvtap),
+    (Feature::SecretKeys, Spec::has_secret_keys),
+    (Feature::NetworkKeys, Spec::has_network_keys),
+    (Feature::AgentKeys, Spec::has_agent_keys),
+    (Feature::ReplaceOnPartition, |spec| spec.placement.on_partition == OnPartition::Replace),
+];
+
+impl Feature {
+    /// The features that every server must support before this spec is deployed, newest first.
+    pub fn of_spec(spec: &Spec) -> impl Iterator<Item = Self> {
+        SPEC_KEYS.into_iter().filter(|(_, is_used)| is_used(spec)).map(|(feature, _)| feature)
+    }
+
+    /// The version that a host's daemon must support to read this spec. Hosts get `onPartition` only as `stop` or `keep`.
+    #[must_use]
+    pub fn host_version(spec: &Spec) -> StateMachineVersion {
+        let newest = Self::of_spec(spec).find(|feature| *feature != Self::ReplaceOnPartition);
+        newest.map_or(StateMachineVersion::UNNUMBERED, Self::since)
+    }
+}
+
+impl StateMachineVersion {
+    #[must_use]
+    pub fn has(self, feature: Feature) -> bool {
+        self >= feature.since()
+    }
+}
+
+impl ClusterState {
+    /// Whether every server supports the feature. Once this is true, it stays true.
+    #[must_use]
+    pub fn has(&self, feature: Feature) -> bool {
+        self.machine_version.has(feature)
+    }
+}
+
+impl Command {
+    /// The feature that every server must support before this command is proposed. An older server would stop at it, or
+    /// ignore one of its fields.
+    #[must_use]
+    pub fn feature(&self) -> Option<Feature> {
+        Some(match self {
+            Self::KillVm { .. } => Feature::ForcedStop,
+            Self::Membership(MembershipCommand::RevokeToken { .. }) => Feature::JoinTokenRevocation,
+            Self::Membership(
+                MembershipCommand::BeginRotation { .. } | MembershipCommand::ReportRotation { .. },
+            ) => Feature::CaRotation,
+            Self::Membership(
+                MembershipCommand::CreateToken { name: Some(_), .. }
+                | MembershipCommand::AdmitNode(AdmitNode { rejoins: Some(_), .. }),
+            ) => Feature::NamedJoinToken,
+            Self::Fence(
+                FenceCommand::PauseFailover { .. }
+                | FenceCommand::ResumeFailover { .. }
+                | FenceCommand::ConfirmPause { .. },
+            ) => Feature::FailoverPause,
+            Self::Fence(FenceCommand::ExtendLease { .. } | FenceCommand::EndExtension { .. }) => {
+                Feature::LeaseExtension
+            }
+            Self::Network(NetworkCommand::Report { .. }) => Feature::NetworkReport,
+            Self::Network(_) => Feature::ClusterNetwork,
+            Self::Secret(
+                SecretCommand::AdoptKey { .. } | SecretCommand::Set { .. } | SecretCommand::Delete { .. },
+            ) => Feature::Secrets,
+            Self::Secret(_) => Feature::KeyRotation,
+            Self::Access(AccessCommand::ApplyPolicy { policy }) if !policy.nodes.is_empty() => {
+                Feature::NodePolicy
+            }
+            Self::Access(_) => Feature::AccessControl,
+            Self::Task(_) => Feature::TaskRuns,
+            Self::Rollout(_) => Feature::Rollouts,
+            _ => return None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_types::spec::Network;
+
+    use super::*;
+    use crate::fixture::{policy, restart, spec};
+
+    #[test]
+    fn host_needs_the_newest_key_of_a_spec_except_on_partition() {
+        let mut spec = spec(100);
+        spec.placement.on_partition = OnPartition::Replace;
+        assert_eq!(Feature::host_version(&spec), StateMachineVersion::UNNUMBERED);
+        spec.network = Some(Network::default());
+        assert_eq!(Feature::host_version(&spec), StateMachineVersion::V5);
+        let features: Vec<_> = Feature::of_spec(&spec).collect();
+        assert_eq!(features, [Feature::NetworkKeys, Feature::ReplaceOnPartition]);
+        assert!(SPEC_KEYS.is_sorted_by_key(|(feature, _)| std::cmp::Reverse(feature.since())));
+    }
+
+    #[test]
+    fn new_field_of_an_old_command_needs_its_own_feature() {
+        assert_eq!(restart("web").feature(), None);
+        assert_eq!(policy("{}").feature(), Some(Feature::AccessControl));
+        assert_eq!(policy(r#"{"nodes": {"n1": {}}}"#).feature(), Some(Feature::NodePolicy));
+    }
+}
