@@ -7,7 +7,6 @@
 
 mod access;
 mod admission;
-mod claims;
 mod deploy;
 mod evaluation;
 mod failover;
@@ -18,7 +17,6 @@ mod membership;
 mod network;
 mod node;
 mod placement;
-mod relocation;
 mod retention;
 mod rollback;
 mod rollout;
@@ -30,9 +28,6 @@ mod version;
 mod volume;
 
 use blixard_types::{DaemonId, LogPosition, NodeId, Revision};
-
-pub use admission::Admission;
-pub use volume::OversizedVolume;
 
 use crate::model::command::{Command, Envelope, Outcome};
 use crate::model::rejection::Rejection;

@@ -26,11 +26,11 @@ pub mod deploy;
 pub mod fencing;
 #[cfg(test)]
 mod fixture;
+pub mod frozen;
 pub mod host;
 pub mod model;
 pub mod network;
 pub mod ports;
-pub mod rollout;
 pub mod rules;
 pub mod scheduler;
 pub mod store;

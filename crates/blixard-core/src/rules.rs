@@ -1,4 +1,21 @@
-//! The versioned rules.
+//! The versioned rules: checks and decisions that read the state and change nothing.
+//!
+//! `apply` uses them, so their results are part of the log's format. A change of a result needs a new
+//! [`crate::model::Feature`]. Planners and servers use the same rules to refuse a request before they propose it.
 
+mod access;
+pub mod admission;
+mod claims;
+mod failover;
+pub(crate) mod groups;
+pub(crate) mod host;
+mod network;
+pub(crate) mod order;
+pub(crate) mod pinning;
+mod relocation;
 pub mod retention;
+pub mod retry;
+mod rollback;
+mod secrets;
 pub mod upgrade;
+pub mod volumes;

@@ -27,11 +27,11 @@ mod unresponsive_hosts;
 
 use std::sync::Arc;
 
-use blixard_core::apply::OversizedVolume;
 use blixard_core::model::command::{Command, Deploy, DeployRollout, DeployedVm, Outcome, TakeOver};
 use blixard_core::model::signature::{BuilderSignature, statement};
 use blixard_core::model::{FlakeIdentity, NamedFlake, Principal, SourceId};
 use blixard_core::ports::nix::{LockedSource, NixProgress, ProgressSink, Selection};
+use blixard_core::rules::volumes::OversizedVolume;
 use blixard_proto::v1::{DeployEvent, UnlistedVm, deploy_event};
 use blixard_types::{DeploymentId, RequestId, Revision, VmId};
 use tokio::sync::mpsc;

@@ -14,8 +14,8 @@ mod standbys;
 use std::time::Duration;
 
 use blixard_core::fencing::assignment::trace::{TRACE_TARGET, deployment_of};
+use blixard_core::frozen::rollout;
 use blixard_core::model::command::{Command, PlacementCommand, RolloutCommand};
-use blixard_core::rollout;
 use blixard_core::scheduler::preempt::{self, Eviction};
 use blixard_core::scheduler::rebalance::execute;
 use blixard_core::scheduler::rebalance::execute::RebalanceStep;

@@ -1,20 +1,14 @@
-//! Applies the commands for the policy and for API tokens, and checks deployments against the policy.
-//!
-//! A quota or `allow` refuses only what a change adds. So a stricter policy never stops a VM, and never prevents the
-//! deployment that would bring a tenant within its limits.
+//! Applies the commands for the policy and for API tokens.
 
-use std::collections::BTreeMap;
-
-use blixard_types::{Sha256Hash, Spec, TenantName, VmId};
+use blixard_types::Sha256Hash;
 
 use super::ApplyContext;
 use crate::model::access::{
-    API_TOKEN_NOTE_MAX_BYTES, API_TOKEN_REMEMBERED_MS, API_TOKEN_TTL_MAX_MS, API_TOKENS_MAX, ApiToken,
-    HostResource, Policy, QuotaResource, TenantRole,
+    API_TOKEN_NOTE_MAX_BYTES, API_TOKEN_REMEMBERED_MS, API_TOKEN_TTL_MAX_MS, API_TOKENS_MAX, ApiToken, Policy,
 };
-use crate::model::command::{AccessCommand, Deploy, Outcome};
+use crate::model::command::{AccessCommand, Outcome};
 use crate::model::rejection::{AccessRejection, Rejection};
-use crate::model::{ClusterState, EventKind, Feature, Principal, StepPhase};
+use crate::model::{ClusterState, EventKind, Feature, Principal};
 use crate::time::UnixMillis;
 
 impl ClusterState {
@@ -50,11 +44,6 @@ impl ClusterState {
                 Ok(context.changed())
             }
         }
-    }
-
-    /// The server has checked the caller too, but a policy that demotes the caller may have been committed since.
-    pub(super) fn check_admin(&self, by: Option<Principal>) -> Result<(), AccessRejection> {
-        by.filter(|by| !self.grants(*by).admin).map_or(Ok(()), |by| Err(AccessRejection::NotAdmin { by }))
     }
 
     fn apply_policy(&mut self, policy: &Policy, context: ApplyContext) -> Outcome {
@@ -102,62 +91,5 @@ impl ClusterState {
         tokens.insert(hash, token);
         self.note(context, EventKind::ApiTokenCreated { user });
         Ok(context.changed())
-    }
-
-    /// Checks that the caller may deploy in each tenant of a deployment. This comes before all other checks, because
-    /// their rejections describe the tenant's VMs, volumes and secrets.
-    pub(super) fn check_deployer(
-        &self,
-        deploy: &Deploy,
-        by: Option<Principal>,
-    ) -> Result<(), AccessRejection> {
-        let Some(by) = by.filter(|_| self.access.policy.is_some()) else { return Ok(()) };
-        let grants = self.grants(by);
-        let mut tenants = deploy.vms.iter().map(|one| one.vm.tenant());
-        match tenants.find(|tenant| !grants.has(tenant, TenantRole::Deployer)) {
-            Some(tenant) => Err(AccessRejection::NotDeployer { by, tenant: tenant.clone() }),
-            None => Ok(()),
-        }
-    }
-
-    /// Checks `allow` and the quotas for these VMs, as if they replaced the VMs with the same names.
-    ///
-    /// # Errors
-    /// Names the first resource that the VMs add against the policy.
-    pub fn check_tenant_limits(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), AccessRejection> {
-        let Some(policy) = &self.access.policy else { return Ok(()) };
-        let mut quotas = BTreeMap::new();
-        for (&id, spec) in defined {
-            let Some(tenant) = policy.tenants.get(id.tenant()) else { continue };
-            quotas.insert(id.tenant(), tenant.quota);
-            let current = self.vms.get(id).and_then(|vm| self.target_spec(vm));
-            let held = current.map(|current| HostResource::of(id, current)).unwrap_or_default();
-            let mut wanted = HostResource::of(id, spec).into_iter();
-            if let Some(resource) = wanted.find(|one| !tenant.allow.permits(one) && !held.contains(one)) {
-                return Err(AccessRejection::NotAllowed { vm: id.clone(), resource });
-            }
-        }
-        if quotas.is_empty() {
-            return Ok(());
-        }
-        let selected = |tenant: &TenantName| quotas.contains_key(tenant);
-        let before = self.use_after(&BTreeMap::new(), selected, true);
-        let peaks = self.use_after(defined, selected, true);
-        let is_turn =
-            defined.keys().all(|id| self.open_step(id).is_some_and(|step| step.phase == StepPhase::Waiting));
-        for (tenant, after) in self.use_after(defined, selected, false) {
-            let [before, peak] = [&before, &peaks].map(|uses| uses.get(&tenant).copied().unwrap_or_default());
-            for resource in QuotaResource::ALL {
-                let Some(quota) = quotas.get(&tenant).and_then(|one| one.of(resource)) else { continue };
-                let [before, peak, after] = [before, peak, after].map(|used| used.of(resource));
-                // A failed deployment keeps its retiring VMs. If a tenant above its quota could still count on their
-                // removal, each failure would raise its use.
-                let wanted = if after > quota || before <= quota || is_turn { after } else { peak };
-                if wanted > quota && peak > before {
-                    return Err(AccessRejection::QuotaExceeded { tenant, resource, wanted, quota });
-                }
-            }
-        }
-        Ok(())
     }
 }

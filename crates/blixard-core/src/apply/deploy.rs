@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_types::{Epoch, GenerationNumber, Revision, Sha256Hash, VmId};
 
 use super::ApplyContext;
+use crate::frozen;
 use crate::model::command::{Deploy, DeployedVm, Outcome, TakeOver, VmChange, VmDefinition};
 use crate::model::rejection::{Rejection, RolloutRejection};
 use crate::model::{
@@ -15,7 +16,8 @@ use crate::model::{
 
 impl ClusterState {
     pub(super) fn deploy(&mut self, deploy: &Deploy, context: ApplyContext) -> Result<Outcome, Rejection> {
-        self.check_deployer(deploy, context.by)?;
+        // This comes first, because the other rejections describe the tenant's VMs, volumes and secrets.
+        self.check_deployer(deploy.vms.iter().map(|definition| &definition.vm), context.by)?;
         self.check_builder(deploy)?;
         self.check_deploy(deploy)?;
         let has_rollouts = self.has(Feature::Rollouts);
@@ -44,7 +46,7 @@ impl ClusterState {
                     then.set_target(&one.vm, one.generation, context);
                 }
             }
-            then.check_places(&leaving, context)?;
+            frozen::placement::destinations(&then, &leaving, context.at)?;
         }
         let before = self.starting_points(deploy);
         let vms = self.define_all(deploy, &digests, context);
@@ -360,5 +362,27 @@ fn new_vm(deploy: &Deploy, last_epoch: Epoch) -> Vm {
         kill_epoch: None,
         task: TaskState::default(),
         rollout: VmRollout::default(),
+    }
+}
+
+impl ClusterState {
+    /// Restarts the VMs whose new generation cannot run in their current placement. No capacity is reserved at their
+    /// destination. A VM that will return to its host keeps its capacity there.
+    pub(super) fn leave_hosts(&mut self, leaving: &[VmId], context: ApplyContext) {
+        for id in leaving {
+            let comes_back = self.vms.get(id).is_some_and(|vm| self.only_lacks_volumes(id, vm));
+            let Some(vm) = self.vms.get_mut(id).filter(|vm| vm.restart != Restart::Leaves) else { continue };
+            vm.restart = if comes_back { vm.restart.requested() } else { Restart::Leaves };
+            self.note(context, EventKind::RestartRequested { vm: id.clone() });
+        }
+    }
+
+    /// Whether a VM only needs a new placement to create more volumes on the same host. Until that placement, the host
+    /// is told to stop the VM, regardless of later changes.
+    fn only_lacks_volumes(&self, id: &VmId, vm: &Vm) -> bool {
+        let there = self.target_spec(vm).zip(vm.run.host());
+        there.is_some_and(|(spec, node)| {
+            self.volumes_on(id, spec) == Some(node) && !self.has_volumes(id, spec, node)
+        })
     }
 }

@@ -11,6 +11,7 @@ use crate::model::{
     ClusterState, Deadlines, Eligibility, EventKind, Fence, InPartition, LeaderStamp, Node, Presence,
     Quarantine, Role, Run, Unplaced, Vm,
 };
+use crate::rules::host;
 use crate::time::UnixMillis;
 
 /// How many epochs (placement numbers) and certificate serials each cluster incarnation may issue. Each recovery starts
@@ -304,7 +305,7 @@ impl ClusterState {
         if host.presence != Presence::Present {
             return Err(Rejection::HostLost { node });
         }
-        if host.eligibility != Eligibility::Open && !crate::scheduler::takes_back(node, host, vm) {
+        if host.eligibility != Eligibility::Open && !host::takes_back(node, host, vm) {
             return Err(Rejection::Cordoned { node });
         }
         match self.unfenced().find(|&other| other != node) {

@@ -10,35 +10,9 @@ use blixard_types::{SecretId, Sha256Hash};
 use super::ApplyContext;
 use crate::model::command::Outcome;
 use crate::model::rejection::{Rejection, SecretRejection};
-use crate::model::{ClusterState, Departure, EventKind, Feature, Role};
+use crate::model::{ClusterState, EventKind};
 
 impl ClusterState {
-    pub(super) fn check_rotation_supported(&self) -> Result<(), SecretRejection> {
-        if !self.has(Feature::KeyRotation) {
-            return Err(SecretRejection::RotationUnsupported);
-        }
-        Ok(())
-    }
-
-    /// Checks that a new key would be known only to the servers that stay.
-    ///
-    /// # Errors
-    /// Fails if a leaving or former server could obtain it.
-    pub fn check_key_rotation(&self) -> Result<(), Rejection> {
-        self.check_rotation_supported()?;
-        let mut servers = self.nodes.values().filter(|node| node.roles.contains(&Role::Server));
-        if let Some(server) = servers.find(|node| node.departure == Departure::Requested) {
-            return Err(SecretRejection::ServerLeaving { name: server.name.clone() }.into());
-        }
-        if self.registry.rotation.is_some() {
-            return Err(SecretRejection::AuthorityRotating.into());
-        }
-        if self.registry.authority_exposed {
-            return Err(SecretRejection::AuthorityExposed.into());
-        }
-        Ok(())
-    }
-
     /// Returns the current cluster key if the rotation may begin.
     fn admit_key_rotation(&self, context: ApplyContext) -> Result<Sha256Hash, Rejection> {
         self.check_key_rotation()?;

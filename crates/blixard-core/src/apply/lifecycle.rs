@@ -15,7 +15,7 @@ use crate::model::{
     ClusterState, Deletion, Departure, Desired, Eligibility, EventKind, Feature, Files, HealthHistory,
     HealthStatus, Phase, Preparing, Restart, Role, Run, Unplaced, Vm, VmReport, cut_reason,
 };
-use crate::scheduler;
+use crate::rules::host;
 
 impl ClusterState {
     fn known_vm(&mut self, vm: &VmId) -> Result<&mut Vm, Rejection> {
@@ -84,7 +84,7 @@ impl ClusterState {
             Some(spec) => self.check_devices(&BTreeMap::new(), node, id, spec).map_err(RefusalReason::Device),
             None => Ok(()),
         };
-        scheduler::meets(self, vm, host).and_then(|()| free()).map_err(|reason| {
+        host::meets_target(self, vm, host).and_then(|()| free()).map_err(|reason| {
             let (vm, node, reason) = (id.clone(), host.name.clone(), Box::new(reason));
             Rejection::Unfit { vm, node, reason }
         })

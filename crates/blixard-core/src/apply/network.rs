@@ -5,16 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::network::{AddressRange, DNS_PORT, TUNNEL_PORT};
-use blixard_types::spec::Protocol;
-use blixard_types::{NodeAddress, NodeId, Spec, VmId};
+use blixard_types::network::AddressRange;
+use blixard_types::{NodeId, VmId};
 
 use super::ApplyContext;
-use crate::model::command::{DeployedVm, NetworkCommand, Outcome, VmChange, VmDefinition};
+use crate::model::command::{DeployedVm, NetworkCommand, Outcome, VmChange};
 use crate::model::rejection::{NetworkRejection, Rejection};
-use crate::model::{ClusterState, EventKind, Feature, NodeReport, Role, Tunnel, Vm};
-
-const SSH_PORT: u16 = 22;
+use crate::model::{ClusterState, EventKind, Feature, NodeReport, Role, Tunnel};
 
 impl ClusterState {
     pub(super) fn change_network(
@@ -111,70 +108,6 @@ impl ClusterState {
         self.network.tunnels.insert(node, Tunnel { address, key: key.to_owned(), port });
         self.network.tunnel_revision = context.revision;
         Ok(context.changed())
-    }
-
-    /// Checks that the network can provide the addresses and ports that a deployment's new generations need.
-    pub(super) fn check_network(&self, vms: &[VmDefinition]) -> Result<(), NetworkRejection> {
-        let is_unchanged = |one: &VmDefinition| {
-            let target = self.vms.get(&one.vm).and_then(Vm::target_generation);
-            target.is_some_and(|target| {
-                target.closure == one.closure && self.specs.get(&target.spec) == Some(&one.spec)
-            })
-        };
-        let mut added = BTreeSet::new();
-        for one in vms.iter().filter(|one| one.spec.uses_cluster_network() && !is_unchanged(one)) {
-            if self.network.range.is_none() && one.spec.needs_address() {
-                return Err(NetworkRejection::NeedsAddress { vm: one.vm.clone() });
-            }
-            let mut published =
-                one.spec.ports.values().filter_map(|port| Some((port.protocol, port.publish?)));
-            if let Some((protocol, port)) =
-                published.find(|&(protocol, port)| self.is_reserved(protocol, port))
-            {
-                return Err(NetworkRejection::ReservedPort { vm: one.vm.clone(), protocol, port });
-            }
-            if !self.network.addresses.contains_key(&one.vm) {
-                added.insert(&one.vm);
-            }
-        }
-        if let Some(range) = self.network.range.filter(|_| !added.is_empty()) {
-            self.check_range(range, &added, None)?;
-        }
-        Ok(())
-    }
-
-    fn is_reserved(&self, protocol: Protocol, port: u16) -> bool {
-        let mut cluster_ports =
-            self.nodes.values().filter_map(|node| node.address.as_ref()).map(NodeAddress::port);
-        let mut tunnel_ports = self.network.tunnels.values().map(|tunnel| tunnel.port);
-        match protocol {
-            Protocol::Tcp => [SSH_PORT, DNS_PORT].contains(&port) || cluster_ports.any(|used| used == port),
-            Protocol::Udp => [TUNNEL_PORT, DNS_PORT].contains(&port) || tunnel_ports.any(|used| used == port),
-        }
-    }
-
-    /// Checks that the range is large enough once the VMs in `added` and the node `joining` have an address too, and
-    /// returns the number of addresses needed. VMs that were deployed while the network was disabled count, so that
-    /// their next placement finds an address.
-    fn check_range(
-        &self,
-        range: AddressRange,
-        added: &BTreeSet<&VmId>,
-        joining: Option<NodeId>,
-    ) -> Result<usize, NetworkRejection> {
-        let waiting = self.vms.iter().filter(|(id, vm)| self.lacks_address(id, vm) && !added.contains(id));
-        let allocated = self.network.addresses.len() + self.network.tunnels.len();
-        let needed = allocated + waiting.count() + added.len() + usize::from(joining.is_some());
-        if u32::try_from(needed).is_ok_and(|needed| needed <= range.capacity()) {
-            Ok(needed)
-        } else {
-            Err(NetworkRejection::RangeFull { range, needed })
-        }
-    }
-
-    pub(crate) fn lacks_address(&self, id: &VmId, vm: &Vm) -> bool {
-        !self.network.addresses.contains_key(id)
-            && self.target_spec(vm).is_some_and(Spec::uses_cluster_network)
     }
 
     /// Allocates addresses to the VMs that a deployment has added or changed. An unchanged VM keeps running, and so

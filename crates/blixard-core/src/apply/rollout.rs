@@ -1,4 +1,4 @@
-//! Executes the plan of [`crate::rollout`], and an operator's requests for a deployment in progress.
+//! Executes the plan of [`crate::frozen::rollout`], and an operator's requests for a deployment in progress.
 
 mod groups;
 mod record;
@@ -12,13 +12,13 @@ use blixard_types::{NodeId, VmId};
 use crate::model::rejection::RolloutRejection;
 
 use super::ApplyContext;
-use crate::model::access::TenantRole;
+use crate::frozen::rollout;
+use crate::frozen::rollout::{Action, Wait};
 use crate::model::command::{Control, Outcome, RolloutCommand};
-use crate::model::rejection::{AccessRejection, Rejection};
+use crate::model::rejection::Rejection;
 use crate::model::{
     Budgets, Cause, ClusterState, Eligibility, EventKind, Feature, RolloutChange, Step, StepPhase,
 };
-use crate::rollout::{self, Action, Wait};
 
 /// Maximum number of plans that one command executes. The leader proposes another command for the rest.
 const ROUNDS_MAX: usize = 8;
@@ -152,7 +152,7 @@ impl ClusterState {
     ) -> Result<Outcome, Rejection> {
         let deployment =
             self.rollouts.deployments.get(&number).ok_or(RolloutRejection::Unknown { number })?;
-        self.check_roles(deployment.vms(), context)?;
+        self.check_deployer(deployment.vms(), context.by)?;
         if !deployment.is_open() {
             return Err(RolloutRejection::Ended { number }.into());
         }
@@ -176,20 +176,6 @@ impl ClusterState {
         }
         self.advance(context);
         Ok(context.changed())
-    }
-
-    /// Checks that the caller may deploy each of these VMs.
-    fn check_roles<'a>(
-        &self,
-        vms: impl IntoIterator<Item = &'a VmId>,
-        context: ApplyContext,
-    ) -> Result<(), AccessRejection> {
-        let Some(by) = context.by.filter(|_| self.access.policy.is_some()) else { return Ok(()) };
-        let grants = self.grants(by);
-        match vms.into_iter().map(VmId::tenant).find(|tenant| !grants.has(tenant, TenantRole::Deployer)) {
-            Some(tenant) => Err(AccessRejection::NotDeployer { by, tenant: tenant.clone() }),
-            None => Ok(()),
-        }
     }
 
     fn step_mut(&mut self, number: u64, id: &VmId) -> Option<&mut Step> {

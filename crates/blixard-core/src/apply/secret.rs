@@ -1,6 +1,6 @@
 //! Applies the commands for secrets. Every secret that a VM can be started with exists.
 
-use blixard_types::{SecretId, Sha256Hash, Spec, VmId};
+use blixard_types::{SecretId, Sha256Hash};
 
 use super::ApplyContext;
 use crate::model::command::{Outcome, SecretCommand};
@@ -85,18 +85,6 @@ impl ClusterState {
     fn note_secret(&mut self, context: ApplyContext, kind: EventKind) {
         if self.has(Feature::SecretEvents) {
             self.note(context, kind);
-        }
-    }
-
-    /// Checks that the secrets in a VM's spec exist.
-    ///
-    /// # Errors
-    /// Names the first missing secret.
-    pub fn check_secrets(&self, vm: &VmId, spec: &Spec) -> Result<(), Rejection> {
-        let mut ids = spec.secrets.iter().filter_map(|name| SecretId::new(vm.tenant().clone(), name).ok());
-        match ids.find(|id| !self.secrets.values.contains_key(id)) {
-            Some(id) => Err(SecretRejection::Missing { vm: vm.clone(), id }.into()),
-            None => Ok(()),
         }
     }
 }

@@ -9,13 +9,11 @@ use blixard_types::{GenerationNumber, NodeId, VmId};
 use super::ApplyContext;
 use super::lifecycle::reset_for_retry;
 use crate::model::command::{Outcome, TaskCommand};
-use crate::model::exit::without_console;
 use crate::model::rejection::{Rejection, TaskRejection};
 use crate::model::{
-    ClusterState, Deletion, Desired, EventKind, Feature, RUNS_KEPT, Restart, Run, RunEnd, RunResult,
-    TaskChange, TaskRun, Trigger, Unplaced, Vm,
+    ClusterState, Deletion, Desired, EventKind, Feature, RUNS_KEPT, Restart, RunEnd, TaskChange, TaskRun,
+    Trigger, Vm,
 };
-use crate::scheduler::retry_policy;
 use crate::time::UnixMillis;
 
 impl ClusterState {
@@ -99,21 +97,6 @@ impl ClusterState {
         }
         self.close_run(id, context);
         TaskChange::Cancelled
-    }
-
-    /// The result of a task's latest run, or `None` while it is in progress.
-    pub(crate) fn run_result(&self, vm: &Vm) -> Option<RunResult> {
-        match &vm.run {
-            _ if !self.is_task(vm) => Some(RunResult::Cancelled),
-            Run::Placed { .. } => None,
-            Run::Unplaced { .. } if vm.is_done() => Some(RunResult::Succeeded),
-            Run::Unplaced { why: Unplaced::Failed { reason, host_failed: false, .. } }
-                if vm.failures >= retry_policy(self, vm).attempts =>
-            {
-                Some(RunResult::Failed { status: vm.exit_status(), reason: without_console(reason) })
-            }
-            Run::Unplaced { .. } => (!vm.wanted()).then_some(RunResult::Cancelled),
-        }
     }
 
     /// Records the start of a run, if the task should be running and has no recorded run in progress.

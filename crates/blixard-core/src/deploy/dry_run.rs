@@ -10,8 +10,10 @@ use blixard_types::{
 };
 
 use crate::deploy::microvm_nix::LABEL_DECLARED_IN;
+use crate::deploy::obstacles::rollback_obstacles;
 use crate::deploy::spec_diff::{self, SpecChange};
 use crate::deploy::validate::ValidatedVm;
+use crate::deploy::waves::{self, Position};
 use crate::model::access::{Grants, TenantRole};
 use crate::model::command::{
     Command, Deploy, DeployRollout, DeployedVm, Envelope, Outcome, TakeOver, VmChange, VmDefinition,
@@ -19,7 +21,6 @@ use crate::model::command::{
 use crate::model::pending::WaitingOn;
 use crate::model::rejection::Rejection;
 use crate::model::{ClusterState, Deletion, Desired, FlakeIdentity, Phase, Principal, Run, Vm};
-use crate::rollout::order::{self, Position};
 use crate::scheduler::{Planner, SchedulePlan};
 use crate::time::UnixMillis;
 
@@ -118,7 +119,7 @@ pub fn preview_built<'a>(
     };
     let record =
         after.rollouts.deployments.values().next_back().filter(|one| one.revision == position.revision());
-    let positions = record.map(|record| order::positions(&after, record)).unwrap_or_default();
+    let positions = record.map(|record| waves::positions(&after, record)).unwrap_or_default();
     after.vms.retain(|vm, _| !removed.contains(vm));
     after.skip_turns(deployed.iter().map(|one| &one.vm));
     let mut planner = Planner::of(&after);
@@ -284,7 +285,7 @@ fn forecast(
     let present = before.vms.get(&id).map(|vm| vm.target);
     let specs = before.vms.get(&id).and_then(|old| before.target_spec(old)).zip(after.target_spec(vm));
     let spec_changes = specs.map(|(old, new)| spec_diff::compare(old, new)).unwrap_or_default();
-    let warnings = if change == VmChange::Changed { after.rollback_obstacles(&id) } else { Vec::new() };
+    let warnings = if change == VmChange::Changed { rollback_obstacles(after, &id) } else { Vec::new() };
     Some(VmPreview {
         vm: id,
         change,

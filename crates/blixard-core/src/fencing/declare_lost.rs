@@ -7,6 +7,7 @@
 use blixard_types::{NodeId, VmId};
 
 use crate::model::{ClusterState, Fence, InPartition, Node, Presence};
+use crate::rules::host;
 
 /// Whether a node's daemon responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +79,7 @@ pub fn objections(state: &ClusterState, id: NodeId, answers: Reachability) -> Ve
 }
 
 fn takes_vms(node: &Node) -> bool {
-    crate::scheduler::admits(node).is_ok()
+    host::admits(node).is_ok()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use crate::model::exit::split_console;
 use crate::model::pending::WaitingOn;
 use crate::model::{ClusterState, Run, Unplaced, Vm};
-use crate::scheduler::retry_policy;
+use crate::rules::retry::retry_policy;
 use crate::time::UnixMillis;
 
 /// Describes a failed VM: the cause, what happens next, and last the guest's console. The time until the next attempt

@@ -11,8 +11,7 @@ use blixard_types::{DaemonId, NodeId, Revision, Spec};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Fence, InPartition, Presence, Vm};
-use crate::model::Feature;
-use crate::model::timings::{CLOCK_RATE_ERROR, Profile, RESTART_LEASE_MS};
+use crate::model::timings::CLOCK_RATE_ERROR;
 
 /// Why failover is paused. Leases then have no deadline, and no host is declared lost automatically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,18 +69,6 @@ impl ClusterState {
         held.chain(self.nodes.keys().map(|&host| self.restart_lease_ms(host))).max().unwrap_or(0)
     }
 
-    /// How long VM placement waits for old leases to expire after a recovery. The surviving server's state may be
-    /// arbitrarily old and miss later settings, so this covers at least the slowest lease profile and the default lease
-    /// extension.
-    #[must_use]
-    pub fn recovery_quarantine_ms(&self) -> u64 {
-        let ordinary = self.fencing.quarantine_ms().max(Profile::Relaxed.timings().heartbeat_timeout_ms);
-        if !self.has(Feature::LeaseExtension) {
-            return ordinary;
-        }
-        ordinary.max(self.extension_timeout_ms(self.longest_restart_lease_ms().max(RESTART_LEASE_MS)))
-    }
-
     /// Whether a VM may run without a lease deadline. It then stays placed after a recovery, until its host reports its
     /// end or an operator confirms that the host is off.
     #[must_use]
@@ -95,20 +82,6 @@ impl ClusterState {
     #[must_use]
     pub fn may_run_on_lost_host(&self, vm: &Vm) -> Option<NodeId> {
         vm.run.host().filter(|host| self.nodes.get(host).is_some_and(|host| host.presence == Presence::Lost))
-    }
-
-    /// How a VM with this spec behaves in a network partition if it is placed on `host`. On a host whose Blixard
-    /// version predates `auto` and `replace`, both behave like `stop`.
-    pub(crate) fn partition_rule(&self, spec: &Spec, host: Option<NodeId>) -> InPartition {
-        let session = host.and_then(|host| self.nodes.get(&host)?.session.as_ref());
-        let is_supported =
-            session.is_some_and(|open| open.facts.machine_version.has(Feature::AutoOnPartition));
-        match spec.placement.on_partition {
-            OnPartition::Keep => InPartition::MayRun,
-            OnPartition::Auto if is_supported => InPartition::MayRun,
-            OnPartition::Replace if is_supported => InPartition::Replaced,
-            OnPartition::Stop | OnPartition::Auto | OnPartition::Replace => InPartition::Stops,
-        }
     }
 }
 

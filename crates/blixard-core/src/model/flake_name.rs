@@ -8,7 +8,7 @@ use blixard_types::{NodeId, TenantName, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, SourceId, Vm};
-use crate::model::Principal;
+use crate::model::{Deployment, Principal};
 
 /// The value of the flake output `blixard.name`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -155,6 +155,15 @@ impl ClusterState {
     #[must_use]
     pub fn belongs_to(&self, vm: &Vm, flake: FlakeIdentity<'_>, by: Option<Principal>) -> bool {
         flake.matches(vm.flake()) && self.other_machine(vm, flake, by).is_none()
+    }
+
+    /// With a policy, two tenants may use the same name for different flakes.
+    pub(crate) fn is_same_flake(&self, one: &Deployment, other: &Deployment) -> bool {
+        let shares_tenant = || {
+            let scope = self.flake_scope(one.vms());
+            other.vms().any(|vm| scope.contains(vm))
+        };
+        one.flake().matches(other.flake()) && (one.source == other.source || shares_tenant())
     }
 }
 

@@ -133,4 +133,9 @@ impl ClusterState {
         let is_active = vm.desired == Desired::Running && vm.deletion == Deletion::Keep && !vm.rollout.held;
         Some((self.target_spec(vm)?.schedule.as_ref().filter(|_| is_active)?, until))
     }
+
+    /// Whether the VM is a task without a schedule. Returning it to an earlier generation would run that again.
+    pub(crate) fn runs_once(&self, vm: &Vm) -> bool {
+        self.is_task(vm) && self.target_spec(vm).is_some_and(|spec| spec.schedule.is_none())
+    }
 }

@@ -3,11 +3,11 @@
 use blixard_types::{NodeId, NodeName, VmId};
 
 use super::choose::{Rank, comes_close};
-use super::filter::Gate;
 use super::planner::{Planner, Subject};
 use super::score::Points;
 use crate::model::pending::{RefusalReason, WaitingOn};
 use crate::model::{ClosurePresence, ClusterState, Run};
+use crate::rules::host::Gate;
 use crate::time::UnixMillis;
 
 /// Where a VM would be placed now, and why.

@@ -20,12 +20,14 @@ use blixard_types::{NodeId, Revision, Sha256Hash, VmId};
 use super::affinity::AffinityIndex;
 use super::choose::{FreeCapacity, Rank};
 use super::explain::HostScore;
-use super::filter::{self, Gate};
-use super::requirements::{Requirement, Rules, VmRequirements};
-use super::volumes::{Tie, name};
-use super::{PlacementDecision, SchedulePlan, backoff, score};
+use super::requirements::{Requirement, VmRequirements};
+use super::{PlacementDecision, SchedulePlan, filter, score};
 use crate::model::pending::{HostRefusal, REFUSALS_SHOWN, RefusalReason, WaitingOn};
 use crate::model::{ClusterState, Node, Preemption, Usage, Vm};
+use crate::rules::host;
+use crate::rules::host::Gate;
+use crate::rules::pinning::{Pinning, stored_name};
+use crate::rules::retry::backoff;
 use crate::time::UnixMillis;
 use ranking::Orders;
 pub use standby::{StandbyChange, StandbyPlan};
@@ -33,7 +35,6 @@ pub use standby::{StandbyChange, StandbyPlan};
 /// Plans VM placements from a cached view of the cluster state.
 #[derive(Debug, Default)]
 pub struct Planner {
-    rules: Rules,
     /// The newest revision of the cluster state that the planner has processed.
     seen: Revision,
     hosts: BTreeMap<NodeId, Host>,
@@ -98,13 +99,6 @@ impl Planner {
         planner
     }
 
-    /// Builds the planner that `apply` uses. Its decisions change only with a state machine version.
-    pub(crate) fn for_apply(state: &ClusterState) -> Self {
-        let mut planner = Self { rules: Rules::Replicated, ..Self::default() };
-        planner.rebuild(state);
-        planner
-    }
-
     /// Plans placements, and gives the reason for each pending VM.
     pub fn plan(&mut self, state: &ClusterState, now: UnixMillis) -> SchedulePlan {
         self.decide(state, now, usize::MAX, Reasons::Given)
@@ -164,7 +158,7 @@ impl Planner {
     /// same time, and no other VM may take the freed capacity meanwhile.
     fn reserve_capacity(&mut self, state: &ClusterState, id: &VmId, vm: &Vm, victims: &[Victim<'_>]) {
         let Some(&(_, node)) = victims.first() else { return };
-        self.take(id, node, Tie::of(state, id, vm).new);
+        self.take(id, node, Pinning::of(state, id, vm).new);
         self.tentative.push(id.clone());
     }
 
@@ -180,13 +174,13 @@ impl Planner {
             return None;
         }
         let requirements = Arc::clone(&self.vms.get(id)?.requirements);
-        let tie = Tie::of(state, id, vm);
-        if let Some(pin) = &tie.pin {
-            let good = self.verdict(state, gate, pin.node, &requirements, &tie).is_ok();
-            return good.then_some((pin.node, tie.new));
+        let pinning = Pinning::of(state, id, vm);
+        if let Some(pin) = &pinning.pin {
+            let good = self.verdict(state, gate, pin.node, &requirements, &pinning).is_ok();
+            return good.then_some((pin.node, pinning.new));
         }
         self.sort();
-        let takes = requirements.takes.and(tie.new);
+        let takes = requirements.takes.and(pinning.new);
         let rank_of = |hosts: &BTreeMap<NodeId, Host>, node: NodeId| {
             rank(hosts, state, &requirements.requirement, node)
         };
@@ -209,16 +203,16 @@ impl Planner {
         let beside = points.iter().filter(|(_, points)| plain.is_none() || points.total() >= 0);
         let beside = beside.filter_map(|(&node, _)| place(node));
         let Some(best) = beside.chain(plain).max() else {
-            let previous_host = tie
+            let previous_host = pinning
                 .previous_host
-                .filter(|&node| self.verdict(state, gate, node, &requirements, &tie).is_ok());
-            return previous_host.map(|node| (node, tie.new));
+                .filter(|&node| self.verdict(state, gate, node, &requirements, &pinning).is_ok());
+            return previous_host.map(|node| (node, pinning.new));
         };
         if vm.balances && vm.moves_from.is_some() {
-            return Some((best.node(), tie.new));
+            return Some((best.node(), pinning.new));
         }
         let free = |rank: Rank| room(rank.node()).map_or(0, |room| room.free_mib());
-        Some((standby::or_copy(vm, best, place, free).node(), tie.new))
+        Some((standby::or_copy(vm, best, place, free).node(), pinning.new))
     }
 
     /// Chooses a destination for a VM that must leave its host, and moves it there in the planner's cached view.
@@ -254,7 +248,7 @@ impl Planner {
     pub(super) fn take(&mut self, id: &VmId, node: NodeId, new: Usage) {
         let Some(known) = self.vms.get_mut(id) else { return };
         // On the new host the VM needs the devices of its target generation, not of the one that it ran.
-        known.devices.clone_from(&known.requirements.requirement.devices);
+        known.devices.clone_from(&known.requirements.requirement.host.devices);
         let takes = known.requirements.takes;
         if let Some(host) = self.hosts.get_mut(&node).filter(|_| new != Usage::default()) {
             host.used = host.used.and(new);
@@ -302,14 +296,19 @@ impl Planner {
             });
         }
         let (gate, requirements) = (Gate::of(state), &self.vms.get(id)?.requirements);
-        let tie = Tie::of(state, id, state.vms.get(id)?);
-        if let Some(pin) = &tie.pin {
-            let reason = self.verdict(state, gate, pin.node, requirements, &tie).err()?;
+        let pinning = Pinning::of(state, id, state.vms.get(id)?);
+        if let Some(pin) = &pinning.pin {
+            let reason = self.verdict(state, gate, pin.node, requirements, &pinning).err()?;
             let volumes = pin.volumes.iter().cloned().collect();
-            return Some(WaitingOn::Volume { vm: id.clone(), host: name(state, pin.node), volumes, reason });
+            return Some(WaitingOn::Volume {
+                vm: id.clone(),
+                host: stored_name(state, pin.node),
+                volumes,
+                reason,
+            });
         }
         let refusal = |(&node, of): (&NodeId, &Node)| {
-            let reason = self.verdict(state, gate, node, requirements, &tie).err()?;
+            let reason = self.verdict(state, gate, node, requirements, &pinning).err()?;
             Some(HostRefusal { name: of.name.to_string(), reason })
         };
         let refusals: Vec<_> = state.nodes.iter().take(REFUSALS_SHOWN).filter_map(refusal).collect();
@@ -324,12 +323,12 @@ impl Planner {
         gate: Gate,
         node: NodeId,
         requirements: &VmRequirements,
-        tie: &Tie,
+        pinning: &Pinning,
     ) -> Result<(), RefusalReason> {
         let of = state.nodes.get(&node).ok_or(RefusalReason::Role)?;
-        tie.admits(state, node)?;
-        match filter::admits(of) {
-            Err(RefusalReason::Cordoned) if tie.previous_host == Some(node) => {}
+        pinning.admits(state, node)?;
+        match host::admits(of) {
+            Err(RefusalReason::Cordoned) if pinning.previous_host == Some(node) => {}
             admitted => admitted?,
         }
         filter::meets(of, &requirements.requirement)?;
@@ -337,7 +336,7 @@ impl Planner {
         gate.check(state, node)?;
         let facts = &of.session.as_ref().ok_or(RefusalReason::NoSession)?.facts;
         let used = self.hosts.get(&node).map(|host| host.used).unwrap_or_default();
-        facts.capacity().fits(used, requirements.takes.and(tie.new)).map_err(RefusalReason::FreeCapacity)
+        facts.capacity().fits(used, requirements.takes.and(pinning.new)).map_err(RefusalReason::FreeCapacity)
     }
 
     /// A host's rank and score for a VM that has been removed from the planner's cached view.
@@ -349,7 +348,7 @@ impl Planner {
         requirements: &VmRequirements,
         Subject { id, vm }: Subject<'_>,
     ) -> Result<(Rank, HostScore), RefusalReason> {
-        self.verdict(state, gate, node, requirements, &Tie::of(state, id, vm))?;
+        self.verdict(state, gate, node, requirements, &Pinning::of(state, id, vm))?;
         let host = self.hosts.get(&node).ok_or(RefusalReason::Role)?;
         let session = state.nodes.get(&node).and_then(|node| node.session.as_ref());
         let capacity = session.ok_or(RefusalReason::NoSession)?.facts.capacity();

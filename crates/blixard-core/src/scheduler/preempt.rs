@@ -10,11 +10,13 @@ use std::collections::BTreeMap;
 
 use blixard_types::{Epoch, NodeId, VmId};
 
-use super::filter::{self, Gate};
+use super::filter;
 use super::planner::Planner;
 use super::requirements::VmRequirements;
-use super::volumes::Tie;
 use crate::model::{ClusterState, Preemption, Run, Usage, Vm};
+use crate::rules::host;
+use crate::rules::host::Gate;
+use crate::rules::pinning::Pinning;
 use crate::time::UnixMillis;
 
 /// A VM that is stopped for a higher-priority VM.
@@ -111,8 +113,8 @@ fn room_for(
         planner.take(id, node, new);
         return None;
     }
-    let (requirements, tie) = (planner.requirements_of(id)?, Tie::of(state, id, vm));
-    let takes = requirements.takes.and(tie.new);
+    let (requirements, pinning) = (planner.requirements_of(id)?, Pinning::of(state, id, vm));
+    let takes = requirements.takes.and(pinning.new);
     let mut best: Option<((i32, usize, NodeId), Vec<Victim>)> = None;
     for (&node, there) in &*candidates {
         // The VMs that could be preempted are sorted by ascending priority, so the lower-priority ones come first.
@@ -122,7 +124,7 @@ fn room_for(
             state,
             planner,
             gate,
-            Target { node, requirements: &requirements, tie: &tie },
+            Target { node, requirements: &requirements, pinning: &pinning },
             Demand { takes, lower },
         ) else {
             continue;
@@ -141,7 +143,7 @@ fn room_for(
     if let Some(there) = candidates.get_mut(&node) {
         there.retain(|one| victims.iter().all(|victim| victim.vm != one.vm));
     }
-    planner.take(id, node, tie.new);
+    planner.take(id, node, pinning.new);
     Some(victims.into_iter().map(|victim| (node, victim)).collect())
 }
 
@@ -150,7 +152,7 @@ fn room_for(
 struct Target<'a> {
     node: NodeId,
     requirements: &'a VmRequirements,
-    tie: &'a Tie,
+    pinning: &'a Pinning,
 }
 
 /// The resources that a pending VM needs, and the lower-priority VMs that could be stopped to free them.
@@ -165,12 +167,12 @@ fn victims(
     state: &ClusterState,
     planner: &Planner,
     gate: Gate,
-    Target { node, requirements, tie }: Target<'_>,
+    Target { node, requirements, pinning }: Target<'_>,
     Demand { takes, lower }: Demand<'_>,
 ) -> Option<Vec<Victim>> {
     let of = state.nodes.get(&node)?;
-    tie.admits(state, node).ok()?;
-    filter::admits(of).ok()?;
+    pinning.admits(state, node).ok()?;
+    host::admits(of).ok()?;
     filter::meets(of, &requirements.requirement).ok()?;
     planner.has_devices(node, requirements).ok()?;
     gate.check(state, node).ok()?;

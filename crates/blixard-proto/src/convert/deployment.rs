@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_core::frozen::rollout::Wait;
 use blixard_core::model::{
     ClusterState, Deployment, DeploymentKind, DeploymentResult, Failure, Step, StepPhase,
 };
-use blixard_core::rollout::Wait;
 use blixard_types::VmId;
 use blixard_types::spec::OnFailure;
 

@@ -145,7 +145,7 @@ fn current(
             since.unplaced.clear();
         }
         let wait_limit = if frees_capacity { CAPACITY_TIMEOUT_MS } else { PLACEMENT_TIMEOUT_MS };
-        let rollout = blixard_core::rollout::plan(state, wall);
+        let rollout = blixard_core::frozen::rollout::plan(state, wall);
         let is_due = !rollout.actions.is_empty() && vms.iter().any(|one| state.open_step(&one.vm).is_some());
         let stages = stages(state, vms, &waiting, &rollout.waiting);
         let mut told = Vec::with_capacity(stages.len());

@@ -5,10 +5,12 @@ mod preview;
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::deploy::rollback::Undone;
+use blixard_core::deploy::waves;
+use blixard_core::frozen::rollout;
+use blixard_core::frozen::rollout::Wait;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Control, DeployedVm, Outcome, RolloutCommand};
 use blixard_core::model::{ClusterState, Deployment, Feature};
-use blixard_core::rollout::{self, Wait};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::deploy_event::{Event, Message};
 use blixard_proto::v1::deployment_service_server::DeploymentService;
@@ -190,7 +192,7 @@ impl DeploymentApi {
             }
             let waiting = rollout::waiting(state, self.server.clock.wall());
             let mut view = view(state, caller, number, record, &waiting);
-            let positions = rollout::order::recorded_positions(state, record);
+            let positions = waves::recorded_positions(state, record);
             for step in &mut view.steps {
                 if let Some(position) = step.vm.parse::<VmId>().ok().and_then(|vm| positions.get(&vm)) {
                     (step.wave, step.canary) = (position.wave, position.canary);

@@ -4,8 +4,9 @@ mod reports;
 
 use std::net::Ipv4Addr;
 
-use blixard_types::spec::{Check, Identity, Network, NetworkMode, Port};
-use blixard_types::{ClusterId, Incarnation};
+use blixard_types::network::{DNS_PORT, TUNNEL_PORT};
+use blixard_types::spec::{Check, Identity, Network, NetworkMode, Port, Protocol};
+use blixard_types::{ClusterId, Incarnation, Spec};
 
 use super::*;
 use crate::fencing::assignment::{Attachment, Intent, assignments_of};

@@ -1,78 +1,16 @@
-//! Applies a deployment's rollout settings: checks `update.after`, forms the groups, and finds surplus replicas.
+//! Applies a deployment's rollout settings: forms the groups, and retires surplus replicas.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use blixard_types::spec::Rollout;
 use blixard_types::{Spec, VmId};
 
 use super::ApplyContext;
 use crate::model::command::{Deploy, TakeOver};
 use crate::model::rejection::{AccessRejection, Rejection, RolloutRejection};
 use crate::model::{ClusterState, Deletion, EventKind, Feature, Files, RolloutChange, Vm};
-use crate::rollout::order;
-
-type Settings = BTreeMap<VmId, Rollout>;
-
-/// The unit of each VM in a deployment.
-fn units_of<'a>(
-    vms: impl IntoIterator<Item = &'a VmId>,
-    settings: &'a Settings,
-) -> BTreeMap<&'a VmId, &'a VmId> {
-    let unit = |id: &'a VmId| (id, group_in(settings, id).unwrap_or(id));
-    vms.into_iter().map(unit).collect()
-}
-
-/// The group that has a replica with this name.
-fn group_in<'a>(settings: &'a Settings, id: &VmId) -> Option<&'a VmId> {
-    let (name, index) = id.name().as_str().rsplit_once('-').filter(|_| !settings.is_empty())?;
-    let (group, index) = (VmId::new(id.tenant().clone(), name.parse().ok()?).ok()?, index.parse().ok()?);
-    let (group, found) = settings.get_key_value(&group)?;
-    (index < found.replicas? && group.replica(index).ok()? == *id).then_some(group)
-}
+use crate::rules::groups::{Settings, units_of};
 
 impl ClusterState {
-    /// The VM's unit, also for a replica that is about to be added.
-    pub(in crate::apply) fn future_unit<'a>(&'a self, id: &'a VmId) -> &'a VmId {
-        if self.vms.contains_key(id) {
-            self.unit_of(id)
-        } else {
-            group_in(&self.rollouts.settings, id).unwrap_or(id)
-        }
-    }
-
-    /// Checks the names in `update.after`, and that they form no cycle, also together with the deployed VMs.
-    ///
-    /// # Errors
-    /// Names the first problem.
-    pub fn check_order(&self, vms: &BTreeMap<&VmId, &Spec>, settings: &Settings) -> Result<(), Rejection> {
-        if settings.values().all(|one| one.after.is_empty()) {
-            return Ok(());
-        }
-        let units = units_of(vms.keys().copied(), settings);
-        let deployed: BTreeSet<&VmId> = units.values().copied().collect();
-        for (vm, after) in
-            settings.iter().flat_map(|(vm, one)| one.after.iter().map(move |after| (vm, after)))
-        {
-            let present = self.members_of(after).first().map(|&(_, vm)| vm);
-            let present = present.filter(|vm| vm.deletion == Deletion::Keep && !deployed.contains(after));
-            let spec = vms.get(after).copied().or_else(|| self.target_spec(present?));
-            let is_replica = units.get(after).copied().unwrap_or_else(|| self.unit_of(after)) != after;
-            let (vm, after_id) = (vm.clone(), after.clone());
-            return Err(Rejection::from(if is_replica {
-                RolloutRejection::ReplicaAsPrerequisite { vm, after: after_id }
-            } else if present.is_none() && !deployed.contains(after) {
-                RolloutRejection::UnknownPrerequisite { vm, after: after_id }
-            } else if spec.is_some_and(|spec| spec.schedule.is_some()) {
-                RolloutRejection::ScheduledPrerequisite { vm, after: after_id }
-            } else {
-                continue;
-            }));
-        }
-        let others = self.rollouts.settings.iter().filter(|(unit, _)| !deployed.contains(unit));
-        let sorted = order::sorted(&others.chain(settings).collect());
-        sorted.map(drop).map_err(|cycle| RolloutRejection::Cycle { cycle }.into())
-    }
-
     /// Like [`Self::check_tenant_limits`], but without the VMs that the deployment removes by scaling.
     ///
     /// # Errors
@@ -87,21 +25,6 @@ impl ClusterState {
             scaled.regroup(&units_of(vms.keys().copied(), settings), settings);
             scaled.check_tenant_limits(vms)
         })
-    }
-
-    /// The VMs that deploying `vms` deletes: surplus replicas, and a VM or group that is replaced by the other.
-    #[must_use]
-    pub fn surplus<'a>(&self, vms: impl IntoIterator<Item = &'a VmId>, settings: &'a Settings) -> Vec<VmId> {
-        self.surplus_of(&units_of(vms, settings))
-    }
-
-    fn surplus_of(&self, units: &BTreeMap<&VmId, &VmId>) -> Vec<VmId> {
-        let deployed: BTreeSet<&VmId> = units.values().copied().collect();
-        let surplus = self.vms.iter().filter(|&(id, vm)| {
-            let unit = vm.rollout.group.as_ref().unwrap_or(id);
-            vm.deletion == Deletion::Keep && deployed.contains(unit) && !units.contains_key(id)
-        });
-        surplus.map(|(id, _)| id.clone()).collect()
     }
 
     /// If the deployment changes settings or groups, returns a copy of the state with those changes, and the VMs that

@@ -13,7 +13,7 @@ use crate::model::{
     ClusterState, DEPLOYMENTS_KEPT, Deployment, DeploymentEnd, DeploymentKind, DeploymentResult, Failure,
     FlakeIdentity, RolloutChange, STEPS_KEPT, Step, StepPhase, Vm,
 };
-use crate::rollout::order;
+use crate::rules::order;
 
 pub(super) const fn new_step(
     before: Option<GenerationNumber>,

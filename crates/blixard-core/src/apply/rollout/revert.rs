@@ -112,9 +112,4 @@ impl ClusterState {
         let is_proven = scope == Scope::Deployment || before.health_history == HealthHistory::EverHealthy;
         is_wanted && same_volumes && is_proven
     }
-
-    /// Whether the VM is a task without a schedule. Returning it to an earlier generation would run that again.
-    pub(crate) fn runs_once(&self, vm: &Vm) -> bool {
-        self.is_task(vm) && self.target_spec(vm).is_some_and(|spec| spec.schedule.is_none())
-    }
 }

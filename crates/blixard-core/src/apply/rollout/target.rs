@@ -5,6 +5,7 @@ use blixard_types::{GenerationNumber, VmId};
 
 use super::super::fence::set_partition_rule;
 use super::ApplyContext;
+use crate::frozen;
 use crate::model::command::VmDefinition;
 use crate::model::rejection::{Rejection, RolloutRejection};
 use crate::model::{ClusterState, Generation, RolloutChange, StepPhase};
@@ -51,7 +52,7 @@ impl ClusterState {
         if !leaving.is_empty() {
             let mut then = self.clone();
             then.set_target(id, goal, context);
-            then.check_places(&leaving, context)?;
+            frozen::placement::destinations(&then, &leaving, context.at)?;
         }
         Ok(leaving)
     }

@@ -40,7 +40,7 @@ impl ClusterState {
             }
         }
         let is_included = |id: &VmId, vm: &Vm| {
-            let is_own = vm.flake().matches(anchor.flake()) && self.check_roles([id], context).is_ok();
+            let is_own = vm.flake().matches(anchor.flake()) && self.check_deployer([id], context.by).is_ok();
             is_own && vm.deletion == Deletion::Keep && !vm.rollout.held && !self.runs_once(vm)
         };
         let point = |id: &VmId, vm: &Vm| points.get(id).copied().unwrap_or(Some(vm.target));
@@ -54,8 +54,9 @@ impl ClusterState {
         };
         let goals = points.keys().copied().filter_map(goal).collect();
         let mut earlier = deployments.range(..from).rev().map(|(_, one)| one).filter(is_related);
-        let commit =
-            earlier.find(|one| has_succeeded(one)).filter(|one| self.check_roles(one.vms(), context).is_ok());
+        let commit = earlier
+            .find(|one| has_succeeded(one))
+            .filter(|one| self.check_deployer(one.vms(), context.by).is_ok());
         let commit = commit.and_then(|one| one.commit.clone());
         let record = Deployment {
             commit,
@@ -67,15 +68,6 @@ impl ClusterState {
         self.begin_rollback(record, &goals, context)?.ok_or_else(|| nothing.into())
     }
 
-    /// With a policy, two tenants may use the same name for different flakes.
-    pub(crate) fn is_same_flake(&self, one: &Deployment, other: &Deployment) -> bool {
-        let shares_tenant = || {
-            let scope = self.flake_scope(one.vms());
-            other.vms().any(|vm| scope.contains(vm))
-        };
-        one.flake().matches(other.flake()) && (one.source == other.source || shares_tenant())
-    }
-
     /// Keeps the deployments that a rollback undoes from starting further VMs, such as a migration task.
     fn cancel_waiting(&mut self, rollback: &Deployment, context: ApplyContext) {
         let DeploymentKind::Rollback { from, .. } = rollback.kind else { return };
@@ -84,7 +76,7 @@ impl ClusterState {
         let steps =
             undone.flat_map(|(&number, one)| one.steps.iter().map(move |(id, step)| (number, id, step)));
         let waiting = steps.filter(|&(_, id, step)| {
-            step.phase == StepPhase::Waiting && !step.reverts && self.check_roles([id], context).is_ok()
+            step.phase == StepPhase::Waiting && !step.reverts && self.check_deployer([id], context.by).is_ok()
         });
         let waiting: Vec<(u64, VmId)> = waiting.map(|(number, id, _)| (number, id.clone())).collect();
         for (number, id) in waiting {
@@ -96,7 +88,7 @@ impl ClusterState {
         // All later records are needed, because each has only the VMs that it changed.
         let found = self.rollouts.deployments.get(&number).filter(|_| number > self.rollouts.forgotten);
         let deployment = found.ok_or(RolloutRejection::Unknown { number })?;
-        self.check_roles(deployment.vms(), context)?;
+        self.check_deployer(deployment.vms(), context.by)?;
         if has_succeeded(deployment) {
             Ok(deployment)
         } else {
@@ -109,7 +101,7 @@ impl ClusterState {
         let (mut below, mut anchor) = (u64::MAX, None::<&Deployment>);
         for (&number, deployment) in self.rollouts.deployments.range(self.rollouts.forgotten..).rev() {
             let is_related = anchor.is_none_or(|anchor| self.is_same_flake(anchor, deployment));
-            if number >= below || !is_related || self.check_roles(deployment.vms(), context).is_err() {
+            if number >= below || !is_related || self.check_deployer(deployment.vms(), context.by).is_err() {
                 continue;
             }
             anchor = Some(deployment);
@@ -128,7 +120,7 @@ impl ClusterState {
         generation: Option<GenerationNumber>,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        self.check_roles([name], context)?;
+        self.check_deployer([name], context.by)?;
         let mut members = self.members_of(name);
         members.retain(|(_, vm)| vm.deletion == Deletion::Keep);
         // The numbers of a group's generations are those of its first replica.

@@ -10,7 +10,7 @@ use crate::fixture::{
 use crate::model::command::{Command, Outcome, VmChange};
 use crate::model::version::StateMachineVersion;
 use crate::model::{Desired, EventKind, HealthStatus, VmReport};
-use crate::scheduler::FAILURES_MAX;
+use crate::rules::retry::FAILURES_MAX;
 
 fn unhealthy(generation: u64) -> VmReport {
     running(generation, HealthStatus::Unhealthy { reason: "no answer".to_owned() })

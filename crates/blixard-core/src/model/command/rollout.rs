@@ -22,7 +22,7 @@ pub struct DeployRollout {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum RolloutCommand {
-    /// Takes the steps that [`crate::rollout::plan`] finds due at the command's time. The leader proposes it.
+    /// Takes the steps that [`crate::frozen::rollout::plan`] finds due at the command's time. The leader proposes it.
     Advance,
     Control {
         deployment: u64,

@@ -10,13 +10,12 @@ use blixard_types::network::AddressRange;
 
 use super::Planner;
 use crate::model::ClusterState;
-use crate::scheduler::requirements::Rules;
 
 impl Planner {
     /// The cluster's range, if the VM needs an address from it and none is left after the planned placements.
     pub(super) fn exhausted_range(&self, state: &ClusterState, id: &VmId) -> Option<AddressRange> {
         let network = &state.network;
-        let range = network.range.filter(|_| self.rules == Rules::All)?;
+        let range = network.range?;
         let free = usize::try_from(range.capacity())
             .ok()?
             .saturating_sub(network.addresses.len() + network.tunnels.len());

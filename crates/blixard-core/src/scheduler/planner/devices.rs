@@ -14,7 +14,7 @@ pub(super) fn are_free(
     node: NodeId,
     requirements: &VmRequirements,
 ) -> Result<(), NoDevice> {
-    let wanted = &requirements.requirement.devices;
+    let wanted = &requirements.requirement.host.devices;
     if wanted.is_empty() {
         return Ok(());
     }

@@ -6,10 +6,9 @@ use std::sync::Arc;
 use blixard_types::{NodeId, VmId};
 
 use super::Planner;
-use crate::model::pending::WaitingOn;
 use crate::model::{ClusterState, Usage};
+use crate::rules::host::Gate;
 use crate::scheduler::affinity::AffinityIndex;
-use crate::scheduler::filter::Gate;
 use crate::scheduler::rebalance::plan::{Share, leaving};
 use crate::scheduler::requirements::VmRequirements;
 
@@ -69,11 +68,6 @@ impl Planner {
         let chosen = self.aside(id, |planner| planner.choose(state, Gate::of(state), id, &vm));
         let other = chosen.map(|(node, _)| node).filter(|&node| node != from);
         other.inspect(|&node| self.relocate(id, node))
-    }
-
-    /// Why a placed VM would find no other host if it had to leave its current one, if that is so.
-    pub(crate) fn refusals_aside(&mut self, state: &ClusterState, id: &VmId) -> Option<WaitingOn> {
-        self.aside(id, |planner| planner.refusals(state, id))
     }
 
     /// Moves a VM to another host in the planner's cached view.

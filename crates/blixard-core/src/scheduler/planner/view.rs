@@ -1,14 +1,15 @@
 //! Builds the scheduler's cached view of hosts and VMs from the cluster state, in full or incrementally.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use blixard_types::{NodeId, VmId};
 
 use super::{Known, Planner, rank};
-use crate::model::{ClusterState, Generation, Subject, Vm};
+use crate::model::{ClusterState, Generation, Subject, Usage, Vm};
+use crate::rules::host;
 use crate::scheduler::requirements::VmRequirements;
-use crate::scheduler::{filter, volumes};
 
 impl Planner {
     /// Updates the planner's cached view from the cluster events since the last call.
@@ -41,7 +42,7 @@ impl Planner {
     }
 
     pub(super) fn rebuild(&mut self, state: &ClusterState) {
-        *self = Self { rules: self.rules, seen: state.applied.revision(), ..Self::default() };
+        *self = Self { seen: state.applied.revision(), ..Self::default() };
         for &id in state.nodes.keys() {
             self.refresh_node(state, id);
         }
@@ -59,7 +60,7 @@ impl Planner {
             self.orders.update(|_, order| order.set(id, None));
             return;
         };
-        let session = node.session.as_ref().filter(|_| filter::admits(node).is_ok());
+        let session = node.session.as_ref().filter(|_| host::admits(node).is_ok());
         let host = self.hosts.entry(id).or_default();
         host.capacity = session.map(|session| session.facts.capacity());
         let hosts = &self.hosts;
@@ -76,7 +77,7 @@ impl Planner {
 
     /// Recounts the usage of a VM's volumes on each host.
     fn count_volumes(&mut self, state: &ClusterState, id: &VmId) {
-        let taken = volumes::taken(state, id);
+        let taken = volume_usage(state, id);
         for (node, was) in self.volumes.remove(id).into_iter().flatten() {
             if let Some(host) = self.hosts.get_mut(&node) {
                 host.used = host.used.without(was);
@@ -128,10 +129,19 @@ impl Planner {
         if let Some(requirements) = known {
             return Some(Arc::clone(requirements));
         }
-        let requirements =
-            Arc::new(VmRequirements::of(generation, state.specs.get(&generation.spec)?, self.rules));
+        let requirements = Arc::new(VmRequirements::of(generation, state.specs.get(&generation.spec)?));
         let shapes = self.shapes.entry(generation.spec).or_default();
         shapes.insert(generation.system.clone(), Arc::clone(&requirements));
         Some(requirements)
     }
+}
+
+/// The disk usage of a VM's volumes per host, including abandoned ones. The VM may have been deleted.
+fn volume_usage(state: &ClusterState, id: &VmId) -> BTreeMap<NodeId, Usage> {
+    let mut taken = BTreeMap::<NodeId, Usage>::new();
+    for (_, volume) in state.images_of(id) {
+        let on = taken.entry(volume.node).or_default();
+        *on = on.and(Usage { disk_mib: volume.size_mib, ..Usage::default() });
+    }
+    taken
 }

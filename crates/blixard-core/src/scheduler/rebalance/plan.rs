@@ -18,7 +18,8 @@ use blixard_types::{Epoch, NodeId, VmId};
 
 use crate::model::pending::RefusalReason;
 use crate::model::{ClusterState, Eligibility, HealthStatus, MOVES_MAX, Phase, Run, Vm};
-use crate::scheduler::filter::{self, Gate};
+use crate::rules::host;
+use crate::rules::host::Gate;
 use crate::scheduler::planner::Planner;
 use crate::scheduler::score;
 
@@ -127,7 +128,7 @@ impl<'a> Rebalancer<'a> {
     fn of(state: &'a ClusterState) -> Self {
         let open = |node: NodeId| {
             let node = state.nodes.get(&node);
-            node.is_some_and(|node| node.eligibility == Eligibility::Open && filter::admits(node).is_ok())
+            node.is_some_and(|node| node.eligibility == Eligibility::Open && host::admits(node).is_ok())
         };
         let settled = state.vms.iter().filter_map(|(id, vm)| Some((id.clone(), settled(vm)?)));
         // Tasks (VMs that run to completion) are not moved, because they would restart from the beginning.
@@ -145,7 +146,7 @@ impl<'a> Rebalancer<'a> {
         for (id, from) in self.candidates() {
             let Some(vm) = self.state.vms.get(&id) else { continue };
             let Some(host) = self.state.nodes.get(&from) else { continue };
-            let Err(reason) = crate::scheduler::meets(self.state, vm, host) else { continue };
+            let Err(reason) = host::meets_target(self.state, vm, host) else { continue };
             if let Some(candidate) = self.candidate(&id, from) {
                 self.settle_on(&id, candidate.to, MoveReason::Unfit(reason));
             }

@@ -10,7 +10,7 @@ use crate::fencing::assignment::{AffectedHosts, Assignment, AssignmentSet, Index
 use crate::fixture::vm;
 use crate::model::command::{Command, FenceCommand};
 use crate::model::version::SUPPORTED_VERSIONS;
-use crate::model::{Eligibility, LeaderStamp};
+use crate::model::{Eligibility, LeaderStamp, Run};
 
 const NODES: u64 = 4;
 const VMS: u64 = 8;

@@ -10,7 +10,7 @@ use blixard_types::spec::{
 use super::super::explain::explain;
 use super::*;
 use crate::fixture::{deploy_replicas, share, vm};
-use crate::model::{DirectoryUse, HostPolicy, NodeFacts, SharedStorage, Sharing};
+use crate::model::{DirectoryUse, HostPolicy, NodeFacts, SharedStorage, Sharing, Vm};
 
 /// Hosts with these facts, numbered from 1.
 fn hosts(of: impl IntoIterator<Item = NodeFacts>) -> Cluster {

@@ -3,9 +3,9 @@
 use std::cell::LazyCell;
 use std::cmp::Reverse;
 
+use blixard_core::frozen::rollout;
 use blixard_core::model::{Deployment, FlakeIdentity, Node};
 use blixard_core::network::map::NetworkMap;
-use blixard_core::rollout;
 use blixard_proto::v1::problem::Subject;
 use blixard_proto::v1::{
     ClusterHealth, ClusterHealthRequest, DeploymentRecord, DeploymentStatus, Problem, Severity, VmStatus,

@@ -1,30 +1,28 @@
-//! Volumes in scheduling: the host that they pin a VM to, and the disk space that they use.
-
-use std::collections::BTreeMap;
+//! The limits that a VM's volumes and its previous host put on its next placement.
 
 use blixard_types::{NodeId, Spec, VmId};
 
-use super::filter;
 use crate::model::pending::RefusalReason;
 use crate::model::{ClusterState, Pin, PinReason, Usage, Vm};
+use crate::rules::host;
 
 /// The constraints that a VM's volumes and previous host put on its next host.
 #[derive(Debug, Default)]
-pub(super) struct Tie {
+pub(crate) struct Pinning {
     /// The only host that the VM may run on, if its volumes pin it to one.
-    pub(super) pin: Option<Pin>,
+    pub(crate) pin: Option<Pin>,
     /// Set while one of the VM's volumes is being deleted, which makes every host ineligible.
     deleting: Option<RefusalReason>,
     /// The disk space needed by the VM's volumes that do not exist yet.
-    pub(super) new: Usage,
+    pub(crate) new: Usage,
     /// The VM's previous host, if that host is cordoned but accepts the VM back.
-    pub(super) previous_host: Option<NodeId>,
+    pub(crate) previous_host: Option<NodeId>,
 }
 
-impl Tie {
-    pub(super) fn of(state: &ClusterState, id: &VmId, vm: &Vm) -> Self {
+impl Pinning {
+    pub(crate) fn of(state: &ClusterState, id: &VmId, vm: &Vm) -> Self {
         let takes_back =
-            |&id: &NodeId| state.nodes.get(&id).is_some_and(|node| filter::takes_back(id, node, vm));
+            |&id: &NodeId| state.nodes.get(&id).is_some_and(|node| host::takes_back(id, node, vm));
         let previous_host = vm.last_host.filter(takes_back);
         let Some(spec) = state.target_spec(vm).filter(|spec| !spec.volumes.is_empty()) else {
             return Self { previous_host, ..Self::default() };
@@ -39,13 +37,13 @@ impl Tie {
     }
 
     /// Checks that the VM's volumes allow this host.
-    pub(super) fn admits(&self, state: &ClusterState, node: NodeId) -> Result<(), RefusalReason> {
+    pub(crate) fn admits(&self, state: &ClusterState, node: NodeId) -> Result<(), RefusalReason> {
         if let Some(deleting) = &self.deleting {
             return Err(deleting.clone());
         }
         let Some(pin) = self.pin.as_ref().filter(|pin| pin.node != node) else { return Ok(()) };
         let Some(volume) = pin.volumes.first().cloned() else { return Ok(()) };
-        let host = name(state, pin.node);
+        let host = stored_name(state, pin.node);
         Err(match pin.hold {
             PinReason::Has => RefusalReason::VolumeElsewhere { volume, host },
             PinReason::MayWrite => RefusalReason::MayBeWritten { volume, host },
@@ -55,21 +53,11 @@ impl Tie {
 
 /// A node's name for messages. The text for a removed node can be stored in the replicated state as part of a
 /// `Rejection`, so it must not change.
-pub(super) fn name(state: &ClusterState, node: NodeId) -> String {
+pub(crate) fn stored_name(state: &ClusterState, node: NodeId) -> String {
     let known = state.nodes.get(&node);
     known.map_or_else(|| format!("the removed node {node}"), |node| node.name.to_string())
 }
 
 fn new(state: &ClusterState, id: &VmId, spec: &Spec) -> Usage {
     state.needs(id, spec).without(Usage::of(spec))
-}
-
-/// The disk usage of a VM's volumes per host, including abandoned ones. The VM may have been deleted.
-pub(super) fn taken(state: &ClusterState, id: &VmId) -> BTreeMap<NodeId, Usage> {
-    let mut taken = BTreeMap::<NodeId, Usage>::new();
-    for (_, volume) in state.images_of(id) {
-        let on = taken.entry(volume.node).or_default();
-        *on = on.and(Usage { disk_mib: volume.size_mib, ..Usage::default() });
-    }
-    taken
 }

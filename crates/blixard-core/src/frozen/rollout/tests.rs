@@ -9,6 +9,7 @@ use blixard_types::spec::{Identity, Network, OnFailure, Port, Promote, Protocol,
 use blixard_types::{Epoch, GenerationNumber, NodeId, Spec};
 
 use super::*;
+use crate::deploy::waves;
 use crate::fencing::assignment::{Intent, assignments_of};
 use crate::fixture::{self, Cluster, definition, failed, report, running, spec, starting, vm};
 use crate::model::command::{
@@ -309,7 +310,7 @@ fn plan_shows_the_waves() {
     let mut world = World::with(&flake("a"));
     world.deploy(&flake("b"));
     let state = &world.cluster.state;
-    let positions = order::positions(state, &state.rollouts.deployments[&2]);
+    let positions = waves::positions(state, &state.rollouts.deployments[&2]);
     let shown = positions.iter().map(|(id, at)| format!("{} {} {}", id.name(), at.wave, at.canary));
     assert_eq!(shown.collect::<Vec<_>>(), ["db 1 false", "web-0 2 true", "web-1 3 false", "web-2 3 false"]);
 }
@@ -324,11 +325,11 @@ fn record_keeps_the_waves_of_its_plan() {
         let mut world = World::with(&ordered_flake("a"));
         let ([web, _], [_, db]) = (ordered_flake(runner), ordered_flake("b"));
         world.deploy(&[web, db]);
-        let planned = order::positions(&world.cluster.state, &world.cluster.state.rollouts.deployments[&2]);
+        let planned = waves::positions(&world.cluster.state, &world.cluster.state.rollouts.deployments[&2]);
         for _ in 0..120 {
             world.pass(500);
             let state = &world.cluster.state;
-            assert_eq!(order::recorded_positions(state, &state.rollouts.deployments[&2]), planned);
+            assert_eq!(waves::recorded_positions(state, &state.rollouts.deployments[&2]), planned);
         }
         assert_eq!(world.result(2), Some(result));
     }
@@ -341,7 +342,7 @@ fn waves_of_a_rollback_reverse_the_units() {
     world.pass(60_000);
     world.command(RolloutCommand::Rollback { to: None }).unwrap();
     let state = &world.cluster.state;
-    let positions = order::recorded_positions(state, &state.rollouts.deployments[&3]);
+    let positions = waves::recorded_positions(state, &state.rollouts.deployments[&3]);
     let shown = positions.iter().map(|(id, at)| format!("{} {} {}", id.name(), at.wave, at.canary));
     assert_eq!(shown.collect::<Vec<_>>(), ["db 4 false", "web-0 1 false", "web-1 2 false", "web-2 3 false"]);
 }

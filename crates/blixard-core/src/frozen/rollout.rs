@@ -1,11 +1,9 @@
 //! Plans the next steps of all deployments in progress, from the cluster state and the time alone.
 //!
 //! The leader proposes `Advance` when the plan has actions, and `apply` computes the plan again and executes it. So a
-//! rollout needs neither the client nor any particular leader, and a change to the actions needs a new state machine
-//! version. See docs/design/rollouts.md.
+//! rollout needs neither the client nor any particular leader. See docs/design/rollouts.md.
 
 mod judge;
-pub mod order;
 mod wave;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,14 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_types::VmId;
 
 use crate::model::{Cause, ClusterState, Step, StepPhase};
+use crate::rules::order;
+use crate::rules::retry::CLOCKS_DIFFER_MS;
 use crate::time::UnixMillis;
 
 /// How long a replica keeps running after it has left DNS and its published ports. This covers the lifetime of a DNS
 /// answer, which is 2 s, and the time that hosts need to update their rules.
 pub const WITHDRAW_MS: u64 = 2500;
-
-/// Maximum difference between the clocks of servers, unless one of them is wrong.
-const CLOCKS_DIFFER_MS: u64 = 10_000;
 
 /// What to do now, and why the other VMs wait.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -9,21 +9,21 @@ use std::collections::BTreeMap;
 use blixard_types::spec::VolumeKind;
 use blixard_types::{NodeId, Spec, VmId};
 
-use super::ApplyContext;
 use crate::model::command::VmDefinition;
 use crate::model::rejection::Rejection;
-use crate::model::{ClusterState, EventKind, Restart, Usage, Vm};
-use crate::scheduler::{self, Planner};
+use crate::model::{ClusterState, Restart, Usage, Vm};
+use crate::rules::host;
+use crate::rules::host::HostRequirement;
 
 impl ClusterState {
     /// The VMs whose new definition cannot run on their current host.
-    pub(super) fn leaving(&self, vms: &[VmDefinition], defined: &BTreeMap<&VmId, &Spec>) -> Vec<VmId> {
+    pub(crate) fn leaving(&self, vms: &[VmDefinition], defined: &BTreeMap<&VmId, &Spec>) -> Vec<VmId> {
         let leaves = |one: &&VmDefinition| !self.stays(defined, &one.vm, &one.system, &one.spec);
         vms.iter().filter(leaves).map(|one| one.vm.clone()).collect()
     }
 
     /// Whether a VM can run this spec on its current host. True if it has no host.
-    pub(super) fn stays(
+    pub(crate) fn stays(
         &self,
         defined: &BTreeMap<&VmId, &Spec>,
         id: &VmId,
@@ -37,52 +37,17 @@ impl ClusterState {
         }
         // A host that already fails the requirements of the VM's old generation does not force the VM to move for the
         // new one.
-        let host = self.nodes.get(&node).filter(|host| scheduler::meets(self, vm, host).is_ok());
-        let suits = host.is_none_or(|host| scheduler::suits(host, system, spec).is_ok());
+        let host = self.nodes.get(&node).filter(|host| host::meets_target(self, vm, host).is_ok());
+        let suits = host.is_none_or(|host| host::meets(host, &HostRequirement::of(system, spec)).is_ok());
         let had_volumes = self.target_spec(vm).is_none_or(|spec| self.has_volumes(id, spec, node));
         let has_volumes = !had_volumes || self.has_volumes(id, spec, node);
         let has_devices = self.check_devices(defined, node, id, spec).is_ok();
         suits && has_volumes && has_devices && self.check_growth_there(defined, id, spec).is_ok()
     }
 
-    /// Checks that each VM that must leave its host finds another, counting the moves before it.
-    pub(super) fn check_places(&self, leaving: &[VmId], context: ApplyContext) -> Result<(), Rejection> {
-        let mut planner = Planner::for_apply(self);
-        planner.placements(self, context.at);
-        for id in leaving {
-            if planner.move_away(self, id).is_some() {
-                continue;
-            }
-            if let Some(waiting) = planner.refusals_aside(self, id) {
-                return Err(Rejection::NoPlace { vm: id.clone(), waiting: Box::new(waiting) });
-            }
-        }
-        Ok(())
-    }
-
-    /// Restarts the VMs whose new generation cannot run in their current placement. No capacity is reserved at their
-    /// destination. A VM that will return to its host keeps its capacity there.
-    pub(super) fn leave_hosts(&mut self, leaving: &[VmId], context: ApplyContext) {
-        for id in leaving {
-            let comes_back = self.vms.get(id).is_some_and(|vm| self.only_lacks_volumes(id, vm));
-            let Some(vm) = self.vms.get_mut(id).filter(|vm| vm.restart != Restart::Leaves) else { continue };
-            vm.restart = if comes_back { vm.restart.requested() } else { Restart::Leaves };
-            self.note(context, EventKind::RestartRequested { vm: id.clone() });
-        }
-    }
-
-    /// Whether a VM only needs a new placement to create more volumes on the same host. Until that placement, the host
-    /// is told to stop the VM, regardless of later changes.
-    fn only_lacks_volumes(&self, id: &VmId, vm: &Vm) -> bool {
-        let there = self.target_spec(vm).zip(vm.run.host());
-        there.is_some_and(|(spec, node)| {
-            self.volumes_on(id, spec) == Some(node) && !self.has_volumes(id, spec, node)
-        })
-    }
-
     /// Checks that the growth of each VM with local volumes, and of its volumes, fits on its host, because such a VM
     /// cannot move.
-    pub(super) fn check_pinned_growth(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Rejection> {
+    pub(crate) fn check_pinned_growth(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Rejection> {
         for (&id, &spec) in defined {
             let placed = self.vms.get(id).and_then(|vm| vm.run.host());
             let Some(node) = self.volumes_on(id, spec) else { continue };
@@ -98,7 +63,7 @@ impl ClusterState {
     }
 
     /// Checks that a VM that grows still fits on its host.
-    pub(super) fn check_growth_there(
+    pub(crate) fn check_growth_there(
         &self,
         defined: &BTreeMap<&VmId, &Spec>,
         id: &VmId,

@@ -13,7 +13,7 @@ use crate::model::{ClusterState, Deletion, Vm};
 
 impl ClusterState {
     /// Checks that no other VM holds the exclusive resources (claims) of these specs, such as MAC addresses.
-    pub(super) fn check_claims(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Rejection> {
+    pub(crate) fn check_claims(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Rejection> {
         if defined.values().all(|spec| spec.claims().is_empty()) {
             return Ok(());
         }
@@ -43,7 +43,7 @@ impl ClusterState {
     /// Whether [`Self::check_claims`] would allow a VM to roll back from the spec `now` to the spec `then`. Many VMs
     /// can roll back at once, so the full check is avoided where possible: no other VM targets the claims of `now`,
     /// although one may still run an older generation with them.
-    pub(super) fn can_reclaim(&self, id: &VmId, now: &Spec, then: &Spec) -> bool {
+    pub(crate) fn can_reclaim(&self, id: &VmId, now: &Spec, then: &Spec) -> bool {
         let claims = then.claims();
         let goes_on = |vm: &Vm| {
             vm.deletion != Deletion::Keep || vm.run.generation().is_some_and(|runs| runs != vm.target)

@@ -6,11 +6,12 @@ use blixard_types::VmId;
 use blixard_types::spec::Promote;
 
 use super::judge::STUCK_MS;
-use super::order::{self, Member};
 use super::{Action, Planner, WITHDRAW_MS, Wait};
 use crate::model::{
     Budget, Cause, Deployment, DeploymentKind, Desired, HealthHistory, HealthStatus, Phase, Run, StepPhase,
 };
+use crate::rules::order;
+use crate::rules::order::Member;
 
 /// The steps of one group or VM in one deployment.
 struct Unit<'a, 'm> {

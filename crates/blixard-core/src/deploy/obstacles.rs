@@ -1,4 +1,4 @@
-//! Explains to a plan why a new generation would not be rolled back. `apply` does not use this.
+//! Explains to a plan why a new generation would not be rolled back.
 
 use std::collections::BTreeMap;
 
@@ -7,49 +7,45 @@ use blixard_types::spec::VmKind;
 
 use crate::model::{ClusterState, Restart};
 
-impl ClusterState {
-    /// The conditions of `rollback_target` that the VM's new target generation does not meet, as warnings.
-    pub(crate) fn rollback_obstacles(&self, id: &VmId) -> Vec<String> {
-        let Some(vm) = self.vms.get(id) else { return Vec::new() };
-        // A task is never rolled back, so a warning would appear in each of its plans.
-        let Some(spec) = self.target_spec(vm).filter(|spec| spec.kind == VmKind::Service) else {
-            return Vec::new();
-        };
-        if !spec.update.rollback {
-            return vec!["no automatic rollback: `update.rollback` is false".to_owned()];
-        }
-        let earlier =
-            self.fallback(id, vm).and_then(|(to, before)| Some((to, before, self.specs.get(&before.spec)?)));
-        let Some((to, before, then)) = earlier else {
-            return vec!["no automatic rollback: no earlier generation was ever healthy".to_owned()];
-        };
-        let defined = BTreeMap::from([(id, then)]);
-        // Several checks visit every VM. Skip them in the common case that only the runner changes.
-        let differs = spec != then;
-        let same_volumes = spec.volumes == then.volumes;
-        // A new volume also ends the placement, but the VM may then return to the same host.
-        let moves = vm.restart == Restart::Leaves;
-        let obstacles = [
-            (then.kind != VmKind::Service, "it is a task"),
-            (!same_volumes, "the volumes differ"),
-            (differs && !self.can_reclaim(id, spec, then), "another VM takes one of its exclusive resources"),
-            (moves && same_volumes, "the VM moves, and the new host may be unable to run it"),
-            (
-                differs && !moves && !self.stays(&defined, id, &before.system, then),
-                "the VM's host cannot run it",
-            ),
-            (
-                differs && self.check_tenant_limits(&defined).is_err(),
-                "the tenant's quota or `allow` forbids it",
-            ),
-        ];
-        let warning = |(_, why): (bool, &str)| format!("no automatic rollback to generation {to}: {why}");
-        obstacles.into_iter().filter(|&(applies, _)| applies).map(warning).collect()
+/// The conditions of `rollback_target` that the VM's new target generation does not meet, as warnings.
+pub(super) fn rollback_obstacles(state: &ClusterState, id: &VmId) -> Vec<String> {
+    let Some(vm) = state.vms.get(id) else { return Vec::new() };
+    // A task is never rolled back, so a warning would appear in each of its plans.
+    let Some(spec) = state.target_spec(vm).filter(|spec| spec.kind == VmKind::Service) else {
+        return Vec::new();
+    };
+    if !spec.update.rollback {
+        return vec!["no automatic rollback: `update.rollback` is false".to_owned()];
     }
+    let earlier =
+        state.fallback(id, vm).and_then(|(to, before)| Some((to, before, state.specs.get(&before.spec)?)));
+    let Some((to, before, then)) = earlier else {
+        return vec!["no automatic rollback: no earlier generation was ever healthy".to_owned()];
+    };
+    let defined = BTreeMap::from([(id, then)]);
+    // Several checks visit every VM. Skip them in the common case that only the runner changes.
+    let differs = spec != then;
+    let same_volumes = spec.volumes == then.volumes;
+    // A new volume also ends the placement, but the VM may then return to the same host.
+    let moves = vm.restart == Restart::Leaves;
+    let obstacles = [
+        (then.kind != VmKind::Service, "it is a task"),
+        (!same_volumes, "the volumes differ"),
+        (differs && !state.can_reclaim(id, spec, then), "another VM takes one of its exclusive resources"),
+        (moves && same_volumes, "the VM moves, and the new host may be unable to run it"),
+        (
+            differs && !moves && !state.stays(&defined, id, &before.system, then),
+            "the VM's host cannot run it",
+        ),
+        (differs && state.check_tenant_limits(&defined).is_err(), "the tenant's quota or `allow` forbids it"),
+    ];
+    let warning = |(_, why): (bool, &str)| format!("no automatic rollback to generation {to}: {why}");
+    obstacles.into_iter().filter(|&(applies, _)| applies).map(warning).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use super::rollback_obstacles;
     use blixard_types::Spec;
     use blixard_types::spec::VolumeKind;
 
@@ -69,7 +65,7 @@ mod tests {
 
     /// Also checks that the warnings agree with the decision of `apply`.
     fn obstacles(cluster: &Cluster) -> String {
-        let found = cluster.state.rollback_obstacles(&vm("web"));
+        let found = rollback_obstacles(&cluster.state, &vm("web"));
         assert_eq!(found.is_empty(), cluster.state.rollback_target(&vm("web"), cluster.vm("web")).is_some());
         found.join("\n")
     }

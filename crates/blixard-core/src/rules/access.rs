@@ -1,0 +1,74 @@
+//! What the policy permits: the roles of a caller, and each tenant's quota and `allow`.
+//!
+//! A quota or `allow` refuses only what a change adds. So a stricter policy never stops a VM, and never prevents the
+//! deployment that would bring a tenant within its limits.
+
+use std::collections::BTreeMap;
+
+use blixard_types::{Spec, TenantName, VmId};
+
+use crate::model::access::{HostResource, QuotaResource, TenantRole};
+use crate::model::rejection::AccessRejection;
+use crate::model::{ClusterState, Principal, StepPhase};
+
+impl ClusterState {
+    /// The server has checked the caller too, but a policy that demotes the caller may have been committed since.
+    pub(crate) fn check_admin(&self, by: Option<Principal>) -> Result<(), AccessRejection> {
+        by.filter(|by| !self.grants(*by).admin).map_or(Ok(()), |by| Err(AccessRejection::NotAdmin { by }))
+    }
+
+    /// Checks `allow` and the quotas for these VMs, as if they replaced the VMs with the same names.
+    ///
+    /// # Errors
+    /// Names the first resource that the VMs add against the policy.
+    pub fn check_tenant_limits(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), AccessRejection> {
+        let Some(policy) = &self.access.policy else { return Ok(()) };
+        let mut quotas = BTreeMap::new();
+        for (&id, spec) in defined {
+            let Some(tenant) = policy.tenants.get(id.tenant()) else { continue };
+            quotas.insert(id.tenant(), tenant.quota);
+            let current = self.vms.get(id).and_then(|vm| self.target_spec(vm));
+            let held = current.map(|current| HostResource::of(id, current)).unwrap_or_default();
+            let mut wanted = HostResource::of(id, spec).into_iter();
+            if let Some(resource) = wanted.find(|one| !tenant.allow.permits(one) && !held.contains(one)) {
+                return Err(AccessRejection::NotAllowed { vm: id.clone(), resource });
+            }
+        }
+        if quotas.is_empty() {
+            return Ok(());
+        }
+        let selected = |tenant: &TenantName| quotas.contains_key(tenant);
+        let before = self.use_after(&BTreeMap::new(), selected, true);
+        let peaks = self.use_after(defined, selected, true);
+        let is_turn =
+            defined.keys().all(|id| self.open_step(id).is_some_and(|step| step.phase == StepPhase::Waiting));
+        for (tenant, after) in self.use_after(defined, selected, false) {
+            let [before, peak] = [&before, &peaks].map(|uses| uses.get(&tenant).copied().unwrap_or_default());
+            for resource in QuotaResource::ALL {
+                let Some(quota) = quotas.get(&tenant).and_then(|one| one.of(resource)) else { continue };
+                let [before, peak, after] = [before, peak, after].map(|used| used.of(resource));
+                // A failed deployment keeps its retiring VMs. If a tenant above its quota could still count on their
+                // removal, each failure would raise its use.
+                let wanted = if after > quota || before <= quota || is_turn { after } else { peak };
+                if wanted > quota && peak > before {
+                    return Err(AccessRejection::QuotaExceeded { tenant, resource, wanted, quota });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the caller may deploy each of these VMs.
+    pub(crate) fn check_deployer<'a>(
+        &self,
+        vms: impl IntoIterator<Item = &'a VmId>,
+        by: Option<Principal>,
+    ) -> Result<(), AccessRejection> {
+        let Some(by) = by.filter(|_| self.access.policy.is_some()) else { return Ok(()) };
+        let grants = self.grants(by);
+        match vms.into_iter().map(VmId::tenant).find(|tenant| !grants.has(tenant, TenantRole::Deployer)) {
+            Some(tenant) => Err(AccessRejection::NotDeployer { by, tenant: tenant.clone() }),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Checks that a VM's secrets exist, and that a new key would stay secret.
+
+use blixard_types::{SecretId, Spec, VmId};
+
+use crate::model::rejection::{Rejection, SecretRejection};
+use crate::model::{ClusterState, Departure, Feature, Role};
+
+impl ClusterState {
+    pub(crate) fn check_rotation_supported(&self) -> Result<(), SecretRejection> {
+        if !self.has(Feature::KeyRotation) {
+            return Err(SecretRejection::RotationUnsupported);
+        }
+        Ok(())
+    }
+
+    /// Checks that a new key would be known only to the servers that stay.
+    ///
+    /// # Errors
+    /// Fails if a leaving or former server could obtain it.
+    pub fn check_key_rotation(&self) -> Result<(), Rejection> {
+        self.check_rotation_supported()?;
+        let mut servers = self.nodes.values().filter(|node| node.roles.contains(&Role::Server));
+        if let Some(server) = servers.find(|node| node.departure == Departure::Requested) {
+            return Err(SecretRejection::ServerLeaving { name: server.name.clone() }.into());
+        }
+        if self.registry.rotation.is_some() {
+            return Err(SecretRejection::AuthorityRotating.into());
+        }
+        if self.registry.authority_exposed {
+            return Err(SecretRejection::AuthorityExposed.into());
+        }
+        Ok(())
+    }
+
+    /// Checks that the secrets in a VM's spec exist.
+    ///
+    /// # Errors
+    /// Names the first missing secret.
+    pub fn check_secrets(&self, vm: &VmId, spec: &Spec) -> Result<(), Rejection> {
+        let mut ids = spec.secrets.iter().filter_map(|name| SecretId::new(vm.tenant().clone(), name).ok());
+        match ids.find(|id| !self.secrets.values.contains_key(id)) {
+            Some(id) => Err(SecretRejection::Missing { vm: vm.clone(), id }.into()),
+            None => Ok(()),
+        }
+    }
+}
