@@ -16,7 +16,7 @@ mod peer;
 mod placement;
 mod secret;
 mod store;
-pub(crate) mod task;
+mod task;
 mod vm;
 mod volume;
 
@@ -130,7 +130,7 @@ pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn Conso
         deploy: Bounded(DeployServiceServer::new(deploy::DeployApi {
             server: server.clone(),
             builds,
-            builders: deploy::BuildersElsewhere::default(),
+            builders: deploy::LastBuilder::default(),
         })),
         deployment: Bounded(DeploymentServiceServer::new(deployment::DeploymentApi {
             server: server.clone(),

@@ -19,7 +19,6 @@ use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::deploy::builder;
 use crate::roots::BuildsInFlight;
 use crate::{Builder, Server, status};
 
@@ -44,7 +43,7 @@ pub(crate) async fn run(
     parts: impl Stream<Item = Result<UploadRequest, Status>> + Send,
     answers: &mpsc::Sender<UploadResponse>,
 ) -> Result<(), Status> {
-    let builder = builder(server)?;
+    let builder = server.builder.as_ref().ok_or_else(status::not_a_builder)?;
     tokio::pin!(parts);
     let mut parts = Parts { stream: parts, next_timeout: IDLE_TIMEOUT };
     let Some(Part::Offer(offer)) = parts.next().await? else {

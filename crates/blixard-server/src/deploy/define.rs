@@ -13,17 +13,10 @@ use blixard_core::host::unit::RUN_PROGRAM;
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::{DeployedVm, VmChange, VmDefinition};
 use blixard_core::store::gc_roots::{RootName, build_root};
-use blixard_proto::hint::with_hint;
 use blixard_types::{ClosureRef, DeploymentId, Sha256Hash, StorePath, VmId};
-use tonic::Status;
 
-use crate::{Builder, Server, status};
-
-/// The VM definitions of a deployment, ready to be proposed to the Raft log.
-pub(super) struct Defined {
-    pub(super) vms: Vec<VmDefinition>,
-    roots: Roots,
-}
+use super::DeployError;
+use crate::{Builder, Server};
 
 /// The Nix GC roots on this node for a deployment's runners, the packages that start its VMs.
 #[derive(Default)]
@@ -47,9 +40,9 @@ pub(super) async fn define(
     deployment: DeploymentId,
     admitted: Vec<ValidatedVm>,
     built: &BTreeSet<StorePath>,
-) -> Result<Defined, Status> {
+) -> Result<(Vec<VmDefinition>, Roots), DeployError> {
     let known = server.state_store.read(|state| known(state, &admitted));
-    let roots = builder.store.roots().await.map_err(|error| status::root(&error))?;
+    let roots = builder.store.roots().await?;
     let roots: BTreeMap<RootName, StorePath> = roots.into_iter().collect();
     let kept = |vm: &ValidatedVm| {
         let known = known.get(&vm.vm)?;
@@ -78,13 +71,7 @@ pub(super) async fn define(
     let unlisted = unlisted.into_iter().filter(|out| !closures.contains_key(out)).collect();
     closures.extend(list(builder, unlisted).await?);
     let vms = admitted.into_iter().map(|vm| definition(&closures, vm)).collect::<Result<_, _>>()?;
-    Ok(Defined { vms, roots: roots_of })
-}
-
-impl Defined {
-    pub(super) fn into_parts(self) -> (Vec<VmDefinition>, Roots) {
-        (self.vms, self.roots)
-    }
+    Ok((vms, roots_of))
 }
 
 impl Roots {
@@ -96,12 +83,12 @@ impl Roots {
     pub(super) async fn settle(
         self,
         server: &Server,
+        builder: &Builder,
         deployment: DeploymentId,
         deployed: &[DeployedVm],
-    ) -> Result<(), Status> {
-        let Some(builder) = &server.builder else { return Ok(()) };
-        let changed = deployed.iter().filter(|one| one.change != VmChange::Unchanged);
-        let changed: BTreeSet<&VmId> = changed.map(|one| &one.vm).collect();
+    ) -> Result<(), DeployError> {
+        let changed = deployed.iter().filter(|vm| vm.change != VmChange::Unchanged);
+        let changed: BTreeSet<&VmId> = changed.map(|deployed| &deployed.vm).collect();
         let made = |vm: &VmId| changed.contains(vm);
         let lost = self.rooted.into_iter().filter(|(vm, _)| !made(vm));
         let roots: Vec<_> = server.state_store.read(|state| {
@@ -126,48 +113,44 @@ fn known(state: &ClusterState, admitted: &[ValidatedVm]) -> BTreeMap<VmId, Known
     admitted.iter().filter_map(of).collect()
 }
 
-async fn root(builder: &Builder, roots: impl Iterator<Item = (RootName, StorePath)>) -> Result<(), Status> {
+async fn root(
+    builder: &Builder,
+    roots: impl Iterator<Item = (RootName, StorePath)>,
+) -> Result<(), DeployError> {
     let roots: Vec<_> = roots.collect();
     if roots.is_empty() {
         return Ok(());
     }
-    builder.store.add_roots(roots).await.map_err(|error| {
-        let refused = status::root(&error);
-        if error.cause.kind() != std::io::ErrorKind::NotFound {
-            return refused;
-        }
-        with_hint(refused, "garbage collection may have just removed the path; deploy again to rebuild it")
-    })
+    Ok(builder.store.add_roots(roots).await?)
 }
 
-async fn check_runners(builder: &Builder, vms: &[&ValidatedVm]) -> Result<(), Status> {
+async fn check_runners(builder: &Builder, vms: &[&ValidatedVm]) -> Result<(), DeployError> {
     for ValidatedVm { vm, out, .. } in vms {
-        if let Err(error) = builder.store.check_program(out.clone(), RUN_PROGRAM).await {
-            let text = format!("VM {vm}: {out}/{RUN_PROGRAM}: {error}");
-            let hint = "a runner must be a derivation that provides bin/microvm-run, like the runners of \
-                 microvm.nix";
-            return Err(with_hint(Status::invalid_argument(text), hint));
-        }
+        let checked = builder.store.check_program(out.clone(), RUN_PROGRAM).await;
+        checked.map_err(|problem| DeployError::Runner { vm: vm.clone(), out: out.clone(), problem })?;
     }
     Ok(())
 }
 
-async fn list(builder: &Builder, outs: Vec<StorePath>) -> Result<Vec<(StorePath, ClosureRef)>, Status> {
+async fn list(builder: &Builder, outs: Vec<StorePath>) -> Result<Vec<(StorePath, ClosureRef)>, DeployError> {
     if outs.is_empty() {
         return Ok(Vec::new());
     }
-    let manifests = builder.store.closures(outs).await.map_err(|error| status::closure(&error))?;
+    let manifests = builder.store.closures(outs).await?;
     let reference = |manifest: blixard_types::Manifest| {
         let reference =
-            manifest.closure_ref().map_err(|error| Status::internal(blixard_types::chain(&error)))?;
+            manifest.closure_ref().map_err(|error| DeployError::Internal(blixard_types::chain(&error)))?;
         Ok((reference.root.clone(), reference))
     };
     manifests.into_iter().map(reference).collect()
 }
 
-fn definition(closures: &BTreeMap<StorePath, ClosureRef>, vm: ValidatedVm) -> Result<VmDefinition, Status> {
+fn definition(
+    closures: &BTreeMap<StorePath, ClosureRef>,
+    vm: ValidatedVm,
+) -> Result<VmDefinition, DeployError> {
     let ValidatedVm { vm, drv, out, system, spec, .. } = vm;
-    let unlisted = || Status::internal(format!("VM {vm}: the closure of {out} was not listed"));
+    let unlisted = || DeployError::Internal(format!("VM {vm}: the closure of {out} was not listed"));
     let closure = closures.get(&out).cloned().ok_or_else(unlisted)?;
     Ok(VmDefinition { vm, drv, system, closure, spec })
 }

@@ -1,110 +1,133 @@
-//! Evaluates a deployment's flake, and validates the specs of its VMs.
+//! The evaluate stage: finds a flake's VMs in the cache or with Nix, and validates them.
 
-use blixard_core::deploy::validate::{ValidationError, admit};
-use blixard_core::model::EvaluationKey;
-use blixard_core::model::command::CacheEvaluation;
-use blixard_core::ports::nix::{EvaluateError, Evaluated, PartialResult, group_vm_errors};
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::deploy_event::{self, Evaluating, Event};
+use std::collections::BTreeSet;
+
+use blixard_core::deploy::cache_key::cache_key;
+use blixard_core::deploy::older_commit::commit_of;
+use blixard_core::deploy::partition::keep_former_default;
+use blixard_core::deploy::replicas;
+use blixard_core::deploy::validate::{ValidatedVm, admit};
+use blixard_core::model::NamedFlake;
+use blixard_core::model::command::{CacheEvaluation, DeployRollout};
+use blixard_core::ports::nix::{self, EvaluateError, PartialResult};
 use blixard_types::StorePath;
 use tokio::sync::mpsc;
-use tonic::Status;
 
+use super::cache::{self, Validated};
 use super::early_build::Batches;
-use super::eval_cache::{self, Recalled};
-use super::{DeployOrder, Events, emit, sink, size};
-use crate::{Builder, status};
+use super::{DeployError, Flake, Progress, Resolved, size};
 
-/// Checks that the flake's source in the Nix store has the hash that the caller sent, so that exactly the caller's
-/// source is evaluated.
-async fn check_source(builder: &Builder, order: &DeployOrder) -> Result<(), Status> {
-    let path = &order.source.path;
-    let found = builder.store.nar_hash(path.clone()).await.map_err(|error| status::nix_command(&error))?;
-    match found {
-        Some(hash) if hash == order.source.nar_hash => Ok(()),
-        Some(hash) => {
-            let wanted = order.source.nar_hash;
-            let text = format!("source {path} has hash {hash} on the builder, but was locked with {wanted}");
-            Err(Status::failed_precondition(text))
+/// The VMs of a flake, which the cluster would accept as far as that is known before the build.
+pub(crate) struct Evaluated {
+    pub(crate) flake: Flake,
+    /// Each replica of a group is listed.
+    pub(crate) vms: Vec<ValidatedVm>,
+    /// The runners that must be built.
+    pub(crate) missing: BTreeSet<StorePath>,
+    /// The entry to add to the evaluation cache after the commit.
+    pub(super) cache_entry: Option<CacheEvaluation>,
+}
+
+impl Resolved {
+    /// Evaluates and checks the flake, and builds nothing.
+    pub(crate) async fn evaluate(&self) -> Result<Evaluated, DeployError> {
+        let evaluated = self.evaluate_in_batches(None, true).await?;
+        self.server.consensus.linearize().await?;
+        self.warn_of_older_commit(&evaluated.flake).await;
+        self.check_machine(&evaluated)?;
+        Ok(evaluated)
+    }
+
+    /// Sends the VMs of each finished batch to `batches`. The observer learns of the affected VMs only at the first attempt.
+    pub(super) async fn evaluate_in_batches(
+        &self,
+        batches: Option<Batches>,
+        is_first_attempt: bool,
+    ) -> Result<Evaluated, DeployError> {
+        let source = &self.order.source;
+        let key = cache_key(source, &self.order.selection, self.builder.evaluator.fingerprint());
+        let (found, cache_entry) = if let Some(found) = self.cached(key).await? {
+            self.observer.progress(Progress::Cached).await;
+            (found, None)
+        } else {
+            let found = self.run_evaluator(batches).await?;
+            let entry = cache::entry(key, &found);
+            (found, entry)
+        };
+        let Validated { vms, missing, configurations, name, on_failure } = found;
+        let commit = source.rev.clone().or_else(|| source.git.as_ref()?.dirty_rev.clone());
+        let rollout = DeployRollout { settings: replicas::settings(&vms), on_failure, commit };
+        // This comes before the expansion, which a small flake could otherwise use to allocate millions of VMs.
+        size::check_count(replicas::count(&vms))?;
+        let mut vms = replicas::expand(vms);
+        let flake = Flake {
+            location: self.order.location.clone(),
+            named: name.map(|name| NamedFlake { name, commit: commit_of(source) }),
+            rollout,
+            vms: vms.iter().map(|validated| validated.vm.clone()).collect(),
+            configurations,
+        };
+        if is_first_attempt {
+            self.announce_affected(&flake);
         }
-        None => Err(absent("source", path)),
+        // This comes before the other checks, whose errors describe the tenant's VMs and secrets.
+        self.check_policy(&flake, &vms).await?;
+        // A cache entry refers to the deployed specs, so there is none if they differ from the evaluated ones.
+        let is_adjusted = self.server.state_store.read(|state| keep_former_default(state, &mut vms));
+        self.check_vms(&flake, &vms).await?;
+        Ok(Evaluated { flake, vms, missing, cache_entry: cache_entry.filter(|_| !is_adjusted) })
     }
-}
 
-async fn check_lock(builder: &Builder, order: &DeployOrder) -> Result<(), Status> {
-    let lock = order.source.lock.iter().cloned().collect();
-    let missing = builder.store.missing(lock).await.map_err(|error| status::nix_command(&error))?;
-    match missing.first() {
-        None => Ok(()),
-        Some(lock) => Err(absent("lock file", lock)),
-    }
-}
-
-fn absent(what: &str, path: &StorePath) -> Status {
-    let text = format!("the {what} {path} is not in the builder's store");
-    with_hint(Status::failed_precondition(text), "run `blixard deploy` again to upload the missing path")
-}
-
-pub(super) async fn evaluate(
-    builder: &Builder,
-    order: &DeployOrder,
-    key: EvaluationKey,
-    batches: Option<Batches>,
-    events: &Events,
-) -> Result<(Recalled, Option<CacheEvaluation>), Status> {
-    check_source(builder, order).await?;
-    check_lock(builder, order).await?;
-    emit(events, Event::Evaluating(Evaluating {})).await;
-    let (source, selection) = (order.source.clone(), order.selection.clone());
-    let (refuse, mut refusal) = mpsc::channel(1);
-    let partial = |result| match (result, &batches) {
-        (PartialResult::Counted(vms), _) => {
-            if let Err(status) = size::check_count(vms) {
-                drop(refuse.try_send(status));
+    async fn run_evaluator(&self, batches: Option<Batches>) -> Result<Validated, DeployError> {
+        self.check_source().await?;
+        self.observer.progress(Progress::Evaluating).await;
+        let (refuse, mut refusal) = mpsc::channel(1);
+        let partial = |result| match (result, &batches) {
+            (PartialResult::Counted(vms), _) => {
+                if let Err(error) = size::check_count(vms) {
+                    drop(refuse.try_send(error));
+                }
             }
+            (PartialResult::Evaluated(vms), Some(batches)) => drop(batches.send(vms)),
+            (PartialResult::Evaluated(_), None) => {}
+        };
+        let evaluating = self.builder.evaluator.evaluate_in_batches(
+            self.order.location.to_string(),
+            self.order.source.clone(),
+            self.order.selection.clone(),
+            self.nix_progress(),
+            &partial,
+        );
+        let evaluated = tokio::select! {
+            biased;
+            Some(error) = refusal.recv() => return Err(error),
+            evaluated = evaluating => evaluated,
+        };
+        if let Err(EvaluateError::Failed { trace, .. }) = &evaluated
+            && self.order.show_trace
+        {
+            self.observer.progress(Progress::Message(trace.clone())).await;
         }
-        (PartialResult::Evaluated(vms), Some(batches)) => drop(batches.send(vms)),
-        (PartialResult::Evaluated(_), None) => {}
-    };
-    let evaluating = builder.evaluator.evaluate_in_batches(
-        order.id.to_string(),
-        source,
-        selection,
-        sink(events),
-        &partial,
-    );
-    let evaluated = tokio::select! {
-        biased;
-        Some(status) = refusal.recv() => return Err(status),
-        evaluated = evaluating => evaluated,
-    };
-    if let Err(EvaluateError::Failed { trace, .. }) = &evaluated
-        && order.show_trace
-    {
-        emit(events, Event::Message(deploy_event::Message { text: trace.clone() })).await;
+        let nix::Evaluated { vms, configurations, name, on_failure } = evaluated?;
+        if vms.is_empty() {
+            return Err(DeployError::NoVms);
+        }
+        let vms = admit(vms).map_err(DeployError::Invalid)?;
+        let missing = self.builder.store.missing(vms.iter().map(|vm| vm.out.clone()).collect()).await?;
+        Ok(Validated { vms, missing: missing.into_iter().collect(), configurations, name, on_failure })
     }
-    let Evaluated { vms: evaluated, configurations, name, on_failure } =
-        evaluated.map_err(|error| status::evaluate(&error))?;
-    if evaluated.is_empty() {
-        let hint = "define at least one `microvms.<name>` output (the README has an example); to remove the last \
-             VM, run `blixard vm delete`";
-        return Err(with_hint(Status::invalid_argument("the flake's `microvms` is empty"), hint));
-    }
-    let vms = admit(evaluated).map_err(|problems| refused(&problems))?;
-    let outs = vms.iter().map(|vm| vm.out.clone()).collect();
-    let missing = builder.store.missing(outs).await.map_err(|error| status::nix_command(&error))?;
-    let found = Recalled { vms, missing: missing.into_iter().collect(), configurations, name, on_failure };
-    let memory = eval_cache::memory(key, &found);
-    Ok((found, memory))
-}
 
-fn refused(problems: &[ValidationError]) -> Status {
-    let errors = problems.iter().map(|error| {
-        // The code below relies on a validation error being displayed as `ATTRIBUTE: PROBLEM`.
-        let (whole, problem) = (error.to_string(), error.problem.to_string());
-        let attribute = whole.strip_suffix(&format!(": {problem}")).unwrap_or(&error.attribute);
-        (attribute.to_owned(), problem)
-    });
-    let hint = problems.first().map_or("", ValidationError::hint);
-    with_hint(Status::invalid_argument(group_vm_errors(errors)), hint)
+    /// Checks that the store has the lock file, and the source with the hash in the order, so that exactly that source is
+    /// evaluated. A cached result needs neither.
+    async fn check_source(&self) -> Result<(), DeployError> {
+        let source = &self.order.source;
+        let path = source.path.clone();
+        match self.builder.store.nar_hash(path.clone()).await? {
+            Some(found) if found == source.nar_hash => {}
+            Some(found) => return Err(DeployError::SourceHash { path, found, locked: source.nar_hash }),
+            None => return Err(DeployError::NotUploaded { what: "source", path }),
+        }
+        let missing = self.builder.store.missing(source.lock.iter().cloned().collect()).await?.pop();
+        missing.map_or(Ok(()), |path| Err(DeployError::NotUploaded { what: "lock file", path }))
+    }
 }

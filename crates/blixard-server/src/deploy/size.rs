@@ -10,64 +10,49 @@ use blixard_core::model::signature::BuilderSignature;
 use blixard_core::model::version::StateMachineVersion;
 use blixard_core::ports::consensus::ProposeError;
 use blixard_core::time::UnixMillis;
-use blixard_proto::hint::with_hint;
 use blixard_types::{ClosureRef, DeploymentId, NodeId, Revision, Sha256Hash};
-use tonic::Status;
 
-use super::DeployOrder;
-use crate::{ProposeFailure, proposer, status};
+use super::{DeployError, Flake, Order};
+use crate::{ProposeFailure, proposer};
 
 /// Maximum number of VMs in one deployment. Each replica counts.
-const VMS_MAX: usize = 5000;
-
-const SPLIT_HINT: &str = "deploy the flake in parts with `blixard deploy .#name`";
+pub(crate) const VMS_MAX: usize = 5000;
 
 /// Rejects a deployment of too many VMs.
-pub(super) fn check_count(count: usize) -> Result<(), Status> {
-    if count <= VMS_MAX {
-        return Ok(());
-    }
-    let text = format!("the deployment has {count} VMs, counting each replica; the limit is {VMS_MAX}");
-    Err(with_hint(Status::resource_exhausted(text), SPLIT_HINT))
+pub(super) fn check_count(count: usize) -> Result<(), DeployError> {
+    if count <= VMS_MAX { Ok(()) } else { Err(DeployError::TooManyVms(count)) }
 }
 
 /// Rejects a deployment whose command would exceed the size limit of a Raft log entry at the active state machine
 /// version.
 pub(super) fn check(
-    order: &DeployOrder,
+    order: &Order,
+    flake: &Flake,
     vms: &[ValidatedVm],
     version: StateMachineVersion,
-) -> Result<(), Status> {
-    match proposer::encode(&largest_entry(order, vms), || version) {
+) -> Result<(), DeployError> {
+    match proposer::encode(&largest_entry(order, flake, vms), || version) {
         Ok(_) => Ok(()),
-        Err(ProposeFailure::Log(ProposeError::TooLarge { size, limit })) => {
-            let count = vms.len();
-            let text = format!(
-                "the definitions of {count} VMs take {size} bytes in the Raft log, and the limit is {limit}"
-            );
-            let hint = if version.has(Feature::CompressedEntries) {
-                SPLIT_HINT.to_owned()
-            } else {
-                format!(
-                    "upgrade blixardd on every server to deploy up to {VMS_MAX} VMs at once, or {SPLIT_HINT}"
-                )
-            };
-            Err(with_hint(Status::resource_exhausted(text), &hint))
-        }
-        Err(failure) => Err(status::propose(&failure)),
+        Err(ProposeFailure::Log(ProposeError::TooLarge { size, limit })) => Err(DeployError::TooLarge {
+            vms: vms.len(),
+            size,
+            limit,
+            is_compressed: version.has(Feature::CompressedEntries),
+        }),
+        Err(failure) => Err(failure.into()),
     }
 }
 
-fn largest_entry(order: &DeployOrder, vms: &[ValidatedVm]) -> Envelope {
+fn largest_entry(order: &Order, flake: &Flake, vms: &[ValidatedVm]) -> Envelope {
     let command = Command::Deploy(Deploy {
         deployment: DeploymentId(order.request.0),
-        source: order.id.clone(),
-        named: order.named.clone(),
+        source: flake.location.clone(),
+        named: flake.named.clone(),
         take_over: order.take_over,
         vms: vms.iter().map(largest).collect(),
         builder: Some(BuilderSignature { node: NodeId(u64::MAX), signature: [u8::MAX; 64] }),
         base_revision: Some(Revision(u64::MAX)),
-        rollout: order.rollout.clone(),
+        rollout: flake.rollout.clone(),
     });
     Envelope { request: order.request, at: UnixMillis(u64::MAX), by: order.by, command }
 }
@@ -93,15 +78,14 @@ mod tests {
     use blixard_core::model::Principal;
     use blixard_core::model::command::{COMMAND_MAX_BYTES, DeployRollout, Outcome, TakeOver};
     use blixard_core::ports::consensus::ReplicatedMachine as _;
-    use blixard_core::ports::nix::{LockedSource, Selection};
-    use blixard_proto::hint::hint_of;
+    use blixard_fakes::nix::{FakeFlake, FakeNix};
     use blixard_proto::{decode_outcome, encode_envelope};
     use blixard_types::spec::Rollout;
     use blixard_types::{ClusterId, LogPosition, RequestId, Spec, StorePath};
 
-    use super::super::{Effect, Unlisted};
     use super::*;
     use crate::StateStore;
+    use crate::deploy::tests;
 
     const V8: StateMachineVersion = StateMachineVersion::V8;
     const V9: StateMachineVersion = StateMachineVersion::V9;
@@ -110,30 +94,23 @@ mod tests {
         format!("/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-{name}").parse().unwrap()
     }
 
-    fn order() -> DeployOrder {
-        let source = LockedSource {
-            path: store_path("source"),
-            nar_hash: Sha256Hash([1; 32]),
-            rev: None,
-            rev_count: None,
-            last_modified: None,
-            subdir: String::new(),
-            lock: None,
-            git: None,
-        };
-        DeployOrder {
+    fn order() -> Order {
+        let by = Some(Principal::User { node: NodeId(3), uid: 1000 });
+        Order {
             request: RequestId([5; 16]),
-            by: Some(Principal::User { node: NodeId(3), uid: 1000 }),
-            caller: crate::gate::Caller::unrestricted(),
-            id: "git+https://example.org/machines".parse().unwrap(),
-            source,
-            selection: Selection::All,
+            by,
+            ..tests::order(FakeNix::new().add_flake("source", FakeFlake::NoMicrovms))
+        }
+    }
+
+    fn flake() -> Flake {
+        let location = "git+https://example.org/machines".parse().unwrap();
+        Flake {
+            location,
             named: None,
-            take_over: TakeOver::Refuse,
-            effect: Effect::DryRun,
-            unlisted: Unlisted::Keep,
-            show_trace: false,
             rollout: DeployRollout::default(),
+            vms: [].into(),
+            configurations: None,
         }
     }
 
@@ -152,20 +129,18 @@ mod tests {
 
     #[test]
     fn version_8_accepts_500_vms_and_rejects_1500() {
-        check(&order(), &admitted(500), V8).unwrap();
-        let refused = check(&order(), &admitted(1500), V8).unwrap_err();
-        assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
-        assert!(refused.message().contains("the limit is 983040"), "{}", refused.message());
-        assert!(hint_of(&refused).unwrap().starts_with("upgrade blixardd"));
+        check(&order(), &flake(), &admitted(500), V8).unwrap();
+        let refused = check(&order(), &flake(), &admitted(1500), V8).unwrap_err();
+        assert!(refused.to_string().contains("the limit is 983040"), "{}", refused.to_string());
+        assert!(matches!(refused, DeployError::TooLarge { is_compressed: false, .. }));
     }
 
     #[test]
     fn limit_names_number_of_vms() {
         check_count(5000).unwrap();
         let refused = check_count(5001).unwrap_err();
-        assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
         assert_eq!(
-            refused.message(),
+            refused.to_string(),
             "the deployment has 5001 VMs, counting each replica; the limit is 5000"
         );
     }
@@ -209,10 +184,9 @@ mod tests {
 
     #[test]
     fn deployment_of_5000_distinct_vms_is_applied() {
-        let (order, vms) =
-            (DeployOrder { by: None, ..order() }, (0..5000).map(realistic).collect::<Vec<_>>());
-        check(&order, &vms, V9).unwrap();
-        let mut entry = largest_entry(&order, &vms);
+        let (order, vms) = (Order { by: None, ..order() }, (0..5000).map(realistic).collect::<Vec<_>>());
+        check(&order, &flake(), &vms, V9).unwrap();
+        let mut entry = largest_entry(&order, &flake(), &vms);
         let estimate = proposer::encode(&entry, || V9).unwrap().len();
 
         let Command::Deploy(deploy) = &mut entry.command else { panic!("not a deployment") };
@@ -245,13 +219,17 @@ mod tests {
             let label = |key: u32| (key.to_string(), noise(&format!("{} {key}", one.vm)).to_string());
             one.spec.labels = (0..64).map(label).collect();
         }
-        let refused = check(&order(), &vms, V9).unwrap_err();
-        assert!(refused.message().starts_with("the definitions of 500 VMs take "), "{}", refused.message());
+        let refused = check(&order(), &flake(), &vms, V9).unwrap_err();
+        assert!(
+            refused.to_string().starts_with("the definitions of 500 VMs take "),
+            "{}",
+            refused.to_string()
+        );
     }
 
     #[test]
     fn small_entry_is_never_compressed() {
-        let entry = largest_entry(&order(), &admitted(10));
+        let entry = largest_entry(&order(), &flake(), &admitted(10));
         assert_eq!(proposer::encode(&entry, || V9).unwrap(), encode_envelope(&entry).unwrap());
     }
 
@@ -263,7 +241,7 @@ mod tests {
         let size = |vms: Vec<VmDefinition>| {
             let command = Command::Deploy(Deploy {
                 deployment: DeploymentId([5; 16]),
-                source: order().id,
+                source: flake().location,
                 named: None,
                 take_over: TakeOver::Refuse,
                 vms,

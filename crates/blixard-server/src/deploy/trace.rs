@@ -7,11 +7,10 @@ use std::sync::Arc;
 use blixard_core::fencing::assignment::trace::{ROOT_SPAN, TRACE_TARGET};
 use blixard_core::model::{ClusterState, DeploymentResult};
 use blixard_types::DeploymentId;
-use tonic::Status;
 use tracing::Span;
 use tracing::field::Empty;
 
-use super::{DeployOrder, Effect};
+use super::{DeployError, Order};
 use crate::StateStore;
 use crate::roots::BuildsInFlight;
 
@@ -19,13 +18,13 @@ use crate::roots::BuildsInFlight;
 pub(super) struct Stage(Span);
 
 impl Stage {
-    pub(super) fn root(order: &DeployOrder) -> Self {
+    pub(super) fn root(order: &Order) -> Self {
         Self::begin(order, ROOT_SPAN)
     }
 
     /// Dry runs and plans are not traced.
-    pub(super) fn begin(order: &DeployOrder, name: &'static str) -> Self {
-        if matches!(order.effect, Effect::DryRun | Effect::Plan) {
+    pub(super) fn begin(order: &Order, name: &'static str) -> Self {
+        if order.is_preview {
             return Self(Span::none());
         }
         let deployment = DeploymentId(order.request.0);
@@ -36,14 +35,14 @@ impl Stage {
     }
 
     /// Records `result` if it is a failure, and returns it.
-    pub(super) fn check<T>(&self, result: Result<T, Status>) -> Result<T, Status> {
-        result.inspect_err(|status| {
-            self.0.record("error", status.message());
+    pub(super) fn check<T>(&self, result: Result<T, DeployError>) -> Result<T, DeployError> {
+        result.inspect_err(|error| {
+            self.0.record("error", blixard_types::chain(error));
         })
     }
 
     /// Ends the span with `result`, and returns it.
-    pub(super) fn end<T>(self, result: Result<T, Status>) -> Result<T, Status> {
+    pub(super) fn end<T>(self, result: Result<T, DeployError>) -> Result<T, DeployError> {
         self.0.record("error", "");
         self.check(result)
     }

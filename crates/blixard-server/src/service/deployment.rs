@@ -23,8 +23,8 @@ use blixard_types::{DeploymentId, GenerationNumber, RequestId, VmId};
 use futures_util::StreamExt as _;
 use tonic::{Code, Request, Response, Status};
 
-use super::{ResponseStream, answers};
-use crate::{Caller, Server, deploy, status};
+use super::{ResponseStream, answers, deploy};
+use crate::{Caller, Server, status};
 
 /// Number of progress events buffered for a slow caller.
 const EVENTS_QUEUED: usize = 1024;

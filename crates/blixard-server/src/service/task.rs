@@ -2,7 +2,6 @@
 
 use std::cell::OnceCell;
 
-use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Outcome, TaskCommand};
 use blixard_core::model::rejection::{Rejection, TaskRejection};
@@ -15,7 +14,7 @@ use blixard_proto::v1::{
     self, CancelTaskRequest, ListTasksRequest, ListTasksResponse, RunTaskRequest, TaskInfo, WaitTaskRequest,
 };
 use blixard_proto::{task_run_view, vm_id};
-use blixard_types::{VmId, chain};
+use blixard_types::VmId;
 use tonic::{Request, Response, Status};
 
 use crate::cron::DueTimes;
@@ -106,7 +105,7 @@ impl TaskApi {
                 return Ok(Response::new(Views::new(state, caller, self.server.clock.wall()).run(id, run)));
             }
             if !state.is_task(vm) {
-                return Err(rejection(&TaskRejection::NotATask { vm: id.clone() }));
+                return Err(status::rejection(&TaskRejection::NotATask { vm: id.clone() }.into()));
             }
             status::require(state, Feature::TaskRuns)?;
             let problem = if vm.task.runs.is_empty() { "has no recorded run" } else { "has no such run" };
@@ -154,33 +153,4 @@ impl<'a> Views<'a> {
             runs: vm.task.runs.iter().map(|run| self.run(id, run)).collect(),
         }
     }
-}
-
-/// Rejects a deployment with an invalid cron expression or time zone.
-pub(crate) fn check_schedules(vms: &[ValidatedVm], now: UnixMillis) -> Result<(), Status> {
-    for one in vms {
-        if let Some(Err(error)) = one.spec.schedule.as_ref().map(|schedule| DueTimes::check(schedule, now)) {
-            let hint = r#"a valid schedule is `{ cron = "0 3 * * *"; timeZone = "Europe/Berlin"; }`"#;
-            return Err(with_hint(
-                Status::invalid_argument(format!("VM {}: {}", one.vm, chain(&error))),
-                hint,
-            ));
-        }
-    }
-    Ok(())
-}
-
-pub(crate) fn rejection(rejection: &TaskRejection) -> Status {
-    let hint = match rejection {
-        TaskRejection::Unsupported => "upgrade every server first".to_owned(),
-        TaskRejection::NotATask { .. } => "deploy it with `blixard.vm.task = true`".to_owned(),
-        TaskRejection::Stopped { vm } => format!("`blixard vm start {vm}` runs it and resumes its schedule"),
-        TaskRejection::InProgress { vm } => {
-            format!("run `blixard task wait {vm}` or `blixard task cancel {vm}`")
-        }
-        TaskRejection::NotInProgress { vm } | TaskRejection::NotDue { vm } => {
-            format!("run `blixard task list {vm}` to see its recent runs")
-        }
-    };
-    with_hint(Status::failed_precondition(rejection.to_string()), &hint)
 }

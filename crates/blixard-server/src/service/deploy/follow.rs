@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use blixard_core::deploy::progress::{Stage, after_rollback, rollback_of, stages};
-use blixard_core::model::Vm;
-use blixard_core::model::command::DeployedVm;
+use blixard_core::model::command::{DeployedVm, VmChange};
+use blixard_core::model::{ClusterState, Vm};
 use blixard_core::scheduler;
 use blixard_core::time::{BootMillis, UnixMillis};
-use blixard_proto::v1::DeployEvent;
-use blixard_proto::v1::deploy_event::{Addresses, Event, Finished, Message};
+use blixard_proto::v1::deploy_event::{Addresses, Event, Finished};
+use blixard_proto::v1::{DeployEvent, UnlistedVm};
 use blixard_types::VmId;
 use tonic::Status;
 
+use super::events::{Events, emit, emit_messages, emit_unlisted, send};
 use super::unresponsive_hosts::{StageSince, UnresponsiveHosts};
-use super::{Events, emit, prune, send};
 use crate::Server;
 
 /// How long a VM may wait to be placed on a host before the deployment is reported as failed. Only the caller stops
@@ -50,9 +50,9 @@ pub(crate) async fn follow(server: &Server, vms: &[DeployedVm], events: &Events)
 }
 
 async fn emit_addresses(server: &Server, vms: &[DeployedVm], events: &Events) {
-    let vms: Vec<_> = server
-        .state_store
-        .read(|state| vms.iter().filter_map(|one| blixard_proto::address_view(state, &one.vm)).collect());
+    let vms: Vec<_> = server.state_store.read(|state| {
+        vms.iter().filter_map(|deployed| blixard_proto::address_view(state, &deployed.vm)).collect()
+    });
     if !vms.is_empty() {
         emit(events, Event::Addresses(Addresses { vms })).await;
     }
@@ -65,20 +65,18 @@ async fn until_final(
     events: &Events,
 ) -> Result<(), Status> {
     let mut changes = server.state_store.changes();
-    let mut told: BTreeMap<VmId, DeployEvent> = BTreeMap::new();
+    let mut sent: BTreeMap<VmId, DeployEvent> = BTreeMap::new();
     let mut since = Waiting::default();
     let (mut rolled_back, mut final_since) = (BTreeSet::new(), None);
     loop {
         changes.mark_unchanged();
         let now = Now { wall: server.clock.wall(), boot: server.clock.boot() };
         let (stages, is_due) = current(server, vms, now, hosts, &mut since);
-        for text in new_rollbacks(server, vms, &mut rolled_back) {
-            emit(events, Event::Message(Message { text })).await;
-        }
+        emit_messages(events, new_rollbacks(server, vms, &mut rolled_back)).await;
         for (vm, _, event) in &stages {
-            if told.get(vm) != Some(event) {
+            if sent.get(vm) != Some(event) {
                 send(events, event.clone()).await;
-                told.insert(vm.clone(), event.clone());
+                sent.insert(vm.clone(), event.clone());
             }
         }
         let is_final = stages.iter().all(|(_, stage, _)| stage.is_final());
@@ -86,7 +84,7 @@ async fn until_final(
         // The leader is about to record the result, which may start a revert.
         if final_since.is_some_and(|since| !is_due || now.boot.since(since) >= RESULT_TIMEOUT_MS) {
             let good = stages.iter().all(|(_, stage, _)| stage.is_good());
-            prune::emit(events, server.state_store.read(|state| prune::kept_after_failure(state, vms))).await;
+            emit_unlisted(events, server.state_store.read(|state| kept_after_failure(state, vms))).await;
             emit_addresses(server, vms, events).await;
             emit(events, Event::Finished(Finished { good })).await;
             return Ok(());
@@ -131,7 +129,7 @@ fn current(
         // Running the scheduler over the whole cluster blocks log entries and lease renewals, so run it only if a VM
         // has no host.
         let is_unplaced = |vm: &Vm| vm.wanted() && vm.run.host().is_none();
-        let some_wait = vms.iter().any(|one| state.vms.get(&one.vm).is_some_and(is_unplaced));
+        let some_wait = vms.iter().any(|deployed| state.vms.get(&deployed.vm).is_some_and(is_unplaced));
         let waiting = if some_wait { scheduler::plan(state, wall).waiting } else { BTreeMap::new() };
         // A VM that is stopping or being replaced may free capacity.
         let goes = |vm: &Vm| {
@@ -146,9 +144,10 @@ fn current(
         }
         let wait_limit = if frees_capacity { CAPACITY_TIMEOUT_MS } else { PLACEMENT_TIMEOUT_MS };
         let rollout = blixard_core::frozen::rollout::plan(state, wall);
-        let is_due = !rollout.actions.is_empty() && vms.iter().any(|one| state.open_step(&one.vm).is_some());
+        let is_due =
+            !rollout.actions.is_empty() && vms.iter().any(|deployed| state.open_step(&deployed.vm).is_some());
         let stages = stages(state, vms, &waiting, &rollout.waiting);
-        let mut told = Vec::with_capacity(stages.len());
+        let mut reached = Vec::with_capacity(stages.len());
         for (deployed, (vm, stage)) in vms.iter().zip(stages) {
             let was_final = stage.is_final();
             let stage = fail_on_timeout(&vm, stage, now, wait_limit, &mut since.unplaced);
@@ -156,9 +155,9 @@ fn current(
             // If the VM timed out while it was being rolled back, its failure message must mention the rollback too.
             let stage = if was_final { stage } else { after_rollback(state, deployed, stage) };
             let event = blixard_proto::stage_reached(state, &vm, &stage);
-            told.push((vm, stage, event));
+            reached.push((vm, stage, event));
         }
-        (told, is_due)
+        (reached, is_due)
     })
 }
 
@@ -179,6 +178,18 @@ fn fail_on_timeout(
         Some(waiting) if now.since(since) >= wait_limit => Stage::Failed(waiting.to_string()),
         waiting => Stage::Placing(waiting),
     }
+}
+
+/// The reports for the VMs that the latest deployments of `vms` would have deleted if they had succeeded.
+fn kept_after_failure(state: &ClusterState, vms: &[DeployedVm]) -> Vec<UnlistedVm> {
+    let changed = || vms.iter().filter(|deployed| deployed.change != VmChange::Unchanged);
+    let mut records = state.rollouts.deployments.values().rev();
+    let record = records.find(|record| changed().any(|deployed| record.steps.contains_key(&deployed.vm)));
+    let kept = |vm: &VmId| {
+        let detail = "the deployment failed, so it keeps running".to_owned();
+        UnlistedVm { vm: vm.to_string(), detail, kept: true, ..UnlistedVm::default() }
+    };
+    record.into_iter().flat_map(|record| &record.kept).map(kept).collect()
 }
 
 #[cfg(test)]
@@ -227,7 +238,7 @@ mod tests {
     async fn following_fails_when_server_loses_quorum() {
         let bench = Bench::elected(None);
         let vms = [placed(&bench)];
-        let (events, _told) = mpsc::channel(8);
+        let (events, _receiver) = mpsc::channel(8);
         let quorum_lost = async {
             bench.pass(20_000).await;
             bench.elsewhere.end_round(Err(LinearizeError::NoQuorum)).await;
@@ -242,12 +253,12 @@ mod tests {
         let vms = [placed(&bench)];
         let address = "n2:7440".parse().unwrap();
         bench.log.append(Command::Membership(MembershipCommand::SetAddress { node: NodeId(OPEN), address }));
-        let (events, mut told) = mpsc::channel(8);
+        let (events, mut reached) = mpsc::channel(8);
         let (ended, ()) = tokio::join!(follow(&bench.server, &vms, &events), bench.pass(150_000));
         ended.unwrap();
         drop(events);
         let mut heard = Vec::new();
-        while let Some(DeployEvent { event: Some(event) }) = told.recv().await {
+        while let Some(DeployEvent { event: Some(event) }) = reached.recv().await {
             heard.push(event);
         }
         let [Event::Stage(starts), Event::Message(silent), Event::Stage(failed), Event::Finished(end)] =
@@ -268,11 +279,13 @@ mod tests {
         bench.log.append(stops);
         let vm = bench.deployed("huge", 1 << 20);
         let vms = [DeployedVm { vm, generation: GenerationNumber(1), change: VmChange::Added }];
-        let (events, mut told) = mpsc::channel(8);
+        let (events, mut reached) = mpsc::channel(8);
         let later = async {
             bench.pass(100_000).await;
-            let Some(DeployEvent { event: Some(Event::Stage(waits)) }) = told.recv().await else { panic!() };
-            assert_eq!((waits.stage(), told.is_empty()), (v1::Stage::Placing, true));
+            let Some(DeployEvent { event: Some(Event::Stage(waits)) }) = reached.recv().await else {
+                panic!()
+            };
+            assert_eq!((waits.stage(), reached.is_empty()), (v1::Stage::Placing, true));
             bench.pass(30_000).await;
         };
         let (ended, ()) = tokio::join!(follow(&bench.server, &vms, &events), later);
@@ -283,7 +296,7 @@ mod tests {
     async fn host_without_address_is_not_reported_unresponsive() {
         let bench = Bench::elected(None);
         let vms = [placed(&bench)];
-        let (events, mut told) = mpsc::channel(8);
+        let (events, mut reached) = mpsc::channel(8);
         let for_long = async {
             tokio::select! {
                 ended = follow(&bench.server, &vms, &events) => panic!("{ended:?}"),
@@ -292,8 +305,8 @@ mod tests {
         };
         for_long.await;
         drop(events);
-        let Some(DeployEvent { event: Some(Event::Stage(starts)) }) = told.recv().await else { panic!() };
+        let Some(DeployEvent { event: Some(Event::Stage(starts)) }) = reached.recv().await else { panic!() };
         assert_eq!(starts.stage(), v1::Stage::Starting);
-        assert_eq!(told.recv().await, None);
+        assert_eq!(reached.recv().await, None);
     }
 }

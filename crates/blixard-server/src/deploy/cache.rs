@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_core::deploy::cache_key::cache_key;
 use blixard_core::deploy::validate::{ValidatedVm, admit};
 use blixard_core::model::command::{COMMAND_MAX_BYTES, CacheEvaluation, Command};
 use blixard_core::model::{CachedVm, ClusterState, EvaluationKey, FlakeName};
@@ -17,11 +16,11 @@ use blixard_core::store::gc_roots::build_root;
 use blixard_types::StorePath;
 use blixard_types::spec::OnFailure;
 
-use super::{DeployOrder, Effect};
+use super::Resolved;
 use crate::{Builder, ProposeFailure, Server};
 
-/// A cached flake evaluation that a deployment can reuse.
-pub(super) struct Recalled {
+/// The validated result of an evaluation, in which a group is still one VM.
+pub(super) struct Validated {
     pub(super) vms: Vec<ValidatedVm>,
     /// The VMs' runner packages that must be built. Their derivations are in the store.
     pub(super) missing: BTreeSet<StorePath>,
@@ -33,34 +32,25 @@ pub(super) struct Recalled {
     pub(super) on_failure: OnFailure,
 }
 
-/// The evaluation cache key, which covers every input of the evaluation.
-pub(super) fn key(builder: &Builder, order: &DeployOrder) -> EvaluationKey {
-    cache_key(&order.source, &order.selection, builder.evaluator.fingerprint())
-}
-
-/// Returns the cached evaluation, if this builder can use it.
-pub(super) async fn lookup(
-    server: &Server,
-    builder: &Builder,
-    key: EvaluationKey,
-    effect: &Effect,
-) -> Result<Option<Recalled>, NixCommandError> {
-    // Validate the VM specs from the evaluation cache again, because the validation rules may have changed.
-    let found = server.state_store.read(|state| remembered(state, key));
-    let Some(Evaluated { vms, configurations, name, on_failure }) = found else { return Ok(None) };
-    let Ok(vms) = admit(vms) else { return Ok(None) };
-    // Starting Nix is most of the daemon's time for an unchanged flake. A preview trusts the GC roots instead. A
-    // deployment always asks Nix, so that it rebuilds a runner that was removed in spite of its root.
-    let present = match effect {
-        Effect::Plan | Effect::DryRun => rooted_runners(server, builder).await,
-        Effect::Real | Effect::ApplyPlan(_) => BTreeSet::new(),
-    };
-    let outs = vms.iter().map(|vm| &vm.out).filter(|out| !present.contains(out)).cloned().collect();
-    let missing: BTreeSet<StorePath> = builder.store.missing(outs).await?.into_iter().collect();
-    let of_missing = vms.iter().filter(|vm| missing.contains(&vm.out));
-    let drvs: Vec<StorePath> = of_missing.map(|vm| vm.drv.clone()).collect();
-    let buildable = drvs.is_empty() || builder.store.missing(drvs).await?.is_empty();
-    Ok(buildable.then_some(Recalled { vms, missing, configurations, name, on_failure }))
+impl Resolved {
+    /// Returns the cached evaluation, if this builder can use it.
+    pub(super) async fn cached(&self, key: EvaluationKey) -> Result<Option<Validated>, NixCommandError> {
+        let Self { server, builder, .. } = self;
+        // Validate the VM specs from the evaluation cache again, because the validation rules may have changed.
+        let found = server.state_store.read(|state| remembered(state, key));
+        let Some(Evaluated { vms, configurations, name, on_failure }) = found else { return Ok(None) };
+        let Ok(vms) = admit(vms) else { return Ok(None) };
+        // Starting Nix is most of the daemon's time for an unchanged flake. A preview trusts the GC roots instead. A
+        // deployment always asks Nix, so that it rebuilds a runner that was removed in spite of its root.
+        let present =
+            if self.order.is_preview { rooted_runners(server, builder).await } else { BTreeSet::new() };
+        let outs = vms.iter().map(|vm| &vm.out).filter(|out| !present.contains(out)).cloned().collect();
+        let missing: BTreeSet<StorePath> = builder.store.missing(outs).await?.into_iter().collect();
+        let of_missing = vms.iter().filter(|vm| missing.contains(&vm.out));
+        let drvs: Vec<StorePath> = of_missing.map(|vm| vm.drv.clone()).collect();
+        let buildable = drvs.is_empty() || builder.store.missing(drvs).await?.is_empty();
+        Ok(buildable.then_some(Validated { vms, missing, configurations, name, on_failure }))
+    }
 }
 
 /// The runners of deployed VMs that still have the GC root of their build on this node.
@@ -93,7 +83,7 @@ fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {
 }
 
 /// Builds an evaluation cache entry from an evaluation result and the hashes of its validated VM specs.
-pub(super) fn memory(key: EvaluationKey, found: &Recalled) -> Option<CacheEvaluation> {
+pub(super) fn entry(key: EvaluationKey, found: &Validated) -> Option<CacheEvaluation> {
     let vm = |vm: &ValidatedVm| {
         let (drv, out, system) = (vm.drv.clone(), vm.out.clone(), vm.system.clone());
         Some(CachedVm {

@@ -19,7 +19,7 @@ use blixard_types::{NodeId, VmId};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::{Events, emit};
+use super::events::{Events, emit};
 use crate::{Server, status};
 
 /// How long a VM may make no progress on an unresponsive host before the deployment is reported as failed. This is
@@ -46,7 +46,7 @@ impl UnresponsiveHosts {
 
     /// Probes the hosts of these VMs periodically until the caller disconnects.
     pub(super) async fn watch(&self, server: &Server, vms: &[DeployedVm], events: &Events) {
-        let mut told: BTreeSet<NodeId> = BTreeSet::new();
+        let mut announced: BTreeSet<NodeId> = BTreeSet::new();
         while !events.is_closed() {
             tokio::time::sleep(PROBE_INTERVAL).await;
             let now = server.clock.boot();
@@ -63,9 +63,9 @@ impl UnresponsiveHosts {
                 let late = since.iter().filter(|(_, since)| now.since(**since) >= WARN_AFTER_MS);
                 late.map(|(&host, _)| host).collect()
             };
-            told.retain(|host| silent.contains(host));
+            announced.retain(|host| silent.contains(host));
             for host in late {
-                if told.insert(host) {
+                if announced.insert(host) {
                     let name = server.state_store.read(|state| state.name_of(host));
                     let text = format!("{name} has not responded for {} s", WARN_AFTER_MS / 1000);
                     emit(events, Event::Message(Message { text })).await;

@@ -1,0 +1,127 @@
+//! Refuses a deployment before its VMs are built. `apply` repeats the checks that a race could defeat.
+
+use std::collections::BTreeMap;
+
+use blixard_core::deploy::validate::ValidatedVm;
+use blixard_core::deploy::{dry_run, features, older_commit};
+use blixard_core::model::ClusterState;
+use blixard_core::model::access::{Grants, TenantRole};
+use blixard_core::model::command::TakeOver;
+use blixard_core::model::rejection::{Rejection, SecretRejection};
+use blixard_types::{SecretId, Spec, VmId};
+
+use super::{DeployError, Evaluated, Flake, Progress, Resolved, prune, size};
+use crate::cron::DueTimes;
+
+impl Resolved {
+    pub(super) fn announce_affected(&self, flake: &Flake) {
+        let mut vms =
+            self.server.state_store.read(|state| prune::removed(&self.preview_unlisted(state, flake)));
+        // The role is not checked yet, and users can read their own audit entries.
+        vms.retain(|vm| self.order.grants.has(vm.tenant(), TenantRole::Viewer));
+        vms.extend(flake.vms.iter().cloned());
+        self.observer.affects(&vms);
+    }
+
+    /// Checks the requester's role in each tenant, and then each tenant's `allow` and quota.
+    pub(super) async fn check_policy(&self, flake: &Flake, vms: &[ValidatedVm]) -> Result<(), DeployError> {
+        check_roles(&self.order.grants, vms)?;
+        let specs = specs(vms);
+        self.check_current(|state| Ok(state.check_limits_after_scaling(&specs, &flake.rollout.settings)?))
+            .await
+    }
+
+    pub(super) async fn check_vms(&self, flake: &Flake, vms: &[ValidatedVm]) -> Result<(), DeployError> {
+        let store = &self.server.state_store;
+        store.read(|state| features::check(state, vms, flake.named.as_ref(), &flake.rollout))?;
+        for ValidatedVm { vm, spec, .. } in vms {
+            let checked =
+                spec.schedule.as_ref().map(|schedule| DueTimes::check(schedule, self.server.clock.wall()));
+            checked.transpose().map_err(|error| DeployError::Schedule(vm.clone(), error))?;
+        }
+        let specs = specs(vms);
+        self.check_current(|state| state.check_order(&specs, &flake.rollout.settings)).await?;
+        if vms.iter().any(|vm| vm.spec.has_secret_keys()) {
+            // The secret may just have been set through another server.
+            self.server.consensus.linearize().await?;
+            store.read(|state| check_secrets(state, vms))?;
+        }
+        store.read(|state| check_shares(state, vms))?;
+        size::check(&self.order, flake, vms, store.read(|state| state.machine_version))
+    }
+
+    /// Repeats a failed check on the current state, because its cause may just have been removed through another server.
+    async fn check_current(
+        &self,
+        check: impl Fn(&ClusterState) -> Result<(), Rejection>,
+    ) -> Result<(), DeployError> {
+        if self.server.state_store.read(&check).is_err() {
+            self.server.consensus.linearize().await?;
+            self.server.state_store.read(&check)?;
+        }
+        Ok(())
+    }
+
+    /// Rejects VMs that were last deployed from the same local path on another node, where it may be a different flake.
+    pub(super) fn check_machine(&self, Evaluated { flake, vms, .. }: &Evaluated) -> Result<(), Rejection> {
+        if self.order.take_over == TakeOver::Allow {
+            return Ok(());
+        }
+        self.server
+            .state_store
+            .read(|state| dry_run::check_machine(state, flake.identity(), self.order.by, vms))
+    }
+
+    /// Warns before a deployment replaces or prunes VMs that come from a newer commit.
+    pub(super) async fn warn_of_older_commit(&self, flake: &Flake) {
+        let Some(named) = &flake.named else { return };
+        let warning = self.server.state_store.read(|state| {
+            let scope = state.flake_scope(&flake.vms);
+            let is_affected = |id| flake.vms.contains(id) || self.order.prune && scope.contains(id);
+            let affected = state.vms.iter().filter(|&(id, _)| is_affected(id));
+            older_commit::warning(named, affected.filter_map(|(_, vm)| vm.named.as_ref()))
+        });
+        if let Some(warning) = warning {
+            self.observer.progress(Progress::Message(warning)).await;
+        }
+    }
+}
+
+pub(super) fn specs(vms: &[ValidatedVm]) -> BTreeMap<&VmId, &Spec> {
+    vms.iter().map(|validated| (&validated.vm, &validated.spec)).collect()
+}
+
+/// The tenants of a deployment are known only after its evaluation, so the middleware cannot check them.
+pub(super) fn check_roles(grants: &Grants, vms: &[ValidatedVm]) -> Result<(), DeployError> {
+    let ids = vms.iter().map(|validated| &validated.vm);
+    let refused: Vec<VmId> =
+        ids.filter(|vm| !grants.has(vm.tenant(), TenantRole::Deployer)).cloned().collect();
+    if refused.is_empty() { Ok(()) } else { Err(DeployError::NotDeployer(refused)) }
+}
+
+pub(super) fn check_secrets(state: &ClusterState, vms: &[ValidatedVm]) -> Result<(), DeployError> {
+    let mut missing = BTreeMap::new();
+    for ValidatedVm { vm, spec, .. } in vms {
+        let ids = spec.secrets.iter().filter_map(|name| SecretId::new(vm.tenant().clone(), name).ok());
+        for id in ids.filter(|id| !state.secrets.values.contains_key(id)) {
+            missing.entry(id).or_insert(vm);
+        }
+    }
+    let mut missing = missing.into_iter().map(|(id, vm)| SecretRejection::Missing { vm: vm.clone(), id });
+    if missing.len() > 1 {
+        return Err(DeployError::MissingSecrets(missing.collect()));
+    }
+    missing.next().map_or(Ok(()), |only| Err(Rejection::from(only).into()))
+}
+
+/// Rejects a share of the flake's own files, for which the VM would wait indefinitely.
+fn check_shares(state: &ClusterState, vms: &[ValidatedVm]) -> Result<(), DeployError> {
+    vms.iter().try_for_each(|ValidatedVm { vm, spec, .. }| match state.unlisted_store_share(spec) {
+        Some(share) => Err(DeployError::StoreShare {
+            vm: vm.clone(),
+            tag: share.tag.clone(),
+            directory: share.source.clone(),
+        }),
+        None => Ok(()),
+    })
+}

@@ -1,0 +1,218 @@
+use std::sync::Mutex;
+
+use blixard_core::deploy::validate::ValidatedVm;
+use blixard_core::model::Role;
+use blixard_core::model::access::TenantRole;
+use blixard_core::model::command::Command;
+use blixard_core::model::signature::NodeKey;
+use blixard_core::model::version::SUPPORTED_VERSIONS;
+use blixard_core::ports::nix::{EvaluatedVm, FlakeEvaluator as _, NixStore as _};
+use blixard_core::ports::signer::Signer;
+use blixard_fakes::nix::{FakeFlake, FakeNix, FakeVm, fake_store_path};
+use blixard_types::spec::Rollout;
+use blixard_types::{ClusterId, Spec};
+use ed25519_dalek::{Signer as _, SigningKey};
+use futures_util::FutureExt as _;
+use serde_json::json;
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::leader::leases::tests::bench::Bench;
+
+const DEPLOYMENT: DeploymentId = DeploymentId([1; 16]);
+
+struct Key(SigningKey);
+
+impl Signer for Key {
+    fn key(&self) -> NodeKey {
+        NodeKey(self.0.verifying_key().to_bytes())
+    }
+
+    fn sign(&self, bytes: &[u8]) -> [u8; 64] {
+        self.0.sign(bytes).to_bytes()
+    }
+}
+
+#[derive(Default)]
+struct Steps(Mutex<Vec<&'static str>>);
+
+impl Observer for Steps {
+    fn progress(&self, progress: Progress) -> BoxFuture<'_, ()> {
+        self.0.lock().unwrap().push(match progress {
+            Progress::Evaluating => "evaluating",
+            Progress::Cached => "cached",
+            Progress::Building { .. } => "building",
+            Progress::Message(_) => "message",
+            Progress::Committed(_) => "committed",
+        });
+        Box::pin(async {})
+    }
+
+    fn nix_progress(&self, _: NixProgress) {}
+}
+
+pub(super) fn order(source: LockedSource) -> Order {
+    Order {
+        request: RequestId(DEPLOYMENT.0),
+        by: None,
+        grants: Grants::admin(),
+        location: "path:/infra".parse().unwrap(),
+        source,
+        selection: Selection::All,
+        take_over: TakeOver::Refuse,
+        prune: false,
+        show_trace: false,
+        is_preview: false,
+    }
+}
+
+/// A cluster whose only node is a builder.
+struct Scene {
+    bench: Bench,
+    server: Server,
+    nix: Arc<FakeNix>,
+    steps: Arc<Steps>,
+}
+
+impl Scene {
+    fn new() -> Self {
+        let bench = Bench::elected(None);
+        let nix = Arc::new(FakeNix::new());
+        let signer = Arc::new(Key(SigningKey::from_bytes(&[7; 32])));
+        let node = bench.server.node;
+        let log = &bench.elsewhere;
+        log.append(Command::InitCluster {
+            cluster: ClusterId([1; 16]),
+            machine_version: SUPPORTED_VERSIONS.newest,
+        });
+        log.append(Command::RegisterNode {
+            node,
+            name: "n1".parse().unwrap(),
+            roles: [Role::Builder].into(),
+        });
+        log.append(Command::SetNodeKey { node, key: signer.key() });
+        let builder = Builder { spool: nix.clone(), evaluator: nix.clone(), store: nix.clone(), signer };
+        let server = Server {
+            builder: Some(builder),
+            state_store: Arc::clone(&log.state_store),
+            ..bench.server.clone()
+        };
+        Self { bench, server, nix, steps: Arc::default() }
+    }
+
+    /// Adds a flake with one VM in each tenant.
+    async fn flake(&self, tenants: &[&str]) -> (LockedSource, Vec<EvaluatedVm>) {
+        let spec =
+            |tenant| json!({"schema": 1, "tenant": tenant, "resources": {"vcpus": 1, "memoryMib": 64}});
+        let vms: Vec<_> = tenants.iter().map(|tenant| FakeVm::new(tenant, spec(tenant))).collect();
+        let source = self.nix.add_flake("flake", FakeFlake::Vms(vms.clone()));
+        self.nix.evaluate(source.clone(), Selection::All, Arc::new(|_| ())).await.unwrap();
+        (source, vms.into_iter().map(|fake| fake.vm).collect())
+    }
+
+    async fn resolve(&self, order: Order) -> Resolved {
+        resolve(&self.server, &BuildsInFlight::default(), order, self.steps.clone()).await.unwrap()
+    }
+
+    async fn deploy(&self, order: Order) -> Result<Vec<DeployedVm>, DeployError> {
+        tokio::join!(self.resolve(order).await.deploy(None), self.bench.elsewhere.end_round(Ok(()))).0
+    }
+
+    /// Sends one batch per tenant, and returns the tenants whose VM was built and has survived a garbage collection.
+    async fn built_early(&self, grants: Grants, tenants: &[&str]) -> Vec<String> {
+        let (source, vms) = self.flake(tenants).await;
+        let resolved = self.resolve(Order { grants, ..order(source) }).await;
+        let (sender, batches) = mpsc::unbounded_channel();
+        let mut run = Box::pin(resolved.build_early(DEPLOYMENT, batches).fuse());
+        for vm in &vms {
+            let _ = sender.send(vec![vm.clone()]);
+            run.as_mut().now_or_never().transpose().unwrap();
+        }
+        self.nix.collect_garbage();
+        let missing = self.nix.missing(vms.iter().map(|vm| vm.out.clone()).collect()).await.unwrap();
+        vms.into_iter().filter(|vm| !missing.contains(&vm.out)).map(|vm| vm.attribute).collect()
+    }
+}
+
+fn deployer_of_shop() -> Grants {
+    Grants { roles: [("shop".parse().unwrap(), TenantRole::Deployer)].into(), ..Grants::default() }
+}
+
+fn validated(name: &str, vm: &EvaluatedVm, spec: Spec) -> ValidatedVm {
+    let EvaluatedVm { drv, out, system, .. } = vm.clone();
+    ValidatedVm { vm: name.parse().unwrap(), drv, out, system, spec, rollout: Rollout::default() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pipeline_deploys_without_a_grpc_call() {
+    let scene = Scene::new();
+    let (source, _) = scene.flake(&["shop"]).await;
+    let deployed = scene.deploy(order(source.clone())).await.unwrap();
+    assert!(scene.server.state_store.read(|state| state.vms.contains_key(&deployed[0].vm)));
+    scene.deploy(Order { request: RequestId([2; 16]), ..order(source) }).await.unwrap();
+    assert_eq!(
+        *scene.steps.0.lock().unwrap(),
+        ["evaluating", "building", "committed", "cached", "committed"]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn missing_role_names_every_vm_and_commits_nothing() {
+    let scene = Scene::new();
+    let (source, _) = scene.flake(&["blog", "shop", "wiki"]).await;
+    let refused = scene.deploy(Order { grants: deployer_of_shop(), ..order(source) }).await;
+    let Err(DeployError::NotDeployer(vms)) = refused else { panic!("{refused:?}") };
+    assert_eq!(vms.iter().map(ToString::to_string).collect::<Vec<_>>(), ["blog/blog", "wiki/wiki"]);
+    assert_eq!(scene.bench.elsewhere.commands(), []);
+}
+
+#[tokio::test]
+async fn fetched_input_survives_gc_before_evaluation() {
+    let scene = Scene::new();
+    let input = fake_store_path("input");
+    let source = scene.nix.add_flake("flake", FakeFlake::NoMicrovms);
+    scene.nix.add_input(&source, &input);
+    let _resolved = scene.resolve(order(source)).await;
+    scene.nix.add_path(&input, &[], &[]);
+    assert!(!scene.nix.collect_garbage().contains(&input));
+}
+
+#[tokio::test]
+async fn existing_runners_survive_gc_during_build() {
+    let scene = Scene::new();
+    let (source, evaluated) = scene.flake(&["new", "there", "gone"]).await;
+    let vms: Vec<_> =
+        evaluated.iter().map(|vm| validated(&vm.attribute, vm, Spec::minimal(1, 512))).collect();
+    let [new, there, gone] = [0, 1, 2].map(|index| vms[index].out.clone());
+    scene.nix.add_path(&there, &[], &[]);
+    // The third runner existed when the store was queried, and was collected before it got a root.
+    let resolved = scene.resolve(order(source)).await;
+    let built = resolved.build_runners(DEPLOYMENT, &vms, [new.clone()].into()).await.unwrap();
+    assert_eq!(built, [new.clone(), gone.clone()].into());
+    scene.nix.collect_garbage();
+    assert!(scene.nix.missing(vec![new, there, gone]).await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn batches_are_built_until_one_is_invalid() {
+    let built = Scene::new().built_early(Grants::admin(), &["shop", "blog", "Not_Valid", "wiki"]).await;
+    assert_eq!(built, ["shop", "blog"]);
+}
+
+#[tokio::test]
+async fn vm_of_another_tenant_is_not_built() {
+    assert_eq!(Scene::new().built_early(deployer_of_shop(), &["shop", "blog"]).await, ["shop"]);
+}
+
+#[test]
+fn every_missing_secret_is_named_once() {
+    let spec = Spec { secrets: ["key", "token"].map(str::to_owned).into(), ..Spec::minimal(1, 64) };
+    let fake = FakeVm::new("web", serde_json::Value::Null).vm;
+    let vms = ["shop/web-0", "shop/web-1"].map(|name| validated(name, &fake, spec.clone()));
+    let refused = checks::check_secrets(&blixard_core::model::ClusterState::default(), &vms).unwrap_err();
+    insta::assert_snapshot!(crate::status::deploy(&refused, &crate::Caller::unrestricted()).message(), @"
+    2 secrets do not exist
+    VM shop/web-0 needs the secret shop/key, which does not exist
+    VM shop/web-0 needs the secret shop/token, which does not exist
+    ");
+}

@@ -1,0 +1,183 @@
+//! Forwards deployment calls from a server that is not a builder to one that is.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use blixard_core::model::{ClusterState, Departure, Node, Principal, Role};
+use blixard_proto::hint::with_hint;
+use blixard_proto::principal::{PRINCIPAL, principal_value};
+use blixard_proto::v1::deploy_service_client::DeployServiceClient;
+use blixard_proto::v1::peer_service_client::PeerServiceClient;
+use blixard_proto::v1::{ApplyPlanRequest, DeployEvent, DeployRequest, LeaderRequest};
+use blixard_types::{NodeId, NodeName};
+use futures_util::StreamExt as _;
+use tokio::time::timeout;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+
+use super::{DeployApi, EVENT_MAX, Effect};
+use crate::gate::Caller;
+use crate::service::ResponseStream;
+use crate::status;
+
+/// Timeout for probing another builder. A probe takes about a millisecond within a data centre.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Number of times that the previously used builder node is probed before another builder is tried. An unanswered probe
+/// takes at least 2 s.
+const PREFERRED_PROBES: u32 = 3;
+
+/// The builder node that the last deployment request was forwarded to.
+#[derive(Debug, Clone, Default)]
+pub(in crate::service) struct LastBuilder(Arc<Mutex<Option<NodeId>>>);
+
+impl LastBuilder {
+    fn last(&self) -> MutexGuard<'_, Option<NodeId>> {
+        // A poisoned lock is safe to use, because no code panics in the middle of updating the stored node ID.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl DeployApi {
+    /// Forwards a deployment request to a node with the `builder` role.
+    pub(super) async fn forward_deploy(
+        &self,
+        request: DeployRequest,
+        caller: &Caller,
+        effect: Effect,
+    ) -> Result<Response<ResponseStream<DeployEvent>>, Status> {
+        let by = caller.principal();
+        let (name, channel) = self.remote_builder().await?;
+        caller.delegate();
+        let failed = move |status: Status| builder_lost(&name, status);
+        let mut client = DeployServiceClient::new(channel).max_decoding_message_size(EVENT_MAX);
+        let events = match effect {
+            Effect::Real | Effect::DryRun => client.deploy(on_behalf_of(by, request)).await,
+            Effect::Plan => client.plan(on_behalf_of(by, request)).await,
+            Effect::ApplyPlan(plan_id) => {
+                client.apply_plan(on_behalf_of(by, ApplyPlanRequest { deploy: Some(request), plan_id })).await
+            }
+        };
+        let events = events.map_err(&failed)?;
+        let events = events.into_inner().map(move |event| event.map_err(&failed));
+        Ok(Response::new(Box::pin(events)))
+    }
+
+    /// Returns the first builder node that responds. Prefers the builder that was used last, so that an upload and its
+    /// deployment reach the same builder.
+    pub(super) async fn remote_builder(&self) -> Result<(NodeName, Channel), Status> {
+        self.server.linearize().await?;
+        let last = *self.builders.last();
+        let builders = self.server.state_store.read(|state| builders(state, self.server.node, last));
+        let mut failures = Vec::new();
+        for (node, name) in builders {
+            // The previously used builder may hold the caller's uploaded sources, so do not switch to another builder
+            // after only a short stall.
+            let mut probed = self.probe(node).await;
+            for _ in 1..PREFERRED_PROBES {
+                if probed.is_err() && failures.is_empty() {
+                    probed = self.probe(node).await;
+                }
+            }
+            match probed {
+                Ok(channel) => {
+                    *self.builders.last() = Some(node);
+                    return Ok((name, channel));
+                }
+                Err(reason) => failures.push(format!("{name}: {reason}")),
+            }
+        }
+        if failures.is_empty() {
+            let status = Status::failed_precondition("no server has the `builder` role");
+            return Err(with_hint(status, "add `builder` to `node.roles` in a server's blixardd.toml"));
+        }
+        let status = Status::unavailable(format!("no builder responds: {}", failures.join("; ")));
+        Err(with_hint(status, "run `systemctl status blixardd` on the builders"))
+    }
+
+    async fn probe(&self, node: NodeId) -> Result<Channel, String> {
+        let text = |status: Status| status::first_line(&status);
+        let channel = self.server.peers.bulk_channel(node).await.map_err(text)?;
+        let mut asked = PeerServiceClient::new(channel.clone());
+        match timeout(PROBE_TIMEOUT, asked.leader(LeaderRequest {})).await {
+            Ok(answer) => answer.map(|_| channel).map_err(text),
+            Err(_) => Err("the request timed out".to_owned()),
+        }
+    }
+}
+
+/// A request that names its original caller, so that the builder checks that caller's roles instead of this server's.
+pub(super) fn on_behalf_of<T>(by: Option<Principal>, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    if let Some(by) = by.and_then(principal_value) {
+        request.metadata_mut().insert(PRINCIPAL, by);
+    }
+    request
+}
+
+/// Converts the error of a call that was forwarded to a builder node. Passes on the builder's own errors, and reports
+/// transport errors as a lost connection.
+pub(super) fn builder_lost(builder: &NodeName, status: Status) -> Status {
+    if status::is_remote(&status) {
+        return status;
+    }
+    let text = format!("lost the connection to builder {builder}: {}", status::first_line(&status));
+    with_hint(Status::unavailable(text), "deploy again; another builder is used if there is one")
+}
+
+/// The other builders that are not being removed: `last` first, then by node ID.
+fn builders(state: &ClusterState, here: NodeId, last: Option<NodeId>) -> Vec<(NodeId, NodeName)> {
+    let builds = |(id, node): &(&NodeId, &Node)| {
+        let roles = node.roles.is_superset(&[Role::Server, Role::Builder].into());
+        **id != here && roles && node.departure == Departure::NotRequested
+    };
+    let named = |(&id, node): (&NodeId, &Node)| (id, node.name.clone());
+    let mut builders: Vec<_> = state.nodes.iter().filter(builds).map(named).collect();
+    builders.sort_by_key(|(id, _)| Some(*id) != last);
+    builders
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_core::model::Fence;
+    use blixard_proto::hint::hint_of;
+    use tonic::transport::Endpoint;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn lost_builder_error_has_name_and_hint() {
+        let beta = "beta".parse().unwrap();
+        // Nothing listens on this port.
+        let channel = Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
+        let asked = DeployServiceClient::new(channel).deploy(DeployRequest::default()).await;
+        let Err(lost) = asked else { panic!("the call succeeded without a server") };
+        let status = builder_lost(&beta, lost);
+        assert_eq!(status.code(), tonic::Code::Unavailable);
+        assert!(status.message().starts_with("lost the connection to builder beta:"), "{}", status.message());
+        assert!(hint_of(&status).unwrap().starts_with("deploy again"));
+        let relayed = builder_lost(&beta, Status::aborted("the build has failed"));
+        assert_eq!((relayed.code(), relayed.message()), (tonic::Code::Aborted, "the build has failed"));
+    }
+
+    #[test]
+    fn builders_prefer_last_used_and_skip_departing() {
+        let mut state = ClusterState::default();
+        let builds = [Role::Server, Role::Builder];
+        let roles: [&[Role]; 6] = [&builds, &builds, &builds, &builds, &[Role::Server], &[Role::Builder]];
+        for (id, roles) in (1_u64..).zip(roles) {
+            let name = format!("n{id}").parse().unwrap();
+            let node = Node::new(name, roles.iter().copied().collect(), Fence::Open);
+            state.nodes.insert(NodeId(id), node);
+        }
+        state.nodes.get_mut(&NodeId(2)).unwrap().departure = Departure::Requested;
+        let asked = |here: u64, last: Option<u64>| {
+            let builders = builders(&state, NodeId(here), last.map(NodeId));
+            builders.into_iter().map(|(id, _)| id.0).collect::<Vec<_>>()
+        };
+        assert_eq!(asked(5, None), [1, 3, 4]);
+        assert_eq!(asked(5, Some(4)), [4, 1, 3]);
+        assert_eq!(asked(5, Some(2)), [1, 3, 4], "node 2 is being removed");
+        assert_eq!(asked(1, None), [3, 4]);
+    }
+}

@@ -1,0 +1,94 @@
+//! Dry runs and plans: they run the first stages of a deployment, and report what a commit would change.
+
+use std::collections::BTreeSet;
+
+use blixard_core::deploy::dry_run::{DryRunOptions, preview, preview_built};
+use blixard_core::deploy::plan_id::plan_id;
+use blixard_core::model::Vm;
+use blixard_core::model::command::VmDefinition;
+use blixard_proto::v1::deploy_event::{Event, Finished, Planned};
+use blixard_types::{DeploymentId, VmId};
+use tonic::Status;
+
+use super::diff::{ClosurePair, compare_closures};
+use super::events::{Call, emit, emit_messages, emit_unlisted, unlisted_view, volume_warnings};
+use crate::deploy::prune::{self, Unlisted};
+use crate::deploy::{Evaluated, Resolved};
+use crate::status;
+
+/// What a preview reports.
+struct Preview {
+    planned: Planned,
+    warnings: Vec<String>,
+    unlisted: Vec<Unlisted>,
+}
+
+impl Call {
+    /// Evaluates the flake, and builds nothing.
+    pub(super) async fn dry_run(&self, resolved: &Resolved) -> Result<(), Status> {
+        let evaluated = resolved.evaluate().await;
+        let Evaluated { flake, vms, missing, .. } =
+            evaluated.map_err(|error| status::deploy(&error, &self.caller))?;
+        let unbuilt: BTreeSet<VmId> =
+            vms.iter().filter(|vm| missing.contains(&vm.out)).map(|vm| vm.vm.clone()).collect();
+        let now = self.server.clock.wall();
+        let preview = self.server.state_store.read(|state| {
+            let unlisted = resolved.preview_unlisted(state, &flake);
+            let warnings = volume_warnings(state, vms.iter().map(|vm| (&vm.vm, &vm.spec)));
+            let removed = &prune::removed(&unlisted);
+            let options =
+                DryRunOptions { take_over: resolved.order.take_over, removed, rollout: &flake.rollout };
+            let vms = preview(state, flake.identity(), options, vms, now)?;
+            let planned =
+                Planned { vms: blixard_proto::planned_vms(state, &vms, &unbuilt), id: String::new() };
+            Ok(Preview { planned, warnings, unlisted })
+        });
+        self.finish(preview.map_err(|rejection| status::rejection(&rejection))?).await;
+        Ok(())
+    }
+
+    /// Also builds the VMs, and compares their closures.
+    pub(super) async fn plan(&self, resolved: &Resolved) -> Result<(), Status> {
+        let server = &self.server;
+        // The ID only names the GC roots of the build, which are removed when `built` is dropped.
+        let built = resolved.build(DeploymentId(server.entropy.id())).await;
+        let mut built = built.map_err(|error| status::deploy(&error, &self.caller))?;
+        let vms = std::mem::take(&mut built.vms);
+        let flake = &built.flake;
+        server.linearize().await?;
+        let now = server.clock.wall();
+        // One read, so that the ID describes the same state as the preview.
+        let result = server.state_store.read(|state| {
+            let unlisted = resolved.preview_unlisted(state, flake);
+            let warnings = volume_warnings(state, vms.iter().map(|vm| (&vm.vm, &vm.spec)));
+            let removed = &prune::removed(&unlisted);
+            let id = plan_id(state, &vms, removed, &flake.rollout);
+            let pair = |new: &VmDefinition| {
+                let before = state.vms.get(&new.vm).and_then(Vm::target_generation);
+                ClosurePair {
+                    before: before.map(|before| before.closure.clone()),
+                    after: new.closure.clone(),
+                }
+            };
+            let closures: Vec<ClosurePair> = vms.iter().map(pair).collect();
+            let options =
+                DryRunOptions { take_over: resolved.order.take_over, removed, rollout: &flake.rollout };
+            let vms = preview_built(state, flake.identity(), options, vms, now)?;
+            let planned = Planned { vms: blixard_proto::planned_vms(state, &vms, &BTreeSet::new()), id };
+            Ok((Preview { planned, warnings, unlisted }, closures))
+        });
+        let (mut preview, closures) = result.map_err(|rejection| status::rejection(&rejection))?;
+        for (vm, diff) in preview.planned.vms.iter_mut().zip(compare_closures(server, &closures).await?) {
+            vm.closure = Some(diff);
+        }
+        self.finish(preview).await;
+        Ok(())
+    }
+
+    async fn finish(&self, Preview { planned, warnings, unlisted }: Preview) {
+        emit(&self.events, Event::Planned(planned)).await;
+        emit_messages(&self.events, warnings).await;
+        emit_unlisted(&self.events, unlisted.into_iter().map(unlisted_view).collect()).await;
+        emit(&self.events, Event::Finished(Finished { good: true })).await;
+    }
+}

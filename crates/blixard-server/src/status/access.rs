@@ -1,0 +1,37 @@
+//! Statuses and hints for rejected commands that concern the policy or API tokens.
+
+use blixard_core::model::rejection::AccessRejection;
+use blixard_proto::hint::with_hint;
+use tonic::Status;
+
+pub(super) fn rejection(rejection: &AccessRejection) -> Status {
+    let text = rejection.to_string();
+    let precondition = |hint: &str| with_hint(Status::failed_precondition(rejection.to_string()), hint);
+    match rejection {
+        AccessRejection::Unsupported => precondition("upgrade every server first"),
+        AccessRejection::NotAdmin { .. } | AccessRejection::NotDeployer { .. } => {
+            with_hint(Status::permission_denied(text), "run `blixard whoami` to see your roles")
+        }
+        AccessRejection::QuotaExceeded { tenant, resource, .. } => precondition(&format!(
+            "`blixard tenant list` shows the use, which includes stopped VMs and kept volumes; ask an \
+             admin to raise `blixard.cluster.tenants.{tenant}.quota.{}`, or delete some, which destroys a volume's data",
+            resource.key()
+        )),
+        AccessRejection::NotAllowed { vm, resource } => precondition(&match (vm.tenant(), resource.key()) {
+            (tenant, Some(key)) => {
+                format!("ask an admin to set `blixard.cluster.tenants.{tenant}.allow.{key}`")
+            }
+            (tenant, None) => format!("name a VM of the same tenant, as `{tenant}/NAME`"),
+        }),
+        AccessRejection::UnknownUser { user } => with_hint(
+            Status::not_found(text),
+            &format!("declare `blixard.cluster.users.{user}` and run `blixard cluster apply`"),
+        ),
+        AccessRejection::UnknownToken => {
+            with_hint(Status::not_found(text), "run `blixard token list` to see the tokens")
+        }
+        AccessRejection::TokenKnown => Status::already_exists(text),
+        AccessRejection::TokenLifetime { .. } | AccessRejection::TokenNote => Status::invalid_argument(text),
+        AccessRejection::TooManyTokens => precondition("revoke unused tokens with `blixard token revoke`"),
+    }
+}

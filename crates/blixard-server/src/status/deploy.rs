@@ -1,0 +1,119 @@
+//! Statuses and hints for failed deployments.
+
+use blixard_core::deploy::validate::ValidationError;
+use blixard_core::model::access::TenantRole;
+use blixard_proto::hint::with_hint;
+use blixard_types::chain;
+use tonic::{Code, Status};
+
+use super::listed;
+use crate::deploy::{DeployError, VMS_MAX};
+use crate::{Caller, status};
+
+pub(super) const SPLIT_HINT: &str = "deploy the flake in parts with `blixard deploy .#name`";
+
+/// The hint for a missing role depends on the roles that `caller` has.
+pub(crate) fn deploy(error: &DeployError, caller: &Caller) -> Status {
+    let text = chain(error);
+    let hinted = |code, hint: &str| with_hint(Status::new(code, &text), hint);
+    match error {
+        DeployError::NotABuilder => not_a_builder(),
+        DeployError::NotUploaded { .. } => {
+            hinted(Code::FailedPrecondition, "run `blixard deploy` again to upload the missing path")
+        }
+        DeployError::SourceHash { .. } => Status::failed_precondition(text),
+        DeployError::NoVms => hinted(
+            Code::InvalidArgument,
+            "define at least one `microvms.<name>` output (the README has an example); to remove the last VM, run \
+             `blixard vm delete`",
+        ),
+        DeployError::Invalid(problems) => {
+            hinted(Code::InvalidArgument, problems.first().map_or("", ValidationError::hint))
+        }
+        DeployError::TooLarge { is_compressed: false, .. } => hinted(
+            Code::ResourceExhausted,
+            &format!(
+                "upgrade blixardd on every server to deploy up to {VMS_MAX} VMs at once, or {SPLIT_HINT}"
+            ),
+        ),
+        DeployError::TooLarge { .. } | DeployError::TooManyVms(_) => {
+            hinted(Code::ResourceExhausted, SPLIT_HINT)
+        }
+        DeployError::NotDeployer(vms) => {
+            let denied = vms.iter().find_map(|vm| caller.require(vm.tenant(), TenantRole::Deployer).err());
+            let denied = denied.unwrap_or_else(|| Status::permission_denied(text));
+            let text =
+                format!("{}; the refused VMs are: {}", denied.message(), listed(vms.iter()).join(", "));
+            Status::with_metadata(denied.code(), text, denied.metadata().clone())
+        }
+        DeployError::Schedule(..) => hinted(
+            Code::InvalidArgument,
+            r#"a valid schedule is `{ cron = "0 3 * * *"; timeZone = "Europe/Berlin"; }`"#,
+        ),
+        DeployError::MissingSecrets(missing) => with_hint(
+            Status::failed_precondition(format!("{text}\n{}", listed(missing.iter()).join("\n"))),
+            "run `blixard secret set SECRET < FILE` for each",
+        ),
+        DeployError::StoreShare { .. } => hinted(
+            Code::InvalidArgument,
+            "put the files into the guest with `environment.etc`, pass secrets with `blixard secret set`, or share a \
+             directory that is in `host.shared_directories`",
+        ),
+        DeployError::Runner { .. } => hinted(
+            Code::InvalidArgument,
+            "a runner must be a derivation that provides bin/microvm-run, like the runners of microvm.nix",
+        ),
+        DeployError::StalePlan(_) => hinted(
+            Code::FailedPrecondition,
+            "nothing was deployed; run `blixard plan` again, and pass the same arguments to `blixard deploy`",
+        ),
+        DeployError::RequestReused => Status::already_exists(text),
+        DeployError::Root(error) if error.cause.kind() == std::io::ErrorKind::NotFound => hinted(
+            Code::Unavailable,
+            "garbage collection may have just removed the path; deploy again to rebuild it",
+        ),
+        DeployError::Root(error) => status::root(error),
+        DeployError::Evaluate(error) => status::nix::evaluate(error),
+        DeployError::Build(error) => status::nix::build(error),
+        DeployError::Closure(error) => status::closure(error),
+        DeployError::Nix(error) => status::nix_command(error),
+        DeployError::Rejected(rejection) => status::rejection(rejection),
+        DeployError::Unsupported(error) => status::upgrade(error),
+        DeployError::Propose(failure) => status::propose(failure),
+        DeployError::Linearize(error) => status::linearize(error),
+        DeployError::Internal(_) => Status::internal(text),
+    }
+}
+
+pub(crate) fn not_a_builder() -> Status {
+    let status = Status::failed_precondition(DeployError::NotABuilder.to_string());
+    with_hint(status, "run the command on a node with the `builder` role")
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_core::model::access::Grants;
+    use blixard_proto::hint::hint_of;
+
+    use super::*;
+
+    #[test]
+    fn refusal_names_every_vm_in_a_wrong_tenant() {
+        let roles = [("shop".parse().unwrap(), TenantRole::Deployer)].into();
+        let caller = Caller::unaudited(None, Grants { roles, ..Grants::default() });
+        let vms = ["api", "blog/db"].map(|name| name.parse().unwrap());
+        let denied = deploy(&DeployError::NotDeployer(vms.into()), &caller);
+        assert!(denied.message().ends_with("the refused VMs are: default/api, blog/db"), "{denied}");
+        assert!(hint_of(&denied).unwrap().contains("blixard.vm.tenant"));
+    }
+
+    #[test]
+    fn entry_that_compression_could_shrink_suggests_an_upgrade() {
+        for (is_compressed, hint) in [(false, "upgrade blixardd"), (true, "deploy the flake in parts")] {
+            let error = DeployError::TooLarge { vms: 1500, size: 2, limit: 1, is_compressed };
+            let refused = deploy(&error, &Caller::unrestricted());
+            assert_eq!(refused.code(), Code::ResourceExhausted);
+            assert!(hint_of(&refused).unwrap().starts_with(hint));
+        }
+    }
+}

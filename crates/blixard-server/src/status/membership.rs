@@ -1,0 +1,58 @@
+//! Statuses and hints for rejected changes of the membership.
+
+use blixard_core::model::rejection::MembershipRejection;
+use blixard_proto::hint::with_hint;
+use tonic::Status;
+
+pub(super) fn rejection(rejection: &MembershipRejection) -> Status {
+    let text = rejection.to_string();
+    let precondition = |hint| with_hint(Status::failed_precondition(rejection.to_string()), hint);
+    match rejection {
+        MembershipRejection::NoAuthority => precondition("run `blixard cluster init` first"),
+        MembershipRejection::TokenWithoutRoles | MembershipRejection::TokenLifetime { .. } => {
+            Status::invalid_argument(text)
+        }
+        MembershipRejection::TooManyTokens => with_hint(
+            Status::resource_exhausted(text),
+            "revoke some with `blixard cluster token revoke`, or wait for them to expire",
+        ),
+        MembershipRejection::UnknownToken
+        | MembershipRejection::TokenExpired
+        | MembershipRejection::TokenUsed => with_hint(
+            Status::permission_denied(text),
+            "create a new token on a server with `blixard cluster token create`",
+        ),
+        MembershipRejection::TokenRoles { .. } => precondition(
+            "create a token with `--role` for each role, or change `node.roles` in blixardd.toml on the \
+             joining machine",
+        ),
+        MembershipRejection::TokenName { name, .. }
+        | MembershipRejection::NameReserved { name }
+        | MembershipRejection::RejoinNeedsName { name } => precondition(&format!(
+            "run `blixard cluster token create --node {name}` on a server, or correct `node.name` on the machine"
+        )),
+        MembershipRejection::RenameReserved { .. } => Status::permission_denied(text),
+        MembershipRejection::NotCutOff { .. } => precondition("start blixardd, and see `blixard node list`"),
+        MembershipRejection::FormerName { name } => {
+            precondition(&format!("set `node.name` to {name}, and rename the node after it has rejoined"))
+        }
+        MembershipRejection::ServerWithoutAddress => {
+            precondition("set `cluster.advertise` in blixardd.toml on the joining machine")
+        }
+        MembershipRejection::LastServer { .. } => precondition("add another server before removing this one"),
+        MembershipRejection::HostsVms { .. } => precondition("move the VMs away with `blixard node drain`"),
+        MembershipRejection::HasVolumes { .. } => precondition(
+            "list them with `blixard volume list`, and save their data with `blixard vm cp` or by copying the images. \
+             Then `blixard volume delete` destroys each, or `blixard volume forget` leaves its image on the node and \
+             gives the VM an empty one. After a recovery, `blixardd rejoin` keeps the node with its volumes",
+        ),
+        MembershipRejection::RotationInProgress => {
+            precondition("run `blixard cluster rotate-ca` on a server to see which nodes it waits for")
+        }
+        MembershipRejection::OtherAuthority
+        | MembershipRejection::RotationMismatch
+        | MembershipRejection::TokenKnown
+        | MembershipRejection::Leaving { .. }
+        | MembershipRejection::NotLeaving { .. } => Status::failed_precondition(text),
+    }
+}

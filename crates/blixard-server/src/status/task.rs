@@ -1,0 +1,20 @@
+//! Statuses and hints for rejected commands for tasks.
+
+use blixard_core::model::rejection::TaskRejection;
+use blixard_proto::hint::with_hint;
+use tonic::Status;
+
+pub(super) fn rejection(rejection: &TaskRejection) -> Status {
+    let hint = match rejection {
+        TaskRejection::Unsupported => "upgrade every server first".to_owned(),
+        TaskRejection::NotATask { .. } => "deploy it with `blixard.vm.task = true`".to_owned(),
+        TaskRejection::Stopped { vm } => format!("`blixard vm start {vm}` runs it and resumes its schedule"),
+        TaskRejection::InProgress { vm } => {
+            format!("run `blixard task wait {vm}` or `blixard task cancel {vm}`")
+        }
+        TaskRejection::NotInProgress { vm } | TaskRejection::NotDue { vm } => {
+            format!("run `blixard task list {vm}` to see its recent runs")
+        }
+    };
+    with_hint(Status::failed_precondition(rejection.to_string()), &hint)
+}

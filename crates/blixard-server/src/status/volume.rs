@@ -1,0 +1,40 @@
+//! Statuses and hints for rejected commands that affect volumes.
+
+use blixard_core::model::rejection::VolumeRejection;
+use blixard_proto::hint::with_hint;
+use tonic::Status;
+
+pub(super) fn rejection(rejection: &VolumeRejection) -> Status {
+    let text = rejection.to_string();
+    let precondition = |hint| with_hint(Status::failed_precondition(rejection.to_string()), hint);
+    match rejection {
+        VolumeRejection::Unknown { .. } | VolumeRejection::None { .. } => {
+            with_hint(Status::not_found(text), "run `blixard volume list` to see the volumes")
+        }
+        VolumeRejection::Abandoned { id, instance } => {
+            let hint = format!(
+                "to delete it and its data, run `blixard volume delete {id} --instance {instance} --confirm`"
+            );
+            with_hint(Status::failed_precondition(text), &hint)
+        }
+        VolumeRejection::InUse { .. } => precondition("stop the VM first with `blixard vm stop`"),
+        VolumeRejection::OtherImage { .. } => {
+            precondition("keep the volume's `image`, or give the new volume a different name")
+        }
+        VolumeRejection::IsLocal { .. } | VolumeRejection::ImageTaken { .. } => precondition(
+            "give the new volume a different name and image, or stop the VM and delete the old volume and \
+             its data with `blixard volume delete`",
+        ),
+        VolumeRejection::Apart { .. } => precondition(
+            "a VM's local volumes must be on one host; stop the VM and delete one volume and its data with \
+             `blixard volume delete`",
+        ),
+        VolumeRejection::Elsewhere { .. }
+        | VolumeRejection::Going { .. }
+        | VolumeRejection::NotShared { .. } => Status::failed_precondition(text),
+        VolumeRejection::MayBeWritten { .. } => precondition(
+            "wait for the host to return, or make sure that it is powered off and run `blixard volume \
+             forget` with the VM's name",
+        ),
+    }
+}
