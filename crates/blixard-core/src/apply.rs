@@ -17,6 +17,7 @@ mod membership;
 mod network;
 mod node;
 mod placement;
+mod report;
 mod retention;
 mod rollback;
 mod rollout;
@@ -27,7 +28,7 @@ mod task;
 mod version;
 mod volume;
 
-use blixard_types::{DaemonId, LogPosition, NodeId, Revision};
+use blixard_types::{LogPosition, Revision};
 
 use crate::model::command::{Command, Envelope, Outcome};
 use crate::model::rejection::Rejection;
@@ -83,7 +84,7 @@ impl ClusterState {
             Command::Deploy(deploy) => self.deploy(deploy, context),
             Command::Place { vm, node, epoch } => self.place(vm, *node, *epoch, context),
             Command::Report { node, daemon, sequence, vm, epoch, report } => {
-                let reporter = Reporter { node: *node, daemon: *daemon, sequence: *sequence };
+                let reporter = report::Reporter { node: *node, daemon: *daemon, sequence: *sequence };
                 self.report(reporter, vm, *epoch, report, context)
             }
             Command::SetDesired { vm, desired } => self.set_desired(vm, *desired, context),
@@ -118,14 +119,6 @@ impl ClusterState {
             self.events_forgotten = forgotten.revision;
         }
     }
-}
-
-/// The sender and sequence number of a host's status report about a VM.
-#[derive(Debug, Clone, Copy)]
-struct Reporter {
-    node: NodeId,
-    daemon: DaemonId,
-    sequence: u64,
 }
 
 impl ApplyContext {

@@ -12,6 +12,7 @@ pub(crate) mod host;
 mod network;
 pub(crate) mod order;
 pub(crate) mod pinning;
+mod placement;
 mod relocation;
 pub mod retention;
 pub mod retry;

@@ -22,7 +22,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use blixard_core::access::methods::{self, Method, Need};
-use blixard_core::model::access::RateLimit;
 use futures_util::future::BoxFuture;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -66,7 +65,6 @@ pub struct Gate {
     server: Arc<Server>,
     limits: Arc<Limits>,
     drains: Drains,
-    fixed_limit: Option<RateLimit>,
     observer: Option<Arc<dyn CallObserver>>,
 }
 
@@ -81,19 +79,7 @@ pub struct Guarded {
 impl Gate {
     #[must_use]
     pub fn new(server: Server) -> Self {
-        Self {
-            server: Arc::new(server),
-            limits: Arc::default(),
-            drains: Drains::default(),
-            fixed_limit: None,
-            observer: None,
-        }
-    }
-
-    /// Uses `limit` instead of the policy's rate limits. For benchmarks.
-    #[must_use]
-    pub fn with_rate_limit(self, limit: RateLimit) -> Self {
-        Self { fixed_limit: Some(limit), ..self }
+        Self { server: Arc::new(server), limits: Arc::default(), drains: Drains::default(), observer: None }
     }
 
     /// Reports every call to `observer`.
@@ -115,8 +101,8 @@ impl Gate {
 
     /// Counts one call against the rate limit of its caller.
     fn charge(&self, account: Account) -> Result<(), Status> {
-        let from_policy = || self.server.state_store.read(|state| state.rate_limit(account.user()));
-        self.limits.charge(account, self.fixed_limit.unwrap_or_else(from_policy))
+        let limit = self.server.state_store.read(|state| state.rate_limit(account.user()));
+        self.limits.charge(account, limit)
     }
 
     /// Decides whether a call may reach its handler.

@@ -53,6 +53,10 @@ pub async fn run(server: Server) {
         if server.consensus.raft_status().leads() {
             let next_due = timetable.fire(&server).await;
             let (count, placed) = place(&server, &mut planner).await;
+            let drained = drain(&server).await;
+            rebalance(&server).await;
+            preempt(&server).await;
+            let replan = placed.into_iter().chain(drained).min().map(|at| delay_until(&server, at));
             let rolled = if count == PLACEMENTS_PER_ROUND && advanced_at.elapsed() < BACKLOG_ADVANCE_INTERVAL
             {
                 Some(BACKLOG_ADVANCE_INTERVAL)
@@ -61,7 +65,7 @@ pub async fn run(server: Server) {
                 advance_rollouts(&server).await
             };
             let scanned = standby_scan.scan(&server, &mut planner).await;
-            pause = placed.into_iter().chain(scanned).chain(next_due).chain(rolled).min();
+            pause = replan.into_iter().chain(scanned).chain(next_due).chain(rolled).min();
         }
         let again = async {
             match pause {
@@ -77,9 +81,8 @@ pub async fn run(server: Server) {
     }
 }
 
-/// Proposes the VM placements that the scheduler has planned. Returns their number, and the delay after which the plan
-/// may change.
-async fn place(server: &Server, planner: &mut Planner) -> (usize, Option<Duration>) {
+/// Proposes the VM placements that the scheduler has planned. Returns their number, and when the plan may change.
+async fn place(server: &Server, planner: &mut Planner) -> (usize, Option<UnixMillis>) {
     let now = server.clock.wall();
     let plan = server.state_store.read(|state| planner.next_placements(state, now, PLACEMENTS_PER_ROUND));
     let (count, proposer) = (plan.placements.len(), server.proposer());
@@ -99,12 +102,12 @@ async fn place(server: &Server, planner: &mut Planner) -> (usize, Option<Duratio
         }
     });
     join_all(proposals).await;
-    let drained = drain(server).await;
-    rebalance(server).await;
-    preempt(server).await;
-    let again_at = plan.again_at.into_iter().chain(drained).min();
-    // Wait one extra millisecond, so that the time at which the scheduler asked to run again has certainly passed.
-    (count, again_at.map(|at| Duration::from_millis(at.since(now) + 1)))
+    (count, plan.again_at)
+}
+
+/// The time until a planner asked to run again, plus a millisecond, so that the moment has certainly passed.
+fn delay_until(server: &Server, at: UnixMillis) -> Duration {
+    Duration::from_millis(at.since(server.clock.wall()) + 1)
 }
 
 /// Begins the span of a placement, if it is part of a deployment.
@@ -124,7 +127,7 @@ async fn advance_rollouts(server: &Server) -> Option<Duration> {
     let now = server.clock.wall();
     let plan = server.state_store.read(|state| rollout::plan(state, now));
     if plan.actions.is_empty() {
-        return plan.again_at.map(|at| Duration::from_millis(at.since(now) + 1));
+        return plan.again_at.map(|at| delay_until(server, at));
     }
     let proposer = server.proposer();
     if let Err(failure) =

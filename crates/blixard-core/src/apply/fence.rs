@@ -297,23 +297,6 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// Checks that the hosts' leases and this host's state allow placing the VM on this host.
-    pub(super) fn check_fence(&self, vm: &Vm, node: NodeId, host: &Node) -> Result<(), Rejection> {
-        if self.fencing.quarantine == Quarantine::Waiting {
-            return Err(Rejection::Quarantine);
-        }
-        if host.presence != Presence::Present {
-            return Err(Rejection::HostLost { node });
-        }
-        if host.eligibility != Eligibility::Open && !host::takes_back(node, host, vm) {
-            return Err(Rejection::Cordoned { node });
-        }
-        match self.unfenced().find(|&other| other != node) {
-            Some(other) => Err(Rejection::BesideUnfenced { node, other }),
-            None => Ok(()),
-        }
-    }
-
     /// Turns lease deadlines on or off according to the number of hosts.
     pub(super) fn review_fencing(&mut self, context: ApplyContext) {
         let hosts: Vec<NodeId> = self.hosts().collect();

@@ -1,24 +1,21 @@
-//! The lifecycle of a VM: placement, reports, start, stop and deletion. The module of
+//! The lifecycle of a VM: placement, start, stop and deletion. The module of
 //! [`crate::model::Vm`] has a diagram of the legal transitions.
-
-use std::collections::BTreeMap;
 
 use blixard_types::{Epoch, NodeId, VmId};
 
+use super::ApplyContext;
 use super::fence::in_partition;
 use super::task::{count_attempt, resume_schedule};
-use super::{ApplyContext, Reporter};
 use crate::model::command::Outcome;
-use crate::model::pending::RefusalReason;
-use crate::model::rejection::{MembershipRejection, Rejection};
+use crate::model::rejection::Rejection;
 use crate::model::{
-    ClusterState, Deletion, Departure, Desired, Eligibility, EventKind, Feature, Files, HealthHistory,
-    HealthStatus, Phase, Preparing, Restart, Role, Run, Unplaced, Vm, VmReport, cut_reason,
+    ClusterState, Deletion, Desired, Eligibility, EventKind, Feature, Files, Phase, Restart, Run, Unplaced,
+    Vm,
 };
 use crate::rules::host;
 
 impl ClusterState {
-    fn known_vm(&mut self, vm: &VmId) -> Result<&mut Vm, Rejection> {
+    pub(super) fn known_vm(&mut self, vm: &VmId) -> Result<&mut Vm, Rejection> {
         self.vms.get_mut(vm).ok_or_else(|| Rejection::UnknownVm { vm: vm.clone() })
     }
 
@@ -63,173 +60,6 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    fn check_capacity(&self, id: &VmId, vm: &Vm, node: NodeId) -> Result<(), Rejection> {
-        let host = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
-        let session = host.session.as_ref().filter(|_| host.roles.contains(&Role::Host));
-        let session = session.ok_or(Rejection::NotAHost { node })?;
-        if host.departure == Departure::Requested {
-            return Err(MembershipRejection::Leaving { name: host.name.clone() }.into());
-        }
-        self.check_fence(vm, node, host)?;
-        let spec = self.target_spec(vm).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
-        let fits = session.facts.capacity().fits(self.usage(node), self.needs(id, spec));
-        fits.map_err(|shortage| Rejection::InsufficientCapacity { vm: id.clone(), node, shortage })
-    }
-
-    /// Checks the host against the VM's requirements again. The scheduler's plan may predate a change of the host
-    /// policy, or a new generation with other requirements.
-    fn check_policy(&self, id: &VmId, vm: &Vm, node: NodeId) -> Result<(), Rejection> {
-        let host = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
-        let free = || match self.target_spec(vm) {
-            Some(spec) => self.check_devices(&BTreeMap::new(), node, id, spec).map_err(RefusalReason::Device),
-            None => Ok(()),
-        };
-        host::meets_target(self, vm, host).and_then(|()| free()).map_err(|reason| {
-            let (vm, node, reason) = (id.clone(), host.name.clone(), Box::new(reason));
-            Rejection::Unfit { vm, node, reason }
-        })
-    }
-
-    pub(super) fn report(
-        &mut self,
-        Reporter { node, daemon, sequence }: Reporter,
-        id: &VmId,
-        epoch: Epoch,
-        report: &VmReport,
-        context: ApplyContext,
-    ) -> Result<Outcome, Rejection> {
-        let host = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
-        if host.session.as_ref().is_none_or(|session| session.daemon != daemon) {
-            return Err(Rejection::StaleSession { node });
-        }
-        if *report == VmReport::FilesGone {
-            return self.files_gone(id, node, epoch, context);
-        }
-        if let VmReport::VolumeGone { volume } = report {
-            return self.volume_gone(id, volume, node, epoch, context);
-        }
-        if let VmReport::Prefetched { generation, last_error } = report {
-            return self.copied(
-                id,
-                node,
-                epoch,
-                super::standby::PrefetchResult { generation: *generation, last_error: last_error.as_deref() },
-                context,
-            );
-        }
-        let is_task = self.vms.get(id).is_some_and(|vm| self.is_task(vm));
-        let vm = self.known_vm(id)?;
-        let Run::Placed { node: host, epoch: at, phase } = &vm.run else {
-            return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch });
-        };
-        if (*host, *at) != (node, epoch) {
-            return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch });
-        }
-        // A delayed report must not overwrite a newer one, which the host would not send again.
-        if sequence <= vm.last_report_sequence || is_late(vm, report) {
-            return Err(Rejection::Overtaken { vm: id.clone() });
-        }
-        vm.last_report_sequence = sequence;
-        match report {
-            VmReport::Fetching { generation } => {
-                let reached = Phase::Fetching { generation: *generation };
-                Ok(self.reach(id, epoch, reached, context))
-            }
-            VmReport::Preparing { generation, last_error } => {
-                let last_error = last_error.as_deref().map(cut);
-                Ok(self.prepares(id, epoch, Preparing { generation: *generation, last_error }, context))
-            }
-            VmReport::Starting { generation } => {
-                let reached = Phase::Starting { generation: *generation };
-                Ok(self.reach(id, epoch, reached, context))
-            }
-            VmReport::Running { generation, health } => {
-                let reached = Phase::Running { generation: *generation, health: bounded(health) };
-                if *health == HealthStatus::Healthy && reached != *phase {
-                    // A task (a VM that runs to completion) counts as healthy as soon as it runs, but it can still
-                    // fail.
-                    if !is_task {
-                        vm.reset_failures();
-                    }
-                    vm.moves_from = vm.moves_from.filter(|&from| from == node);
-                    if let Some(proven) = vm.generations.get_mut(generation) {
-                        proven.health_history = HealthHistory::EverHealthy;
-                    }
-                }
-                vm.came_from = None;
-                let is_target = *generation == vm.target;
-                self.mark_volumes_created(id, node, *generation);
-                let outcome = self.reach(id, epoch, reached, context);
-                Ok(match health {
-                    HealthStatus::Unhealthy { reason } if is_target => {
-                        self.roll_back(id, cut_reason(reason), outcome, context)
-                    }
-                    _ => outcome,
-                })
-            }
-            VmReport::Stopped => Ok(self.end(id, epoch, Unplaced::Stopped, context)),
-            // These kinds of VM reports were already handled earlier in this function.
-            VmReport::FilesGone | VmReport::VolumeGone { .. } | VmReport::Prefetched { .. } => {
-                Ok(Outcome::Unchanged)
-            }
-            VmReport::Succeeded { generation } => {
-                vm.reset_failures();
-                let why = Unplaced::Succeeded { at: context.at, generation: *generation };
-                Ok(self.end(id, epoch, why, context))
-            }
-            VmReport::Failed { generation, reason } | VmReport::HostFailed { generation, reason } => {
-                let host_failed = matches!(report, VmReport::HostFailed { .. });
-                // The failure of an older generation does not count against the generation that the VM should run now.
-                if *generation == vm.target {
-                    let count = if host_failed { &mut vm.host_failures } else { &mut vm.failures };
-                    *count = count.saturating_add(1);
-                    vm.failed_on.insert(node);
-                }
-                let exhausted = *generation == vm.target && self.is_exhausted(id, host_failed);
-                let (at, generation) = (context.at, *generation);
-                let why = Unplaced::Failed { reason: cut(reason), at, generation, host_failed };
-                let outcome = self.end(id, epoch, why, context);
-                Ok(if exhausted { self.roll_back(id, cut_reason(reason), outcome, context) } else { outcome })
-            }
-        }
-    }
-
-    /// Records that the host is prefetching the closure of a VM's next generation. The phase of the running generation
-    /// does not change.
-    fn prepares(&mut self, id: &VmId, epoch: Epoch, preparing: Preparing, context: ApplyContext) -> Outcome {
-        let Preparing { generation, last_error } = preparing.clone();
-        match self.vms.get_mut(id) {
-            Some(vm) if vm.preparing.as_ref() != Some(&preparing) => vm.preparing = Some(preparing),
-            _ => return Outcome::Unchanged,
-        }
-        self.note(context, EventKind::Preparing { vm: id.clone(), epoch, generation, last_error });
-        context.changed()
-    }
-
-    fn reach(&mut self, id: &VmId, epoch: Epoch, reached: Phase, context: ApplyContext) -> Outcome {
-        let Some(vm) = self.vms.get_mut(id) else {
-            return Outcome::Unchanged;
-        };
-        vm.preparing = None;
-        let before = match &mut vm.run {
-            Run::Placed { phase, .. } if *phase != reached => std::mem::replace(phase, reached.clone()),
-            _ => return Outcome::Unchanged,
-        };
-        if let Phase::Running { generation, .. } = reached
-            && self.machine_version.has(Feature::StartTime)
-            && !matches!(before, Phase::Running { generation: ran, .. } if ran == generation)
-        {
-            vm.started = Some(context.at);
-        }
-        if let Phase::Starting { generation } = before
-            && vm.run.generation() != Some(generation)
-        {
-            self.mark_volumes_begun(id);
-        }
-        self.note(context, EventKind::PhaseReached { vm: id.clone(), epoch, phase: reached });
-        context.changed()
-    }
-
     /// Ends a VM's placement (epoch), because the VM has no process on the host, or can no longer execute there.
     pub(super) fn end(&mut self, id: &VmId, epoch: Epoch, why: Unplaced, context: ApplyContext) -> Outcome {
         let kind = match &why {
@@ -264,26 +94,6 @@ impl ClusterState {
         }
         self.close_run(id, context);
         context.changed()
-    }
-
-    /// Applies a host's report that it has deleted a VM's files, which completes the VM's deletion.
-    fn files_gone(
-        &mut self,
-        id: &VmId,
-        node: NodeId,
-        epoch: Epoch,
-        context: ApplyContext,
-    ) -> Result<Outcome, Rejection> {
-        let vm = self.known_vm(id)?;
-        if (vm.discards(), vm.last_epoch) != (Some(node), epoch) {
-            return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch });
-        }
-        if let Some(volumes) = self.volumes.get_mut(id) {
-            volumes.retain(|_, volume| volume.node != node);
-        }
-        self.drop_abandoned(|of, _, image| of == id && image.node == node);
-        self.forget(id, context);
-        Ok(context.changed())
     }
 
     pub(super) fn set_desired(
@@ -450,25 +260,4 @@ pub(super) fn reset_for_retry(vm: &mut Vm) -> bool {
     }
     let was_held = std::mem::take(&mut vm.rollout.held);
     std::mem::take(&mut vm.task.idle) || was_held || again
-}
-
-/// Whether a host's report announces a VM start that is no longer wanted. Other VMs may have taken the capacity since
-/// (see docs/design/scheduling.md). The reply to the host's next heartbeat corrects the host.
-fn is_late(vm: &Vm, report: &VmReport) -> bool {
-    let (VmReport::Fetching { generation } | VmReport::Starting { generation }) = report else {
-        return false;
-    };
-    let wanted = *generation == vm.target && vm.restart != Restart::Leaves;
-    !wanted && vm.run.generation() != Some(*generation)
-}
-
-fn bounded(health: &HealthStatus) -> HealthStatus {
-    match health {
-        HealthStatus::Unhealthy { reason } => HealthStatus::Unhealthy { reason: cut(reason) },
-        HealthStatus::Pending | HealthStatus::Healthy => health.clone(),
-    }
-}
-
-fn cut(reason: &str) -> String {
-    cut_reason(reason).to_owned()
 }

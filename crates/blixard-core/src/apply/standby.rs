@@ -59,7 +59,7 @@ impl ClusterState {
     }
 
     /// Records that a standby host has prefetched a generation, or why it failed.
-    pub(super) fn copied(
+    pub(super) fn record_standby_copy(
         &mut self,
         id: &VmId,
         node: NodeId,

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
 use blixard_core::access::methods::METHODS;
-use blixard_core::model::access::{Grants, Policy, TenantRole};
+use blixard_core::model::access::{Grants, Policy, RateLimit, TenantRole};
 use blixard_core::model::command::{AccessCommand, Command};
 use blixard_pki::{AccessToken, KeyPin, TokenSecret};
 use blixard_proto::principal::PRINCIPAL;
