@@ -25,14 +25,14 @@ pub fn principal_value(principal: Principal) -> Option<MetadataValue<Ascii>> {
 /// Fails if the value is not of the form `node/uid` or `user:NAME`.
 pub fn told_principal(metadata: &MetadataMap) -> Result<Option<Principal>, tonic::Status> {
     let Some(value) = metadata.get(PRINCIPAL) else { return Ok(None) };
-    let told = value.to_str().ok().and_then(|text| {
+    let text = value.to_str().ok().and_then(|text| {
         if let Some(user) = text.strip_prefix("user:") {
             return Some(Principal::Named { user: user.parse().ok()? });
         }
         let (node, uid) = text.split_once('/')?;
         Some(Principal::User { node: NodeId(node.parse().ok()?), uid: uid.parse().ok()? })
     });
-    told.map(Some).ok_or_else(|| {
+    text.map(Some).ok_or_else(|| {
         tonic::Status::invalid_argument(format!("{PRINCIPAL}: expected `node/uid` or `user:NAME`"))
     })
 }

@@ -24,7 +24,7 @@ pub struct LocalUser(pub u32);
 impl Server {
     /// Splits a request into its message and its principal (the user or node that sent it). A node may act for its own
     /// users. A server may also act for the callers whose requests it forwards.
-    pub(crate) fn asked<T>(&self, request: Request<T>) -> Result<(T, Option<Principal>), Status> {
+    pub(crate) fn with_principal<T>(&self, request: Request<T>) -> Result<(T, Option<Principal>), Status> {
         let by = self.caller(&request)?.principal();
         Ok((request.into_inner(), by))
     }
@@ -92,12 +92,12 @@ fn who(
 /// The principal of a call from the node `caller`, which claims to act for `told`.
 pub(crate) fn acting_for(
     caller: NodeId,
-    told: Option<Principal>,
+    forwarded: Option<Principal>,
     is_server: impl Fn(NodeId) -> bool,
 ) -> Result<Principal, Status> {
-    let told = told.unwrap_or(Principal::Node { node: caller });
-    if told.node() == Some(caller) || is_server(caller) {
-        return Ok(told);
+    let forwarded = forwarded.unwrap_or(Principal::Node { node: caller });
+    if forwarded.node() == Some(caller) || is_server(caller) {
+        return Ok(forwarded);
     }
     Err(Status::permission_denied("a node that is not a server may act only for its own users"))
 }

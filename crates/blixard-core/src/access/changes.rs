@@ -165,8 +165,9 @@ impl ClusterState {
                 |resource: &HostResource| matches!(resource, HostResource::WritableDirectory(_));
             let used = HostResource::of(id, spec).into_iter();
             let outside = used.filter(|resource| !tenant.allow.permits(resource) && !is_repeated(resource));
-            warnings
-                .extend(outside.map(|one| format!("VM {id} keeps {one}, which the policy does not allow")));
+            warnings.extend(
+                outside.map(|resource| format!("VM {id} keeps {resource}, which the policy does not allow")),
+            );
         }
         warnings
     }

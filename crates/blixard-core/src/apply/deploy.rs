@@ -41,9 +41,9 @@ impl ClusterState {
         let digests = spec_digests(&deploy.vms)?;
         if !leaving.is_empty() {
             let mut then = self.clone();
-            for one in then.define_all(deploy, &digests, context) {
-                if then.vms.get(&one.vm).is_some_and(|vm| vm.target != one.generation) {
-                    then.set_target(&one.vm, one.generation, context);
+            for entry in then.define_all(deploy, &digests, context) {
+                if then.vms.get(&entry.vm).is_some_and(|vm| vm.target != entry.generation) {
+                    then.set_target(&entry.vm, entry.generation, context);
                 }
             }
             frozen::placement::destinations(&then, &leaving, context.at)?;
@@ -64,12 +64,12 @@ impl ClusterState {
     /// Checks that these definitions can become the targets of their VMs. Returns the VMs that must leave their hosts.
     pub(super) fn check_definitions(&self, vms: &[VmDefinition]) -> Result<Vec<VmId>, Rejection> {
         self.check_volumes(vms)?;
-        let defined = vms.iter().map(|one| (&one.vm, &one.spec)).collect();
+        let defined = vms.iter().map(|definition| (&definition.vm, &definition.spec)).collect();
         self.check_tenant_limits(&defined)?;
         self.check_pinned_growth(&defined)?;
         self.check_claims(&defined)?;
         self.check_network(vms)?;
-        vms.iter().try_for_each(|one| self.check_secrets(&one.vm, &one.spec))?;
+        vms.iter().try_for_each(|definition| self.check_secrets(&definition.vm, &definition.spec))?;
         Ok(self.leaving(vms, &defined))
     }
 
@@ -84,7 +84,7 @@ impl ClusterState {
     fn adopt_unnamed(&mut self, deploy: &Deploy, context: ApplyContext) {
         let flake = self.flake_of(deploy);
         let Some(named) = flake.named else { return };
-        let scope = self.flake_scope(deploy.vms.iter().map(|one| &one.vm));
+        let scope = self.flake_scope(deploy.vms.iter().map(|definition| &definition.vm));
         let own = self.vms.iter().filter(|(id, vm)| {
             vm.named.is_none() && scope.contains(id) && self.belongs_to(vm, flake, context.by)
         });
@@ -305,7 +305,8 @@ fn add_generation(
     // one, which a rollback returns to.
     let needed = [[vm.run.generation(), vm.last_healthy()], kept].concat();
     while vm.generations.len() > GENERATIONS_KEPT
-        && let Some(oldest) = vm.generations.keys().copied().find(|&one| !needed.contains(&Some(one)))
+        && let Some(oldest) =
+            vm.generations.keys().copied().find(|&generation| !needed.contains(&Some(generation)))
     {
         vm.generations.remove(&oldest);
     }
@@ -324,7 +325,7 @@ fn set_flake(vm: &mut Vm, flake: FlakeIdentity<'_>, by: Option<Principal>) -> bo
 /// The hash of each VM's spec. The replicas of a group are adjacent, so their spec is hashed once.
 fn spec_digests(vms: &[VmDefinition]) -> Result<Vec<Sha256Hash>, Rejection> {
     let mut digests = Vec::with_capacity(vms.len());
-    for alike in vms.chunk_by(|one, next| one.spec == next.spec) {
+    for alike in vms.chunk_by(|first, next| first.spec == next.spec) {
         let Some(VmDefinition { vm, spec, .. }) = alike.first() else { continue };
         let digest = spec.digest().map_err(|_| Rejection::SpecEncoding { vm: vm.clone() })?;
         digests.extend(std::iter::repeat_n(digest, alike.len()));

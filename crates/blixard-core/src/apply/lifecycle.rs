@@ -157,11 +157,11 @@ impl ClusterState {
             return Err(Rejection::IsStopped { vm: id.clone() });
         }
         let placed = vm.run.host().is_some();
-        let asked = placed && vm.restart == Restart::No;
-        if asked {
+        let is_requested = placed && vm.restart == Restart::No;
+        if is_requested {
             vm.restart = Restart::Requested;
         }
-        if !asked && !reset_for_retry(vm) {
+        if !is_requested && !reset_for_retry(vm) {
             return Ok(Outcome::Unchanged);
         }
         self.track_request(id, context);
@@ -215,9 +215,9 @@ impl ClusterState {
         let leaves_files =
             files == Files::Keep && self.vms.get(id).is_some_and(|vm| self.discard_is_futile(vm));
         let vm = self.known_vm(id)?;
-        let asked =
+        let is_requested =
             vm.deletion == Deletion::Requested && (vm.files == Files::Discard || files == Files::Keep);
-        if asked && !leaves_files {
+        if is_requested && !leaves_files {
             return Ok(Outcome::Unchanged);
         }
         // Refuse while a lost host may still write to the VM's shared volumes. A new VM with this name would not know

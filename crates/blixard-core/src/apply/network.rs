@@ -114,7 +114,7 @@ impl ClusterState {
     /// could not use one.
     pub(super) fn address_deployed(&mut self, deployed: &[DeployedVm]) {
         self.allocate_addresses(
-            deployed.iter().filter(|one| one.change != VmChange::Unchanged).map(|one| &one.vm),
+            deployed.iter().filter(|entry| entry.change != VmChange::Unchanged).map(|entry| &entry.vm),
         );
     }
 

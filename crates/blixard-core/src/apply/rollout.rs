@@ -125,8 +125,8 @@ impl ClusterState {
     /// Restarts `minHealthyMs` for the VMs of a host whose daemon has restarted. The new daemon reports them as not yet
     /// healthy, which is not their fault.
     pub(super) fn restart_health_periods(&mut self, node: NodeId, context: ApplyContext) {
-        let open = self.rollouts.deployments.values_mut().filter(|one| one.is_open());
-        for (id, step) in open.flat_map(|one| &mut one.steps) {
+        let open = self.rollouts.deployments.values_mut().filter(|record| record.is_open());
+        for (id, step) in open.flat_map(|record| &mut record.steps) {
             let is_there = self.vms.get(id).is_some_and(|vm| vm.run.host() == Some(node));
             if is_there && matches!(step.phase, StepPhase::Healthy { .. }) {
                 step.phase = StepPhase::Started { at: context.at, stuck: false };

@@ -68,15 +68,15 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let vm = self.vms.get_mut(id).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
-        let asked = vm.standbys.of(node, epoch).filter(|_| vm.generations.contains_key(&generation));
-        let standby = asked.ok_or_else(|| Rejection::OtherEpoch { vm: id.clone(), node, epoch })?;
+        let appointed = vm.standbys.of(node, epoch).filter(|_| vm.generations.contains_key(&generation));
+        let standby = appointed.ok_or_else(|| Rejection::OtherEpoch { vm: id.clone(), node, epoch })?;
         let last_error = last_error.map(|last_error| cut_reason(last_error).to_owned());
         let known = standby.has.contains(&generation);
         if standby.last_error == last_error && known == last_error.is_none() {
             return Ok(Outcome::Unchanged);
         }
         if last_error.is_none() {
-            standby.has.retain(|one| vm.generations.contains_key(one));
+            standby.has.retain(|generation| vm.generations.contains_key(generation));
             standby.has.insert(generation);
         }
         standby.last_error.clone_from(&last_error);

@@ -145,12 +145,12 @@ impl ClusterState {
         instance: Epoch,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        let told = |image: &Volume| {
+        let is_requested = |image: &Volume| {
             (image.node, image.instance, image.disposition) == (node, instance, VolumeDisposition::Delete)
         };
-        if self.volumes.get(id).and_then(|records| records.get(volume)).is_some_and(told) {
+        if self.volumes.get(id).and_then(|records| records.get(volume)).is_some_and(is_requested) {
             self.take_volumes(id, std::slice::from_ref(volume));
-        } else if !self.drop_abandoned(|of, name, image| (of, name) == (id, volume) && told(image)) {
+        } else if !self.drop_abandoned(|of, name, image| (of, name) == (id, volume) && is_requested(image)) {
             return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch: instance });
         }
         self.note(context, EventKind::VolumeDeleted { vm: id.clone(), volume: volume.clone(), node });

@@ -67,7 +67,8 @@ pub fn plan(state: &ClusterState, group: &Group) -> Option<MembershipStep> {
     if let Some(next) = view.possible_voters() {
         return Some(MembershipStep::Voters(next));
     }
-    let expelled = group.members.iter().find(|one| view.must_leave(one.member.node) && !is_voter(one));
+    let expelled =
+        group.members.iter().find(|progress| view.must_leave(progress.member.node) && !is_voter(progress));
     if let Some(expelled) = expelled {
         return Some(MembershipStep::Expel { node: expelled.member.node });
     }
@@ -111,11 +112,16 @@ fn is_voter(progress: &Progress) -> bool {
 
 impl View<'_> {
     fn member(&self, node: NodeId) -> Option<&Progress> {
-        self.group.members.iter().find(|one| one.member.node == node)
+        self.group.members.iter().find(|progress| progress.member.node == node)
     }
 
     fn voters(&self) -> BTreeSet<NodeId> {
-        self.group.members.iter().filter(|one| is_voter(one)).map(|one| one.member.node).collect()
+        self.group
+            .members
+            .iter()
+            .filter(|progress| is_voter(progress))
+            .map(|progress| progress.member.node)
+            .collect()
     }
 
     /// Whether a member must leave the Raft group: it is being removed, was removed, or is no longer a server.
@@ -139,15 +145,20 @@ impl View<'_> {
 
     /// Whether a majority of `voters` is healthy.
     fn has_healthy_majority(&self, voters: &BTreeSet<NodeId>) -> bool {
-        let answer = voters.iter().filter_map(|&node| self.member(node)).filter(|one| self.is_healthy(one));
+        let answer =
+            voters.iter().filter_map(|&node| self.member(node)).filter(|progress| self.is_healthy(progress));
         answer.count() > voters.len() / 2
     }
 
     /// Picks an odd number of Raft voters, in this order of preference: the leader, healthy voters, briefly
     /// unresponsive voters, eligible learners, and voters that have been unresponsive for long.
     fn wanted_voters(&self) -> BTreeSet<NodeId> {
-        let mut pool: Vec<(u8, NodeId)> =
-            self.group.members.iter().filter_map(|one| Some((self.rank(one)?, one.member.node))).collect();
+        let mut pool: Vec<(u8, NodeId)> = self
+            .group
+            .members
+            .iter()
+            .filter_map(|progress| Some((self.rank(progress)?, progress.member.node)))
+            .collect();
         pool.sort_unstable();
         let count = pool.len().min(VOTERS_MAX);
         let odd = if count.is_multiple_of(2) { count.saturating_sub(1) } else { count };
@@ -189,12 +200,13 @@ impl View<'_> {
     /// The next Raft leader: the healthy voter with the smallest log lag that is not being removed.
     fn successor(&self) -> Option<NodeId> {
         let leader = self.group.leader;
-        let fit = |one: &&Progress| {
-            let node = one.member.node;
-            node != leader && is_voter(one) && !self.must_leave(node) && self.is_healthy(one)
+        let fit = |progress: &&Progress| {
+            let node = progress.member.node;
+            node != leader && is_voter(progress) && !self.must_leave(node) && self.is_healthy(progress)
         };
-        let best = self.group.members.iter().filter(fit).min_by_key(|one| (one.lag, one.member.node));
-        best.map(|one| one.member.node)
+        let best =
+            self.group.members.iter().filter(fit).min_by_key(|progress| (progress.lag, progress.member.node));
+        best.map(|progress| progress.member.node)
     }
 
     /// Returns the step that adds a server that is missing from the Raft group, or is in it with another name or
@@ -202,8 +214,8 @@ impl View<'_> {
     fn unknown_to_the_group(&self) -> Option<MembershipStep> {
         self.state.nodes.iter().filter(|&(&id, _)| !self.must_leave(id)).find_map(|(&id, node)| {
             let address = node.address.as_ref()?;
-            let known = self.member(id).is_some_and(|one| {
-                one.member.name == node.name.as_str() && one.member.address == address.as_str()
+            let known = self.member(id).is_some_and(|progress| {
+                progress.member.name == node.name.as_str() && progress.member.address == address.as_str()
             });
             let step = MembershipStep::Add { node: id, name: node.name.clone(), address: address.clone() };
             (!known).then_some(step)

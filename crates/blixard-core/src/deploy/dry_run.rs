@@ -117,16 +117,20 @@ pub fn preview_built<'a>(
         Outcome::Deployed { vms, .. } => vms,
         Outcome::Changed { .. } | Outcome::Unchanged | Outcome::Certified { .. } => Vec::new(),
     };
-    let record =
-        after.rollouts.deployments.values().next_back().filter(|one| one.revision == position.revision());
+    let record = after
+        .rollouts
+        .deployments
+        .values()
+        .next_back()
+        .filter(|record| record.revision == position.revision());
     let positions = record.map(|record| waves::positions(&after, record)).unwrap_or_default();
     after.vms.retain(|vm, _| !removed.contains(vm));
-    after.skip_turns(deployed.iter().map(|one| &one.vm));
+    after.skip_turns(deployed.iter().map(|entry| &entry.vm));
     let mut planner = Planner::of(&after);
     let plan = planner.plan(&after, now);
-    let preview = |one: DeployedVm| {
-        let Position { wave, canary } = positions.get(&one.vm).copied().unwrap_or_default();
-        Some(VmPreview { wave, canary, ..forecast(state, &after, &plan, &mut planner, one)? })
+    let preview = |entry: DeployedVm| {
+        let Position { wave, canary } = positions.get(&entry.vm).copied().unwrap_or_default();
+        Some(VmPreview { wave, canary, ..forecast(state, &after, &plan, &mut planner, entry)? })
     };
     Ok(deployed.into_iter().filter_map(preview).collect())
 }

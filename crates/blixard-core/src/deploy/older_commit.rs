@@ -16,8 +16,10 @@ pub fn commit_of(source: &LockedSource) -> Option<FlakeCommit> {
 #[must_use]
 pub fn warning<'a>(flake: &NamedFlake, deployed: impl IntoIterator<Item = &'a NamedFlake>) -> Option<String> {
     let commit = flake.commit.as_ref()?;
-    let commits =
-        deployed.into_iter().filter(|one| one.name == flake.name).filter_map(|one| one.commit.as_ref());
+    let commits = deployed
+        .into_iter()
+        .filter(|named| named.name == flake.name)
+        .filter_map(|named| named.commit.as_ref());
     let newest =
         commits.filter(|other| is_older(commit, other)).max_by_key(|other| (other.time, other.count))?;
     Some(format!(

@@ -26,8 +26,16 @@ pub fn plan_id(
         let owner = vm.named.as_ref().map_or_else(|| vm.source.to_string(), |named| named.name.to_string());
         json!([owner, vm.target, newest, vm.deletion])
     };
-    let deployed = vms.iter().map(|one| {
-        (one.vm.to_string(), json!([current(&one.vm), one.closure.closure_digest, one.system, one.spec]))
+    let deployed = vms.iter().map(|definition| {
+        (
+            definition.vm.to_string(),
+            json!([
+                current(&definition.vm),
+                definition.closure.closure_digest,
+                definition.system,
+                definition.spec
+            ]),
+        )
     });
     let pruned = removed.iter().map(|id| (id.to_string(), json!([current(id)])));
     let vms: BTreeMap<_, _> = deployed.chain(pruned).collect();

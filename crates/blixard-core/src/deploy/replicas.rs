@@ -24,12 +24,12 @@ pub fn count(vms: &[ValidatedVm]) -> usize {
 #[must_use]
 pub fn expand(vms: Vec<ValidatedVm>) -> Vec<ValidatedVm> {
     let mut expanded = Vec::with_capacity(count(&vms));
-    for one in vms {
-        match one.rollout.replicas {
-            None => expanded.push(one),
+    for validated in vms {
+        match validated.rollout.replicas {
+            None => expanded.push(validated),
             Some(replicas) => {
-                let ids = (0..replicas).filter_map(|index| one.vm.replica(index).ok());
-                expanded.extend(ids.map(|vm| ValidatedVm { vm, ..one.clone() }));
+                let ids = (0..replicas).filter_map(|index| validated.vm.replica(index).ok());
+                expanded.extend(ids.map(|vm| ValidatedVm { vm, ..validated.clone() }));
             }
         }
     }

@@ -102,8 +102,9 @@ impl Undone {
     fn of_flake(self, state: &ClusterState) -> impl Iterator<Item = (u64, &Deployment)> {
         let records = &state.rollouts.deployments;
         let named = records.get(&self.named());
-        let related =
-            records.iter().filter(move |(_, one)| named.is_some_and(|named| state.is_same_flake(one, named)));
+        let related = records
+            .iter()
+            .filter(move |(_, record)| named.is_some_and(|named| state.is_same_flake(record, named)));
         related.map(|(number, record)| (*number, record))
     }
 

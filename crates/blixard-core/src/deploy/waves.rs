@@ -19,8 +19,10 @@ pub struct Position {
 #[must_use]
 pub fn positions(state: &ClusterState, deployment: &Deployment) -> BTreeMap<VmId, Position> {
     assign_waves(state, deployment, |name, members| {
-        let serves = |one: &Member<'_>| one.step.phase == StepPhase::Waiting && state.runs_healthy(one.vm);
-        let mut turns: Vec<_> = members.iter().map(|one| Turn { id: one.id, serves: serves(one) }).collect();
+        let serves =
+            |member: &Member<'_>| member.step.phase == StepPhase::Waiting && state.runs_healthy(member.vm);
+        let mut turns: Vec<_> =
+            members.iter().map(|member| Turn { id: member.id, serves: serves(member) }).collect();
         turns.sort_by_key(|turn| turn.serves);
         Queue { canaries: canaries(state, deployment, name, members), turns }
     })
@@ -31,15 +33,15 @@ pub fn positions(state: &ClusterState, deployment: &Deployment) -> BTreeMap<VmId
 #[must_use]
 pub fn recorded_positions(state: &ClusterState, deployment: &Deployment) -> BTreeMap<VmId, Position> {
     assign_waves(state, deployment, |name, members| {
-        let served = |one: &Member<'_>| one.step.before.is_some() && one.vm.wanted();
-        let is_untouched = |one: &Member<'_>| {
-            !one.step.reverts && matches!(one.step.phase, StepPhase::Waiting | StepPhase::Skipped)
+        let served = |member: &Member<'_>| member.step.before.is_some() && member.vm.wanted();
+        let is_untouched = |member: &Member<'_>| {
+            !member.step.reverts && matches!(member.step.phase, StepPhase::Waiting | StepPhase::Skipped)
         };
         let mut members = members.to_vec();
-        members.sort_by_key(|one| (is_untouched(one), served(one)));
+        members.sort_by_key(|member| (is_untouched(member), served(member)));
         Queue {
             canaries: initial_canaries(state, deployment, name, &members),
-            turns: members.iter().map(|one| Turn { id: one.id, serves: served(one) }).collect(),
+            turns: members.iter().map(|member| Turn { id: member.id, serves: served(member) }).collect(),
         }
     })
 }

@@ -188,7 +188,7 @@ impl Index {
             {
                 let intent = self.intent(state, id, vm, host);
                 set.assignments.insert(id.clone(), Assignment { epoch, intent });
-                set.deployments.extend(trace::deployment_of(state, id).map(|one| (id.clone(), one)));
+                set.deployments.extend(trace::deployment_of(state, id).map(|trace| (id.clone(), trace)));
             }
         }
         set
@@ -219,11 +219,13 @@ impl Index {
     fn sources(&self, state: &ClusterState, closure: &ClosureRef, host: NodeId) -> Vec<NodeId> {
         let (mut builders, mut hosts) = (Vec::new(), Vec::new());
         for vm in self.vms_with(closure).filter_map(|id| state.vms.get(id)) {
-            for (number, generation) in vm.generations.iter().filter(|(_, one)| one.closure == *closure) {
+            for (number, generation) in
+                vm.generations.iter().filter(|(_, generation)| generation.closure == *closure)
+            {
                 builders.extend(generation.builder);
                 hosts.extend([vm.last_host, vm.came_from].into_iter().flatten());
-                let copies = vm.standbys.iter().filter(|one| one.has.contains(number));
-                hosts.extend(copies.map(|one| one.node));
+                let copies = vm.standbys.iter().filter(|standby| standby.has.contains(number));
+                hosts.extend(copies.map(|standby| standby.node));
             }
         }
         let mut found = BTreeSet::new();

@@ -166,7 +166,8 @@ impl LeaderLeases {
         let answered = self.answered.entry(node).or_default();
         *answered = received.max(*answered);
         let Some(lease_ms) = state.lease_ms() else { return Ok(None) };
-        let extension = host.extension.filter(|one| heartbeat.stopping && one.daemon == heartbeat.daemon);
+        let extension =
+            host.extension.filter(|extension| heartbeat.stopping && extension.daemon == heartbeat.daemon);
         let extended_ms = extension.and_then(|extension| self.extensions.grant(node, extension, received));
         Ok(Some(lease_ms.max(extended_ms.unwrap_or(0))))
     }

@@ -158,12 +158,12 @@ impl ClusterState {
     }
 
     /// With a policy, two tenants may use the same name for different flakes.
-    pub(crate) fn is_same_flake(&self, one: &Deployment, other: &Deployment) -> bool {
+    pub(crate) fn is_same_flake(&self, first: &Deployment, other: &Deployment) -> bool {
         let shares_tenant = || {
-            let scope = self.flake_scope(one.vms());
+            let scope = self.flake_scope(first.vms());
             other.vms().any(|vm| scope.contains(vm))
         };
-        one.flake().matches(other.flake()) && (one.source == other.source || shares_tenant())
+        first.flake().matches(other.flake()) && (first.source == other.source || shares_tenant())
     }
 }
 

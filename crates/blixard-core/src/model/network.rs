@@ -140,7 +140,8 @@ impl NodeReport {
             !(address.is_loopback() || address.is_link_local() || range.contains(*address))
         };
         // An unprivileged user must not crowd out the conflicts that close a port.
-        let (closing, others): (Vec<PortConflict>, Vec<_>) = conflicts.iter().partition(|one| one.privileged);
+        let (closing, others): (Vec<PortConflict>, Vec<_>) =
+            conflicts.iter().partition(|conflict| conflict.privileged);
         Self {
             addresses: addresses.into_iter().filter(is_needed).take(REPORT_ENTRIES_MAX).collect(),
             conflicts: closing.into_iter().chain(others).take(REPORT_ENTRIES_MAX).collect(),

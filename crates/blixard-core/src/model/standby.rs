@@ -56,16 +56,16 @@ impl Standbys {
     /// Whether a standby host has reported that it has the closure of this VM generation.
     #[must_use]
     pub fn has(&self, node: NodeId, generation: GenerationNumber) -> bool {
-        self.iter().any(|one| one.node == node && one.has.contains(&generation))
+        self.iter().any(|standby| standby.node == node && standby.has.contains(&generation))
     }
 
     /// Makes `node` the standby host that the VM would fail over to. One earlier standby host is kept, preferably one
     /// that has the closure of the VM's target generation.
     pub(crate) fn appoint(&mut self, node: NodeId, epoch: Epoch, target: GenerationNumber) {
-        let known = self.iter().find(|one| one.node == node).cloned();
+        let known = self.iter().find(|standby| standby.node == node).cloned();
         let others = [self.next.take(), self.before.take()].into_iter().flatten();
-        let others = others.filter(|one| one.node != node && !one.has.is_empty());
-        self.before = others.max_by_key(|one| one.has.contains(&target));
+        let others = others.filter(|standby| standby.node != node && !standby.has.is_empty());
+        self.before = others.max_by_key(|standby| standby.has.contains(&target));
         let new = || Standby { node, epoch, has: BTreeSet::new(), last_error: None };
         self.next = Some(known.unwrap_or_else(new));
         self.relieve(target);
@@ -73,8 +73,8 @@ impl Standbys {
 
     /// Removes a host from the VM's standby hosts, because the VM is now placed on it.
     pub(crate) fn leave(&mut self, node: NodeId) {
-        let [next, before] =
-            [self.next.take(), self.before.take()].map(|one| one.filter(|one| one.node != node));
+        let [next, before] = [self.next.take(), self.before.take()]
+            .map(|standby| standby.filter(|standby| standby.node != node));
         (self.next, self.before) = if next.is_some() { (next, before) } else { (before, None) };
     }
 
@@ -88,7 +88,7 @@ impl Standbys {
     /// The record of a host that became the VM's standby host at this epoch (placement number).
     pub(crate) fn of(&mut self, node: NodeId, epoch: Epoch) -> Option<&mut Standby> {
         let all = self.next.iter_mut().chain(&mut self.before);
-        all.into_iter().find(|one| (one.node, one.epoch) == (node, epoch))
+        all.into_iter().find(|standby| (standby.node, standby.epoch) == (node, epoch))
     }
 }
 

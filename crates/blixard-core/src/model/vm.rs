@@ -153,7 +153,7 @@ impl Vm {
         self.generations
             .iter()
             .rev()
-            .find(|(_, one)| one.health_history == HealthHistory::EverHealthy)
+            .find(|(_, generation)| generation.health_history == HealthHistory::EverHealthy)
             .map(|(&number, _)| number)
     }
 

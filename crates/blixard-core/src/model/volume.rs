@@ -150,11 +150,11 @@ impl ClusterState {
     /// Whether a shared volume's storage rejects writes from a lost host. If that host's configuration is unknown,
     /// because the host was removed or excluded by a recovery, the other hosts' configuration decides.
     fn is_fenced_from(&self, lost: NodeId, name: &VolumeName) -> bool {
-        let says = |node: &Node| node.session.as_ref()?.facts.shared.get(name).copied();
+        let declared_by = |node: &Node| node.session.as_ref()?.facts.shared.get(name).copied();
         if let Some(session) = self.nodes.get(&lost).and_then(|node| node.session.as_ref()) {
             return session.facts.shared.get(name) == Some(&SharedStorage::Fenced);
         }
-        let mut others = self.nodes.values().filter_map(says).peekable();
+        let mut others = self.nodes.values().filter_map(declared_by).peekable();
         others.peek().is_some() && others.all(|storage| storage == SharedStorage::Fenced)
     }
 

@@ -33,7 +33,8 @@ impl PortEntry {
     /// The VMs that may send from the published port of the host. The replies to such a datagram return to its sender,
     /// so any other VM would capture the flow of a client.
     pub(super) fn senders(&self, publish: u16) -> impl Iterator<Item = Ipv4Addr> {
-        let local = self.backends.iter().filter(move |one| one.is_local && one.address.port() == publish);
+        let local =
+            self.backends.iter().filter(move |backend| backend.is_local && backend.address.port() == publish);
         local.map(|backend| *backend.address.ip())
     }
 }

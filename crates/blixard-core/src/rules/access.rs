@@ -30,7 +30,9 @@ impl ClusterState {
             let current = self.vms.get(id).and_then(|vm| self.target_spec(vm));
             let held = current.map(|current| HostResource::of(id, current)).unwrap_or_default();
             let mut wanted = HostResource::of(id, spec).into_iter();
-            if let Some(resource) = wanted.find(|one| !tenant.allow.permits(one) && !held.contains(one)) {
+            if let Some(resource) =
+                wanted.find(|resource| !tenant.allow.permits(resource) && !held.contains(resource))
+            {
                 return Err(AccessRejection::NotAllowed { vm: id.clone(), resource });
             }
         }
@@ -45,7 +47,9 @@ impl ClusterState {
         for (tenant, after) in self.use_after(defined, selected, false) {
             let [before, peak] = [&before, &peaks].map(|uses| uses.get(&tenant).copied().unwrap_or_default());
             for resource in QuotaResource::ALL {
-                let Some(quota) = quotas.get(&tenant).and_then(|one| one.of(resource)) else { continue };
+                let Some(quota) = quotas.get(&tenant).and_then(|limits| limits.of(resource)) else {
+                    continue;
+                };
                 let [before, peak, after] = [before, peak, after].map(|used| used.of(resource));
                 // A failed deployment keeps its retiring VMs. If a tenant above its quota could still count on their
                 // removal, each failure would raise its use.

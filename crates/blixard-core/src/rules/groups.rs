@@ -43,13 +43,13 @@ impl ClusterState {
     /// # Errors
     /// Names the first problem.
     pub fn check_order(&self, vms: &BTreeMap<&VmId, &Spec>, settings: &Settings) -> Result<(), Rejection> {
-        if settings.values().all(|one| one.after.is_empty()) {
+        if settings.values().all(|own| own.after.is_empty()) {
             return Ok(());
         }
         let units = units_of(vms.keys().copied(), settings);
         let deployed: BTreeSet<&VmId> = units.values().copied().collect();
         for (vm, after) in
-            settings.iter().flat_map(|(vm, one)| one.after.iter().map(move |after| (vm, after)))
+            settings.iter().flat_map(|(vm, own)| own.after.iter().map(move |after| (vm, after)))
         {
             let present = self.members_of(after).first().map(|&(_, vm)| vm);
             let present = present.filter(|vm| vm.deletion == Deletion::Keep && !deployed.contains(after));

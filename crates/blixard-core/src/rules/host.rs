@@ -100,7 +100,7 @@ pub(crate) fn meets(node: &Node, requirement: &HostRequirement) -> Result<(), Re
     }
     policy.sharing.grants(&requirement.shares).map_err(RefusalReason::Share)?;
     offers(&policy.devices, &requirement.devices).map_err(RefusalReason::Device)?;
-    match requirement.constraints.iter().find(|one| !one.holds(node.label(&one.label))) {
+    match requirement.constraints.iter().find(|constraint| !constraint.holds(node.label(&constraint.label))) {
         Some(constraint) => Err(RefusalReason::Constraint { constraint: constraint.to_string() }),
         None => Ok(()),
     }
@@ -134,7 +134,7 @@ impl Gate {
     fn waits_for(self, node: NodeId) -> Option<NodeId> {
         match self {
             Self::Unfenced(first, second) => {
-                [Some(first), second].into_iter().flatten().find(|&one| one != node)
+                [Some(first), second].into_iter().flatten().find(|&other| other != node)
             }
             Self::Quarantine | Self::Open => None,
         }

@@ -15,26 +15,29 @@ const SSH_PORT: u16 = 22;
 impl ClusterState {
     /// Checks that the network can provide the addresses and ports that a deployment's new generations need.
     pub(crate) fn check_network(&self, vms: &[VmDefinition]) -> Result<(), NetworkRejection> {
-        let is_unchanged = |one: &VmDefinition| {
-            let target = self.vms.get(&one.vm).and_then(Vm::target_generation);
+        let is_unchanged = |definition: &VmDefinition| {
+            let target = self.vms.get(&definition.vm).and_then(Vm::target_generation);
             target.is_some_and(|target| {
-                target.closure == one.closure && self.specs.get(&target.spec) == Some(&one.spec)
+                target.closure == definition.closure && self.specs.get(&target.spec) == Some(&definition.spec)
             })
         };
         let mut added = BTreeSet::new();
-        for one in vms.iter().filter(|one| one.spec.uses_cluster_network() && !is_unchanged(one)) {
-            if self.network.range.is_none() && one.spec.needs_address() {
-                return Err(NetworkRejection::NeedsAddress { vm: one.vm.clone() });
+        for definition in vms
+            .iter()
+            .filter(|definition| definition.spec.uses_cluster_network() && !is_unchanged(definition))
+        {
+            if self.network.range.is_none() && definition.spec.needs_address() {
+                return Err(NetworkRejection::NeedsAddress { vm: definition.vm.clone() });
             }
             let mut published =
-                one.spec.ports.values().filter_map(|port| Some((port.protocol, port.publish?)));
+                definition.spec.ports.values().filter_map(|port| Some((port.protocol, port.publish?)));
             if let Some((protocol, port)) =
                 published.find(|&(protocol, port)| self.is_reserved(protocol, port))
             {
-                return Err(NetworkRejection::ReservedPort { vm: one.vm.clone(), protocol, port });
+                return Err(NetworkRejection::ReservedPort { vm: definition.vm.clone(), protocol, port });
             }
-            if !self.network.addresses.contains_key(&one.vm) {
-                added.insert(&one.vm);
+            if !self.network.addresses.contains_key(&definition.vm) {
+                added.insert(&definition.vm);
             }
         }
         if let Some(range) = self.network.range.filter(|_| !added.is_empty()) {

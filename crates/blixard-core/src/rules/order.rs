@@ -26,7 +26,7 @@ pub(crate) fn units<'a>(state: &'a ClusterState, deployment: &'a Deployment) -> 
     }
     // The names of replicas differ only in their index, so `web-10` follows `web-9` once the length decides.
     for members in units.values_mut() {
-        members.sort_by_key(|one| one.id.name().as_str().len());
+        members.sort_by_key(|member| member.id.name().as_str().len());
     }
     units
 }
@@ -56,7 +56,7 @@ pub(crate) fn canaries(
     name: &VmId,
     members: &[Member<'_>],
 ) -> usize {
-    let reverts = members.iter().any(|one| one.step.reverts);
+    let reverts = members.iter().any(|member| member.step.reverts);
     if reverts { 0 } else { initial_canaries(state, deployment, name, members) }
 }
 
@@ -67,8 +67,8 @@ pub(crate) fn initial_canaries(
     name: &VmId,
     members: &[Member<'_>],
 ) -> usize {
-    let is_update =
-        deployment.kind == DeploymentKind::Deploy && members.iter().any(|one| one.step.before.is_some());
+    let is_update = deployment.kind == DeploymentKind::Deploy
+        && members.iter().any(|member| member.step.before.is_some());
     state.rollouts.settings.get(name).filter(|_| is_update).map_or(0, |settings| settings.canary as usize)
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn initial_canaries(
 /// Returns a cycle, in which each unit is after the next one and the last is the first again.
 pub(crate) fn sorted<'a>(settings: &BTreeMap<&'a VmId, &'a Rollout>) -> Result<Vec<&'a VmId>, Vec<VmId>> {
     let (mut sorted, mut finished) = (Vec::new(), BTreeSet::new());
-    let after = |unit: &VmId| settings.get(unit).map_or(&[][..], |one| one.after.as_slice()).iter();
+    let after = |unit: &VmId| settings.get(unit).map_or(&[][..], |own| own.after.as_slice()).iter();
     for &start in settings.keys() {
         let (mut path, mut on_path) = (vec![(start, after(start))], BTreeSet::from([start]));
         while let Some((unit, rest)) = path.last_mut() {

@@ -18,8 +18,10 @@ use crate::rules::host::HostRequirement;
 impl ClusterState {
     /// The VMs whose new definition cannot run on their current host.
     pub(crate) fn leaving(&self, vms: &[VmDefinition], defined: &BTreeMap<&VmId, &Spec>) -> Vec<VmId> {
-        let leaves = |one: &&VmDefinition| !self.stays(defined, &one.vm, &one.system, &one.spec);
-        vms.iter().filter(leaves).map(|one| one.vm.clone()).collect()
+        let leaves = |definition: &&VmDefinition| {
+            !self.stays(defined, &definition.vm, &definition.system, &definition.spec)
+        };
+        vms.iter().filter(leaves).map(|definition| definition.vm.clone()).collect()
     }
 
     /// Whether a VM can run this spec on its current host. True if it has no host.

@@ -11,18 +11,15 @@ use crate::model::{ClusterState, Vm};
 #[must_use]
 pub fn forgettable(state: &ClusterState, keep: usize) -> Vec<(VmId, GenerationNumber)> {
     let of = |(id, vm): (&VmId, &Vm)| {
-        let sides = [state.revert_point(id), state.open_step(id).map(|step| step.after)];
-        let old = of_vm(vm, sides, keep).into_iter().map(|generation| (id.clone(), generation));
-        old.collect::<Vec<_>>()
+        let deploying = state.open_step(id).map(|step| step.after);
+        let needed =
+            [Some(vm.target), vm.run.generation(), vm.last_healthy(), state.revert_point(id), deploying];
+        let old = vm.generations.keys().copied().rev().skip(keep);
+        old.filter(|number| !needed.contains(&Some(*number)))
+            .map(|number| (id.clone(), number))
+            .collect::<Vec<_>>()
     };
     state.vms.iter().flat_map(of).collect()
-}
-
-fn of_vm(vm: &Vm, [before, after]: [Option<GenerationNumber>; 2], keep: usize) -> Vec<GenerationNumber> {
-    let needed = [Some(vm.target), vm.run.generation(), vm.last_healthy(), before, after];
-    let needed = |generation: &GenerationNumber| needed.contains(&Some(*generation));
-    let newest_first = vm.generations.keys().copied().rev();
-    newest_first.skip(keep).filter(|generation| !needed(generation)).collect()
 }
 
 #[cfg(test)]

@@ -42,7 +42,8 @@ impl ClusterState {
         let step = self.latest_step(id).map(|(_, _, step)| step).filter(|step| step.after == vm.target);
         let before = step.and_then(|step| vm.generations.get_key_value(&step.before?));
         let mut earlier = before.into_iter().chain(vm.generations.range(..vm.target).rev());
-        let (&number, found) = earlier.find(|(_, one)| one.health_history == HealthHistory::EverHealthy)?;
+        let (&number, found) =
+            earlier.find(|(_, generation)| generation.health_history == HealthHistory::EverHealthy)?;
         Some((number, found))
     }
 

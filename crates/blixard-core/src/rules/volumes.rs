@@ -136,7 +136,8 @@ impl ClusterState {
         };
         let placed = self.uses(&id.vm, &id.name);
         let wanted = self.vms.get(&id.vm).filter(|vm| vm.wanted()).and_then(|vm| self.target_spec(vm));
-        let wanted = wanted.is_some_and(|spec| spec.volumes.iter().any(|one| one.name == id.name.as_str()));
+        let wanted =
+            wanted.is_some_and(|spec| spec.volumes.iter().any(|volume| volume.name == id.name.as_str()));
         if placed || wanted {
             return Err(Refused::InUse { id: id.clone(), placed }.into());
         }

@@ -52,9 +52,16 @@ impl Rank {
 
 /// Whether a host is about as good as the best one: it has the same score, and its free memory is within a factor of
 /// two.
-pub(super) fn comes_close(one: (i32, u64), best: (i32, u64)) -> bool {
-    let half = |of: u64, other: u64| of.saturating_mul(2) >= other;
-    one.0 == best.0 && half(one.1, best.1) && half(best.1, one.1)
+pub(super) fn comes_close(host: Standing, best: Standing) -> bool {
+    host.points == best.points
+        && host.free_mib.max(best.free_mib) <= host.free_mib.min(best.free_mib).saturating_mul(2)
+}
+
+/// A host's score and free memory.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Standing {
+    pub(super) points: i32,
+    pub(super) free_mib: u64,
 }
 
 /// A host's capacity and its current usage.

@@ -2,7 +2,7 @@
 
 use blixard_types::{NodeId, NodeName, VmId};
 
-use super::choose::{Rank, comes_close};
+use super::choose::{Rank, Standing, comes_close};
 use super::planner::{Planner, Subject};
 use super::score::Points;
 use crate::model::pending::{RefusalReason, WaitingOn};
@@ -74,11 +74,11 @@ pub fn explain(state: &ClusterState, id: &VmId, now: UnixMillis) -> Option<Expla
 fn prefer_copy(good: &mut [(Rank, Verdict)]) {
     let score = |(rank, verdict): &(Rank, Verdict)| {
         let score = verdict.result.as_ref().ok()?;
-        Some((score.closure, (rank.points(), score.free_mib)))
+        Some((score.closure, Standing { points: rank.points(), free_mib: score.free_mib }))
     };
     let Some((_, best)) = good.first().and_then(score) else { return };
-    let copies = good.iter().enumerate().filter_map(|(at, one)| {
-        let (closure, score) = score(one)?;
+    let copies = good.iter().enumerate().filter_map(|(at, ranked)| {
+        let (closure, score) = score(ranked)?;
         (closure != ClosurePresence::No && comes_close(score, best)).then_some((at, closure))
     });
     let first = copies.max_by_key(|&(at, closure)| (closure, std::cmp::Reverse(at)));

@@ -59,7 +59,7 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> Vec<Eviction> {
         return Vec::new();
     }
     // Sort the pending VMs by descending priority, then by name.
-    waits.sort_by(|(one, a), (other, b)| other.cmp(one).then_with(|| a.cmp(b)));
+    waits.sort_by(|(first, a), (other, b)| other.cmp(first).then_with(|| a.cmp(b)));
     for (id, _) in state.vms.iter().filter(|(_, vm)| vm.run.host().is_some() && !vm.should_keep_placement()) {
         planner.leave(id);
     }
@@ -141,7 +141,7 @@ fn room_for(
     }
     // A VM cannot be preempted twice.
     if let Some(there) = candidates.get_mut(&node) {
-        there.retain(|one| victims.iter().all(|victim| victim.vm != one.vm));
+        there.retain(|candidate| victims.iter().all(|victim| victim.vm != candidate.vm));
     }
     planner.take(id, node, pinning.new);
     Some(victims.into_iter().map(|victim| (node, victim)).collect())

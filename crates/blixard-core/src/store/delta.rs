@@ -36,9 +36,10 @@ pub fn base_paths(wanted: &PathRecord, closure: &Manifest) -> Vec<StorePath> {
     fn name(record: &PathRecord) -> Option<&str> {
         Some(record.path.basename().split_once('-')?.1)
     }
-    let mut large: Vec<_> = closure.records().iter().filter(|one| one.nar_size >= FILE_BYTES_MIN).collect();
-    large.sort_by_key(|one| (name(one) != name(wanted), one.nar_size.abs_diff(wanted.nar_size)));
-    large.into_iter().map(|one| one.path.clone()).collect()
+    let mut large: Vec<_> =
+        closure.records().iter().filter(|record| record.nar_size >= FILE_BYTES_MIN).collect();
+    large.sort_by_key(|record| (name(record) != name(wanted), record.nar_size.abs_diff(wanted.nar_size)));
+    large.into_iter().map(|record| record.path.clone()).collect()
 }
 
 /// A block's hash and its number. The hash is an array, so that an entry takes 12 bytes instead of 16.

@@ -262,8 +262,8 @@ fn set_from(set: v1::AssignmentSet) -> Result<AssignmentSet, ConvertError> {
         of_vm.insert(volume_name(&gone.name)?, Epoch(gone.epoch));
     }
     // An invalid trace ID is ignored, because rejecting the grant would cost the host its lease.
-    let deployment = |one: &v1::VmDeployment| {
-        Some((vm_id(&one.vm).ok()?, DeploymentId(random_id("deployment_id", &one.deployment_id).ok()?)))
+    let deployment = |entry: &v1::VmDeployment| {
+        Some((vm_id(&entry.vm).ok()?, DeploymentId(random_id("deployment_id", &entry.deployment_id).ok()?)))
     };
     Ok(AssignmentSet {
         deployments: set.deployments.iter().filter_map(deployment).collect(),

@@ -39,7 +39,7 @@ pub(crate) fn placement_from(command: v1::PlacementCommand) -> Result<PlacementC
     let unknown = || ConvertError::of("placement", "unknown to this server");
     Ok(match command.command.ok_or_else(unknown)? {
         From::Rebalance(begin) => {
-            let placed = |one: &message::Placed| Ok((vm_id(&one.vm)?, Epoch(one.epoch)));
+            let placed = |entry: &message::Placed| Ok((vm_id(&entry.vm)?, Epoch(entry.epoch)));
             let moves = begin.moves.iter().map(placed).collect::<Result<_, ConvertError>>()?;
             PlacementCommand::Rebalance { moves, max_parallel: begin.max_parallel }
         }
@@ -69,11 +69,11 @@ pub fn preemption(on: bool) -> Preemption {
 pub fn rebalance_view(state: &ClusterState, plan: &RebalancePlan) -> v1::RebalanceResponse {
     let name = |node: &NodeId| state.nodes.get(node).map(|node| node.name.to_string()).unwrap_or_default();
     let share = |share: Share| u32::try_from(share.0).unwrap_or(u32::MAX);
-    let moved = |one: &Move| v1::VmMove {
-        vm: one.vm.to_string(),
-        from: name(&one.from),
-        to: name(&one.to),
-        because: one.reason.to_string(),
+    let moved = |entry: &Move| v1::VmMove {
+        vm: entry.vm.to_string(),
+        from: name(&entry.from),
+        to: name(&entry.to),
+        because: entry.reason.to_string(),
     };
     let host = |(node, (now, then)): (&NodeId, &(Share, Share))| v1::HostShare {
         node: name(node),

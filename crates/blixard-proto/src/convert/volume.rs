@@ -50,7 +50,7 @@ pub fn volume_view(state: &ClusterState, id: &VolumeId, volume: &Volume) -> v1::
         (VolumeDisposition::Keep, Creation::Created) => v1::VolumeState::Made,
     };
     let spec = state.vms.get(&id.vm).and_then(|vm| state.target_spec(vm));
-    let wanted = spec.is_some_and(|spec| spec.volumes.iter().any(|one| one.name == id.name.as_str()));
+    let wanted = spec.is_some_and(|spec| spec.volumes.iter().any(|volume| volume.name == id.name.as_str()));
     let host = state.nodes.get(&volume.node);
     v1::Volume {
         volume: id.to_string(),

@@ -135,7 +135,7 @@ impl ClusterService for ClusterApi {
         &self,
         request: Request<CreateTokenRequest>,
     ) -> Result<Response<CreateTokenResponse>, Status> {
-        let (request, by) = self.server.asked(request)?;
+        let (request, by) = self.server.with_principal(request)?;
         self.make_token(request, by).await.map(Response::new)
     }
 
@@ -150,7 +150,7 @@ impl ClusterService for ClusterApi {
         &self,
         request: Request<RevokeTokenRequest>,
     ) -> Result<Response<RevokeTokenResponse>, Status> {
-        let (request, by) = self.server.asked(request)?;
+        let (request, by) = self.server.with_principal(request)?;
         self.revoke(request, by).await.map(Response::new)
     }
 

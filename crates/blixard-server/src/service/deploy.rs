@@ -112,7 +112,7 @@ impl DeployService for DeployApi {
         request: Request<Streaming<UploadRequest>>,
     ) -> Result<Response<Self::UploadStream>, Status> {
         let caller = self.server.caller(&request)?;
-        let (parts, by) = self.server.asked(request)?;
+        let (parts, by) = self.server.with_principal(request)?;
         if self.server.builder.is_none() {
             let (name, channel) = self.remote_builder().await?;
             let failed = move |status: Status| builder_lost(&name, status);

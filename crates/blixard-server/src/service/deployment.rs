@@ -121,7 +121,7 @@ impl DeploymentService for DeploymentApi {
         };
         // Without `to`, only `apply` knows which VMs the rollback changes.
         if let (None, Outcome::Deployed { vms, .. }) = (to, &outcome) {
-            caller.acts_on(audit_object(&caller, vms.iter().map(|one| &one.vm)));
+            caller.acts_on(audit_object(&caller, vms.iter().map(|deployed| &deployed.vm)));
         }
         self.follow(request, caller, outcome)
     }
@@ -210,7 +210,7 @@ impl DeploymentApi {
         outcome: Outcome,
     ) -> Result<Response<ResponseStream<DeployEvent>>, Status> {
         // A reused request ID returns the outcome of the earlier call, which may be another tenant's.
-        let is_own = |one: &DeployedVm| caller.grants().has(one.vm.tenant(), TenantRole::Deployer);
+        let is_own = |deployed: &DeployedVm| caller.grants().has(deployed.vm.tenant(), TenantRole::Deployer);
         let (revision, vms) = match outcome {
             Outcome::Deployed { revision, vms } if vms.iter().all(is_own) => (revision, vms),
             _ => return Err(Status::already_exists("the request ID was already used by another call")),

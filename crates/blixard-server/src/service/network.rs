@@ -58,7 +58,7 @@ impl NetworkApi {
         let inspect =
             |(node, host)| async move { Inspection { host, result: self.inspect(node, probe).await } };
         let mut inspections = join_all(hosts.into_iter().map(inspect)).await;
-        inspections.sort_by(|one, other| one.host.cmp(&other.host));
+        inspections.sort_by(|first, other| first.host.cmp(&other.host));
         inspections
     }
 
@@ -77,7 +77,7 @@ impl NetworkService for NetworkApi {
         &self,
         request: Request<EnableNetworkRequest>,
     ) -> Result<Response<EnableNetworkResponse>, Status> {
-        let (request, by) = self.server.asked(request)?;
+        let (request, by) = self.server.with_principal(request)?;
         let id = self.server.request_id(&request.request_id)?;
         let requested = address_range(&request.range)?;
         self.server.linearize().await?;
@@ -189,7 +189,7 @@ fn status_view(map: &NetworkMap) -> NetworkStatusResponse {
         }
     });
     let mut hosts: Vec<NetworkHost> = hosts.collect();
-    hosts.sort_by(|one, other| one.node.cmp(&other.node));
+    hosts.sort_by(|first, other| first.node.cmp(&other.node));
     let tunnels = map.nodes.values().filter(|node| node.tunnel.is_some()).count();
     NetworkStatusResponse {
         range: range.to_string(),

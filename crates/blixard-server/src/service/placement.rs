@@ -52,7 +52,7 @@ impl PlacementApi {
         if request.dry_run || plan.moves.is_empty() {
             return Ok(answer);
         }
-        let moves: Vec<_> = plan.moves.iter().map(|one| (one.vm.clone(), one.epoch)).collect();
+        let moves: Vec<_> = plan.moves.iter().map(|planned| (planned.vm.clone(), planned.epoch)).collect();
         let begin = PlacementCommand::Rebalance { moves, max_parallel: request.max_parallel.max(1) };
         self.propose(&request.request_id, by, begin).await?;
         self.server.wait(request.wait_ms, |state| unfinished(state, &plan.moves) == 0).await?;
@@ -63,14 +63,17 @@ impl PlacementApi {
 
 /// Number of moves that are still pending in the rebalance, or whose VMs are not healthy yet.
 fn unfinished(state: &ClusterState, moves: &[Move]) -> u64 {
-    let due = |one: &&Move| {
-        let Some(vm) = state.vms.get(&one.vm) else { return false };
-        let waits = state.rebalancing.as_ref().is_some_and(|of| of.moves.iter().any(|(vm, _)| *vm == one.vm));
+    let due = |planned: &&Move| {
+        let Some(vm) = state.vms.get(&planned.vm) else { return false };
+        let waits =
+            state.rebalancing.as_ref().is_some_and(|of| of.moves.iter().any(|(vm, _)| *vm == planned.vm));
         let healthy = matches!(
             &vm.run,
             Run::Placed { phase: Phase::Running { health: HealthStatus::Healthy, .. }, .. }
         );
-        waits || vm.last_epoch > one.epoch && vm.wanted() && !healthy || vm.moves_from == Some(one.from)
+        waits
+            || vm.last_epoch > planned.epoch && vm.wanted() && !healthy
+            || vm.moves_from == Some(planned.from)
     };
     moves.iter().filter(due).count() as u64
 }

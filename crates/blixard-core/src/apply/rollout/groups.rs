@@ -38,8 +38,11 @@ impl ClusterState {
         if settings.is_empty() && self.rollouts.settings.is_empty() {
             return Ok(None);
         }
-        self.check_order(&deploy.vms.iter().map(|one| (&one.vm, &one.spec)).collect(), settings)?;
-        let units = units_of(deploy.vms.iter().map(|one| &one.vm), settings);
+        self.check_order(
+            &deploy.vms.iter().map(|definition| (&definition.vm, &definition.spec)).collect(),
+            settings,
+        )?;
+        let units = units_of(deploy.vms.iter().map(|definition| &definition.vm), settings);
         let is_retiring = |id: &VmId| self.vms.get(id).is_some_and(Vm::is_retiring);
         let mut surplus = self.surplus_of(&units);
         surplus.retain(|id| !is_retiring(id));
@@ -79,7 +82,7 @@ impl ClusterState {
         self.check_seen(id, deploy.base_revision)?;
         self.check_no_lost_writer(id)?;
         let stays_group =
-            deploy.rollout.settings.get(self.unit_of(id)).is_some_and(|one| one.replicas.is_some());
+            deploy.rollout.settings.get(self.unit_of(id)).is_some_and(|own| own.replicas.is_some());
         let is_renamed = vm.rollout.group.is_none() || !stays_group;
         if is_renamed && self.volumes_of(id).next().is_some() {
             return Err(RolloutRejection::RenamesVolume { vm: id.clone() }.into());
@@ -117,7 +120,7 @@ impl ClusterState {
         if self.members_of(unit).is_empty() {
             self.rollouts.settings.remove(unit);
         }
-        for step in self.rollouts.deployments.values_mut().filter_map(|one| one.steps.get_mut(id)) {
+        for step in self.rollouts.deployments.values_mut().filter_map(|record| record.steps.get_mut(id)) {
             step.deleted = true;
         }
     }

@@ -56,15 +56,16 @@ impl ClusterState {
             let vm = self.vms.get(id).filter(|vm| !vm.rollout.held)?;
             self.revert_point(id).filter(|_| unfinished.contains(self.unit_of(id))).or(Some(vm.target))
         };
-        deploy.vms.iter().map(|one| point(&one.vm)).collect()
+        deploy.vms.iter().map(|definition| point(&definition.vm)).collect()
     }
 
     /// The units that a deployment in progress may still update or revert. The set is computed on first use, because
     /// that visits every open step, and only VMs that have an open step need it.
     fn unfinished_units(&self) -> impl Deref<Target = BTreeSet<&VmId>> {
         LazyCell::new(|| {
-            let open = self.rollouts.deployments.values().filter(|one| one.is_open());
-            let steps = open.flat_map(|one| one.steps.iter().map(|(id, step)| (id, step, one.on_failure)));
+            let open = self.rollouts.deployments.values().filter(|record| record.is_open());
+            let steps =
+                open.flat_map(|record| record.steps.iter().map(|(id, step)| (id, step, record.on_failure)));
             let unfinished = steps
                 .filter(|(_, step, on_failure)| !step.is_finished() || *on_failure == OnFailure::RevertAll);
             unfinished.map(|(id, ..)| self.unit_of(id)).collect()
@@ -137,7 +138,7 @@ impl ClusterState {
             // If this record has the starting point of a finished step, the earlier one is no point to return to.
             let is_inherited =
                 |old: &Step| old.phase == StepPhase::Done && !old.reverts && old.before == step.before;
-            let old = earlier.filter(|one| one.is_open()).and_then(|one| one.steps.get_mut(id));
+            let old = earlier.filter(|record| record.is_open()).and_then(|record| record.steps.get_mut(id));
             if let Some(old) = old.filter(|old| !old.is_finished() || is_inherited(old)) {
                 old.phase = StepPhase::Superseded;
             }
@@ -156,13 +157,13 @@ impl ClusterState {
     fn drop_old_deployments(&mut self) {
         let deployments = &mut self.rollouts.deployments;
         let ended: Vec<u64> =
-            deployments.iter().filter(|(_, one)| !one.is_open()).map(|(&number, _)| number).collect();
-        let mut steps: usize = deployments.values().map(|one| one.steps.len()).sum();
+            deployments.iter().filter(|(_, record)| !record.is_open()).map(|(&number, _)| number).collect();
+        let mut steps: usize = deployments.values().map(|record| record.steps.len()).sum();
         for (dropped, number) in ended.iter().enumerate() {
             if ended.len() - dropped < DEPLOYMENTS_KEPT && steps <= STEPS_KEPT {
                 break;
             }
-            steps -= deployments.remove(number).map_or(0, |one| one.steps.len());
+            steps -= deployments.remove(number).map_or(0, |record| record.steps.len());
             self.rollouts.forgotten = self.rollouts.forgotten.max(*number);
         }
     }

@@ -48,20 +48,21 @@ impl ClusterState {
 
     /// Whether the unit's members have taken over from its retiring VMs. `None` while that is not decided.
     fn has_replacement(&self, unit: &VmId, retiring: &[VmId]) -> Option<bool> {
-        let origin = |id| self.rollouts.deployments.iter().rev().find(|(_, one)| one.removed.contains(id));
+        let origin =
+            |id| self.rollouts.deployments.iter().rev().find(|(_, record)| record.removed.contains(id));
         let origins: BTreeMap<&u64, &Deployment> = retiring.iter().filter_map(origin).collect();
         let mut members = self.members_of(unit);
         members.retain(|(_, vm)| vm.deletion == Deletion::Keep && !vm.rollout.surplus);
-        if origins.values().any(|one| one.is_open())
+        if origins.values().any(|record| record.is_open())
             || members.iter().any(|(id, _)| self.open_step(id).is_some())
         {
             return None;
         }
         // The failure of another unit does not matter, unless the deployment as a whole was reverted.
-        let stands = |one: &Deployment| {
-            one.failure.is_none()
-                || one.on_failure == OnFailure::RevertVm
-                    && one.end.is_some_and(|end| end.result == DeploymentResult::Failed)
+        let stands = |record: &Deployment| {
+            record.failure.is_none()
+                || record.on_failure == OnFailure::RevertVm
+                    && record.end.is_some_and(|end| end.result == DeploymentResult::Failed)
         };
         let first = origins.keys().next().map_or(0, |number| **number);
         let has_succeeded = |(number, record, step): (u64, &Deployment, &Step)| {
@@ -70,7 +71,7 @@ impl ClusterState {
         };
         let is_ready =
             members.iter().all(|(id, vm)| !vm.rollout.held && self.latest_step(id).is_none_or(has_succeeded));
-        Some(is_ready && !members.is_empty() && origins.values().all(|one| stands(one)))
+        Some(is_ready && !members.is_empty() && origins.values().all(|record| stands(record)))
     }
 
     fn delete_surplus(&mut self, id: &VmId, context: ApplyContext) {
@@ -104,7 +105,7 @@ impl ClusterState {
                 vm.rollout.surplus = false;
             }
             if let Some(record) =
-                self.rollouts.deployments.values_mut().rev().find(|one| one.removed.contains(id))
+                self.rollouts.deployments.values_mut().rev().find(|record| record.removed.contains(id))
             {
                 record.removed.retain(|removed| removed != id);
                 record.kept.push(id.clone());

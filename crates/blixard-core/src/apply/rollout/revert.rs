@@ -17,7 +17,7 @@ impl ClusterState {
     /// Whether a failure of this VM can change other steps of its deployment.
     pub(super) fn affects_others(&self, number: u64, id: &VmId) -> bool {
         let deployment = self.rollouts.deployments.get(&number);
-        self.unit_of(id) != id || deployment.is_some_and(|one| one.on_failure == OnFailure::RevertAll)
+        self.unit_of(id) != id || deployment.is_some_and(|record| record.on_failure == OnFailure::RevertAll)
     }
 
     pub(super) fn fail_step(&mut self, number: u64, id: &VmId, cause: Cause) {
@@ -55,8 +55,12 @@ impl ClusterState {
         if !is_reverting {
             self.revert(number, &all, Scope::Deployment);
         }
-        let steps =
-            self.rollouts.deployments.get_mut(&number).into_iter().flat_map(|one| one.steps.values_mut());
+        let steps = self
+            .rollouts
+            .deployments
+            .get_mut(&number)
+            .into_iter()
+            .flat_map(|record| record.steps.values_mut());
         for step in steps.filter(|step| !step.is_finished() && (is_reverting || !step.reverts)) {
             step.phase = if step.phase == StepPhase::Waiting { StepPhase::Skipped } else { StepPhase::Done };
         }

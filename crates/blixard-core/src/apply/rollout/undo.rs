@@ -31,10 +31,10 @@ impl ClusterState {
             Some(number) => (number.saturating_add(1), self.return_point(number, context)?),
             None => self.last_to_undo(context)?,
         };
-        let is_related = |one: &&Deployment| self.is_same_flake(one, anchor);
+        let is_related = |record: &&Deployment| self.is_same_flake(record, anchor);
         let deployments = &self.rollouts.deployments;
         let mut points: BTreeMap<&VmId, Option<GenerationNumber>> = BTreeMap::new();
-        for deployment in deployments.range(from..).map(|(_, one)| one).filter(is_related) {
+        for deployment in deployments.range(from..).map(|(_, record)| record).filter(is_related) {
             for (id, step) in deployment.steps.iter().filter(|(_, step)| !step.deleted) {
                 points.entry(id).or_insert(step.before);
             }
@@ -53,11 +53,11 @@ impl ClusterState {
             Some((id.clone(), goal?))
         };
         let goals = points.keys().copied().filter_map(goal).collect();
-        let mut earlier = deployments.range(..from).rev().map(|(_, one)| one).filter(is_related);
+        let mut earlier = deployments.range(..from).rev().map(|(_, record)| record).filter(is_related);
         let commit = earlier
-            .find(|one| has_succeeded(one))
-            .filter(|one| self.check_deployer(one.vms(), context.by).is_ok());
-        let commit = commit.and_then(|one| one.commit.clone());
+            .find(|record| has_succeeded(record))
+            .filter(|record| self.check_deployer(record.vms(), context.by).is_ok());
+        let commit = commit.and_then(|record| record.commit.clone());
         let record = Deployment {
             commit,
             ..new_record(DeploymentKind::Rollback { from, to }, anchor.flake(), context)
@@ -72,9 +72,9 @@ impl ClusterState {
     fn cancel_waiting(&mut self, rollback: &Deployment, context: ApplyContext) {
         let DeploymentKind::Rollback { from, .. } = rollback.kind else { return };
         let undone = self.rollouts.deployments.range(from..);
-        let undone = undone.filter(|(_, one)| one.is_open() && self.is_same_flake(one, rollback));
-        let steps =
-            undone.flat_map(|(&number, one)| one.steps.iter().map(move |(id, step)| (number, id, step)));
+        let undone = undone.filter(|(_, record)| record.is_open() && self.is_same_flake(record, rollback));
+        let steps = undone
+            .flat_map(|(&number, record)| record.steps.iter().map(move |(id, step)| (number, id, step)));
         let waiting = steps.filter(|&(_, id, step)| {
             step.phase == StepPhase::Waiting && !step.reverts && self.check_deployer([id], context.by).is_ok()
         });
@@ -135,7 +135,8 @@ impl ClusterState {
         let before = step.and_then(|step| step.before).filter(|before| *before < vm.target);
         let before = before.and_then(|before| vm.generations.get_key_value(&before));
         let mut earlier = before.into_iter().chain(vm.generations.range(..vm.target).rev());
-        let previous = earlier.find(|(_, one)| one.health_history == HealthHistory::EverHealthy);
+        let previous =
+            earlier.find(|(_, generation)| generation.health_history == HealthHistory::EverHealthy);
         let unfinished = self.open_step(first).filter(|step| step.phase == StepPhase::Waiting);
         let previous = unfinished.and_then(|step| step.before).or(previous.map(|(&number, _)| number));
         let generation = generation.or(previous);
@@ -157,7 +158,9 @@ impl ClusterState {
         let (mut definitions, mut copies) = (Vec::new(), Vec::new());
         for (id, (owner, number)) in goals {
             let (Some(vm), wanted) = (self.vms.get(id), self.generation(owner, *number)?) else { continue };
-            let is_same = |one: &Generation| one.closure == wanted.closure && one.spec == wanted.spec;
+            let is_same = |generation: &Generation| {
+                generation.closure == wanted.closure && generation.spec == wanted.spec
+            };
             let own = [vm.target, *number].into_iter().chain(vm.generations.keys().rev().copied());
             let own = own
                 .filter(|own| id != owner || own == number)

@@ -104,8 +104,9 @@ impl Known {
         let mut known = Self { hosts, ..Self::default() };
         if let Some(vm) = state.vms.get(id) {
             known.hosts.extend([vm.run.host(), vm.last_host, vm.came_from].into_iter().flatten());
-            known.hosts.extend(vm.standbys.iter().map(|one| one.node));
-            known.closures = vm.generations.values().map(|one| one.closure.closure_digest).collect();
+            known.hosts.extend(vm.standbys.iter().map(|standby| standby.node));
+            known.closures =
+                vm.generations.values().map(|generation| generation.closure.closure_digest).collect();
         }
         known
     }

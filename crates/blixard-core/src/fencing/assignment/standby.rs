@@ -42,7 +42,7 @@ impl RunIntent {
 impl Index {
     /// The standby copy (a closure prefetched for failover) that a host keeps for a VM, if any.
     pub(super) fn copy(&self, state: &ClusterState, vm: &Vm, host: NodeId) -> Option<StandbyCopy> {
-        let standby = vm.standbys.iter().find(|one| one.node == host)?;
+        let standby = vm.standbys.iter().find(|standby| standby.node == host)?;
         let is_next = vm.standbys.next.as_ref().is_some_and(|next| next.node == host);
         let lacks = is_next && vm.deletion == Deletion::Keep && !standby.has.contains(&vm.target);
         let target = vm.target_generation().filter(|_| lacks);

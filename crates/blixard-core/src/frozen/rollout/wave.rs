@@ -43,12 +43,15 @@ impl<'a> Planner<'a> {
         }
         let units = order::units(self.state, deployment);
         let goes_back = |members: &[Member<'_>]| {
-            deployment.kind != DeploymentKind::Deploy || members.iter().any(|one| one.step.reverts)
+            deployment.kind != DeploymentKind::Deploy || members.iter().any(|member| member.step.reverts)
         };
         // On the way back the order is reversed: an application returns before its database.
         let mut blocked_by = BTreeMap::new();
         for (&name, members) in units.iter().filter(|(_, members)| goes_back(members)) {
-            if members.iter().any(|one| !one.step.is_finished() && !self.is_unreachable(one.vm, one.step)) {
+            if members
+                .iter()
+                .any(|member| !member.step.is_finished() && !self.is_unreachable(member.vm, member.step))
+            {
                 blocked_by
                     .extend(order::earlier(self.state, name, &units).into_iter().map(|first| (first, name)));
             }
@@ -57,7 +60,7 @@ impl<'a> Planner<'a> {
         for (&name, members) in &units {
             let unit = Unit { number, deployment, name, members };
             let Some(first) = unit.waiting().next() else { continue };
-            let has_begun = members.iter().any(|one| one.step.phase != StepPhase::Waiting);
+            let has_begun = members.iter().any(|member| member.step.phase != StepPhase::Waiting);
             let blocker = match goes_back(members) {
                 true => blocked_by.get(name).map(|&other| (other, Readiness::NotYet)),
                 false if has_begun => None,
@@ -79,7 +82,7 @@ impl<'a> Planner<'a> {
     }
 
     fn hold(&mut self, unit: &Unit<'a, '_>, wait: &Wait) {
-        self.plan.waiting.extend(unit.waiting().map(|one| (one.id.clone(), wait.clone())));
+        self.plan.waiting.extend(unit.waiting().map(|member| (member.id.clone(), wait.clone())));
     }
 
     /// `known` caches the readiness of the units in this plan.
@@ -109,14 +112,14 @@ impl<'a> Planner<'a> {
         steps: Option<&Vec<Member<'a>>>,
     ) -> Readiness {
         let state = self.state;
-        let has_failed = |one: &Member<'_>| {
-            let is_rolled_back = one.step.phase == StepPhase::Superseded
+        let has_failed = |member: &Member<'_>| {
+            let is_rolled_back = member.step.phase == StepPhase::Superseded
                 && state
-                    .latest_step(one.id)
+                    .latest_step(member.id)
                     .is_some_and(|(_, later, _)| later.kind != DeploymentKind::Deploy);
-            one.step.reverts
+            member.step.reverts
                 || is_rolled_back
-                || matches!(one.step.phase, StepPhase::Failed | StepPhase::Skipped)
+                || matches!(member.step.phase, StepPhase::Failed | StepPhase::Skipped)
         };
         if steps.is_some_and(|steps| steps.iter().any(has_failed)) {
             return Readiness::Never;
@@ -150,29 +153,36 @@ impl<'a> Planner<'a> {
     fn roll(&mut self, unit: &Unit<'a, '_>) {
         let state = self.state;
         let (now, soon) = (self.turns(unit, 0), self.turns(unit, WITHDRAW_MS));
-        let blocked = unit.waiting().find(|one| now.get(one.id) == Some(&Wait::Budget));
-        if let Some((one, failed)) = blocked.and_then(|one| Some((one, self.failed_replica(unit.name)?))) {
-            self.plan.actions.push(Action::Fail(unit.number, one.id.clone(), Cause::Replica(failed.clone())));
+        let blocked = unit.waiting().find(|member| now.get(member.id) == Some(&Wait::Budget));
+        if let Some((member, failed)) =
+            blocked.and_then(|member| Some((member, self.failed_replica(unit.name)?)))
+        {
+            self.plan.actions.push(Action::Fail(
+                unit.number,
+                member.id.clone(),
+                Cause::Replica(failed.clone()),
+            ));
             return;
         }
-        for one in unit.waiting() {
-            let turn = |turns: &BTreeMap<&VmId, Wait>| turns.get(one.id).cloned();
-            let must_withdraw = one.step.goal() != Some(one.vm.target) && state.has_clients(one.id, one.vm);
-            let wait = match state.rollouts.withdrawn.get(one.id) {
+        for member in unit.waiting() {
+            let turn = |turns: &BTreeMap<&VmId, Wait>| turns.get(member.id).cloned();
+            let must_withdraw =
+                member.step.goal() != Some(member.vm.target) && state.has_clients(member.id, member.vm);
+            let wait = match state.rollouts.withdrawn.get(member.id) {
                 _ if turn(&soon).is_some() && turn(&now).is_some() => turn(&now),
                 Some(&since) => {
-                    self.withdrawn.insert(one.id);
+                    self.withdrawn.insert(member.id);
                     if self.has_passed(since, WITHDRAW_MS) { turn(&now) } else { Some(Wait::Withdrawal) }
                 }
                 None if must_withdraw => {
-                    self.plan.actions.push(Action::Withdraw(one.id.clone()));
+                    self.plan.actions.push(Action::Withdraw(member.id.clone()));
                     Some(Wait::Withdrawal)
                 }
                 None => turn(&now),
             };
             match wait {
-                Some(wait) => drop(self.plan.waiting.insert(one.id.clone(), wait)),
-                None => self.plan.actions.push(Action::Start(unit.number, one.id.clone())),
+                Some(wait) => drop(self.plan.waiting.insert(member.id.clone(), wait)),
+                None => self.plan.actions.push(Action::Start(unit.number, member.id.clone())),
             }
         }
     }
@@ -192,12 +202,13 @@ impl<'a> Planner<'a> {
     fn turns(&mut self, unit: &Unit<'a, '_>, ahead_ms: u64) -> BTreeMap<&'a VmId, Wait> {
         let state = self.state;
         let (Progress { mut active, done }, mut budget) = self.progress(unit, ahead_ms);
-        let is_absent = |one: &Member<'_>| state.is_offline(one.vm) || one.vm.desired == Desired::Stopped;
-        let candidates = unit.waiting().filter(|one| !is_absent(one)).count();
+        let is_absent =
+            |member: &Member<'_>| state.is_offline(member.vm) || member.vm.desired == Desired::Stopped;
+        let candidates = unit.waiting().filter(|member| !is_absent(member)).count();
         let canaries = order::canaries(state, unit.deployment, unit.name, unit.members);
         let canaries = canaries.min(active + done + candidates);
         let is_manual =
-            state.rollouts.settings.get(unit.name).is_some_and(|one| one.promote == Promote::Manual);
+            state.rollouts.settings.get(unit.name).is_some_and(|own| own.promote == Promote::Manual);
         let is_approved = !is_manual || canaries == 0 || unit.deployment.promoted.contains(unit.name);
         let gate = match (done >= canaries, is_approved) {
             (true, true) => None,
@@ -205,21 +216,23 @@ impl<'a> Planner<'a> {
             (false, _) => Some(Wait::Canary),
         };
         let mut queue: Vec<_> = unit.waiting().collect();
-        queue.sort_by_key(|one| (state.runs_healthy(one.vm), !state.rollouts.withdrawn.contains_key(one.id)));
+        queue.sort_by_key(|member| {
+            (state.runs_healthy(member.vm), !state.rollouts.withdrawn.contains_key(member.id))
+        });
         let mut waits = BTreeMap::new();
-        for one in queue {
-            let is_harmless = !state.runs_healthy(one.vm) || one.step.goal() == Some(one.vm.target);
+        for member in queue {
+            let is_harmless = !state.runs_healthy(member.vm) || member.step.goal() == Some(member.vm.target);
             let wait = match &gate {
-                Some(wait) if is_absent(one) || active + done >= canaries => Some(wait.clone()),
-                _ if is_absent(one) => None,
-                _ if is_recovering(one) => Some(Wait::Budget),
+                Some(wait) if is_absent(member) || active + done >= canaries => Some(wait.clone()),
+                _ if is_absent(member) => None,
+                _ if is_recovering(member) => Some(Wait::Budget),
                 _ if is_harmless => None,
                 _ if active >= budget.limit => Some(Wait::Turn),
                 _ => (!budget.take()).then_some(Wait::Budget),
             };
             match wait {
-                Some(wait) => drop(waits.insert(one.id, wait)),
-                None => active += usize::from(!is_absent(one)),
+                Some(wait) => drop(waits.insert(member.id, wait)),
+                None => active += usize::from(!is_absent(member)),
             }
         }
         waits
@@ -229,7 +242,7 @@ impl<'a> Planner<'a> {
     fn progress(&mut self, unit: &Unit<'a, '_>, ahead_ms: u64) -> (Progress, Budget) {
         let (state, mut progress) = (self.state, Progress::default());
         let mut budget = state.budget(unit.name);
-        for &Member { id, vm, step } in unit.members.iter().filter(|one| one.vm.wanted()) {
+        for &Member { id, vm, step } in unit.members.iter().filter(|member| member.vm.wanted()) {
             match step.phase {
                 _ if state.is_offline(vm) => {}
                 _ if self.is_unreachable(vm, step) => {
@@ -257,8 +270,9 @@ impl<'a> Planner<'a> {
 /// Whether a replica will probably be healthy again in a moment, as after a restart of its host's daemon.
 fn is_recovering(Member { vm, step, .. }: &Member<'_>) -> bool {
     let pending = Phase::Running { generation: vm.target, health: HealthStatus::Pending };
-    let was_healthy =
-        vm.target_generation().is_some_and(|one| one.health_history == HealthHistory::EverHealthy);
+    let was_healthy = vm
+        .target_generation()
+        .is_some_and(|generation| generation.health_history == HealthHistory::EverHealthy);
     was_healthy
         && step.goal() != Some(vm.target)
         && step.cause.is_none()
@@ -267,6 +281,6 @@ fn is_recovering(Member { vm, step, .. }: &Member<'_>) -> bool {
 
 impl<'a, 'm> Unit<'a, 'm> {
     fn waiting(&self) -> impl Iterator<Item = &'m Member<'a>> + use<'a, 'm> {
-        self.members.iter().filter(|one| one.step.phase == StepPhase::Waiting)
+        self.members.iter().filter(|member| member.step.phase == StepPhase::Waiting)
     }
 }

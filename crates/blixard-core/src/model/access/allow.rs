@@ -62,10 +62,12 @@ impl HostResource {
             used.extend(is_writable.then(|| Self::WritableDirectory(share.source.clone())));
         }
         used.extend(spec.devices.iter().cloned().map(Self::Device));
-        used.extend(spec.interfaces.iter().filter_map(|one| match (one.kind, &one.bridge) {
-            (InterfaceKind::User, _) => None,
-            (InterfaceKind::Tap, Some(bridge)) => Some(Self::Bridge(bridge.clone())),
-            (InterfaceKind::Tap | InterfaceKind::Macvtap, _) => Some(Self::Lan),
+        used.extend(spec.interfaces.iter().filter_map(|interface| {
+            match (interface.kind, &interface.bridge) {
+                (InterfaceKind::User, _) => None,
+                (InterfaceKind::Tap, Some(bridge)) => Some(Self::Bridge(bridge.clone())),
+                (InterfaceKind::Tap | InterfaceKind::Macvtap, _) => Some(Self::Lan),
+            }
         }));
         used.extend((spec.network_mode() == Some(NetworkMode::Lan)).then_some(Self::Lan));
         let accounts = spec.account.iter().flat_map(|account| [&account.user, &account.group]);

@@ -80,7 +80,7 @@ impl ClusterState {
         }
         let owner = |login: &str| {
             let mut users = policy.users.iter();
-            users.find(|(name, user)| user.logins_of(name).any(|one| one == login)).map(|(name, _)| *name)
+            users.find(|(name, user)| user.logins_of(name).any(|known| known == login)).map(|(name, _)| *name)
         };
         let on_node = owner(&format!("{login}@{}", self.nodes.get(&node)?.name));
         on_node.or_else(|| owner(login).filter(|_| on_server))

@@ -114,7 +114,8 @@ impl TenantUse {
         self.vms += 1;
         self.vcpus += u64::from(resources.vcpus);
         self.memory_mib += resources.memory_mib + resources.overhead_mib.saturating_sub(FREE_OVERHEAD_MIB);
-        self.disk_mib += spec.volumes_of(VolumeKind::Ephemeral).map(|(_, one)| one.size_mib).sum::<u64>();
+        self.disk_mib +=
+            spec.volumes_of(VolumeKind::Ephemeral).map(|(_, volume)| volume.size_mib).sum::<u64>();
         for (_, wanted, record) in state.local_volumes(id, spec) {
             self.disk_mib += wanted.size_mib.saturating_sub(record.map_or(0, |record| record.size_mib));
         }

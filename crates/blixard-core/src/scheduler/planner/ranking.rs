@@ -12,21 +12,21 @@ const ORDERS_KEPT: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Orders {
     orders: BTreeMap<Requirement, (Order, u64)>,
-    asked: u64,
+    lookups: u64,
 }
 
 impl Orders {
     /// The host ranking for a set of VM requirements. `fill` builds it if it is not cached.
     pub(super) fn get(&mut self, requirement: &Requirement, fill: impl FnOnce(&mut Order)) -> &Order {
-        self.asked += 1;
+        self.lookups += 1;
         if !self.orders.contains_key(requirement) {
             self.make_room();
             let mut order = Order::default();
             fill(&mut order);
-            self.orders.insert(requirement.clone(), (order, self.asked));
+            self.orders.insert(requirement.clone(), (order, self.lookups));
         }
-        let (order, asked) = self.orders.entry(requirement.clone()).or_default();
-        *asked = self.asked;
+        let (order, last_use) = self.orders.entry(requirement.clone()).or_default();
+        *last_use = self.lookups;
         order
     }
 
@@ -34,7 +34,8 @@ impl Orders {
         if self.orders.len() < ORDERS_KEPT {
             return;
         }
-        let oldest = self.orders.iter().min_by_key(|(_, (_, asked))| *asked).map(|(key, _)| key.clone());
+        let oldest =
+            self.orders.iter().min_by_key(|(_, (_, last_use))| *last_use).map(|(key, _)| key.clone());
         if let Some(oldest) = oldest {
             self.orders.remove(&oldest);
         }

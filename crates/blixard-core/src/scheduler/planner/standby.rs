@@ -12,7 +12,7 @@ use blixard_types::{Epoch, NodeId, VmId};
 
 use super::{Planner, score};
 use crate::model::{ClosurePresence, ClusterState, Feature, Phase, Run, Vm};
-use crate::scheduler::choose::{Rank, comes_close};
+use crate::scheduler::choose::{Rank, Standing, comes_close};
 use crate::scheduler::filter;
 use crate::scheduler::requirements::VmRequirements;
 use crate::scheduler::standby::spare;
@@ -50,8 +50,9 @@ pub(super) fn or_copy(
     place: impl Fn(NodeId) -> Option<Rank>,
     free_mib: impl Fn(Rank) -> u64,
 ) -> Rank {
-    let score = |rank: Rank| (rank.points(), free_mib(rank));
-    let copies = vm.standbys.iter().filter_map(|one| Some((vm.closure_at(one.node), place(one.node)?)));
+    let score = |rank: Rank| Standing { points: rank.points(), free_mib: free_mib(rank) };
+    let copies =
+        vm.standbys.iter().filter_map(|standby| Some((vm.closure_at(standby.node), place(standby.node)?)));
     let close = copies
         .filter(|(there, rank)| *there != ClosurePresence::No && comes_close(score(*rank), score(best)));
     close.max().map_or(best, |(_, rank)| rank)

@@ -183,11 +183,11 @@ impl<'a> Rebalancer<'a> {
         let shares = self.planner.shares();
         let mut fullest: Vec<(Share, Reverse<NodeId>)> =
             shares.iter().map(|(&node, &share)| (share, Reverse(node))).collect();
-        fullest.sort_by(|one, other| other.cmp(one));
+        fullest.sort_by(|first, other| other.cmp(first));
         for (share, Reverse(from)) in fullest {
             let here = self.candidates().into_iter().filter(|(_, on)| *on == from);
             let found: Vec<_> = here.filter_map(|(id, _)| self.for_room(&shares, share, id, from)).collect();
-            let best = found.into_iter().min_by(|(one, ..), (other, ..)| one.cmp(other));
+            let best = found.into_iter().min_by(|(first, ..), (other, ..)| first.cmp(other));
             if let Some((_, id, to, reason)) = best {
                 return Some((id, to, reason));
             }

@@ -53,7 +53,8 @@ pub fn closure_locations(state: &ClusterState, id: &VmId, vm: &Vm) -> ClosureLoc
 /// See [`ClosureLocations::nodes`].
 pub(super) fn holders(state: &ClusterState, vm: &Vm) -> Vec<NodeId> {
     let builder = vm.target_generation().and_then(|target| target.builder);
-    let copies = vm.standbys.iter().filter(|one| one.has.contains(&vm.target)).map(|one| one.node);
+    let copies =
+        vm.standbys.iter().filter(|standby| standby.has.contains(&vm.target)).map(|standby| standby.node);
     let here = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.presence == Presence::Present);
     let mut nodes: Vec<NodeId> = Vec::new();
     for node in on_its_host(vm).into_iter().chain(builder).chain(copies).filter(here) {

@@ -27,11 +27,11 @@ impl Destination {
         if vm.closure_at(to) == ClosurePresence::Yes {
             return Self::Ready;
         }
-        let told = vm.standbys.next.as_ref().filter(|next| next.node == to);
+        let appointed = vm.standbys.next.as_ref().filter(|next| next.node == to);
         let ask = StandbyChange { vm: id.clone(), epoch: vm.standby_epoch(), node: Some(to) };
         Self::Lacks {
-            ask: told.is_none().then_some(ask),
-            last_error: told.and_then(|told| told.last_error.clone()),
+            ask: appointed.is_none().then_some(ask),
+            last_error: appointed.and_then(|appointed| appointed.last_error.clone()),
         }
     }
 }

@@ -28,7 +28,7 @@ impl ClusterApi {
                 let known = listed.await.map(|response| response.nodes).unwrap_or_default();
                 for node in nodes {
                     node.last_seen_ms =
-                        known.iter().find(|one| one.id == node.id).and_then(|one| one.last_seen_ms);
+                        known.iter().find(|entry| entry.id == node.id).and_then(|entry| entry.last_seen_ms);
                 }
             }
             _ => {}

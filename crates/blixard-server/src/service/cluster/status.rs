@@ -37,8 +37,10 @@ impl ClusterApi {
     /// removal, so a rejection of its certificate counts too.
     fn is_removed(&self, is_stale: bool) -> bool {
         let here = self.server.node;
-        let applied =
-            self.server.state_store.read(|state| state.registry.removed.iter().any(|one| one.node == here));
+        let applied = self
+            .server
+            .state_store
+            .read(|state| state.registry.removed.iter().any(|removed| removed.node == here));
         applied || (is_stale && self.server.peers.is_rejected())
     }
 

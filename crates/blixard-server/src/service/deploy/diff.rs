@@ -41,8 +41,10 @@ fn compare_specs(
         with_hint(Status::not_found(format!("VM {id} has no generation {which}")), &hint)
     };
     let generation = |number: GenerationNumber| {
-        let found =
-            vm.generations.get(&number).and_then(|one| Some((&one.closure, state.specs.get(&one.spec)?)));
+        let found = vm
+            .generations
+            .get(&number)
+            .and_then(|generation| Some((&generation.closure, state.specs.get(&generation.spec)?)));
         found.ok_or_else(|| absent(number.to_string()))
     };
     let to = request.to.map_or(vm.target, GenerationNumber);

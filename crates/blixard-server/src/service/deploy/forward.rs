@@ -98,8 +98,8 @@ impl DeployApi {
     async fn probe(&self, node: NodeId) -> Result<Channel, String> {
         let text = |status: Status| status::first_line(&status);
         let channel = self.server.peers.bulk_channel(node).await.map_err(text)?;
-        let mut asked = PeerServiceClient::new(channel.clone());
-        match timeout(PROBE_TIMEOUT, asked.leader(LeaderRequest {})).await {
+        let mut client = PeerServiceClient::new(channel.clone());
+        match timeout(PROBE_TIMEOUT, client.leader(LeaderRequest {})).await {
             Ok(answer) => answer.map(|_| channel).map_err(text),
             Err(_) => Err("the request timed out".to_owned()),
         }

@@ -106,7 +106,7 @@ impl UnresponsiveHosts {
 
 /// The hosts of these VMs, other than this node, that the leader will never declare lost automatically.
 fn unfenced(state: &ClusterState, here: NodeId, vms: &[DeployedVm]) -> BTreeSet<NodeId> {
-    let hosts = vms.iter().filter_map(|one| state.vms.get(&one.vm)?.run.host());
+    let hosts = vms.iter().filter_map(|deployed| state.vms.get(&deployed.vm)?.run.host());
     let open = |host: &NodeId| {
         let host = state.nodes.get(host);
         host.is_some_and(|host| {

@@ -40,7 +40,7 @@ fn describe(
         .ok_or_else(|| Status::internal("the preview of the rollback has no record"))?;
     let (number, waiting) = (undone.named(), BTreeMap::new());
     let named = view(state, caller, number, find(state, number)?, &waiting);
-    let visible = undone.records(state).filter(|(_, one)| one.vms().any(|vm| caller.sees(vm.tenant())));
+    let visible = undone.records(state).filter(|(_, record)| record.vms().any(|vm| caller.sees(vm.tenant())));
     Ok(RollbackPreview {
         deployment: Some(DeploymentRecord { steps: Vec::new(), removed: Vec::new(), ..named }),
         undone: visible.map(|(number, _)| number).collect(),

@@ -124,8 +124,8 @@ pub(super) async fn measure(hosts: &dyn ConsoleAccess, rows: Vec<HostRows>) -> U
         response.nodes.push(rows.node);
         response.vms.extend(rows.vms);
     }
-    response.nodes.sort_by(|one, other| one.node.cmp(&other.node));
-    response.vms.sort_by(|one, other| one.vm.cmp(&other.vm));
+    response.nodes.sort_by(|first, other| first.node.cmp(&other.node));
+    response.vms.sort_by(|first, other| first.vm.cmp(&other.vm));
     response
 }
 

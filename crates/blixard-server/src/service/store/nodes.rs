@@ -21,8 +21,8 @@ impl StoreApi {
     /// The node with the given name or ID, or all nodes if `wanted` is empty.
     pub(super) fn chosen(&self, wanted: &str) -> Result<Vec<(NodeId, String)>, Status> {
         self.server.state_store.read(|state| {
-            let one = (!wanted.is_empty()).then(|| find(state, wanted)).transpose()?;
-            let meant = |(id, _): &(&NodeId, &Node)| one.is_none_or(|one| **id == one);
+            let only = (!wanted.is_empty()).then(|| find(state, wanted)).transpose()?;
+            let meant = |(id, _): &(&NodeId, &Node)| only.is_none_or(|only| **id == only);
             let nodes = state.nodes.iter().filter(meant);
             Ok(nodes.map(|(id, node)| (*id, node.name.to_string())).collect())
         })
