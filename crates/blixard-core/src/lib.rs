@@ -2,22 +2,24 @@
 //!
 //! This crate does not use tokio, clocks, randomness, the environment, the file system or the network.
 //!
+//! A module imports only from those above it in this table, which `cargo xtask tidy` checks.
+//!
 //! | module | contents |
 //! |---|---|
-//! | [`model`] | the replicated state and its commands |
+//! | [`time`] | points in time |
+//! | [`model`] | the replicated state, its commands and rejections, and the table of features |
+//! | [`rules`] | the versioned checks that `apply`, the planners and the servers share |
+//! | [`frozen`] | the planners that `apply` runs for released commands |
 //! | [`apply`] | the only function that changes the state |
-//! | [`deploy`] | validation of an evaluated flake, dry runs and rollout progress |
 //! | [`scheduler`] | placement, preemption, draining, rebalancing and standby copies |
 //! | [`fencing`] | leases, heartbeats, grants and each host's assignments |
-//! | [`host`] | a host's reconcile plan, and its systemd units, shares and images |
-//! | [`rollout`] | which VMs a deployment updates next, and whether they have succeeded |
-//! | [`network`] | the network map, and each host's links, routes, rules and DNS names |
+//! | [`network`] | the network map, and each host's routes, rules and DNS names |
 //! | [`store`] | closure transfers, GC roots and the disk reserve of the Nix store |
-//! | [`access`] | users, roles, quotas, API tokens and the permission table |
-//! | [`cluster`] | Raft membership, the node directory and recovery |
+//! | [`access`] | the permission table, and the preview of a policy |
 //! | [`ports`] | the traits through which other crates provide effects |
-//!
-//! A deployment passes through the first five in that order.
+//! | [`host`] | a host's lease and reconcile plan, and its systemd units, shares and images |
+//! | [`cluster`] | Raft membership, the node directory and recovery |
+//! | [`deploy`] | validation of an evaluated flake, dry runs and progress |
 
 pub mod access;
 pub mod apply;

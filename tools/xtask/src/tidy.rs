@@ -5,13 +5,13 @@
 mod changelog;
 mod layers;
 mod manifest;
+mod modules;
 mod proofs;
 mod source;
 mod words;
 
-use std::fmt;
-use std::fs;
 use std::path::Path;
+use std::{fmt, fs};
 
 use anyhow::Context as _;
 
@@ -57,6 +57,7 @@ fn check(texts: &[Text]) -> anyhow::Result<Vec<Finding>> {
     findings.extend(manifests.iter().filter_map(manifest::check_lints));
     findings.extend(manifests.iter().filter_map(manifest::check_target_paths));
     findings.extend(layers::check(&manifests));
+    findings.extend(texts.iter().flat_map(modules::check));
     findings.extend(texts.iter().filter_map(changelog::check));
     findings.extend(texts.iter().flat_map(proofs::check));
     findings.extend(texts.iter().flat_map(words::check));

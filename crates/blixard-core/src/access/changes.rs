@@ -89,86 +89,79 @@ fn rate(limit: RateLimit) -> String {
     format!("{} per second with a burst of {}", count(limit.per_second, "call"), limit.burst)
 }
 
-impl ClusterState {
-    /// The consequences of a new policy that an admin may not expect. None of them stops a VM.
-    pub fn policy_warnings(&self, new: &Policy) -> Vec<String> {
-        let first = "members of the socket's group, and root on hosts that are not servers, lose access unless \
+/// The consequences of a new policy that an admin may not expect. None of them stops a VM.
+pub fn policy_warnings(state: &ClusterState, new: &Policy) -> Vec<String> {
+    let first = "members of the socket's group, and root on hosts that are not servers, lose access unless \
              a user's `logins` names them; root on a server stays an admin";
-        let mut warnings: Vec<String> =
-            self.access.policy.is_none().then(|| first.to_owned()).into_iter().collect();
-        warnings.extend(self.quota_warnings(new));
-        warnings.extend(self.allow_warnings(new));
-        let mut revoked: BTreeMap<UserName, usize> = BTreeMap::new();
-        for token in self.access.tokens.values().filter(|token| !new.keeps(token.user)) {
-            *revoked.entry(token.user).or_default() += 1;
-        }
-        let revokes = |(user, tokens)| format!("removing user {user} revokes {}", count(tokens, "token"));
-        warnings.extend(revoked.into_iter().map(revokes));
-        let is_unknown = |node: &str| !self.nodes.values().any(|known| known.name.as_str() == node);
-        for (name, user) in &new.users {
-            let nodes = user.logins_of(name).filter_map(|login| Some(login.split_once('@')?.1));
-            let unknown = nodes.filter(|node| is_unknown(node));
-            warnings
-                .extend(unknown.map(|node| format!("user {name} has a login on the unknown node {node}")));
-        }
-        let unknown = new.nodes.keys().filter(|node| is_unknown(node.as_str()));
-        warnings.extend(
-            unknown
-                .map(|node| format!("the labels of the unknown node {node} have no effect until it joins")),
-        );
-        for node in self.nodes.values() {
-            let dropped = new
-                .fixed_labels(&node.name)
-                .into_iter()
-                .filter(|(key, value)| value.is_none() && node.label(key).is_some());
-            warnings.extend(dropped.map(|(key, _)| {
-                format!(
-                    "node {} loses its label {key}, because the policy sets that key only on other nodes",
-                    node.name
-                )
-            }));
-        }
-        warnings
+    let mut warnings: Vec<String> =
+        state.access.policy.is_none().then(|| first.to_owned()).into_iter().collect();
+    warnings.extend(quota_warnings(state, new));
+    warnings.extend(allow_warnings(state, new));
+    let mut revoked: BTreeMap<UserName, usize> = BTreeMap::new();
+    for token in state.access.tokens.values().filter(|token| !new.keeps(token.user)) {
+        *revoked.entry(token.user).or_default() += 1;
     }
+    let revokes = |(user, tokens)| format!("removing user {user} revokes {}", count(tokens, "token"));
+    warnings.extend(revoked.into_iter().map(revokes));
+    let is_unknown = |node: &str| !state.nodes.values().any(|known| known.name.as_str() == node);
+    for (name, user) in &new.users {
+        let nodes = user.logins_of(name).filter_map(|login| Some(login.split_once('@')?.1));
+        let unknown = nodes.filter(|node| is_unknown(node));
+        warnings.extend(unknown.map(|node| format!("user {name} has a login on the unknown node {node}")));
+    }
+    let unknown = new.nodes.keys().filter(|node| is_unknown(node.as_str()));
+    warnings.extend(
+        unknown.map(|node| format!("the labels of the unknown node {node} have no effect until it joins")),
+    );
+    for node in state.nodes.values() {
+        let dropped = new
+            .fixed_labels(&node.name)
+            .into_iter()
+            .filter(|(key, value)| value.is_none() && node.label(key).is_some());
+        warnings.extend(dropped.map(|(key, _)| {
+            format!(
+                "node {} loses its label {key}, because the policy sets that key only on other nodes",
+                node.name
+            )
+        }));
+    }
+    warnings
+}
 
-    fn quota_warnings(&self, new: &Policy) -> Vec<String> {
-        let mut warnings = Vec::new();
-        for (name, used) in self.tenant_use() {
-            let Some(tenant) = new.tenants.get(&name) else {
-                if used.vms > 0
-                    && self.access.policy.as_ref().is_none_or(|old| old.tenants.contains_key(&name))
-                {
-                    let vms = count(used.vms, "VM");
-                    warnings
-                        .push(format!("tenant {name} has {vms} and is not declared: only admins can use it"));
-                }
-                continue;
-            };
-            for resource in QuotaResource::ALL {
-                let used = used.of(resource);
-                if let Some(quota) = tenant.quota.of(resource).filter(|quota| used > *quota) {
-                    let (used, quota) = (resource.describe(used), resource.amount(quota));
-                    warnings.push(format!("tenant {name} uses {used}, above its quota of {quota}"));
-                }
+fn quota_warnings(state: &ClusterState, new: &Policy) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, used) in state.tenant_use() {
+        let Some(tenant) = new.tenants.get(&name) else {
+            if used.vms > 0 && state.access.policy.as_ref().is_none_or(|old| old.tenants.contains_key(&name))
+            {
+                let vms = count(used.vms, "VM");
+                warnings.push(format!("tenant {name} has {vms} and is not declared: only admins can use it"));
+            }
+            continue;
+        };
+        for resource in QuotaResource::ALL {
+            let used = used.of(resource);
+            if let Some(quota) = tenant.quota.of(resource).filter(|quota| used > *quota) {
+                let (used, quota) = (resource.describe(used), resource.amount(quota));
+                warnings.push(format!("tenant {name} uses {used}, above its quota of {quota}"));
             }
         }
-        warnings
     }
+    warnings
+}
 
-    fn allow_warnings(&self, new: &Policy) -> Vec<String> {
-        let mut warnings = Vec::new();
-        for (id, vm) in &self.vms {
-            let Some((tenant, spec)) = new.tenants.get(id.tenant()).zip(self.target_spec(vm)) else {
-                continue;
-            };
-            let is_repeated =
-                |resource: &HostResource| matches!(resource, HostResource::WritableDirectory(_));
-            let used = HostResource::of(id, spec).into_iter();
-            let outside = used.filter(|resource| !tenant.allow.permits(resource) && !is_repeated(resource));
-            warnings.extend(
-                outside.map(|resource| format!("VM {id} keeps {resource}, which the policy does not allow")),
-            );
-        }
-        warnings
+fn allow_warnings(state: &ClusterState, new: &Policy) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (id, vm) in &state.vms {
+        let Some((tenant, spec)) = new.tenants.get(id.tenant()).zip(state.target_spec(vm)) else {
+            continue;
+        };
+        let is_repeated = |resource: &HostResource| matches!(resource, HostResource::WritableDirectory(_));
+        let used = HostResource::of(id, spec).into_iter();
+        let outside = used.filter(|resource| !tenant.allow.permits(resource) && !is_repeated(resource));
+        warnings.extend(
+            outside.map(|resource| format!("VM {id} keeps {resource}, which the policy does not allow")),
+        );
     }
+    warnings
 }

@@ -11,7 +11,6 @@ use crate::model::{
     ClusterState, Deadlines, Eligibility, EventKind, Fence, InPartition, LeaderStamp, Node, Presence,
     Quarantine, Role, Run, Unplaced, Vm,
 };
-use crate::rules::host;
 use crate::time::UnixMillis;
 
 /// How many epochs (placement numbers) and certificate serials each cluster incarnation may issue. Each recovery starts

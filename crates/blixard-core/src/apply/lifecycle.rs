@@ -12,7 +12,6 @@ use crate::model::{
     ClusterState, Deletion, Desired, Eligibility, EventKind, Feature, Files, Phase, Restart, Run, Unplaced,
     Vm,
 };
-use crate::rules::host;
 
 impl ClusterState {
     pub(super) fn known_vm(&mut self, vm: &VmId) -> Result<&mut Vm, Rejection> {

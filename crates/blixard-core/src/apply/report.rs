@@ -9,7 +9,6 @@ use crate::model::{
     ClusterState, EventKind, Feature, HealthHistory, HealthStatus, Phase, Preparing, Restart, Run, Unplaced,
     Vm, VmReport, cut_reason,
 };
-use crate::rules::host;
 
 impl ClusterState {
     pub(super) fn report(

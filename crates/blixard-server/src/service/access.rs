@@ -2,6 +2,7 @@
 
 mod tokens;
 
+use blixard_core::access::changes::policy_warnings;
 use blixard_core::model::access::Policy;
 use blixard_core::model::command::{AccessCommand, Command, SecretCommand};
 use blixard_core::model::{ClusterState, Feature, Principal};
@@ -74,7 +75,7 @@ impl AccessService for AccessApi {
                 status::require(state, Feature::NodePolicy)?;
             }
             let current = state.access.policy.as_ref();
-            let (changes, warnings) = (Policy::changes(current, &policy), state.policy_warnings(&policy));
+            let (changes, warnings) = (Policy::changes(current, &policy), policy_warnings(state, &policy));
             Ok::<_, Status>((current == Some(&policy), ApplyPolicyResponse { changes, warnings }))
         })?;
         caller.describe("cluster apply", &response.changes.join(", "));

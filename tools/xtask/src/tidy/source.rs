@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::{Finding, Text};
 
-/// Maximum number of lines in a file, including test files.
+/// Maximum number of lines in a file. A module and its inline tests may each have that many.
 const LINES_MAX: usize = 500;
 
 /// Checks one source file.
@@ -32,8 +32,8 @@ fn is_module(text: &Text) -> bool {
     is_rust(text) && in_crate && !is_tests_file(text)
 }
 
-fn is_tests_file(text: &Text) -> bool {
-    text.path.ends_with("/tests.rs") || text.path.contains("/tests/")
+pub(super) fn is_tests_file(text: &Text) -> bool {
+    text.path.ends_with("/tests.rs") || text.path.ends_with("_tests.rs") || text.path.contains("/tests/")
 }
 
 fn header(text: &Text) -> Option<Finding> {
@@ -44,7 +44,8 @@ fn header(text: &Text) -> Option<Finding> {
 }
 
 fn length(text: &Text) -> Option<Finding> {
-    let lines = text.content.lines().count();
+    let parts = text.content.split("#[cfg(test)]\nmod tests {\n");
+    let lines = parts.map(|part| part.lines().count()).max().unwrap_or_default();
     let source = is_rust(text) || has_extension(text, "nix");
     (source && lines > LINES_MAX).then(|| {
         let reason = format!("{lines} lines exceed the limit of {LINES_MAX}; split the file");
@@ -162,6 +163,10 @@ mod tests {
         assert_eq!(rules("flake.nix", &lines(501)), ["length"]);
         assert_eq!(rules("crates/a/tests/b.rs", &lines(501)), ["length"]);
         assert!(rules("crates/a/Cargo.toml", &lines(501)).is_empty());
+        let with_tests =
+            |tests| format!("//! Header.{}#[cfg(test)]\nmod tests {{\n{}", lines(500), lines(tests));
+        assert!(rules("crates/a/src/b.rs", &with_tests(500)).is_empty());
+        assert_eq!(rules("crates/a/src/b.rs", &with_tests(501)), ["length"]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use blixard_types::spec::{OnPartition, VolumeKind};
 use blixard_types::{Incarnation, NodeId, Sha256Hash, Spec};
 
+use crate::access::changes::policy_warnings;
 use crate::fixture::{Cluster, facts, place, register, report, running, session, spec, volume};
 use crate::model::access::Policy;
 use crate::model::command::{AccessCommand, AdmitNode, Command, FenceCommand, MembershipCommand};
@@ -73,7 +74,7 @@ fn policy_replaces_own_labels_with_its_keys() {
     let labels = |cluster: &Cluster| {
         own.map(|(key, _)| cluster.state.nodes[&NodeId(2)].label(key).unwrap_or("-").to_owned())
     };
-    let warnings = cluster.state.policy_warnings(&Policy::parse(POLICY).unwrap());
+    let warnings = policy_warnings(&cluster.state, &Policy::parse(POLICY).unwrap());
     assert!(
         warnings.iter().any(|warning| warning.starts_with("node n2 loses its label trust")),
         "{warnings:?}"

@@ -4,6 +4,7 @@ use blixard_types::NodeId;
 use proptest::prelude::*;
 
 use super::*;
+use crate::access::changes::policy_warnings;
 use crate::fixture::{Cluster, policy, register, share, spec};
 use crate::model::command::{AccessCommand, Command};
 use crate::model::{Principal, Role};
@@ -183,11 +184,11 @@ fn warnings_describe_consequences_of_policy() {
     cluster.deploy("shop/web", "a", sharing);
     cluster.deploy("old", "a", spec(100));
     let strict = r#"{ "tenants": { "shop": { "quota": { "memoryMib": 512 } } }, "users": { "a": { "logins": ["a@n9"] } } }"#;
-    let mut warnings = cluster.state.policy_warnings(&Policy::parse(strict).unwrap());
+    let mut warnings = policy_warnings(&cluster.state, &Policy::parse(strict).unwrap());
     cluster.ok(policy(r#"{ "users": { "ci": {} } }"#));
     let (hash, note) = (Sha256Hash([1; 32]), String::new());
     cluster.ok(Command::Access(AccessCommand::CreateToken { hash, user: user("ci"), ttl_ms: 1, note }));
-    warnings.extend(cluster.state.policy_warnings(&Policy::default()));
+    warnings.extend(policy_warnings(&cluster.state, &Policy::default()));
     insta::assert_snapshot!(warnings.join("\n"), @"
     members of the socket's group, and root on hosts that are not servers, lose access unless a user's `logins` names them; root on a server stays an admin
     tenant default has 1 VM and is not declared: only admins can use it
