@@ -51,7 +51,7 @@ pub use service::console::ConsoleAccess;
 pub use service::failover::{pause_before_shutdown, resume_after_restart};
 pub use service::network::report::report_addresses;
 pub use service::{
-    Bounded, CallingNode, DownNodes, HostStoreApi, PeerCertificate, Services, StoreService, access_service,
+    Bounded, CallingNode, DownNodes, PeerCertificate, Services, StoreApi, StoreService, access_service,
     host_store_service, services, store_service,
 };
 

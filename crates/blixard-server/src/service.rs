@@ -25,7 +25,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::model::ClusterState;
-use blixard_core::ports::nix::{GarbageCollector, NixStore};
 use blixard_proto::v1::access_service_server::AccessServiceServer;
 use blixard_proto::v1::audit_peer_service_server::AuditPeerServiceServer;
 use blixard_proto::v1::audit_service_server::AuditServiceServer;
@@ -62,7 +61,7 @@ pub(crate) use guest::session_action;
 pub use monitoring::DownNodes;
 pub use peer::{CallingNode, PeerCertificate};
 pub(crate) use peer::{answer_rotation, certify, no_key};
-pub use store::{HostStoreApi, host_store_service};
+pub use store::{StoreApi, host_store_service, store_service};
 pub(crate) use vm::desired_action;
 
 /// The stream of responses of a streaming gRPC method.
@@ -108,15 +107,8 @@ pub fn access_service(
     Bounded(AccessServiceServer::new(access::AccessApi { server: server.clone(), listen }))
 }
 
-/// Creates the service for this node's Nix store.
-#[must_use]
-pub fn store_service<T: NixStore + GarbageCollector>(server: &Server, store: Arc<T>) -> StoreService {
-    let api = store::StoreApi { server: server.clone(), store: store::OwnStore::new(store) };
-    Bounded(StoreServiceServer::new(api))
-}
-
 /// The service for a node's Nix store.
-pub type StoreService = Bounded<StoreServiceServer<store::StoreApi>>;
+pub type StoreService = Bounded<StoreServiceServer<StoreApi>>;
 
 /// Creates the services of a server.
 #[must_use]

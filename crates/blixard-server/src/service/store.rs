@@ -8,6 +8,7 @@ mod local;
 mod nodes;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use blixard_core::model::command::Command;
 use blixard_core::model::{ClusterState, Principal};
@@ -21,11 +22,14 @@ use blixard_proto::v1::{
 use blixard_types::{GenerationNumber, VmId};
 use tonic::{Request, Response, Status};
 
+use super::Bounded;
 use super::peer::CallingNode;
 use crate::Server;
 
-pub(super) use local::OwnStore;
-pub use local::{HostStoreApi, host_store_service};
+use blixard_core::ports::nix::{GarbageCollector, NixStore};
+use blixard_proto::v1::store_service_server::StoreServiceServer;
+use blixard_types::NodeId;
+use local::OwnStore;
 
 /// Which unreferenced Nix store paths a garbage collection removes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,10 +38,44 @@ enum Scope {
     OnlyBlixard,
 }
 
+/// The service for a node's Nix store.
 #[derive(Clone)]
 pub struct StoreApi {
-    pub(super) server: Server,
-    pub(super) store: OwnStore,
+    store: OwnStore,
+    node: NodeKind,
+}
+
+#[derive(Clone)]
+enum NodeKind {
+    Server(Arc<ClusterStores>),
+    /// A host without a log. The function tells from its cached list of nodes whether a caller is a server.
+    Host(Arc<dyn Fn(NodeId) -> bool + Send + Sync>),
+}
+
+/// The stores of all nodes, as a server reaches them.
+struct ClusterStores {
+    server: Server,
+    store: OwnStore,
+}
+
+/// Creates the store service of a server.
+#[must_use]
+pub fn store_service<T: NixStore + GarbageCollector>(server: &Server, store: Arc<T>) -> super::StoreService {
+    let store = OwnStore::new(store);
+    let stores = ClusterStores { server: server.clone(), store: store.clone() };
+    Bounded(StoreServiceServer::new(StoreApi { store, node: NodeKind::Server(Arc::new(stores)) }))
+}
+
+/// Creates the store service of a host that is not a server. It can collect garbage, but cannot delete generations.
+#[must_use]
+pub fn host_store_service<T: NixStore + GarbageCollector>(
+    store: Arc<T>,
+    is_server: impl Fn(NodeId) -> bool + Send + Sync + 'static,
+) -> StoreServiceServer<StoreApi> {
+    StoreServiceServer::new(StoreApi {
+        store: OwnStore::new(store),
+        node: NodeKind::Host(Arc::new(is_server)),
+    })
 }
 
 #[tonic::async_trait]
@@ -46,14 +84,14 @@ impl StoreService for StoreApi {
         &self,
         request: Request<CollectGarbageRequest>,
     ) -> Result<Response<CollectGarbageResponse>, Status> {
-        self.collect_cluster(request, Scope::WholeStore).await
+        self.cluster()?.collect(request, Scope::WholeStore).await
     }
 
     async fn collect_own_garbage(
         &self,
         request: Request<CollectGarbageRequest>,
     ) -> Result<Response<CollectGarbageResponse>, Status> {
-        self.collect_cluster(request, Scope::OnlyBlixard).await
+        self.cluster()?.collect(request, Scope::OnlyBlixard).await
     }
 
     async fn collect_store(
@@ -72,7 +110,35 @@ impl StoreService for StoreApi {
 }
 
 impl StoreApi {
-    async fn collect_cluster(
+    fn cluster(&self) -> Result<&ClusterStores, Status> {
+        match &self.node {
+            NodeKind::Server(stores) => Ok(stores),
+            NodeKind::Host(_) => Err(Status::failed_precondition(
+                "cluster-wide garbage collection must be started on a server",
+            )),
+        }
+    }
+
+    async fn collect_here(
+        &self,
+        request: Request<CollectStoreRequest>,
+        scope: Scope,
+    ) -> Result<Response<CollectStoreResponse>, Status> {
+        let caller = request.extensions().get::<CallingNode>().map(|&CallingNode(node)| node);
+        let is_allowed = match &self.node {
+            // A server's gate decides about callers that are not nodes.
+            NodeKind::Server(stores) => caller.is_none_or(|node| stores.server.is_server(node)),
+            NodeKind::Host(is_server) => caller.is_some_and(|node| is_server(node)),
+        };
+        if !is_allowed {
+            return Err(Status::permission_denied("only servers may start garbage collection on a node"));
+        }
+        self.store.collect(request.into_inner(), scope).await.map(Response::new)
+    }
+}
+
+impl ClusterStores {
+    async fn collect(
         &self,
         request: Request<CollectGarbageRequest>,
         scope: Scope,
@@ -112,18 +178,6 @@ impl StoreApi {
             bytes: stores.iter().map(|store| store.bytes).sum(),
             stores,
         }))
-    }
-
-    async fn collect_here(
-        &self,
-        request: Request<CollectStoreRequest>,
-        scope: Scope,
-    ) -> Result<Response<CollectStoreResponse>, Status> {
-        let caller = request.extensions().get::<CallingNode>();
-        if caller.is_some_and(|&CallingNode(node)| !self.server.is_server(node)) {
-            return Err(Status::permission_denied("only servers may start garbage collection on a node"));
-        }
-        self.store.collect(request.into_inner(), scope).await.map(Response::new)
     }
 }
 

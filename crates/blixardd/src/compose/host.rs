@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use blixard_closure::{ClosureServer, FileSigner};
 use blixard_core::ports::Clock;
-use blixard_host::guest;
-use blixard_host::{Host, console, import};
+use blixard_host::{Host, console, guest, import};
 use blixard_nix::NixCli;
 use blixard_pki::KeyFiles;
 use blixard_proto::v1::access_service_server::AccessServiceServer;
@@ -24,7 +23,7 @@ use blixard_proto::v1::store_service_server::StoreServiceServer;
 use blixard_proto::v1::task_service_server::TaskServiceServer;
 use blixard_proto::v1::vm_service_server::VmServiceServer;
 use blixard_proto::v1::volume_service_server::VolumeServiceServer;
-use blixard_server::{CallingNode, HostStoreApi, Keyring, auto_gc, host_store_service};
+use blixard_server::{CallingNode, Keyring, StoreApi, auto_gc, host_store_service};
 use blixard_systemd::{Journalctl, Systemd};
 use blixard_types::NodeAddress;
 use futures_util::StreamExt as _;
@@ -163,7 +162,7 @@ async fn local(
 /// The services that this node offers to other nodes.
 struct PeerServices {
     closures: ClosureServer,
-    store: StoreServiceServer<HostStoreApi>,
+    store: StoreServiceServer<StoreApi>,
     usage: UsageService,
     state_dir: PathBuf,
 }

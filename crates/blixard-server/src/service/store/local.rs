@@ -7,14 +7,10 @@ use std::time::Duration;
 
 use blixard_core::ports::nix::{Garbage, GarbageCollector, NixCommandError, NixStore};
 use blixard_core::store::gc_roots::RootName;
-use blixard_proto::v1::store_service_server::{StoreService, StoreServiceServer};
-use blixard_proto::v1::{
-    CollectGarbageRequest, CollectGarbageResponse, CollectStoreRequest, CollectStoreResponse,
-};
-use blixard_types::NodeId;
-use tonic::{Request, Response, Status};
+use blixard_proto::v1::{CollectStoreRequest, CollectStoreResponse};
+use tonic::Status;
 
-use super::{CallingNode, Scope};
+use super::Scope;
 use crate::status;
 
 /// How long to wait for the host agent and the builder to remove the GC roots of VM generations that were deleted from
@@ -104,71 +100,6 @@ async fn remove(
         tracing::warn!(error = %blixard_types::chain(error), "collected garbage, but cannot measure how much");
     }
     Ok(counted.ok())
-}
-
-/// Whether a node is a server, according to this node's cached list of the cluster's nodes.
-type IsServer = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
-
-/// The Nix store service of a host that is not a server. It can collect garbage, but cannot delete VM generations from
-/// the cluster state.
-#[derive(Clone)]
-pub struct HostStoreApi {
-    store: OwnStore,
-    is_server: IsServer,
-}
-
-/// Creates the store service of a host that is not a server.
-#[must_use]
-pub fn host_store_service<T: NixStore + GarbageCollector>(
-    store: Arc<T>,
-    is_server: impl Fn(NodeId) -> bool + Send + Sync + 'static,
-) -> StoreServiceServer<HostStoreApi> {
-    StoreServiceServer::new(HostStoreApi { store: OwnStore::new(store), is_server: Arc::new(is_server) })
-}
-
-#[tonic::async_trait]
-impl StoreService for HostStoreApi {
-    async fn collect_garbage(
-        &self,
-        _: Request<CollectGarbageRequest>,
-    ) -> Result<Response<CollectGarbageResponse>, Status> {
-        Err(Status::failed_precondition("cluster-wide garbage collection must be started on a server"))
-    }
-
-    async fn collect_own_garbage(
-        &self,
-        request: Request<CollectGarbageRequest>,
-    ) -> Result<Response<CollectGarbageResponse>, Status> {
-        self.collect_garbage(request).await
-    }
-
-    async fn collect_store(
-        &self,
-        request: Request<CollectStoreRequest>,
-    ) -> Result<Response<CollectStoreResponse>, Status> {
-        self.collect_here(request, Scope::WholeStore).await
-    }
-
-    async fn collect_own_store(
-        &self,
-        request: Request<CollectStoreRequest>,
-    ) -> Result<Response<CollectStoreResponse>, Status> {
-        self.collect_here(request, Scope::OnlyBlixard).await
-    }
-}
-
-impl HostStoreApi {
-    async fn collect_here(
-        &self,
-        request: Request<CollectStoreRequest>,
-        scope: Scope,
-    ) -> Result<Response<CollectStoreResponse>, Status> {
-        let caller = request.extensions().get::<CallingNode>();
-        if !caller.is_some_and(|&CallingNode(node)| (self.is_server)(node)) {
-            return Err(Status::permission_denied("only servers may start garbage collection on a node"));
-        }
-        self.store.collect(request.into_inner(), scope).await.map(Response::new)
-    }
 }
 
 #[cfg(test)]

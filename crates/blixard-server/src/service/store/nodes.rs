@@ -9,7 +9,7 @@ use blixard_types::NodeId;
 use futures_util::future::join_all;
 use tonic::{Code, Request, Status};
 
-use super::{Scope, StoreApi};
+use super::{ClusterStores, Scope};
 use crate::service::cluster::find;
 use crate::status;
 
@@ -17,7 +17,7 @@ use crate::status;
 /// is detected earlier by its connection.
 const GC_TIMEOUT: Duration = Duration::from_mins(25);
 
-impl StoreApi {
+impl ClusterStores {
     /// The node with the given name or ID, or all nodes if `wanted` is empty.
     pub(super) fn chosen(&self, wanted: &str) -> Result<Vec<(NodeId, String)>, Status> {
         self.server.state_store.read(|state| {
