@@ -83,7 +83,7 @@ pub async fn run(host: Host) -> Result<(), AgentError> {
 /// # Errors
 /// See [`run`].
 pub async fn run_with(host: Host, stops: RestartLeaseRequests) -> Result<(), AgentError> {
-    let found = sweep::look(&host).await?;
+    let found = sweep::scan(&host).await?;
     let (sender, events) = mpsc::channel(EVENTS_QUEUED);
     let state_dirs = state_dir::all(host.files()).await;
     let reading = clocks::left(host.files()).await;

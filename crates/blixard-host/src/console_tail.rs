@@ -22,7 +22,7 @@ const LINE_MAX: usize = 200;
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns `reason` followed by the console's last lines since `since`, if there are any.
-pub(crate) async fn added_to(reason: String, host: &Host, vm: &VmId, since: UnixMillis) -> String {
+pub(crate) async fn append_to(reason: String, host: &Host, vm: &VmId, since: UnixMillis) -> String {
     let output = match tokio::time::timeout(JOURNAL_TIMEOUT, output(host.journal.as_ref(), vm)).await {
         Ok(Ok(output)) => output,
         Ok(Err(error)) => {
@@ -43,10 +43,10 @@ async fn output(journal: &dyn Journal, vm: &VmId) -> Result<Vec<LogLine>, Journa
 }
 
 fn append_tail(reason: String, output: &[LogLine], since: UnixMillis) -> String {
-    let told = output.iter().filter(|line| line.at >= since && !line.text.trim().is_empty());
-    let told: Vec<&str> = told.map(|line| cut(line.text.trim_end())).collect();
-    let told = told.get(told.len().saturating_sub(LINES)..).unwrap_or_default();
-    if told.is_empty() { reason } else { format!("{reason}{CONSOLE_TAIL}{}", told.join("\n")) }
+    let tail = output.iter().filter(|line| line.at >= since && !line.text.trim().is_empty());
+    let tail: Vec<&str> = tail.map(|line| cut(line.text.trim_end())).collect();
+    let tail = tail.get(tail.len().saturating_sub(LINES)..).unwrap_or_default();
+    if tail.is_empty() { reason } else { format!("{reason}{CONSOLE_TAIL}{}", tail.join("\n")) }
 }
 
 fn cut(line: &str) -> &str {
@@ -65,8 +65,8 @@ mod tests {
     fn only_newest_lines_of_current_run_are_appended() {
         let mut output = vec![line(9, "earlier run"), line(10, ""), line(10, "\r"), line(11, "first")];
         output.extend((0..8).map(|n| line(12, &format!("line {n}"))));
-        let told = append_tail("it ended".to_owned(), &output, UnixMillis(10));
-        let lines: Vec<&str> = told.lines().collect();
+        let tail = append_tail("it ended".to_owned(), &output, UnixMillis(10));
+        let lines: Vec<&str> = tail.lines().collect();
         assert_eq!(lines.len(), 9);
         assert_eq!((lines[0], lines[1]), ("it ended; last console output:", "line 0"));
         assert_eq!(lines[8], "line 7");
@@ -80,10 +80,10 @@ mod tests {
 
     #[test]
     fn long_line_is_cut_at_character_boundary() {
-        let told =
+        let tail =
             append_tail("it ended".to_owned(), &[line(10, &format!("x{}", "é".repeat(500)))], UnixMillis(10));
-        let last = told.lines().last().unwrap();
+        let last = tail.lines().last().unwrap();
         assert_eq!(last.len(), 199);
-        assert!(told.len() < blixard_core::model::REASON_MAX_BYTES / 2);
+        assert!(tail.len() < blixard_core::model::REASON_MAX_BYTES / 2);
     }
 }

@@ -106,7 +106,7 @@ pub(crate) async fn start(host: Host, vm: VmId, order: StartOrder) -> Done {
         Ok(false) => {}
         Ok(true) => {
             // An earlier daemon ended this placement (epoch) of the VM, and may already have reported that.
-            return stop(host, vm, StopCause::Ended(Ended::before(epoch)), since).await;
+            return stop(host, vm, StopCause::Ended(Ended::by_earlier_daemon(epoch)), since).await;
         }
         Err(error) => {
             tracing::warn!(%vm, %epoch, error = chain(&error), "cannot read the epoch tombstone; retrying");
@@ -136,7 +136,7 @@ pub(crate) async fn start(host: Host, vm: VmId, order: StartOrder) -> Done {
         Ok(()) => {
             end_volumes(&host, &vm).await;
             remove_new_volumes(&host, &vm, epoch, made).await;
-            let reason = console_tail::added_to(reason, &host, &vm, since).await;
+            let reason = console_tail::append_to(reason, &host, &vm, since).await;
             Done::Ended { vm, ended: Ended { epoch, generation, exit, reason } }
         }
         Err(error) => {
@@ -383,12 +383,12 @@ pub(crate) async fn stop(host: Host, vm: VmId, cause: StopCause, since: UnixMill
     }
     match cause {
         StopCause::Ended(ended)
-            if ended.was_told() || matches!(ended.exit, Exit::Succeeded | Exit::Unhealthy) =>
+            if ended.was_requested() || matches!(ended.exit, Exit::Succeeded | Exit::Unhealthy) =>
         {
             Done::Ended { vm, ended }
         }
         StopCause::Ended(mut ended) => {
-            ended.reason = console_tail::added_to(ended.reason, &host, &vm, since).await;
+            ended.reason = console_tail::append_to(ended.reason, &host, &vm, since).await;
             Done::Ended { vm, ended }
         }
         StopCause::Orphan | StopCause::Withdrawn | StopCause::Replaced => Done::Stopped { vm },

@@ -80,7 +80,7 @@ async fn receive(
 }
 
 async fn check_stopped(host: &Host, vm: &VmId) -> Result<(), Status> {
-    let units = host.units.look([vm.clone()].into()).await;
+    let units = host.units.observe_vms([vm.clone()].into()).await;
     if units.map_err(|error| Status::unavailable(chain(&error)))?.is_empty() {
         return Ok(());
     }

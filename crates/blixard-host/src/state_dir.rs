@@ -14,11 +14,11 @@ use crate::files::Files;
 /// The VMs that have a state directory. Unreadable directories are skipped until the next daemon start.
 pub(crate) async fn all(files: Files<'_>) -> BTreeSet<VmId> {
     let dir = files.layout.vms_dir();
-    let looked = files.blocking(move || {
+    let listed = files.blocking(move || {
         let tenants = names(Path::new(&dir));
         Ok(tenants.iter().flat_map(|tenant| names(tenant)).filter_map(|name| vm_of(&name)).collect())
     });
-    looked.await.unwrap_or_default()
+    listed.await.unwrap_or_default()
 }
 
 fn names(dir: &Path) -> Vec<PathBuf> {

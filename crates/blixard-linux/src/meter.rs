@@ -92,10 +92,10 @@ fn vm(root: &Path, id: &VmId, taps: Option<Traffic>) -> Option<VmReading> {
     let virtiofs = open(&virtiofs).map(|group| group.read(SharedPages::Skip)).unwrap_or_default();
     let sum = |of: fn(&VmReading) -> Option<u64>| Some(of(&hypervisor)? + of(&virtiofs).unwrap_or(0));
     Some(VmReading {
-        cpu_micros: sum(|one| one.cpu_micros),
-        memory_bytes: sum(|one| one.memory_bytes),
-        disk_read_bytes: sum(|one| one.disk_read_bytes),
-        disk_written_bytes: sum(|one| one.disk_written_bytes),
+        cpu_micros: sum(|usage| usage.cpu_micros),
+        memory_bytes: sum(|usage| usage.memory_bytes),
+        disk_read_bytes: sum(|usage| usage.disk_read_bytes),
+        disk_written_bytes: sum(|usage| usage.disk_written_bytes),
         network_received_bytes: traffic.map(|traffic| traffic.received),
         network_sent_bytes: traffic.map(|traffic| traffic.sent),
     })

@@ -39,7 +39,7 @@ struct Network {
 }
 
 impl Network {
-    async fn look(&mut self) -> Result<Vec<Link>, NetworkError> {
+    async fn list_links(&mut self) -> Result<Vec<Link>, NetworkError> {
         self.owners = None;
         let links = self.ip.links().await?;
         self.owners = Some(links.iter().filter_map(Link::vm).cloned().collect());
@@ -69,7 +69,7 @@ impl Networks for IpNetworks {
             if taps.is_empty() && network.has_none(&vm) {
                 return Ok(());
             }
-            let links = network.look().await?;
+            let links = network.list_links().await?;
             check(&links, &vm, &taps)?;
             if let Some(owners) = network.owners.as_mut().filter(|_| !taps.is_empty()) {
                 owners.insert(vm.clone());
@@ -89,7 +89,7 @@ impl Networks for IpNetworks {
             // List the host's interfaces instead of trusting the cached list of VMs that have some: another process may
             // have started this VM and created interfaces.
             let mut network = self.network.lock().await;
-            for link in network.look().await?.iter().filter(|link| link.vm() == Some(&vm)) {
+            for link in network.list_links().await?.iter().filter(|link| link.vm() == Some(&vm)) {
                 network.ip.delete(&link.name).await?;
             }
             Ok(())
@@ -102,7 +102,7 @@ impl Networks for IpNetworks {
 
     fn vms(&self) -> BoxFuture<'_, Result<BTreeSet<VmId>, NetworkError>> {
         Box::pin(async move {
-            let links = self.network.lock().await.look().await?;
+            let links = self.network.lock().await.list_links().await?;
             Ok(links.iter().filter_map(Link::vm).cloned().collect())
         })
     }

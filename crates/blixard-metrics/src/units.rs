@@ -81,9 +81,12 @@ impl UnitManager for MeteredUnits {
         Box::pin(async { self.inner.observe().await.inspect(|units| self.record(|_| true, units)) })
     }
 
-    fn look(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
+    fn observe_vms(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
         Box::pin(async move {
-            self.inner.look(vms.clone()).await.inspect(|units| self.record(|vm| vms.contains(vm), units))
+            self.inner
+                .observe_vms(vms.clone())
+                .await
+                .inspect(|units| self.record(|vm| vms.contains(vm), units))
         })
     }
 
@@ -129,9 +132,9 @@ mod tests {
     async fn counter_expires_after_its_unit_is_unloaded() {
         let units = MeteredUnits::new(Arc::new(FakeUnits::new()), clock());
         units.record(|_| true, &[web_unit(1, 3)]);
-        units.look(["other".parse().unwrap()].into()).await.unwrap();
+        units.observe_vms(["other".parse().unwrap()].into()).await.unwrap();
         assert_eq!(units.loaded(), [web()].into());
-        units.look([web()].into()).await.unwrap();
+        units.observe_vms([web()].into()).await.unwrap();
         assert_eq!((units.loaded().len(), restarts(&units).await), (0, Some(3.0)));
         tokio::time::advance(Duration::from_millis(KEPT_MS)).await;
         assert_eq!(restarts(&units).await, None);

@@ -179,11 +179,11 @@ impl PeerTransport for GrpcPeers {
     fn send_snapshot(
         &self,
         peer: &PeerAddress,
-        pieces: Outgoing,
+        chunks: Outgoing,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let link = self.channels.link(peer, ChannelKind::Snapshots);
         let last = PeerMessage { content: Bytes::new(), last: true };
-        let messages = Messages { contents: pieces.fuse(), end: Some(last) };
+        let messages = Messages { contents: chunks.fuse(), end: Some(last) };
         Box::pin(async move {
             let link = link?;
             let answer = client(&link).install_snapshot(messages).await;

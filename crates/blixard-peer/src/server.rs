@@ -4,7 +4,7 @@
 //! The listener that hosts this service must authorise callers.
 
 use blixard_core::ports::BoxStream;
-use blixard_core::ports::peer::{Arriving, PeerCall, PeerRefusal, SenderGone, SharedPeerEndpoint};
+use blixard_core::ports::peer::{PeerCall, PeerRefusal, ReceivedMessages, SenderGone, SharedPeerEndpoint};
 use blixard_proto::http2::SESSION_WINDOW_BYTES;
 use blixard_proto::v1::PeerMessage;
 use blixard_proto::v1::raft_service_server::{RaftService, RaftServiceServer};
@@ -12,9 +12,8 @@ use futures_util::stream::{self, StreamExt as _};
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::MAX_MESSAGE_BYTES;
 use crate::dialer::WINDOW_BYTES;
-use crate::keepalive;
+use crate::{MAX_MESSAGE_BYTES, keepalive};
 
 /// How many cancelled calls may arrive before a listener has accepted them. One more closes the connection. A node that
 /// was stalled receives at once all the calls that timed out meanwhile, so the HTTP/2 layer's default of 20 is too low.
@@ -64,13 +63,13 @@ fn gone(reason: impl Into<String>) -> SenderGone {
 }
 
 /// The messages of a stream of Raft log entries. tonic reports a reset stream as a normal end, which is harmless here.
-fn appended(messages: Streaming<PeerMessage>) -> Arriving {
+fn appended(messages: Streaming<PeerMessage>) -> ReceivedMessages {
     messages.map(|message| message.map(|m| m.content).map_err(|status| gone(status.message()))).boxed()
 }
 
 /// The chunks of a Raft snapshot from a peer. A stream that ends without the end marker is an error.
-fn pieces(messages: Streaming<PeerMessage>) -> Arriving {
-    let pieces = stream::unfold(Some(messages), |open| async move {
+fn chunks(messages: Streaming<PeerMessage>) -> ReceivedMessages {
+    let chunks = stream::unfold(Some(messages), |open| async move {
         let mut messages = open?;
         match messages.message().await {
             Ok(Some(message)) if message.last => None,
@@ -79,7 +78,7 @@ fn pieces(messages: Streaming<PeerMessage>) -> Arriving {
             Err(status) => Some((Err(gone(status.message())), None)),
         }
     });
-    pieces.boxed()
+    chunks.boxed()
 }
 
 impl PeerService {
@@ -132,7 +131,7 @@ impl RaftService for PeerService {
         &self,
         request: Request<Streaming<PeerMessage>>,
     ) -> Result<Response<PeerMessage>, Status> {
-        let answer = self.endpoint.take_snapshot(pieces(request.into_inner())).await;
+        let answer = self.endpoint.install_snapshot(chunks(request.into_inner())).await;
         let content = answer.map_err(|refusal| status(&refusal))?;
         Ok(Response::new(PeerMessage { content, last: true }))
     }

@@ -152,10 +152,10 @@ impl RaftNode {
         if raft_status.leads() && raft_status.node == node {
             return Err(MembershipError::Leads { node });
         }
-        let one = BTreeSet::from([node.0]);
+        let ids = BTreeSet::from([node.0]);
         match role(&raft_status, node) {
-            Some(MemberRole::Voter) => self.change(ChangeMembers::RemoveVoters(one), Retain::No).await,
-            Some(MemberRole::Learner) => self.change(ChangeMembers::RemoveNodes(one), Retain::No).await,
+            Some(MemberRole::Voter) => self.change(ChangeMembers::RemoveVoters(ids), Retain::No).await,
+            Some(MemberRole::Learner) => self.change(ChangeMembers::RemoveNodes(ids), Retain::No).await,
             // Only the leader can be sure that the node is not a member, so that there is nothing to remove.
             None if raft_status.leads() => Ok(()),
             None => Err(MembershipError::NotLeader { leader: raft_status.leader }),

@@ -300,8 +300,8 @@ impl NetSnapshot<TypeConfig> for PeerClient {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let head = self.encode(&vote)?;
-        let pieces = stream::iter([head]).chain(snapshot.snapshot.pieces()).boxed();
-        let sent = self.transport.send_snapshot(&self.peer, pieces).then(delay_if_refused);
+        let chunks = stream::iter([head]).chain(snapshot.snapshot.chunks()).boxed();
+        let sent = self.transport.send_snapshot(&self.peer, chunks).then(delay_if_refused);
         let answer = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),

@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use blixard_core::ports::peer::{Arriving, PeerCall, PeerEndpoint, PeerRefusal};
+use blixard_core::ports::peer::{PeerCall, PeerEndpoint, PeerRefusal, ReceivedMessages};
 use blixard_core::ports::{BoxFuture, BoxStream};
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
@@ -12,13 +12,12 @@ use openraft::errors::{Fatal, RaftError};
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::Snapshot;
 
-use crate::checkpoint;
 use crate::node::RaftNode;
 use crate::types::{TypeConfig, Vote};
-use crate::wire;
+use crate::{checkpoint, wire};
 
 impl PeerEndpoint for RaftNode {
-    fn append(&self, messages: Arriving) -> BoxStream<'static, Result<Bytes, PeerRefusal>> {
+    fn append(&self, messages: ReceivedMessages) -> BoxStream<'static, Result<Bytes, PeerRefusal>> {
         let node = self.clone();
         let this = self.number();
         // The first invalid Raft message ends the request stream. This variable stores why the message was rejected.
@@ -76,10 +75,13 @@ impl PeerEndpoint for RaftNode {
         .boxed()
     }
 
-    fn take_snapshot(&self, mut pieces: Arriving) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+    fn install_snapshot(
+        &self,
+        mut chunks: ReceivedMessages,
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
         let node = self.clone();
         async move {
-            let head = match pieces.next().await {
+            let head = match chunks.next().await {
                 Some(Ok(head)) => head,
                 Some(Err(gone)) => return Err(gone.into()),
                 None => {
@@ -89,7 +91,7 @@ impl PeerEndpoint for RaftNode {
                 }
             };
             let vote: Vote = wire::read_request(node.number(), head)?;
-            let (meta, body) = checkpoint::receive(node.checkpoints(), pieces).await?;
+            let (meta, body) = checkpoint::receive(node.checkpoints(), chunks).await?;
             let snapshot = Snapshot { meta, snapshot: body };
             let installed = node.raft().install_full_snapshot(vote, snapshot).await;
             let answer = installed.map_err(|fatal| node.refuse(&fatal))?;

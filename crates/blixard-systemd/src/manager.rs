@@ -118,7 +118,7 @@ impl UnitManager for Systemd {
         Box::pin(self.observe_units())
     }
 
-    fn look(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
+    fn observe_vms(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
         Box::pin(self.observe_vms(vms))
     }
 

@@ -124,7 +124,7 @@ fn hypervisors(path: &str, machine: &str) -> BTreeSet<Hypervisor> {
         let program = program(*hypervisor);
         path.split(':').filter(|dir| !dir.is_empty()).any(|dir| is_program(&Path::new(dir).join(&program)))
     };
-    Hypervisor::ALL.into_iter().filter(|one| is_supported(*one)).filter(is_there).collect()
+    Hypervisor::ALL.into_iter().filter(|hypervisor| is_supported(*hypervisor)).filter(is_there).collect()
 }
 
 fn is_program(file: &Path) -> bool {

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::peer::{
-    Arriving, Incoming, Outgoing, PeerAddress, PeerCall, PeerError, PeerRefusal, PeerTransport, SenderGone,
-    SharedPeerEndpoint, SharedPeerTransport,
+    Incoming, Outgoing, PeerAddress, PeerCall, PeerError, PeerRefusal, PeerTransport, ReceivedMessages,
+    SenderGone, SharedPeerEndpoint, SharedPeerTransport,
 };
 use blixard_types::NodeId;
 use bytes::Bytes;
@@ -186,7 +186,7 @@ fn through_channel(messages: Incoming, way: Channel) -> Incoming {
 }
 
 /// Returns the messages as the receiver sees them.
-fn arriving(messages: Outgoing, way: Channel) -> Arriving {
+fn arriving(messages: Outgoing, way: Channel) -> ReceivedMessages {
     let gone = |broken: PeerError| SenderGone { reason: broken.to_string() };
     through_channel(messages.map(Ok).boxed(), way).map(move |message| message.map_err(gone)).boxed()
 }
@@ -272,7 +272,7 @@ impl PeerTransport for HubTransport {
     fn send_snapshot(
         &self,
         peer: &PeerAddress,
-        pieces: Outgoing,
+        chunks: Outgoing,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let node = peer.node;
         let connected = self.connect(peer);
@@ -283,22 +283,22 @@ impl PeerTransport for HubTransport {
         };
         Box::pin(async move {
             let Connection { endpoint, there, back } = connected?;
-            let pieces = pieces.enumerate().map(move |(number, piece)| {
+            let chunks = chunks.enumerate().map(move |(number, chunk)| {
                 // The first chunk names the sender; the file follows.
-                if damaged && number == 1 { flipped(&piece) } else { piece }
+                if damaged && number == 1 { flipped(&chunk) } else { chunk }
             });
             tokio::select! {
                 biased;
                 error = back.breaks() => Err(error),
-                answer = endpoint.take_snapshot(arriving(pieces.boxed(), there)) => answer.map_err(refused(node)),
+                answer = endpoint.install_snapshot(arriving(chunks.boxed(), there)) => answer.map_err(refused(node)),
             }
         })
     }
 }
 
 /// Returns the chunk with its last byte changed.
-fn flipped(piece: &Bytes) -> Bytes {
-    let mut bytes = piece.to_vec();
+fn flipped(chunk: &Bytes) -> Bytes {
+    let mut bytes = chunk.to_vec();
     if let Some(last) = bytes.last_mut() {
         *last ^= 1;
     }

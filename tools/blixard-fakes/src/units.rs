@@ -298,7 +298,7 @@ impl UnitManager for FakeUnits {
         Box::pin(async move { self.observe_units() })
     }
 
-    fn look(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
+    fn observe_vms(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
         Box::pin(async move {
             let units = self.observe_units()?;
             Ok(units.into_iter().filter(|unit| vms.contains(&unit.vm)).collect())

@@ -126,7 +126,7 @@ impl HostLease {
                 !is_over(self.term, now) && (!not_yet || run.spec.keeps_in_partition())
             }
             Action::Stop(StopCause::Ended(ended))
-            | Action::Shutdown { cause: StopCause::Ended(ended), .. } => !not_yet || ended.was_told(),
+            | Action::Shutdown { cause: StopCause::Ended(ended), .. } => !not_yet || ended.was_requested(),
             // These actions need no lease, because none executes a VM's code. A fetch only writes to the Nix store.
             Action::Fetch { .. }
             | Action::Prepare { .. }

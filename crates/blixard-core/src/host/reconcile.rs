@@ -292,11 +292,11 @@ fn step(
         (Intent::Stop | Intent::Kill, None, Some(ended)) if ended.exit != Exit::Killed => {
             report(memory, epoch, VmReport::Stopped, None)
         }
-        (Intent::Kill, _, None) => Step::Do(Action::Stop(StopCause::Ended(Ended::as_told(epoch)))),
-        (Intent::Stop, _, None) => Step::Do(stop(epoch, unit, StopCause::Ended(Ended::as_told(epoch)))),
+        (Intent::Kill, _, None) => Step::Do(Action::Stop(StopCause::Ended(Ended::requested(epoch)))),
+        (Intent::Stop, _, None) => Step::Do(stop(epoch, unit, StopCause::Ended(Ended::requested(epoch)))),
         (_, None, Some(ended)) => report(memory, epoch, ended.final_report(), None),
         (_, _, None) if memory.fenced == Some(epoch) => {
-            Step::Do(Action::Stop(StopCause::Ended(Ended::with_the_lease(epoch))))
+            Step::Do(Action::Stop(StopCause::Ended(Ended::lease_expired(epoch))))
         }
         (Intent::Unreadable(what), unit, None) => unreadable::step(epoch, what, unit, memory),
         (Intent::Run(run), None, None) => absent(epoch, run, memory),

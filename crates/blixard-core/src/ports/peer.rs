@@ -44,7 +44,7 @@ pub type Outgoing = BoxStream<'static, Bytes>;
 pub type Incoming = BoxStream<'static, Result<Bytes, PeerError>>;
 /// Incoming messages from a peer. The stream ends after the first error. An end without an error means that the sender
 /// finished and everything arrived.
-pub type Arriving = BoxStream<'static, Result<Bytes, SenderGone>>;
+pub type ReceivedMessages = BoxStream<'static, Result<Bytes, SenderGone>>;
 
 /// Sends Raft traffic to peers.
 ///
@@ -72,7 +72,7 @@ pub trait PeerTransport: fmt::Debug + Send + Sync + 'static {
     fn send_snapshot(
         &self,
         peer: &PeerAddress,
-        pieces: Outgoing,
+        chunks: Outgoing,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 }
 
@@ -83,13 +83,13 @@ pub type SharedPeerTransport = Arc<dyn PeerTransport>;
 pub trait PeerEndpoint: Send + Sync + 'static {
     /// Receives Raft log entries from the leader. Responses come in message order, and end with the messages or after
     /// an error. The sender then opens a new stream.
-    fn append(&self, messages: Arriving) -> BoxStream<'static, Result<Bytes, PeerRefusal>>;
+    fn append(&self, messages: ReceivedMessages) -> BoxStream<'static, Result<Bytes, PeerRefusal>>;
 
     /// Handles one Raft request from a peer and returns the response.
     fn answer(&self, call: PeerCall, message: Bytes) -> BoxFuture<'static, Result<Bytes, PeerRefusal>>;
 
     /// Receives a snapshot, and responds once it is installed. Memory use is bounded by the chunk size.
-    fn take_snapshot(&self, pieces: Arriving) -> BoxFuture<'static, Result<Bytes, PeerRefusal>>;
+    fn install_snapshot(&self, chunks: ReceivedMessages) -> BoxFuture<'static, Result<Bytes, PeerRefusal>>;
 }
 
 /// A shared handle to the receiver of Raft messages.

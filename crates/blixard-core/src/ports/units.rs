@@ -273,7 +273,7 @@ pub trait UnitManager: Send + Sync + 'static {
     fn observe(&self) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>>;
 
     /// Like [`Self::observe`], but only for these VMs. VMs without a loaded unit are omitted.
-    fn look(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>>;
+    fn observe_vms(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>>;
 
     /// A stream of changes to the systemd units of VMs, from now on. A slow reader gets [`UnitChange::Any`] in place of
     /// the changes that it missed.

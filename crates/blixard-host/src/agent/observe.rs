@@ -119,7 +119,7 @@ impl Agent {
             }
             let units = match scope.clone() {
                 Scope::All => units.observe().await,
-                Scope::Of(vms) => units.look(vms).await,
+                Scope::Of(vms) => units.observe_vms(vms).await,
             };
             Seen { scope, units }
         });

@@ -29,7 +29,7 @@ pub(super) struct Found {
 }
 
 /// Scans the host once for resources that VMs may have left behind.
-pub(super) async fn look(host: &Host) -> Result<Found, RootError> {
+pub(super) async fn scan(host: &Host) -> Result<Found, RootError> {
     let roots = host.store.roots().await?;
     let rooted = roots.iter().filter_map(|(name, _)| generation_of(name)).collect();
     let networked = host.networks.vms().await.unwrap_or_else(|error| {
@@ -59,7 +59,7 @@ impl Sweep {
                 tokio::time::sleep_until(self.at).await;
                 self.at = Instant::now() + SWEEP_INTERVAL;
                 let host = host.clone();
-                self.running.spawn(async move { look(&host).await });
+                self.running.spawn(async move { scan(&host).await });
             }
             match self.running.join_next().await {
                 Some(Ok(Ok(found))) => return found,

@@ -47,8 +47,8 @@ impl UnitManager for HungGuest {
         self.units.observe()
     }
 
-    fn look(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
-        self.units.look(vms)
+    fn observe_vms(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
+        self.units.observe_vms(vms)
     }
 
     fn changes(&self) -> BoxStream<'static, UnitChange> {

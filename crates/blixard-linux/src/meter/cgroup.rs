@@ -49,7 +49,7 @@ impl<'a> Cgroup<'a> {
 
     fn memory_bytes(&self, shared: SharedPages) -> Option<u64> {
         let Some(current) = self.file("memory.current") else {
-            let resident = self.processes().filter_map(|one| process::resident_bytes(one, shared));
+            let resident = self.processes().filter_map(|pid| process::resident_bytes(pid, shared));
             return resident.reduce(u64::saturating_add);
         };
         // The page cache of the disk images fills any cgroup up to its limit.
@@ -60,8 +60,8 @@ impl<'a> Cgroup<'a> {
     /// Bytes read and written.
     fn disk_bytes(&self) -> Option<[u64; 2]> {
         let Some(stat) = self.file("io.stat") else {
-            let each = self.processes().filter_map(|one| process::disk_bytes(one));
-            return each.reduce(|sum, one| [sum[0] + one[0], sum[1] + one[1]]);
+            let each = self.processes().filter_map(|pid| process::disk_bytes(pid));
+            return each.reduce(|sum, bytes| [sum[0] + bytes[0], sum[1] + bytes[1]]);
         };
         let disks: Vec<_> = stat.lines().filter(|line| !self.is_stacked(line)).collect();
         Some(["rbytes=", "wbytes="].map(|key| {

@@ -53,10 +53,10 @@ pub(crate) fn parse(json: &str) -> Result<Vec<Link>, NetworkError> {
     let json = if json.trim().is_empty() { "[]" } else { json };
     let printed: Vec<Printed> =
         serde_json::from_str(json).map_err(|cause| NetworkError::List { reason: cause.to_string() })?;
-    let link = |one: Printed| {
-        let vm = one.ifalias.as_deref().and_then(owner);
-        let kind = one.linkinfo.and_then(|info| info.info_kind).unwrap_or_default();
-        Some(Link { name: one.ifname?, kind, vm })
+    let link = |printed: Printed| {
+        let vm = printed.ifalias.as_deref().and_then(owner);
+        let kind = printed.linkinfo.and_then(|info| info.info_kind).unwrap_or_default();
+        Some(Link { name: printed.ifname?, kind, vm })
     };
     Ok(printed.into_iter().filter_map(link).collect())
 }

@@ -19,7 +19,7 @@ use crate::types::SnapshotMeta;
 
 /// Chunk size for sending a checkpoint. It is far below the gRPC message limit, and large enough to make the overhead
 /// per chunk negligible.
-const PIECE_BYTES: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 
 /// A file that holds a checkpoint: a saved copy of the replicated state.
 #[derive(Debug)]
@@ -95,15 +95,15 @@ impl CheckpointBody {
     ///
     /// The file is read only when the first chunk is polled, because a peer that is down is retried many times a
     /// second. If it is unreadable or was replaced by then, the stream is empty and the receiver rejects it.
-    pub(crate) fn pieces(self) -> BoxStream<'static, Bytes> {
+    pub(crate) fn chunks(self) -> BoxStream<'static, Bytes> {
         let offload = self.offload.clone();
         let load = move || {
             let (meta, state) = self.load().map_err(io::Error::other)?;
-            let (mut pieces, mut state) = (vec![snapshot::head(&meta, &state)?.into()], Bytes::from(state));
+            let (mut chunks, mut state) = (vec![snapshot::head(&meta, &state)?.into()], Bytes::from(state));
             while !state.is_empty() {
-                pieces.push(state.split_to(state.len().min(PIECE_BYTES)));
+                chunks.push(state.split_to(state.len().min(CHUNK_BYTES)));
             }
-            Ok(pieces)
+            Ok(chunks)
         };
         let loaded = async move {
             on_disk(&offload, load).await.unwrap_or_else(|error| {

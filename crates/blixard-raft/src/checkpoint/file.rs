@@ -20,7 +20,7 @@ const META: TableDefinition<'_, u8, &[u8]> = TableDefinition::new("meta");
 const STATE: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("state");
 /// Size in bytes of one stored chunk of the state. It is just below a power of two, because redb rounds a row up to a
 /// power of two.
-const PIECE_BYTES: usize = 256 * 1024 - 64;
+const CHUNK_BYTES: usize = 256 * 1024 - 64;
 /// The file extension of a checkpoint that is still being written.
 pub(super) const TEMPORARY: &str = "tmp";
 
@@ -70,11 +70,11 @@ pub(super) fn fill(
     let database = database::open(file)?;
     let transaction = database.begin_write()?;
     transaction.open_table(META)?.insert(version, header)?;
-    let mut pieces = transaction.open_table(STATE)?;
-    for (number, piece) in (0..).zip(state.chunks(PIECE_BYTES)) {
-        pieces.insert(number, piece)?;
+    let mut chunks = transaction.open_table(STATE)?;
+    for (number, chunk) in (0..).zip(state.chunks(CHUNK_BYTES)) {
+        chunks.insert(number, chunk)?;
     }
-    drop(pieces);
+    drop(chunks);
     transaction.commit()?;
     Ok(database.close()?)
 }
@@ -90,8 +90,8 @@ pub(super) fn read(files: &dyn Files, path: &Path) -> Result<(SnapshotMeta, Vec<
             meta => meta?.first()?.map(|(version, header)| (version.value(), header.value().to_vec())),
         };
         if let Some((VERSION, _)) = meta {
-            for piece in transaction.open_table(STATE)?.iter()? {
-                state.extend_from_slice(piece?.1.value());
+            for chunk in transaction.open_table(STATE)?.iter()? {
+                state.extend_from_slice(chunk?.1.value());
             }
         }
         Ok(meta)

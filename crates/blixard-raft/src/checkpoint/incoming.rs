@@ -4,7 +4,7 @@
 
 use std::io;
 
-use blixard_core::ports::peer::{Arriving, PeerRefusal};
+use blixard_core::ports::peer::{PeerRefusal, ReceivedMessages};
 use futures_util::StreamExt as _;
 
 use super::body::{CheckpointBody, on_disk};
@@ -14,16 +14,16 @@ use crate::types::SnapshotMeta;
 
 pub(crate) async fn receive(
     store: &CheckpointStore,
-    mut pieces: Arriving,
+    mut chunks: ReceivedMessages,
 ) -> Result<(SnapshotMeta, CheckpointBody), PeerRefusal> {
     let body = store.incoming_file();
     let offload = store.offload();
     let (files, path) = (store.files(), body.path().to_owned());
     let create = move || files.create(&path);
     let mut file = on_disk(offload, create).await.map_err(|error| refused(&error))?;
-    while let Some(piece) = pieces.next().await {
-        let piece = piece?;
-        file = on_disk(offload, move || file.write_all(&piece).map(|()| file))
+    while let Some(chunk) = chunks.next().await {
+        let chunk = chunk?;
+        file = on_disk(offload, move || file.write_all(&chunk).map(|()| file))
             .await
             .map_err(|error| refused(&error))?;
     }

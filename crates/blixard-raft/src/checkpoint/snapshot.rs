@@ -54,7 +54,7 @@ pub(super) fn head(meta: &SnapshotMeta, state: &[u8]) -> io::Result<Vec<u8>> {
 /// Reads and verifies a snapshot.
 pub(super) fn read(files: &dyn Files, path: &Path) -> Result<(SnapshotMeta, Vec<u8>), CheckpointError> {
     let mut state = Vec::new();
-    let meta = scan(files, path, |piece| state.extend_from_slice(piece))?;
+    let meta = scan(files, path, |chunk| state.extend_from_slice(chunk))?;
     Ok((meta, state))
 }
 
@@ -85,10 +85,10 @@ fn scan(
     let mut left = lengths.state;
     while left > 0 {
         let length = buffer.len().min(usize::try_from(left).unwrap_or(usize::MAX));
-        let piece = buffer.get_mut(..length).unwrap_or_default();
-        file.read_exact(piece).map_err(failed)?;
-        digest.update(&*piece);
-        give(piece);
+        let chunk = buffer.get_mut(..length).unwrap_or_default();
+        file.read_exact(chunk).map_err(failed)?;
+        digest.update(&*chunk);
+        give(chunk);
         left -= length as u64;
     }
     if digest.finalize().as_slice() != stated {

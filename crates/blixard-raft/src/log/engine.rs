@@ -86,7 +86,8 @@ pub(crate) trait LogEngine: Debug + Send + Sync + 'static {
         let mut sum = 0;
         for index in range.clone().rev() {
             // A log entry that cannot be read has an unknown size, so it is kept.
-            let Some((_, record)) = self.read(index..index + 1, 1).ok().and_then(|mut one| one.pop()) else {
+            let Some((_, record)) = self.read(index..index + 1, 1).ok().and_then(|mut records| records.pop())
+            else {
                 break;
             };
             sum += record.len() as u64;

@@ -198,7 +198,7 @@ async fn observing_missing_unit_emits_no_change() -> Result<()> {
     let (absent, present) = (vm("absent")?, vm("present")?);
     let mut changes = machine.systemd.changes();
     for _ in 0..3 {
-        ensure!(machine.systemd.look([absent.clone()].into()).await?.is_empty());
+        ensure!(machine.systemd.observe_vms([absent.clone()].into()).await?.is_empty());
     }
     // Changes arrive in order, so this start marks the end of earlier ones.
     machine.systemd.start(machine.unit(&present)).await?;

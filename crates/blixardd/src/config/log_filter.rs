@@ -7,11 +7,11 @@ use super::{Log, excerpt};
 impl Log {
     /// Returns the log filter to use, and a warning if it differs from the configured one.
     pub(crate) fn effective_filter(&self) -> (String, Option<String>) {
-        let directives = || self.filter.split(',').map(str::trim).filter(|one| !one.is_empty());
-        let has_level = directives().any(|one| one.parse::<LevelFilter>().is_ok());
+        let directives = || self.filter.split(',').map(str::trim).filter(|directive| !directive.is_empty());
+        let has_level = directives().any(|directive| directive.parse::<LevelFilter>().is_ok());
         // A bare word in the log filter is parsed as a module name. If the filter has no default level, the logs of all
         // other modules would be turned off.
-        let Some(word) = directives().find(|one| !has_level && !one.contains(['=', '['])) else {
+        let Some(word) = directives().find(|directive| !has_level && !directive.contains(['=', '['])) else {
             return (self.filter.clone(), None);
         };
         let filter = format!("{},{}", Self::default().filter, self.filter);

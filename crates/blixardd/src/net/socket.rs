@@ -3,11 +3,10 @@
 //! The file mode (0660, root and one group) keeps other users out. The caller's credentials are checked as well, so
 //! that a changed mode grants no access.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use blixard_proto::hint::with_hint;
 use blixard_server::{LocalLogin, LocalUser};
@@ -138,7 +137,7 @@ fn supplementary(pid: Option<i32>, group: u32) -> bool {
 
 fn has_group(status: &str, group: u32) -> bool {
     let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
-    groups.split_whitespace().any(|one| one.parse() == Ok(group))
+    groups.split_whitespace().any(|gid| gid.parse() == Ok(group))
 }
 
 #[cfg(test)]

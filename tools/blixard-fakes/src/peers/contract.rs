@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use blixard_core::ports::peer::{
-    Arriving, Outgoing, PeerAddress, PeerCall, PeerEndpoint, PeerError, PeerRefusal, SharedPeerEndpoint,
-    SharedPeerTransport,
+    Outgoing, PeerAddress, PeerCall, PeerEndpoint, PeerError, PeerRefusal, ReceivedMessages,
+    SharedPeerEndpoint, SharedPeerTransport,
 };
 use blixard_core::ports::{BoxFuture, BoxStream};
 use bytes::Bytes;
@@ -74,7 +74,7 @@ fn rejection() -> PeerRefusal {
 }
 
 impl PeerEndpoint for Scripted {
-    fn append(&self, messages: Arriving) -> BoxStream<'static, Result<Bytes, PeerRefusal>> {
+    fn append(&self, messages: ReceivedMessages) -> BoxStream<'static, Result<Bytes, PeerRefusal>> {
         if self.refuses {
             return stream::iter([Ok(Bytes::from_static(b"one")), Err(rejection())]).boxed();
         }
@@ -110,7 +110,10 @@ impl PeerEndpoint for Scripted {
         std::future::ready(answer).boxed()
     }
 
-    fn take_snapshot(&self, mut pieces: Arriving) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+    fn install_snapshot(
+        &self,
+        mut chunks: ReceivedMessages,
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
         let gate = self.gate.lock().ok().and_then(|mut gate| gate.take());
         let ended = self.ended.lock().ok().and_then(|mut ended| ended.take());
         let refuses = self.refuses;
@@ -118,14 +121,14 @@ impl PeerEndpoint for Scripted {
             if refuses {
                 return Err(rejection());
             }
-            let mut length = pieces.next().await.map_or(0, |piece| piece.map_or(0, |piece| piece.len()));
+            let mut length = chunks.next().await.map_or(0, |chunk| chunk.map_or(0, |chunk| chunk.len()));
             if let Some(gate) = gate {
                 drop(gate.await);
             }
             let mut whole = true;
-            while let Some(piece) = pieces.next().await {
-                match piece {
-                    Ok(piece) => length += piece.len(),
+            while let Some(chunk) = chunks.next().await {
+                match chunk {
+                    Ok(chunk) => length += chunk.len(),
                     Err(_) => whole = false,
                 }
             }
@@ -143,7 +146,7 @@ impl PeerEndpoint for Scripted {
 pub struct Echo;
 
 impl PeerEndpoint for Echo {
-    fn append(&self, messages: Arriving) -> BoxStream<'static, Result<Bytes, PeerRefusal>> {
+    fn append(&self, messages: ReceivedMessages) -> BoxStream<'static, Result<Bytes, PeerRefusal>> {
         messages.map(|message| message.map_err(PeerRefusal::from)).boxed()
     }
 
@@ -151,8 +154,8 @@ impl PeerEndpoint for Echo {
         std::future::ready(Ok(message)).boxed()
     }
 
-    fn take_snapshot(&self, pieces: Arriving) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
-        pieces.for_each(|_| std::future::ready(())).map(|()| Ok(Bytes::new())).boxed()
+    fn install_snapshot(&self, chunks: ReceivedMessages) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+        chunks.for_each(|_| std::future::ready(())).map(|()| Ok(Bytes::new())).boxed()
     }
 }
 
@@ -174,8 +177,8 @@ async fn rejections_reach_caller(fixture: &impl Fixture) -> Result<()> {
     let (transport, peer) = fixture.plug(Arc::new(Scripted { refuses: true, ..Scripted::default() })).await?;
     let call = transport.call(&peer, PeerCall::Vote, Bytes::new()).await;
     ensure_refused(call.map(drop))?;
-    let pieces = stream::iter([Bytes::from_static(b"head")]).boxed();
-    ensure_refused(transport.send_snapshot(&peer, pieces).await.map(drop))
+    let chunks = stream::iter([Bytes::from_static(b"head")]).boxed();
+    ensure_refused(transport.send_snapshot(&peer, chunks).await.map(drop))
 }
 
 fn ensure_refused(result: Result<(), PeerError>) -> Result<()> {
@@ -235,20 +238,20 @@ async fn rejected_stream_ends_with_reason(fixture: &impl Fixture) -> Result<()> 
 }
 
 /// Returns a snapshot with this many chunks, and a counter of the chunks read from it.
-fn snapshot(pieces: usize) -> (Outgoing, Arc<AtomicUsize>) {
+fn snapshot(chunks: usize) -> (Outgoing, Arc<AtomicUsize>) {
     let taken = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&taken);
-    let pieces = stream::iter(0..pieces).map(move |_| {
+    let chunks = stream::iter(0..chunks).map(move |_| {
         counted.fetch_add(1, Ordering::Relaxed);
         Bytes::from(vec![5; CHUNK_BYTES])
     });
-    (pieces.boxed(), taken)
+    (chunks.boxed(), taken)
 }
 
 async fn snapshot_arrives_complete(fixture: &impl Fixture) -> Result<()> {
     let (transport, peer) = fixture.plug(Arc::new(Scripted::default())).await?;
-    let (pieces, _) = snapshot(100);
-    let answer = transport.send_snapshot(&peer, pieces).await?;
+    let (chunks, _) = snapshot(100);
+    let answer = transport.send_snapshot(&peer, chunks).await?;
     ensure!(answer == (100 * CHUNK_BYTES).to_string(), "{answer:?}");
     Ok(())
 }
@@ -257,8 +260,8 @@ async fn snapshot_applies_back_pressure(fixture: &impl Fixture) -> Result<()> {
     let (open, gate) = oneshot::channel();
     let gate = std::sync::Mutex::new(Some(gate));
     let (transport, peer) = fixture.plug(Arc::new(Scripted { gate, ..Scripted::default() })).await?;
-    let (pieces, taken) = snapshot(400);
-    let mut sent = transport.send_snapshot(&peer, pieces);
+    let (chunks, taken) = snapshot(400);
+    let mut sent = transport.send_snapshot(&peer, chunks);
     // Many round trips on the same connection give the transfer time to stall.
     for _ in 0..200 {
         ensure!((&mut sent).now_or_never().is_none(), "answered too early");
@@ -275,8 +278,8 @@ async fn aborted_snapshot_is_incomplete(fixture: &impl Fixture) -> Result<()> {
     let (end, ended) = oneshot::channel();
     let scripted = Scripted { ended: std::sync::Mutex::new(Some(end)), ..Scripted::default() };
     let (transport, peer) = fixture.plug(Arc::new(scripted)).await?;
-    let (pieces, _) = snapshot(2);
-    let mut sent = transport.send_snapshot(&peer, pieces.chain(stream::pending()).boxed());
+    let (chunks, _) = snapshot(2);
+    let mut sent = transport.send_snapshot(&peer, chunks.chain(stream::pending()).boxed());
     for _ in 0..20 {
         ensure!((&mut sent).now_or_never().is_none(), "answered too early");
         transport.call(&peer, PeerCall::Heartbeat, Bytes::new()).await?;

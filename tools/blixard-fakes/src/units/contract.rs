@@ -262,7 +262,7 @@ pub async fn seen(manager: &dyn UnitManager, vm: &VmId) -> Result<Option<Observe
     let all = units.into_iter().find(|unit| unit.vm == *vm);
     // The unit may change between calls, so the results are compared only if `observe` is stable.
     let (unknown, known) = (format!("{vm}-stranger").parse()?, vm.clone());
-    let some = manager.look([unknown, known].into()).await?;
+    let some = manager.observe_vms([unknown, known].into()).await?;
     ensure!(
         some.iter().all(|unit| unit.vm == *vm),
         "`look` returned a unit that was not requested: {some:?}"

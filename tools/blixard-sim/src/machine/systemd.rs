@@ -119,7 +119,7 @@ impl UnitManager for Systemd {
         })
     }
 
-    fn look(
+    fn observe_vms(
         &self,
         vms: std::collections::BTreeSet<VmId>,
     ) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use blixard_core::ports::peer::{Arriving, Incoming, PeerError, PeerRefusal, SenderGone, SharedPeerEndpoint};
+use blixard_core::ports::peer::{
+    Incoming, PeerError, PeerRefusal, ReceivedMessages, SenderGone, SharedPeerEndpoint,
+};
 use blixard_types::NodeId;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
@@ -40,7 +42,7 @@ async fn handle(net: Net, me: NodeId, endpoint: SharedPeerEndpoint, delivery: De
             drop(answer.send(reply(&net, me, from, answered)));
         }
         Delivery::Snapshot { from, pieces, answer } => {
-            let answered = endpoint.take_snapshot(arriving(pieces)).await;
+            let answered = endpoint.install_snapshot(arriving(pieces)).await;
             drop(answer.send(reply(&net, me, from, answered)));
         }
         Delivery::Append { messages, answers, back } => {
@@ -60,7 +62,7 @@ async fn handle(net: Net, me: NodeId, endpoint: SharedPeerEndpoint, delivery: De
 }
 
 /// Converts incoming messages to the endpoint's stream type.
-fn arriving(messages: Incoming) -> Arriving {
+fn arriving(messages: Incoming) -> ReceivedMessages {
     messages.map(|message| message.map_err(|gone| SenderGone { reason: gone.to_string() })).boxed()
 }
 

@@ -11,19 +11,19 @@ pub(super) struct HostResults {
 }
 
 /// Grant latencies in milliseconds, sorted in ascending order.
-pub(super) struct Waits(pub(super) Vec<f64>);
+pub(super) struct GrantLatencies(pub(super) Vec<f64>);
 
-impl Waits {
+impl GrantLatencies {
     /// Selects heartbeats by the Unix time of their sending, in milliseconds.
-    pub(super) fn of(hosts: &HostResults, counts: impl Fn(u64) -> bool) -> anyhow::Result<Self> {
-        let waits = hosts.waits.iter().filter(|(at, _)| counts(*at));
+    pub(super) fn select(hosts: &HostResults, includes: impl Fn(u64) -> bool) -> anyhow::Result<Self> {
+        let waits = hosts.waits.iter().filter(|(at, _)| includes(*at));
         let in_ms = waits.map(|(_, micros)| Ok(f64::from(u32::try_from(*micros)?) / 1000.0));
         let mut waits = in_ms.collect::<anyhow::Result<Vec<_>>>()?;
         waits.sort_by(f64::total_cmp);
         Ok(Self(waits))
     }
 
-    pub(super) fn at(&self, percent: usize) -> f64 {
+    pub(super) fn percentile(&self, percent: usize) -> f64 {
         let last = self.0.len().saturating_sub(1);
         self.0.get((self.0.len() * percent / 100).min(last)).copied().unwrap_or(f64::NAN)
     }

@@ -12,7 +12,7 @@ use blixard_e2e::Workspace;
 use blixard_e2e::release::Release;
 use serde::Deserialize;
 
-use super::grants::{HostResults, Waits};
+use super::grants::{GrantLatencies, HostResults};
 use super::outcome::{Better, Limit, Rounds, alternate, median};
 use super::{Bench, Outcome};
 use crate::step;
@@ -111,8 +111,9 @@ fn measure(workspace: &Workspace, program: &Path) -> anyhow::Result<[f64; 5]> {
         serde_json::from_slice(&hosts.stdout).context("cannot parse the hosts' results")?;
     let (from, to) = of_leader.placing;
     let is_placed = |at: u64| (from..=to).contains(&at);
-    let all = Waits::of(&of_hosts, |_| true)?;
-    let (idle, busy) = (Waits::of(&of_hosts, |at| !is_placed(at))?, Waits::of(&of_hosts, is_placed)?);
+    let all = GrantLatencies::select(&of_hosts, |_| true)?;
+    let idle = GrantLatencies::select(&of_hosts, |at| !is_placed(at))?;
+    let busy = GrantLatencies::select(&of_hosts, is_placed)?;
     step::say(&format!(
         "{:.0} ms of CPU time per second without VMs; {} entries during the measurement; {} grants, {} of \
          them full; placing the VMs took {} ms",
@@ -123,8 +124,8 @@ fn measure(workspace: &Workspace, program: &Path) -> anyhow::Result<[f64; 5]> {
         to - from
     ));
     for (when, waits) in [("while idle", &idle), ("while VMs are placed", &busy)] {
-        let [half, most, longest] = [50, 99, 100].map(|percent| waits.at(percent));
+        let [half, most, longest] = [50, 99, 100].map(|percent| waits.percentile(percent));
         step::say(&format!("grant latency {when}: p50 {half:.1}, p99 {most:.1}, max {longest:.1} ms"));
     }
-    Ok([of_leader.cpu_ms, of_leader.memory_mib, all.at(99), busy.at(99), all.at(100)])
+    Ok([of_leader.cpu_ms, of_leader.memory_mib, all.percentile(99), busy.percentile(99), all.percentile(100)])
 }

@@ -32,17 +32,17 @@ pub enum Exit {
 }
 
 impl Ended {
-    pub(super) fn as_told(epoch: Epoch) -> Self {
-        Self::told(epoch, "stopped on request")
+    pub(super) fn requested(epoch: Epoch) -> Self {
+        Self::stopped(epoch, "stopped on request")
     }
 
     /// Creates the record of a VM run that ended because the host's lease expired. That is not a failure of the VM, so
     /// it is rescheduled immediately.
-    pub(super) fn with_the_lease(epoch: Epoch) -> Self {
-        Self::told(epoch, "the host's lease expired")
+    pub(super) fn lease_expired(epoch: Epoch) -> Self {
+        Self::stopped(epoch, "the host's lease expired")
     }
 
-    fn told(epoch: Epoch, reason: &str) -> Self {
+    fn stopped(epoch: Epoch, reason: &str) -> Self {
         Self { epoch, generation: STOPPED_ON_REQUEST, exit: Exit::Failed, reason: reason.to_owned() }
     }
 
@@ -60,20 +60,20 @@ impl Ended {
 
     /// Creates the record of a VM run that a previous daemon ended. Its result is no longer known.
     #[must_use]
-    pub fn before(epoch: Epoch) -> Self {
-        Self::told(epoch, "ended before the daemon started")
+    pub fn by_earlier_daemon(epoch: Epoch) -> Self {
+        Self::stopped(epoch, "ended before the daemon started")
     }
 
     /// Whether the VM's run was stopped by the servers or by the expiry of the host's lease.
     #[must_use]
-    pub fn was_told(&self) -> bool {
+    pub fn was_requested(&self) -> bool {
         self.generation == STOPPED_ON_REQUEST
     }
 
     pub(super) fn final_report(&self) -> VmReport {
         match self.exit {
             Exit::Killed => VmReport::Failed { generation: STOPPED_ON_REQUEST, reason: self.reason.clone() },
-            _ if self.was_told() => VmReport::Stopped,
+            _ if self.was_requested() => VmReport::Stopped,
             Exit::Succeeded => VmReport::Succeeded { generation: self.generation },
             Exit::Failed | Exit::Unhealthy => {
                 VmReport::Failed { generation: self.generation, reason: self.reason.clone() }
@@ -90,7 +90,7 @@ impl StopCause {
     #[must_use]
     pub fn killed(self, cause: &str) -> Self {
         match self {
-            Self::Ended(ended) if ended.was_told() => {
+            Self::Ended(ended) if ended.was_requested() => {
                 Self::Ended(Ended { exit: Exit::Killed, reason: kill_report(cause), ..ended })
             }
             other => other,

@@ -5,17 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::consensus::Consensus as _;
-use blixard_core::ports::peer::{Arriving, PeerEndpoint as _, PeerRefusal, SenderGone};
+use blixard_core::ports::peer::{PeerEndpoint as _, PeerRefusal, ReceivedMessages, SenderGone};
 use blixard_types::NodeId;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use openraft::async_runtime::watch::WatchReceiver as _;
 
-use crate::checkpoint;
 use crate::testing::{Cluster, Files, Full, Recorder, until};
 use crate::types::{SnapshotMeta, Vote, log_id};
 use crate::wire::{self, Route};
-use crate::{RaftNode, RaftOptions};
+use crate::{RaftNode, RaftOptions, checkpoint};
 
 const ALL: [u64; 3] = [1, 2, 3];
 
@@ -193,10 +192,10 @@ impl Lone {
         Self { directory, node, machine, head, file }
     }
 
-    async fn take(&self, pieces: Vec<Result<Bytes, SenderGone>>) -> Result<Bytes, PeerRefusal> {
+    async fn take(&self, chunks: Vec<Result<Bytes, SenderGone>>) -> Result<Bytes, PeerRefusal> {
         let head = [Ok(self.head.clone())];
-        let pieces: Arriving = stream::iter(head.into_iter().chain(pieces)).boxed();
-        self.node.take_snapshot(pieces).await
+        let chunks: ReceivedMessages = stream::iter(head.into_iter().chain(chunks)).boxed();
+        self.node.install_snapshot(chunks).await
     }
 
     /// Asserts that nothing was installed, no file remains, and the node still runs.
@@ -207,15 +206,15 @@ impl Lone {
     }
 }
 
-fn pieces(file: &[u8]) -> Vec<Result<Bytes, SenderGone>> {
-    file.chunks(7).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect()
+fn chunks(file: &[u8]) -> Vec<Result<Bytes, SenderGone>> {
+    file.chunks(7).map(|chunk| Ok(Bytes::copy_from_slice(chunk))).collect()
 }
 
 #[tokio::test]
 async fn installed_snapshot_survives_restart() {
     let lone = Lone::new().await;
 
-    let answer = lone.take(pieces(&lone.file)).await.unwrap();
+    let answer = lone.take(chunks(&lone.file)).await.unwrap();
 
     let vote: Vote = wire::read_answer(answer).unwrap();
     assert_eq!(vote, Vote::new_committed(5, 1));
@@ -234,7 +233,7 @@ async fn installed_snapshot_survives_restart() {
 async fn truncated_snapshot_is_rejected() {
     let lone = Lone::new().await;
     for length in 0..lone.file.len() {
-        let refused = lone.take(pieces(&lone.file[..length])).await;
+        let refused = lone.take(chunks(&lone.file[..length])).await;
         assert!(matches!(refused, Err(PeerRefusal::Snapshot { .. })), "{length}: {refused:?}");
     }
     lone.assert_untouched();
@@ -247,7 +246,7 @@ async fn corrupt_snapshot_is_rejected() {
     for position in 0..lone.file.len() {
         let mut file = lone.file.clone();
         file[position] ^= 0x40;
-        let refused = lone.take(pieces(&file)).await;
+        let refused = lone.take(chunks(&file)).await;
         assert!(matches!(refused, Err(PeerRefusal::Snapshot { .. })), "{position}: {refused:?}");
     }
     lone.assert_untouched();
@@ -257,7 +256,7 @@ async fn corrupt_snapshot_is_rejected() {
 #[tokio::test]
 async fn interrupted_snapshot_is_discarded() {
     let lone = Lone::new().await;
-    let mut sent = pieces(&lone.file);
+    let mut sent = chunks(&lone.file);
     sent.push(Err(SenderGone { reason: "killed".to_owned() }));
 
     let refused = lone.take(sent).await;
@@ -270,13 +269,13 @@ async fn interrupted_snapshot_is_discarded() {
 #[tokio::test]
 async fn snapshot_of_deposed_leader_is_ignored() {
     let lone = Lone::new().await;
-    lone.take(pieces(&lone.file)).await.unwrap();
+    lone.take(chunks(&lone.file)).await.unwrap();
     let head = wire::request(Route { from: 2, to: 3 }, &Vote::new_committed(4, 2)).unwrap();
     let meta = SnapshotMeta { last_log_id: Some(log_id(4, 90)), ..SnapshotMeta::default() };
     let file = checkpoint::encoded(&meta, &serde_json::to_vec::<[Vec<u8>]>(&[]).unwrap());
-    let sent: Arriving = stream::iter([Ok(head)].into_iter().chain(pieces(&file))).boxed();
+    let sent: ReceivedMessages = stream::iter([Ok(head)].into_iter().chain(chunks(&file))).boxed();
 
-    let answer = lone.node.take_snapshot(sent).await.unwrap();
+    let answer = lone.node.install_snapshot(sent).await.unwrap();
 
     let vote: Vote = wire::read_answer(answer).unwrap();
     assert_eq!(vote, Vote::new_committed(5, 1));
@@ -293,11 +292,11 @@ async fn snapshot_is_rejected_while_disk_is_full() {
     let filling = files.clone();
     files.at_the_next_sync(move || filling.fill_up(Full::ToAll));
 
-    let refused = lone.take(pieces(&lone.file)).await;
+    let refused = lone.take(chunks(&lone.file)).await;
 
     assert!(matches!(refused, Err(PeerRefusal::Snapshot { .. })), "{refused:?}");
     lone.assert_untouched();
     files.clear_up();
-    lone.take(pieces(&lone.file)).await.unwrap();
+    lone.take(chunks(&lone.file)).await.unwrap();
     lone.node.shutdown().await;
 }

@@ -14,7 +14,7 @@ use serde::Deserialize;
 
 use super::Size;
 use crate::bench::Outcome;
-use crate::bench::grants::{HostResults, Waits};
+use crate::bench::grants::{GrantLatencies, HostResults};
 use crate::bench::helper::Helper;
 use crate::bench::outcome::{Better, Limit, NO_LIMIT, Rounds};
 use crate::step;
@@ -165,15 +165,15 @@ fn judge_traffic(observed: &Observed, outcome: &mut Outcome) {
 }
 
 fn judge_grants(observed: &Observed, grants: &HostResults, outcome: &mut Outcome) -> anyhow::Result<()> {
-    let waits = |periods: &[Range<u64>]| -> anyhow::Result<Vec<Waits>> {
-        periods.iter().map(|period| Waits::of(grants, |at| period.contains(&at))).collect()
+    let waits = |periods: &[Range<u64>]| -> anyhow::Result<Vec<GrantLatencies>> {
+        periods.iter().map(|period| GrantLatencies::select(grants, |at| period.contains(&at))).collect()
     };
     let (with, without) = (waits(&observed.with_streams)?, waits(&observed.without_streams)?);
     for (name, percent) in [("p50", 50), ("p99", 99)] {
         let pairs: Vec<_> = with
             .iter()
             .zip(&without)
-            .map(|(with, without)| (with.at(percent), without.at(percent)))
+            .map(|(with, without)| (with.percentile(percent), without.percentile(percent)))
             .collect();
         step::say(&format!("{name} of grants in ms, with and without streams: {pairs:.2?}"));
         let metric = format!("grant {name}, against no streams");
@@ -181,7 +181,7 @@ fn judge_grants(observed: &Observed, grants: &HostResults, outcome: &mut Outcome
     }
     let durations: Vec<u64> = observed.opening.iter().map(|period| period.end - period.start).collect();
     step::say(&format!("milliseconds until all hosts had the whole map: {durations:?}"));
-    let ours = waits(&observed.opening)?.iter().map(|waits| waits.at(100)).fold(f64::NAN, f64::max);
+    let ours = waits(&observed.opening)?.iter().map(|waits| waits.percentile(100)).fold(f64::NAN, f64::max);
     let metric = "slowest grant during whole maps";
     outcome.add_limit(&Limit { metric, unit: "ms", ours, must: NO_LIMIT }, Better::Lower);
     Ok(())
