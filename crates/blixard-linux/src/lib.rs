@@ -1,9 +1,7 @@
-//! Manages the Linux host resources that VMs use: tap interfaces, PCI devices and volume images. Also measures
-//! resource use, and controls QEMU.
+//! Manages the tap interfaces and PCI devices of VMs, measures their resource use, and controls QEMU.
 
 mod account;
 pub mod meter;
 pub mod pci;
 pub mod qmp;
 pub mod tap;
-pub mod volume;

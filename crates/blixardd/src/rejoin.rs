@@ -14,9 +14,9 @@ use std::process::ExitCode;
 use std::{fmt, fs};
 
 use blixard_core::ports::Clock as _;
-use blixard_linux::volume::DiskVolumes;
 use blixard_pki::{FileError, JoinToken, JoinTokenError, KeyFiles};
 use blixard_proto::v1::Rejoin;
+use blixard_storage::DiskVolumes;
 use blixard_types::text::count;
 use clap::Args;
 

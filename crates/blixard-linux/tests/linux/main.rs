@@ -1,8 +1,6 @@
-//! Runs the contract tests of the tap, PCI and volume ports against the real adapters.
+//! Runs the contract tests of the tap and PCI ports against the real adapters.
 
 #[cfg(test)]
 mod fake_sysfs;
-#[cfg(test)]
-mod real_disk;
 #[cfg(test)]
 mod real_ip;

@@ -27,6 +27,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("blixard-core", Layer::Core),
     ("blixard-raft", Layer::Adapter),
     ("blixard-linux", Layer::Adapter),
+    ("blixard-storage", Layer::Adapter),
     ("blixard-network", Layer::Adapter),
     ("blixard-nix", Layer::Adapter),
     ("blixard-closure", Layer::Adapter),

@@ -1,4 +1,5 @@
 //! Volume images on a real file system: the contract and file-specific behaviour.
+#![cfg(test)]
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -9,7 +10,7 @@ use std::time::Duration;
 use blixard_core::model::Creation;
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes as _};
 use blixard_fakes::volumes::contract::{self, Content, Fixture};
-use blixard_linux::volume::DiskVolumes;
+use blixard_storage::DiskVolumes;
 use blixard_types::spec::{Account, FileSystem, OwnNumber};
 use blixard_types::{Epoch, VmId};
 use rustix::fs::{CWD, FileType, Mode};

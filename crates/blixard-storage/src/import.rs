@@ -17,9 +17,9 @@ use blixard_core::ports::volumes::{
 };
 use blixard_types::{VolumeName, chain};
 
-use crate::volume::image::VmDir;
-use crate::volume::register::{Entry, Kind, Register};
-use crate::volume::{DiskVolumes, Work};
+use crate::image::VmDir;
+use crate::register::{Entry, Kind, Register};
+use crate::{DiskVolumes, Work};
 
 /// Disk space that a volume import leaves free for the Raft log and for running VMs.
 const RESERVE_MIB: u64 = 256;

@@ -20,7 +20,7 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use crate::volume::format::Formatter;
+use crate::format::Formatter;
 
 /// The Unix owner of a volume's disk image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

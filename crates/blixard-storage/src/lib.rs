@@ -298,8 +298,10 @@ impl Work {
     }
 }
 
-/// Returns an account's UID and GID.
+/// Returns an account's UID and GID. An unreadable /etc/passwd or /etc/group is treated as empty.
 fn ids(account: &Account) -> Result<Owner, VolumeError> {
-    let (user, group) = crate::account::numbers(account)?;
+    let [users, groups] =
+        ["/etc/passwd", "/etc/group"].map(|file| std::fs::read_to_string(file).unwrap_or_default());
+    let (user, group) = account.numbers(&users, &groups)?;
     Ok(Owner { user, group, own: OwnNumber::of(account) })
 }
