@@ -8,15 +8,13 @@
 //! - If it checks after the tombstone is written, it sees the tombstone. If it checks before, the daemon sees its unit
 //!   and stops it before reporting.
 
-use std::ffi::{CString, NulError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use blixard_types::lease_watchdog::{EPOCHS_LEASED, LeaseName, StartUnder, WatchdogStatus, epoch_over};
+use blixard_vm_shim::runner::{self, RunnerError};
 
-use crate::console::{ENV_RUNTIME_DIR, Relay};
-use crate::identity::{self, IdentityError};
 use crate::watchdog::now_ms;
 
 /// Why `blixard-lease run` did not execute a VM's program.
@@ -44,13 +42,8 @@ pub(crate) enum GuardError {
     /// The VM was to start without a lease, but the host has since joined a cluster that uses leases.
     #[error("this VM start was planned without a lease, but the host has acquired one since")]
     NotAlone,
-    /// An argument contains a NUL byte.
     #[error(transparent)]
-    Argument(#[from] NulError),
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    #[error("cannot execute {program}: {cause}")]
-    Execute { program: String, cause: nix::errno::Errno },
+    Runner(#[from] RunnerError),
 }
 
 /// The conditions under which a VM may start, from the command line of its systemd unit.
@@ -113,24 +106,8 @@ pub(crate) fn run(
     program: &str,
     rest: &[&str],
 ) -> Result<ExitCode, GuardError> {
-    let path = CString::new(program)?;
-    let rest = rest.iter().map(|argument| CString::new(*argument));
-    let arguments = std::iter::once(Ok(path.clone())).chain(rest).collect::<Result<Vec<_>, _>>()?;
     may_start(status, start)?;
-    identity::write_disk()?;
-    let failed = |cause| GuardError::Execute { program: program.to_owned(), cause };
-    match std::env::var_os(ENV_RUNTIME_DIR)
-        .map(|directory| Relay::new(Path::new(&directory), Path::new(program)))
-    {
-        Some(Ok(relay)) => {
-            let runner = relay.spawn(&path, &arguments).map_err(failed)?;
-            return Ok(relay.run(runner));
-        }
-        Some(Err(error)) => crate::log(&format_args!("starting without an interactive console: {error}")),
-        None => {}
-    }
-    let Err(cause) = nix::unistd::execv(&path, &arguments);
-    Err(failed(cause))
+    Ok(runner::run(program, rest)?)
 }
 
 #[cfg(test)]

@@ -15,15 +15,12 @@
 //! blixard-lease check         check that the lease named in the environment is held
 //! blixard-lease tell DEADLINE send a deadline to the watchdog, as the daemon does
 //! ```
+//!
+//! `serve`, `confine` and everything that `run` does after its checks are in `blixard-vm-shim`.
 
-mod console;
 mod fence;
 mod guard;
-mod identity;
 mod notify;
-#[cfg(target_arch = "x86_64")]
-mod setgid;
-mod virtiofs;
 mod watchdog;
 
 use std::path::Path;
@@ -32,6 +29,9 @@ use std::process::ExitCode;
 use blixard_types::lease_watchdog::{
     ENV_LEASE, FENCED_CGROUP, LeaseName, Until, WATCHDOG_DAEMON, WATCHDOG_SOCKET, WATCHDOG_STATUS,
 };
+#[cfg(target_arch = "x86_64")]
+use blixard_vm_shim::setgid;
+use blixard_vm_shim::{log, virtiofs};
 
 /// Exit status when the VM may not start: `EX_TEMPFAIL` from sysexits.h.
 const NOT_HELD: u8 = 75;
@@ -74,7 +74,7 @@ fn main() -> ExitCode {
                 .unwrap_or_else(|error| fail(&error, ExitCode::from(NOT_HELD)))
         }
         ["serve", program, shares @ ..] => {
-            let Err(error) = virtiofs::serve(program, shares);
+            let Err(error) = virtiofs::serve(program, shares, || notify::notify_blocking("READY=1"));
             fail(&error, ExitCode::FAILURE)
         }
         #[cfg(target_arch = "x86_64")]
@@ -111,9 +111,4 @@ fn tell(order: Until) -> ExitCode {
 fn fail(what: &dyn std::fmt::Display, code: ExitCode) -> ExitCode {
     log(what);
     code
-}
-
-#[expect(clippy::print_stderr, reason = "standard error is the journal of the unit")]
-fn log(what: &dyn std::fmt::Display) {
-    eprintln!("blixard-lease: {what}");
 }

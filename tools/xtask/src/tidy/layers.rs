@@ -28,6 +28,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("blixard-raft", Layer::Adapter),
     ("blixard-linux", Layer::Adapter),
     ("blixard-storage", Layer::Adapter),
+    ("blixard-vm-shim", Layer::Adapter),
     ("blixard-network", Layer::Adapter),
     ("blixard-nix", Layer::Adapter),
     ("blixard-closure", Layer::Adapter),

@@ -9,22 +9,20 @@
 //! enter.
 
 use std::convert::Infallible;
-use std::fs;
-use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileTypeExt as _;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc;
+use std::{fs, io};
 
-use crate::notify;
 #[cfg(target_arch = "x86_64")]
 use crate::setgid::run as run_sandboxed;
 
 /// Why sharing directories over virtiofs failed to start or stopped.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ServeError {
+pub enum ServeError {
     /// The command-line arguments that describe the shares are malformed.
     #[error("expected `read` or `write`, a socket and a directory for each share")]
     Usage,
@@ -58,19 +56,20 @@ fn run_directly(command: &mut Command, socket: OwnedFd) -> io::Result<ExitStatus
 #[cfg(not(target_arch = "x86_64"))]
 use run_directly as run_sandboxed;
 
-/// Shares the directories with the guest over virtiofs, until an error occurs.
-pub(crate) fn serve(program: &str, words: &[&str]) -> Result<Infallible, ServeError> {
+/// Shares the directories with the guest over virtiofs, until an error occurs. Calls `on_ready` once all sockets exist.
+pub fn serve(program: &str, words: &[&str], on_ready: impl FnOnce()) -> Result<Infallible, ServeError> {
     let (shares, []) = words.as_chunks() else { return Err(ServeError::Usage) };
     let served = shares.iter().map(open).collect::<Result<Vec<_>, _>>()?;
-    notify::notify_blocking("READY=1");
+    on_ready();
     // The systemd unit of a writable share has no `RestrictSUIDSGID=` (blixard-systemd/src/files.rs), so virtiofsd
     // needs this program's own seccomp filters.
-    let run: Run = if served.iter().any(|one| one.writable) { run_sandboxed } else { run_directly };
+    let run: Run = if served.iter().any(|share| share.writable) { run_sandboxed } else { run_directly };
     let (failed, failure) = mpsc::channel();
-    for one in served {
-        let (failed, program) = (failed.clone(), program.to_owned());
+    for share in served {
+        let failed = failed.clone();
+        let program = program.to_owned();
         std::thread::spawn(move || {
-            let Err(error) = serve_one(&program, &one, run);
+            let Err(error) = serve_share(&program, &share, run);
             // Ignore a failed send: the channel's receiver is dropped only when this process exits.
             let _ = failed.send(error);
         });
@@ -102,7 +101,7 @@ fn listen(socket: &Path) -> io::Result<UnixListener> {
 }
 
 /// Runs one virtiofsd per hypervisor connection.
-fn serve_one(program: &str, served: &Served, run: Run) -> Result<Infallible, ServeError> {
+fn serve_share(program: &str, served: &Served, run: Run) -> Result<Infallible, ServeError> {
     let failed = |cause| ServeError::Execute { program: program.to_owned(), cause };
     loop {
         let socket: OwnedFd = served.listener.try_clone().map_err(failed)?.into();
@@ -170,14 +169,14 @@ mod tests {
         fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
         let (program, socket) = (program.to_str().unwrap(), socket.to_str().unwrap());
         let directory = dir.path().to_str().unwrap();
-        let failed = serve(program, &["read", socket, directory]).unwrap_err();
+        let failed = serve(program, &["read", socket, directory], || ()).unwrap_err();
         assert!(matches!(failed, ServeError::Failed { .. }), "{failed}");
         let calls = fs::read_to_string(dir.path().join("calls")).unwrap();
         assert_eq!(calls.lines().count(), 3, "{calls}");
         assert!(calls.lines().all(|call| call.contains("--readonly")), "{calls}");
         assert!(calls.lines().all(|call| call.contains("--thread-pool-size=")), "{calls}");
-        let nowhere = serve(program, &["read", socket, "/nowhere"]).unwrap_err();
+        let nowhere = serve(program, &["read", socket, "/nowhere"], || ()).unwrap_err();
         assert_eq!(nowhere.to_string(), "cannot share /nowhere: No such file or directory (os error 2)");
-        assert!(matches!(serve(program, &["read", socket]), Err(ServeError::Usage)));
+        assert!(matches!(serve(program, &["read", socket], || ()), Err(ServeError::Usage)));
     }
 }

@@ -29,7 +29,7 @@ use seccompiler::{
 };
 
 /// The `blixard-lease` subcommand that runs a program under seccomp filters ([`confine`]).
-pub(crate) const CONFINE: &str = "confine";
+pub const CONFINE: &str = "confine";
 
 const SETUID: u64 = 0o4000;
 const SETGID: u64 = 0o2000;
@@ -95,7 +95,7 @@ fn install_filters() -> io::Result<()> {
 /// Executes a program under the seccomp filters that forbid setuid and setgid files, traced by the parent, which is in
 /// [`run`].
 #[expect(clippy::disallowed_methods, reason = "this is the program that starts virtiofsd")]
-pub(crate) fn confine(program: &str, arguments: &[&str]) -> io::Result<Infallible> {
+pub fn confine(program: &str, arguments: &[&str]) -> io::Result<Infallible> {
     install_filters()?;
     // Drop this capability from the confined program, because only the tracing parent process needs it.
     remove_capability_from_bounding_set(CapabilitySet::SYS_PTRACE)?;
@@ -151,7 +151,8 @@ pub(crate) fn run(command: &mut Command, stdin: OwnedFd) -> io::Result<ExitStatu
 /// names the file by the number of a descriptor, relative to /proc/self/fd.
 fn emulate_chmod(thread: Pid) -> Result<(), Errno> {
     let mut registers = ptrace::getregs(thread)?;
-    let (path, mode) = (registers.rsi, registers.rdx);
+    let path = registers.rsi;
+    let mode = registers.rdx;
     let name = ptrace::read(thread, path as AddressType).map(i64::to_ne_bytes).unwrap_or_default();
     let changed = descriptor_number(name)
         .is_some_and(|number| chmod_directory(&format!("/proc/{thread}/fd/{number}"), mode).is_ok());

@@ -33,7 +33,7 @@ type Credentials = BTreeMap<OsString, Vec<u8>>;
 
 /// The identity disk cannot be written.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum IdentityError {
+pub enum IdentityError {
     #[error("cannot write the identity disk: {ENV_RUNTIME_DIRECTORY} is not set")]
     NoRuntimeDirectory,
     #[error("cannot write the identity disk: {0:?} in {ENV_IDENTITY} is not `name=value`")]

@@ -1,0 +1,42 @@
+//! Starts a VM's runner, after writing its identity disk.
+
+use std::ffi::{CString, NulError};
+use std::path::Path;
+use std::process::ExitCode;
+
+use crate::console::{ENV_RUNTIME_DIR, Relay};
+use crate::identity;
+pub use crate::identity::IdentityError;
+
+/// Why a VM's runner was not executed.
+#[derive(Debug, thiserror::Error)]
+pub enum RunnerError {
+    /// An argument contains a NUL byte.
+    #[error(transparent)]
+    Argument(#[from] NulError),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error("cannot execute {program}: {cause}")]
+    Execute { program: String, cause: nix::errno::Errno },
+}
+
+/// Runs `program` under the console relay, and ends as it did. Without a relay, `program` replaces this process.
+pub fn run(program: &str, arguments: &[&str]) -> Result<ExitCode, RunnerError> {
+    let path = CString::new(program)?;
+    let arguments = std::iter::once(&program).chain(arguments).map(|argument| CString::new(*argument));
+    let arguments = arguments.collect::<Result<Vec<_>, _>>()?;
+    identity::write_disk()?;
+    let failed = |cause| RunnerError::Execute { program: program.to_owned(), cause };
+    match std::env::var_os(ENV_RUNTIME_DIR)
+        .map(|directory| Relay::new(Path::new(&directory), Path::new(program)))
+    {
+        Some(Ok(relay)) => {
+            let runner = relay.spawn(&path, &arguments).map_err(failed)?;
+            return Ok(relay.run(runner));
+        }
+        Some(Err(error)) => crate::log(&format_args!("starting without an interactive console: {error}")),
+        None => {}
+    }
+    let Err(cause) = nix::unistd::execv(&path, &arguments);
+    Err(failed(cause))
+}
