@@ -14,17 +14,17 @@ use std::{fmt, io};
 
 use blixard_types::{NodeAddress, Sha256Hash};
 use data_encoding::BASE64URL_NOPAD;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::version::TLS13;
-use rustls::{CertificateError, DigitallySignedStruct, ServerConfig, SignatureScheme};
+use rustls::{CertificateError, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, client, server};
 
 use self::certificates::Certificates;
+use crate::tls::signatures::verifies_signatures;
 use crate::tls::{TlsSetupError, acceptor, builder_of_clients, connector};
 use crate::token::{KeyPin, TokenSecret, trimmed};
 
@@ -180,10 +180,9 @@ pub async fn api_client<S>(pin: KeyPin, stream: S) -> Result<client::TlsStream<S
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let verifier = PinnedKey { pin, algorithms: default_provider().signature_verification_algorithms };
     let config = builder_of_clients()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_custom_certificate_verifier(Arc::new(PinnedKey(pin)))
         .with_no_client_auth();
     let name = ServerName::try_from(SERVER_NAME);
     let name = name.map_err(|error| ApiClientError::Handshake(io::Error::other(error)))?;
@@ -199,10 +198,7 @@ where
 
 /// Accepts a certificate by its public key. The signature of the handshake proves that the server has the private key.
 #[derive(Debug)]
-struct PinnedKey {
-    pin: KeyPin,
-    algorithms: WebPkiSupportedAlgorithms,
-}
+struct PinnedKey(KeyPin);
 
 impl ServerCertVerifier for PinnedKey {
     fn verify_server_cert(
@@ -213,34 +209,14 @@ impl ServerCertVerifier for PinnedKey {
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if pin_of(end_entity)? == self.pin {
+        if pin_of(end_entity)? == self.0 {
             Ok(ServerCertVerified::assertion())
         } else {
             Err(CertificateError::UnknownIssuer.into())
         }
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls12_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
+    verifies_signatures!();
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //!
 //! Only TLS 1.3 is supported. Session resumption is disabled, because it would bypass that membership check.
 
+pub(crate) mod signatures;
 mod verify;
 
 use std::fmt;

@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use blixard_types::{ClusterId, Sha256Hash};
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError};
-use rustls::{RootCertStore, SignatureScheme};
+use rustls::{CertificateError, DistinguishedName, Error, OtherError, RootCertStore};
 
+use super::signatures::verifies_signatures;
 use super::{JoinRefusal, PeerGate, PeerRefusal, TlsSetupError};
 use crate::authority::Root;
 use crate::name::node_dns_name;
@@ -140,27 +140,7 @@ impl ClientCertVerifier for Clients {
         self.checks.verified(end_entity, now, chain)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
-    }
+    verifies_signatures!();
 }
 
 #[derive(Debug)]
@@ -182,27 +162,7 @@ impl ServerCertVerifier for Servers {
         self.checks.verified(end_entity, now, chain)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
-    }
+    verifies_signatures!();
 }
 
 /// Accepts the servers that a join token names. The peer must include the CA certificate in its chain.
@@ -210,12 +170,11 @@ impl ServerCertVerifier for Servers {
 pub(super) struct TokenServer {
     fingerprint: Sha256Hash,
     pins: Vec<KeyPin>,
-    provider: rustls::crypto::CryptoProvider,
 }
 
 impl TokenServer {
     pub(super) fn new(fingerprint: Sha256Hash, pins: &[KeyPin]) -> Self {
-        Self { fingerprint, pins: pins.to_vec(), provider: default_provider() }
+        Self { fingerprint, pins: pins.to_vec() }
     }
 }
 
@@ -231,7 +190,7 @@ impl ServerCertVerifier for TokenServer {
         let root = intermediates.iter().find(|sent| Sha256Hash::of(sent) == self.fingerprint);
         let root = root.ok_or(CertificateError::UnknownIssuer)?;
         let roots = roots([root])?;
-        let chain = WebPkiServerVerifier::builder_with_provider(roots, Arc::new(self.provider.clone()));
+        let chain = WebPkiServerVerifier::builder_with_provider(roots, Arc::new(default_provider()));
         let chain = chain.build().map_err(application)?;
         let peer = PeerIdentity::of(end_entity).map_err(application)?;
         let name = ServerName::try_from(node_dns_name(peer.node, peer.cluster)).map_err(application)?;
@@ -245,27 +204,5 @@ impl ServerCertVerifier for TokenServer {
         Ok(verified)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, certificate, signed, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, certificate, signed, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
+    verifies_signatures!();
 }
