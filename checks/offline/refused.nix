@@ -1,13 +1,13 @@
-# Invalid settings: each `value` must fail with the message in `says`.
+# Invalid settings: each `value` must fail with the message in `expectedError`.
 inputs:
 let
   inherit (import ./machines.nix inputs) lib node guest;
   inherit (inputs) blixard;
   inherit (import (blixard.templates.default.path + "/flake.nix")) outputs;
 
-  of = machine: says: {
+  of = machine: expectedError: {
     value = (machine.config.blixard.vm.runner or machine.config.system.build.toplevel).drvPath;
-    inherit says;
+    inherit expectedError;
   };
   ofNode = settings: of (node settings);
   withModule = module: of ((node { }).extendModules { modules = [ module ]; });
@@ -19,9 +19,9 @@ let
       blixard.vm.${option} = items;
       microvm.${option} = lib.mkForce [ ];
     } "microvm.${option}: an override drops ${name}";
-  ofCluster = settings: says: {
+  ofCluster = settings: expectedError: {
     value = builtins.toJSON (blixard.lib.mkCluster settings);
-    inherit says;
+    inherit expectedError;
   };
   tap = {
     kind = "tap";
@@ -423,14 +423,14 @@ in
         inherit (inputs) nixpkgs;
         self = { };
       }).nixosConfigurations.alpha.config.system.build.toplevel.drvPath;
-    says = "configuration.nix is the template's";
+    expectedError = "configuration.nix is the template's";
   };
   error-in-an-inline-guest = {
     value = (blixard.lib.mkMicrovms { } { site.blixard.vm.memory = true; }).site.drvPath;
-    says = "In `microvms.site': true";
+    expectedError = "In `microvms.site': true";
   };
   nothing-to-deploy = {
     value = (blixard.lib.deployApps { }).x86_64-linux.deploy.program;
-    says = "deployApps: the flake has neither the output `microvms` nor `blixard.microvmNix`";
+    expectedError = "deployApps: the flake has neither the output `microvms` nor `blixard.microvmNix`";
   };
 }

@@ -1,10 +1,10 @@
-# Settings that evaluate but that blixardd rejects: each `value` must fail to build, with `says` in its log.
+# Settings that evaluate but that blixardd rejects: each `value` must fail to build, with `expectedError` in its log.
 inputs:
 let
   inherit (import ./machines.nix inputs) node;
-  case = settings: says: {
+  case = settings: expectedError: {
     value = (node { inherit settings; }).config.system.build.toplevel;
-    inherit says;
+    inherit expectedError;
   };
 in
 {

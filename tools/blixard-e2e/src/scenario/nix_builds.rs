@@ -56,8 +56,11 @@ fn checks_build(host: &Host) -> anyhow::Result<()> {
 /// Each case of `unbuildable.nix` evaluates, and the real `blixardd --check-config` then fails its build.
 fn invalid_settings_fail_the_build(host: &Host) -> anyhow::Result<()> {
     let cases = format!("path:{DIR}/cases#unbuildable");
-    let expected =
-        evaluate(host, &cases, "builtins.mapAttrs (_: case: builtins.seq case.value.drvPath case.says)")?;
+    let expected = evaluate(
+        host,
+        &cases,
+        "builtins.mapAttrs (_: case: builtins.seq case.value.drvPath case.expectedError)",
+    )?;
     let expected: BTreeMap<String, String> = serde_json::from_value(expected)?;
     ensure!(!expected.is_empty(), "{cases} is empty");
     for (name, message) in expected {

@@ -51,7 +51,7 @@ impl Group {
 
     /// Lists the cases without evaluating them.
     pub(super) fn list(self, host: &Host) -> anyhow::Result<Vec<Case>> {
-        let message = if self == Self::Refused { "case.says" } else { "null" };
+        let message = if self == Self::Refused { "case.expectedError" } else { "null" };
         let expression = format!("builtins.mapAttrs (_: case: {message}) (casesOf {:?})", self.name());
         let listing = repl::evaluate(host, &[expression])?.pop().context("nix repl returned no result")?;
         let listing = listing.value().with_context(|| format!("cannot list {}.nix", self.name()))?;
@@ -86,7 +86,7 @@ impl Case {
                 ensure!(failures.as_array().is_some_and(Vec::is_empty), "tests failed: {failures:#}");
             }
             Group::Refused => {
-                let message = self.refusal.as_deref().context("the case has no `says`")?;
+                let message = self.refusal.as_deref().context("the case has no `expectedError`")?;
                 ensure!(evaluation.value.is_none(), "the settings were not refused");
                 // The trace above the last `error:` quotes source code, which may contain the message.
                 let error = log.rsplit("error:").next().unwrap_or(log);
