@@ -26,6 +26,7 @@ use blixard_host::AgentError;
 use blixard_pki::{FileError, JoinTokenError};
 use blixard_raft::{NodeStopped, OpenError};
 use blixard_server::ProposeFailure;
+use blixard_transport::socket_listener::raise_open_file_limit;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub(crate) use self::leftovers::no_vms;
@@ -35,7 +36,6 @@ use crate::config::Config;
 use crate::file::NEWER_DATA_HINT;
 use crate::identity::{IdentityError, prepare_data_dir};
 use crate::net::cluster::ClusterError;
-use crate::net::incoming::raise_open_file_limit;
 use crate::net::join::JoinError;
 use crate::net::servers::NodeDirectoryError;
 use crate::net::socket::SocketError;

@@ -18,13 +18,14 @@ use blixard_nix::NixCli;
 use blixard_proto::Hello;
 use blixard_storage::DiskVolumes;
 use blixard_systemd::{Journalctl, Logind, Systemd, SystemdWatchdog, UserRecords};
+use blixard_transport::mesh::Mesh;
 use blixard_types::lease_watchdog::EPOCHS_DIR;
 use blixard_types::{DaemonId, NodeId, chain};
 
 use super::RunError;
 use crate::config::Config;
 use crate::identity::node_name;
-use crate::net::cluster::{ClosureAccess, Mesh};
+use crate::net::cluster::ClosureAccess;
 use crate::system::KernelEntropy;
 use crate::{facts, importer};
 

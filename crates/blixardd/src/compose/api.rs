@@ -12,6 +12,9 @@ use blixard_proto::v1::local_service_server::LocalServiceServer;
 use blixard_raft::RaftNode;
 use blixard_server::{Gate, Listener, Server, Services, StoreService};
 use blixard_systemd::Journalctl;
+use blixard_transport::peer_listener;
+use blixard_transport::peer_listener::Incoming;
+use blixard_transport::socket_listener::incoming;
 use blixard_types::NodeAddress;
 use tonic::service::interceptor::InterceptedService;
 use tonic::service::{InterceptorLayer, Routes};
@@ -21,8 +24,8 @@ use super::RunError;
 use super::live_join::LocalApi;
 use super::metrics::UsageService;
 use crate::cluster_backup::{BackupApi, LastBackup};
-use crate::net::cluster::{self, Incoming, StateGate, Tls, calling_node, servers_only};
-use crate::net::incoming::incoming;
+use crate::net::cluster;
+use crate::net::cluster::{StateGate, Tls, calling_node, servers_only};
 use crate::net::socket::{SocketAccess, admit_root};
 
 /// Maximum size in bytes of a message from an unauthenticated peer. A join request holds only a token, a key and a few
@@ -93,7 +96,7 @@ pub(super) async fn local(
         .add_service(InterceptedService::new(network.service(), admit_root))
         .add_service(InterceptedService::new(usage, admit_root))
         .add_service(console::service(Arc::new(Journalctl::new("journalctl")), &state_dir));
-    crate::net::http2::socket_server()
+    blixard_transport::http2::socket_server()
         .layer(InterceptorLayer::new(move |request| access.admit(request)))
         .serve_with_incoming(gate.guard(Listener::Socket, routes), incoming(listener))
         .await?;
@@ -118,7 +121,8 @@ pub(super) async fn cluster(
     };
     let listener = cluster::listen(&address).await?;
     tracing::info!(%address, "listening for other nodes");
-    let (Incoming { members, unauthenticated }, accept) = cluster::incoming(listener, made.clone(), peers);
+    let (Incoming { members, unauthenticated }, accept) =
+        peer_listener::incoming(listener, made.clone(), peers);
     let for_users = apis.for_users();
     let Apis { gate, services, agent, state_dir, usage, .. } = apis;
     let (guests, network) = agent.map(|host| (host.guests, host.network)).unwrap_or_default();

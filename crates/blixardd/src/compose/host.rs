@@ -25,6 +25,10 @@ use blixard_proto::v1::vm_service_server::VmServiceServer;
 use blixard_proto::v1::volume_service_server::VolumeServiceServer;
 use blixard_server::{CallingNode, Keyring, StoreApi, auto_gc, host_store_service};
 use blixard_systemd::{Journalctl, Systemd};
+use blixard_transport::mesh::Mesh;
+use blixard_transport::peer_listener;
+use blixard_transport::peer_listener::Incoming;
+use blixard_transport::socket_listener::incoming;
 use blixard_types::NodeAddress;
 use futures_util::StreamExt as _;
 use tokio::sync::watch;
@@ -44,8 +48,8 @@ use super::{RunError, background, log};
 use crate::binary_cache::BinaryCache;
 use crate::config::Config;
 use crate::identity::{IdentityError, NodeFile, node_name};
-use crate::net::cluster::{self, Incoming, Mesh, Tls, calling_node};
-use crate::net::incoming::incoming;
+use crate::net::cluster;
+use crate::net::cluster::{Tls, calling_node};
 use crate::net::servers::{AdminsOnly, Forwarded, Here, NodeDirectoryCache, Servers};
 use crate::net::socket::{SocketAccess, listen};
 use crate::notify;
@@ -133,7 +137,7 @@ async fn local(
     socket_access: SocketAccess,
 ) -> Result<(), RunError> {
     let servers = &servers;
-    crate::net::http2::socket_server()
+    blixard_transport::http2::socket_server()
         .layer(InterceptorLayer::new(move |request| socket_access.admit(request)))
         .add_service(Forwarded::<VmServiceServer<()>>::to(servers))
         .add_service(Forwarded::<GuestServiceServer<()>>::to(servers))
@@ -206,7 +210,8 @@ async fn peers(
     node_directory.await_list().await;
     let listener = cluster::listen(&address).await?;
     tracing::info!(%address, "listening for other nodes");
-    let (Incoming { members, unauthenticated }, accept) = cluster::incoming(listener, made.clone(), gate);
+    let (Incoming { members, unauthenticated }, accept) =
+        peer_listener::incoming(listener, made.clone(), gate);
     let servers_only = move |request: Request<()>| match request.extensions().get() {
         Some(&CallingNode(node)) if node_directory.is_server(node) => Ok(request),
         _ => Err(Status::permission_denied("only servers may call this service")),

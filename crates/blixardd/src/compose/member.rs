@@ -8,13 +8,13 @@ use blixard_core::model::{ClusterState, Role};
 use blixard_pki::JoinToken;
 use blixard_raft::{RaftNode, RaftOptions};
 use blixard_server::StateStore;
+use blixard_transport::mesh::Addresses;
 use blixard_types::{NodeName, chain};
 
 use super::live_join::PendingJoin;
 use super::{RunError, leftovers, log};
 use crate::config::Config;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, node_name};
-use crate::net::cluster::Addresses;
 use crate::net::join::{Applicant, join};
 
 /// Prefix of the directory to which an unused single-node cluster is moved.

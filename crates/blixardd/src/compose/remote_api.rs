@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use blixard_pki::ApiTls;
-use blixard_server::{Guarded, Server};
+use blixard_server::{ApiClient, Guarded, Server};
+use blixard_transport::api_listener::incoming;
+use blixard_transport::http2::api_server;
 use blixard_types::{NodeAddress, Sha256Hash};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::RunError;
-use crate::net::api_listener::incoming;
-use crate::net::http2::api_server;
 
 /// The file in the data directory from which generic clients get the listener's certificate.
 pub(super) const CERTIFICATE_FILE: &str = "api.crt";
@@ -35,8 +35,9 @@ pub(super) async fn serve(
     certificate: PathBuf,
 ) -> Result<(), RunError> {
     let (current, tls) = watch::channel(None);
+    let connections = incoming(listener, tls, ApiClient::new, ApiClient::is_authenticated);
     tokio::select! {
-        served = api_server().serve_with_incoming(services, incoming(listener, tls)) => Ok(served?),
+        served = api_server().serve_with_incoming(services, connections) => Ok(served?),
         never = follow_key(&server, &current, &certificate) => match never {},
     }
 }

@@ -15,6 +15,7 @@ use blixard_server::{
     store_service,
 };
 use blixard_systemd::Systemd;
+use blixard_transport::mesh::Mesh;
 use blixard_types::NodeId;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -30,7 +31,8 @@ use crate::cluster_backup::LastBackup;
 use crate::config::Config;
 use crate::disk::DataDisk;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, node_name};
-use crate::net::cluster::{self, ClusterAccess, Mesh, Tls};
+use crate::net::cluster;
+use crate::net::cluster::{ClusterAccess, MeshChannels, Tls};
 use crate::net::local::LocalNode;
 use crate::net::servers::NodeDirectoryCache;
 use crate::net::socket::listen;
@@ -225,10 +227,10 @@ fn make_server(
         node,
         version: env!("CARGO_PKG_VERSION"),
         state_store,
-        consensus: Arc::new(Forwarding::new(log.clone(), Arc::new(mesh.clone()))),
+        consensus: Arc::new(Forwarding::new(log.clone(), Arc::new(MeshChannels(mesh.clone())))),
         log: log.clone(),
         membership: log,
-        peers: Arc::new(mesh.clone()),
+        peers: Arc::new(MeshChannels(mesh.clone())),
         leases,
         keyring: Arc::new(Keyring::open(KeyFiles::below(data_dir))?),
         address: config.cluster.address().cloned(),

@@ -1,12 +1,9 @@
-//! Inbound and outbound connections between nodes, over mutual TLS.
+//! This node's TLS configuration and listening socket for other nodes.
 //!
 //! A node listens only once it has a certificate, which is after `cluster init` or after joining.
 
 mod access;
 mod gate;
-mod listener;
-mod mesh;
-mod refusals;
 
 use std::io;
 use std::sync::Arc;
@@ -17,10 +14,8 @@ use blixard_types::NodeAddress;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-pub(crate) use access::{ClosureAccess, ClusterAccess};
-pub(crate) use gate::{StateGate, servers_only};
-pub(crate) use listener::{Incoming, caller, calling_node, incoming};
-pub(crate) use mesh::{Addresses, Mesh};
+pub(crate) use access::{ClosureAccess, ClusterAccess, MeshChannels};
+pub(crate) use gate::{StateGate, caller, calling_node, servers_only};
 
 /// This node's TLS configuration. `None` until it has a certificate.
 pub(crate) type Tls = watch::Sender<Option<MutualTls>>;

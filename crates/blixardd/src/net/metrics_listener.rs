@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_metrics::{Endpoint, Sources, Targets, Token};
+use blixard_transport::connection_limit::{ConnectionLimit, Limits};
 use blixard_types::chain;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -17,9 +18,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::connection_limit::{ConnectionLimit, Size};
-
-const CONNECTIONS: Size = Size { all: 64, each: 16 };
+const CONNECTIONS: Limits = Limits { total: 64, per_address: 16 };
 /// A connection carries one request. This is twice Prometheus's default scrape timeout.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(20);
 const HEADER_MAX_BYTES: usize = 16 << 10;
@@ -124,7 +123,7 @@ mod tests {
         let (address, mut serving, mut clients) =
             (listener.local_addr().unwrap(), JoinSet::new(), Vec::new());
         serving.spawn(accept(listener, endpoint()));
-        for _ in 0..=CONNECTIONS.each {
+        for _ in 0..=CONNECTIONS.per_address {
             clients.push(TcpStream::connect(address).await.unwrap());
         }
         assert_eq!(clients[0].read(&mut [0]).await.unwrap(), 0);

@@ -23,14 +23,13 @@ use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_proto::v1::{AnnounceRequest, DirectoryRequest, DirectoryResponse, LeaderRequest, RenewRequest};
 use blixard_proto::{ConvertError, directory_from};
 use blixard_server::{Keyring, RotationServers, follow_rotation, run_certificate_renewal_with};
+use blixard_transport::mesh::Mesh;
 use blixard_types::{NodeAddress, NodeId, NodeName};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::Notify;
 use tonic::Status;
 use tonic::transport::Channel;
-
-use crate::net::cluster::Mesh;
 
 pub(crate) use admins_only::AdminsOnly;
 pub(crate) use forward::Forwarded;

@@ -41,6 +41,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("blixard-host", Layer::Service),
     ("blixard-metrics", Layer::Service),
     ("blixard-web", Layer::Service),
+    ("blixard-transport", Layer::Service),
     ("blixardd", Layer::App),
     ("blixard-cli", Layer::App),
     ("blixard-lease", Layer::App),

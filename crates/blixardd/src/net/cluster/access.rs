@@ -1,4 +1,4 @@
-//! Connections from the host agent to the leader and to closure servers, and from the API to any node's consoles.
+//! Connections from the host agent to the leader and to closure servers, and from a server to other nodes.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -14,13 +14,13 @@ use blixard_proto::v1::host_monitoring_service_client::HostMonitoringServiceClie
 use blixard_proto::v1::host_network_service_client::HostNetworkServiceClient;
 use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
-use blixard_server::{ConsoleAccess, leader_other_than, succession};
+use blixard_server::{ConsoleAccess, PeerChannels, leader_other_than, succession};
+use blixard_transport::mesh::Mesh;
 use blixard_types::NodeId;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-use super::Mesh;
 use crate::net::local::LocalNode;
 
 /// How long the host agent's connection attempt waits for a Raft leader to be elected. An election takes a third of a
@@ -131,67 +131,22 @@ impl PeerAccess for ClosureAccess {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::path::PathBuf;
-    use std::sync::Arc;
+/// Connects a server to its peers.
+pub(crate) struct MeshChannels(pub(crate) Mesh);
 
-    use blixard_core::ports::BoxStream;
-    use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, RaftStatus};
-    use blixard_types::LogPosition;
-    use futures_util::{StreamExt as _, poll};
-    use tokio::sync::watch;
-    use tokio_stream::wrappers::WatchStream;
-
-    use super::*;
-
-    /// A follower's log that only tracks the leader.
-    struct FollowerLog(watch::Receiver<Option<NodeId>>);
-
-    fn raft_status(leader: Option<NodeId>) -> RaftStatus {
-        RaftStatus { node: NodeId(2), leader, ..RaftStatus::default() }
+impl PeerChannels for MeshChannels {
+    fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
+        Box::pin(std::future::ready(Ok(self.0.channel_to(node))))
     }
 
-    impl Consensus for FollowerLog {
-        fn propose(&self, _: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>> {
-            Box::pin(std::future::pending())
-        }
-
-        fn linearize(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-            Box::pin(std::future::pending())
-        }
-
-        fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-            self.linearize()
-        }
-
-        fn raft_status(&self) -> RaftStatus {
-            raft_status(*self.0.borrow())
-        }
-
-        fn raft_statuses(&self) -> BoxStream<'static, RaftStatus> {
-            Box::pin(WatchStream::new(self.0.clone()).map(raft_status))
-        }
+    fn is_rejected(&self) -> bool {
+        self.0.refused().is_some()
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn host_switches_to_new_leader_immediately() {
-        let (leader, leaders) = watch::channel(None);
-        let (_, tls) = watch::channel(None);
-        let mesh = Mesh::new(tls, Arc::new(|_| None));
-        let local = LocalNode { node: NodeId(2), socket: PathBuf::new() };
-        let access = ClusterAccess { local, log: Arc::new(FollowerLog(leaders)), mesh };
-        let Err(error) = access.connect().await else { panic!("connected without a leader") };
-        assert_eq!(error.reason, "no leader is known");
-
-        let mut moved = access.moved();
-        let (elected, ()) = tokio::join!(access.connect(), async {
-            leader.send_replace(Some(NodeId(1)));
-        });
-        assert!(elected.is_ok());
-        assert!(poll!(&mut moved).is_pending(), "the first elected leader is not a change of leader");
-        leader.send_replace(None);
-        leader.send_replace(Some(NodeId(3)));
-        moved.await;
+    fn bulk_channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
+        Box::pin(std::future::ready(Ok(self.0.dial_bulk(node))))
     }
 }
+
+#[cfg(test)]
+mod tests;

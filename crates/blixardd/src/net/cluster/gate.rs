@@ -1,13 +1,13 @@
-//! Decides which other nodes may connect, using this node's copy of the cluster state.
+//! Identifies calling nodes, and decides which of them may connect, using this node's copy of the cluster state.
 
 use std::sync::Arc;
 
 use blixard_core::model::{ClusterState, PeerStatus, Role};
 use blixard_pki::{PeerGate, PeerIdentity, PeerRefusal};
-use blixard_server::{CallingNode, StateStore};
-use tonic::{Request, Status};
-
-use super::listener::CertifiedServer;
+use blixard_server::{CallingNode, PeerCertificate, StateStore};
+use blixard_transport::peer_listener::PeerInfo;
+use blixard_types::NodeId;
+use tonic::{Extensions, Request, Status};
 
 #[derive(Debug)]
 pub(crate) struct StateGate(pub(crate) Arc<StateStore>);
@@ -48,9 +48,28 @@ pub(crate) fn servers_only(
     }
 }
 
+/// Adds the caller's identity to the request's extensions.
+pub(crate) fn calling_node(mut request: Request<()>) -> Result<Request<()>, Status> {
+    let info = request.extensions().get::<PeerInfo>().and_then(|PeerInfo(peer)| *peer);
+    let peer = info.ok_or_else(|| Status::unauthenticated("the caller is not authenticated"))?;
+    request.extensions_mut().insert(peer);
+    request.extensions_mut().insert(CallingNode(peer.node));
+    request.extensions_mut().insert(PeerCertificate(peer.serial));
+    request.extensions_mut().insert(CertifiedServer(peer.server));
+    Ok(request)
+}
+
+/// Whether the caller's certificate was issued to a node with the `server` role.
+#[derive(Debug, Clone, Copy)]
+struct CertifiedServer(bool);
+
+/// Returns the ID of the node that sent a gRPC request, for crates that do not depend on `blixard-server`.
+pub(crate) fn caller(extensions: &Extensions) -> Option<NodeId> {
+    extensions.get::<CallingNode>().map(|CallingNode(node)| *node)
+}
+
 #[cfg(test)]
 mod tests {
-    use blixard_types::NodeId;
     use tonic::Code;
 
     use super::*;

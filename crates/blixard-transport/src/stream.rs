@@ -1,5 +1,23 @@
 //! Support for stream wrappers that customise reading and pass writes through unchanged.
 
+use std::io;
+use std::task::Context;
+
+use blixard_core::ports::BoxFuture;
+
+/// Fails once `expired` has completed, which makes the reader drop the connection.
+pub(crate) fn check_expiry(
+    expired: &mut BoxFuture<'static, ()>,
+    context: &mut Context<'_>,
+) -> io::Result<()> {
+    if expired.as_mut().poll(context).is_pending() {
+        return Ok(());
+    }
+    // A finished future must not be polled again.
+    *expired = Box::pin(std::future::ready(()));
+    Err(io::ErrorKind::ConnectionAborted.into())
+}
+
 /// Implements `AsyncWrite` by delegating to the `stream` field.
 macro_rules! writes_through {
     ([$($generics:tt)*] $stream:ty) => {

@@ -1,17 +1,13 @@
 //! Tests with real sockets that unauthenticated peers cannot lock members out.
 
-mod unread;
-
 use std::sync::Mutex;
 
-use blixard_core::ports::Clock as _;
 use blixard_core::time::UnixMillis;
 use blixard_pki::{Authority, Credentials, NodeKey, PeerRefusal, Subject, joining_client};
-use blixard_types::{CertificateSerial, ClusterId};
+use blixard_types::{CertificateSerial, ClusterId, NodeId};
 use tokio::io::AsyncReadExt as _;
 
 use super::*;
-use crate::system::SystemClock;
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 
@@ -30,8 +26,9 @@ impl PeerGate for Gate {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "rustls checks certificates against the real time")]
 fn now() -> UnixMillis {
-    SystemClock.wall()
+    UnixMillis(std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs() * 1000)
 }
 
 fn node(authority: &Authority, id: u64) -> MutualTls {
@@ -97,7 +94,7 @@ async fn connection_from_retired_ca_is_closed() {
 async fn idle_handshakes_do_not_block_members() {
     let mut fixture = fixture().await;
     let mut silent = Vec::new();
-    for _ in 0..HANDSHAKES.each + 10 {
+    for _ in 0..HANDSHAKES.per_address + 10 {
         silent.push(TcpStream::connect(fixture.address).await.unwrap());
     }
     fixture.connect_member().await;
@@ -109,7 +106,7 @@ async fn idle_handshakes_do_not_block_members() {
 async fn unauthenticated_connections_do_not_block_new_peers() {
     let mut fixture = fixture().await;
     let mut unauthenticated = Vec::new();
-    for _ in 0..UNAUTHENTICATED.all + 10 {
+    for _ in 0..UNAUTHENTICATED.total + 10 {
         let stream = TcpStream::connect(fixture.address).await.unwrap();
         let connected = joining_client(fixture.authority.root().fingerprint(), &[], stream);
         let (connected, arrived) = tokio::join!(connected, fixture.incoming.unauthenticated.next());

@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use crate::net::write_passthrough::writes_through;
+use crate::stream::{check_expiry, writes_through};
 
 /// Delay before reconnecting to a node that rejected this node's certificate. The rejection may be temporary, for
 /// example after that node was restored from a backup.
@@ -83,12 +83,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for RefusalDetector<S> {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.distrusted.as_mut().poll(context).is_ready() {
-            // Replace the completed future with one that is always ready, because a completed future must not be polled
-            // again.
-            self.distrusted = Box::pin(std::future::ready(()));
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-        }
+        check_expiry(&mut self.distrusted, context)?;
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, into));
         Poll::Ready(read.inspect_err(|error| {
             if is_certificate_revoked(error) {

@@ -19,7 +19,8 @@ pub(super) struct LogLimiter(Mutex<BTreeMap<(String, String), Instant>>);
 impl LogLimiter {
     /// Whether the message `what` about the peer `of` may be logged now without exceeding the rate limit.
     pub(super) fn is_due(&self, of: impl Display, what: impl Display) -> bool {
-        let (key, now) = ((of.to_string(), what.to_string()), Instant::now());
+        let key = (of.to_string(), what.to_string());
+        let now = Instant::now();
         let mut emitted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         emitted.retain(|_, at| now.duration_since(*at) < REPEAT_INTERVAL);
         if emitted.contains_key(&key) || emitted.len() >= KEPT {

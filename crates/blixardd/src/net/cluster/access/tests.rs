@@ -1,10 +1,14 @@
-//! Tests that unread client streams do not delay grants.
+//! Tests that a host follows the leader, and that unread client streams do not delay its grants.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
 use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, RaftStatus};
-use blixard_core::ports::{BoxFuture, BoxStream};
+use blixard_core::ports::{BoxFuture, BoxStream, Clock as _};
 use blixard_host::ServerAccess as _;
+use blixard_pki::{Authority, Credentials, MutualTls, NodeKey, Subject};
 use blixard_proto::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
 use blixard_proto::v1::host_service_server::{HostService, HostServiceServer};
 use blixard_proto::v1::{
@@ -12,16 +16,24 @@ use blixard_proto::v1::{
     ServerMessage, StateDirRequest, StateDirResponse, WatchNetworkRequest,
 };
 use blixard_server::ConsoleAccess as _;
-use blixard_types::{LogPosition, NodeAddress};
-use futures_util::stream;
-use tokio::sync::watch;
+use blixard_transport::mesh::Mesh;
+use blixard_transport::peer_listener::incoming;
+use blixard_types::{CertificateSerial, ClusterId, LogPosition, NodeAddress, NodeId};
+use futures_util::{StreamExt as _, poll, stream};
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_stream::wrappers::WatchStream;
 use tonic::transport::Server;
-use tonic::{Response, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
-use super::*;
-use crate::net::cluster::{ClusterAccess, Mesh};
+use super::ClusterAccess;
+use crate::net::cluster::StateGate;
 use crate::net::local::LocalNode;
+use crate::system::SystemClock;
+
+const CLUSTER: ClusterId = ClusterId([7; 16]);
 
 /// This many lines fill one stream's window (4 MiB). Two full streams fill a connection's window.
 const LINES: u32 = 64;
@@ -84,10 +96,14 @@ impl HostService for Leader {
     }
 }
 
-/// A log that only reports node 1 as the leader.
-struct Follower;
+/// A follower's log that only tracks the leader.
+struct FollowerLog(watch::Receiver<Option<NodeId>>);
 
-impl Consensus for Follower {
+fn raft_status(leader: Option<NodeId>) -> RaftStatus {
+    RaftStatus { node: NodeId(2), leader, ..RaftStatus::default() }
+}
+
+impl Consensus for FollowerLog {
     fn propose(&self, _: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>> {
         Box::pin(std::future::pending())
     }
@@ -101,35 +117,50 @@ impl Consensus for Follower {
     }
 
     fn raft_status(&self) -> RaftStatus {
-        RaftStatus { node: NodeId(2), leader: Some(NodeId(1)), ..RaftStatus::default() }
+        raft_status(*self.0.borrow())
     }
 
     fn raft_statuses(&self) -> BoxStream<'static, RaftStatus> {
-        Box::pin(stream::iter([self.raft_status()]).chain(stream::pending()))
+        Box::pin(WatchStream::new(self.0.clone()).map(raft_status))
     }
 }
 
-/// Node 2's connections, with the fixture as node 1.
-fn access(fixture: &Fixture) -> ClusterAccess {
-    let (_, tls) = watch::channel(Some(node(&fixture.authority, 2)));
-    let address: NodeAddress = fixture.address.to_string().parse().unwrap();
+/// Admits every node, because the state lists none as removed.
+fn gate() -> Arc<StateGate> {
+    Arc::new(StateGate(Arc::default()))
+}
+
+fn node(authority: &Authority, id: u64) -> MutualTls {
+    let key = NodeKey::generate().unwrap();
+    let subject = Subject { node: NodeId(id), cluster: CLUSTER, serial: CertificateSerial(id), server: true };
+    let certificate = authority.issue(&key.signing_request().unwrap(), subject, SystemClock.wall()).unwrap();
+    let credentials = Credentials::new(&key, &certificate, authority.root()).unwrap();
+    MutualTls::new(authority.root(), &credentials, gate()).unwrap()
+}
+
+/// Node 2's connections to node 1, which listens at `leader`.
+fn access(authority: &Authority, leader: SocketAddr) -> ClusterAccess {
+    let (_, tls) = watch::channel(Some(node(authority, 2)));
+    let address: NodeAddress = leader.to_string().parse().unwrap();
     let mesh = Mesh::new(tls, Arc::new(move |_| Some(address.clone())));
     let local = LocalNode { node: NodeId(2), socket: PathBuf::new() };
-    ClusterAccess { local, log: Arc::new(Follower), mesh }
+    ClusterAccess { local, log: Arc::new(FollowerLog(watch::channel(Some(NodeId(1))).1)), mesh }
 }
 
 #[tokio::test]
 async fn grant_arrives_despite_unread_console_streams() {
-    let mut fixture = fixture().await;
-    let access = access(&fixture);
+    let authority = Authority::create(CLUSTER, SystemClock.wall()).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let access = access(&authority, listener.local_addr().unwrap());
+    let (incoming, accept) = incoming(listener, node(&authority, 1), gate());
     let emitted = Arc::new(Semaphore::new(0));
     let leader = Leader { emitted: Arc::clone(&emitted) };
-    let members = std::mem::replace(&mut fixture.incoming.members, ReceiverStream::new(mpsc::channel(1).1));
     let server = blixard_peer::configure_server(Server::builder())
         .add_service(ConsoleServiceServer::new(leader.clone()))
         .add_service(HostServiceServer::new(leader));
     let mut serving = JoinSet::new();
-    serving.spawn(server.serve_with_incoming(members));
+    serving.spawn(accept);
+    serving.spawn(async { server.serve_with_incoming(incoming.members).await.unwrap() });
 
     let mut unread = Vec::new();
     for _ in 0..2 {
@@ -147,4 +178,25 @@ async fn grant_arrives_despite_unread_console_streams() {
         timeout(TEST_TIMEOUT, answers.message()).await.expect("the grant was blocked by unread consoles");
     assert_eq!(granted.unwrap(), Some(ServerMessage::default()));
     drop(unread);
+}
+
+#[tokio::test(start_paused = true)]
+async fn host_switches_to_new_leader_immediately() {
+    let (leader, leaders) = watch::channel(None);
+    let (_, tls) = watch::channel(None);
+    let mesh = Mesh::new(tls, Arc::new(|_| None));
+    let local = LocalNode { node: NodeId(2), socket: PathBuf::new() };
+    let access = ClusterAccess { local, log: Arc::new(FollowerLog(leaders)), mesh };
+    let Err(error) = access.connect().await else { panic!("connected without a leader") };
+    assert_eq!(error.reason, "no leader is known");
+
+    let mut moved = access.moved();
+    let (elected, ()) = tokio::join!(access.connect(), async {
+        leader.send_replace(Some(NodeId(1)));
+    });
+    assert!(elected.is_ok());
+    assert!(poll!(&mut moved).is_pending(), "the first elected leader is not a change of leader");
+    leader.send_replace(None);
+    leader.send_replace(Some(NodeId(3)));
+    moved.await;
 }

@@ -12,7 +12,7 @@ const STREAMS_MAX: u32 = 256;
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// The server of the Unix socket.
-pub(crate) fn socket_server() -> Server {
+pub fn socket_server() -> Server {
     Server::builder()
         .initial_connection_window_size(SESSION_WINDOW_BYTES)
         .http2_max_pending_accept_reset_streams(Some(CANCELLED_CALLS_MAX))
@@ -20,7 +20,7 @@ pub(crate) fn socket_server() -> Server {
 
 /// The server of `api.listen`. A client may cancel all its calls at once. Anyone may connect, so the window stays at
 /// 1 MiB, which allows about 2,000 unread small messages.
-pub(crate) fn api_server() -> Server {
+pub fn api_server() -> Server {
     Server::builder()
         .max_concurrent_streams(STREAMS_MAX)
         .http2_max_pending_accept_reset_streams(Some(STREAMS_MAX as usize))

@@ -11,16 +11,16 @@ use tokio::sync::oneshot;
 
 /// Maximum numbers of connections.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Size {
+pub struct Limits {
     /// Maximum number of connections in total.
-    pub(super) all: usize,
+    pub total: usize,
     /// Maximum number of connections from one IP address.
-    pub(super) each: usize,
+    pub per_address: usize,
 }
 
 #[derive(Debug)]
-pub(super) struct ConnectionLimit {
-    size: Size,
+pub struct ConnectionLimit {
+    limits: Limits,
     taken: Arc<Mutex<Taken>>,
 }
 
@@ -33,7 +33,7 @@ struct Taken {
 
 /// Counts one connection against the connection limit until it is dropped.
 #[derive(Debug)]
-pub(super) struct Slot {
+pub struct Slot {
     number: u64,
     taken: Arc<Mutex<Taken>>,
     evicted: oneshot::Receiver<()>,
@@ -41,22 +41,22 @@ pub(super) struct Slot {
 
 /// Whether an older connection was closed to keep a new one within the connection limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Eviction {
+pub enum Eviction {
     NotNeeded,
     /// The oldest connection from this address was evicted.
     Evicted(IpAddr),
 }
 
 impl ConnectionLimit {
-    pub(super) fn new(size: Size) -> Self {
-        Self { size, taken: Arc::default() }
+    pub fn new(limits: Limits) -> Self {
+        Self { limits, taken: Arc::default() }
     }
 
     /// Counts a new connection from `from` against the connection limit.
-    pub(super) fn enter(&self, from: IpAddr) -> (Slot, Eviction) {
+    pub fn enter(&self, from: IpAddr) -> (Slot, Eviction) {
         let from = address_group(from);
         let mut taken = lock(&self.taken);
-        let eviction = match taken.oldest(from, self.size) {
+        let eviction = match taken.oldest(from, self.limits) {
             Some(oldest) => {
                 taken.slots.remove(&oldest).map_or(Eviction::NotNeeded, |(from, _)| Eviction::Evicted(from))
             }
@@ -64,8 +64,8 @@ impl ConnectionLimit {
         };
         let number = taken.next;
         taken.next += 1;
-        let (stays, evicted) = oneshot::channel();
-        taken.slots.insert(number, (from, stays));
+        let (open, evicted) = oneshot::channel();
+        taken.slots.insert(number, (from, open));
         drop(taken);
         (Slot { number, taken: Arc::clone(&self.taken), evicted }, eviction)
     }
@@ -73,21 +73,21 @@ impl ConnectionLimit {
 
 impl Taken {
     /// The ID of the connection to evict for a new connection from `from`, if a limit is reached.
-    fn oldest(&self, from: IpAddr, size: Size) -> Option<u64> {
-        let mut of_it =
+    fn oldest(&self, from: IpAddr, limits: Limits) -> Option<u64> {
+        let mut same_address =
             self.slots.iter().filter(|(_, (address, _))| *address == from).map(|(&number, _)| number);
-        let first = of_it.next();
-        if first.is_some() && 1 + of_it.count() >= size.each {
+        let first = same_address.next();
+        if first.is_some() && 1 + same_address.count() >= limits.per_address {
             return first;
         }
-        let full = self.slots.len() >= size.all;
+        let full = self.slots.len() >= limits.total;
         self.slots.first_key_value().filter(|_| full).map(|(&number, _)| number)
     }
 }
 
 impl Slot {
     /// Waits until this connection is evicted to make way for a newer one.
-    pub(super) async fn evicted(&mut self) {
+    pub async fn evicted(&mut self) {
         let _ = (&mut self.evicted).await;
     }
 }
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn per_address_limit_evicts_oldest_of_that_address() {
-        let limit = ConnectionLimit::new(Size { all: 4, each: 2 });
+        let limit = ConnectionLimit::new(Limits { total: 4, per_address: 2 });
         let (mut other, _) = limit.enter(ip("10.0.0.1"));
         let (mut first, _) = limit.enter(ip("10.0.0.2"));
         let (mut second, eviction) = limit.enter(ip("::ffff:10.0.0.2"));
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn total_limit_evicts_oldest_connection() {
-        let limit = ConnectionLimit::new(Size { all: 3, each: 2 });
+        let limit = ConnectionLimit::new(Limits { total: 3, per_address: 2 });
         let mut slots: Vec<Slot> =
             ["10.0.0.1", "10.0.0.2", "fd00::1"].into_iter().map(|from| limit.enter(ip(from)).0).collect();
         let (mut next, eviction) = limit.enter(ip("10.0.0.9"));
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn slots_are_reusable_and_counted_per_ipv6_network() {
-        let limit = ConnectionLimit::new(Size { all: 8, each: 1 });
+        let limit = ConnectionLimit::new(Limits { total: 8, per_address: 1 });
         let (slot, _) = limit.enter(ip("fd00::1"));
         drop(slot);
         let (mut slot, eviction) = limit.enter(ip("fd00::2"));

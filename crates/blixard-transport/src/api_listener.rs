@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_pki::ApiTls;
-use blixard_server::ApiClient;
 use futures_util::{Stream, StreamExt as _, stream};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
@@ -20,20 +19,22 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::transport::server::Connected;
 
-use super::connection_limit::{ConnectionLimit, Size, Slot};
-use super::write_passthrough::writes_through;
+use crate::connection_limit::{ConnectionLimit, Limits, Slot};
+use crate::stream::{check_expiry, writes_through};
 
-const HANDSHAKES: Size = Size { all: 512, each: 128 };
-const UNAUTHENTICATED: Size = Size { all: 256, each: 128 };
+const HANDSHAKES: Limits = Limits { total: 512, per_address: 128 };
+const UNAUTHENTICATED: Limits = Limits { total: 256, per_address: 128 };
 /// A company's laptops and CI runners may share one address.
-const AUTHENTICATED: Size = Size { all: 2048, each: 512 };
+const AUTHENTICATED: Limits = Limits { total: 2048, per_address: 512 };
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum lifetime of a connection that has presented no valid token.
 const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_mins(1);
 /// Delay before accepting connections again after `accept` fails.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-struct Shared {
+struct Shared<C> {
+    new_client: fn(IpAddr) -> C,
+    is_authenticated: fn(&C) -> bool,
     tls: watch::Receiver<Option<ApiTls>>,
     handshakes: ConnectionLimit,
     unauthenticated: ConnectionLimit,
@@ -41,11 +42,18 @@ struct Shared {
 }
 
 /// The connections that complete their handshake. Handshakes wait while `tls` is empty.
-pub(crate) fn incoming(
+///
+/// Each connection gets a value from `new_client`, which its requests carry in their extensions. `is_authenticated`
+/// returns whether one of these requests had a valid token.
+pub fn incoming<C: Send>(
     listener: TcpListener,
     tls: watch::Receiver<Option<ApiTls>>,
-) -> impl Stream<Item = io::Result<ApiConnection>> + Send {
+    new_client: fn(IpAddr) -> C,
+    is_authenticated: fn(&C) -> bool,
+) -> impl Stream<Item = io::Result<ApiConnection<C>>> + Send {
     let shared = Arc::new(Shared {
+        new_client,
+        is_authenticated,
         tls,
         handshakes: ConnectionLimit::new(HANDSHAKES),
         unauthenticated: ConnectionLimit::new(UNAUTHENTICATED),
@@ -61,10 +69,10 @@ pub(crate) fn incoming(
         }
     });
     let handshakes = accepted.map(move |(stream, from)| handshake(Arc::clone(&shared), stream, from.ip()));
-    handshakes.buffer_unordered(2 * HANDSHAKES.all).filter_map(|done| std::future::ready(done.map(Ok)))
+    handshakes.buffer_unordered(2 * HANDSHAKES.total).filter_map(|done| std::future::ready(done.map(Ok)))
 }
 
-async fn handshake(shared: Arc<Shared>, stream: TcpStream, from: IpAddr) -> Option<ApiConnection> {
+async fn handshake<C>(shared: Arc<Shared<C>>, stream: TcpStream, from: IpAddr) -> Option<ApiConnection<C>> {
     let (mut slot, _) = shared.handshakes.enter(from);
     // Nagle's algorithm would add 40 ms to each small message.
     let _ = stream.set_nodelay(true);
@@ -82,7 +90,8 @@ async fn handshake(shared: Arc<Shared>, stream: TcpStream, from: IpAddr) -> Opti
     let expired = Box::pin(async move {
         let _ = timeout(UNAUTHENTICATED_TIMEOUT, slot.evicted()).await;
     });
-    Some(ApiConnection { stream, client: ApiClient::new(from), expired, until_authenticated: Some(shared) })
+    let client = (shared.new_client)(from);
+    Some(ApiConnection { stream, from, client, expired, until_authenticated: Some(shared) })
 }
 
 async fn until_evicted(mut slot: Slot) {
@@ -90,40 +99,37 @@ async fn until_evicted(mut slot: Slot) {
 }
 
 /// A client's TLS connection.
-pub(crate) struct ApiConnection {
+pub struct ApiConnection<C> {
     stream: tokio_rustls::server::TlsStream<TcpStream>,
-    client: ApiClient,
+    from: IpAddr,
+    client: C,
     /// Counts the connection in its group, and completes when it must be closed.
     expired: BoxFuture<'static, ()>,
-    until_authenticated: Option<Arc<Shared>>,
+    until_authenticated: Option<Arc<Shared<C>>>,
 }
 
-impl Connected for ApiConnection {
-    type ConnectInfo = ApiClient;
+impl<C: Clone + Send + Sync + 'static> Connected for ApiConnection<C> {
+    type ConnectInfo = C;
 
-    fn connect_info(&self) -> ApiClient {
+    fn connect_info(&self) -> C {
         self.client.clone()
     }
 }
 
-impl AsyncRead for ApiConnection {
+impl<C: Unpin> AsyncRead for ApiConnection<C> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.client.is_authenticated()
+        if self.until_authenticated.as_ref().is_some_and(|shared| (shared.is_authenticated)(&self.client))
             && let Some(shared) = self.until_authenticated.take()
         {
-            self.expired = Box::pin(until_evicted(shared.authenticated.enter(self.client.address()).0));
+            self.expired = Box::pin(until_evicted(shared.authenticated.enter(self.from.to_canonical()).0));
         }
-        if self.expired.as_mut().poll(context).is_ready() {
-            // A finished future must not be polled again.
-            self.expired = Box::pin(std::future::ready(()));
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-        }
+        check_expiry(&mut self.expired, context)?;
         Pin::new(&mut self.stream).poll_read(context, into)
     }
 }
 
-writes_through!([] ApiConnection);
+writes_through!([C: Unpin] ApiConnection<C>);

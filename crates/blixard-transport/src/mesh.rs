@@ -1,28 +1,26 @@
 //! Channels to other nodes. A channel connects on first use and reconnects automatically. The address is resolved on
 //! every connection, so a node may move.
 
+mod refusals;
+
 use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use std::{fmt, io};
 
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::peer::PeerAddress;
 use blixard_peer::{Channels, DialError, Dialer, GrpcPeers, Keepalive};
 use blixard_pki::{MutualTls, connected_peer};
 use blixard_proto::http2::SESSION_WINDOW_BYTES;
-use blixard_server::PeerChannels;
 use blixard_types::{NodeAddress, NodeId};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
-use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use super::refusals::{REFUSED, RefusalDetector, Refusals};
+use self::refusals::{REFUSED, RefusalDetector, Refusals};
 
 /// Timeout for connecting to another node, which takes about a millisecond within a data centre.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,11 +30,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const BULK_CONNECTIONS_MAX: usize = 512;
 
 /// Resolves a node's address.
-pub(crate) type Addresses = Arc<dyn Fn(NodeId) -> Option<NodeAddress> + Send + Sync>;
+pub type Addresses = Arc<dyn Fn(NodeId) -> Option<NodeAddress> + Send + Sync>;
 
 /// Creates and caches channels to other nodes.
 #[derive(Clone)]
-pub(crate) struct Mesh(Arc<Inner>, Keepalive);
+pub struct Mesh(Arc<Inner>, Keepalive);
 
 struct Inner {
     tls: watch::Receiver<Option<MutualTls>>,
@@ -48,26 +46,28 @@ struct Inner {
 }
 
 impl Mesh {
-    pub(crate) fn new(tls: watch::Receiver<Option<MutualTls>>, addresses: Addresses) -> Self {
-        let (channels, refusals) = (Mutex::default(), Arc::default());
+    pub fn new(tls: watch::Receiver<Option<MutualTls>>, addresses: Addresses) -> Self {
+        let channels = Mutex::default();
+        let refusals = Arc::default();
         let bulk_permits = Arc::new(Semaphore::new(BULK_CONNECTIONS_MAX));
         Self(Arc::new(Inner { tls, addresses, channels, refusals, bulk_permits }), Keepalive::default())
     }
 
     /// Sets the keepalive timeouts of the channels that are created afterwards.
-    pub(crate) fn with_keepalive(self, keepalive: Keepalive) -> Self {
+    #[must_use]
+    pub fn with_keepalive(self, keepalive: Keepalive) -> Self {
         Self(self.0, keepalive)
     }
 
     /// Creates a gRPC channel to `node` with a dedicated connection. The address `hint` is used if the node's address
     /// is unknown.
-    pub(crate) fn dial(&self, node: NodeId, hint: Option<NodeAddress>) -> Channel {
+    pub fn dial(&self, node: NodeId, hint: Option<NodeAddress>) -> Channel {
         self.lazy_channel(node, hint, None, |endpoint| self.1.control(endpoint))
     }
 
     /// Creates a dedicated gRPC channel to a node for a large transfer. Unlike those of `dial`, it survives a network
     /// stall and takes custom endpoint settings.
-    pub(crate) fn dial_transfer(
+    pub fn dial_transfer(
         &self,
         node: NodeId,
         hint: Option<NodeAddress>,
@@ -78,7 +78,7 @@ impl Mesh {
 
     /// Creates a gRPC channel for streams that are forwarded for clients. It has a dedicated connection, because unread
     /// data fills a connection's HTTP/2 flow control window and blocks its other streams.
-    pub(crate) fn dial_bulk(&self, node: NodeId) -> Channel {
+    pub fn dial_bulk(&self, node: NodeId) -> Channel {
         self.lazy_channel(node, None, Some(Arc::clone(&self.0.bulk_permits)), |endpoint| {
             self.1.bulk(endpoint).initial_connection_window_size(SESSION_WINDOW_BYTES)
         })
@@ -93,7 +93,9 @@ impl Mesh {
     ) -> Channel {
         let inner = Arc::clone(&self.0);
         let connect = tower::service_fn(move |_: Uri| {
-            let (inner, hint, permits) = (Arc::clone(&inner), hint.clone(), permits.clone());
+            let inner = Arc::clone(&inner);
+            let hint = hint.clone();
+            let permits = permits.clone();
             async move { inner.connect(node, hint, permits).await.map(TokioIo::new) }
         });
         // The URI is a placeholder. The connector resolves the address, and TLS verifies the node ID.
@@ -102,18 +104,18 @@ impl Mesh {
     }
 
     /// Creates the transport for Raft messages to other nodes.
-    pub(crate) fn transport(&self) -> GrpcPeers {
+    pub fn transport(&self) -> GrpcPeers {
         GrpcPeers::new(Channels::new(Arc::new(self.clone())))
     }
 
     /// Returns an error message if other nodes recently rejected this node's certificate, as they do after its removal.
-    pub(crate) fn refused(&self) -> Option<&'static str> {
+    pub fn refused(&self) -> Option<&'static str> {
         self.0.refusals.recently().then_some(REFUSED)
     }
 
     /// The gRPC channel to `node` that all of this node's own calls share. Sharing is safe because their responses are
     /// always read promptly.
-    pub(crate) fn channel_to(&self, node: NodeId) -> Channel {
+    pub fn channel_to(&self, node: NodeId) -> Channel {
         let mut channels = self.0.channels.lock().unwrap_or_else(PoisonError::into_inner);
         channels.entry(node).or_insert_with(|| self.dial(node, None)).clone()
     }
@@ -127,7 +129,7 @@ impl Inner {
         permits: Option<Arc<Semaphore>>,
     ) -> io::Result<RefusalDetector<TlsStream<TcpStream>>> {
         self.refusals.check(node)?;
-        let place = permits.map(enter).transpose()?;
+        let permit = permits.map(enter).transpose()?;
         let tls = self.tls.borrow().clone();
         let tls = tls.ok_or_else(|| io::Error::other("this node has no certificate yet"))?;
         let address = (self.addresses)(node).or(hint);
@@ -139,8 +141,9 @@ impl Inner {
             let stream = tls.connect(stream, node).await.map_err(io::Error::other)?;
             let peer =
                 connected_peer(&stream).ok_or_else(|| io::Error::other("the peer has no certificate"))?;
-            let (refusals, distrusted) = (Arc::clone(&self.refusals), Box::pin(tls.distrusted(peer)));
-            Ok(RefusalDetector { stream, node, refusals, distrusted, _bulk_permit: place })
+            let refusals = Arc::clone(&self.refusals);
+            let distrusted = Box::pin(tls.distrusted(peer));
+            Ok(RefusalDetector { stream, node, refusals, distrusted, _bulk_permit: permit })
         };
         timeout(CONNECT_TIMEOUT, connected).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
     }
@@ -170,20 +173,6 @@ impl Dialer for Mesh {
 
     fn bulk_channel(&self, peer: &PeerAddress) -> Result<Channel, DialError> {
         Ok(self.dial_transfer(peer.node, peer.address.parse().ok(), |endpoint| endpoint))
-    }
-}
-
-impl PeerChannels for Mesh {
-    fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-        Box::pin(std::future::ready(Ok(self.channel_to(node))))
-    }
-
-    fn is_rejected(&self) -> bool {
-        self.0.refusals.recently()
-    }
-
-    fn bulk_channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-        Box::pin(std::future::ready(Ok(self.dial_bulk(node))))
     }
 }
 

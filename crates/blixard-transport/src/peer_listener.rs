@@ -13,8 +13,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use blixard_pki::{MutualTls, PeerGate, PeerIdentity};
-use blixard_server::{CallingNode, PeerCertificate};
-use blixard_types::NodeId;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::io::{AsyncRead, ReadBuf};
@@ -23,21 +21,21 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
-use tonic::{Extensions, Request, Status};
 
+use blixard_core::ports::BoxFuture;
 use log_limiter::LogLimiter;
 
-use crate::net::connection_limit::{ConnectionLimit, Eviction, Size, Slot};
-use crate::net::write_passthrough::writes_through;
+use crate::connection_limit::{ConnectionLimit, Eviction, Limits, Slot};
+use crate::stream::{check_expiry, writes_through};
 
 /// Maximum number of connections from cluster members. Each of several hundred hosts keeps up to three, and each node
 /// may open 512 to forward its clients' streams. The value is an eighth of the daemon's open file limit.
 const MEMBERS_MAX: usize = 8192;
 /// Limits for concurrent TLS handshakes. Handshakes are counted separately, so that peers that are not identified yet
 /// cannot displace established connections.
-const HANDSHAKES: Size = Size { all: 1024, each: 64 };
+const HANDSHAKES: Limits = Limits { total: 1024, per_address: 64 };
 /// Limits for unauthenticated connections. They are used only to join the cluster, which is rare and takes a second.
-const UNAUTHENTICATED: Size = Size { all: 64, each: 16 };
+const UNAUTHENTICATED: Limits = Limits { total: 64, per_address: 16 };
 /// Timeout of a TLS handshake, which needs only two round trips.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum lifetime of an unauthenticated connection.
@@ -50,14 +48,14 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 type TlsStream = tokio_rustls::server::TlsStream<TcpStream>;
 
 /// The connections accepted from other machines, split into authenticated and unauthenticated.
-pub(crate) struct Incoming {
-    pub(crate) members: ReceiverStream<io::Result<PeerConnection>>,
-    pub(crate) unauthenticated: ReceiverStream<io::Result<PeerConnection>>,
+pub struct Incoming {
+    pub members: ReceiverStream<io::Result<PeerConnection>>,
+    pub unauthenticated: ReceiverStream<io::Result<PeerConnection>>,
 }
 
 /// Returns the streams of authenticated and unauthenticated connections, and the future that accepts connections and
 /// feeds both streams.
-pub(crate) fn incoming(
+pub fn incoming(
     listener: TcpListener,
     tls: MutualTls,
     gate: Arc<dyn PeerGate>,
@@ -70,8 +68,8 @@ pub(crate) fn incoming(
         unauthenticated: ReceiverStream::new(unauthenticated),
     };
     let member_permits = Arc::new(Semaphore::new(MEMBERS_MAX));
-    let (handshake_limit, unauthenticated_limit) =
-        (ConnectionLimit::new(HANDSHAKES), ConnectionLimit::new(UNAUTHENTICATED));
+    let handshake_limit = ConnectionLimit::new(HANDSHAKES);
+    let unauthenticated_limit = ConnectionLimit::new(UNAUTHENTICATED);
     let log_limiter = Arc::new(LogLimiter::default());
     let accept = async move {
         let mut handshakes = FuturesUnordered::new();
@@ -80,7 +78,8 @@ pub(crate) fn incoming(
                 accepted = listener.accept().fuse() => match accepted {
                     Ok((stream, from)) => {
                         let slot = enter(&handshake_limit, from.ip(), "handshakes", &log_limiter);
-                        let (tls, log_limiter) = (tls.clone(), Arc::clone(&log_limiter));
+                        let tls = tls.clone();
+                        let log_limiter = Arc::clone(&log_limiter);
                         handshakes.push(async move { (handshake(&tls, stream, from, slot, &log_limiter).await, from) });
                     }
                     Err(error) => {
@@ -104,7 +103,7 @@ pub(crate) fn incoming(
                                 continue;
                             };
                             let refused = until_refused(Arc::clone(&gate), identity, Arc::clone(&log_limiter));
-                            let expired = Box::pin(first(tls.distrusted(identity), refused));
+                            let expired = Box::pin(either(tls.distrusted(identity), refused));
                             let connection = PeerConnection { stream, peer, expired, _permit: Some(permit) };
                             to_members.send(Ok(connection)).await
                         }
@@ -159,10 +158,10 @@ async fn until_displaced(mut slot: Slot) {
     let _ = timeout(UNAUTHENTICATED_TIMEOUT, slot.evicted()).await;
 }
 
-async fn first(one: impl Future<Output = ()>, other: impl Future<Output = ()>) {
+async fn either(first: impl Future<Output = ()>, second: impl Future<Output = ()>) {
     tokio::select! {
-        () = one => {}
-        () = other => {}
+        () = first => {}
+        () = second => {}
     }
 }
 
@@ -179,17 +178,17 @@ async fn until_refused(gate: Arc<dyn PeerGate>, peer: PeerIdentity, log_limiter:
 }
 
 /// An inbound TLS connection.
-pub(crate) struct PeerConnection {
+pub struct PeerConnection {
     stream: TlsStream,
     peer: Option<PeerIdentity>,
     /// Completes when the connection must be closed.
-    expired: Pin<Box<dyn Future<Output = ()> + Send>>,
+    expired: BoxFuture<'static, ()>,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The peer's identity, if it is authenticated.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct PeerInfo(Option<PeerIdentity>);
+pub struct PeerInfo(pub Option<PeerIdentity>);
 
 impl Connected for PeerConnection {
     type ConnectInfo = PeerInfo;
@@ -199,38 +198,13 @@ impl Connected for PeerConnection {
     }
 }
 
-/// Adds the caller's identity to the request's extensions.
-pub(crate) fn calling_node(mut request: Request<()>) -> Result<Request<()>, Status> {
-    let info = request.extensions().get::<PeerInfo>().and_then(|PeerInfo(peer)| *peer);
-    let peer = info.ok_or_else(|| Status::unauthenticated("the caller is not authenticated"))?;
-    request.extensions_mut().insert(peer);
-    request.extensions_mut().insert(CallingNode(peer.node));
-    request.extensions_mut().insert(PeerCertificate(peer.serial));
-    request.extensions_mut().insert(CertifiedServer(peer.server));
-    Ok(request)
-}
-
-/// Whether the caller's certificate was issued to a node with the `server` role.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct CertifiedServer(pub(super) bool);
-
-/// Returns the ID of the node that sent a gRPC request, for crates that do not depend on `blixard-server`.
-pub(crate) fn caller(extensions: &Extensions) -> Option<NodeId> {
-    extensions.get::<CallingNode>().map(|CallingNode(node)| *node)
-}
-
 impl AsyncRead for PeerConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.expired.as_mut().poll(context).is_ready() {
-            // Replace the finished future, which must not be polled again. The error returned below makes the reader
-            // drop the connection.
-            self.expired = Box::pin(std::future::ready(()));
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-        }
+        check_expiry(&mut self.expired, context)?;
         Pin::new(&mut self.stream).poll_read(context, into)
     }
 }

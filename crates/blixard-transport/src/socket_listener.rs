@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep};
 use tonic::transport::server::{Connected, UdsConnectInfo};
 
-use crate::net::write_passthrough::writes_through;
+use crate::stream::writes_through;
 
 /// Maximum number of concurrent connections on the local Unix socket. An active one costs some tens of kilobytes.
 const CONNECTIONS_MAX: usize = 1024;
@@ -34,7 +34,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 const OTHER_FILES: u64 = 3072;
 
 /// Raises the soft limit of open files to what the daemon may need, up to the hard limit.
-pub(crate) fn raise_open_file_limit() {
+pub fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     let wanted = OTHER_FILES.saturating_add(CONNECTIONS_MAX as u64);
     let allowed = limit.maximum.map_or(wanted, |maximum| maximum.min(wanted));
@@ -47,7 +47,7 @@ pub(crate) fn raise_open_file_limit() {
 }
 
 /// The connections accepted on the local Unix socket. The stream never ends or fails.
-pub(crate) fn incoming(listener: UnixListener) -> impl Stream<Item = io::Result<Connection>> {
+pub fn incoming(listener: UnixListener) -> impl Stream<Item = io::Result<Connection>> {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     unfold((listener, permits), |(listener, permits)| async move {
         let connection = next(&listener, &permits, is_own).await;
@@ -86,7 +86,7 @@ async fn next(
 }
 
 /// A connection to the local socket that is closed if the client does not send the HTTP/2 preface in time.
-pub(crate) struct Connection {
+pub struct Connection {
     stream: UnixStream,
     /// The number of HTTP/2 preface bytes still missing, and the timeout. `None` once the preface is complete.
     preface: Option<(usize, Pin<Box<Sleep>>)>,
