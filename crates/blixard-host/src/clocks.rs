@@ -17,7 +17,7 @@ const FILE: &str = "clocks";
 pub(crate) type Reading = (BootMillis, RawMillis);
 
 /// Loads the previous daemon's clock reading. An unreadable file counts as no reading, as after a boot.
-pub(crate) async fn left(files: Files<'_>) -> Option<Reading> {
+pub(crate) async fn load(files: Files<'_>) -> Option<Reading> {
     let file = format!("{}/{FILE}", files.layout.epochs_dir);
     let text = files.blocking(move || std::fs::read_to_string(file)).await.ok()?;
     let (boot, raw) = text.split_once(' ')?;
@@ -25,13 +25,13 @@ pub(crate) async fn left(files: Files<'_>) -> Option<Reading> {
 }
 
 /// Saves the clock reading for the next daemon, or removes the file for `None`.
-pub(crate) async fn leave(files: Files<'_>, reading: Option<Reading>) -> Result<()> {
+pub(crate) async fn save(files: Files<'_>, reading: Option<Reading>) -> Result<()> {
     let file = format!("{}/{FILE}", files.layout.epochs_dir);
-    let leave = move || match reading {
+    let save = move || match reading {
         Some((boot, raw)) => std::fs::write(file, format!("{} {}", boot.0, raw.0)),
         None => std::fs::remove_file(file),
     };
-    match files.blocking(leave).await {
+    match files.blocking(save).await {
         Err(error) if reading.is_none() && error.kind() == ErrorKind::NotFound => Ok(()),
         done => done,
     }
@@ -50,15 +50,15 @@ mod tests {
         let epochs_dir = dir.path().to_str().unwrap().to_owned();
         let layout = HostLayout { epochs_dir, ..HostLayout::default() };
         let files = Files { layout: &layout, offload: Offload::Threads };
-        assert_eq!(left(files).await, None);
-        leave(files, None).await.unwrap();
+        assert_eq!(load(files).await, None);
+        save(files, None).await.unwrap();
         for reading in [(BootMillis(7), RawMillis(5)), (BootMillis(u64::MAX), RawMillis(0))] {
-            leave(files, Some(reading)).await.unwrap();
-            assert_eq!(left(files).await, Some(reading));
+            save(files, Some(reading)).await.unwrap();
+            assert_eq!(load(files).await, Some(reading));
         }
-        leave(files, None).await.unwrap();
-        assert_eq!(left(files).await, None);
+        save(files, None).await.unwrap();
+        assert_eq!(load(files).await, None);
         std::fs::write(dir.path().join(FILE), "7").unwrap();
-        assert_eq!(left(files).await, None, "a truncated file is ignored");
+        assert_eq!(load(files).await, None, "a truncated file is ignored");
     }
 }

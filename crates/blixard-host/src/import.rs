@@ -116,7 +116,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::execute::tests::idle_host;
+    use crate::fixture::idle_host;
 
     #[derive(Default)]
     struct Node {

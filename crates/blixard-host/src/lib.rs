@@ -6,24 +6,21 @@
 //!
 //! Out of scope: scheduling, and the adapters for systemd and Nix.
 
-mod account;
 mod agent;
-mod cancel_start;
 mod clocks;
-mod closure_check;
 pub mod console;
 mod console_tail;
 mod disk;
 mod epoch_tombstone;
 mod execute;
-mod fetch;
 mod files;
+#[cfg(test)]
+mod fixture;
 pub mod guest;
 pub mod import;
-mod memory;
 pub mod network;
 pub mod probe;
-mod secrets;
+mod resource;
 mod server_stream;
 mod state_dir;
 

@@ -188,9 +188,9 @@ mod tests {
     use blixard_core::ports::BoxFuture;
     use blixard_proto::v1::host_service_server::{HostService, HostServiceServer};
     use blixard_proto::v1::{
-        AnnounceTunnelRequest, AnnounceTunnelResponse, NetworkMapChange, WatchNetworkRequest,
+        AnnounceTunnelRequest, AnnounceTunnelResponse, AssignmentSet, Grant, NetworkMapChange, Retained,
+        WatchNetworkRequest, grant,
     };
-    use blixard_proto::v1::{AssignmentSet, Grant, Retained, grant};
     use futures_util::stream::BoxStream;
     use tokio::net::TcpListener;
     use tokio::task::JoinSet;
@@ -271,7 +271,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn reconnects_are_fast_for_two_seconds_then_slower() {
         let (dir, (asks, mut asked)) = (tempfile::tempdir().unwrap(), mpsc::channel(1));
-        let host = Host { servers: Arc::new(Electing(asks)), ..crate::execute::tests::idle_host(dir.path()) };
+        let host = Host { servers: Arc::new(Electing(asks)), ..crate::fixture::idle_host(dir.path()) };
         let ((events, _heard), mut link) = (mpsc::channel(1), JoinSet::new());
         link.spawn(run(host, events, Arc::default()));
         let begun = tokio::time::Instant::now();
@@ -282,7 +282,7 @@ mod tests {
     }
 
     async fn attended(leader: &Leader, events: mpsc::Sender<LinkEvent>) -> Ended {
-        attend(leader, None, &mut crate::execute::tests::hello(), &events, &Notify::new()).await
+        attend(leader, None, &mut crate::fixture::hello(), &events, &Notify::new()).await
     }
 
     #[tokio::test(start_paused = true)]

@@ -16,7 +16,7 @@ use blixard_types::VmId;
 use blixard_types::lease_watchdog::{ENV_LEASE, LeaseName, Until};
 
 use crate::fencing::grant::LeaseDeadline;
-use crate::host::reconcile::{Action, StopCause, VmMemory};
+use crate::host::reconcile::{Action, StopCause, Work};
 use crate::host::unit::ENV_KEPT;
 use crate::ports::units::ObservedUnit;
 use crate::time::BootMillis;
@@ -94,20 +94,18 @@ impl HostLease {
         };
     }
 
-    /// Whether all fenced VMs on this host stop when the lease expires. `leaseless` returns whether a VM's operation in
-    /// flight may leave a unit that is not bound to the lease.
+    /// Whether all fenced VMs on this host stop when the lease expires. `leaseless` is the work in progress on the VMs
+    /// that were started without a lease, which may leave a unit that is not bound to the lease.
     pub fn fences(
         &self,
         units: &BTreeMap<VmId, ObservedUnit>,
-        memories: &BTreeMap<VmId, VmMemory>,
-        leaseless: impl Fn(&VmId) -> bool,
+        leaseless: impl IntoIterator<Item = Work>,
     ) -> bool {
         let (LeaseStatus::Held(lease), LeaseDeadline::Until(_)) = (&self.lease_status, self.term) else {
             return false;
         };
         let bound = |unit: &ObservedUnit| is_kept(unit) || lease_of(unit) == Some(&lease.0);
-        let busy = |(vm, memory): (&VmId, &VmMemory)| memory.work.is_on_units() && leaseless(vm);
-        units.values().all(bound) && !memories.iter().any(busy)
+        units.values().all(bound) && !leaseless.into_iter().any(Work::is_on_units)
     }
 
     /// Whether a VM's systemd unit was started under an earlier lease of the host. Its run has then ended, whatever the
@@ -129,7 +127,7 @@ impl HostLease {
             | Action::Shutdown { cause: StopCause::Ended(ended), .. } => !not_yet || ended.was_requested(),
             // These actions need no lease, because none executes a VM's code. A fetch only writes to the Nix store.
             Action::Fetch { .. }
-            | Action::Prepare { .. }
+            | Action::Prefetch { .. }
             | Action::CancelFetch
             | Action::CancelStart
             | Action::Stop(_)

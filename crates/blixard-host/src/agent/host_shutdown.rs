@@ -29,7 +29,7 @@ impl Agent {
         // The host's shutdown was cancelled. Guests that exited during it must not count as completed.
         if !down && self.host_shutdown.take().is_some() {
             for (vm, unit) in self.units.iter().filter(|(_, unit)| unit.state == UnitState::Completed) {
-                self.memories.entry(vm.clone()).or_default().fenced = unit.epoch;
+                self.slots.entry(vm.clone()).or_default().memory.fenced = unit.epoch;
             }
         }
         down
@@ -39,7 +39,8 @@ impl Agent {
     fn request_guest_shutdowns(&self) -> JoinSet<()> {
         let stoppable = self.units.values().filter(|unit| graceful_stop(unit).is_some());
         let requests = stoppable.map(|unit| {
-            let (guests, vm) = (self.host.guests.clone(), unit.vm.clone());
+            let guests = self.host.guests.clone();
+            let vm = unit.vm.clone();
             async move { guests.request_shutdown(&vm).await }
         });
         requests.collect()

@@ -2,12 +2,13 @@
 //! the lease expires, and treats VMs that ran under an expired lease as killed. The rules are in
 //! [`blixard_core::fencing`].
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use blixard_core::fencing::assignment::{Assignment, Intent};
 use blixard_core::fencing::clock::{ClockWatch, Trust, may_renew};
 use blixard_core::fencing::grant::{Grant, HostTimings};
 use blixard_core::host::lease::{HostLease, LeaseStatus, order};
+use blixard_core::host::reconcile::Work;
 use blixard_core::host::unit::UnitLease;
 use blixard_core::model::timings::timeout_ms;
 use blixard_core::ports::lease_watchdog::WatchdogError;
@@ -17,6 +18,7 @@ use blixard_types::{Epoch, Revision, VmId, chain};
 use tokio::task::JoinSet;
 
 use super::Agent;
+use super::slot::VmSlot;
 use crate::clocks::{self, Reading};
 use crate::{Host, epoch_tombstone};
 
@@ -33,8 +35,6 @@ pub(super) struct Lease {
     leased_before: bool,
     /// The task that is sending a new deadline to the lease watchdog.
     pub(super) feeding: JoinSet<Fed>,
-    /// VMs that were started without a lease, until a later query of systemd shows their units.
-    leaseless: BTreeSet<VmId>,
     /// Whether a failure to update the lease watchdog has been logged.
     warned: bool,
     /// Whether the last lease that the lease watchdog confirmed had no deadline.
@@ -84,7 +84,7 @@ async fn feed(host: Host, until: Until, reading: Option<Reading>) -> Fed {
         held = Err(failed(cause));
     }
     let reading = reading.filter(|_| until != Until::Endless);
-    if let Err(error) = clocks::leave(host.files(), reading).await {
+    if let Err(error) = clocks::save(host.files(), reading).await {
         // Failing to save the clock reading is not fatal: the next daemon uses an older one.
         tracing::debug!(error = chain(&error), "cannot save the clock reading for the next daemon");
     }
@@ -114,7 +114,9 @@ impl Lease {
 
 impl Agent {
     pub(super) fn on_grant(&mut self, grant: Grant) {
-        let (now, pace, lasts_ms) = (self.host.clock.boot(), grant.pace, grant.lease_ms);
+        let now = self.host.clock.boot();
+        let pace = grant.pace;
+        let lasts_ms = grant.lease_ms;
         match self.gate.take(grant, now) {
             Ok(term) => self.lease.host.granted(term, now),
             Err(refusal) => return tracing::warn!(%refusal, "rejected a grant"),
@@ -124,9 +126,9 @@ impl Agent {
         self.heartbeat_at = self.heartbeat_at.min(tokio::time::Instant::now() + self.lease.heartbeat_every());
         self.feed();
         self.traces.on_grant(self.gate.assignments());
-        let refused = std::mem::take(&mut self.refused);
-        for vm in refused {
-            self.set_work(&vm, blixard_core::host::reconcile::Work::Idle);
+        for slot in self.slots.values_mut().filter(|slot| slot.awaits_grant) {
+            slot.awaits_grant = false;
+            slot.memory.work = Work::Idle;
         }
     }
 
@@ -140,7 +142,7 @@ impl Agent {
         if fed.as_ref().is_some_and(|fed| fed.first) {
             // A VM may have started without a lease before the lease marker file was written, so only later queries of
             // systemd count.
-            self.observation.forget();
+            self.observation.invalidate();
         }
         match fed {
             Some(Fed { until, held: Ok(lease), .. }) => {
@@ -173,7 +175,7 @@ impl Agent {
 
     /// Marks the VMs that ran under the previous lease as killed by its expiry.
     fn end_runs(&mut self) {
-        for (vm, memory) in &mut self.memories {
+        for (vm, VmSlot { memory, .. }) in &mut self.slots {
             let kept = self.units.get(vm).is_some_and(|unit| !self.lease.host.has_ended(unit));
             let granted = self.gate.assignments().and_then(|set| set.assignments.get(vm));
             if let Some(started) = memory.running.filter(|_| !kept && granted.is_some_and(may_stop)) {
@@ -186,41 +188,36 @@ impl Agent {
     /// Marks units that ran under an expired lease as fenced, including those that an earlier daemon started.
     pub(super) fn end_units_of_earlier_leases(&mut self) {
         for (vm, unit) in self.units.iter().filter(|(_, unit)| self.lease.host.has_ended(unit)) {
-            self.memories.entry(vm.clone()).or_default().fenced = unit.epoch;
+            self.slots.entry(vm.clone()).or_default().memory.fenced = unit.epoch;
         }
     }
 
     /// The lease to start a VM under, or `None` to start it without one.
-    pub(super) fn start_under(&mut self, vm: &VmId, now: BootMillis) -> Option<UnitLease> {
+    pub(super) fn lease_for_start(&mut self, vm: &VmId, now: BootMillis) -> Option<UnitLease> {
         match self.lease.host.lease_status(now) {
             LeaseStatus::Held(name) => {
                 Some(UnitLease { name: name.clone(), grace_ms: self.lease.pace.grace_ms })
             }
             LeaseStatus::Leaseless | LeaseStatus::NotYet => {
-                self.lease.leaseless.insert(vm.clone());
+                self.slot(vm).is_leaseless = true;
                 None
             }
         }
     }
 
     /// Marks a VM as killed by lease expiry if the host's lease expired while the VM was starting.
-    pub(super) fn end_start(&mut self, vm: &VmId, epoch: Epoch, under: Option<&LeaseName>) {
+    pub(super) fn check_lease_after_start(&mut self, vm: &VmId, epoch: Epoch, lease: Option<&LeaseName>) {
         let now = self.host.clock.boot();
-        let Some(under) = under else { return };
-        if !matches!(self.lease.host.lease_status(now), LeaseStatus::Held(held) if held == under) {
-            self.memories.entry(vm.clone()).or_default().fenced = Some(epoch);
+        let Some(lease) = lease else { return };
+        if !matches!(self.lease.host.lease_status(now), LeaseStatus::Held(held) if held == lease) {
+            self.slot(vm).memory.fenced = Some(epoch);
         }
-    }
-
-    /// Records that the VM's systemd unit was queried after the last action on the VM.
-    pub(super) fn mark_observed(&mut self, vm: &VmId) {
-        self.lease.leaseless.remove(vm);
     }
 
     /// The state revision of the heartbeat reply whose lease deadline applies to all fenced VMs on this host.
     pub(super) fn fenced_by(&self) -> Option<Revision> {
-        let leaseless = |vm: &VmId| self.lease.leaseless.contains(vm);
-        let fences = self.observation.made && self.lease.host.fences(&self.units, &self.memories, leaseless);
+        let leaseless = self.slots.values().filter(|slot| slot.is_leaseless).map(|slot| slot.memory.work);
+        let fences = self.observation.is_valid && self.lease.host.fences(&self.units, leaseless);
         self.gate.holds().filter(|_| fences).map(|(_, revision)| revision)
     }
 
@@ -244,12 +241,10 @@ impl Agent {
     }
 }
 
-fn may_stop(assignment: &blixard_core::fencing::assignment::Assignment) -> bool {
+fn may_stop(assignment: &Assignment) -> bool {
     match &assignment.intent {
-        blixard_core::fencing::assignment::Intent::Run(run) => !run.spec.keeps_in_partition(),
+        Intent::Run(run) => !run.spec.keeps_in_partition(),
         // A running VM's unit records its own partition policy, so these intents matter only for VMs that exited.
-        blixard_core::fencing::assignment::Intent::Stop
-        | blixard_core::fencing::assignment::Intent::Kill
-        | blixard_core::fencing::assignment::Intent::Unreadable(_) => true,
+        Intent::Stop | Intent::Kill | Intent::Unreadable(_) => true,
     }
 }

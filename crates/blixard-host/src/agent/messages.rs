@@ -24,9 +24,9 @@ impl Agent {
                 self.unanswered = None;
                 let recorded = std::mem::take(&mut grant.recorded).into_iter();
                 for HostReport { vm, epoch, report, .. } in
-                    recorded.filter_map(|one| decode_host_report(one).ok())
+                    recorded.filter_map(|report| decode_host_report(report).ok())
                 {
-                    self.memories.entry(vm).or_default().recorded = Some((epoch, report));
+                    self.slot(&vm).memory.recorded = Some((epoch, report));
                 }
                 match decode_grant(grant) {
                     Ok(mut grant) => {
@@ -45,10 +45,10 @@ impl Agent {
                     // The cluster state has changed. Wait for the next heartbeat reply, because the current VM
                     // assignments are stale.
                     tracing::info!(%vm, %epoch, refusal = answer.refusal, "the server rejected a report");
-                    self.refused.insert(vm);
+                    self.slot(&vm).awaits_grant = true;
                     return self.send_heartbeat();
                 }
-                let memory = self.memories.entry(vm).or_default();
+                let memory = &mut self.slot(&vm).memory;
                 memory.work = Work::Idle;
                 memory.acknowledged = Some((epoch, report));
             }
@@ -58,19 +58,19 @@ impl Agent {
                 (self.server, self.unanswered) = (None, None);
                 // VM status reports that the leader has not answered are sent again after reconnecting.
                 for (_, (vm, ..)) in std::mem::take(&mut self.reports.open) {
-                    self.set_work(&vm, Work::Idle);
+                    self.slot(&vm).memory.work = Work::Idle;
                 }
             }
         }
     }
 
-    pub(super) fn send_report(&mut self, vm: VmId, epoch: Epoch, report: VmReport) {
+    pub(super) fn send_report(&mut self, vm: &VmId, epoch: Epoch, report: VmReport) {
         self.reports.sequence += 1;
         let sequence = self.reports.sequence;
         let message = HostReport { sequence, vm: vm.clone(), epoch, report: report.clone() };
         if self.send(host_message::Message::Report(encode_host_report(&message))) {
-            self.set_work(&vm, Work::Busy);
-            self.reports.open.insert(sequence, (vm, epoch, report));
+            self.slot(vm).memory.work = Work::Busy;
+            self.reports.open.insert(sequence, (vm.clone(), epoch, report));
         }
     }
 
@@ -87,8 +87,7 @@ impl Agent {
         }
         self.heartbeat_at = self.heartbeat_at.min(cancel_at);
         let running = |unit: &ObservedUnit| {
-            let (vm, epoch, generation) = (unit.vm.clone(), unit.epoch?, unit.generation?);
-            Some(RunningVm { vm, epoch, generation })
+            Some(RunningVm { vm: unit.vm.clone(), epoch: unit.epoch?, generation: unit.generation? })
         };
         let heartbeat = Heartbeat {
             node: self.host.hello.node,
@@ -111,7 +110,7 @@ impl Agent {
         let sent = server.try_send(HostMessage { message: Some(message) }).is_ok();
         if !sent {
             let soon = Instant::now() + RETRY_DELAY;
-            self.again_at = Some(self.again_at.map_or(soon, |at| at.min(soon)));
+            self.plan_at = Some(self.plan_at.map_or(soon, |at| at.min(soon)));
         }
         sent
     }
@@ -138,13 +137,13 @@ mod tests {
     use blixard_types::{Incarnation, Revision};
 
     use super::*;
-    use crate::execute::tests::idle_host;
+    use crate::fixture::idle_host;
 
     #[tokio::test(start_paused = true)]
     async fn first_grant_sets_next_heartbeat_interval() {
         let dir = tempfile::tempdir().unwrap();
-        let mut agent = Agent::new(idle_host(dir.path()), [].into(), Arc::default());
-        let (server, _heard) = tokio::sync::mpsc::channel(8);
+        let mut agent = Agent::new(idle_host(dir.path()), Arc::default());
+        let (server, _sent) = tokio::sync::mpsc::channel(8);
         agent.on_link(LinkEvent::Up(server));
 
         agent.on_grant(Grant {

@@ -11,7 +11,6 @@ use blixard_core::ports::units::{ObservedUnit, UnitChange, UnitError};
 use blixard_types::{VmId, chain};
 
 use super::{Agent, RETRY_DELAY};
-use crate::memory::apply_observation;
 
 /// Tracks the pending and running queries of the VMs' systemd units.
 #[derive(Debug, Default)]
@@ -21,9 +20,9 @@ pub(super) struct Observation {
     /// The VMs whose systemd units may have changed since they were last queried.
     changed: BTreeSet<VmId>,
     /// Whether a valid query of the systemd units has completed.
-    pub(super) made: bool,
+    pub(super) is_valid: bool,
     /// Whether the running query of the systemd units began too early, so that its result must be discarded.
-    invalid: bool,
+    began_too_early: bool,
     /// VMs whose action finished before the running query of the systemd units began.
     releasing: BTreeSet<VmId>,
     /// VMs whose action finished after the running query of the systemd units began.
@@ -42,7 +41,7 @@ enum Scope {
 
 /// The result of querying the VMs' systemd units.
 #[derive(Debug)]
-pub(super) struct Seen {
+pub(super) struct Observed {
     scope: Scope,
     units: Result<Vec<ObservedUnit>, UnitError>,
 }
@@ -68,17 +67,19 @@ impl Observation {
     }
 
     /// Invalidates all queries of systemd units that have begun so far.
-    pub(super) fn forget(&mut self) {
-        (self.all, self.made, self.invalid) = (true, false, true);
+    pub(super) fn invalidate(&mut self) {
+        self.all = true;
+        self.is_valid = false;
+        self.began_too_early = true;
     }
 
     /// Records that a VM's unit is being started or stopped.
-    pub(super) fn act(&mut self, vm: VmId) {
+    pub(super) fn begin_action(&mut self, vm: VmId) {
         self.acting.insert(vm);
     }
 
     /// Whether any unit is being started or stopped.
-    pub(super) fn acts(&self) -> bool {
+    pub(super) fn is_acting(&self) -> bool {
         !self.acting.is_empty()
     }
 
@@ -96,7 +97,7 @@ impl Observation {
         }
         let changed = std::mem::take(&mut self.changed);
         self.releasing.append(&mut self.finished);
-        self.invalid = false;
+        self.began_too_early = false;
         Some(if std::mem::take(&mut self.all) { Scope::All } else { Scope::Of(changed) })
     }
 }
@@ -121,29 +122,36 @@ impl Agent {
                 Scope::All => units.observe().await,
                 Scope::Of(vms) => units.observe_vms(vms).await,
             };
-            Seen { scope, units }
+            Observed { scope, units }
         });
     }
 
-    pub(super) fn on_observed(&mut self, seen: Option<Seen>) {
-        match seen {
-            Some(Seen { scope, units: Ok(units) }) => {
+    pub(super) fn on_observed(&mut self, observed: Option<Observed>) {
+        match observed {
+            Some(Observed { scope, units: Ok(units) }) => {
                 match scope {
                     Scope::All => self.units.clear(),
                     Scope::Of(vms) => self.units.retain(|vm, _| !vms.contains(vm)),
                 }
-                self.units.extend(units.into_iter().map(|unit| (unit.vm.clone(), unit)));
-                apply_observation(&mut self.memories, &self.units, self.host.clock.boot());
+                for unit in units {
+                    self.slots.entry(unit.vm.clone()).or_default();
+                    self.units.insert(unit.vm.clone(), unit);
+                }
+                let now = self.host.clock.boot();
+                for (vm, slot) in &mut self.slots {
+                    slot.memory.observe(self.units.get(vm), now);
+                }
                 self.end_obsolete_checks();
                 self.host.guests.sync(&self.units);
-                self.observation.made |= !self.observation.invalid;
+                self.observation.is_valid |= !self.observation.began_too_early;
                 for vm in std::mem::take(&mut self.observation.releasing) {
-                    self.set_work(&vm, Work::Idle);
-                    self.mark_observed(&vm);
+                    let slot = self.slot(&vm);
+                    slot.memory.work = Work::Idle;
+                    slot.is_leaseless = false;
                 }
                 self.end_units_of_earlier_leases();
             }
-            Some(Seen { units: Err(error), .. }) => {
+            Some(Observed { units: Err(error), .. }) => {
                 tracing::warn!(error = chain(&error), "cannot observe units; retrying");
                 self.observe_later();
             }
@@ -184,7 +192,7 @@ mod tests {
     fn starting_unit_is_observed_when_start_ends() {
         let mut observation = Observation::due();
         observation.begin();
-        observation.act(vm("a"));
+        observation.begin_action(vm("a"));
         for name in ["a", "b"] {
             observation.note(UnitChange::Unit(vm(name)));
         }
@@ -196,13 +204,13 @@ mod tests {
     }
 
     #[test]
-    fn forget_invalidates_running_observation() {
+    fn invalidation_discards_running_observation() {
         let mut observation = Observation::due();
         observation.begin();
-        observation.forget();
-        assert!(observation.invalid, "the running observation is invalid");
+        observation.invalidate();
+        assert!(observation.began_too_early, "the running observation is invalid");
         assert_eq!(observation.begin(), Some(Scope::All));
-        assert!(!observation.invalid);
+        assert!(!observation.began_too_early);
     }
 
     #[test]

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::host::reconcile::VmMemory;
 use blixard_core::host::unit::ENV_STATE_DIR;
 use blixard_core::ports::hypervisor::{Hypervisor, HypervisorError, Pause, RunningGuest};
 use blixard_types::VmId;
@@ -18,13 +17,18 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_TIME: Duration = Duration::from_millis(500);
 const QUERIES_AT_ONCE: usize = 16;
 
-/// The state of a VM's hypervisor, with the main PID of the unit that was queried.
-type Found = (VmId, Option<u32>, Option<Pause>);
+/// The state of a VM's hypervisor.
+pub(super) struct Polled {
+    vm: VmId,
+    /// The main PID of the unit that was queried.
+    pid: Option<u32>,
+    pause: Option<Pause>,
+}
 
 /// The periodic queries of the hypervisors.
 pub(super) struct Pauses {
     at: Instant,
-    pub(super) polling: JoinSet<Vec<Found>>,
+    pub(super) polling: JoinSet<Vec<Polled>>,
 }
 
 impl Default for Pauses {
@@ -36,12 +40,14 @@ impl Default for Pauses {
 impl Agent {
     /// Begins the next round of queries, if it is due. Heartbeats wake the agent often enough for that.
     pub(super) fn poll_pauses(&mut self) {
-        if Instant::now() < self.pauses.at || !self.pauses.polling.is_empty() || !self.observation.made {
+        if Instant::now() < self.pauses.at || !self.pauses.polling.is_empty() || !self.observation.is_valid {
             return;
         }
         self.pauses.at = Instant::now() + POLL_INTERVAL;
-        let suspects =
-            self.units.iter().filter(|(vm, _)| self.memories.get(*vm).is_some_and(VmMemory::may_be_paused));
+        let suspects = self
+            .units
+            .iter()
+            .filter(|(vm, _)| self.slots.get(*vm).is_some_and(|slot| slot.memory.may_be_paused()));
         let guests: Vec<_> = suspects
             .filter_map(|(vm, unit)| {
                 let directory = unit.environment.get(ENV_STATE_DIR)?.clone();
@@ -59,12 +65,13 @@ impl Agent {
     }
 
     /// Records the result of a round. Returns whether any guest has paused or resumed.
-    pub(super) fn on_polled(&mut self, found: Vec<Found>) -> bool {
-        let (now, mut changed) = (self.host.clock.boot(), false);
-        for (vm, pid, pause) in found {
+    pub(super) fn on_polled(&mut self, found: Vec<Polled>) -> bool {
+        let now = self.host.clock.boot();
+        let mut changed = false;
+        for Polled { vm, pid, pause } in found {
             let is_same_run = self.units.get(&vm).is_some_and(|unit| unit.main_pid == pid);
-            let Some(memory) = self.memories.get_mut(&vm).filter(|_| is_same_run) else { continue };
-            if memory.record_pause(pause, now) {
+            let Some(slot) = self.slots.get_mut(&vm).filter(|_| is_same_run) else { continue };
+            if slot.memory.record_pause(pause, now) {
                 if let Some(cause) = pause {
                     tracing::warn!(%vm, %cause, "guest is paused");
                 } else {
@@ -79,10 +86,10 @@ impl Agent {
 }
 
 /// Returns `None` if the state is unknown, so that the last one stands.
-async fn query(hypervisor: Arc<dyn Hypervisor>, guest: RunningGuest, pid: Option<u32>) -> Option<Found> {
+async fn query(hypervisor: Arc<dyn Hypervisor>, guest: RunningGuest, pid: Option<u32>) -> Option<Polled> {
     match resume_if_possible(&*hypervisor, &guest).await {
-        Ok(pause) => Some((guest.vm, pid, pause)),
-        Err(HypervisorError::NoSocket) => Some((guest.vm, pid, None)),
+        Ok(pause) => Some(Polled { vm: guest.vm, pid, pause }),
+        Err(HypervisorError::NoSocket) => Some(Polled { vm: guest.vm, pid, pause: None }),
         Err(error) => {
             tracing::debug!(vm = %guest.vm, %error, "cannot query the hypervisor");
             None

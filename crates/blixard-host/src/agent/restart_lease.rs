@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::Agent;
 use super::host_shutdown::shutdown_marker_exists;
+use super::slot::Task;
 
 /// How long a stopping daemon tries to extend its lease. The leader may be unreachable.
 const EXTEND_TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,7 +45,7 @@ impl Agent {
     /// Starts to request an extended lease. Dropping `reply` instead tells the caller that none is needed.
     pub(super) fn on_stopping(&mut self, reply: oneshot::Sender<()>) {
         // If the machine is shutting down, a longer lease would only delay the failover of its VMs.
-        let has_vms = !self.units.is_empty() || !self.starts.is_empty();
+        let has_vms = !self.units.is_empty() || self.slots.values().any(|slot| slot.runs(Task::Start));
         if has_vms && !shutdown_marker_exists() && self.lease.can_be_extended() {
             self.stopping = Some(reply);
             self.send_heartbeat();

@@ -21,35 +21,37 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The state of the lock that prevents the host from suspending.
 #[derive(Debug, Default)]
-pub(super) struct Wake {
-    held: Option<InhibitGuard>,
-    pub(super) asking: JoinSet<Result<InhibitGuard, InhibitError>>,
-    again_at: Option<Instant>,
+pub(super) struct SleepLock {
+    guard: Option<InhibitGuard>,
+    pub(super) request: JoinSet<Result<InhibitGuard, InhibitError>>,
+    retry_at: Option<Instant>,
     warned: bool,
 }
 
 impl Agent {
     /// Takes or releases the lock that prevents the host from suspending, depending on the VMs that run.
-    pub(super) fn stay_awake(&mut self) {
-        if !must_stay_awake(self.gate.term(), self.observation.acts(), self.units.values()) {
-            self.wake.held = None;
+    pub(super) fn update_sleep_lock(&mut self) {
+        if !must_stay_awake(self.gate.term(), self.observation.is_acting(), self.units.values()) {
+            self.sleep_lock.guard = None;
             return;
         }
-        let pauses = self.wake.again_at.is_some_and(|at| Instant::now() < at);
-        if self.wake.held.is_none() && self.wake.asking.is_empty() && !pauses {
+        let backs_off = self.sleep_lock.retry_at.is_some_and(|at| Instant::now() < at);
+        if self.sleep_lock.guard.is_none() && self.sleep_lock.request.is_empty() && !backs_off {
             let sleep_inhibitor = self.host.sleep_inhibitor.clone();
-            self.wake.asking.spawn(async move { sleep_inhibitor.keep().await });
+            self.sleep_lock.request.spawn(async move { sleep_inhibitor.keep().await });
         }
     }
 
-    pub(super) fn on_awake(&mut self, kept: Result<Result<InhibitGuard, InhibitError>, JoinError>) {
-        match kept {
-            Ok(Ok(awake)) => {
-                (self.wake.held, self.wake.again_at, self.wake.warned) = (Some(awake), None, false);
+    pub(super) fn on_sleep_lock(&mut self, result: Result<Result<InhibitGuard, InhibitError>, JoinError>) {
+        match result {
+            Ok(Ok(guard)) => {
+                self.sleep_lock.guard = Some(guard);
+                self.sleep_lock.retry_at = None;
+                self.sleep_lock.warned = false;
             }
             Ok(Err(error)) => {
-                self.wake.again_at = Some(Instant::now() + RETRY_DELAY);
-                if !std::mem::replace(&mut self.wake.warned, true) {
+                self.sleep_lock.retry_at = Some(Instant::now() + RETRY_DELAY);
+                if !std::mem::replace(&mut self.sleep_lock.warned, true) {
                     tracing::warn!(
                         error = chain(&error),
                         "cannot inhibit sleep; do not suspend this host while it runs VMs"
@@ -64,11 +66,11 @@ impl Agent {
 /// Whether a VM that lease expiry would kill is running or starting.
 fn must_stay_awake<'a>(
     term: LeaseDeadline,
-    acts: bool,
+    is_acting: bool,
     mut units: impl Iterator<Item = &'a ObservedUnit>,
 ) -> bool {
     let leased = matches!(term, LeaseDeadline::Until(_));
-    leased && (acts || units.any(|unit| !unit.environment.contains_key(ENV_KEPT)))
+    leased && (is_acting || units.any(|unit| !unit.environment.contains_key(ENV_KEPT)))
 }
 
 #[cfg(test)]

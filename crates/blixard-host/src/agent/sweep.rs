@@ -77,7 +77,11 @@ impl Agent {
     /// Applies the result of a scan for leftover VM resources. It may be stale, which is harmless because removal is
     /// idempotent.
     pub(super) fn apply_sweep(&mut self, found: Found) {
-        self.rooted.extend(found.rooted);
-        self.state_dirs.extend(found.networked);
+        for (vm, generation) in found.rooted {
+            self.slot(&vm).files.generations.insert(generation);
+        }
+        for vm in found.networked {
+            self.slot(&vm).files.state_dir = true;
+        }
     }
 }

@@ -1,18 +1,20 @@
-//! Tests a forced stop that arrives during a graceful shutdown.
+//! Tests cancelled actions, and the lifetime of a slot.
 
-use blixard_core::fencing::assignment::{Assignment, AssignmentSet};
+use std::collections::BTreeSet;
+
+use blixard_core::fencing::assignment::{Assignment, AssignmentSet, Intent};
 use blixard_core::fencing::grant::{Grant, GrantContent, HostTimings};
-use blixard_core::host::reconcile::{Ended, Exit};
+use blixard_core::host::reconcile::{Action, Ended, Exit, StopCause, VmFiles};
 use blixard_core::ports::units::{
     GracefulStop, ShutdownOutcome, TransientUnit, UnitChange, UnitError, UnitManager,
 };
 use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_fakes::units::{FakeUnits, Operation};
 use blixard_types::unit::{RunUnitName, StopUnitName};
-use blixard_types::{Incarnation, Revision};
+use blixard_types::{GenerationNumber, Incarnation, Revision};
 
 use super::*;
-use crate::execute::tests::idle_host;
+use crate::fixture::{idle_host, order};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -73,17 +75,9 @@ fn graceful_shutdown(vm: &VmId) -> Action {
     Action::Shutdown { ask: Box::new(ask), cause: StopCause::Ended(ended) }
 }
 
-/// Grants `intent` one second into a graceful shutdown. Returns the time until the VM has stopped, and its report.
-async fn shutdown_with(intent: Intent, guest: HungGuest) -> (Duration, Ended) {
-    let (dir, vm): (_, VmId) = (tempfile::tempdir().unwrap(), "web".parse().unwrap());
-    let host = Host { units: Arc::new(guest), ..idle_host(dir.path()) };
-    let mut agent = Agent::new(host, [].into(), Arc::default());
-    let (started, now) = (Instant::now(), agent.host.clock.boot());
-    agent.observation.made = true;
-    agent.begin(vm.clone(), graceful_shutdown(&vm), now);
-    assert!(tokio::time::timeout(Duration::from_secs(1), agent.work.join_next()).await.is_err());
-
-    let assignments = [(vm, Assignment { epoch: Epoch(1), intent })].into();
+/// Gives the agent these assignments, and lets it plan.
+fn grant(agent: &mut Agent, assignments: BTreeMap<VmId, Assignment>) {
+    let now = agent.host.clock.boot();
     let grant = Grant {
         n: agent.gate.next_heartbeat(now),
         term: 1,
@@ -94,10 +88,28 @@ async fn shutdown_with(intent: Intent, guest: HungGuest) -> (Duration, Ended) {
         content: GrantContent::Whole(AssignmentSet { assignments, ..AssignmentSet::default() }),
     };
     agent.gate.take(grant, now).unwrap();
+    agent.observation.is_valid = true;
     agent.plan();
-    assert_eq!(agent.work.len(), 1, "a second action runs beside the shutdown");
-    let done = agent.work.join_next().await.unwrap().unwrap();
-    let Done::Ended { ended, .. } = done else { panic!("{done:?}") };
+}
+
+async fn finish_action(agent: &mut Agent) {
+    let outcome = agent.actions.join_next().await.unwrap();
+    agent.on_outcomes(outcome);
+}
+
+/// Grants `intent` one second into a graceful shutdown. Returns the time until the VM has stopped, and its report.
+async fn shutdown_with(intent: Intent, guest: HungGuest) -> (Duration, Ended) {
+    let (dir, vm): (_, VmId) = (tempfile::tempdir().unwrap(), "web".parse().unwrap());
+    let host = Host { units: Arc::new(guest), ..idle_host(dir.path()) };
+    let mut agent = Agent::new(host, Arc::default());
+    let (started, now) = (Instant::now(), agent.host.clock.boot());
+    agent.begin(&vm, graceful_shutdown(&vm), now);
+    assert!(tokio::time::timeout(Duration::from_secs(1), agent.actions.join_next()).await.is_err());
+
+    grant(&mut agent, [(vm, Assignment { epoch: Epoch(1), intent })].into());
+    assert_eq!(agent.actions.len(), 1, "a second action runs beside the shutdown");
+    let (_, outcome) = agent.actions.join_next().await.unwrap().unwrap();
+    let Outcome::Ended(ended) = outcome else { panic!("{outcome:?}") };
     (started.elapsed(), ended)
 }
 
@@ -119,4 +131,31 @@ async fn failed_kill_is_retried_before_shutdown_timeout() {
     guest.units.fail_next(Operation::Stop, UnitError::Unreachable { reason: "bus closed".to_owned() });
     let (elapsed, _) = shutdown_with(Intent::Kill, guest).await;
     assert_eq!(elapsed.as_secs(), 2);
+}
+
+#[tokio::test]
+async fn cancelled_fetch_takes_no_further_step() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut agent = Agent::new(idle_host(dir.path()), Arc::default());
+    let vm: VmId = "web".parse().unwrap();
+    let now = agent.host.clock.boot();
+    // This fetch would fail at its first step, and the failure would end the epoch.
+    agent.begin(&vm, Action::Fetch { epoch: Epoch(1), run: Box::new(order(1, 1).run) }, now);
+    agent.begin(&vm, Action::CancelFetch, now);
+    assert!(agent.slots[&vm].memory.is_busy(), "another action could overlap the fetch");
+    finish_action(&mut agent).await;
+    assert!(agent.actions.is_empty() && !agent.slots[&vm].memory.is_busy());
+}
+
+#[tokio::test]
+async fn slot_is_dropped_with_the_last_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut agent = Agent::new(idle_host(dir.path()), Arc::default());
+    let vm: VmId = "web".parse().unwrap();
+    agent.slot(&vm).files = VmFiles { generations: [GenerationNumber(1)].into(), state_dir: true };
+    grant(&mut agent, BTreeMap::new());
+    assert!(!agent.slots[&vm].files.is_empty(), "the files were forgotten before their removal");
+    finish_action(&mut agent).await;
+    agent.plan();
+    assert!(agent.slots.is_empty() && agent.actions.is_empty());
 }

@@ -12,7 +12,7 @@ use blixard_types::{GenerationNumber, VmId};
 use tracing::Span;
 use tracing::field::Empty;
 
-use crate::execute::Done;
+use crate::execute::Outcome;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
@@ -30,7 +30,7 @@ impl Traces {
     pub(super) fn on_action(&mut self, vm: &VmId, action: &Action, granted: Option<&AssignmentSet>) {
         match action {
             Action::Fetch { run, .. } => self.open(vm, Stage::Fetch, Some(run.generation), granted),
-            Action::Prepare { wanted, fetch: true, .. } => {
+            Action::Prefetch { wanted, fetch: true, .. } => {
                 self.open(vm, Stage::Fetch, Some(wanted.generation), granted);
             }
             Action::CancelFetch => self.close(vm, &[Stage::Fetch], Some("cancelled")),
@@ -47,33 +47,31 @@ impl Traces {
         }
     }
 
-    pub(super) fn on_done(&mut self, done: &Done, granted: Option<&AssignmentSet>) {
-        match done {
-            Done::Fetched { vm } | Done::Prepared { vm, outcome: Ok(_) } => {
-                self.close(vm, &[Stage::Fetch], None);
-            }
-            Done::Prepared { vm, outcome: Err(reason) } => self.close(vm, &[Stage::Fetch], Some(reason)),
-            Done::NotFetched { vm, ended } => self.close(vm, &[Stage::Fetch], Some(&ended.reason)),
-            Done::Started { vm, generation, .. } => {
+    pub(super) fn on_outcome(&mut self, vm: &VmId, outcome: &Outcome, granted: Option<&AssignmentSet>) {
+        match outcome {
+            Outcome::Fetched | Outcome::Prefetched(Ok(_)) => self.close(vm, &[Stage::Fetch], None),
+            Outcome::Prefetched(Err(reason)) => self.close(vm, &[Stage::Fetch], Some(reason)),
+            Outcome::FetchFailed(ended) => self.close(vm, &[Stage::Fetch], Some(&ended.reason)),
+            Outcome::Started { generation, .. } => {
                 self.close(vm, &[Stage::Start], None);
                 self.open(vm, Stage::Health, Some(*generation), granted);
             }
             // The start is attempted again, for example after a fetch.
-            Done::Lacking { vm, .. } | Done::Unknown { vm } => {
+            Outcome::Lacking { .. } | Outcome::Unknown => {
                 if let Some(span) = self.0.remove(&(vm.clone(), Stage::Start)) {
                     span.record("discard", true);
                 }
             }
-            Done::Ended { vm, ended } => {
+            Outcome::Ended(ended) => {
                 let error = (ended.exit != Exit::Succeeded).then_some(ended.reason.as_str());
                 let error = error.map(|reason| if reason.is_empty() { "stopped" } else { reason });
                 self.close(vm, &[Stage::Stop, Stage::Start, Stage::Health], error);
             }
-            Done::Stopped { vm } => {
+            Outcome::Stopped => {
                 self.close(vm, &[Stage::Stop], None);
                 self.close(vm, &[Stage::Start, Stage::Health], Some("stopped"));
             }
-            Done::Discarded { .. } | Done::VolumeDeleted { .. } | Done::Cleaned { .. } => {}
+            _ => {}
         }
     }
 

@@ -1,7 +1,6 @@
 //! The graceful shutdown of a guest, which a forced stop can cut short.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 
 use blixard_core::host::reconcile::StopCause;
 use blixard_core::ports::units::{GracefulStop, ShutdownOutcome};
@@ -9,9 +8,10 @@ use blixard_core::time::UnixMillis;
 use blixard_types::unit::RunUnitName;
 use blixard_types::{VmId, chain};
 use futures_util::FutureExt as _;
-use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
-use super::{ACTION_RETRY_DELAY, Done, describe, stop};
+use super::stop::{describe, stop};
+use super::{ACTION_RETRY_DELAY, Outcome};
 use crate::Host;
 
 /// The arguments of [`shutdown`].
@@ -20,19 +20,20 @@ pub(crate) struct ShutdownOrder {
     pub(crate) cause: StopCause,
     /// When the VM was started.
     pub(crate) since: UnixMillis,
-    /// Notified when a forced stop is requested.
-    pub(crate) force: Arc<Notify>,
+    /// Cancelled when a forced stop is requested.
+    pub(crate) cancel: CancellationToken,
 }
 
 /// Asks the guest to shut down, waits for it, and then stops the VM.
-pub(crate) async fn shutdown(host: Host, vm: VmId, order: ShutdownOrder) -> Done {
-    let ShutdownOrder { ask, cause, since, force } = order;
+pub(crate) async fn shutdown(host: Host, vm: VmId, order: ShutdownOrder) -> Outcome {
+    let ShutdownOrder { ask, cause, since, cancel } = order;
     tracing::info!(%vm, limit_ms = ask.timeout_ms, cause = describe(&cause), "shutting down guest");
-    // The graceful shutdown ends when the hypervisor exits. A forced stop does not cancel the graceful shutdown, which
-    // must still remove its own systemd unit.
+    // The graceful shutdown ends when the hypervisor exits. A forced stop does not drop the call, which must
+    // still remove its own systemd unit.
     let result = tokio::select! {
+        biased;
         result = host.units.shutdown(ask) => result,
-        never = kill_on_request(&host, &vm, &force) => match never {},
+        never = kill_on_request(&host, &vm, &cancel) => match never {},
         never = host.guests.request_shutdown(&vm).then(|()| std::future::pending::<Infallible>()) => match never {},
     };
     let kill_cause = match result {
@@ -51,8 +52,8 @@ pub(crate) async fn shutdown(host: Host, vm: VmId, order: ShutdownOrder) -> Done
 }
 
 /// Waits for a forced stop, and then stops the run unit. Retries until that succeeds.
-async fn kill_on_request(host: &Host, vm: &VmId, force: &Notify) -> Infallible {
-    force.notified().await;
+async fn kill_on_request(host: &Host, vm: &VmId, cancel: &CancellationToken) -> Infallible {
+    cancel.cancelled().await;
     tracing::info!(%vm, "killing guest on request");
     while let Err(error) = host.units.stop(RunUnitName::of(vm)).await {
         tracing::warn!(%vm, error = chain(&error), "cannot kill guest; retrying");

@@ -128,7 +128,7 @@ mod tests {
     use blixard_guest::wire::{CommandProblem, Control, UnitProblem};
 
     use super::*;
-    use crate::execute::tests::idle_host;
+    use crate::fixture::idle_host;
     use crate::guest::tests::FakeAgent;
 
     fn report(booting: bool, state: Option<&str>) -> HealthReport {

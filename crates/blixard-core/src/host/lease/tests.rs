@@ -5,7 +5,7 @@ use blixard_types::Epoch;
 use super::*;
 use crate::fencing::assignment::RunIntent;
 use crate::fixture::{closure, spec, vm};
-use crate::host::reconcile::{Ended, Work};
+use crate::host::reconcile::Ended;
 use crate::ports::units::UnitState;
 use blixard_types::GenerationNumber;
 
@@ -38,7 +38,7 @@ fn unit(variables: &[(&str, &str)]) -> ObservedUnit {
 }
 
 fn fences(host: &HostLease, unit: ObservedUnit) -> bool {
-    host.fences(&BTreeMap::from([(vm("web"), unit)]), &BTreeMap::new(), |_| false)
+    host.fences(&BTreeMap::from([(vm("web"), unit)]), [])
 }
 
 #[test]
@@ -92,10 +92,9 @@ fn host_is_fenced_when_all_units_use_current_lease() {
     assert!(!fences(&host, unit(&[])), "it was started without a lease");
     assert!(!fences(&host, unit(&[(ENV_LEASE, "b")])), "it was started under another lease");
     for work in [Work::Busy, Work::Starting { epoch: Epoch(1), generation: GenerationNumber(1) }] {
-        let memories = BTreeMap::from([(vm("web"), VmMemory { work, ..VmMemory::default() })]);
-        assert!(!host.fences(&BTreeMap::new(), &memories, |_| true), "it is being started without a lease");
-        assert!(host.fences(&BTreeMap::new(), &memories, |_| false));
+        assert!(!host.fences(&BTreeMap::new(), [work]), "it is being started without a lease");
     }
+    assert!(host.fences(&BTreeMap::new(), [Work::Idle]));
     let mut alone = HostLease::default();
     alone.granted(LeaseDeadline::Endless, BootMillis(0));
     alone.held(Until::Endless, name("a"));

@@ -3,7 +3,8 @@
 use blixard_types::Epoch;
 use blixard_types::spec::VmKind;
 
-use super::{ActiveSpell, Checks, Ended, Exit, Started, Step, StopCause, VmMemory, stop};
+use super::lifecycle::stop;
+use super::{ActiveSpell, Checks, Ended, Exit, Started, Step, StopCause, VmMemory};
 use crate::fencing::assignment::RunIntent;
 use crate::model::{HealthStatus, VmReport};
 use crate::ports::units::{ObservedUnit, UnitState};

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::VmId;
+use blixard_types::{Epoch, GenerationNumber, VmId};
 
-use super::prepare::RETRY_AFTER_MS;
-use super::{Action, HostPlan, Prepared, Step, VmMemory, Work, report};
+use super::prefetch::retry;
+use super::{Action, HostPlan, PrefetchOutcome, Step, VmMemory, Work, report, report_then};
 use crate::fencing::assignment::{AssignmentSet, StandbyCopy, WantedClosure};
 use crate::model::VmReport;
 use crate::ports::units::ObservedUnit;
@@ -19,29 +19,26 @@ const MAX_CONCURRENT: usize = 2;
 pub(super) fn plan(
     granted: &AssignmentSet,
     units: &BTreeMap<VmId, ObservedUnit>,
-    memory: &BTreeMap<VmId, VmMemory>,
+    memories: &BTreeMap<VmId, impl AsRef<VmMemory>>,
     now: BootMillis,
     plan: &mut HostPlan,
 ) {
     let is_own = |vm: &VmId| granted.assignments.contains_key(vm);
-    let mut free = cancel_obsolete_prefetches(granted, memory, plan);
+    let mut free = cancel_obsolete_prefetches(granted, memories, plan);
     let nothing = VmMemory::default();
     for (vm, copy) in &granted.copies {
         let Some(wanted) = &copy.lacks else { continue };
-        let memory = memory.get(vm).unwrap_or(&nothing);
+        let memory = memories.get(vm).map_or(&nothing, AsRef::as_ref);
         if is_own(vm) || units.contains_key(vm) || plan.actions.contains_key(vm) || memory.is_busy() {
             continue;
         }
-        match step(copy, wanted, memory, now) {
-            Step::Do(action) if !fetches(&action) => drop(plan.actions.insert(vm.clone(), action)),
-            Step::Do(action) if free > 0 => {
-                free -= 1;
-                plan.actions.insert(vm.clone(), action);
-            }
+        let step = step(copy, wanted, memory, now);
+        if matches!(&step, Step::Do(action) if fetches(action)) {
             // No timer is needed, because the host plans again when another operation finishes.
-            Step::Do(_) | Step::Wait(None) => {}
-            Step::Wait(Some(until)) => plan.again_at = Some(plan.again_at.map_or(until, |at| at.min(until))),
+            let Some(remaining) = free.checked_sub(1) else { continue };
+            free = remaining;
         }
+        plan.add(vm, step);
     }
 }
 
@@ -50,25 +47,25 @@ pub(super) fn plan(
 /// prefetches may start.
 fn cancel_obsolete_prefetches(
     granted: &AssignmentSet,
-    memory: &BTreeMap<VmId, VmMemory>,
+    memories: &BTreeMap<VmId, impl AsRef<VmMemory>>,
     plan: &mut HostPlan,
 ) -> usize {
     let is_own = |vm: &VmId| granted.assignments.contains_key(vm);
-    let is_fetched = |memory: &VmMemory| matches!(memory.work, Work::Fetching { .. });
-    let needs = |(vm, action): (&VmId, &Action)| is_waited_for(action, memory.get(vm));
-    let must_yield = plan.actions.iter().any(needs) || memory.values().any(is_fetched);
-    let (mut own, mut copying) = (must_yield || plan.actions.values().any(fetches), 0);
-    for (vm, memory) in memory {
-        let under_way = memory.preparation.as_ref().filter(|one| one.is_under_way());
-        let Some(preparation) = under_way else { continue };
+    let must_yield =
+        plan.actions.iter().any(|(vm, action)| is_waited_for(action, memories.get(vm).map(AsRef::as_ref)))
+            || memories.values().any(|memory| matches!(memory.as_ref().work, Work::Fetching { .. }));
+    let mut own = must_yield || plan.actions.values().any(fetches);
+    let mut copying = 0;
+    for (vm, memory) in memories {
+        let under_way = memory.as_ref().prefetch.as_ref().filter(|prefetch| prefetch.is_under_way());
+        let Some(prefetch) = under_way else { continue };
         if is_own(vm) {
             own = true;
             continue;
         }
         copying += 1;
         let wanted = granted.copies.get(vm).is_some_and(|copy| {
-            let lacks = copy.lacks.as_ref().map(|lacks| lacks.generation);
-            (copy.epoch, lacks) == (preparation.epoch, Some(preparation.generation))
+            copy.lacks.as_ref().is_some_and(|lacks| prefetch.is_for(copy.epoch, lacks.generation))
         });
         if wanted && !must_yield {
             plan.obsolete.remove(vm);
@@ -85,32 +82,32 @@ fn cancel_obsolete_prefetches(
 fn is_waited_for(action: &Action, memory: Option<&VmMemory>) -> bool {
     match action {
         Action::Fetch { .. } => true,
-        Action::Prepare { epoch, wanted, fetch: true } => {
-            let before = memory.and_then(|memory| memory.preparation.as_ref());
-            let before = before.filter(|one| (one.epoch, one.generation) == (*epoch, wanted.generation));
-            !matches!(before.and_then(|one| one.outcome.as_ref()), Some(Prepared::Failed { .. }))
+        Action::Prefetch { epoch, wanted, fetch: true } => {
+            let earlier = memory.and_then(|memory| outcome_of(memory, *epoch, wanted.generation));
+            !matches!(earlier, Some(PrefetchOutcome::Failed { .. }))
         }
         _ => false,
     }
 }
 
 fn fetches(action: &Action) -> bool {
-    matches!(action, Action::Fetch { .. } | Action::Prepare { .. })
+    matches!(action, Action::Fetch { .. } | Action::Prefetch { .. })
+}
+
+/// The outcome of the VM's last prefetch, if that was of this generation and has ended.
+fn outcome_of(memory: &VmMemory, epoch: Epoch, generation: GenerationNumber) -> Option<&PrefetchOutcome> {
+    memory.prefetch.as_ref().filter(|prefetch| prefetch.is_for(epoch, generation))?.outcome.as_ref()
 }
 
 fn step(copy: &StandbyCopy, wanted: &WantedClosure, memory: &VmMemory, now: BootMillis) -> Step {
-    let (epoch, generation) = (copy.epoch, wanted.generation);
-    let fetch = || Step::Do(Action::Prepare { epoch, wanted: Box::new(wanted.clone()), fetch: true });
-    let send_report =
-        |last_error| report(memory, epoch, VmReport::Prefetched { generation, last_error }, None);
-    let ours = memory.preparation.as_ref().filter(|one| (one.epoch, one.generation) == (epoch, generation));
-    match ours.and_then(|one| one.outcome.as_ref()) {
-        None | Some(Prepared::Lacking) => fetch(),
-        Some(Prepared::Ready) => send_report(None),
-        Some(Prepared::Failed { reason, at }) => match send_report(Some(reason.clone())) {
-            Step::Wait(_) if now.since(*at) >= RETRY_AFTER_MS => fetch(),
-            Step::Wait(_) => Step::Wait(Some(BootMillis(at.0.saturating_add(RETRY_AFTER_MS)))),
-            first @ Step::Do(_) => first,
-        },
+    let epoch = copy.epoch;
+    let fetch = || Step::Do(Action::Prefetch { epoch, wanted: Box::new(wanted.clone()), fetch: true });
+    let prefetched = |last_error| VmReport::Prefetched { generation: wanted.generation, last_error };
+    match outcome_of(memory, epoch, wanted.generation) {
+        None | Some(PrefetchOutcome::Lacking) => fetch(),
+        Some(PrefetchOutcome::Ready) => report(memory, epoch, prefetched(None), None),
+        Some(PrefetchOutcome::Failed { reason, at }) => {
+            report_then(memory, epoch, prefetched(Some(reason.clone())), || retry(*at, now, fetch))
+        }
     }
 }

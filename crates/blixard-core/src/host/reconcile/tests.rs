@@ -14,6 +14,8 @@ mod volumes;
 use super::*;
 use crate::fixture::{closure, failed, running, spec, starting, vm};
 use crate::model::HealthStatus;
+use crate::model::exit::ProcessExit;
+use crate::ports::units::UnitState;
 
 /// An assignment to run this generation.
 fn run(epoch: u64, generation: u64) -> Assignment {
@@ -117,7 +119,7 @@ fn shown_cause(cause: &StopCause) -> String {
 fn shown(plan: &HostPlan) -> String {
     let actions = plan.actions.values().map(|action| match action {
         Action::Fetch { epoch, run } => format!("fetch {} at {epoch}", run.generation),
-        Action::Prepare { epoch, wanted, fetch } => {
+        Action::Prefetch { epoch, wanted, fetch } => {
             format!(
                 "{} {} at {epoch} beside what runs",
                 if *fetch { "fetch" } else { "root" },
@@ -308,4 +310,9 @@ fn vms_are_planned_independently_with_earliest_wakeup() {
     let planned: Vec<_> = names.iter().filter(|name| plan.actions.contains_key(&vm(name))).collect();
     assert_eq!(planned, [&"a", &"d"]);
     assert_eq!(plan.again_at, Some(BootMillis(120_050)));
+}
+
+/// The files of a VM that has GC roots for these generations.
+fn files(generations: &[u64], state_dir: bool) -> VmFiles {
+    VmFiles { generations: generations.iter().copied().map(GenerationNumber).collect(), state_dir }
 }

@@ -4,7 +4,8 @@
 
 use blixard_types::{Epoch, GenerationNumber};
 
-use super::{Action, Ended, Step, StopCause, VmMemory, down, report};
+use super::lifecycle::down;
+use super::{Action, Ended, Step, StopCause, VmMemory, report};
 use crate::fencing::assignment::{Assignment, Intent, Unreadable};
 use crate::model::VmReport;
 use crate::ports::units::ObservedUnit;
@@ -12,7 +13,9 @@ use crate::ports::units::ObservedUnit;
 /// Whether the host lets a VM's operations in this placement (epoch) continue, because it cannot decode the VM's
 /// assignment.
 pub(super) fn leaves_alone(assignment: Option<&Assignment>, epoch: Epoch) -> bool {
-    assignment.is_some_and(|one| one.epoch == epoch && matches!(one.intent, Intent::Unreadable(_)))
+    assignment.is_some_and(|assignment| {
+        assignment.epoch == epoch && matches!(assignment.intent, Intent::Unreadable(_))
+    })
 }
 
 pub(super) fn step(epoch: Epoch, what: &Unreadable, unit: Option<&ObservedUnit>, memory: &VmMemory) -> Step {

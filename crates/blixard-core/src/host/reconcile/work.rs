@@ -28,7 +28,7 @@ impl Work {
     }
 
     /// The action that cancels this operation on a VM, if it is no longer wanted.
-    pub(super) fn is_futile(self, assignment: Option<&Assignment>) -> Option<Action> {
+    pub(super) fn cancellation(self, assignment: Option<&Assignment>) -> Option<Action> {
         match self {
             Self::Fetching { epoch, generation } if !is_wanted(assignment, epoch, generation) => {
                 Some(Action::CancelFetch)

@@ -58,11 +58,7 @@ fn fetch_is_cancelled_when_no_longer_wanted() {
     for other in [wanted(1, 3), wanted(2, 2), granted(1, Intent::Stop)] {
         assert_eq!(next(&other, busy(fetching(1, 2))), Some(Action::CancelFetch));
     }
-    let nothing = AssignmentSet::default();
-    let memory = BTreeMap::from([(vm("web"), busy(fetching(1, 2)))]);
-    let units = BTreeMap::new();
-    let _ = plan(&nothing, &units, &memory, BootMillis(0));
-    assert!(
-        stale_generations(&[(vm("web"), GenerationNumber(2))].into(), &nothing, &units, &memory).is_empty()
-    );
+    let unneeded =
+        files(&[2], false).unneeded(&vm("web"), &AssignmentSet::default(), None, &busy(fetching(1, 2)));
+    assert!(unneeded.is_empty());
 }

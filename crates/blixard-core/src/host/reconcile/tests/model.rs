@@ -15,6 +15,7 @@ use crate::fencing::assignment::assignments_of;
 use crate::fixture::{Cluster, daemon, definition, delete, deploy, desired, facts, place, session, spec, vm};
 use crate::model::command::Command;
 use crate::model::{Desired, HealthStatus, Phase, Run};
+use crate::ports::units::UnitState;
 use crate::scheduler;
 use crate::time::UnixMillis;
 

@@ -3,13 +3,13 @@
 use super::*;
 
 /// Generation 1 runs at epoch 1, with this prefetch state for its successor.
-fn memory(generation: u64, outcome: Option<Prepared>) -> VmMemory {
+fn memory(generation: u64, outcome: Option<PrefetchOutcome>) -> VmMemory {
     let (epoch, generation) = (Epoch(1), GenerationNumber(generation));
-    VmMemory { preparation: Some(Preparation { epoch, generation, outcome }), ..started(1, 1) }
+    VmMemory { prefetch: Some(Prefetch { epoch, generation, outcome }), ..started(1, 1) }
 }
 
-fn failed_at(at: u64) -> Prepared {
-    Prepared::Failed { reason: "n2 is away".to_owned(), at: BootMillis(at) }
+fn failed_at(at: u64) -> PrefetchOutcome {
+    PrefetchOutcome::Failed { reason: "n2 is away".to_owned(), at: BootMillis(at) }
 }
 
 fn said(memory: VmMemory, last_error: Option<&str>) -> VmMemory {
@@ -22,9 +22,9 @@ fn old_generation_stops_only_after_prefetch() {
     let next = |memory, expected| check(Some(run(1, 2)), Some(active(1, 1)), memory, expected);
     next(started(1, 1), "root 2 at 1 beside what runs");
     next(memory(2, None), "wait");
-    next(memory(2, Some(Prepared::Lacking)), "report at 1: preparing 2");
-    next(said(memory(2, Some(Prepared::Lacking)), None), "fetch 2 at 1 beside what runs");
-    next(memory(2, Some(Prepared::Ready)), "stop what is replaced");
+    next(memory(2, Some(PrefetchOutcome::Lacking)), "report at 1: preparing 2");
+    next(said(memory(2, Some(PrefetchOutcome::Lacking)), None), "fetch 2 at 1 beside what runs");
+    next(memory(2, Some(PrefetchOutcome::Ready)), "stop what is replaced");
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn failed_prefetch_is_reported_and_retried() {
 
 #[test]
 fn prefetch_of_other_generation_is_ignored() {
-    for outcome in [Prepared::Ready, Prepared::Lacking] {
+    for outcome in [PrefetchOutcome::Ready, PrefetchOutcome::Lacking] {
         let other = memory(3, Some(outcome));
         check(Some(run(1, 2)), Some(active(1, 1)), other, "root 2 at 1 beside what runs");
     }
@@ -65,10 +65,8 @@ fn obsolete_prefetch_is_cancelled() {
 
 #[test]
 fn gc_root_is_kept_during_prefetch() {
-    let rooted = [(vm("web"), GenerationNumber(2))].into();
-    let (granted, units) = (AssignmentSet::default(), BTreeMap::new());
-    let memories = |outcome| BTreeMap::from([(vm("web"), memory(2, outcome))]);
-    assert!(stale_generations(&rooted, &granted, &units, &memories(None)).is_empty());
-    let ready = memories(Some(Prepared::Ready));
-    assert_eq!(stale_generations(&rooted, &granted, &units, &ready), [(vm("web"), GenerationNumber(2))]);
+    let granted = AssignmentSet::default();
+    let unneeded = |outcome| files(&[2], false).unneeded(&vm("web"), &granted, None, &memory(2, outcome));
+    assert!(unneeded(None).is_empty());
+    assert_eq!(unneeded(Some(PrefetchOutcome::Ready)), files(&[2], false));
 }

@@ -4,54 +4,37 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::{Epoch, GenerationNumber};
 
-use super::{active, run};
+use super::{active, files, run};
 use crate::fencing::assignment::AssignmentSet;
 use crate::fixture::vm;
-use crate::host::reconcile::{Action, StopCause, VmMemory, Work, orphaned, plan, stale_generations};
+use crate::host::reconcile::{Action, StopCause, VmFiles, VmMemory, Work, plan};
 use crate::model::VmReport;
 use crate::ports::units::ObservedUnit;
 use crate::time::BootMillis;
 
-#[test]
-fn only_unused_gc_roots_are_stale() {
-    let roots = |names: &[&str]| -> BTreeSet<_> {
-        let both = |name: &&str| [(vm(name), GenerationNumber(1)), (vm(name), GenerationNumber(2))];
-        names.iter().flat_map(both).collect()
-    };
-    let seen = ObservedUnit { vm: vm("runs"), ..active(1, 1) };
-    let busy = VmMemory { work: Work::Busy, ..VmMemory::default() };
+/// Which of `files` are unneeded, for a VM that is busy, gone, retained without a placement, placed, or running.
+fn unneeded(files: &VmFiles) -> [VmFiles; 5] {
     let granted = AssignmentSet {
-        assignments: BTreeMap::from([(vm("kept"), run(1, 2))]),
+        assignments: BTreeMap::from([(vm("placed"), run(1, 2))]),
         retained: BTreeMap::from([(vm("kept"), BTreeSet::from([GenerationNumber(2)]))]),
         ..AssignmentSet::default()
     };
-    let stale = stale_generations(
-        &roots(&["busy", "gone", "kept", "runs"]),
-        &granted,
-        &BTreeMap::from([(vm("runs"), seen)]),
-        &BTreeMap::from([(vm("busy"), busy), (vm("gone"), VmMemory::default())]),
-    );
-    let dropped = |name, generation| (vm(name), GenerationNumber(generation));
-    assert_eq!(stale, [dropped("gone", 1), dropped("gone", 2), dropped("kept", 1), dropped("runs", 2)]);
+    ["busy", "gone", "kept", "placed", "runs"].map(|name| {
+        let work = if name == "busy" { Work::Busy } else { Work::Idle };
+        let unit = (name == "runs").then(|| active(1, 1));
+        files.unneeded(&vm(name), &granted, unit.as_ref(), &VmMemory { work, ..VmMemory::default() })
+    })
+}
+
+#[test]
+fn only_unused_gc_roots_are_stale() {
+    let stale: [&[u64]; 5] = [&[], &[1, 2], &[1], &[1, 2], &[2]];
+    assert_eq!(unneeded(&files(&[1, 2], false)), stale.map(|generations| files(generations, false)));
 }
 
 #[test]
 fn directory_is_orphaned_once_vm_has_left() {
-    let homes = ["busy", "gone", "kept", "placed", "runs"].map(vm).into();
-    let seen = ObservedUnit { vm: vm("runs"), ..active(1, 1) };
-    let busy = VmMemory { work: Work::Busy, ..VmMemory::default() };
-    let granted = AssignmentSet {
-        assignments: BTreeMap::from([(vm("placed"), run(1, 1))]),
-        retained: BTreeMap::from([(vm("kept"), BTreeSet::new())]),
-        ..AssignmentSet::default()
-    };
-    let orphaned = orphaned(
-        &homes,
-        &granted,
-        &BTreeMap::from([(vm("runs"), seen)]),
-        &BTreeMap::from([(vm("busy"), busy), (vm("gone"), VmMemory::default())]),
-    );
-    assert_eq!(orphaned, BTreeSet::from([vm("gone")]));
+    assert_eq!(unneeded(&files(&[], true)).map(|files| files.state_dir), [false, true, false, false, false]);
 }
 
 #[test]

@@ -15,9 +15,9 @@ fn lacks(epoch: u64, generation: Option<u64>) -> StandbyCopy {
     StandbyCopy { epoch: Epoch(epoch), retained: [GenerationNumber(1)].into(), lacks: generation.map(wanted) }
 }
 
-fn prepared(epoch: u64, generation: u64, outcome: Option<Prepared>) -> VmMemory {
+fn prepared(epoch: u64, generation: u64, outcome: Option<PrefetchOutcome>) -> VmMemory {
     let (epoch, generation) = (Epoch(epoch), GenerationNumber(generation));
-    VmMemory { preparation: Some(Preparation { epoch, generation, outcome }), ..nothing() }
+    VmMemory { prefetch: Some(Prefetch { epoch, generation, outcome }), ..nothing() }
 }
 
 /// The plan for these standby copies and assignments.
@@ -39,14 +39,18 @@ fn standby_copy_is_fetched_reported_and_kept() {
     let web = |memory, now| next(&[("web", lacks(3, Some(1)))], &[], &[("web", memory)], now);
     assert_eq!(web(nothing(), 0), "fetch 1 at 3 beside what runs");
     assert_eq!(web(prepared(3, 1, None), 0), "wait");
-    assert_eq!(web(prepared(3, 1, Some(Prepared::Ready)), 0), "report at 3: copied 1");
-    assert_eq!(web(acknowledged(prepared(3, 1, Some(Prepared::Ready)), 3, copied(1, None)), 0), "wait");
+    assert_eq!(web(prepared(3, 1, Some(PrefetchOutcome::Ready)), 0), "report at 3: copied 1");
+    assert_eq!(
+        web(acknowledged(prepared(3, 1, Some(PrefetchOutcome::Ready)), 3, copied(1, None)), 0),
+        "wait"
+    );
     assert_eq!(next(&[("web", lacks(3, None))], &[], &[], 0), "wait", "the servers know that it is there");
 }
 
 #[test]
 fn failed_standby_copy_is_reported_and_retried() {
-    let failed = || prepared(3, 1, Some(Prepared::Failed { reason: "away".to_owned(), at: BootMillis(500) }));
+    let failed =
+        || prepared(3, 1, Some(PrefetchOutcome::Failed { reason: "away".to_owned(), at: BootMillis(500) }));
     let said = || acknowledged(failed(), 3, copied(1, Some("away")));
     let web = |memory, now| next(&[("web", lacks(3, Some(1)))], &[], &[("web", memory)], now);
     assert_eq!(web(failed(), 500), "report at 3: no copy of 1: away");
@@ -92,11 +96,11 @@ fn retry_of_own_prefetch_keeps_standby_running() {
         let memory = BTreeMap::from([(vm("a"), prepared(1, 1, None)), (vm("web"), own)]);
         shown(&plan(&granted, &units, &memory, BootMillis(30_000)))
     };
-    let failed = Prepared::Failed { reason: "away".to_owned(), at: BootMillis(0) };
+    let failed = PrefetchOutcome::Failed { reason: "away".to_owned(), at: BootMillis(0) };
     let fetch = "fetch 2 at 1 beside what runs";
     assert_eq!(next(failed, Some("away")), fetch);
     assert_eq!(
-        next(Prepared::Lacking, None),
+        next(PrefetchOutcome::Lacking, None),
         format!("prepare no more, {fetch}"),
         "a first attempt takes priority"
     );
@@ -118,9 +122,6 @@ fn unwanted_standby_prefetch_is_cancelled() {
 #[test]
 fn standby_keeps_gc_roots_but_no_directory() {
     let granted = AssignmentSet { copies: [(vm("web"), lacks(1, None))].into(), ..AssignmentSet::default() };
-    let rooted = [1, 2].map(|generation| (vm("web"), GenerationNumber(generation))).into();
-    let stale = stale_generations(&rooted, &granted, &BTreeMap::new(), &BTreeMap::new());
-    assert_eq!(stale, [(vm("web"), GenerationNumber(2))]);
-    let orphaned = orphaned(&[vm("web")].into(), &granted, &BTreeMap::new(), &BTreeMap::new());
-    assert_eq!(orphaned, [vm("web")].into());
+    let unneeded = files(&[1, 2], true).unneeded(&vm("web"), &granted, None, &nothing());
+    assert_eq!(unneeded, files(&[2], true));
 }

@@ -28,8 +28,8 @@ fn requested_stop_is_graceful() {
 #[test]
 fn replaced_generation_stops_gracefully() {
     let asked = "ask 100 for 3000 ms, stop what is replaced";
-    let (epoch, generation, outcome) = (Epoch(1), GenerationNumber(2), Some(Prepared::Ready));
-    let memory = VmMemory { preparation: Some(Preparation { epoch, generation, outcome }), ..started(1, 1) };
+    let (epoch, generation, outcome) = (Epoch(1), GenerationNumber(2), Some(PrefetchOutcome::Ready));
+    let memory = VmMemory { prefetch: Some(Prefetch { epoch, generation, outcome }), ..started(1, 1) };
     check(Some(run(1, 2)), Some(askable(1, 1, UnitState::Active)), memory, asked);
 }
 
@@ -82,7 +82,7 @@ fn killed_guest_is_reported_with_the_cause() {
     let report = failed(0, "killed without a clean shutdown: timeout");
     // A VM that is started again during the stop is assigned at the epoch that has ended.
     for assignment in [stop(1), run(1, 1)] {
-        let next = step(Some(&assignment), None, &memory, BootMillis(0));
+        let next = lifecycle::step(Some(&assignment), None, &memory, BootMillis(0));
         assert!(matches!(&next, Step::Do(Action::Report { report: sent, .. }) if *sent == report));
     }
 }

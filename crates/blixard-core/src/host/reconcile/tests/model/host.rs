@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use super::super::super::*;
 use super::super::gone;
+use crate::ports::units::UnitState;
 
 #[derive(Debug, Default)]
 pub(super) struct Host {
@@ -83,13 +84,13 @@ impl Host {
         let mut reports = Vec::new();
         for vm in plan.obsolete {
             self.preparing.remove(&vm);
-            self.memory.entry(vm).or_default().preparation = None;
+            self.memory.entry(vm).or_default().prefetch = None;
         }
         for (vm, action) in plan.actions {
             let memory = self.memory.entry(vm.clone()).or_default();
-            if let Action::Prepare { epoch, wanted, fetch } = action {
+            if let Action::Prefetch { epoch, wanted, fetch } = action {
                 let generation = wanted.generation;
-                memory.preparation = Some(Preparation { epoch, generation, outcome: None });
+                memory.prefetch = Some(Prefetch { epoch, generation, outcome: None });
                 assert!(self.preparing.insert(vm.clone(), fetch).is_none(), "{vm} is prepared twice");
                 continue;
             }
@@ -119,7 +120,7 @@ impl Host {
                 | Action::Fetch { .. } => {
                     self.work.insert(vm, action);
                 }
-                Action::Prepare { .. } => unreachable!("handled above"),
+                Action::Prefetch { .. } => unreachable!("handled above"),
                 Action::CancelFetch | Action::CancelStart => {
                     panic!("{vm}: the model has no cancellable operations")
                 }
@@ -132,12 +133,12 @@ impl Host {
     fn prepared(&mut self, vm: &VmId, good: bool, now: u64) {
         let Some(fetch) = self.preparing.remove(vm) else { return };
         let memory = self.memory.entry(vm.clone()).or_default();
-        let preparation = memory.preparation.as_mut().expect("a prefetch is in progress");
-        let lacks = preparation.generation.0 % 2 == 1 && !fetch;
-        preparation.outcome = Some(match (lacks, good) {
-            (true, _) => Prepared::Lacking,
-            (false, true) => Prepared::Ready,
-            (false, false) => Prepared::Failed { reason: "away".to_owned(), at: BootMillis(now) },
+        let prefetch = memory.prefetch.as_mut().expect("a prefetch is in progress");
+        let lacks = prefetch.generation.0 % 2 == 1 && !fetch;
+        prefetch.outcome = Some(match (lacks, good) {
+            (true, _) => PrefetchOutcome::Lacking,
+            (false, true) => PrefetchOutcome::Ready,
+            (false, false) => PrefetchOutcome::Failed { reason: "away".to_owned(), at: BootMillis(now) },
         });
     }
 
@@ -185,7 +186,7 @@ impl Host {
             Action::Shutdown { .. }
             | Action::Stop(_)
             | Action::Report { .. }
-            | Action::Prepare { .. }
+            | Action::Prefetch { .. }
             | Action::CancelFetch
             | Action::CancelStart => {}
         }

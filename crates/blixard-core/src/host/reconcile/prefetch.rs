@@ -6,27 +6,28 @@
 
 use blixard_types::{Epoch, GenerationNumber};
 
-use super::{Action, Step, StopCause, VmMemory, is_wanted, report, stop};
+use super::lifecycle::stop;
+use super::{Action, Step, StopCause, VmMemory, is_wanted, report_then};
 use crate::fencing::assignment::{Assignment, RunIntent};
 use crate::model::VmReport;
 use crate::ports::units::ObservedUnit;
 use crate::time::BootMillis;
 
 /// Delay before a failed prefetch of a VM's closure is retried. The fetch has already made several attempts.
-pub(super) const RETRY_AFTER_MS: u64 = 30_000;
+const RETRY_AFTER_MS: u64 = 30_000;
 
 /// The download of the closure for a VM's next generation, before the VM switches to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Preparation {
+pub struct Prefetch {
     pub epoch: Epoch,
     pub generation: GenerationNumber,
     /// The result of prefetching the VM's next closure, or `None` while that is in progress.
-    pub outcome: Option<Prepared>,
+    pub outcome: Option<PrefetchOutcome>,
 }
 
 /// The result of fetching a closure before its VM needs it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Prepared {
+pub enum PrefetchOutcome {
     /// The closure is in the Nix store and has a GC root.
     Ready,
     /// The VM's closure is not in the Nix store, and no fetch was attempted.
@@ -35,7 +36,11 @@ pub enum Prepared {
     Failed { reason: String, at: BootMillis },
 }
 
-impl Preparation {
+impl Prefetch {
+    pub(super) fn is_for(&self, epoch: Epoch, generation: GenerationNumber) -> bool {
+        self.epoch == epoch && self.generation == generation
+    }
+
     /// Whether the prefetch of the VM's next closure is still in progress.
     #[must_use]
     pub fn is_under_way(&self) -> bool {
@@ -60,25 +65,26 @@ pub(super) fn replace(
     now: BootMillis,
 ) -> Step {
     let generation = run.generation;
-    let prepare = |fetch| Step::Do(Action::Prepare { epoch, wanted: Box::new(run.wanted()), fetch });
-    let send_report =
-        |last_error| report(memory, epoch, VmReport::Preparing { generation, last_error }, None);
-    let Some(preparation) = &memory.preparation else {
-        return prepare(false);
-    };
-    match &preparation.outcome {
+    let begin = |fetch| Step::Do(Action::Prefetch { epoch, wanted: Box::new(run.wanted()), fetch });
+    let preparing = |last_error| VmReport::Preparing { generation, last_error };
+    let Some(prefetch) = &memory.prefetch else { return begin(false) };
+    match &prefetch.outcome {
         // Wait for the closure prefetch, even a cancelled one, so that a VM never has two at once.
         None => Step::Wait(None),
-        Some(_) if (preparation.epoch, preparation.generation) != (epoch, generation) => prepare(false),
-        Some(Prepared::Ready) => Step::Do(stop(epoch, Some(unit), StopCause::Replaced)),
-        Some(Prepared::Lacking) => match send_report(None) {
-            Step::Wait(_) => prepare(true),
-            first @ Step::Do(_) => first,
-        },
-        Some(Prepared::Failed { reason, at }) => match send_report(Some(reason.clone())) {
-            Step::Wait(_) if now.since(*at) >= RETRY_AFTER_MS => prepare(true),
-            Step::Wait(_) => Step::Wait(Some(BootMillis(at.0.saturating_add(RETRY_AFTER_MS)))),
-            first @ Step::Do(_) => first,
-        },
+        Some(_) if !prefetch.is_for(epoch, generation) => begin(false),
+        Some(PrefetchOutcome::Ready) => Step::Do(stop(epoch, Some(unit), StopCause::Replaced)),
+        Some(PrefetchOutcome::Lacking) => report_then(memory, epoch, preparing(None), || begin(true)),
+        Some(PrefetchOutcome::Failed { reason, at }) => {
+            report_then(memory, epoch, preparing(Some(reason.clone())), || retry(*at, now, || begin(true)))
+        }
+    }
+}
+
+/// Repeats a failed prefetch once its retry delay has passed.
+pub(super) fn retry(failed_at: BootMillis, now: BootMillis, fetch: impl FnOnce() -> Step) -> Step {
+    if now.since(failed_at) >= RETRY_AFTER_MS {
+        fetch()
+    } else {
+        Step::Wait(Some(BootMillis(failed_at.0.saturating_add(RETRY_AFTER_MS))))
     }
 }

@@ -6,63 +6,69 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use blixard_core::fencing::assignment::{RunIntent, WantedClosure};
 use blixard_core::host::reconcile::Ended;
 use blixard_core::ports::closure::FetchProgress;
-use blixard_types::{Epoch, VmId, chain};
+use blixard_types::{Epoch, VmId};
 
+use super::Outcome;
 use crate::Host;
-use crate::execute::{Done, Rooted, keep};
+use crate::resource::HostFailure;
+use crate::resource::closure::{self, Rooted};
 
 /// Fetches the missing paths of a generation's closure. The fetch may be cancelled at any point without cleanup, so
 /// after a failure the agent, not this task, ends the VM's placement.
-pub(crate) async fn fetch(host: Host, vm: VmId, epoch: Epoch, run: RunIntent) -> Done {
+pub(crate) async fn fetch(host: Host, vm: VmId, epoch: Epoch, run: RunIntent) -> Outcome {
     let generation = run.generation;
     match try_fetch(&host, &vm, &run.wanted()).await {
-        Ok(()) => Done::Fetched { vm },
-        Err(reason) => {
+        Ok(()) => Outcome::Fetched,
+        Err(HostFailure(reason)) => {
             tracing::warn!(%vm, %epoch, %generation, reason, "cannot fetch closure");
             let reason = format!("fetching {}: {reason}", run.closure.root);
-            Done::NotFetched { vm, ended: Ended::host_failed(epoch, generation, reason) }
+            Outcome::FetchFailed(Ended::host_failed(epoch, generation, reason))
         }
     }
 }
 
 /// Adds the GC root for a VM's next generation or standby copy, and fetches the closure first if `fetches` is set. Does
 /// not affect the running VM.
-pub(crate) async fn prepare(host: Host, vm: VmId, wanted: WantedClosure, fetches: bool) -> Done {
-    let (generation, root) = (wanted.generation, &wanted.closure.root);
-    let outcome = match keep(&host, &vm, generation, &wanted.closure).await {
-        Ok(Rooted::NotThere) if fetches => try_fetch(&host, &vm, &wanted).await.map(|()| Rooted::Yes),
+pub(crate) async fn prefetch(host: Host, vm: VmId, wanted: WantedClosure, fetches: bool) -> Outcome {
+    let generation = wanted.generation;
+    let root = &wanted.closure.root;
+    let outcome = match closure::prepare(&host, &vm, generation, &wanted.closure).await {
+        Ok(Rooted::Missing) if fetches => try_fetch(&host, &vm, &wanted).await.map(|()| Rooted::Yes),
         rooted => rooted,
     };
     if let Ok(Rooted::Yes) = outcome {
         tracing::info!(%vm, %generation, %root, "prefetched closure");
     }
-    let outcome = outcome.map_err(|reason| {
+    let outcome = outcome.map_err(|HostFailure(reason)| {
         tracing::warn!(%vm, %generation, reason, "cannot prefetch closure; retrying");
         format!("cannot prefetch {root}: {reason}")
     });
-    Done::Prepared { vm, outcome }
+    Outcome::Prefetched(outcome)
 }
 
-async fn try_fetch(host: &Host, vm: &VmId, wanted: &WantedClosure) -> Result<(), String> {
+async fn try_fetch(host: &Host, vm: &VmId, wanted: &WantedClosure) -> Result<(), HostFailure> {
     let WantedClosure { generation, closure, sources } = wanted;
     let begun = host.clock.boot();
     let fetched = host.closures.fetch(vm.clone(), closure.clone(), sources.clone(), progress(vm)).await;
     let took_ms = host.clock.boot().since(begun);
-    let held = fetched.map_err(|error| chain(&error))?;
-    let rooted = keep(host, vm, *generation, closure).await?;
+    let held = fetched?;
+    let rooted = closure::prepare(host, vm, *generation, closure).await?;
     drop(held);
     match rooted {
         Rooted::Yes => {
             tracing::info!(%vm, %generation, root = %closure.root, took_ms, "fetched closure");
             Ok(())
         }
-        Rooted::NotThere => Err("the closure is missing from the store after the fetch".to_owned()),
+        Rooted::Missing => {
+            Err(HostFailure("the closure is missing from the store after the fetch".to_owned()))
+        }
     }
 }
 
 /// Logs the progress of a closure fetch in steps of 10%.
 fn progress(vm: &VmId) -> FetchProgress {
-    let (vm, logged) = (vm.clone(), AtomicU64::new(0));
+    let vm = vm.clone();
+    let logged = AtomicU64::new(0);
     Arc::new(move |progress| {
         let (bytes, of) = progress.bytes;
         let tenth = bytes * 10 / of.max(1);

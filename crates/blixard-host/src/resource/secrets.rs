@@ -45,7 +45,7 @@ impl From<Status> for SecretsError {
 }
 
 /// Writes the files that the VM's unit loads as credentials.
-pub(crate) async fn provide(host: &Host, vm: &VmId, run: &RunIntent) -> Result<(), SecretsError> {
+pub(crate) async fn prepare(host: &Host, vm: &VmId, run: &RunIntent) -> Result<(), SecretsError> {
     if !run.spec.has_secret_keys() {
         return Ok(());
     }
@@ -69,7 +69,7 @@ async fn fetch(host: &Host, vm: &VmId, run: &RunIntent) -> Result<FetchSecretsRe
 }
 
 /// Removes a VM's secrets from this host.
-pub(crate) async fn remove(host: &Host, vm: &VmId) {
+pub(crate) async fn release(host: &Host, vm: &VmId) {
     let dir = host.layout.vm_secrets_dir(vm);
     if let Err(error) = host.files().blocking(move || remove_dir(&dir)).await {
         tracing::warn!(%vm, error = chain(&error), "cannot remove the secrets of a stopped VM");

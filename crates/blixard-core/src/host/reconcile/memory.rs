@@ -1,0 +1,238 @@
+//! What a host's daemon remembers about a VM, and how an observation of its unit updates that.
+
+use std::collections::BTreeSet;
+
+use blixard_types::{Epoch, GenerationNumber, VolumeName};
+
+use super::{Checks, Ended, Monitor, Prefetch, Work};
+use crate::model::exit::ProcessExit;
+use crate::model::{HealthStatus, VmReport};
+use crate::ports::hypervisor::Pause;
+use crate::ports::units::{ObservedUnit, UnitState};
+use crate::time::BootMillis;
+
+/// What a host's daemon remembers about one VM. This is lost when the daemon exits, and never causes a VM to start.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct VmMemory {
+    /// The operation that the host is currently performing on the VM.
+    pub work: Work,
+    /// The VM instance that this daemon started, or found running when it started.
+    pub running: Option<Started>,
+    /// How the VM's run on this host ended. Set once no process is left.
+    pub ended: Option<Ended>,
+    /// The last observed exit of the hypervisor. systemd unloads a service that has used up its restarts, so the status
+    /// is only visible while a restart is pending.
+    pub last_exit: Option<(Epoch, ProcessExit)>,
+    /// The period since which the VM's hypervisor has run without interruption.
+    pub active: Option<ActiveSpell>,
+    /// The verdict of the VM's health checks.
+    pub checks: Checks,
+    /// The epoch (placement number) in which the VM was killed when the host's lease expired.
+    pub fenced: Option<Epoch>,
+    /// The VM's last epoch (placement number), once its files have been deleted.
+    pub discarded: Option<Epoch>,
+    /// The VM's volumes that this daemon has deleted, each with the epoch (placement number) in which it was created.
+    pub deleted: BTreeSet<(VolumeName, Epoch)>,
+    /// The VM's epoch and generation whose closure was missing from the Nix store when the host tried to start it.
+    pub lacking: Option<(Epoch, GenerationNumber)>,
+    /// Progress in prefetching the generation that will replace the running one.
+    pub prefetch: Option<Prefetch>,
+    /// The newest status report about the VM that the servers have accepted.
+    pub acknowledged: Option<(Epoch, VmReport)>,
+    /// The last report of an earlier daemon, according to the leader. Older leaders do not send it.
+    pub recorded: Option<(Epoch, VmReport)>,
+    /// Whether the hypervisor has been running since before this daemon started.
+    pub is_adopted: bool,
+    /// Why the hypervisor has paused the guest.
+    pub paused: Option<Pause>,
+}
+
+impl VmMemory {
+    /// The health that the cluster has recorded for an adopted hypervisor. It holds until this daemon's checks disagree.
+    #[must_use]
+    pub fn inherited_health(&self) -> Option<&HealthStatus> {
+        let started = self.running.filter(|_| self.is_adopted)?;
+        match self.recorded.as_ref()? {
+            (epoch, VmReport::Running { generation, health }) => {
+                ((*epoch, *generation) == (started.epoch, started.generation)).then_some(health)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the hypervisor is adopted, and the leader has sent no health for it.
+    pub(super) fn lacks_record(&self) -> bool {
+        self.is_adopted && self.inherited_health().is_none()
+    }
+
+    /// The state in which the VM's health checks begin.
+    #[must_use]
+    pub fn first_monitor(&self, now: BootMillis) -> Monitor {
+        if self.lacks_record() {
+            Monitor::without_record()
+        } else {
+            Monitor::after(self.inherited_health(), now)
+        }
+    }
+
+    /// Whether the host is performing an operation on the VM, or prefetching a closure for it.
+    #[must_use]
+    pub fn is_busy(&self) -> bool {
+        self.work != Work::Idle || self.prefetch.as_ref().is_some_and(Prefetch::is_under_way)
+    }
+
+    /// Applies an observation of the VM's unit: adopts a running unit, and detects restarts of the hypervisor.
+    pub fn observe(&mut self, unit: Option<&ObservedUnit>, now: BootMillis) {
+        let Some(unit) = unit else { return self.forget_hypervisor() };
+        // A unit that this daemon has started is known before it is observed.
+        let is_found = self.running.is_none() && self.work == Work::Idle && self.acknowledged.is_none();
+        if let Some((epoch, generation)) = unit.epoch.zip(unit.generation)
+            && !self.has_started(epoch, generation)
+        {
+            self.running = Some(Started { epoch, generation, at: now });
+        }
+        self.track_restarts(unit, now);
+        self.is_adopted |= is_found && self.active.is_some();
+        self.last_exit = unit.epoch.zip(unit.last_exit);
+    }
+
+    /// Whether this daemon has started or adopted this generation in this epoch, and has not stopped it.
+    pub(super) fn has_started(&self, epoch: Epoch, generation: GenerationNumber) -> bool {
+        self.running.is_some_and(|started| started.epoch == epoch && started.generation == generation)
+    }
+
+    fn track_restarts(&mut self, unit: &ObservedUnit, now: BootMillis) {
+        let ObservedUnit { main_pid, restarts, .. } = *unit;
+        let is_active = unit.state == UnitState::Active;
+        if is_active
+            && self.active.is_some_and(|spell| spell.main_pid == main_pid && spell.restarts == restarts)
+        {
+            return;
+        }
+        // A guest that restarts after it was healthy gets its full health deadline again.
+        let relapsed = matches!(self.checks, Checks::Unhealthy { was_healthy: true, .. });
+        if self.active.is_some() && (relapsed || self.was_reported_healthy()) {
+            self.running = self.running.map(|started| Started { at: now, ..started });
+        }
+        self.forget_hypervisor();
+        self.active = is_active.then_some(ActiveSpell { main_pid, restarts, since: now });
+    }
+
+    /// Forgets everything that was true only of the hypervisor's last process.
+    fn forget_hypervisor(&mut self) {
+        self.active = None;
+        self.is_adopted = false;
+        self.paused = None;
+        self.checks = Checks::NotAsked;
+    }
+
+    /// Whether the last acknowledged report about the current run described it as healthy.
+    fn was_reported_healthy(&self) -> bool {
+        self.running.is_some_and(|Started { epoch, generation, .. }| {
+            self.acknowledged
+                == Some((epoch, VmReport::Running { generation, health: HealthStatus::Healthy }))
+        })
+    }
+}
+
+impl AsRef<Self> for VmMemory {
+    fn as_ref(&self) -> &Self {
+        self
+    }
+}
+
+/// Which generation of a VM was started, and for which epoch (placement number).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Started {
+    pub epoch: Epoch,
+    pub generation: GenerationNumber,
+    /// When this daemon started the VM, or found it running.
+    pub at: BootMillis,
+}
+
+/// A period in which a hypervisor ran without interruption.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ActiveSpell {
+    pub main_pid: Option<u32>,
+    /// How often systemd has restarted the VM's unit.
+    pub restarts: u32,
+    /// When the hypervisor was first seen running since its last restart.
+    pub since: BootMillis,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    fn unit(restarts: u32, state: UnitState) -> ObservedUnit {
+        ObservedUnit {
+            vm: "web".parse().unwrap(),
+            epoch: Some(Epoch(1)),
+            generation: Some(GenerationNumber(1)),
+            state,
+            last_exit: None,
+            restarts,
+            main_pid: Some(100 + restarts),
+            environment: BTreeMap::new(),
+        }
+    }
+
+    #[test]
+    fn running_unit_is_adopted_at_first_observation() {
+        let mut memory = VmMemory::default();
+        memory.observe(Some(&unit(0, UnitState::Active)), BootMillis(10));
+        memory.observe(Some(&unit(0, UnitState::Active)), BootMillis(20));
+        assert_eq!(memory.running.unwrap().at, BootMillis(10));
+        assert_eq!(memory.active.unwrap().since, BootMillis(10));
+        assert!(memory.is_adopted);
+    }
+
+    #[test]
+    fn hypervisor_restart_resets_uptime_and_checks() {
+        let mut memory = VmMemory::default();
+        memory.observe(Some(&unit(0, UnitState::Active)), BootMillis(10));
+        memory.checks = Checks::Passed;
+        memory.observe(Some(&unit(1, UnitState::Active)), BootMillis(20));
+        assert_eq!(memory.active.unwrap().since, BootMillis(20));
+        assert_eq!(memory.checks, Checks::NotAsked);
+        assert_eq!(memory.running.unwrap().at, BootMillis(10), "it is still the same start");
+        assert!(!memory.is_adopted, "the recorded health is about the earlier process");
+    }
+
+    #[test]
+    fn health_deadline_restarts_only_after_being_healthy() {
+        let mut memory = VmMemory::default();
+        let acknowledge = |memory: &mut VmMemory, health| {
+            let report = VmReport::Running { generation: GenerationNumber(1), health };
+            memory.acknowledged = Some((Epoch(1), report));
+        };
+        let since = |memory: &VmMemory| memory.running.unwrap().at;
+        memory.observe(Some(&unit(0, UnitState::Active)), BootMillis(10));
+        acknowledge(&mut memory, HealthStatus::Healthy);
+        memory.observe(Some(&unit(0, UnitState::Activating)), BootMillis(500_000));
+        memory.observe(Some(&unit(1, UnitState::Active)), BootMillis(500_100));
+        assert_eq!(since(&memory), BootMillis(500_000));
+        acknowledge(&mut memory, HealthStatus::Pending);
+        memory.observe(Some(&unit(2, UnitState::Active)), BootMillis(600_000));
+        assert_eq!(since(&memory), BootMillis(500_000), "it was not healthy in between");
+    }
+
+    #[test]
+    fn rebooted_unhealthy_guest_gets_full_deadline() {
+        let mut memory = VmMemory::default();
+        memory.observe(Some(&unit(0, UnitState::Active)), BootMillis(10));
+        memory.checks = Checks::Unhealthy { reason: String::new(), since: BootMillis(20), was_healthy: true };
+        memory.observe(Some(&unit(1, UnitState::Active)), BootMillis(500_000));
+        assert_eq!(memory.running.unwrap().at, BootMillis(500_000));
+    }
+
+    #[test]
+    fn vanished_unit_stays_started_but_not_active() {
+        let mut memory = VmMemory::default();
+        memory.observe(Some(&unit(0, UnitState::Active)), BootMillis(10));
+        memory.observe(None, BootMillis(20));
+        assert!(memory.running.is_some() && memory.active.is_none());
+    }
+}

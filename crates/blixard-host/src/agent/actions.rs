@@ -1,0 +1,129 @@
+//! Plans the next action of each VM, and begins it.
+
+use std::time::Duration;
+
+use blixard_core::fencing::assignment::Intent;
+use blixard_core::host::reconcile::{self, Action, Prefetch, Work};
+use blixard_core::time::{BootMillis, UnixMillis};
+use blixard_types::VmId;
+use tokio::time::Instant;
+
+use super::Agent;
+use super::slot::Task;
+use crate::execute::shutdown::{ShutdownOrder, shutdown};
+use crate::execute::start::{StartOrder, start};
+use crate::execute::stop::stop;
+use crate::execute::{Outcome, cleanup, fetch, unless_cancelled};
+use crate::probe::round::CheckSet;
+
+impl Agent {
+    /// Computes the next actions with `blixard-core` and starts them.
+    pub(super) fn plan(&mut self) {
+        self.plan_at = None;
+        if !self.observation.is_valid || self.is_shutting_down() {
+            return;
+        }
+        let Some(granted) = self.gate.assignments() else { return };
+        let now = self.host.clock.boot();
+        let plan = reconcile::plan(granted, &self.units, &self.slots, now);
+        self.plan_at = plan.again_at.map(|at| Instant::now() + Duration::from_millis(at.since(now)));
+        let mut cleanups = Vec::new();
+        self.slots.retain(|vm, slot| {
+            if granted.assignments.get(vm).is_some_and(|assignment| assignment.intent == Intent::Kill) {
+                slot.cancel(Task::Shutdown);
+            }
+            let unit = self.units.get(vm);
+            let unneeded = slot.files.unneeded(vm, granted, unit, &slot.memory);
+            if !unneeded.is_empty() && !plan.actions.contains_key(vm) {
+                cleanups.push((vm.clone(), unneeded));
+            }
+            slot.memory.is_busy() || unit.is_some() || granted.concerns(vm) || slot.keep_only_files()
+        });
+        for vm in &plan.obsolete {
+            self.slot(vm).cancel(Task::Prefetch);
+        }
+        for (vm, action) in plan.actions {
+            if self.lease.host.allows(&action, now) {
+                self.begin(&vm, action, now);
+            }
+        }
+        for (vm, unneeded) in cleanups {
+            self.spawn_busy(&vm, cleanup::clean(self.host.clone(), vm.clone(), unneeded));
+        }
+    }
+
+    pub(super) fn begin(&mut self, vm: &VmId, action: Action, now: BootMillis) {
+        self.traces.on_action(vm, &action, self.gate.assignments());
+        if matches!(action, Action::Start { .. } | Action::Stop(_) | Action::Shutdown { .. }) {
+            self.observation.begin_action(vm.clone());
+            self.slot(vm).end_checks();
+        }
+        let host = self.host.clone();
+        let slot = self.slot(vm);
+        match action {
+            Action::Fetch { epoch, run } => {
+                slot.memory.work = Work::Fetching { epoch, generation: run.generation };
+                slot.files.generations.insert(run.generation);
+                let cancel = slot.begin(Task::Fetch);
+                let work = fetch::fetch(host, vm.clone(), epoch, *run);
+                self.spawn(vm, async move {
+                    unless_cancelled(&cancel, work).await.unwrap_or(Outcome::FetchCancelled)
+                });
+            }
+            Action::Prefetch { epoch, wanted, fetch } => {
+                slot.memory.prefetch = Some(Prefetch { epoch, generation: wanted.generation, outcome: None });
+                slot.files.generations.insert(wanted.generation);
+                let cancel = slot.begin(Task::Prefetch);
+                let work = fetch::prefetch(host, vm.clone(), *wanted, fetch);
+                self.spawn(vm, async move {
+                    unless_cancelled(&cancel, work).await.unwrap_or(Outcome::PrefetchCancelled)
+                });
+            }
+            Action::Start { epoch, run } => {
+                slot.memory.work = Work::Starting { epoch, generation: run.generation };
+                slot.files.generations.insert(run.generation);
+                slot.files.state_dir = true;
+                slot.started_at = Some(host.clock.wall());
+                let cancel = slot.begin(Task::Start);
+                let lease = self.lease_for_start(vm, now);
+                self.spawn(vm, start(host, vm.clone(), StartOrder { epoch, run: *run, lease, cancel }));
+            }
+            Action::CancelFetch => slot.cancel(Task::Fetch),
+            Action::CancelStart => slot.cancel(Task::Start),
+            Action::Stop(cause) => {
+                let since = self.running_since(vm, now);
+                self.spawn_busy(vm, stop(host, vm.clone(), cause, since));
+            }
+            Action::Shutdown { ask, cause } => {
+                let cancel = slot.begin(Task::Shutdown);
+                let order = ShutdownOrder { ask: *ask, cause, since: self.running_since(vm, now), cancel };
+                self.spawn_busy(vm, shutdown(host, vm.clone(), order));
+            }
+            Action::Probe(run) => self.start_checks(vm, CheckSet::of(&run.spec.health).at(run.network)),
+            Action::Discard { epoch } => self.spawn_busy(vm, cleanup::discard(host, vm.clone(), epoch)),
+            Action::DeleteVolume { volume, instance } => {
+                self.spawn_busy(vm, cleanup::delete_volume(host, vm.clone(), volume, instance));
+            }
+            Action::Report { epoch, report } => self.send_report(vm, epoch, report),
+        }
+    }
+
+    fn spawn(&mut self, vm: &VmId, action: impl Future<Output = Outcome> + Send + 'static) {
+        let vm = vm.clone();
+        self.actions.spawn(async move { (vm, action.await) });
+    }
+
+    /// Spawns an action that the plan does not cancel.
+    fn spawn_busy(&mut self, vm: &VmId, action: impl Future<Output = Outcome> + Send + 'static) {
+        self.slot(vm).memory.work = Work::Busy;
+        self.spawn(vm, action);
+    }
+
+    /// The wall-clock time at which a VM was started, or was first seen if it was adopted.
+    fn running_since(&mut self, vm: &VmId, now: BootMillis) -> UnixMillis {
+        let wall = self.host.clock.wall();
+        let slot = self.slot(vm);
+        let ago = slot.memory.running.map_or(0, |started| now.since(started.at));
+        slot.started_at.unwrap_or(UnixMillis(wall.0.saturating_sub(ago)))
+    }
+}

@@ -1,0 +1,164 @@
+//! A host with fakes for all ports.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use blixard_core::fencing::assignment::{RunIntent, VolumeInstance};
+use blixard_core::host::unit::HostLayout;
+use blixard_core::model::version::SUPPORTED_VERSIONS;
+use blixard_core::model::{Creation, HostPolicy, NodeFacts};
+use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
+use blixard_core::ports::health::{CheckFailure, HealthProbe};
+use blixard_core::ports::{BoxFuture, Clock};
+use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
+use blixard_fakes::accounts::FakeAccounts;
+use blixard_fakes::devices::FakeDevices;
+use blixard_fakes::devices::contract::FIXTURE;
+use blixard_fakes::hypervisor::FakeHypervisor;
+use blixard_fakes::journal::FakeJournal;
+use blixard_fakes::lease_watchdog::FakeWatchdog;
+use blixard_fakes::networks::FakeNetworks;
+use blixard_fakes::nix::{FakeNix, fake_store_path};
+use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
+use blixard_fakes::units::FakeUnits;
+use blixard_fakes::volumes::FakeVolumes;
+use blixard_proto::Hello;
+use blixard_proto::v1::host_service_client::HostServiceClient;
+use blixard_types::spec::{Check, Spec, Volume, VolumeKind};
+use blixard_types::{ClosureRef, DaemonId, Epoch, GenerationNumber, NodeId, Sha256Hash, VmId};
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
+
+use crate::execute::start::StartOrder;
+use crate::guest::Guests;
+use crate::{AccessError, Host, Offload, ServerAccess};
+
+/// A stub for the unused ports, with a fixed clock.
+struct Stub;
+
+impl ServerAccess for Stub {
+    fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
+        Box::pin(std::future::ready(Err(AccessError { reason: "there is none".to_owned() })))
+    }
+}
+
+impl ClosureFetcher for Stub {
+    fn fetch(
+        &self,
+        _: VmId,
+        _: ClosureRef,
+        _: Vec<NodeId>,
+        _: FetchProgress,
+    ) -> BoxFuture<'_, Result<HeldClosure, FetchError>> {
+        Box::pin(std::future::ready(Err(FetchError::NoPeers)))
+    }
+}
+
+impl HealthProbe for Stub {
+    fn check(&self, _: Check) -> BoxFuture<'_, Result<(), CheckFailure>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+}
+
+impl Clock for Stub {
+    fn wall(&self) -> UnixMillis {
+        UnixMillis(1)
+    }
+
+    fn boot(&self) -> BootMillis {
+        BootMillis(1)
+    }
+
+    fn raw(&self) -> RawMillis {
+        RawMillis(1)
+    }
+}
+
+fn facts() -> NodeFacts {
+    NodeFacts {
+        cpus: 1,
+        memory_mib: 1024,
+        system: "x86_64-linux".to_owned(),
+        kvm: true,
+        kernel: String::new(),
+        version: String::new(),
+        disk_mib: None,
+        hypervisors: [].into(),
+        nix_version: String::new(),
+        policy: HostPolicy::default(),
+        shared: [].into(),
+        machine_version: SUPPORTED_VERSIONS.newest,
+        restart_lease_ms: 0,
+    }
+}
+
+pub(crate) fn hello() -> Hello {
+    Hello { node: NodeId(1), daemon: DaemonId([1; 16]), boot: "boot".to_owned(), facts: facts() }
+}
+
+/// A host with default fakes.
+pub(crate) fn idle_host(dir: &Path) -> Host {
+    host(dir, &FakeVolumes::default(), &FakeUnits::new())
+}
+
+/// A host whose store has the path `runner`.
+pub(crate) fn host(dir: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host {
+    let nix = FakeNix::new();
+    nix.add_path(&fake_store_path("runner"), &[], &[]);
+    let below = |name: &str| dir.join(name).display().to_string();
+    Host {
+        hello: hello(),
+        name: "n1".to_owned(),
+        layout: HostLayout {
+            secrets_dir: "/nonexistent/secrets".to_owned(),
+            state_dir: below("state"),
+            epochs_dir: below("epochs"),
+            ..HostLayout::default()
+        },
+        servers: Arc::new(Stub),
+        units: Arc::new(units.clone()),
+        watchdog: Arc::new(FakeWatchdog::new(Arc::new(Stub))),
+        hypervisor: Arc::new(FakeHypervisor::default()),
+        sleep_inhibitor: Arc::new(FakeSleepInhibitor::default()),
+        accounts: Arc::new(FakeAccounts::default()),
+        named_accounts: Vec::new(),
+        networks: Arc::new(FakeNetworks::default()),
+        devices: Arc::new(FakeDevices::new(&FIXTURE)),
+        volumes: Arc::new(volumes.clone()),
+        gauge: None,
+        store: Arc::new(nix),
+        closures: Arc::new(Stub),
+        journal: Arc::new(FakeJournal::new()),
+        probe: Arc::new(Stub),
+        guests: Guests::default(),
+        network: crate::network::ClusterNetwork::default(),
+        clock: Arc::new(Stub),
+        offload: Offload::Inline,
+    }
+}
+
+/// A start at `epoch`, with a volume that placement `instance` reserved and no host has created yet.
+pub(crate) fn order(epoch: u64, instance: u64) -> StartOrder {
+    let nothing = Sha256Hash([0; 32]);
+    let closure = ClosureRef {
+        root: fake_store_path("runner"),
+        nar_hash: nothing,
+        closure_digest: nothing,
+        path_count: 1,
+        nar_size: 1,
+    };
+    let (name, image) = ("data".to_owned(), "data.img".to_owned());
+    let data = Volume { name, image, size_mib: 1, kind: VolumeKind::Local, fs_type: None, label: None };
+    let spec = Spec { volumes: vec![data], ..Spec::minimal(1, 128) };
+    let reserved = VolumeInstance { epoch: Epoch(instance), made: Creation::Reserved };
+    let volumes = [("data".parse().unwrap(), reserved)].into();
+    let run = RunIntent {
+        generation: GenerationNumber(1),
+        closure,
+        spec,
+        sources: Vec::new(),
+        volumes,
+        network: blixard_core::fencing::assignment::Attachment::None,
+    };
+    StartOrder { epoch: Epoch(epoch), run, lease: None, cancel: CancellationToken::new() }
+}
