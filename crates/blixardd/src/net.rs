@@ -2,7 +2,6 @@
 
 pub(crate) mod cluster;
 pub(crate) mod join;
-pub(crate) mod local;
 pub(crate) mod metrics_listener;
 pub(crate) mod servers;
 pub(crate) mod socket;

@@ -33,7 +33,6 @@ use crate::disk::DataDisk;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, node_name};
 use crate::net::cluster;
 use crate::net::cluster::{ClusterAccess, MeshChannels, Tls};
-use crate::net::local::LocalNode;
 use crate::net::servers::NodeDirectoryCache;
 use crate::net::socket::listen;
 use crate::notify;
@@ -103,8 +102,8 @@ async fn serve(
         bootstrap::found_cluster(&server, &name, &roles).await?;
         bootstrap::announce_key(&server).await?;
     }
-    let local = LocalNode { node, socket: config.api.socket.clone() };
-    let access = ClusterAccess { local, log: Arc::clone(&server.log), mesh };
+    let access =
+        ClusterAccess { node, socket: config.api.socket.clone(), log: Arc::clone(&server.log), mesh };
     let builds = BuildsInFlight::default();
     let made = Services {
         access: access_service(&server, config.token_address()),

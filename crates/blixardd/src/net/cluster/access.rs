@@ -1,6 +1,7 @@
 //! Connections from the host agent to the leader and to closure servers, and from a server to other nodes.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use blixard_closure::{FetchLimits, PeerAccess};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::consensus::SharedConsensus;
 use blixard_host::{AccessError, ServerAccess};
+use blixard_proto::http2::SESSION_WINDOW_BYTES;
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_proto::v1::host_guest_service_client::HostGuestServiceClient;
 use blixard_proto::v1::host_monitoring_service_client::HostMonitoringServiceClient;
@@ -17,27 +19,55 @@ use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_server::{ConsoleAccess, PeerChannels, leader_other_than, succession};
 use blixard_transport::mesh::Mesh;
 use blixard_types::NodeId;
+use futures_util::TryFutureExt as _;
+use hyper_util::rt::TokioIo;
+use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tonic::Status;
-use tonic::transport::{Channel, Endpoint};
-
-use crate::net::local::LocalNode;
+use tonic::transport::{Channel, Endpoint, Uri};
 
 /// How long the host agent's connection attempt waits for a Raft leader to be elected. An election takes a third of a
 /// second, and the caller times out after one second.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// Connects to any node's services: over the local socket for this node, and over TLS for other nodes.
+/// Connects to any node's services: over TLS for other nodes, and over the Unix socket for this node, so that a local
+/// host agent uses the same protocol as a remote one.
 #[derive(Clone)]
 pub(crate) struct ClusterAccess {
-    pub(crate) local: LocalNode,
+    pub(crate) node: NodeId,
+    pub(crate) socket: PathBuf,
     pub(crate) log: SharedConsensus,
     pub(crate) mesh: Mesh,
 }
 
+impl ClusterAccess {
+    async fn local_channel(&self) -> Result<Channel, AccessError> {
+        let socket = self.socket.clone();
+        let connect = tower::service_fn(move |_: Uri| {
+            let socket = socket.clone();
+            async move { UnixStream::connect(socket).await.map(TokioIo::new) }
+        });
+        // The URI is a placeholder that the connector ignores.
+        let endpoint =
+            Endpoint::from_static("http://localhost").initial_connection_window_size(SESSION_WINDOW_BYTES);
+        endpoint
+            .connect_with_connector(connect)
+            .await
+            .map_err(|error| AccessError { reason: error.to_string() })
+    }
+
+    /// A channel to any node. `dial` creates the channel to another node.
+    async fn channel(&self, node: NodeId, dial: fn(&Mesh, NodeId) -> Channel) -> Result<Channel, Status> {
+        if node != self.node {
+            return Ok(dial(&self.mesh, node));
+        }
+        self.local_channel().await.map_err(|error| Status::unavailable(error.reason))
+    }
+}
+
 impl ServerAccess for ClusterAccess {
     fn secrets(&self) -> BoxFuture<'_, Result<SecretPeerServiceClient<Channel>, AccessError>> {
-        self.local.secrets()
+        Box::pin(self.local_channel().map_ok(SecretPeerServiceClient::new))
     }
 
     /// Connects to the current leader. The connection is new and dedicated, because a late lease renewal kills this
@@ -45,7 +75,7 @@ impl ServerAccess for ClusterAccess {
     fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
         Box::pin(async {
             match timeout(LEADER_TIMEOUT, leader_other_than(&*self.log, None)).await {
-                Ok(leader) if leader == self.local.node => self.local.connect().await,
+                Ok(leader) if leader == self.node => self.local_channel().await.map(HostServiceClient::new),
                 Ok(leader) => Ok(HostServiceClient::new(self.mesh.dial(leader, None))),
                 Err(_) => {
                     let reason = self.mesh.refused().unwrap_or("no leader is known").to_owned();
@@ -62,18 +92,11 @@ impl ServerAccess for ClusterAccess {
 
 impl ConsoleAccess for ClusterAccess {
     fn of(&self, node: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
-        if node == self.local.node {
-            return self.local.of(node);
-        }
-        let client = ConsoleServiceClient::new(self.mesh.dial_bulk(node));
-        Box::pin(std::future::ready(Ok(client)))
+        Box::pin(self.channel(node, Mesh::dial_bulk).map_ok(ConsoleServiceClient::new))
     }
 
     fn guests_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostGuestServiceClient<Channel>, Status>> {
-        if node == self.local.node {
-            return self.local.guests_of(node);
-        }
-        Box::pin(std::future::ready(Ok(HostGuestServiceClient::new(self.mesh.dial_bulk(node)))))
+        Box::pin(self.channel(node, Mesh::dial_bulk).map_ok(HostGuestServiceClient::new))
     }
 
     /// Uses the shared connection, because `top` polls every host.
@@ -81,17 +104,11 @@ impl ConsoleAccess for ClusterAccess {
         &self,
         node: NodeId,
     ) -> BoxFuture<'_, Result<HostMonitoringServiceClient<Channel>, Status>> {
-        if node == self.local.node {
-            return self.local.monitoring_of(node);
-        }
-        Box::pin(std::future::ready(Ok(HostMonitoringServiceClient::new(self.mesh.channel_to(node)))))
+        Box::pin(self.channel(node, Mesh::channel_to).map_ok(HostMonitoringServiceClient::new))
     }
 
     fn network_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostNetworkServiceClient<Channel>, Status>> {
-        if node == self.local.node {
-            return self.local.network_of(node);
-        }
-        Box::pin(std::future::ready(Ok(HostNetworkServiceClient::new(self.mesh.dial_bulk(node)))))
+        Box::pin(self.channel(node, Mesh::dial_bulk).map_ok(HostNetworkServiceClient::new))
     }
 }
 

@@ -30,7 +30,6 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::ClusterAccess;
 use crate::net::cluster::StateGate;
-use crate::net::local::LocalNode;
 use crate::system::SystemClock;
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
@@ -143,8 +142,12 @@ fn access(authority: &Authority, leader: SocketAddr) -> ClusterAccess {
     let (_, tls) = watch::channel(Some(node(authority, 2)));
     let address: NodeAddress = leader.to_string().parse().unwrap();
     let mesh = Mesh::new(tls, Arc::new(move |_| Some(address.clone())));
-    let local = LocalNode { node: NodeId(2), socket: PathBuf::new() };
-    ClusterAccess { local, log: Arc::new(FollowerLog(watch::channel(Some(NodeId(1))).1)), mesh }
+    ClusterAccess {
+        node: NodeId(2),
+        socket: PathBuf::new(),
+        log: Arc::new(FollowerLog(watch::channel(Some(NodeId(1))).1)),
+        mesh,
+    }
 }
 
 #[tokio::test]
@@ -185,8 +188,8 @@ async fn host_switches_to_new_leader_immediately() {
     let (leader, leaders) = watch::channel(None);
     let (_, tls) = watch::channel(None);
     let mesh = Mesh::new(tls, Arc::new(|_| None));
-    let local = LocalNode { node: NodeId(2), socket: PathBuf::new() };
-    let access = ClusterAccess { local, log: Arc::new(FollowerLog(leaders)), mesh };
+    let access =
+        ClusterAccess { node: NodeId(2), socket: PathBuf::new(), log: Arc::new(FollowerLog(leaders)), mesh };
     let Err(error) = access.connect().await else { panic!("connected without a leader") };
     assert_eq!(error.reason, "no leader is known");
 
