@@ -66,19 +66,11 @@ pub enum AgentError {
     Replaced,
 }
 
-/// Runs the host agent until dropped.
+/// Runs the host agent until dropped. It extends the host's lease when the daemon announces that it is about to stop.
 ///
 /// # Errors
 /// Fails if the GC roots cannot be listed or another daemon takes over the session.
-pub async fn run(host: Host) -> Result<(), AgentError> {
-    run_with(host, RestartLease::new().1).await
-}
-
-/// Like [`run`], and extends the host's lease when the daemon announces that it is about to stop.
-///
-/// # Errors
-/// See [`run`].
-pub async fn run_with(host: Host, stops: RestartLeaseRequests) -> Result<(), AgentError> {
+pub async fn run(host: Host, stops: RestartLeaseRequests) -> Result<(), AgentError> {
     let found = sweep::scan(&host).await?;
     let (sender, events) = mpsc::channel(EVENTS_QUEUED);
     let state_dirs = state_dir::all(host.files()).await;

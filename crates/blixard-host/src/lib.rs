@@ -46,7 +46,7 @@ use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_types::spec::Account;
 use tonic::transport::Channel;
 
-pub use agent::{AgentError, RestartLease, RestartLeaseRequests, run, run_with};
+pub use agent::{AgentError, RestartLease, RestartLeaseRequests, run};
 use files::Files;
 pub use files::Offload;
 

@@ -30,8 +30,6 @@ pub trait Dialer: fmt::Debug + Send + Sync + 'static {
 pub enum DialError {
     #[error("invalid address {address:?}: expected host:port")]
     BadAddress { address: String },
-    #[error("cannot use this node's credentials: {reason}")]
-    Credentials { reason: String },
 }
 
 /// Applies the settings that all peer connections share, with the default [`Keepalive`] for short calls.

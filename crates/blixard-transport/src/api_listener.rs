@@ -8,7 +8,6 @@ use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_pki::ApiTls;
@@ -21,16 +20,12 @@ use tonic::transport::server::Connected;
 
 use crate::connection_limit::{ConnectionLimit, Limits, Slot};
 use crate::stream::{check_expiry, writes_through};
+use crate::{ACCEPT_RETRY_DELAY, HANDSHAKE_TIMEOUT};
 
 const HANDSHAKES: Limits = Limits { total: 512, per_address: 128 };
 const UNAUTHENTICATED: Limits = Limits { total: 256, per_address: 128 };
 /// A company's laptops and CI runners may share one address.
 const AUTHENTICATED: Limits = Limits { total: 2048, per_address: 512 };
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum lifetime of a connection that has presented no valid token.
-const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_mins(1);
-/// Delay before accepting connections again after `accept` fails.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 struct Shared<C> {
     new_client: fn(IpAddr) -> C,
@@ -86,10 +81,8 @@ async fn handshake<C>(shared: Arc<Shared<C>>, stream: TcpStream, from: IpAddr) -
     };
     let stream =
         accepted.inspect_err(|error| tracing::debug!(%from, %error, "rejected an API connection")).ok()?;
-    let (mut slot, _) = shared.unauthenticated.enter(from);
-    let expired = Box::pin(async move {
-        let _ = timeout(UNAUTHENTICATED_TIMEOUT, slot.evicted()).await;
-    });
+    let (slot, _) = shared.unauthenticated.enter(from);
+    let expired = Box::pin(slot.hold_unauthenticated());
     let client = (shared.new_client)(from);
     Some(ApiConnection { stream, from, client, expired, until_authenticated: Some(shared) })
 }

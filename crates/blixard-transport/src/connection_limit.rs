@@ -6,8 +6,12 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::oneshot;
+
+/// Maximum lifetime of a connection whose caller has presented neither a certificate nor a valid token.
+const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Maximum numbers of connections.
 #[derive(Debug, Clone, Copy)]
@@ -89,6 +93,11 @@ impl Slot {
     /// Waits until this connection is evicted to make way for a newer one.
     pub async fn evicted(&mut self) {
         let _ = (&mut self.evicted).await;
+    }
+
+    /// Counts an unauthenticated connection until it is evicted or has reached its maximum lifetime.
+    pub(crate) async fn hold_unauthenticated(mut self) {
+        let _ = tokio::time::timeout(UNAUTHENTICATED_TIMEOUT, self.evicted()).await;
     }
 }
 

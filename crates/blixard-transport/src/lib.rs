@@ -10,3 +10,10 @@ pub mod mesh;
 pub mod peer_listener;
 pub mod socket_listener;
 mod stream;
+
+use std::time::Duration;
+
+/// Timeout of a TLS handshake, which needs only two round trips.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay before accepting connections again after `accept` fails, for example for lack of file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);

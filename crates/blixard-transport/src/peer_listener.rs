@@ -27,6 +27,7 @@ use log_limiter::LogLimiter;
 
 use crate::connection_limit::{ConnectionLimit, Eviction, Limits, Slot};
 use crate::stream::{check_expiry, writes_through};
+use crate::{ACCEPT_RETRY_DELAY, HANDSHAKE_TIMEOUT};
 
 /// Maximum number of connections from cluster members. Each of several hundred hosts keeps up to three, and each node
 /// may open 512 to forward its clients' streams. The value is an eighth of the daemon's open file limit.
@@ -36,14 +37,8 @@ const MEMBERS_MAX: usize = 8192;
 const HANDSHAKES: Limits = Limits { total: 1024, per_address: 64 };
 /// Limits for unauthenticated connections. They are used only to join the cluster, which is rare and takes a second.
 const UNAUTHENTICATED: Limits = Limits { total: 64, per_address: 16 };
-/// Timeout of a TLS handshake, which needs only two round trips.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum lifetime of an unauthenticated connection.
-const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_mins(1);
 /// How often an open connection from another node is authorised again. A removed node is disconnected within this time.
 const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(1);
-/// Delay before accepting connections again after `accept` fails.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 type TlsStream = tokio_rustls::server::TlsStream<TcpStream>;
 
@@ -92,7 +87,7 @@ pub fn incoming(
                     let sent = match peer {
                         None => {
                             let slot = enter(&unauthenticated_limit, from.ip(), "unauthenticated", &log_limiter);
-                            let expired = Box::pin(until_displaced(slot));
+                            let expired = Box::pin(slot.hold_unauthenticated());
                             to_unauthenticated.send(Ok(PeerConnection { stream, peer, expired, _permit: None })).await
                         }
                         Some(identity) => {
@@ -151,11 +146,6 @@ async fn handshake(
             None
         }
     }
-}
-
-/// Returns when an unauthenticated connection is evicted or times out.
-async fn until_displaced(mut slot: Slot) {
-    let _ = timeout(UNAUTHENTICATED_TIMEOUT, slot.evicted()).await;
 }
 
 async fn either(first: impl Future<Output = ()>, second: impl Future<Output = ()>) {

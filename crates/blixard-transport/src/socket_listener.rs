@@ -17,6 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep};
 use tonic::transport::server::{Connected, UdsConnectInfo};
 
+use crate::ACCEPT_RETRY_DELAY;
 use crate::stream::writes_through;
 
 /// Maximum number of concurrent connections on the local Unix socket. An active one costs some tens of kilobytes.
@@ -26,9 +27,6 @@ const CONNECTIONS_MAX: usize = 1024;
 const PREFACE_BYTES: usize = 24;
 
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Delay before accepting connections again after `accept` fails, for example for lack of file descriptors.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// File descriptors reserved for the Raft log and for the pipes of Nix and journalctl.
 const OTHER_FILES: u64 = 3072;

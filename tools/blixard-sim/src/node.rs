@@ -124,7 +124,7 @@ fn start_server(
 /// The daemon exits when its host agent does, and is then restarted.
 async fn run_agent(shared: Shared, host: Host, stops: RestartLeaseRequests) {
     let id = host.hello.node;
-    let Err(error) = blixard_host::run_with(host, stops).await else { return };
+    let Err(error) = blixard_host::run(host, stops).await else { return };
     let replaced = matches!(error, AgentError::Replaced);
     let reason = format!("the host agent exited: {:#}", anyhow::Error::from(error));
     if replaced {

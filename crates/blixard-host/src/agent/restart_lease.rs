@@ -23,7 +23,7 @@ pub struct RestartLease(mpsc::Sender<oneshot::Sender<()>>);
 pub struct RestartLeaseRequests(pub(super) mpsc::Receiver<oneshot::Sender<()>>);
 
 impl RestartLease {
-    /// Creates a handle, and the receiver to pass to [`crate::run_with`].
+    /// Creates a handle, and the receiver to pass to [`crate::run`].
     #[must_use]
     pub fn new() -> (Self, RestartLeaseRequests) {
         let (sender, receiver) = mpsc::channel(1);

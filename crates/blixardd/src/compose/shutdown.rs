@@ -30,7 +30,7 @@ impl Shutdown {
     pub(super) async fn run_agent(self, host: Host) -> Result<(), RunError> {
         let (lease, requests) = RestartLease::new();
         self.0.agent.get_or_init(|| lease);
-        Ok(blixard_host::run_with(host, requests).await?)
+        Ok(blixard_host::run(host, requests).await?)
     }
 
     /// Resumes failover if this server paused it at its last shutdown, and registers the server so that the next
