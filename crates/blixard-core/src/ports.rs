@@ -6,6 +6,7 @@
 
 pub mod accounts;
 pub mod backoff;
+pub mod changes;
 pub mod clock;
 pub mod closure;
 pub mod consensus;

@@ -33,7 +33,7 @@ use blixard_core::ports::sources::UploadSpool;
 use blixard_core::ports::{Clock, Entropy};
 use blixard_types::{NodeAddress, NodeId};
 
-pub use crate::state_store::{Changes, NoMoreChanges, StateDigest, StateStore};
+pub use crate::state_store::{StateDigest, StateStore};
 pub use audit::{AuditLog, follow_audit};
 pub use election::{leader_other_than, succession};
 pub use forward::{Forwarding, PeerChannels};

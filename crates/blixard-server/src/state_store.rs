@@ -4,7 +4,6 @@
 //! changes.
 
 mod assigned;
-mod changes;
 mod digest;
 
 use std::sync::{Arc, PoisonError, RwLock};
@@ -19,8 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use assigned::Assigned;
-use changes::ChangeNotifier;
-pub use changes::{Changes, NoMoreChanges};
+use blixard_core::ports::changes::{ChangeNotifier, Changes};
 pub use digest::StateDigest;
 use digest::{DIGEST_CHECK_INTERVAL, Digests};
 

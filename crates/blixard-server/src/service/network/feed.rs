@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use blixard_core::network::map::MapTracker;
+use blixard_core::ports::changes::Changes;
 use blixard_proto::encode_map_change;
 use blixard_proto::v1::NetworkMapChange;
 use futures_util::{StreamExt as _, stream};
@@ -17,7 +18,7 @@ use tokio::task::JoinSet;
 use tonic::Status;
 
 use crate::service::ResponseStream;
-use crate::{Changes, Server, StateStore};
+use crate::{Server, StateStore};
 
 /// State changes within this time are sent as one change of the map.
 const COALESCE: Duration = Duration::from_millis(20);

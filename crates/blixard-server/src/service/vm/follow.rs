@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use blixard_core::ports::changes::Changes;
 use blixard_proto::v1::{LogLine, LogLineKind, LogsRequest};
 use blixard_types::{NodeId, VmId};
 use futures_util::StreamExt as _;
@@ -14,7 +15,6 @@ use tonic::Status;
 
 use super::super::ResponseStream;
 use super::{VmApi, unknown};
-use crate::state_store::Changes;
 use crate::status;
 
 /// Time allowed for placing a VM elsewhere after its host is declared lost. It may include an election.

@@ -1,4 +1,4 @@
-//! Notifies subscribers of state changes, in the order in which they subscribed.
+//! Notifies subscribers of changes, in the order in which they subscribed.
 //!
 //! tokio's `watch` wakes receivers in a random order. The simulation needs the same order for the same seed.
 
@@ -7,19 +7,20 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+/// The sending side. Dropping it ends all subscriptions.
 #[derive(Debug, Default)]
-pub(super) struct ChangeNotifier(Arc<Mutex<Subscribers>>);
+pub struct ChangeNotifier(Arc<Mutex<Subscribers>>);
 
 #[derive(Debug, Default)]
 struct Subscribers {
-    /// Number of changes to the cluster state so far.
+    /// Number of changes so far.
     version: u64,
     closed: bool,
     listeners: u64,
     waiting: BTreeMap<u64, Waker>,
 }
 
-/// A subscription to state changes.
+/// A subscription to changes.
 #[derive(Debug)]
 pub struct Changes {
     subscribers: Arc<Mutex<Subscribers>>,
@@ -37,14 +38,22 @@ fn locked(subscribers: &Mutex<Subscribers>) -> MutexGuard<'_, Subscribers> {
 }
 
 impl ChangeNotifier {
-    pub(super) fn notify(&self) {
+    pub fn notify(&self) {
         self.wake(|subscribers| subscribers.version += 1);
     }
 
-    pub(super) fn listen(&self) -> Changes {
-        let mut subscribers = locked(&self.0);
-        subscribers.listeners += 1;
-        Changes { subscribers: Arc::clone(&self.0), id: subscribers.listeners, seen: subscribers.version }
+    /// Like [`Self::notify`], for a change that was made under a lock. The change is counted before `guard` is
+    /// released, so a subscriber that has read the new value under that lock is not notified of it again.
+    pub fn notify_and_release<G>(&self, guard: G) {
+        self.wake(|subscribers| {
+            subscribers.version += 1;
+            drop(guard);
+        });
+    }
+
+    /// Subscribes to the changes from now on.
+    pub fn listen(&self) -> Changes {
+        Changes::subscribe(&self.0, None)
     }
 
     fn wake(&self, change: impl FnOnce(&mut Subscribers)) {
@@ -63,16 +72,32 @@ impl Drop for ChangeNotifier {
     }
 }
 
+impl Clone for Changes {
+    fn clone(&self) -> Self {
+        Self::subscribe(&self.subscribers, Some(self.seen))
+    }
+}
+
 impl Changes {
-    /// Waits for a change of the cluster state that this subscriber has not seen yet.
+    fn subscribe(shared: &Arc<Mutex<Subscribers>>, seen: Option<u64>) -> Self {
+        let mut subscribers = locked(shared);
+        subscribers.listeners += 1;
+        Self {
+            subscribers: Arc::clone(shared),
+            id: subscribers.listeners,
+            seen: seen.unwrap_or(subscribers.version),
+        }
+    }
+
+    /// Waits for a change that this subscriber has not seen yet.
     ///
     /// # Errors
-    /// Fails once the store is dropped.
+    /// Fails once the notifier is dropped.
     pub async fn changed(&mut self) -> Result<(), NoMoreChanges> {
         poll_fn(|context| self.poll(context)).await
     }
 
-    /// Marks all changes of the cluster state so far as seen by this subscriber.
+    /// Marks all changes so far as seen by this subscriber.
     pub fn mark_unchanged(&mut self) {
         self.seen = locked(&self.subscribers).version;
     }
@@ -101,9 +126,11 @@ impl Drop for Changes {
 mod tests {
     use std::task::Wake;
 
-    use futures_util::FutureExt as _;
-
     use super::*;
+
+    fn poll(changes: &mut Changes) -> Poll<Result<(), NoMoreChanges>> {
+        changes.poll(&Context::from_waker(Waker::noop()))
+    }
 
     struct Named(u32, Arc<Mutex<Vec<u32>>>);
 
@@ -123,22 +150,23 @@ mod tests {
         }
         notifier.notify();
         assert_eq!(*woken.lock().unwrap(), (0..20).collect::<Vec<_>>());
-        assert!(listeners.iter_mut().all(|(_, changes)| changes.changed().now_or_never() == Some(Ok(()))));
+        assert!(listeners.iter_mut().all(|(_, changes)| poll(changes) == Poll::Ready(Ok(()))));
     }
 
     #[test]
     fn changes_coalesce_and_drop_ends_subscription() {
         let notifier = ChangeNotifier::default();
         let mut changes = notifier.listen();
-        assert!(changes.changed().now_or_never().is_none());
+        assert!(poll(&mut changes).is_pending());
         notifier.notify();
         notifier.notify();
-        assert_eq!(changes.changed().now_or_never(), Some(Ok(())));
-        assert!(changes.changed().now_or_never().is_none());
+        assert_eq!(poll(&mut changes), Poll::Ready(Ok(())));
+        assert!(poll(&mut changes).is_pending());
         notifier.notify();
+        assert!(poll(&mut changes.clone()).is_ready(), "a clone has seen only what its original has");
         changes.mark_unchanged();
-        assert!(changes.changed().now_or_never().is_none(), "the change was marked as seen");
+        assert!(poll(&mut changes).is_pending(), "the change was marked as seen");
         drop(notifier);
-        assert_eq!(changes.changed().now_or_never(), Some(Err(NoMoreChanges)));
+        assert_eq!(poll(&mut changes), Poll::Ready(Err(NoMoreChanges)));
     }
 }
