@@ -12,8 +12,6 @@ use blixard_proto::v1::local_service_server::LocalServiceServer;
 use blixard_raft::RaftNode;
 use blixard_server::{Gate, Listener, Server, Services, StoreService};
 use blixard_systemd::Journalctl;
-use blixard_transport::peer_listener;
-use blixard_transport::peer_listener::Incoming;
 use blixard_transport::socket_listener::incoming;
 use blixard_types::NodeAddress;
 use tonic::service::interceptor::InterceptedService;
@@ -113,16 +111,7 @@ pub(super) async fn cluster(
     tls: Tls,
 ) -> Result<(), RunError> {
     let peers = Arc::new(StateGate(Arc::clone(&server.state_store)));
-    let made = cluster::await_tls(&server.keyring, peers.clone(), &tls).await?;
-    let renewals = cluster::follow_renewals(&server.keyring, &made);
-    let Some(address) = listen else {
-        renewals.await;
-        return Ok(());
-    };
-    let listener = cluster::listen(&address).await?;
-    tracing::info!(%address, "listening for other nodes");
-    let (Incoming { members, unauthenticated }, accept) =
-        peer_listener::incoming(listener, made.clone(), peers);
+    let (incoming, accept) = cluster::listen(&server.keyring, peers, &tls, listen, async {}).await?;
     let for_users = apis.for_users();
     let Apis { gate, services, agent, state_dir, usage, .. } = apis;
     let (guests, network) = agent.map(|host| (host.guests, host.network)).unwrap_or_default();
@@ -142,13 +131,12 @@ pub(super) async fn cluster(
         .add_service(InterceptedService::new(consoles, servers_only));
     let members = blixard_peer::configure_server(tonic::transport::Server::builder())
         .layer(InterceptorLayer::new(calling_node))
-        .serve_with_incoming(gate.guard(Listener::Nodes, routes), members);
-    let unauthenticated = for_unauthenticated(services.join).serve_with_incoming(unauthenticated);
+        .serve_with_incoming(gate.guard(Listener::Nodes, routes), incoming.members);
+    let unauthenticated = for_unauthenticated(services.join).serve_with_incoming(incoming.unauthenticated);
     tokio::select! {
         served = members => served?,
         served = unauthenticated => served?,
         () = accept => {}
-        () = renewals => {}
     }
     Ok(())
 }

@@ -26,8 +26,6 @@ use blixard_proto::v1::volume_service_server::VolumeServiceServer;
 use blixard_server::{CallingNode, Keyring, StoreApi, auto_gc, host_store_service};
 use blixard_systemd::{Journalctl, Systemd};
 use blixard_transport::mesh::Mesh;
-use blixard_transport::peer_listener;
-use blixard_transport::peer_listener::Incoming;
 use blixard_transport::socket_listener::incoming;
 use blixard_types::NodeAddress;
 use futures_util::StreamExt as _;
@@ -201,17 +199,9 @@ async fn peers(
     tls: Tls,
 ) -> Result<(), RunError> {
     let gate = Arc::new(node_directory.clone());
-    let made = cluster::await_tls(&keyring, gate.clone(), &tls).await?;
-    let renewals = cluster::follow_renewals(&keyring, &made);
-    let Some(address) = listen else {
-        renewals.await;
-        return Ok(());
-    };
-    node_directory.await_list().await;
-    let listener = cluster::listen(&address).await?;
-    tracing::info!(%address, "listening for other nodes");
-    let (Incoming { members, unauthenticated }, accept) =
-        peer_listener::incoming(listener, made.clone(), gate);
+    let (incoming, accept) =
+        cluster::listen(&keyring, gate, &tls, listen, node_directory.await_list()).await?;
+    let node_directory = node_directory.clone();
     let servers_only = move |request: Request<()>| match request.extensions().get() {
         Some(&CallingNode(node)) if node_directory.is_server(node) => Ok(request),
         _ => Err(Status::permission_denied("only servers may call this service")),
@@ -226,14 +216,13 @@ async fn peers(
         .add_service(InterceptedService::new(host.network.service(), servers_only.clone()))
         .add_service(InterceptedService::new(guest::service(host.guests), servers_only.clone()))
         .add_service(InterceptedService::new(consoles, servers_only))
-        .serve_with_incoming(members);
+        .serve_with_incoming(incoming.members);
     // Only servers accept join requests.
-    let unauthenticated = unauthenticated.for_each(|connection| async { drop(connection) });
+    let unauthenticated = incoming.unauthenticated.for_each(|connection| async { drop(connection) });
     tokio::select! {
         served = members => served?,
         () = unauthenticated => {}
         () = accept => {}
-        () = renewals => {}
     }
     Ok(())
 }

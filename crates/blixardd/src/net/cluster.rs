@@ -5,11 +5,14 @@
 mod access;
 mod gate;
 
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
 use blixard_pki::{FileError, MutualTls, PeerGate, TlsSetupError};
 use blixard_server::{Keyring, TrustError};
+use blixard_transport::peer_listener;
+use blixard_transport::peer_listener::Incoming;
 use blixard_types::NodeAddress;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -39,12 +42,32 @@ pub(crate) enum ClusterError {
     NoRoot,
 }
 
-/// Waits until this node has a certificate, and publishes the TLS configuration.
-pub(crate) async fn await_tls(
+/// Listens for other nodes, once this node has a certificate and `ready` has completed. Returns their connections, and
+/// the future that accepts them. Without an address, only keeps the TLS configuration current, and never returns.
+pub(crate) async fn listen(
     keyring: &Keyring,
     gate: Arc<dyn PeerGate>,
     tls: &Tls,
-) -> Result<MutualTls, ClusterError> {
+    address: Option<NodeAddress>,
+    ready: impl Future<Output = ()>,
+) -> Result<(Incoming, impl Future<Output = ()>), ClusterError> {
+    let tls = await_tls(keyring, Arc::clone(&gate), tls).await?;
+    let Some(address) = address else { match follow_renewals(keyring, &tls).await {} };
+    ready.await;
+    let bound = TcpListener::bind((address.host(), address.port())).await;
+    let listener = bound.map_err(|cause| ClusterError::Listen { address: address.clone(), cause })?;
+    tracing::info!(%address, "listening for other nodes");
+    let (incoming, accept) = peer_listener::incoming(listener, tls.clone(), gate);
+    Ok((incoming, async move {
+        tokio::select! {
+            () = accept => {}
+            never = follow_renewals(keyring, &tls) => match never {},
+        }
+    }))
+}
+
+/// Waits until this node has a certificate, and publishes the TLS configuration.
+async fn await_tls(keyring: &Keyring, gate: Arc<dyn PeerGate>, tls: &Tls) -> Result<MutualTls, ClusterError> {
     let mut credentials = keyring.credentials();
     let first = loop {
         if let Some(credentials) = credentials.borrow_and_update().clone() {
@@ -61,19 +84,13 @@ pub(crate) async fn await_tls(
     Ok(made)
 }
 
-/// Passes each renewed certificate of this node to its TLS configuration. Never returns.
-pub(crate) async fn follow_renewals(keyring: &Keyring, tls: &MutualTls) {
+/// Passes each renewed certificate of this node to its TLS configuration.
+async fn follow_renewals(keyring: &Keyring, tls: &MutualTls) -> Infallible {
     let mut credentials = keyring.credentials();
     while credentials.changed().await.is_ok() {
         if let Some(fresh) = credentials.borrow_and_update().as_ref() {
             tls.replace(fresh);
         }
     }
-    std::future::pending::<()>().await;
-}
-
-/// Listens for other nodes.
-pub(crate) async fn listen(address: &NodeAddress) -> Result<TcpListener, ClusterError> {
-    let bound = TcpListener::bind((address.host(), address.port())).await;
-    bound.map_err(|cause| ClusterError::Listen { address: address.clone(), cause })
+    std::future::pending().await
 }
