@@ -3,11 +3,11 @@
 //! The file is next to the epoch tombstones under `/run`, so it never survives a reboot. It exists only while the
 //! host's lease has a deadline.
 
-use std::io::{ErrorKind, Result};
+use std::io::Result;
 
 use blixard_core::time::{BootMillis, RawMillis};
 
-use crate::files::Files;
+use crate::files::{Files, ignore_missing};
 
 /// The file that holds the last clock reading. Its name cannot collide with an epoch tombstone, which is named after a
 /// unit.
@@ -29,12 +29,9 @@ pub(crate) async fn save(files: Files<'_>, reading: Option<Reading>) -> Result<(
     let file = format!("{}/{FILE}", files.layout.epochs_dir);
     let save = move || match reading {
         Some((boot, raw)) => std::fs::write(file, format!("{} {}", boot.0, raw.0)),
-        None => std::fs::remove_file(file),
+        None => ignore_missing(std::fs::remove_file(file)),
     };
-    match files.blocking(save).await {
-        Err(error) if reading.is_none() && error.kind() == ErrorKind::NotFound => Ok(()),
-        done => done,
-    }
+    files.blocking(save).await
 }
 
 #[cfg(test)]

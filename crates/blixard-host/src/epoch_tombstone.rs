@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use blixard_types::lease_watchdog::{EPOCHS_LEASED, epoch_over};
 use blixard_types::{Epoch, VmId};
 
-use crate::files::Files;
+use crate::files::{Files, ignore_missing};
 
 /// Makes temporary file names unique, because several VMs may end concurrently.
 static NEXT: AtomicU64 = AtomicU64::new(0);
@@ -63,12 +63,7 @@ pub(crate) async fn leased(files: Files<'_>) -> Result<bool> {
 /// Removes the marker file that stops VMs from starting without a lease, for a single host that has no lease watchdog.
 pub(crate) async fn not_leased(files: Files<'_>) -> Result<()> {
     let mark = format!("{}/{EPOCHS_LEASED}", files.layout.epochs_dir);
-    files
-        .blocking(move || match std::fs::remove_file(mark) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        })
-        .await
+    files.blocking(move || ignore_missing(std::fs::remove_file(mark))).await
 }
 
 fn read(mark: &str) -> Result<Option<Epoch>> {

@@ -1,6 +1,6 @@
 //! The host's file layout, and where blocking file I/O runs.
 
-use std::io::{Error, Result};
+use std::io::{Error, ErrorKind, Result};
 
 use blixard_core::host::unit::HostLayout;
 
@@ -31,4 +31,9 @@ impl Files<'_> {
             Offload::Inline => work(),
         }
     }
+}
+
+/// Treats the removal of a file that does not exist as a success.
+pub(crate) fn ignore_missing(removed: Result<()>) -> Result<()> {
+    removed.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

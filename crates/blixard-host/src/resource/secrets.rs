@@ -15,6 +15,7 @@ use blixard_types::{VmId, chain};
 use tonic::{Code, Status};
 
 use crate::Host;
+use crate::files::ignore_missing;
 
 /// Longer than a server waits for a quorum, so that the server's own error arrives.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -71,24 +72,17 @@ async fn fetch(host: &Host, vm: &VmId, run: &RunIntent) -> Result<FetchSecretsRe
 /// Removes a VM's secrets from this host.
 pub(crate) async fn release(host: &Host, vm: &VmId) {
     let dir = host.layout.vm_secrets_dir(vm);
-    if let Err(error) = host.files().blocking(move || remove_dir(&dir)).await {
+    if let Err(error) = host.files().blocking(move || ignore_missing(fs::remove_dir_all(dir))).await {
         tracing::warn!(%vm, error = chain(&error), "cannot remove the secrets of a stopped VM");
     }
 }
 
 fn replace(dir: &str, files: &[(String, Vec<u8>)]) -> io::Result<()> {
-    remove_dir(dir)?;
+    ignore_missing(fs::remove_dir_all(dir))?;
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     files.iter().try_for_each(|(path, value)| {
         OpenOptions::new().write(true).create_new(true).mode(0o400).open(path)?.write_all(value)
     })
-}
-
-fn remove_dir(dir: &str) -> io::Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
 }
 
 #[cfg(test)]
