@@ -18,7 +18,7 @@ use crate::{ProposeFailure, Server};
 /// Fails if a proposal fails or another node has the name.
 pub async fn found_cluster(server: &Server, name: &NodeName, roles: &Roles) -> Result<(), ProposeFailure> {
     let proposer = server.proposer();
-    if server.state_store.read(|state| state.identity.is_none()) {
+    if server.state.read(|state| state.identity.is_none()) {
         let cluster = ClusterId(server.entropy.id());
         match proposer
             .propose(
@@ -33,7 +33,7 @@ pub async fn found_cluster(server: &Server, name: &NodeName, roles: &Roles) -> R
         }
     }
     let (node, name, roles) = (server.node, name.clone(), roles.clone());
-    if server.state_store.read(|state| state.nodes.contains_key(&node)) {
+    if server.state.read(|state| state.nodes.contains_key(&node)) {
         // If another node has this node's name, the server still runs. `announce` logs it.
         introduce(server, &proposer, &Introduction { node, name, roles, address: None }).await?;
     } else {
@@ -60,13 +60,13 @@ pub(crate) async fn introduce(
     wanted: &Introduction,
 ) -> Result<Option<Rejection>, ProposeFailure> {
     let node = wanted.node;
-    let (known, other) = server.state_store.read(|state| {
+    let (known, other) = server.state.read(|state| {
         let called_so = state.node_by_name(&wanted.name).map(|(other, _)| other);
         (state.nodes.get(&node).cloned(), called_so.filter(|&other| other != node))
     });
     // A removed node must not register itself again.
     let Some(known) = known else { return Ok(None) };
-    let is_allowed = server.state_store.read(|state| {
+    let is_allowed = server.state.read(|state| {
         state.access.policy.as_ref().is_none_or(|policy| policy.allows_rename(&known.name, &wanted.name))
     });
     let reserved =
@@ -91,7 +91,7 @@ pub async fn announce_key(server: &Server) -> Result<(), ProposeFailure> {
     let Some(builder) = &server.builder else { return Ok(()) };
     let (node, key) = (server.node, builder.signer.key());
     let known = |state: &ClusterState| state.nodes.get(&node).is_some_and(|node| node.key == Some(key));
-    if server.state_store.read(known) {
+    if server.state.read(known) {
         return Ok(());
     }
     let proposer = server.proposer();
@@ -103,12 +103,12 @@ pub async fn announce_key(server: &Server) -> Result<(), ProposeFailure> {
 /// version once every server has announced it.
 async fn announce_version(server: &Server) -> Result<(), ProposeFailure> {
     let (node, newest) = (server.node, SUPPORTED_VERSIONS.newest);
-    if server.state_store.read(|state| state.has_announced(node, newest)) {
+    if server.state.read(|state| state.has_announced(node, newest)) {
         return Ok(());
     }
     let proposer = server.proposer();
     proposer.propose(proposer.fresh_request(), Command::AnnounceVersion { node, newest }).await?;
-    let active = server.state_store.read(|state| state.machine_version);
+    let active = server.state.read(|state| state.machine_version);
     if active < newest {
         tracing::info!(%active, %newest, "state machine upgrade is waiting for the other servers");
     }
@@ -156,12 +156,12 @@ async fn attempt(
         return Err(blixard_core::ports::consensus::ProposeError::NoQuorum.into());
     }
     let node = server.node;
-    if server.state_store.read(|state| !state.nodes.contains_key(&node)) {
+    if server.state.read(|state| !state.nodes.contains_key(&node)) {
         return Ok(None);
     }
     // Record this node's address only once the cluster has a certificate authority. No node can join before that, and
     // `cluster init` records the address itself.
-    let authority = server.state_store.read(|state| state.registry.authority.is_some());
+    let authority = server.state.read(|state| state.registry.authority.is_some());
     let address = server.address.clone().filter(|_| authority);
     let (name, roles) = (name.clone(), roles.clone());
     let taken = introduce(server, &server.proposer(), &Introduction { node, name, roles, address }).await?;

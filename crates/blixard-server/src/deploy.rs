@@ -145,7 +145,7 @@ impl Resolved {
         let root = Stage::root(&self.order);
         let prepared = async {
             self.server.consensus.linearize().await?;
-            let base_revision = self.server.state_store.read(|state| state.applied.revision());
+            let base_revision = self.server.state.read(|state| state.applied.revision());
             let built = self.build(DeploymentId(self.order.request.0)).await?;
             if let Some(plan) = plan {
                 self.check_plan(&built, plan).await?;
@@ -160,11 +160,7 @@ impl Resolved {
         let commit = async move {
             let stage = Stage::begin(&detached.order, "commit");
             let committed = root.check(stage.end(detached.commit(built, base_revision).await))?;
-            root.end_with_record(
-                committed.number,
-                Arc::clone(&detached.server.state_store),
-                &detached.builds,
-            );
+            root.end_with_record(committed.number, Arc::clone(&detached.server.state), &detached.builds);
             Ok::<_, DeployError>(committed)
         };
         // The log may accept the deployment even if the client leaves, so this stage must not be cancelled.

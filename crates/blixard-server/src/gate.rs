@@ -96,12 +96,12 @@ impl Gate {
 
     fn identify(&self, credential: &Credential) -> Result<Identity, Status> {
         let (here, now) = (self.server.node, self.server.clock.wall());
-        self.server.state_store.read(|state| credential.identify(state, here, now))
+        self.server.state.read(|state| credential.identify(state, here, now))
     }
 
     /// Counts one call against the rate limit of its caller.
     fn charge(&self, account: Account) -> Result<(), Status> {
-        let limit = self.server.state_store.read(|state| state.rate_limit(account.user()));
+        let limit = self.server.state.read(|state| state.rate_limit(account.user()));
         self.limits.charge(account, limit)
     }
 
@@ -131,7 +131,7 @@ impl Gate {
         match self.identify(&call.credential) {
             Ok(identity) if call.is_allowed(&identity) => Ok(identity),
             Ok(identity) => {
-                let status = self.server.state_store.read(|state| identity.lacks(state, call.method));
+                let status = self.server.state.read(|state| identity.lacks(state, call.method));
                 Err(refusal(status, Some(identity)))
             }
             Err(status) if matches!(caught_up, Ok(Ok(()))) || call.credential.token().is_none() => {

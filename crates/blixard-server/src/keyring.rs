@@ -130,12 +130,12 @@ impl Keyring {
 /// the CA's fingerprint.
 pub(crate) async fn found(server: &Server, address: &NodeAddress) -> Result<Sha256Hash, Status> {
     server.linearize().await?;
-    let known = server.state_store.read(|state| state.registry.authority);
+    let known = server.state.read(|state| state.registry.authority);
     let authority = match (server.keyring.authority(), known) {
         (Some(authority), _) => authority,
         (None, Some(_)) => return Err(crate::service::no_key()),
         (None, None) => {
-            let identity = server.state_store.read(|state| state.identity);
+            let identity = server.state.read(|state| state.identity);
             let cluster =
                 identity.ok_or_else(|| Status::unavailable("the cluster has no identity yet"))?.cluster;
             let authority =
@@ -210,7 +210,7 @@ pub async fn run_certificate_renewal_with<F>(
 /// Whether this server's certificate is revoked according to the local cluster state. That happens when recovery
 /// restores a backup that predates the certificate. A state that is only lagging does not revoke it.
 fn is_revoked(server: &Server, serial: CertificateSerial) -> bool {
-    server.state_store.read(|state| state.peer_status(server.node, serial)) == PeerStatus::Replaced
+    server.state.read(|state| state.peer_status(server.node, serial)) == PeerStatus::Replaced
 }
 
 /// Renews this node's certificate before it expires, and immediately if it is revoked.
@@ -250,7 +250,7 @@ const FETCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Fetches the CA key from another server if it is missing. Returns once this server has it.
 pub async fn fetch_authority(server: Server) {
     while server.keyring.authority().is_none() {
-        let others: Vec<NodeId> = server.state_store.read(|state| {
+        let others: Vec<NodeId> = server.state.read(|state| {
             // There is no CA before `cluster init`.
             if state.registry.authority.is_none() {
                 return Vec::new();

@@ -43,7 +43,7 @@ const BACKLOG_ADVANCE_INTERVAL: Duration = Duration::from_millis(500);
 /// Runs the tasks of the cluster's leader, until the Raft node stops.
 pub async fn run(server: Server) {
     let mut raft_statuses = server.consensus.raft_statuses();
-    let mut changes = server.state_store.changes();
+    let mut changes = server.state.changes();
     let (mut planner, mut standby_scan) = (Planner::default(), standbys::StandbyScan::default());
     let mut timetable = schedules::Timetable::default();
     let mut advanced_at = Instant::now();
@@ -84,7 +84,7 @@ pub async fn run(server: Server) {
 /// Proposes the VM placements that the scheduler has planned. Returns their number, and when the plan may change.
 async fn place(server: &Server, planner: &mut Planner) -> (usize, Option<UnixMillis>) {
     let now = server.clock.wall();
-    let plan = server.state_store.read(|state| planner.next_placements(state, now, PLACEMENTS_PER_ROUND));
+    let plan = server.state.read(|state| planner.next_placements(state, now, PLACEMENTS_PER_ROUND));
     let (count, proposer) = (plan.placements.len(), server.proposer());
     let proposals = plan.placements.into_iter().map(|placement| {
         let proposer = proposer.clone();
@@ -115,7 +115,7 @@ fn placement_span(server: &Server, vm: &VmId, node: NodeId) -> Span {
     if !tracing::span_enabled!(target: TRACE_TARGET, Level::TRACE) {
         return Span::none();
     }
-    let span = server.state_store.read(|state| {
+    let span = server.state.read(|state| {
         let (deployment, host) = (deployment_of(state, vm)?, &state.nodes.get(&node)?.name);
         Some(tracing::trace_span!(target: TRACE_TARGET, "place", %deployment, %vm, %host, error = Empty))
     });
@@ -125,7 +125,7 @@ fn placement_span(server: &Server, vm: &VmId, node: NodeId) -> Span {
 /// Proposes the next steps of the deployments in progress. Returns the delay after which more may be due.
 async fn advance_rollouts(server: &Server) -> Option<Duration> {
     let now = server.clock.wall();
-    let plan = server.state_store.read(|state| rollout::plan(state, now));
+    let plan = server.state.read(|state| rollout::plan(state, now));
     if plan.actions.is_empty() {
         return plan.again_at.map(|at| delay_until(server, at));
     }
@@ -141,7 +141,7 @@ async fn advance_rollouts(server: &Server) -> Option<Duration> {
 /// Proposes VM moves away from draining hosts. Returns when to plan again.
 async fn drain(server: &Server) -> Option<UnixMillis> {
     let now = server.clock.wall();
-    let plan = server.state_store.read(|state| drain::plan(state, now));
+    let plan = server.state.read(|state| drain::plan(state, now));
     let proposer = server.proposer();
     for (vm, epoch) in plan.moves {
         let command = Command::MoveVm { vm: vm.clone(), epoch };
@@ -156,7 +156,7 @@ async fn drain(server: &Server) -> Option<UnixMillis> {
 
 /// Proposes the next VM moves of a running rebalance, or ends the rebalance if none remain.
 async fn rebalance(server: &Server) {
-    match server.state_store.read(execute::next) {
+    match server.state.read(execute::next) {
         RebalanceStep::Wait => {}
         RebalanceStep::Copies(copies) => {
             join_all(copies.into_iter().map(|copy| standbys::propose(server, copy))).await;
@@ -177,7 +177,7 @@ async fn rebalance(server: &Server) {
 /// Proposes evictions that free capacity for other VMs, if preemption is enabled.
 async fn preempt(server: &Server) {
     let now = server.clock.wall();
-    for Eviction { vm, epoch, by, .. } in server.state_store.read(|state| preempt::plan(state, now)) {
+    for Eviction { vm, epoch, by, .. } in server.state.read(|state| preempt::plan(state, now)) {
         let command = PlacementCommand::Preempt { vm: vm.clone(), epoch, by: by.clone() };
         propose(server, Command::Placement(command), &format!("preempting {vm} for {by}")).await;
     }

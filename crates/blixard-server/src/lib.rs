@@ -61,7 +61,7 @@ pub struct Server {
     pub node: NodeId,
     /// The version of this binary.
     pub version: &'static str,
-    pub state_store: Arc<StateStore>,
+    pub state: Arc<StateStore>,
     /// The Raft log, with writes and reads forwarded to the leader.
     pub consensus: SharedConsensus,
     /// This server's Raft log, which does not forward requests to the leader.
@@ -104,13 +104,13 @@ impl Server {
     #[must_use]
     pub fn proposer(&self) -> Proposer {
         let (clock, entropy) = (Arc::clone(&self.clock), Arc::clone(&self.entropy));
-        Proposer::new(Arc::clone(&self.consensus), clock, entropy).with_state_store(&self.state_store)
+        Proposer::new(Arc::clone(&self.consensus), clock, entropy).with_state_store(&self.state)
     }
 
     /// Returns a handle that proposes commands to the local Raft log. It fails instead of forwarding if this server is
     /// not the leader.
     pub(crate) fn proposer_here(&self) -> Proposer {
         let (clock, entropy) = (Arc::clone(&self.clock), Arc::clone(&self.entropy));
-        Proposer::new(Arc::clone(&self.log), clock, entropy).with_state_store(&self.state_store)
+        Proposer::new(Arc::clone(&self.log), clock, entropy).with_state_store(&self.state)
     }
 }

@@ -41,7 +41,7 @@ impl Server {
             return Ok(caller.clone());
         }
         let by = who(self.node, request.extensions(), request.metadata(), |node| self.is_server(node))?;
-        let grants = self.state_store.read(|state| match by {
+        let grants = self.state.read(|state| match by {
             Some(by) => state.grants(by),
             None => Grants { admin: state.access.policy.is_none(), ..Grants::default() },
         });
@@ -72,7 +72,7 @@ impl Server {
         let is_server = |state: &ClusterState| {
             state.nodes.get(&node).is_some_and(|node| node.roles.contains(&Role::Server))
         };
-        self.state_store.read(is_server)
+        self.state.read(is_server)
     }
 }
 

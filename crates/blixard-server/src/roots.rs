@@ -139,12 +139,12 @@ pub async fn run(server: Server, builds: BuildsInFlight) {
     // Catch up with the Raft log first. With an outdated cluster state, GC roots that are still needed would be
     // removed.
     catch_up(server.consensus.as_ref()).await;
-    let mut changes = server.state_store.changes();
+    let mut changes = server.state.changes();
     let mut seen = None;
     loop {
         changes.mark_unchanged();
-        if seen.as_ref() != Some(&needed_builds(&server.state_store)) {
-            seen = sweep(builder.store.as_ref(), &server.state_store, &builds).await;
+        if seen.as_ref() != Some(&needed_builds(&server.state)) {
+            seen = sweep(builder.store.as_ref(), &server.state, &builds).await;
         }
         tokio::select! {
             biased;

@@ -174,11 +174,11 @@ impl Server {
             // The caller's command was just applied here, so this server's copy of the cluster state is recent enough.
             return Ok(());
         }
-        let mut changes = self.state_store.changes();
+        let mut changes = self.state.changes();
         let there = async {
             loop {
                 changes.mark_unchanged();
-                if self.state_store.read(&arrived) {
+                if self.state.read(&arrived) {
                     return Ok(());
                 }
                 if changes.changed().await.is_err() {

@@ -41,7 +41,7 @@ struct Inner {
 
 impl EventHistory {
     /// Records a server's events that are not yet in the history, and checks the unavailability budget.
-    pub(crate) fn look(&self, state_store: &StateStore, invariants: &InvariantChecker) {
+    pub(crate) fn record(&self, state_store: &StateStore, invariants: &InvariantChecker) {
         let mut inner = self.lock();
         state_store.read(|state| {
             let newest = state.applied.revision();

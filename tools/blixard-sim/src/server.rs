@@ -76,7 +76,7 @@ pub(crate) fn compose(
         audit: blixard_server::AuditLog::disabled(),
         node: id,
         version: "simulated",
-        state_store,
+        state: state_store,
         consensus: Arc::new(Forwarding::new(log.clone(), peers.clone())),
         log,
         membership: Arc::new(node.clone()),
@@ -131,7 +131,7 @@ pub(crate) fn start_duties(
     let (name, announced) = (name(&node_name(server.node))?, server.clone());
     tasks.spawn(async move {
         let known = |state: &ClusterState| state.nodes.contains_key(&announced.node);
-        while !announced.state_store.read(known) {
+        while !announced.state.read(known) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         bootstrap::announce(announced, name, every_role()).await;
@@ -241,7 +241,7 @@ async fn client(shared: Shared, server: Server, (least, most): (u64, u64)) {
             _ => tokio::time::timeout(TIMEOUT, server.consensus.linearize_by_lease()).await,
         };
         if matches!(read, Ok(Ok(_))) {
-            let found = server.state_store.read(|state| register_of(state, register));
+            let found = server.state.read(|state| register_of(state, register));
             shared.history.read(register, found, begun);
         }
     }

@@ -188,8 +188,8 @@ impl Simulation {
         let now = self.sim.elapsed();
         self.shared.time.set(now);
         self.step_machines();
-        for (_, state_store) in checks::replicas(&self.shared) {
-            self.shared.event_history.look(&state_store, &self.shared.invariants);
+        for (_, state_store) in checks::state_stores(&self.shared) {
+            self.shared.event_history.record(&state_store, &self.shared.invariants);
         }
         for id in self.shared.nodes() {
             if self.restarts.contains_key(&id) {
@@ -280,7 +280,7 @@ impl Simulation {
         });
         self.until("the cluster state is initialized", |shared| {
             let servers = shared.founders().len();
-            let replicas = checks::replicas(shared);
+            let replicas = checks::state_stores(shared);
             replicas
                 .iter()
                 .all(|(_, state_store)| state_store.read(|state| server::is_prepared(state, servers)))

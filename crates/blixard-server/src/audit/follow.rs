@@ -31,10 +31,10 @@ const MEMBERSHIP_INTERVAL: Duration = Duration::from_millis(500);
 /// Keeps a copy of the audit records of every other server. Never returns.
 pub async fn follow_audit(server: Server) {
     let (mut tasks, mut followed) = (JoinSet::new(), BTreeMap::<NodeId, AbortHandle>::new());
-    let mut changes = server.state_store.changes();
+    let mut changes = server.state.changes();
     while server.audit.shared().is_ok() {
         changes.mark_unchanged();
-        let others: BTreeSet<NodeId> = server.state_store.read(|state| {
+        let others: BTreeSet<NodeId> = server.state.read(|state| {
             let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
             servers.map(|(&id, _)| id).filter(|&id| id != server.node).collect()
         });

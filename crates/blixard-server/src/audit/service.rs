@@ -41,7 +41,7 @@ impl AuditService for AuditApi {
             limit: if limit == 0 { LIMIT_DEFAULT } else { LIMIT_MAX.min(limit as usize) },
             reader: self
                 .server
-                .state_store
+                .state
                 .read(|state| caller.principal().map(|by| by.named(state)))
                 .unwrap_or_default(),
             grants: caller.grants().clone(),
@@ -55,7 +55,7 @@ impl AuditService for AuditApi {
             query.run(dir)
         });
         let found = found.await?;
-        let calls = self.server.state_store.read(|state| {
+        let calls = self.server.state.read(|state| {
             let name = |node: NodeId| {
                 state.nodes.get(&node).map_or_else(|| node.to_string(), |known| known.name.to_string())
             };
@@ -88,7 +88,7 @@ impl AuditPeerApi {
         match (extensions.get::<CallingNode>(), extensions.get::<PeerCertificate>()) {
             (Some(&CallingNode(node)), Some(&PeerCertificate(serial)))
                 if self.server.is_server(node)
-                    && self.server.state_store.read(|state| state.peer_status(node, serial))
+                    && self.server.state.read(|state| state.peer_status(node, serial))
                         == PeerStatus::Member =>
             {
                 Ok(node)

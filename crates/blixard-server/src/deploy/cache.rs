@@ -37,7 +37,7 @@ impl Resolved {
     pub(super) async fn cached(&self, key: EvaluationKey) -> Result<Option<Validated>, NixCommandError> {
         let Self { server, builder, .. } = self;
         // Validate the VM specs from the evaluation cache again, because the validation rules may have changed.
-        let found = server.state_store.read(|state| remembered(state, key));
+        let found = server.state.read(|state| remembered(state, key));
         let Some(Evaluated { vms, configurations, name, on_failure }) = found else { return Ok(None) };
         let Ok(vms) = admit(vms) else { return Ok(None) };
         // Starting Nix is most of the daemon's time for an unchanged flake. A preview trusts the GC roots instead. A
@@ -56,7 +56,7 @@ impl Resolved {
 /// The runners of deployed VMs that still have the GC root of their build on this node.
 async fn rooted_runners(server: &Server, builder: &Builder) -> BTreeSet<StorePath> {
     let mut roots: BTreeMap<_, _> = builder.store.roots().await.into_iter().flatten().collect();
-    server.state_store.read(|state| {
+    server.state.read(|state| {
         let rooted = state.vms.iter().filter_map(|(id, vm)| {
             let generation = vm.target_generation()?;
             roots

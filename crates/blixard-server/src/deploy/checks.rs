@@ -15,8 +15,7 @@ use crate::cron::DueTimes;
 
 impl Resolved {
     pub(super) fn announce_affected(&self, flake: &Flake) {
-        let mut vms =
-            self.server.state_store.read(|state| prune::removed(&self.preview_unlisted(state, flake)));
+        let mut vms = self.server.state.read(|state| prune::removed(&self.preview_unlisted(state, flake)));
         // The role is not checked yet, and users can read their own audit entries.
         vms.retain(|vm| self.order.grants.has(vm.tenant(), TenantRole::Viewer));
         vms.extend(flake.vms.iter().cloned());
@@ -32,7 +31,7 @@ impl Resolved {
     }
 
     pub(super) async fn check_vms(&self, flake: &Flake, vms: &[ValidatedVm]) -> Result<(), DeployError> {
-        let store = &self.server.state_store;
+        let store = &self.server.state;
         store.read(|state| features::check(state, vms, flake.named.as_ref(), &flake.rollout))?;
         for ValidatedVm { vm, spec, .. } in vms {
             let checked =
@@ -55,9 +54,9 @@ impl Resolved {
         &self,
         check: impl Fn(&ClusterState) -> Result<(), Rejection>,
     ) -> Result<(), DeployError> {
-        if self.server.state_store.read(&check).is_err() {
+        if self.server.state.read(&check).is_err() {
             self.server.consensus.linearize().await?;
-            self.server.state_store.read(&check)?;
+            self.server.state.read(&check)?;
         }
         Ok(())
     }
@@ -67,15 +66,13 @@ impl Resolved {
         if self.order.take_over == TakeOver::Allow {
             return Ok(());
         }
-        self.server
-            .state_store
-            .read(|state| dry_run::check_machine(state, flake.identity(), self.order.by, vms))
+        self.server.state.read(|state| dry_run::check_machine(state, flake.identity(), self.order.by, vms))
     }
 
     /// Warns before a deployment replaces or prunes VMs that come from a newer commit.
     pub(super) async fn warn_of_older_commit(&self, flake: &Flake) {
         let Some(named) = &flake.named else { return };
-        let warning = self.server.state_store.read(|state| {
+        let warning = self.server.state.read(|state| {
             let scope = state.flake_scope(&flake.vms);
             let is_affected = |id| flake.vms.contains(id) || self.order.prune && scope.contains(id);
             let affected = state.vms.iter().filter(|&(id, _)| is_affected(id));

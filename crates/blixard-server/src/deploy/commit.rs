@@ -29,7 +29,7 @@ impl Resolved {
         expected: &str,
     ) -> Result<(), DeployError> {
         self.server.consensus.linearize().await?;
-        let current = self.server.state_store.read(|state| {
+        let current = self.server.state.read(|state| {
             plan_id(state, vms, &prune::removed(&self.preview_unlisted(state, flake)), &flake.rollout)
         });
         if current == expected { Ok(()) } else { Err(DeployError::StalePlan(expected.to_owned())) }
@@ -67,7 +67,7 @@ impl Resolved {
         };
         self.observer.accepted();
         roots.settle(server, builder, deployment, &vms).await?;
-        let record = server.state_store.read(|state| {
+        let record = server.state.read(|state| {
             let (&number, record) =
                 state.rollouts.deployments.iter().rev().find(|(_, record)| record.revision == revision)?;
             let surplus = |vm: &VmId| {

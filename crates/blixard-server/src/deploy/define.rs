@@ -41,7 +41,7 @@ pub(super) async fn define(
     admitted: Vec<ValidatedVm>,
     built: &BTreeSet<StorePath>,
 ) -> Result<(Vec<VmDefinition>, Roots), DeployError> {
-    let known = server.state_store.read(|state| known(state, &admitted));
+    let known = server.state.read(|state| known(state, &admitted));
     let roots = builder.store.roots().await?;
     let roots: BTreeMap<RootName, StorePath> = roots.into_iter().collect();
     let kept = |vm: &ValidatedVm| {
@@ -91,7 +91,7 @@ impl Roots {
         let changed: BTreeSet<&VmId> = changed.map(|deployed| &deployed.vm).collect();
         let made = |vm: &VmId| changed.contains(vm);
         let lost = self.rooted.into_iter().filter(|(vm, _)| !made(vm));
-        let roots: Vec<_> = server.state_store.read(|state| {
+        let roots: Vec<_> = server.state.read(|state| {
             let of = |vm: &VmId| Some(state.vms.get(vm)?.target_generation()?.deployment);
             // Add GC roots for the VMs that looked unchanged but got a new generation from this deployment, because
             // another deployment changed them in the meantime.

@@ -44,7 +44,7 @@ impl Resolved {
         let vms = replicas::expand(vms);
         checks::check_roles(&self.order.grants, &vms).ok()?;
         self.server
-            .state_store
+            .state
             .read(|state| state.check_limits_after_scaling(&checks::specs(&vms), &settings))
             .ok()?;
         Some(vms)

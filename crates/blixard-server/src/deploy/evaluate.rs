@@ -73,7 +73,7 @@ impl Resolved {
         // This comes before the other checks, whose errors describe the tenant's VMs and secrets.
         self.check_policy(&flake, &vms).await?;
         // A cache entry refers to the deployed specs, so there is none if they differ from the evaluated ones.
-        let is_adjusted = self.server.state_store.read(|state| keep_former_default(state, &mut vms));
+        let is_adjusted = self.server.state.read(|state| keep_former_default(state, &mut vms));
         self.check_vms(&flake, &vms).await?;
         Ok(Evaluated { flake, vms, missing, cache_entry: cache_entry.filter(|_| !is_adjusted) })
     }

@@ -57,19 +57,19 @@ impl Resolved {
     /// A failed deletion does not affect the others or the deployment. A VM that was deployed after `base_revision` is
     /// kept, because the evaluated commit may predate it.
     pub(super) async fn prune(&self, flake: &Flake, base_revision: Revision) -> Vec<Unlisted> {
-        let mut unlisted = self.server.state_store.read(|state| self.absent(state, flake));
+        let mut unlisted = self.server.state.read(|state| self.absent(state, flake));
         for entry in unlisted.iter_mut().filter(|entry| matches!(entry.fate, Fate::Pruned)) {
             if let Err(reason) = self.delete(flake, entry.vm.clone(), base_revision).await {
                 entry.fate = Fate::NotDeleted(reason);
             }
         }
-        unlisted.extend(self.server.state_store.read(|state| self.skipped(state, flake)));
+        unlisted.extend(self.server.state.read(|state| self.skipped(state, flake)));
         unlisted
     }
 
     async fn delete(&self, flake: &Flake, vm: VmId, base_revision: Revision) -> Result<(), String> {
         // A flake with a name may have deployed the VM from another location. The command fails if that location changes.
-        let source = self.server.state_store.read(|state| match state.vms.get(&vm) {
+        let source = self.server.state.read(|state| match state.vms.get(&vm) {
             Some(present) if flake.identity().matches(present.flake()) => Ok(present.source.clone()),
             Some(present) => {
                 let owner = present.flake().label();

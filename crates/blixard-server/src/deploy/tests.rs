@@ -92,11 +92,8 @@ impl Scene {
         });
         log.append(Command::SetNodeKey { node, key: signer.key() });
         let builder = Builder { spool: nix.clone(), evaluator: nix.clone(), store: nix.clone(), signer };
-        let server = Server {
-            builder: Some(builder),
-            state_store: Arc::clone(&log.state_store),
-            ..bench.server.clone()
-        };
+        let server =
+            Server { builder: Some(builder), state: Arc::clone(&log.state_store), ..bench.server.clone() };
         Self { bench, server, nix, steps: Arc::default() }
     }
 
@@ -148,7 +145,7 @@ async fn pipeline_deploys_without_a_grpc_call() {
     let scene = Scene::new();
     let (source, _) = scene.flake(&["shop"]).await;
     let deployed = scene.deploy(order(source.clone())).await.unwrap();
-    assert!(scene.server.state_store.read(|state| state.vms.contains_key(&deployed[0].vm)));
+    assert!(scene.server.state.read(|state| state.vms.contains_key(&deployed[0].vm)));
     scene.deploy(Order { request: RequestId([2; 16]), ..order(source) }).await.unwrap();
     assert_eq!(
         *scene.steps.0.lock().unwrap(),

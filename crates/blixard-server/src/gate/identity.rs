@@ -139,7 +139,7 @@ impl Credential {
     /// The user that a token belongs to, even if it has expired.
     pub(super) fn owner(&self, server: &Server) -> Option<UserName> {
         let hash = self.token()?;
-        server.state_store.read(|state| state.access.tokens.get(&hash).map(|token| token.user))
+        server.state.read(|state| state.access.tokens.get(&hash).map(|token| token.user))
     }
 
     pub(super) fn identify(

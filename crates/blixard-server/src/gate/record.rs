@@ -120,7 +120,7 @@ impl Record {
         let server = &self.server;
         let name = |by| match by {
             Principal::Named { user } => user.to_string(),
-            _ => server.state_store.read(|state| by.named(state)),
+            _ => server.state.read(|state| by.named(state)),
         };
         let who = draft.who.clone().or_else(|| self.by.map(name)).unwrap_or_else(|| "unknown".to_owned());
         let token = self.token.map(|hash| format!("token {}", token_id(hash))).unwrap_or_default();

@@ -89,7 +89,7 @@ impl Pending {
     }
 
     fn redacted(&self, status: &Status) -> Status {
-        let redact = |text: &str| self.server.state_store.read(|state| self.caller.redact(state, text));
+        let redact = |text: &str| self.server.state.read(|state| self.caller.redact(state, text));
         let redacted =
             Status::with_metadata(status.code(), redact(status.message()), status.metadata().clone());
         match hint_of(status) {

@@ -35,7 +35,7 @@ pub(super) struct ClusterKeyCache {
 impl Server {
     /// Returns the key that the local cluster state names for `purpose`. Creates the cluster key if there is none.
     pub async fn key_for(&self, purpose: KeyPurpose) -> Result<Arc<ClusterKey>, Status> {
-        let named = || self.state_store.read(|state| state.secrets.key_for(purpose));
+        let named = || self.state.read(|state| state.secrets.key_for(purpose));
         if named().is_none() {
             self.linearize().await?;
             if named().is_none() {
@@ -69,7 +69,7 @@ impl Server {
     /// Fails unless the cluster can rotate a key now.
     pub(crate) async fn check_key_rotation(&self) -> Result<(), Status> {
         self.linearize().await?;
-        self.state_store.read(|state| {
+        self.state.read(|state| {
             status::require(state, Feature::KeyRotation)?;
             state.check_key_rotation().map_err(|rejection| status::rejection(&rejection))
         })
@@ -78,7 +78,7 @@ impl Server {
     /// Creates and distributes a key for a rotation, and returns its fingerprint. A failed attempt's key is never
     /// reused, because a server that has it may have been removed since.
     pub(crate) async fn prepare_rotation(&self) -> Result<Sha256Hash, Status> {
-        if self.state_store.read(|state| state.secrets.key.is_none()) {
+        if self.state.read(|state| state.secrets.key.is_none()) {
             create(self).await?;
         }
         let key = ClusterKey::generate().map_err(|error| internal(&error))?;
@@ -88,7 +88,7 @@ impl Server {
 }
 
 async fn create(server: &Server) -> Result<(), Status> {
-    server.state_store.read(|state| status::require(state, Feature::Secrets))?;
+    server.state.read(|state| status::require(state, Feature::Secrets))?;
     let fresh = ClusterKey::generate().map_err(|error| internal(&error))?;
     let key = server.keyring.cluster_key.proposed.get_or_init(|| fresh);
     distribute(server, key, false).await?;
@@ -124,7 +124,7 @@ async fn distribute(server: &Server, key: &ClusterKey, rotation: bool) -> Result
 }
 
 fn other_servers(server: &Server) -> Vec<NodeId> {
-    server.state_store.read(|state| {
+    server.state.read(|state| {
         let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
         servers.map(|(&id, _)| id).filter(|&id| id != server.node).collect()
     })

@@ -19,7 +19,7 @@ impl Server {
 
     /// Encrypts a secret with the cluster key, unless it already is.
     pub(crate) async fn reencrypt(&self, id: &SecretId) -> Result<(), Status> {
-        let found = self.state_store.read(|state| Encrypted::of(&state.secrets, id).zip(state.secrets.key));
+        let found = self.state.read(|state| Encrypted::of(&state.secrets, id).zip(state.secrets.key));
         let Some((secret, key)) = found.filter(|(secret, key)| secret.key != *key) else { return Ok(()) };
         let value = self.decrypt(&secret).await?;
         let ciphertext = self.key(key).await?.encrypt(id, &value).map_err(|error| internal(&error))?;
@@ -29,10 +29,8 @@ impl Server {
 
     /// Returns once `read` of the local cluster state differs from `known`.
     pub(crate) async fn await_other_key<T: PartialEq>(&self, known: T, read: impl Fn(&Secrets) -> T) {
-        let mut changes = self.state_store.changes();
-        while self.state_store.read(|state| read(&state.secrets)) == known && changes.changed().await.is_ok()
-        {
-        }
+        let mut changes = self.state.changes();
+        while self.state.read(|state| read(&state.secrets)) == known && changes.changed().await.is_ok() {}
     }
 }
 
@@ -57,7 +55,7 @@ pub async fn follow_cluster_key(server: Server) {
     let newest = |secrets: &Secrets| (secrets.key, secrets.api_key);
     let mut logged = String::new();
     loop {
-        let known = server.state_store.read(|state| newest(&state.secrets));
+        let known = server.state.read(|state| newest(&state.secrets));
         match step(&server).await {
             Ok(true) => server.await_other_key(known, newest).await,
             Ok(false) => tokio::time::sleep(FETCH_RETRY_DELAY).await,
@@ -74,7 +72,7 @@ pub async fn follow_cluster_key(server: Server) {
 
 /// Returns whether nothing is left to do.
 async fn step(server: &Server) -> Result<bool, Status> {
-    let (keys, waiting): (_, Vec<_>) = server.state_store.read(|state| {
+    let (keys, waiting): (_, Vec<_>) = server.state.read(|state| {
         (state.secrets.keys_in_use(), state.secrets.awaiting_reencryption().cloned().collect())
     });
     for key in keys {
@@ -125,7 +123,7 @@ mod tests {
         assert!(!step(&server).await.unwrap(), "a follower waits for the leader");
         bench.log.led_by(Some(1), 3).await;
         assert_eq!(step(&server).await.unwrap_err().code(), Code::DataLoss);
-        let secrets = server.state_store.read(|state| state.secrets.clone());
+        let secrets = server.state.read(|state| state.secrets.clone());
         assert_eq!(new.decrypt(&intact, &secrets.values[&intact].ciphertext).unwrap(), b"value");
         assert_eq!(secrets.awaiting_reencryption().collect::<Vec<_>>(), [&damaged]);
     }

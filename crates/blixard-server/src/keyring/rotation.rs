@@ -89,7 +89,7 @@ pub(crate) async fn begin_rotation(
 ) -> Result<(), Status> {
     // The last step of the previous rotation must not delete the new key.
     let _changing = server.keyring.changing.lock().await;
-    let cluster = server.state_store.read(|state| state.identity).ok_or_else(no_key)?.cluster;
+    let cluster = server.state.read(|state| state.identity).ok_or_else(no_key)?.cluster;
     let authority = Authority::create(cluster, server.clock.wall()).map_err(|error| internal(&error))?;
     server.keyring.files.save_next_authority(&authority).map_err(|error| internal(&error))?;
     let root = authority.root().der().to_vec();
@@ -100,7 +100,7 @@ pub(crate) async fn begin_rotation(
 impl RotationServers for Server {
     fn connect(&self) -> BoxFuture<'_, Vec<Channel>> {
         Box::pin(async {
-            let servers: Vec<NodeId> = self.state_store.read(|state| {
+            let servers: Vec<NodeId> = self.state.read(|state| {
                 let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
                 servers.map(|(&id, _)| id).filter(|&id| id != self.node).collect()
             });
@@ -119,10 +119,10 @@ impl RotationServers for Server {
 
 /// Follows every rotation that appears in this server's state.
 pub(super) async fn follow_as_server(server: &Server) {
-    let mut changes = server.state_store.changes();
+    let mut changes = server.state.changes();
     loop {
         changes.mark_unchanged();
-        if server.state_store.read(|state| state.registry.rotation.is_some()) {
+        if server.state.read(|state| state.registry.rotation.is_some()) {
             follow_rotation(&server.keyring, server).await;
             tokio::time::sleep(STEP_DELAY_MIN).await;
         } else if changes.changed().await.is_err() {

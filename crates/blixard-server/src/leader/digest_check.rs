@@ -7,7 +7,7 @@ use crate::{Server, StateDigest};
 
 /// Periodically makes the servers compare the hashes of their cluster states, until this server stops.
 pub async fn run(server: Server) {
-    let mut digests = server.state_store.digests();
+    let mut digests = server.state.digests();
     while digests.changed().await.is_ok() {
         let newest = *digests.borrow_and_update();
         let Some(StateDigest { revision, machine_version, digest }) =
@@ -54,7 +54,7 @@ mod tests {
         let bench = Bench::elected(None);
         let state_store = Arc::new(StateStore::with_digest_interval(4));
         let mut auditing = JoinSet::new();
-        auditing.spawn(run(Server { state_store: Arc::clone(&state_store), ..bench.server.clone() }));
+        auditing.spawn(run(Server { state: Arc::clone(&state_store), ..bench.server.clone() }));
         for (leader, term, index) in [(7, 2, 4), (HERE.0, 3, 7), (HERE.0, 3, 8)] {
             bench.log.led_by(Some(leader), term).await;
             apply(&state_store, index);

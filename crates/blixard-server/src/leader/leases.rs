@@ -196,7 +196,7 @@ impl LeaseManager {
     }
 
     fn tick_every(&self) -> Duration {
-        Duration::from_millis(self.server.state_store.read(|state| state.fencing.timings.tick_ms))
+        Duration::from_millis(self.server.state.read(|state| state.fencing.timings.tick_ms))
     }
 
     fn receive(&mut self, asks: impl IntoIterator<Item = GrantRequest>) {
@@ -204,7 +204,7 @@ impl LeaseManager {
         if let Some(leases) = &self.leases {
             let duties: Vec<_> = self
                 .server
-                .state_store
+                .state
                 .read(|state| asks.iter().filter_map(|ask| leases.heard(state, &ask.heartbeat)).collect());
             for duty in duties {
                 self.duties.propose(duty);
@@ -227,13 +227,13 @@ impl LeaseManager {
         };
         let now = self.server.clock.boot();
         let leases = self.leases.as_ref().filter(|leases| leases.stamp().term == term);
-        let is_due = leases
-            .is_none_or(|leases| self.server.state_store.read(|state| leases.needs_quorum_round(state, now)));
+        let is_due =
+            leases.is_none_or(|leases| self.server.state.read(|state| leases.needs_quorum_round(state, now)));
         let idle = self.waiting.is_empty() && (!is_due || self.round_done);
         if !self.rounds.is_empty() || idle {
             return;
         }
-        let pause_ms = self.server.state_store.read(LeaderLeases::round_pause_ms);
+        let pause_ms = self.server.state.read(LeaderLeases::round_pause_ms);
         if pause_ms > 0 && !self.waiting.is_empty() {
             self.paused_until = Some(Instant::now() + Duration::from_millis(pause_ms));
         }
@@ -260,7 +260,7 @@ impl LeaseManager {
             }
             return;
         }
-        let incarnation = self.server.state_store.read(ClusterState::incarnation);
+        let incarnation = self.server.state.read(ClusterState::incarnation);
         let stamp = LeaderStamp { incarnation, term };
         let now = self.server.clock.boot();
         let fresh = || LeaderLeases::begin(stamp, now);
@@ -273,13 +273,13 @@ impl LeaseManager {
         };
         leases.quorum_confirmed(now);
         // Read the state once for the whole round. On a busy leader, each read waits for a log entry to be applied.
-        self.server.state_store.read(|state| {
+        self.server.state.read(|state| {
             for GrantRequest { heartbeat, received, reply } in asks {
                 let answer = leases.grant(state, &heartbeat, received, stamp).map(|lease_ms| {
                     let (revision, restart_lease_ms) =
                         (state.applied.revision(), state.restart_lease_ms(heartbeat.node));
                     let pace = HostTimings { restart_lease_ms, ..HostTimings::of(&state.fencing.timings) };
-                    let set = self.server.state_store.assignments(state, heartbeat.node);
+                    let set = self.server.state.assignments(state, heartbeat.node);
                     Granting { term, incarnation, revision, lease_ms, pace, set }
                 });
                 let _ = reply.send(answer.map_err(NotGranted::from));
@@ -296,7 +296,7 @@ impl LeaseManager {
             return;
         };
         leases.set_trust(self.trust);
-        let duties = self.server.state_store.read(|state| leases.tick(state, now));
+        let duties = self.server.state.read(|state| leases.tick(state, now));
         for duty in duties {
             self.duties.propose(duty);
         }

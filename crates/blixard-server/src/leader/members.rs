@@ -22,7 +22,7 @@ pub async fn run(server: Server) {
             let now = server.clock.wall();
             let (_, since) = *leads_since.get_or_insert((raft_status.term, now));
             if let Some(group) = group(&server, now.since(since))
-                && let Some(step) = server.state_store.read(|state| plan(state, &group))
+                && let Some(step) = server.state.read(|state| plan(state, &group))
             {
                 take(&server, step).await;
             }

@@ -18,8 +18,7 @@ pub async fn run(server: Server, keep: usize) {
     }
     loop {
         tokio::time::sleep(INTERVAL).await;
-        if server.log.raft_status().leads()
-            && server.state_store.read(|state| !forgettable(state, keep).is_empty())
+        if server.log.raft_status().leads() && server.state.read(|state| !forgettable(state, keep).is_empty())
         {
             let what = format!("deleting old generations, because `storage.keep_generations` is {keep}");
             super::propose(&server, Command::ForgetGenerations { keep: keep as u64 }, &what).await;

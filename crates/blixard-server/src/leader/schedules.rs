@@ -44,7 +44,7 @@ impl Entry {
 impl Timetable {
     /// Proposes the runs that are due. Returns the delay until the next call, if any task has a schedule.
     pub(super) async fn fire(&mut self, server: &Server) -> Option<Duration> {
-        let (due, pause_ms) = server.state_store.read(|state| self.plan(state, server.clock.wall()));
+        let (due, pause_ms) = server.state.read(|state| self.plan(state, server.clock.wall()));
         let proposals = due.into_iter().map(|(vm, command)| async move {
             super::propose(server, Command::Task(command), &format!("task {vm} is due")).await;
         });
@@ -88,8 +88,7 @@ mod tests {
         let bench = Bench::elected(None);
         let schedule = Some(Schedule { cron: "0 * * * *".to_owned(), time_zone: "UTC".to_owned() });
         let vm = bench.deployed_with("job", Spec { kind: VmKind::Task, schedule, ..Spec::minimal(1, 64) });
-        let plan =
-            |now| bench.server.state_store.read(|state| Timetable::default().plan(state, UnixMillis(now)));
+        let plan = |now| bench.server.state.read(|state| Timetable::default().plan(state, UnixMillis(now)));
         assert_eq!(plan(3_599_000), (vec![], Some(1000)));
         let (due, _) = plan(11_000_000);
         // Two leaders propose the same due time.
@@ -97,7 +96,7 @@ mod tests {
             bench.log.append(Command::Task(command));
         }
         assert_eq!(plan(11_000_000), (vec![], Some(SLEEP_MAX_MS)));
-        let task = bench.server.state_store.read(|state| state.vms[&vm].task.clone());
+        let task = bench.server.state.read(|state| state.vms[&vm].task.clone());
         let triggers: Vec<_> = task.runs.iter().map(|run| run.trigger).collect();
         assert_eq!((triggers, task.skipped), (vec![Trigger::Schedule { due: UnixMillis(10_800_000) }], 0));
     }

@@ -37,7 +37,7 @@ impl StandbyScan {
     /// Assigns standby hosts to VMs if a scan is due and the cluster state has changed. Returns the delay until the
     /// next scan, if one is needed.
     pub(super) async fn scan(&mut self, server: &Server, planner: &mut Planner) -> Option<Duration> {
-        let revision = server.state_store.read(|state| state.applied.revision());
+        let revision = server.state.read(|state| state.applied.revision());
         if self.settled == Some(revision) {
             return None;
         }
@@ -47,7 +47,7 @@ impl StandbyScan {
         }
         self.next_at = BootMillis(now.0.saturating_add(SCAN_INTERVAL_MS));
         let plan = |state: &ClusterState| planner.standbys(state, self.after.as_ref(), BATCH_SIZE);
-        let plan = server.state_store.read(plan);
+        let plan = server.state.read(plan);
         let quiet = plan.changes.is_empty() && (self.after.is_none() || self.quiet == Some(revision));
         self.quiet = Some(revision).filter(|_| quiet);
         self.after = plan.left;

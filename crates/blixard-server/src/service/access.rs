@@ -45,7 +45,7 @@ impl AccessApi {
 impl AccessService for AccessApi {
     async fn who_am_i(&self, request: Request<WhoAmIRequest>) -> Result<Response<WhoAmIResponse>, Status> {
         let caller = self.server.caller(&request)?;
-        let name = self.server.state_store.read(|state| caller.principal().map(|by| by.named(state)));
+        let name = self.server.state.read(|state| caller.principal().map(|by| by.named(state)));
         let roles = caller.grants().roles.iter().map(|(tenant, role)| (tenant.to_string(), role.to_string()));
         Ok(Response::new(WhoAmIResponse {
             name: name.unwrap_or_default(),
@@ -69,7 +69,7 @@ impl AccessService for AccessApi {
         let policy =
             Policy::parse(&request.policy).map_err(|error| Status::invalid_argument(error.to_string()))?;
         server.linearize().await?;
-        let (is_current, response) = server.state_store.read(|state| {
+        let (is_current, response) = server.state.read(|state| {
             status::require(state, Feature::AccessControl)?;
             if !policy.nodes.is_empty() {
                 status::require(state, Feature::NodePolicy)?;
@@ -93,7 +93,7 @@ impl AccessService for AccessApi {
         let caller = self.server.caller(&request)?;
         self.server.linearize().await?;
         Ok(Response::new(ListTenantsResponse {
-            tenants: self.server.state_store.read(|state| tenants(state, &caller)),
+            tenants: self.server.state.read(|state| tenants(state, &caller)),
         }))
     }
 
@@ -112,7 +112,7 @@ impl AccessService for AccessApi {
         let caller = self.server.caller(&request)?;
         self.server.linearize().await?;
         Ok(Response::new(ListApiTokensResponse {
-            tokens: self.server.state_store.read(|state| tokens::list(state, &caller)),
+            tokens: self.server.state.read(|state| tokens::list(state, &caller)),
         }))
     }
 
@@ -138,7 +138,7 @@ impl AccessService for AccessApi {
         let request_id = server.request_id(&request.request_id)?;
         server.check_key_rotation().await?;
         let fingerprint = if request.confirm { Some(server.prepare_rotation().await?) } else { None };
-        let tokens = server.state_store.read(|state| tokens::list(state, &caller));
+        let tokens = server.state.read(|state| tokens::list(state, &caller));
         if let Some(fingerprint) = fingerprint {
             let command = Command::Secret(SecretCommand::RotateApiKey { fingerprint });
             server.ask_for(request_id, caller.principal(), command).await?;

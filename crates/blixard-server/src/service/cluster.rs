@@ -96,7 +96,7 @@ impl ClusterService for ClusterApi {
         let mut response = self.status_of(StatusRequest { digest, ..request }).await;
         if !caller.grants().admin {
             (response.vms, response.vms_healthy) =
-                self.server.state_store.read(|state| status::count_vms(state, &caller));
+                self.server.state.read(|state| status::count_vms(state, &caller));
         }
         Ok(Response::new(response))
     }
@@ -110,7 +110,7 @@ impl ClusterService for ClusterApi {
             self.server.linearize().await?;
         }
         let raft_status = self.server.log.raft_status();
-        let mut response = self.server.state_store.read(|state| {
+        let mut response = self.server.state.read(|state| {
             let loads = host_loads(state);
             let nodes = state.nodes.iter().map(|(&id, node)| {
                 let load = loads.get(&id).copied().unwrap_or_default();

@@ -48,7 +48,7 @@ impl DeploymentService for DeploymentApi {
         }
         let is_listed =
             |vm: &VmId| caller.sees(vm.tenant()) && (tenant.is_empty() || vm.tenant().as_str() == tenant);
-        let deployments = self.server.state_store.read(|state| {
+        let deployments = self.server.state.read(|state| {
             let waiting = rollout::waiting(state, self.server.clock.wall());
             let listed = visible(state, &caller).filter(|(_, record)| record.vms().any(is_listed));
             let views = listed.map(|(number, record)| view(state, &caller, number, record, &waiting));
@@ -66,7 +66,7 @@ impl DeploymentService for DeploymentApi {
             self.server.linearize().await?;
         }
         let number =
-            if number == 0 { self.server.state_store.read(|state| newest(state, &caller))? } else { number };
+            if number == 0 { self.server.state.read(|state| newest(state, &caller))? } else { number };
         self.respond(number, &caller)
     }
 
@@ -108,7 +108,7 @@ impl DeploymentService for DeploymentApi {
         let request = self.begin(&request_id).await?;
         if let Some(number) = to {
             caller.describe("rollback", &format!("to deployment {number}"));
-            self.server.state_store.read(|state| require_deployer(state, &caller, number))?;
+            self.server.state.read(|state| require_deployer(state, &caller, number))?;
         }
         let command = Command::Rollout(RolloutCommand::Rollback { to });
         let outcome = match self.server.ask_for(request, caller.principal(), command).await {
@@ -133,7 +133,7 @@ impl DeploymentService for DeploymentApi {
         let (RollbackRequest { to, .. }, caller) = self.server.called(request)?;
         self.begin(&[]).await?;
         if let Some(number) = to {
-            self.server.state_store.read(|state| require_deployer(state, &caller, number))?;
+            self.server.state.read(|state| require_deployer(state, &caller, number))?;
         }
         preview::run(&self.server, &caller, to).await.map(Response::new)
     }
@@ -162,7 +162,7 @@ impl DeploymentApi {
     async fn begin(&self, request_id: &[u8]) -> Result<RequestId, Status> {
         let request = self.server.request_id(request_id)?;
         self.server.linearize().await?;
-        self.server.state_store.read(|state| status::require(state, Feature::Rollouts))?;
+        self.server.state.read(|state| status::require(state, Feature::Rollouts))?;
         Ok(request)
     }
 
@@ -174,7 +174,7 @@ impl DeploymentApi {
     ) -> Result<Response<DeploymentRecord>, Status> {
         let (ControlDeploymentRequest { request_id, number }, caller) = self.server.called(request)?;
         let request = self.begin(&request_id).await?;
-        let state_store = &self.server.state_store;
+        let state_store = &self.server.state;
         let number =
             if number == 0 { state_store.read(|state| in_progress(state, &caller))? } else { number };
         caller.describe(action, &format!("deployment {number}"));
@@ -185,7 +185,7 @@ impl DeploymentApi {
     }
 
     fn respond(&self, number: u64, caller: &Caller) -> Result<Response<DeploymentRecord>, Status> {
-        self.server.state_store.read(|state| {
+        self.server.state.read(|state| {
             let record = find(state, number)?;
             if !record.vms().any(|vm| caller.sees(vm.tenant())) {
                 return Err(denied(&format!("deployment {number} has no VM of your tenants")));
@@ -217,7 +217,7 @@ impl DeploymentApi {
         };
         caller.committed();
         let mut accepted = blixard_proto::accepted(DeploymentId(request.0), &vms);
-        let (number, left) = self.server.state_store.read(|state| {
+        let (number, left) = self.server.state.read(|state| {
             let created = state.rollouts.deployments.iter().find(|(_, record)| record.revision == revision);
             let undone = created.and_then(|(_, record)| Undone::by(record));
             let left = undone.map(|undone| preview::not_restored(state, &caller, undone));

@@ -53,13 +53,13 @@ pub(super) async fn set(
     };
     server.ask_for(id, by, Command::Fence(command)).await?;
     await_hosts(server).await?;
-    Ok(server.state_store.read(view))
+    Ok(server.state.read(view))
 }
 
 /// Waits until every host has confirmed that failover was paused or resumed. The wait has a timeout, because some hosts
 /// may be unreachable.
 async fn await_hosts(server: &Server) -> Result<(), Status> {
-    let wait_ms = server.state_store.read(|state| timeout_ms(state.fencing.timings.heartbeat_ms, None));
+    let wait_ms = server.state.read(|state| timeout_ms(state.fencing.timings.heartbeat_ms, None));
     let have_followed = |state: &ClusterState| {
         let FailoverStatus { unconfirmed, disarmed, .. } = view(state);
         unconfirmed.is_empty() && disarmed.is_empty()
@@ -71,7 +71,7 @@ async fn await_hosts(server: &Server) -> Result<(), Status> {
 /// and its VMs would be killed.
 pub async fn pause_before_shutdown(server: &Server) {
     let can_pause = |state: &ClusterState| state.has(Feature::FailoverPause) && state.fencing.since.is_some();
-    if !server.state_store.read(can_pause) || !is_needed_for_quorum(server).await {
+    if !server.state.read(can_pause) || !is_needed_for_quorum(server).await {
         return;
     }
     let (proposer, pause) = (server.proposer(), FenceCommand::PauseFailover { server: Some(server.node) });
@@ -86,7 +86,7 @@ pub async fn pause_before_shutdown(server: &Server) {
         Err(_) => return tracing::warn!("cannot pause failover, because there is no quorum"),
     }
     let waited = await_hosts(server).await;
-    let hosts = server.state_store.read(view).unconfirmed.join(", ");
+    let hosts = server.state.read(view).unconfirmed.join(", ");
     if waited.is_err() || !hosts.is_empty() {
         tracing::warn!(hosts, "these hosts have not confirmed the pause, so their leases may expire");
     }
@@ -112,13 +112,13 @@ async fn responds(server: &Server, voter: NodeId) -> bool {
 /// Ends the failover pause that this server requested at its last shutdown. Drop this future before calling
 /// [`pause_before_shutdown`].
 pub async fn resume_after_restart(server: Server) {
-    let mut changes = server.state_store.changes();
+    let mut changes = server.state.changes();
     let is_awaited = |state: &ClusterState| {
         state.pause.as_ref().is_some_and(|pause| pause.for_servers.contains(&server.node))
     };
     loop {
         changes.mark_unchanged();
-        if server.state_store.read(is_awaited) {
+        if server.state.read(is_awaited) {
             let (proposer, resume) =
                 (server.proposer(), FenceCommand::ResumeFailover { server: Some(server.node) });
             if let Err(failure) = proposer.propose(proposer.fresh_request(), Command::Fence(resume)).await {

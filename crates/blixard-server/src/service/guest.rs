@@ -48,7 +48,7 @@ impl GuestService for GuestApi {
         caller.require_on(&vm, TenantRole::Deployer)?;
         self.server.linearize().await?;
         let needs_agent = !matches!(open.operation, Some(Operation::Console(_)));
-        let host = self.server.state_store.read(|state| running_host(state, &vm, needs_agent))?;
+        let host = self.server.state.read(|state| running_host(state, &vm, needs_agent))?;
         tracing::info!(%vm, by = ?caller.principal(), operation = name_of(open.operation.as_ref()), "opening a session in a guest");
         let first = GuestInput { input: Some(Input::Open(open)) };
         let input = stream::iter([first]).chain(input.filter_map(|message| std::future::ready(message.ok())));
@@ -67,7 +67,7 @@ impl GuestService for GuestApi {
         let vm = vm_id(&request.vm)?;
         caller.require_on(&vm, TenantRole::Operator)?;
         self.server.linearize().await?;
-        let host = self.server.state_store.read(|state| journal_host(state, &vm))?;
+        let host = self.server.state.read(|state| journal_host(state, &vm))?;
         let failed = self.explain_failure(vm, host);
         let mut client = self.hosts.guests_of(host).await.map_err(&failed)?;
         let entries = client.journal(request).await.map_err(&failed)?.into_inner();
@@ -78,7 +78,7 @@ impl GuestService for GuestApi {
 impl GuestApi {
     /// Passes on the host's own errors, and adds context to transport errors.
     fn explain_failure(&self, vm: VmId, host: NodeId) -> impl Fn(Status) -> Status + Send + Sync + use<> {
-        let host = self.server.state_store.read(|state| state.name_of(host));
+        let host = self.server.state.read(|state| state.name_of(host));
         move |status| {
             if status.code() == Code::Unimplemented {
                 let old =

@@ -95,7 +95,7 @@ async fn attend(
     let hello = open_session(&server, caller, &mut incoming).await?;
     tracing::info!(node = %hello.node, daemon = %hello.daemon, "host connected");
     let server = Arc::new(server);
-    let mut changes = server.state_store.assignment_changes(hello.node);
+    let mut changes = server.state.assignment_changes(hello.node);
     let mut asked = FuturesUnordered::new();
     let mut granted: Option<Granted> = None;
     let mut notified = Notified::Nothing;
@@ -111,7 +111,7 @@ async fn attend(
                     // the heartbeat's arrival.
                     let received = server.clock.boot();
                     let heartbeat = decode_heartbeat(&hello, heartbeat)?;
-                    if renewals.is_empty() && server.state_store.read(|state| lacks_version(state, &newest)) {
+                    if renewals.is_empty() && server.state.read(|state| lacks_version(state, &newest)) {
                         renewals.push(renew_session(server.proposer(), newest.clone()));
                     }
                     let (leases, n, holds) = (server.leases.clone(), heartbeat.n, heartbeat.holds);
@@ -137,7 +137,7 @@ async fn attend(
                     let grant = grant(n, holds, granting, &mut granted);
                     let mut grant = encode_grant(&grant)?;
                     if holds.is_none() {
-                        grant.recorded = server.state_store.read(|state| recorded_health(state, hello.node));
+                        grant.recorded = server.state.read(|state| recorded_health(state, hello.node));
                     }
                     send(&outgoing, server_message::Message::Grant(grant)).await?;
                     let before = std::mem::replace(&mut notified, Notified::Nothing);
@@ -199,8 +199,8 @@ enum Notified {
 /// Whether the host's VM assignments, or the presence of a lease deadline, differ from the last heartbeat reply.
 fn assignments_changed(granted: Option<&Granted>, server: &Server, hello: &Hello) -> bool {
     granted.is_none_or(|last| {
-        let now = server.state_store.read(|state| server.state_store.assignments(state, hello.node));
-        let has_deadline = server.state_store.read(|state| state.lease_ms().is_some());
+        let now = server.state.read(|state| server.state.assignments(state, hello.node));
+        let has_deadline = server.state.read(|state| state.lease_ms().is_some());
         has_deadline != last.has_deadline || (!Arc::ptr_eq(&now, &last.set) && now != last.set)
     })
 }

@@ -38,14 +38,14 @@ impl JoinService for JoinApi {
         // Check the join token against the current cluster state before proposing anything, so that a caller without a
         // valid token cannot write to the Raft log.
         self.server.linearize().await?;
-        let known = self.server.state_store.read(|state| state.registry.tokens.contains_key(&admit.token));
+        let known = self.server.state.read(|state| state.registry.tokens.contains_key(&admit.token));
         if !known {
             return Err(status::rejection(&MembershipRejection::UnknownToken.into()));
         }
         let authority = self.server.keyring.authority().ok_or_else(no_key)?;
         if let Some(rejoin) = &request.rejoin {
             let now = self.server.clock.wall();
-            self.server.state_store.read(|state| check_rejoin(state, &admit, rejoin, now))?;
+            self.server.state.read(|state| check_rejoin(state, &admit, rejoin, now))?;
             if rejoin.dry_run {
                 return Ok(Response::new(JoinResponse::default()));
             }
@@ -58,7 +58,7 @@ impl JoinService for JoinApi {
         let certificate = issue(&self.server, &outcome, &signing)?;
         let Outcome::Certified { node, .. } = outcome else { return Err(no_key()) };
         tracing::info!(%node, %name, ?roles, "node joined the cluster");
-        let (cluster_id, servers) = self.server.state_store.read(|state| {
+        let (cluster_id, servers) = self.server.state.read(|state| {
             let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
             let address = |(id, node): (&NodeId, &blixard_core::model::Node)| {
                 Some(PeerAddress { node: id.0, address: node.address.as_ref()?.to_string() })
@@ -72,7 +72,7 @@ impl JoinService for JoinApi {
             certificate: certificate.into(),
             root: authority.root().der().to_vec().into(),
             servers,
-            volumes: self.server.state_store.read(|state| volumes_on(state, node)),
+            volumes: self.server.state.read(|state| volumes_on(state, node)),
         }))
     }
 }

@@ -43,7 +43,7 @@ impl DownNodes {
     /// Takes up to a second if a node is dead.
     pub async fn find(&self, server: &Server) -> BTreeSet<NodeId> {
         let observed = self.0.observe(server).await;
-        server.state_store.read(|state| {
+        server.state.read(|state| {
             let lost = state.nodes.iter().filter(|(_, node)| view::is_lost(state, node)).map(|(id, _)| id);
             lost.chain(&observed.silent).copied().collect()
         })
@@ -73,7 +73,7 @@ impl MonitoringApi {
         let observed = self.prober.observe(&self.server).await;
         let (raft, now) = (self.server.log.raft_status(), self.server.clock.wall());
         let mut planner = Arc::clone(&self.planner).lock_owned().await;
-        let state_store = Arc::clone(&self.server.state_store);
+        let state_store = Arc::clone(&self.server.state);
         let response = tokio::task::spawn_blocking(move || {
             state_store.read(|state| {
                 let has_pending = state.vms.values().any(|vm| vm.run.host().is_none() && vm.wanted());
@@ -142,6 +142,6 @@ impl MonitoringService for MonitoringApi {
         request: Request<RecentEventsRequest>,
     ) -> Result<Response<RecentEventsResponse>, Status> {
         let (request, caller) = self.server.called(request)?;
-        self.server.state_store.read(|state| events::recent(state, &caller, &request)).map(Response::new)
+        self.server.state.read(|state| events::recent(state, &caller, &request)).map(Response::new)
     }
 }

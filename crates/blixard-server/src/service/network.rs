@@ -51,7 +51,7 @@ struct Inspection {
 impl NetworkApi {
     /// Calls `Inspect` on all hosts concurrently.
     async fn inspect_hosts(&self, probe: bool) -> Vec<Inspection> {
-        let hosts: Vec<(NodeId, String)> = self.server.state_store.read(|state| {
+        let hosts: Vec<(NodeId, String)> = self.server.state.read(|state| {
             let hosts = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Host));
             hosts.map(|(id, node)| (*id, node.name.to_string())).collect()
         });
@@ -83,7 +83,7 @@ impl NetworkService for NetworkApi {
         self.server.linearize().await?;
         let current = self
             .server
-            .state_store
+            .state
             .read(|state| status::require(state, Feature::ClusterNetwork).map(|()| state.network.range))?;
         let range = requested.or(current).unwrap_or(AddressRange::DEFAULT);
         let inspections = self.inspect_hosts(false).await;
@@ -104,7 +104,7 @@ impl NetworkService for NetworkApi {
         if !request.into_inner().stale {
             self.server.linearize().await?;
         }
-        Ok(Response::new(status_view(&self.server.state_store.read(NetworkMap::of))))
+        Ok(Response::new(status_view(&self.server.state.read(NetworkMap::of))))
     }
 
     async fn check(
@@ -113,14 +113,14 @@ impl NetworkService for NetworkApi {
     ) -> Result<Response<CheckNetworkResponse>, Status> {
         let caller = self.server.caller(&request)?;
         // Use the local state, because a diagnosis must also work without a quorum.
-        let Some(range) = self.server.state_store.read(|state| state.network.range) else {
+        let Some(range) = self.server.state.read(|state| state.network.range) else {
             return Ok(Response::new(CheckNetworkResponse::default()));
         };
         let mut hosts: Vec<_> = self.inspect_hosts(true).await.into_iter().map(check_view).collect();
         for problem in
             hosts.iter_mut().flat_map(|host| &mut host.result).flat_map(|result| &mut result.problems)
         {
-            *problem = self.server.state_store.read(|state| caller.redact(state, problem));
+            *problem = self.server.state.read(|state| caller.redact(state, problem));
         }
         Ok(Response::new(CheckNetworkResponse { range: range.to_string(), hosts }))
     }

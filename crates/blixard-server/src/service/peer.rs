@@ -69,9 +69,8 @@ impl PeerService for PeerApi {
         // Use the leader's clock, so that timestamps do not depend on which server forwarded the command.
         envelope.at = self.server.clock.wall();
         let log = &self.server.log;
-        let entry =
-            proposer::encode(&envelope, || self.server.state_store.read(|state| state.machine_version))
-                .map_err(|failure| Status::invalid_argument(failure.to_string()))?;
+        let entry = proposer::encode(&envelope, || self.server.state.read(|state| state.machine_version))
+            .map_err(|failure| Status::invalid_argument(failure.to_string()))?;
         let result = match log.propose(entry).await {
             // Return the log position of the proposed command itself. The last applied index that the Raft log reports
             // may still be older.
@@ -142,9 +141,9 @@ impl PeerService for PeerApi {
         // A stale list of the cluster's nodes would let a removed node connect.
         let current = self.server.consensus.linearize_by_lease().await;
         current.map_err(|error| status::linearize(&error))?;
-        let (directory, digest) = directory_to(&self.server.state_store.read(Directory::of));
+        let (directory, digest) = directory_to(&self.server.state.read(Directory::of));
         let directory = (request.into_inner().known != digest.0.as_slice()).then_some(directory);
-        let rotating = self.server.state_store.read(|state| state.registry.rotation.is_some());
+        let rotating = self.server.state.read(|state| state.registry.rotation.is_some());
         Ok(Response::new(DirectoryResponse { directory, digest: digest.0.to_vec().into(), rotating }))
     }
 
@@ -166,8 +165,7 @@ impl PeerService for PeerApi {
         let address = address.as_deref().map(node_address).transpose()?;
         self.server.linearize().await?;
         // A node's roles come from its join token, and it cannot change them.
-        let roles =
-            self.server.state_store.read(|state| state.nodes.get(&node).map(|node| node.roles.clone()));
+        let roles = self.server.state.read(|state| state.nodes.get(&node).map(|node| node.roles.clone()));
         let roles = roles.ok_or_else(|| Status::not_found(format!("node {node} not found")))?;
         let proposer = self.server.proposer().by(Some(Principal::Node { node }));
         let introduced =
@@ -206,7 +204,7 @@ pub(super) fn issue(server: &Server, outcome: &Outcome, request: &SigningRequest
     let Outcome::Certified { node, serial, .. } = outcome else {
         return Err(Status::internal("the certificate was not recorded in the log"));
     };
-    let cluster = server.state_store.read(|state| state.identity).ok_or_else(no_key)?.cluster;
+    let cluster = server.state.read(|state| state.identity).ok_or_else(no_key)?.cluster;
     let subject = Subject { node: *node, cluster, serial: *serial, server: server.is_server(*node) };
     let authority = server.keyring.authority().ok_or_else(no_key)?;
     let issued = authority.issue(request, subject, server.clock.wall());

@@ -34,14 +34,11 @@ impl PlacementApi {
         self.server.linearize().await?;
         if request.stop {
             self.propose(&request.request_id, by, PlacementCommand::EndRebalance).await?;
-            return Ok(self
-                .server
-                .state_store
-                .read(|state| rebalance_view(state, &RebalancePlan::default())));
+            return Ok(self.server.state.read(|state| rebalance_view(state, &RebalancePlan::default())));
         }
         // Planning a rebalance for thousands of VMs is slow, so plan on a copy of the cluster state instead of blocking
         // `apply`.
-        let state = self.server.state_store.read(ClusterState::clone);
+        let state = self.server.state.read(ClusterState::clone);
         let planned = tokio::task::spawn_blocking(move || {
             let plan = plan::plan(&state);
             let view = rebalance_view(&state, &plan);
@@ -56,7 +53,7 @@ impl PlacementApi {
         let begin = PlacementCommand::Rebalance { moves, max_parallel: request.max_parallel.max(1) };
         self.propose(&request.request_id, by, begin).await?;
         self.server.wait(request.wait_ms, |state| unfinished(state, &plan.moves) == 0).await?;
-        answer.unfinished = self.server.state_store.read(|state| unfinished(state, &plan.moves));
+        answer.unfinished = self.server.state.read(|state| unfinished(state, &plan.moves));
         Ok(answer)
     }
 }
@@ -101,7 +98,7 @@ impl PlacementService for PlacementApi {
         self.server.linearize().await?;
         let set = PlacementCommand::SetPreemption { preemption: preemption(on) };
         self.propose(&request_id, caller.principal(), set).await?;
-        let revision = self.server.state_store.read(|state| state.applied.revision().0);
+        let revision = self.server.state.read(|state| state.applied.revision().0);
         Ok(Response::new(SetPreemptionResponse { on, revision }))
     }
 }

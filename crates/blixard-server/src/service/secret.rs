@@ -41,7 +41,7 @@ impl SecretApi {
             _ => {}
         }
         let (id, ciphertext) = (id.clone(), key.encrypt(id, value).map_err(|error| internal(&error))?);
-        let command = if server.state_store.read(|state| state.secrets.first_key.is_some()) {
+        let command = if server.state.read(|state| state.secrets.first_key.is_some()) {
             SecretCommand::SetWithKey { id, ciphertext, key: key.fingerprint() }
         } else {
             SecretCommand::Set { id, ciphertext }
@@ -67,7 +67,7 @@ impl SecretService for SecretApi {
         server.linearize().await?;
         let changed =
             self.store(request_id, caller.principal(), &id, &request.value).await? != Outcome::Unchanged;
-        Ok(Response::new(server.state_store.read(|state| {
+        Ok(Response::new(server.state.read(|state| {
             let restarting = if changed { state.restarted_by_secret(&id) } else { Vec::new() };
             SetSecretResponse {
                 version: state.secrets.values.get(&id).map_or(0, |secret| secret.version),
@@ -86,7 +86,7 @@ impl SecretService for SecretApi {
             self.server.linearize().await?;
         }
         Ok(Response::new(ListSecretsResponse {
-            secrets: self.server.state_store.read(|state| views(state, &caller, &tenant)),
+            secrets: self.server.state.read(|state| views(state, &caller, &tenant)),
         }))
     }
 
@@ -113,7 +113,7 @@ impl SecretService for SecretApi {
             .await?
             .host_key(&vm)
             .map_err(|error| internal(&error))?;
-        let delivered = self.server.state_store.read(|state| {
+        let delivered = self.server.state.read(|state| {
             state.vms.get(&vm).and_then(|vm| state.target_spec(vm)).is_some_and(|spec| spec.host_key)
         });
         Ok(Response::new(HostKeyResponse { public_key: key.public, delivered }))
@@ -136,7 +136,7 @@ impl SecretService for SecretApi {
             let command = SecretCommand::RotateKey { fingerprint: server.prepare_rotation().await? };
             server.ask_for(request_id, caller.principal(), Command::Secret(command)).await?;
         }
-        Ok(Response::new(server.state_store.read(|state| RotateKeyResponse {
+        Ok(Response::new(server.state.read(|state| RotateKeyResponse {
             key: state.secrets.key.map(|key| key.0.to_vec().into()).unwrap_or_default(),
             secrets: state.secrets.values.len() as u64,
             waiting_for: state.secrets.awaiting_reencryption().map(ToString::to_string).collect(),

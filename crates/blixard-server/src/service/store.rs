@@ -159,7 +159,7 @@ impl ClusterStores {
         self.server.linearize().await?;
         let nodes = self.chosen(&node)?;
         let count = keep.map(|keep| usize::try_from(keep).unwrap_or(usize::MAX));
-        let (old, forgotten, roots) = self.server.state_store.read(|state| {
+        let (old, forgotten, roots) = self.server.state.read(|state| {
             let old = count.map(|keep| forgettable(state, keep)).unwrap_or_default();
             (old.clone(), views(state, &old), roots_of(state, &old))
         });
@@ -169,8 +169,7 @@ impl ClusterStores {
         let roots = roots.into_iter().map(|RootName(name)| name).collect();
         let stores = self.collect_on(nodes, &CollectStoreRequest { dry_run, roots }, scope).await;
         let own = self.server.node;
-        let node =
-            self.server.state_store.read(|state| state.nodes.get(&own).map(|node| node.name.to_string()));
+        let node = self.server.state.read(|state| state.nodes.get(&own).map(|node| node.name.to_string()));
         Ok(Response::new(CollectGarbageResponse {
             node: node.unwrap_or_default(),
             forgotten,

@@ -42,8 +42,7 @@ impl TaskService for TaskApi {
         caller.require_on(&vm, TenantRole::Viewer)?;
         self.server.linearize().await?;
         let latest = |state: &ClusterState| Some(state.vms.get(&vm)?.task.runs.last()?.number);
-        let number =
-            if request.run == 0 { self.server.state_store.read(latest).unwrap_or(0) } else { request.run };
+        let number = if request.run == 0 { self.server.state.read(latest).unwrap_or(0) } else { request.run };
         let has_ended = |state: &ClusterState| {
             state.vms.get(&vm).and_then(|vm| vm.task.run(number)).is_none_or(|run| run.end.is_some())
         };
@@ -69,7 +68,7 @@ impl TaskService for TaskApi {
         }
         let is_listed =
             |id: &VmId| caller.sees(id.tenant()) && (tenant.is_empty() || id.tenant().as_str() == tenant);
-        let tasks = self.server.state_store.read(|state| {
+        let tasks = self.server.state.read(|state| {
             let views = Views::new(state, &caller, self.server.clock.wall());
             let tasks = state.vms.iter().filter(|(id, vm)| is_listed(id) && state.is_task(vm));
             tasks.map(|(id, vm)| views.task(id, vm)).collect()
@@ -98,7 +97,7 @@ impl TaskApi {
         caller: &Caller,
         select: impl FnOnce(&TaskState) -> Option<&TaskRun>,
     ) -> Result<Response<v1::TaskRun>, Status> {
-        self.server.state_store.read(|state| {
+        self.server.state.read(|state| {
             let unknown = || status::rejection(&Rejection::UnknownVm { vm: id.clone() });
             let vm = state.vms.get(id).ok_or_else(unknown)?;
             if let Some(run) = select(&vm.task) {

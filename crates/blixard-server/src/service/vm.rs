@@ -48,7 +48,7 @@ impl VmApi {
         vm: VmId,
         request: LogsRequest,
     ) -> Result<ResponseStream<LogLine>, Status> {
-        let name = self.server.state_store.read(|state| state.name_of(host));
+        let name = self.server.state.read(|state| state.name_of(host));
         let node = name.clone();
         let failed = move |status: Status| no_console(&vm, &name, status);
         let mut console = self.consoles.of(host).await.map_err(&failed)?;
@@ -60,7 +60,7 @@ impl VmApi {
 
     fn view(&self, id: &VmId, caller: &Caller) -> Result<Vm, Status> {
         let now = self.server.clock.wall();
-        self.server.state_store.read(|state| {
+        self.server.state.read(|state| {
             let vm = state.vms.get(id).ok_or_else(|| unknown(id))?;
             let waiting = scheduler::plan(state, now).waiting;
             Ok(redacted(state, caller, id, vm_view_at(state, id, vm, waiting.get(id), Some(now))?))
@@ -151,7 +151,7 @@ impl VmService for VmApi {
             self.server.linearize().await?;
         }
         let now = self.server.clock.wall();
-        let response = self.server.state_store.read(|state| {
+        let response = self.server.state.read(|state| {
             let waiting = scheduler::plan(state, now).waiting;
             let wanted =
                 state.vms.iter().filter(|(id, _)| tenant.as_ref().is_none_or(|wanted| wanted == id.tenant()));
@@ -188,7 +188,7 @@ impl VmService for VmApi {
             self.server.linearize().await?;
         }
         let now = self.server.clock.wall();
-        let explained = self.server.state_store.read(|state| {
+        let explained = self.server.state.read(|state| {
             let (vm, explanation) = (state.vms.get(&id)?, explain(state, &id, now)?);
             Some(redacted_explanation(state, &caller, explanation_view(state, &id, vm, &explanation)))
         });
@@ -221,8 +221,8 @@ impl VmService for VmApi {
         caller.require_on(&vm, TenantRole::Operator)?;
         let id = self.server.request_id(&request.request_id)?;
         let epoch = |state: &ClusterState| state.vms.get(&vm).map(|vm| vm.last_epoch);
-        let before = self.server.state_store.read(epoch);
-        let requested = self.server.state_store.read(|state| state.applied.revision());
+        let before = self.server.state.read(epoch);
+        let requested = self.server.state.read(|state| state.applied.revision());
         let command = Command::RestartVm { vm: vm.clone() };
         self.server.ask_for(id, caller.principal(), command).await?;
         // A restart places the VM again with a higher placement number (epoch), so wait until the VM runs with a higher
@@ -230,7 +230,7 @@ impl VmService for VmApi {
         let runs_again = |vm: &VmState| Some(vm.last_epoch) > before && vm.restart == Restart::No;
         let arrived = |vm: &VmState| !vm.wanted() || runs_again(vm) && settled(vm, Desired::Running);
         self.server.wait(request.wait_ms, |state| state.vms.get(&vm).is_none_or(arrived)).await?;
-        let kill_reason = self.server.state_store.read(|state| kill_since(state, &vm, requested));
+        let kill_reason = self.server.state.read(|state| kill_since(state, &vm, requested));
         Ok(Response::new(Vm { kill_reason, ..self.view(&vm, &caller)? }))
     }
 
@@ -240,14 +240,14 @@ impl VmService for VmApi {
         caller.require_on(&vm, TenantRole::Deployer)?;
         let id = self.server.request_id(&request.request_id)?;
         let files = if request.discard_files { Files::Discard } else { Files::Keep };
-        let kept_on = self.server.state_store.read(|state| kept_on(state, &vm, files));
-        let hosts = self.server.state_store.read(|state| kept_files::hosts(state, &vm, files));
+        let kept_on = self.server.state.read(|state| kept_on(state, &vm, files));
+        let hosts = self.server.state.read(|state| kept_files::hosts(state, &vm, files));
         let command = Command::DeleteVm { vm: vm.clone(), files, source: None, base_revision: None };
         self.server.ask_for(id, caller.principal(), command).await?;
         let deleted = self.server.wait(request.wait_ms, |state| !state.vms.contains_key(&vm));
         let (deleted, state_dirs) = tokio::join!(deleted, self.state_dirs(&vm, hosts));
         deleted?;
-        let gone = self.server.state_store.read(|state| !state.vms.contains_key(&vm));
+        let gone = self.server.state.read(|state| !state.vms.contains_key(&vm));
         Ok(Response::new(DeleteVmResponse { gone, kept_on, state_dirs }))
     }
 
@@ -258,7 +258,7 @@ impl VmService for VmApi {
         let vm = vm_id(&request.vm)?;
         caller.require_on(&vm, TenantRole::Operator)?;
         self.server.linearize().await?;
-        let host = self.server.state_store.read(|state| {
+        let host = self.server.state.read(|state| {
             let vm = state.vms.get(&vm).ok_or_else(|| unknown(&vm))?;
             Ok::<_, Status>(vm.last_host)
         })?;

@@ -55,7 +55,7 @@ impl VolumeService for VolumeApi {
         if !stale {
             self.server.linearize().await?;
         }
-        let response = self.server.state_store.read(|state| {
+        let response = self.server.state.read(|state| {
             let meant = |vm: &VmId| tenant.as_ref().is_none_or(|tenant| tenant == vm.tenant());
             let vms: BTreeSet<&VmId> = state.volumes.keys().chain(state.abandoned.keys()).collect();
             let volumes = vms.into_iter().filter(|vm| meant(vm) && caller.sees(vm.tenant())).flat_map(|vm| {
@@ -81,7 +81,7 @@ impl VolumeService for VolumeApi {
         caller.acts_on(&id);
         caller.require(id.vm.tenant(), TenantRole::Deployer)?;
         self.server.linearize().await?;
-        let checked = self.server.state_store.read(|state| {
+        let checked = self.server.state.read(|state| {
             let volume = state.check_volume_deletion(&id, instance)?;
             Ok::<_, Rejection>((volume_view(state, &id, volume), volume.instance))
         });
@@ -101,7 +101,7 @@ impl VolumeService for VolumeApi {
             state.images_of(&id.vm).all(|(name, volume)| *name != id.name || volume.instance != instance)
         };
         self.server.wait(request.wait_ms, gone).await?;
-        let gone = self.server.state_store.read(gone);
+        let gone = self.server.state.read(gone);
         Ok(Response::new(DeleteVolumeResponse { volume: Some(volume), gone }))
     }
 
@@ -118,14 +118,14 @@ impl VolumeService for VolumeApi {
         let name = (!request.name.is_empty()).then(|| request.name.parse::<VolumeName>()).transpose();
         let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
         self.server.linearize().await?;
-        let found = self.server.state_store.read(|state| {
+        let found = self.server.state.read(|state| {
             let found = state.volumes_to_abandon(&vm, name.as_ref())?;
             Ok::<_, Rejection>(
                 found.into_iter().map(|(name, node)| forgotten(state, &vm, name, node)).collect::<Vec<_>>(),
             )
         });
         let volumes = found.map_err(|refused| status::rejection(&refused))?;
-        let warnings = self.server.state_store.read(|state| {
+        let warnings = self.server.state.read(|state| {
             let host = state.name_of(state.placement_ended_by_forget(&vm)?.0);
             Some(format!("{vm} may still be running on {host}, and would then run twice; make sure that {host} is powered off"))
         });

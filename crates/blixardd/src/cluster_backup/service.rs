@@ -38,10 +38,10 @@ impl BackupService for BackupApi {
             with_hint(status, "check the servers with `blixard cluster status`")
         })?;
         let (state_store, authority, created) =
-            (Arc::clone(&server.state_store), server.keyring.authority(), server.clock.wall());
+            (Arc::clone(&server.state), server.keyring.authority(), server.clock.wall());
         let recipients = request.into_inner().recipients;
         let mut keys = Vec::new();
-        for fingerprint in server.state_store.read(|state| state.secrets.keys_in_use()) {
+        for fingerprint in server.state.read(|state| state.secrets.keys_in_use()) {
             keys.push(ClusterKey::clone(&*server.key(fingerprint).await?));
         }
         let last_backup = self.last_backup.clone();

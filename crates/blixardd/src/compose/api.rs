@@ -110,13 +110,13 @@ pub(super) async fn cluster(
     listen: Option<NodeAddress>,
     tls: Tls,
 ) -> Result<(), RunError> {
-    let peers = Arc::new(StateGate(Arc::clone(&server.state_store)));
+    let peers = Arc::new(StateGate(Arc::clone(&server.state)));
     let (incoming, accept) = cluster::listen(&server.keyring, peers, &tls, listen, async {}).await?;
     let for_users = apis.for_users();
     let Apis { gate, services, agent, state_dir, usage, .. } = apis;
     let (guests, network) = agent.map(|host| (host.guests, host.network)).unwrap_or_default();
     let consoles = console::service(Arc::new(Journalctl::new("journalctl")), &state_dir);
-    let servers_only = servers_only(Arc::clone(&server.state_store));
+    let servers_only = servers_only(Arc::clone(&server.state));
     let routes = for_users
         .add_service(services.host)
         .add_service(services.peer)

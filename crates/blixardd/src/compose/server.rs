@@ -130,7 +130,7 @@ async fn serve(
         usage: metrics.usage_service(),
         last_backup: LastBackup::below(&config.storage.data_dir),
     };
-    let state_store = Arc::clone(&server.state_store);
+    let state_store = Arc::clone(&server.state);
     parts.spawn(background(metrics.run(node, Arc::new(move || state_store.read(Directory::of)))));
     let for_users = apis.for_direct_users(&server, local_api);
     if let Some(address) = &config.api.listen {
@@ -225,7 +225,7 @@ fn make_server(
         audit: AuditLog::open(&dir, node).map_err(|cause| RunError::Audit { dir, cause })?,
         node,
         version: env!("CARGO_PKG_VERSION"),
-        state_store,
+        state: state_store,
         consensus: Arc::new(Forwarding::new(log.clone(), Arc::new(MeshChannels(mesh.clone())))),
         log: log.clone(),
         membership: log,

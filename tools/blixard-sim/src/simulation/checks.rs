@@ -34,7 +34,7 @@ pub(super) fn at_the_end(shared: &Shared) {
 }
 
 /// Returns the replicas of the running servers. Empty for the register program.
-pub(super) fn replicas(shared: &Shared) -> Vec<(NodeId, Arc<StateStore>)> {
+pub(super) fn state_stores(shared: &Shared) -> Vec<(NodeId, Arc<StateStore>)> {
     let state_store = |(id, _, machine)| match machine {
         Machine::Server(state_store) => Some((id, state_store)),
         Machine::Registers(_) => None,
@@ -46,11 +46,11 @@ pub(super) fn replicas(shared: &Shared) -> Vec<(NodeId, Arc<StateStore>)> {
 pub(super) fn watchers_caught_up(shared: &Shared) -> bool {
     let applied =
         |(_, state_store): &(_, Arc<StateStore>)| state_store.read(|state| state.applied.revision());
-    replicas(shared).iter().map(applied).max().is_none_or(|newest| shared.received.all_up_to(newest))
+    state_stores(shared).iter().map(applied).max().is_none_or(|newest| shared.received.all_up_to(newest))
 }
 
 fn servers(shared: &Shared) {
-    let replicas = replicas(shared);
+    let replicas = state_stores(shared);
     let written = shared.event_history.values_written().map(|mut values| {
         values.sort_unstable();
         values

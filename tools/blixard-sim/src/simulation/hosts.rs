@@ -12,7 +12,7 @@ use crate::workload::VMS;
 
 /// Returns the first mismatch, if any.
 pub(super) fn settled(shared: &Shared) -> Result<(), String> {
-    let replicas = checks::replicas(shared);
+    let replicas = checks::state_stores(shared);
     let newest = replicas.iter().max_by_key(|(_, state_store)| state_store.read(|state| state.applied));
     let (_, state_store) = newest.ok_or("no server is up")?;
     state_store.read(|state| matches_state(shared, state))

@@ -62,7 +62,7 @@ impl Duties {
     /// Proposes this server's configured lease timings if the cluster state has different ones.
     pub(super) fn set_times(&mut self, server: &Server, timings: Option<LeaseTimings>) {
         let Some(timings) = timings else { return };
-        let wanted = server.state_store.read(|state| {
+        let wanted = server.state.read(|state| {
             state.identity.is_some()
                 && state.fencing.timings != timings
                 && state.fencing.pending_change.is_none()

@@ -121,7 +121,7 @@ async fn grant_includes_entries_applied_during_round() {
     let bench = Bench::leading().await;
     let asked = bench.ask(HOST).await;
     bench.log.append(Command::Fence(FenceCommand::SetLeaseTimings { timings: Profile::Fast.timings() }));
-    let applied = bench.server.state_store.read(|state| state.applied.revision());
+    let applied = bench.server.state.read(|state| state.applied.revision());
     bench.log.end_round(Ok(())).await;
     let granting = asked.answer().await.unwrap().unwrap();
     assert_eq!((granting.revision, granting.lease_ms), (applied, Some(2000)));
@@ -229,7 +229,7 @@ async fn grants_are_denied_while_node_lost_is_pending() {
     assert!(bench.granted(OPEN).await.is_ok(), "other hosts still receive grants");
     release.send(()).unwrap();
     settle().await;
-    let presence = bench.server.state_store.read(|state| state.nodes[&NodeId(HOST)].presence);
+    let presence = bench.server.state.read(|state| state.nodes[&NodeId(HOST)].presence);
     assert_eq!(presence, Presence::Lost);
     let (_never, held) = tokio::sync::oneshot::channel();
     bench.log.next_result(ProposalResult::Held(held));
@@ -260,7 +260,7 @@ async fn proposal_is_retried_after_too_many_calls() {
     bench.pass(W + 2 * TICK).await;
     assert_eq!(denied(bench.granted(HOST).await), GrantDenied::DeclaringLost { node: NodeId(HOST) });
     bench.pass(1000).await;
-    let presence = bench.server.state_store.read(|state| state.nodes[&NodeId(HOST)].presence);
+    let presence = bench.server.state.read(|state| state.nodes[&NodeId(HOST)].presence);
     assert_eq!(presence, Presence::Lost);
 }
 
@@ -289,7 +289,7 @@ async fn lost_host_gets_grants_after_node_back() {
 #[tokio::test(start_paused = true)]
 async fn reported_lease_proposes_fence_armed() {
     let bench = Bench::leading().await;
-    let held = bench.server.state_store.read(|state| state.fencing.since.unwrap());
+    let held = bench.server.state.read(|state| state.fencing.since.unwrap());
     let asked = bench.ask_with(Heartbeat { fenced_by: Some(held), ..heartbeat(OPEN) }).await;
     bench.log.end_round(Ok(())).await;
     assert!(asked.answer().await.unwrap().is_ok());

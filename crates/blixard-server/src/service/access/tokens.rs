@@ -48,7 +48,7 @@ impl AccessApi {
             return Err(Status::invalid_argument("the note is too long"));
         }
         server.linearize().await?;
-        server.state_store.read(|state| status::require(state, Feature::AccessControl))?;
+        server.state.read(|state| status::require(state, Feature::AccessControl))?;
         let addresses = self.addresses(&addresses)?;
         let secret = [server.entropy.id(), server.entropy.id()].concat().try_into().map(TokenSecret);
         let secret = secret.map_err(|_| Status::internal("the token secret is not 32 bytes long"))?;
@@ -57,7 +57,7 @@ impl AccessApi {
         let hash = token.hash();
         let command = Command::Access(AccessCommand::CreateToken { hash, user, ttl_ms, note });
         server.ask_for(server.proposer().fresh_request(), caller.principal(), command).await?;
-        if server.state_store.read(|state| state.secrets.key_for(KeyPurpose::Api)) != Some(key) {
+        if server.state.read(|state| state.secrets.key_for(KeyPurpose::Api)) != Some(key) {
             // The token pins the old key. Its secret is never revealed, so a failed revocation does no harm.
             let revoke = Command::Access(AccessCommand::RevokeToken { hash });
             let _ = server.ask_for(server.proposer().fresh_request(), caller.principal(), revoke).await;
@@ -65,8 +65,7 @@ impl AccessApi {
             return Err(with_hint(status, "run the command again"));
         }
         caller.describe("token create", &format!("created {}", token_id(hash)));
-        let info =
-            server.state_store.read(|state| state.access.tokens.get(&hash).map(|token| view(hash, token)));
+        let info = server.state.read(|state| state.access.tokens.get(&hash).map(|token| view(hash, token)));
         Ok(CreateApiTokenResponse { token: token.to_string(), info })
     }
 
@@ -87,7 +86,7 @@ impl AccessApi {
                  and restart blixardd, or name another server with `--address`",
             ));
         };
-        Ok(self.server.state_store.read(|state| server_addresses(state, self.server.node, listen)))
+        Ok(self.server.state.read(|state| server_addresses(state, self.server.node, listen)))
     }
 
     /// Revokes the token with this ID or complete text. Errors do not quote `wanted`, which may be a secret.
@@ -95,7 +94,7 @@ impl AccessApi {
         let server = &self.server;
         server.linearize().await?;
         let complete = wanted.parse::<AccessToken>().ok().map(|token| token.hash());
-        let found = server.state_store.read(|state| {
+        let found = server.state.read(|state| {
             let mut tokens = visible(state, caller);
             let found = tokens.find(|&(hash, _)| Some(hash) == complete || token_id(hash) == wanted);
             found.map(|(hash, token)| (hash, view(hash, token)))

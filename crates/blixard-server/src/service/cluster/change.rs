@@ -59,10 +59,8 @@ impl ClusterApi {
         self.server.linearize().await?;
         self.authorize_token(&allowed, by)?;
         let name = (!request.node.is_empty()).then(|| new_node_name(&request.node)).transpose()?;
-        let (authority, addresses) = self
-            .server
-            .state_store
-            .read(|state| (state.registry.authority, addresses(state, self.server.node)));
+        let (authority, addresses) =
+            self.server.state.read(|state| (state.registry.authority, addresses(state, self.server.node)));
         let fingerprint = authority.ok_or_else(no_authority)?;
         let halves = [self.server.entropy.id(), self.server.entropy.id()].concat();
         let secret = halves.try_into().map(TokenSecret);
@@ -72,7 +70,7 @@ impl ClusterApi {
         self.server.ask_for(id, by, Command::Membership(create)).await?;
         // If the request ID was used before, the command was ignored and the new secret was not stored. Return a join
         // token only if it is in the cluster state.
-        let expires = self.server.state_store.read(|state| Some(state.registry.tokens.get(&token)?.expires));
+        let expires = self.server.state.read(|state| Some(state.registry.tokens.get(&token)?.expires));
         let expires = expires
             .ok_or_else(|| Status::already_exists("the request ID was already used by another call"))?;
         // Collect the server keys for the join token only after the token is stored. Removing any of these servers then
@@ -94,7 +92,7 @@ impl ClusterApi {
     ) -> Result<RenameNodeResponse, Status> {
         let (id, name) = (self.server.request_id(&request.request_id)?, new_node_name(&request.name)?);
         self.server.linearize().await?;
-        let (node, roles) = self.server.state_store.read(|state| {
+        let (node, roles) = self.server.state.read(|state| {
             let node = find(state, &request.node)?;
             Ok::<_, Status>((node, state.nodes.get(&node).map(|node| node.roles.clone()).unwrap_or_default()))
         })?;
@@ -111,7 +109,7 @@ impl ClusterApi {
                 tokio::time::timeout(PIN_TIMEOUT, client.leader(LeaderRequest {})).await.ok()?.ok()?;
             response.into_inner().key.as_ref().try_into().ok().map(Sha256Hash)
         };
-        let others = self.server.state_store.read(|state| staying(state, self.server.node));
+        let others = self.server.state.read(|state| staying(state, self.server.node));
         let others = join_all(others.into_iter().map(ask)).await;
         let own = self.server.keyring.identity().map(|identity| identity.key);
         own.into_iter().chain(others.into_iter().flatten()).map(KeyPin::of).collect()
@@ -137,7 +135,7 @@ impl ClusterApi {
     ) -> Result<RemoveNodeResponse, Status> {
         let id = self.server.request_id(&request.request_id)?;
         self.server.linearize().await?;
-        let node = self.server.state_store.read(|state| find(state, &request.node))?;
+        let node = self.server.state.read(|state| find(state, &request.node))?;
         let was_server = self.server.is_server(node);
         let remove = Command::Membership(MembershipCommand::RemoveNode { node });
         self.server.ask_for(id, by, remove).await?;
@@ -163,7 +161,7 @@ impl ClusterApi {
     /// server that has left the Raft group receives no entries, so it cannot see its own removal. Returns `None` if no
     /// server responds in time.
     async fn confirm_with_remaining_server(&self, request: &RemoveNodeRequest) -> Option<RemoveNodeResponse> {
-        let staying = self.server.state_store.read(|state| staying(state, self.server.node));
+        let staying = self.server.state.read(|state| staying(state, self.server.node));
         let begun = self.server.clock.boot();
         let left = || request.wait_ms.saturating_sub(self.server.clock.boot().since(begun));
         while left() > 0 {
@@ -188,11 +186,11 @@ impl ClusterApi {
     /// Reports whether the node is removed. Only the leader can also report why a removal is still pending.
     async fn departure(&self, request: RemoveNodeRequest, node: NodeId) -> RemoveNodeResponse {
         let waits = |waiting_on: String| RemoveNodeResponse { waiting_on, ..RemoveNodeResponse::default() };
-        if self.server.state_store.read(|state| !state.nodes.contains_key(&node)) {
+        if self.server.state.read(|state| !state.nodes.contains_key(&node)) {
             return gone();
         }
         if let Some(group) = group(&self.server, 0) {
-            let obstacle = self.server.state_store.read(|state| obstacle(state, &group, node));
+            let obstacle = self.server.state.read(|state| obstacle(state, &group, node));
             return waits(obstacle.unwrap_or_default().to_owned());
         }
         // Repeating the removal request on the leader is safe, because it is idempotent.

@@ -27,7 +27,7 @@ impl ClusterApi {
         let id = self.server.request_id(&request.request_id)?;
         let eligibility = eligibility_from(request.admission, request.max_parallel, None)?;
         self.server.linearize().await?;
-        let node = self.server.state_store.read(|state| find(state, &request.node))?;
+        let node = self.server.state.read(|state| find(state, &request.node))?;
         let command = match eligibility {
             // The leader enforces the drain's deadline, so the deadline is sent as a duration and measured on the
             // leader's clock.
@@ -41,7 +41,7 @@ impl ClusterApi {
             self.server.wait(request.wait_ms, |state| is_drained(state, node)).await?;
         }
         let now = self.server.clock.wall();
-        Ok(self.server.state_store.read(|state| admitted(state, node, now)))
+        Ok(self.server.state.read(|state| admitted(state, node, now)))
     }
 
     pub(super) async fn request_declare_lost(
@@ -51,17 +51,17 @@ impl ClusterApi {
     ) -> Result<DeclareLostResponse, Status> {
         let id = self.server.request_id(&request.request_id)?;
         self.server.linearize().await?;
-        let node = self.server.state_store.read(|state| find(state, &request.node))?;
+        let node = self.server.state.read(|state| find(state, &request.node))?;
         let answers =
             if self.answers(node).await { Reachability::Reachable } else { Reachability::Unreachable };
-        let against = self.server.state_store.read(|state| objections(state, node, answers));
+        let against = self.server.state.read(|state| objections(state, node, answers));
         let response = |state: &ClusterState| DeclareLostResponse {
             node: state.nodes.get(&node).map(|node| node.name.to_string()).unwrap_or_default(),
             vms: on(state, node),
             warnings: against.iter().map(ToString::to_string).collect(),
         };
         if request.dry_run {
-            return Ok(self.server.state_store.read(response));
+            return Ok(self.server.state.read(response));
         }
         if !request.force && against.iter().any(Objection::forbids) {
             let why = against.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
@@ -72,7 +72,7 @@ impl ClusterApi {
         }
         let command = Command::Fence(FenceCommand::DeclareLost { node });
         self.server.ask_for(id, by, command).await?;
-        Ok(self.server.state_store.read(response))
+        Ok(self.server.state.read(response))
     }
 }
 

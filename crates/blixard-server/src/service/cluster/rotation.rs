@@ -18,14 +18,14 @@ impl ClusterApi {
     ) -> Result<RotateCaResponse, Status> {
         let server = &self.server;
         server.linearize().await?;
-        let exposed = server.state_store.read(|state| Some(state.registry.rotation.as_ref()?.exposed));
+        let exposed = server.state.read(|state| Some(state.registry.rotation.as_ref()?.exposed));
         let restart = request.restart || exposed == Some(true);
         if !request.status_only && (exposed.is_none() || restart) {
             let id = self.server.request_id(&request.request_id)?;
-            server.state_store.read(check_nodes)?;
+            server.state.read(check_nodes)?;
             keyring::begin_rotation(server, id, by, restart).await?;
         }
-        Ok(server.state_store.read(progress))
+        Ok(server.state.read(progress))
     }
 }
 
@@ -107,7 +107,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn refusal_names_hosts_that_need_upgrade() {
-        let mut state = Bench::elected(None).server.state_store.read(ClusterState::clone);
+        let mut state = Bench::elected(None).server.state.read(ClusterState::clone);
         state.registry.authority = Some(Sha256Hash([7; 32]));
         for node in state.nodes.values_mut() {
             node.certificates.push_back(CertificateSerial(1));

@@ -37,10 +37,8 @@ impl ClusterApi {
     /// removal, so a rejection of its certificate counts too.
     fn is_removed(&self, is_stale: bool) -> bool {
         let here = self.server.node;
-        let applied = self
-            .server
-            .state_store
-            .read(|state| state.registry.removed.iter().any(|removed| removed.node == here));
+        let applied =
+            self.server.state.read(|state| state.registry.removed.iter().any(|removed| removed.node == here));
         applied || (is_stale && self.server.peers.is_rejected())
     }
 
@@ -59,7 +57,7 @@ impl ClusterApi {
     }
 
     async fn own(&self, digest: bool) -> StatusResponse {
-        let Server { node, version, state_store, log, .. } = &self.server;
+        let Server { node, version, state: state_store, log, .. } = &self.server;
         let raft_status = log.raft_status();
         let index = |position: Option<LogPosition>| position.map(|position| position.index);
         let name = |state: &ClusterState, node: NodeId| {
@@ -135,7 +133,7 @@ impl ClusterApi {
     /// A Raft member's name and address. Prefers the cluster state to the Raft membership, which has neither value for
     /// the first server until another one joins.
     fn name_and_address(&self, member: &Member) -> (String, String) {
-        let (name, address) = self.server.state_store.read(|state| {
+        let (name, address) = self.server.state.read(|state| {
             let node = state.nodes.get(&member.node);
             (node.map(|node| node.name.to_string()), node.and_then(|node| node.address.clone()))
         });

@@ -18,7 +18,7 @@ impl ClusterApi {
     pub(super) async fn tokens(&self) -> Result<ListTokensResponse, Status> {
         self.server.linearize().await?;
         let now = self.server.clock.wall();
-        let mut tokens: Vec<_> = self.server.state_store.read(|state| {
+        let mut tokens: Vec<_> = self.server.state.read(|state| {
             state.registry.tokens.iter().map(|(hash, token)| view(state, *hash, token, now)).collect()
         });
         tokens.sort_by_key(|token| token.expires_at_ms);
@@ -33,7 +33,7 @@ impl ClusterApi {
         let id = self.server.request_id(&request.request_id)?;
         self.server.linearize().await?;
         let now = self.server.clock.wall();
-        let (token, shown) = self.server.state_store.read(|state| {
+        let (token, shown) = self.server.state.read(|state| {
             status::require(state, Feature::JoinTokenRevocation)?;
             let (hash, token) = find(state, &request.token)?;
             Ok::<_, Status>((hash, view(state, hash, token, now)))

@@ -62,18 +62,17 @@ pub(super) async fn run(
         Cursor { incarnation: Incarnation(request.incarnation), revision: Revision(revision) }
     } else {
         server.linearize().await?;
-        server.state_store.read(Cursor::at_the_end)
+        server.state.read(Cursor::at_the_end)
     };
     if request.known_only {
         // `known_only` asks for the events so far, without waiting for new ones. Catch up first, so that they include
         // committed events that this server has not applied yet.
         server.linearize().await?;
     }
-    let mut changes = server.state_store.changes();
+    let mut changes = server.state.changes();
     loop {
         changes.mark_unchanged();
-        let (now, found) =
-            server.state_store.read(|state| (state.incarnation(), read(state, &caller, cursor)));
+        let (now, found) = server.state.read(|state| (state.incarnation(), read(state, &caller, cursor)));
         match found {
             Read::Forgotten(Compacted { oldest }) => {
                 return send(&outgoing, now, Answer::Compacted(ShownCompacted { oldest: oldest.0 })).await;
@@ -202,7 +201,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn watch_fails_when_quorum_is_lost() {
         let bench = Bench::elected(None);
-        let seen = bench.server.state_store.read(|state| state.applied.revision()).0;
+        let seen = bench.server.state.read(|state| state.applied.revision()).0;
         let (outgoing, _heard) = mpsc::channel(8);
         let request = WatchRequest { after_revision: Some(seen), known_only: false, incarnation: 1 };
         let mut watching = Box::pin(run(bench.server.clone(), Caller::unrestricted(), request, outgoing));
@@ -224,7 +223,7 @@ mod tests {
         }
         let kept =
             |state: &ClusterState| (state.events_forgotten.0, state.events.iter().next().unwrap().revision.0);
-        let (oldest, first) = bench.server.state_store.read(kept);
+        let (oldest, first) = bench.server.state.read(kept);
         let response = |revision| first_response(&bench, revision, 1).answer.unwrap();
         for missed in [0, oldest - 1] {
             assert_eq!(response(missed), Answer::Compacted(ShownCompacted { oldest }), "after {missed}");
@@ -244,7 +243,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn watch_resumes_after_server_catches_up() {
         let bench = Bench::elected(None);
-        let seen = bench.server.state_store.read(|state| state.applied.revision()).0 + 1;
+        let seen = bench.server.state.read(|state| state.applied.revision()).0 + 1;
         let Answer::Event(event) = first_after_catch_up(&bench, seen, 2).await else { panic!("no event") };
         assert_eq!(event.revision, seen + 1);
     }
@@ -252,7 +251,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn cursor_from_previous_incarnation_must_restart() {
         let bench = Bench::elected(None);
-        let seen = bench.server.state_store.read(|state| state.applied.revision()).0;
+        let seen = bench.server.state.read(|state| state.applied.revision()).0;
         let begin = FenceCommand::BeginIncarnation { incarnation: Incarnation(2), survivor: None };
         bench.log.append(Command::Fence(begin));
         let first_answer = |revision, incarnation| {

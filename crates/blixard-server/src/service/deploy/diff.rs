@@ -26,7 +26,7 @@ pub(super) struct ClosurePair {
 /// Compares two generations of a VM. On a node that is not a builder, only specs and sizes are compared.
 pub(crate) async fn diff(server: &Server, id: &VmId, request: &DiffRequest) -> Result<DiffResponse, Status> {
     server.linearize().await?;
-    let (response, pair) = server.state_store.read(|state| compare_specs(state, id, request))?;
+    let (response, pair) = server.state.read(|state| compare_specs(state, id, request))?;
     Ok(DiffResponse { closure: compare_closures(server, &[pair]).await?.pop(), ..response })
 }
 

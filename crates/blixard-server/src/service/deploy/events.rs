@@ -56,7 +56,7 @@ impl Call {
             accepted.number = number;
         }
         send(&self.events, accepted).await;
-        let warnings = self.server.state_store.read(|state| {
+        let warnings = self.server.state.read(|state| {
             let specs = vms.iter().filter_map(|deployed| {
                 Some((&deployed.vm, state.target_spec(state.vms.get(&deployed.vm)?)?))
             });
@@ -156,7 +156,7 @@ pub(crate) fn redact(server: &Server, caller: &Caller, mut event: DeployEvent) -
         _ => Vec::new(),
     };
     for detail in details.into_iter().filter(|detail| !detail.is_empty()) {
-        *detail = server.state_store.read(|state| caller.redact(state, detail));
+        *detail = server.state.read(|state| caller.redact(state, detail));
     }
     event
 }

@@ -50,7 +50,7 @@ pub(crate) async fn follow(server: &Server, vms: &[DeployedVm], events: &Events)
 }
 
 async fn emit_addresses(server: &Server, vms: &[DeployedVm], events: &Events) {
-    let vms: Vec<_> = server.state_store.read(|state| {
+    let vms: Vec<_> = server.state.read(|state| {
         vms.iter().filter_map(|deployed| blixard_proto::address_view(state, &deployed.vm)).collect()
     });
     if !vms.is_empty() {
@@ -64,7 +64,7 @@ async fn until_final(
     hosts: &UnresponsiveHosts,
     events: &Events,
 ) -> Result<(), Status> {
-    let mut changes = server.state_store.changes();
+    let mut changes = server.state.changes();
     let mut sent: BTreeMap<VmId, DeployEvent> = BTreeMap::new();
     let mut since = Waiting::default();
     let (mut rolled_back, mut final_since) = (BTreeSet::new(), None);
@@ -84,7 +84,7 @@ async fn until_final(
         // The leader is about to record the result, which may start a revert.
         if final_since.is_some_and(|since| !is_due || now.boot.since(since) >= RESULT_TIMEOUT_MS) {
             let good = stages.iter().all(|(_, stage, _)| stage.is_good());
-            emit_unlisted(events, server.state_store.read(|state| kept_after_failure(state, vms))).await;
+            emit_unlisted(events, server.state.read(|state| kept_after_failure(state, vms))).await;
             emit_addresses(server, vms, events).await;
             emit(events, Event::Finished(Finished { good })).await;
             return Ok(());
@@ -98,7 +98,7 @@ async fn until_final(
 /// Returns a message for each VM that is being rolled back and is not in `announced` yet, and adds the VM to that set.
 /// Later progress reports for such a VM describe the generation that it rolls back to.
 fn new_rollbacks(server: &Server, vms: &[DeployedVm], announced: &mut BTreeSet<VmId>) -> Vec<String> {
-    server.state_store.read(|state| {
+    server.state.read(|state| {
         let describe = |deployed: &DeployedVm| {
             let (_, target) = rollback_of(state, deployed)?;
             let DeployedVm { vm, generation, .. } = deployed;
@@ -125,7 +125,7 @@ fn current(
     hosts: &UnresponsiveHosts,
     since: &mut Waiting,
 ) -> (Vec<(VmId, Stage, DeployEvent)>, bool) {
-    server.state_store.read(|state| {
+    server.state.read(|state| {
         // Running the scheduler over the whole cluster blocks log entries and lease renewals, so run it only if a VM
         // has no host.
         let is_unplaced = |vm: &Vm| vm.wanted() && vm.run.host().is_none();

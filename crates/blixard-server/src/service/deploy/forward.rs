@@ -68,7 +68,7 @@ impl DeployApi {
     pub(super) async fn remote_builder(&self) -> Result<(NodeName, Channel), Status> {
         self.server.linearize().await?;
         let last = *self.builders.last();
-        let builders = self.server.state_store.read(|state| builders(state, self.server.node, last));
+        let builders = self.server.state.read(|state| builders(state, self.server.node, last));
         let mut failures = Vec::new();
         for (node, name) in builders {
             // The previously used builder may hold the caller's uploaded sources, so do not switch to another builder

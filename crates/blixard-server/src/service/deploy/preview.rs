@@ -32,7 +32,7 @@ impl Call {
         let unbuilt: BTreeSet<VmId> =
             vms.iter().filter(|vm| missing.contains(&vm.out)).map(|vm| vm.vm.clone()).collect();
         let now = self.server.clock.wall();
-        let preview = self.server.state_store.read(|state| {
+        let preview = self.server.state.read(|state| {
             let unlisted = resolved.preview_unlisted(state, &flake);
             let warnings = volume_warnings(state, vms.iter().map(|vm| (&vm.vm, &vm.spec)));
             let removed = &prune::removed(&unlisted);
@@ -58,7 +58,7 @@ impl Call {
         server.linearize().await?;
         let now = server.clock.wall();
         // One read, so that the ID describes the same state as the preview.
-        let result = server.state_store.read(|state| {
+        let result = server.state.read(|state| {
             let unlisted = resolved.preview_unlisted(state, flake);
             let warnings = volume_warnings(state, vms.iter().map(|vm| (&vm.vm, &vm.spec)));
             let removed = &prune::removed(&unlisted);

@@ -50,7 +50,7 @@ impl UnresponsiveHosts {
         while !events.is_closed() {
             tokio::time::sleep(PROBE_INTERVAL).await;
             let now = server.clock.boot();
-            let hosts = server.state_store.read(|state| unfenced(state, server.node, vms));
+            let hosts = server.state.read(|state| unfenced(state, server.node, vms));
             let asked =
                 hosts.into_iter().map(|host| async move { (!responds(server, host).await).then_some(host) });
             let silent: BTreeSet<NodeId> = join_all(asked).await.into_iter().flatten().collect();
@@ -66,7 +66,7 @@ impl UnresponsiveHosts {
             announced.retain(|host| silent.contains(host));
             for host in late {
                 if announced.insert(host) {
-                    let name = server.state_store.read(|state| state.name_of(host));
+                    let name = server.state.read(|state| state.name_of(host));
                     let text = format!("{name} has not responded for {} s", WARN_AFTER_MS / 1000);
                     emit(events, Event::Message(Message { text })).await;
                 }

@@ -20,7 +20,7 @@ pub(super) async fn run(
 ) -> Result<RollbackPreview, Status> {
     let (request, now) = (RequestId(server.entropy.id()), server.clock.wall());
     // The checks of a rollback visit every VM, so they must not block `apply`.
-    let (state, caller) = (server.state_store.read(ClusterState::clone), caller.clone());
+    let (state, caller) = (server.state.read(ClusterState::clone), caller.clone());
     let previewed = tokio::task::spawn_blocking(move || {
         match rollback::preview(state.clone(), to, caller.principal(), request, now) {
             Ok(record) => describe(&state, &caller, record.as_ref()),
@@ -93,11 +93,11 @@ mod tests {
         let bench = Bench::elected(None);
         bench.deployed("web", 64);
         bench.deployed("web", 128);
-        let before = bench.server.state_store.read(ClusterState::clone);
+        let before = bench.server.state.read(ClusterState::clone);
         let preview = run(&bench.server, &Caller::unrestricted(), None).await.unwrap();
         assert_eq!((preview.deployment.unwrap().number, preview.undone), (2, vec![2]));
         assert_eq!((preview.steps[0].generation_before, preview.steps[0].generation), (Some(2), 1));
-        assert!(bench.server.state_store.read(|state| *state == before));
+        assert!(bench.server.state.read(|state| *state == before));
     }
 
     #[tokio::test]

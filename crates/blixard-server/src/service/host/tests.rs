@@ -144,7 +144,7 @@ async fn changed_facts_are_recorded_unless_log_fails() {
         let facts = NodeFacts { disk_mib: Some(disk_mib), ..facts() };
         let hello = Hello { node: NodeId(HOST), daemon: daemon(HOST), boot: "boot".to_owned(), facts };
         renew_session(bench.server.proposer_here(), hello).await;
-        let session = bench.server.state_store.read(|state| state.nodes[&NodeId(HOST)].session.clone());
+        let session = bench.server.state.read(|state| state.nodes[&NodeId(HOST)].session.clone());
         assert_eq!(session.unwrap().facts.disk_mib, Some(known));
         bench.log.next_result(ProposalResult::Unknown);
     }

@@ -67,7 +67,7 @@ async fn round(server: &Server, liveness: &mut Liveness) -> Observation {
         let deadline = deadline.min(Instant::now() + limit);
         async move { (node, timeout_at(deadline, probe(server, node)).await.ok().flatten()) }
     };
-    let servers: Vec<NodeId> = server.state_store.read(|state| {
+    let servers: Vec<NodeId> = server.state.read(|state| {
         state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server)).map(|(id, _)| *id).collect()
     });
     let others = async {
@@ -75,14 +75,14 @@ async fn round(server: &Server, liveness: &mut Liveness) -> Observation {
         for &(node, at) in heartbeats.iter().flatten() {
             liveness.record_heartbeat(node, at);
         }
-        let suspects = server.state_store.read(|state| liveness.suspects(state, started));
+        let suspects = server.state.read(|state| liveness.suspects(state, started));
         (heartbeats.is_some(), join_all(suspects.into_iter().map(probe_in_time)).await)
     };
     let (stale, servers, (has_heartbeats, others)) =
         tokio::join!(staleness(server), join_all(servers.into_iter().map(probe_in_time)), others);
     let probes = servers.iter().chain(&others).map(|(node, reply)| (*node, reply.is_some())).collect();
     let round = Round { started, probes, has_heartbeats: has_heartbeats && stale.is_none() };
-    server.state_store.read(|state| liveness.record_round(state, &round));
+    server.state.read(|state| liveness.record_round(state, &round));
     let free_bytes = servers.into_iter().filter_map(|(node, reply)| Some((node, reply?.free_bytes?)));
     // A server reports 0 if it cannot read its free space.
     Observation {
@@ -107,7 +107,7 @@ async fn staleness(server: &Server) -> Option<String> {
 async fn heartbeats(server: &Server) -> Option<Vec<(NodeId, BootMillis)>> {
     let leader = server.log.raft_status().leader?;
     if leader == server.node {
-        let nodes: Vec<NodeId> = server.state_store.read(|state| state.nodes.keys().copied().collect());
+        let nodes: Vec<NodeId> = server.state.read(|state| state.nodes.keys().copied().collect());
         return Some(
             nodes.into_iter().filter_map(|node| Some((node, server.leases.last_heartbeat(node)?))).collect(),
         );

@@ -32,7 +32,7 @@ fn unhealthy(reason: &str) -> VmReport {
 /// A second host gets VMs only once the first one enforces its lease.
 fn cluster() -> Bench {
     let bench = Bench::elected(None);
-    let held = bench.server.state_store.read(|state| state.fencing.since).unwrap();
+    let held = bench.server.state.read(|state| state.fencing.since).unwrap();
     bench.log.append(Command::Fence(FenceCommand::FenceArmed { node: NodeId(2), daemon: daemon(2), held }));
     bench
 }
@@ -43,7 +43,7 @@ fn run(bench: &Bench, name: &str, host: u64, report: VmReport) {
     let (vm, node, epoch) = (bench.deployed_with(name, spec), NodeId(host), Epoch(1));
     bench.log.append(Command::Place { vm: vm.clone(), node, epoch });
     for report in [VmReport::Starting { generation: FIRST }, report] {
-        let sequence = bench.server.state_store.read(|state| state.applied.index);
+        let sequence = bench.server.state.read(|state| state.applied.index);
         bench.log.append(Command::Report {
             node,
             daemon: daemon(host),
@@ -78,7 +78,7 @@ struct Inputs {
 
 impl Inputs {
     fn of(bench: &Bench) -> Self {
-        let (state, raft) = (bench.server.state_store.read(Clone::clone), bench.server.log.raft_status());
+        let (state, raft) = (bench.server.state.read(Clone::clone), bench.server.log.raft_status());
         Self {
             state,
             caller: Caller::unrestricted(),

@@ -87,9 +87,9 @@ impl MapFeed {
 
 impl Publisher {
     fn start(server: &Server) -> Self {
-        let state_changes = server.state_store.changes();
+        let state_changes = server.state.changes();
         let mut map = SharedMap { tracker: MapTracker::default(), whole: None, changes: Some(Vec::new()) };
-        map.update(&server.state_store);
+        map.update(&server.state);
         let map = Arc::new(Mutex::new(map));
         let mut task = JoinSet::new();
         task.spawn(publish(server.clone(), state_changes, Arc::clone(&map)));
@@ -103,7 +103,7 @@ async fn publish(server: Server, mut state_changes: Changes, map: Arc<Mutex<Shar
         while state_changes.changed().await.is_ok() && server.log.raft_status().leads() {
             tokio::time::sleep(COALESCE).await;
             state_changes.mark_unchanged();
-            let sends = locked(&map).update(&server.state_store);
+            let sends = locked(&map).update(&server.state);
             for (at, (group, change)) in sends.into_iter().enumerate() {
                 if at > 0 {
                     tokio::time::sleep(GROUP_PAUSE).await;

@@ -21,7 +21,7 @@ pub(super) async fn record(server: &Server, node: NodeId, report: NodeReport) ->
             "report: a list has more than {REPORT_ENTRIES_MAX} entries"
         )));
     }
-    let is_known = server.state_store.read(|state| {
+    let is_known = server.state.read(|state| {
         status::require(state, Feature::NetworkReport)
             .map(|()| *state.network.reports.get(&node).unwrap_or(&NodeReport::default()) == report)
     })?;
@@ -36,9 +36,8 @@ pub(super) async fn record(server: &Server, node: NodeId, report: NodeReport) ->
 /// Keeps the addresses of a server without the host role up to date while any VM has an address. Never returns.
 pub async fn report_addresses(server: Server, read: fn() -> Result<BTreeSet<Ipv4Addr>, HostNetworkError>) {
     loop {
-        let range = server
-            .state_store
-            .read(|state| state.network.range.filter(|_| !state.network.addresses.is_empty()));
+        let range =
+            server.state.read(|state| state.network.range.filter(|_| !state.network.addresses.is_empty()));
         if let Some(range) = range
             && let Ok(addresses) = read()
             && let Err(status) =

@@ -33,7 +33,7 @@ async fn wait_for_publication() {
 async fn watchers_get_whole_map_then_only_change() {
     let (bench, feed) = (Bench::elected(None), MapFeed::default());
     let mut streams = [feed.watch(&bench.server), feed.watch(&bench.server)];
-    let mut map = bench.server.state_store.read(NetworkMap::of);
+    let mut map = bench.server.state.read(NetworkMap::of);
     for stream in &mut streams {
         assert_eq!(next(stream).await, map.whole());
     }
@@ -47,7 +47,7 @@ async fn watchers_get_whole_map_then_only_change() {
     assert!(!change.whole);
     assert_eq!(change.nodes.keys().collect::<Vec<_>>(), [&NodeId(HOST)]);
     map.apply(&change);
-    assert_eq!(map, bench.server.state_store.read(NetworkMap::of), "both commands arrive as one change");
+    assert_eq!(map, bench.server.state.read(NetworkMap::of), "both commands arrive as one change");
     assert_eq!(next(&mut feed.watch(&bench.server)).await, map.whole());
 }
 
@@ -70,7 +70,7 @@ async fn lagging_watcher_gets_whole_map_again() {
         announce(&bench, HOST, port);
         wait_for_publication().await;
     }
-    assert_eq!(next(&mut stream).await, bench.server.state_store.read(NetworkMap::of).whole());
+    assert_eq!(next(&mut stream).await, bench.server.state.read(NetworkMap::of).whole());
     assert!(stream.next().now_or_never().is_none());
 }
 
@@ -145,7 +145,7 @@ async fn enable_lists_unchecked_hosts() {
     let response = response.unwrap().into_inner();
     assert!(response.changed);
     assert_eq!(response.unchecked_hosts, ["n2", "n3"]);
-    assert_eq!(bench.server.state_store.read(|state| state.network.range), "10.99.0.0/24".parse().ok());
+    assert_eq!(bench.server.state.read(|state| state.network.range), "10.99.0.0/24".parse().ok());
 }
 
 #[tokio::test(start_paused = true)]
@@ -161,7 +161,7 @@ async fn check_reports_outdated_hosts() {
 async fn status_counts_tunnel_addresses() {
     let bench = Bench::elected(None);
     announce(&bench, OPEN, 7441);
-    let status = status_view(&bench.server.state_store.read(NetworkMap::of));
+    let status = status_view(&bench.server.state.read(NetworkMap::of));
     assert_eq!((status.addresses_used, status.addresses_total), (1, 65_533));
     assert_eq!(status.hosts.iter().map(|host| host.port).collect::<Vec<_>>(), [7441, 0]);
 }

@@ -22,7 +22,7 @@ pub(crate) async fn answer_rotation(
     request: &RotationRequest,
 ) -> Result<RotationResponse, Status> {
     server.linearize().await?;
-    let current = || server.state_store.read(|state| state.registry.rotation.clone());
+    let current = || server.state.read(|state| state.registry.rotation.clone());
     if let Some(rotation) = current()
         && let Some(report) = report(caller, request, &rotation)?
     {
@@ -56,7 +56,7 @@ pub(super) fn issuer_of(server: &Server, caller: PeerIdentity) -> Result<Authori
 
 /// Rejects a serial number that the cluster has not issued. Call this after a linearizable read.
 fn require_member(server: &Server, caller: PeerIdentity) -> Result<(), Status> {
-    if server.state_store.read(|state| state.peer_status(caller.node, caller.serial)) == PeerStatus::Member {
+    if server.state.read(|state| state.peer_status(caller.node, caller.serial)) == PeerStatus::Member {
         return Ok(());
     }
     let PeerIdentity { node, serial, .. } = caller;
@@ -110,7 +110,7 @@ async fn record(
         RotationReport::Retired => known.completed >= model::RotationPhase::Retire,
     });
     // After a recovery, a phase may be complete although no report has ended it.
-    let is_due = !rotation.exposed && server.state_store.read(|state| state.rotation_waits_for().is_empty());
+    let is_due = !rotation.exposed && server.state.read(|state| state.rotation_waits_for().is_empty());
     if is_known && !is_due {
         return Ok(());
     }
@@ -194,7 +194,7 @@ mod tests {
         ] {
             bench.log.append(Command::Membership(command));
         }
-        let rotation = bench.server.state_store.read(|state| state.registry.rotation.clone()).unwrap();
+        let rotation = bench.server.state.read(|state| state.registry.rotation.clone()).unwrap();
         (bench, [old, new], rotation)
     }
 

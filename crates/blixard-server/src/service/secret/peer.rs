@@ -34,7 +34,7 @@ impl SecretPeerApi {
     /// because the listener also admits certificates that a lagging state does not know.
     pub(super) fn caller(&self, extensions: &Extensions) -> Result<NodeId, Status> {
         let is_member = |node, serial| {
-            self.server.state_store.read(|state| state.peer_status(node, serial)) == PeerStatus::Member
+            self.server.state.read(|state| state.peer_status(node, serial)) == PeerStatus::Member
         };
         match (extensions.get::<CallingNode>(), extensions.get::<PeerCertificate>()) {
             (Some(&CallingNode(node)), Some(&PeerCertificate(serial))) if is_member(node, serial) => Ok(node),
@@ -64,7 +64,7 @@ impl SecretPeerService for SecretPeerApi {
         let (vm, generation) =
             (vm_id(&request.get_ref().vm)?, GenerationNumber(request.get_ref().generation));
         let Release { ciphertexts, host_key } =
-            self.server.state_store.read(|state| release(state, node, &vm, generation))?;
+            self.server.state.read(|state| release(state, node, &vm, generation))?;
         let mut credentials = BTreeMap::new();
         for secret in ciphertexts {
             credentials.insert(secret.id.name().to_owned(), self.server.decrypt(&secret).await?.into());
@@ -85,7 +85,7 @@ impl SecretPeerService for SecretPeerApi {
         self.server.linearize().await?;
         let node = self.require_server(self.caller(request.extensions())?)?;
         let wanted = &request.get_ref().fingerprint;
-        let fingerprint = self.server.state_store.read(|state| {
+        let fingerprint = self.server.state.read(|state| {
             let mut keys = state.secrets.keys_in_use().into_iter();
             if wanted.is_empty() { state.secrets.key } else { keys.find(|key| key.0[..] == wanted[..]) }
         });
@@ -104,7 +104,7 @@ impl SecretPeerService for SecretPeerApi {
         let key = ClusterKey::from_hex(&request.get_ref().key);
         let key = key.map_err(|error| Status::invalid_argument(error.to_string()))?;
         // A key that has already lost the race is not needed. Its proposal has no effect.
-        let chosen = self.server.state_store.read(|state| state.secrets.key);
+        let chosen = self.server.state.read(|state| state.secrets.key);
         if request.get_ref().rotation || chosen.is_none_or(|chosen| chosen == key.fingerprint()) {
             self.server.keyring.files().save_cluster_key(&key).map_err(|error| internal(&error))?;
         }

@@ -28,13 +28,12 @@ fn placed() -> (Bench, VmId) {
     }
     let vm = bench.deployed_with("web", using("key"));
     bench.log.append(Command::Place { vm: vm.clone(), node: NodeId(OPEN), epoch: Epoch(1) });
-    assert_eq!(bench.server.state_store.read(|state| state.vms[&vm].run.host()), Some(NodeId(OPEN)));
+    assert_eq!(bench.server.state.read(|state| state.vms[&vm].run.host()), Some(NodeId(OPEN)));
     (bench, vm)
 }
 
 fn fetch(bench: &Bench, node: u64, vm: &VmId) -> Result<Release, Code> {
-    let released =
-        bench.server.state_store.read(|state| release(state, NodeId(node), vm, GenerationNumber(1)));
+    let released = bench.server.state.read(|state| release(state, NodeId(node), vm, GenerationNumber(1)));
     released.map_err(|status| status.code())
 }
 
@@ -94,7 +93,7 @@ async fn host_cannot_read_cluster_key() {
 #[tokio::test(start_paused = true)]
 async fn only_changed_secret_in_spec_restarts_vm() {
     let (bench, vm) = placed();
-    let restart = || bench.server.state_store.read(|state| state.vms[&vm].restart);
+    let restart = || bench.server.state.read(|state| state.vms[&vm].restart);
     for (id, ciphertext) in [("key", "key"), ("unused", "new"), ("shop/key", "new")] {
         set(&bench, id, ciphertext);
         assert_eq!(restart(), Restart::No, "{id}");
@@ -109,7 +108,7 @@ async fn used_secret_is_not_deleted() {
     for id in ["key", "unused", "shop/key"] {
         bench.log.append(Command::Secret(SecretCommand::Delete { id: id.parse().unwrap() }));
     }
-    let left = bench.server.state_store.read(|state| views(state, &Caller::unrestricted(), ""));
+    let left = bench.server.state.read(|state| views(state, &Caller::unrestricted(), ""));
     assert_eq!(left.iter().map(|info| info.secret.as_str()).collect::<Vec<_>>(), ["default/key"]);
     assert_eq!(left[0].used_by, ["default/web"]);
 }
@@ -118,7 +117,7 @@ async fn used_secret_is_not_deleted() {
 async fn secret_of_another_tenant_counts_as_missing() {
     let (bench, _) = placed();
     let vm = bench.deployed_with("blog/web", Spec { tenant: "blog".parse().unwrap(), ..using("key") });
-    assert!(bench.server.state_store.read(|state| !state.vms.contains_key(&vm)));
+    assert!(bench.server.state.read(|state| !state.vms.contains_key(&vm)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -128,10 +127,7 @@ async fn total_size_of_secrets_is_bounded() {
     for number in 0..20 {
         set(&bench, &format!("large/{number}"), &ciphertext);
     }
-    assert_eq!(
-        bench.server.state_store.read(|state| views(state, &Caller::unrestricted(), "large")).len(),
-        15
-    );
+    assert_eq!(bench.server.state.read(|state| views(state, &Caller::unrestricted(), "large")).len(), 15);
 }
 
 #[tokio::test(start_paused = true)]

@@ -20,7 +20,7 @@ const GC_TIMEOUT: Duration = Duration::from_mins(25);
 impl ClusterStores {
     /// The node with the given name or ID, or all nodes if `wanted` is empty.
     pub(super) fn chosen(&self, wanted: &str) -> Result<Vec<(NodeId, String)>, Status> {
-        self.server.state_store.read(|state| {
+        self.server.state.read(|state| {
             let only = (!wanted.is_empty()).then(|| find(state, wanted)).transpose()?;
             let meant = |(id, _): &(&NodeId, &Node)| only.is_none_or(|only| **id == only);
             let nodes = state.nodes.iter().filter(meant);

@@ -38,7 +38,7 @@ impl VmApi {
         request: LogsRequest,
         outgoing: mpsc::Sender<LogLine>,
     ) -> Result<(), Status> {
-        let mut changes = self.server.state_store.changes();
+        let mut changes = self.server.state.changes();
         loop {
             let before = host;
             host = tokio::select! {
@@ -59,7 +59,7 @@ impl VmApi {
             while let Ok(Some(Ok(line))) = timeout(DRAIN_TIMEOUT, console.next()).await {
                 send(&outgoing, line).await?;
             }
-            let name = self.server.state_store.read(|state| state.name_of(host));
+            let name = self.server.state.read(|state| state.name_of(host));
             let what = if host == before {
                 format!("-- reconnected to {name} --")
             } else {
@@ -85,7 +85,7 @@ impl VmApi {
             return Err(lost);
         }
         let (name, heartbeat_timeout_ms) =
-            self.server.state_store.read(|state| (state.name_of(host), state.fencing.heartbeat_timeout_ms()));
+            self.server.state.read(|state| (state.name_of(host), state.fencing.heartbeat_timeout_ms()));
         self.send_notice(
             outgoing,
             host,
@@ -115,7 +115,7 @@ impl VmApi {
     async fn moved(&self, vm: &VmId, from: NodeId, changes: &mut Changes) -> Result<NodeId, Status> {
         loop {
             changes.mark_unchanged();
-            let host = self.server.state_store.read(|state| state.vms.get(vm).map(|vm| vm.last_host));
+            let host = self.server.state.read(|state| state.vms.get(vm).map(|vm| vm.last_host));
             let host = host.ok_or_else(|| unknown(vm))?;
             if let Some(host) = host.filter(|&host| host != from) {
                 return Ok(host);
@@ -131,7 +131,7 @@ impl VmApi {
         host: NodeId,
         text: String,
     ) -> Result<(), Status> {
-        let node = self.server.state_store.read(|state| state.name_of(host));
+        let node = self.server.state.read(|state| state.name_of(host));
         let (at_ms, kind) = (self.server.clock.wall().0, LogLineKind::Notice.into());
         send(outgoing, LogLine { at_ms, text, node, kind, ..LogLine::default() }).await
     }

@@ -217,7 +217,7 @@ impl VmApi {
         vm: &VmId,
         request: &LogsRequest,
     ) -> (Vec<Source>, Vec<LogLine>) {
-        let hosts = self.server.state_store.read(|state| candidates(state, vm, current));
+        let hosts = self.server.state.read(|state| candidates(state, vm, current));
         let opening = hosts.keys().map(|&host| timeout(EARLIER_HOST_TIMEOUT, self.open(host, vm, request)));
         let opened = join_all(opening).await;
         let (mut sources, mut warnings) = (Vec::new(), Vec::new());
@@ -225,7 +225,7 @@ impl VmApi {
             if let Ok(Ok(source)) = opened {
                 sources.extend(source);
             } else if candidate == Candidate::Known {
-                warnings.push(unavailable(&self.server.state_store.read(|state| state.name_of(host))));
+                warnings.push(unavailable(&self.server.state.read(|state| state.name_of(host))));
             }
         }
         (sources, warnings)

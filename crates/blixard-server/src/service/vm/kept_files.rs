@@ -28,7 +28,7 @@ impl VmApi {
     pub(super) async fn state_dirs(&self, vm: &VmId, hosts: BTreeSet<NodeId>) -> BTreeMap<String, String> {
         let queries = hosts.into_iter().map(|host| async move {
             let path = timeout(STATE_DIR_TIMEOUT, self.state_dir_on(host, vm)).await.ok().flatten()?;
-            Some((self.server.state_store.read(|state| state.name_of(host)), path))
+            Some((self.server.state.read(|state| state.name_of(host)), path))
         });
         join_all(queries).await.into_iter().flatten().collect()
     }
@@ -51,7 +51,7 @@ mod tests {
         let bench = Bench::elected(None);
         let vm = bench.deployed_on(OPEN);
         let api = TestHosts::default().with(OPEN, &[]).await.api(&bench);
-        let hosts_for = |files| bench.server.state_store.read(|state| hosts(state, &vm, files));
+        let hosts_for = |files| bench.server.state.read(|state| hosts(state, &vm, files));
         let expected = BTreeMap::from([("n2".to_owned(), "/srv/vms/default/web".to_owned())]);
         assert_eq!(api.state_dirs(&vm, hosts_for(Files::Keep)).await, expected);
         assert!(hosts_for(Files::Discard).is_empty());

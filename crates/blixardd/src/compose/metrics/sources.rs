@@ -43,7 +43,7 @@ impl Source for ServerSource {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         let (server, file) = (&self.server, self.last_backup.clone());
         Box::pin(async move {
-            let identity = server.state_store.read(|state| state.identity);
+            let identity = server.state.read(|state| state.identity);
             let (read, storage, last_backup) = tokio::join!(
                 timeout(QUORUM_TIMEOUT, server.consensus.linearize_by_lease()),
                 server.membership.storage(),
@@ -60,7 +60,7 @@ pub(super) struct ClusterSource(pub(super) Server, pub(super) DownNodes);
 impl Source for ClusterSource {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         Box::pin(async {
-            let (down, state_store) = (self.1.find(&self.0).await, Arc::clone(&self.0.state_store));
+            let (down, state_store) = (self.1.find(&self.0).await, Arc::clone(&self.0.state));
             let replication = self.0.membership.progress().unwrap_or_default();
             blocking(move || state_store.read(|state| cluster::samples(state, &down, &replication))).await
         })

@@ -156,7 +156,7 @@ fn server(
         audit: blixard_server::AuditLog::disabled(),
         node: HERE,
         version: "bench",
-        state_store,
+        state: state_store,
         consensus: log.clone(),
         log: log.clone(),
         membership: log,
@@ -249,7 +249,7 @@ async fn measure_idle(server: &Server, seconds: u32) -> anyhow::Result<(f64, u64
 }
 
 pub(crate) async fn until(server: &Server, holds: impl Fn(&ClusterState) -> bool) {
-    while !server.state_store.read(&holds) {
+    while !server.state.read(&holds) {
         tokio::time::sleep(PAUSE).await;
     }
 }

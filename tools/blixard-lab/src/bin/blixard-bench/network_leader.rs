@@ -27,7 +27,7 @@ pub(crate) async fn run(cluster: Cluster) -> anyhow::Result<()> {
             .await
             .context("the VMs did not become healthy")??;
         println!("ready");
-        let vms: Vec<VmId> = server.state_store.read(|state| state.vms.keys().cloned().collect());
+        let vms: Vec<VmId> = server.state.read(|state| state.vms.keys().cloned().collect());
         for vm in vms {
             if !crate::next_request().await? {
                 break;
@@ -57,7 +57,7 @@ async fn populate(server: &Server, cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 async fn move_vm(server: &Server, vm: &VmId) -> anyhow::Result<()> {
-    let run = server.state_store.read(|state| state.vms.get(vm).map(|vm| vm.run.clone()));
+    let run = server.state.read(|state| state.vms.get(vm).map(|vm| vm.run.clone()));
     let Some(Run::Placed { node, epoch, .. }) = run else { bail!("{vm} is not placed") };
     let rebalance = PlacementCommand::Rebalance { moves: vec![(vm.clone(), epoch)], max_parallel: 1 };
     propose(server, Command::Placement(rebalance)).await?;

@@ -81,7 +81,7 @@ impl Bench {
             audit: crate::AuditLog::disabled(),
             node: HERE,
             version: "test",
-            state_store,
+            state: state_store,
             consensus: elsewhere.clone(),
             log: log.clone(),
             membership: members.clone(),
@@ -103,7 +103,7 @@ impl Bench {
     pub(crate) fn deployed_on(&self, host: u64) -> VmId {
         let vm = self.deployed("web", 64);
         self.log.append(Command::Place { vm: vm.clone(), node: NodeId(host), epoch: Epoch(1) });
-        let placed = self.server.state_store.read(|state| state.vms[&vm].run.host());
+        let placed = self.server.state.read(|state| state.vms[&vm].run.host());
         assert_eq!(placed, Some(NodeId(host)));
         vm
     }

@@ -81,7 +81,7 @@ async fn stalled_earlier_host_is_dropped_with_warning() {
 async fn other_hosts_are_queried_once_events_expire() {
     let bench = Bench::elected(None);
     let vm = bench.deployed_on(OPEN);
-    let hosts = || bench.server.state_store.read(|state| candidates(state, &vm, NodeId(OPEN)));
+    let hosts = || bench.server.state.read(|state| candidates(state, &vm, NodeId(OPEN)));
     assert!(hosts().is_empty());
     for desired in [Desired::Stopped, Desired::Running].into_iter().cycle().take(EVENTS_KEPT) {
         bench.log.append(Command::SetDesired { vm: vm.clone(), desired });
