@@ -4,7 +4,7 @@
   microvm,
   blixard,
   ...
-}:
+}@inputs:
 let
   inherit (nixpkgs) lib;
   system = "x86_64-linux";
@@ -29,12 +29,7 @@ let
     outputs:
     pkgs.writeTextDir "flake.nix" ''
       {
-        inputs.nixpkgs.url = "path:${nixpkgs}";
-        inputs.blixard.url = "path:${blixard}";
-        inputs.blixard.inputs.nixpkgs.follows = "nixpkgs";
-        inputs.blixard.inputs.microvm.url = "path:${microvm}";
-        inputs.blixard.inputs.microvm.inputs.nixpkgs.follows = "nixpkgs";
-        inputs.blixard.inputs.microvm.inputs.spectrum.follows = "nixpkgs";
+      ${import ./flake-inputs.nix inputs}
       ${outputs}
       }
     '';

@@ -62,6 +62,7 @@ mod stock_nix_client;
 mod systemd_adapter;
 mod tenant_isolation;
 mod testhost_boots;
+mod tutorial;
 mod vm_lifecycle;
 
 use std::path::PathBuf;
@@ -147,6 +148,7 @@ const UNGROUPED: &[Scenario] = &[
     nixos_tests::SCENARIO,
     nixos_tests::ON_REAL_NIXOS,
     real_nixos::SCENARIO,
+    tutorial::SCENARIO,
     nix_package::BUILDS,
     nix_package::TESTS,
     garbage::SCENARIO,
