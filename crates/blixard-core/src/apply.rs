@@ -48,8 +48,6 @@ impl ClusterState {
     /// Applies one committed command.
     ///
     /// A repeated request ID returns the outcome of its first application.
-    ///
-    /// # Errors
     /// Fails, without changing the state, if an invariant forbids the change.
     pub fn apply(&mut self, envelope: &Envelope, position: LogPosition) -> Result<Outcome, Rejection> {
         self.applied = position;

@@ -110,8 +110,8 @@ pub struct ClusterState {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(rename = "givenUp")]
     pub abandoned: BTreeMap<VmId, Vec<(VolumeName, Volume)>>,
-    /// The highest epoch (placement number) of any deleted VM. A new VM's epochs start above it, so that a late report
-    /// about a deleted VM is never mistaken for one about a new VM with the same name.
+    /// The highest epoch of any deleted VM. A new VM's epochs start above it, so that a late report about a deleted VM
+    /// is never mistaken for one about a new VM with the same name.
     pub retired_epoch: Epoch,
     /// The cluster-wide lease settings and status.
     #[serde(default)]
@@ -211,7 +211,6 @@ impl ClusterState {
         vm.discards().is_some_and(gone)
     }
 
-    /// The node of this name.
     pub fn node_by_name(&self, name: &NodeName) -> Option<(NodeId, &Node)> {
         self.nodes.iter().find(|(_, node)| node.name == *name).map(|(&id, node)| (id, node))
     }
@@ -222,8 +221,6 @@ impl ClusterState {
     }
 
     /// The events after a revision, oldest first.
-    ///
-    /// # Errors
     /// Fails if some of them have expired.
     pub fn events_after(&self, revision: Revision) -> Result<impl Iterator<Item = &Event>, Compacted> {
         if revision < self.events_forgotten {

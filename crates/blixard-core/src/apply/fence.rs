@@ -13,9 +13,8 @@ use crate::model::{
 };
 use crate::time::UnixMillis;
 
-/// How many epochs (placement numbers) and certificate serials each cluster incarnation may issue. Each recovery starts
-/// a new incarnation. A number identifies its incarnation, so one issued by an earlier incarnation is never valid in a
-/// later one.
+/// How many epochs and certificate serials each cluster incarnation may issue. Each recovery starts a new incarnation.
+/// A number identifies its incarnation, so one issued by an earlier incarnation is never valid in a later one.
 const NUMBERS_PER_INCARNATION: u64 = 1 << 24;
 
 /// The numbers that a cluster incarnation issues, such as epochs, are all above this value.

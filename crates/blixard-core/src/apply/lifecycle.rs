@@ -79,8 +79,7 @@ impl ClusterState {
         vm.preparing = None;
         vm.run = Run::Unplaced { why };
         if vm.restart != Restart::No {
-            // A requested restart runs a finished task (a VM that runs to completion) again. A move or a preemption
-            // does not.
+            // A requested restart runs a finished task again. A move or a preemption does not.
             if was_done && vm.moves_from.is_none() && vm.preempted_by.is_none() {
                 vm.run = Run::Unplaced { why: Unplaced::Stopped };
             }

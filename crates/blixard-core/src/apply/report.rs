@@ -72,8 +72,7 @@ impl ClusterState {
             VmReport::Running { generation, health } => {
                 let reached = Phase::Running { generation: *generation, health: bounded(health) };
                 if *health == HealthStatus::Healthy && reached != *phase {
-                    // A task (a VM that runs to completion) counts as healthy as soon as it runs, but it can still
-                    // fail.
+                    // A task counts as healthy as soon as it runs, but it can still fail.
                     if !is_task {
                         vm.reset_failures();
                     }

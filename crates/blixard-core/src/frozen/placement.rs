@@ -23,8 +23,6 @@ const REFUSALS_STORED: usize = 8;
 
 /// Finds a host for each VM in `leaving`, after the pending VMs and the earlier moves. A VM without one stays where it is,
 /// if no reason can be given.
-///
-/// # Errors
 /// Names the first VM that no host can run.
 pub(crate) fn destinations(
     state: &ClusterState,

@@ -96,7 +96,7 @@ pub enum Command {
         /// The daemon's report sequence number. An older report that arrives later is rejected.
         sequence: u64,
         vm: VmId,
-        /// The epoch (placement number) of the VM placement that the report is about.
+        /// The epoch of the VM placement that the report is about.
         epoch: Epoch,
         report: VmReport,
     },
@@ -109,7 +109,7 @@ pub enum Command {
     /// Stops a VM so that it is placed on another host.
     MoveVm {
         vm: VmId,
-        /// The epoch (placement number) of the VM's current placement, which ends.
+        /// The epoch of the VM's current placement, which ends.
         epoch: Epoch,
     },
     /// Deletes a VM once it has stopped.

@@ -42,7 +42,6 @@ pub struct Deployment {
     pub paused: bool,
     /// The groups whose canaries an operator has approved.
     pub promoted: BTreeSet<VmId>,
-    /// The first failure.
     pub failure: Option<Failure>,
     /// `None` while the deployment is in progress.
     pub end: Option<DeploymentEnd>,

@@ -13,9 +13,7 @@ use super::{ClusterState, Restart, Vm};
 /// Why a host cannot pass a PCI device through to a VM.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum NoDevice {
-    /// The host's configuration does not offer the PCI device to VMs.
     #[error("the host does not offer device {device} to VMs: add it to the host's `devices`")]
     NotNamed { device: String },
     /// Another VM on the host has the PCI device, or is about to.
@@ -24,8 +22,6 @@ pub enum NoDevice {
 }
 
 /// Checks that a host offers all wanted devices.
-///
-/// # Errors
 /// Names the first device that it does not offer.
 pub fn offers<'a>(
     given: &BTreeSet<String>,

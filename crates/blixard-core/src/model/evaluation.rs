@@ -88,7 +88,6 @@ impl EvaluationCache {
         self.entries.get(&key)
     }
 
-    /// The hashes of all VM specs that the evaluation cache refers to.
     pub(crate) fn specs(&self) -> impl Iterator<Item = Sha256Hash> {
         self.entries.values().flat_map(|entry| entry.vms.iter().map(|vm| vm.spec))
     }

@@ -33,7 +33,6 @@ pub struct Event {
 /// The kinds of events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "event")]
-#[expect(missing_docs, reason = "the fields are those of the commands that make the events")]
 pub enum EventKind {
     /// A node was added or changed.
     NodeRegistered { node: NodeId, name: NodeName },
@@ -89,7 +88,7 @@ pub enum EventKind {
     PhaseReached { vm: VmId, epoch: Epoch, phase: Phase },
     /// A host has stopped a VM.
     Stopped { vm: VmId, epoch: Epoch },
-    /// A task (a VM that runs to completion) has finished successfully.
+    /// A task has finished successfully.
     Succeeded { vm: VmId, epoch: Epoch },
     /// A VM has failed.
     Failed { vm: VmId, epoch: Epoch, reason: String },

@@ -42,9 +42,7 @@ pub fn split_console(reason: &str) -> (&str, Option<&str>) {
 /// How a process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProcessExit {
-    /// The process exited with this status.
     Status(i32),
-    /// This signal killed the process.
     Signal(i32),
 }
 

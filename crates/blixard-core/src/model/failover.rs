@@ -20,7 +20,6 @@ pub struct Pause {
     /// The revision of the cluster state at which the pause of failover began. Leases that are granted from then on
     /// have no deadline.
     pub since: Revision,
-    /// Whether an operator has paused failover.
     pub by_operator: bool,
     /// The servers that have paused failover because the quorum depends on them, and are not back yet.
     pub for_servers: BTreeSet<NodeId>,

@@ -68,7 +68,6 @@ pub enum Quarantine {
 pub struct LeaderStamp {
     /// The cluster's incarnation: a number that each recovery or restore raises.
     pub incarnation: Incarnation,
-    /// The Raft term of the leader.
     pub term: u64,
 }
 

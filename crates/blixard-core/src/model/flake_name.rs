@@ -76,7 +76,6 @@ pub struct FlakeCommit {
 /// Everything that identifies the flake of a deployment.
 #[derive(Debug, Clone, Copy)]
 pub struct FlakeIdentity<'a> {
-    /// The flake's location.
     pub source: &'a SourceId,
     pub named: Option<&'a NamedFlake>,
 }
@@ -129,7 +128,6 @@ impl FlakeScope<'_> {
 }
 
 impl ClusterState {
-    /// The scope of a flake that deploys these VMs.
     pub fn flake_scope<'a>(&self, vms: impl IntoIterator<Item = &'a VmId>) -> FlakeScope<'a> {
         FlakeScope(self.access.policy.is_some().then(|| vms.into_iter().map(VmId::tenant).collect()))
     }

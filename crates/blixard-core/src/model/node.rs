@@ -215,7 +215,6 @@ impl Node {
 }
 
 impl NodeFacts {
-    /// The host's total capacity.
     pub fn capacity(&self) -> Capacity {
         Capacity {
             memory_mib: self.memory_mib,
@@ -237,8 +236,6 @@ pub struct Capacity {
 
 impl Capacity {
     /// Checks that the resources `wanted` fit on the host in addition to those already `used`.
-    ///
-    /// # Errors
     /// Names the first resource that is short.
     pub fn fits(&self, used: Usage, wanted: Usage) -> Result<(), Shortage> {
         let of = |resource, capacity: u64, used: u64, needed: u64| {

@@ -17,7 +17,6 @@ pub const REFUSALS_SHOWN: usize = 8;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "waitingOn")]
 pub enum WaitingOn {
-    /// No host is eligible to run the VM.
     #[error("no eligible node: {}", list(.refusals, *.others))]
     Host {
         /// The ineligible hosts to show to the user, each with its reason.
@@ -25,25 +24,14 @@ pub enum WaitingOn {
         /// Number of ineligible hosts that `refusals` omits.
         others: usize,
     },
-    /// The VM's volumes pin it to a host that is not eligible.
     #[error("the VM's {} on {host}, which is not eligible: {reason}{}", count(.volumes), hint(.vm, .volumes, .reason))]
-    Volume {
-        vm: VmId,
-        /// The host that has the VM's volumes.
-        host: String,
-        /// The volumes that tie the VM to one host.
-        volumes: Vec<VolumeName>,
-        /// Why the host is not eligible.
-        reason: RefusalReason,
-    },
-    /// Lower-priority VMs are being stopped to free capacity for this VM.
+    Volume { vm: VmId, host: String, volumes: Vec<VolumeName>, reason: RefusalReason },
     #[error("the VM is waiting for lower-priority {} to stop and free capacity", names(.vms))]
     #[serde(rename = "room")]
     FreeCapacity {
         /// The lower-priority VMs that are being stopped.
         vms: Vec<VmId>,
     },
-    /// The VM was stopped to free capacity for a higher-priority VM.
     #[error("the VM was preempted by higher-priority {by}; {then}")]
     Preempted {
         /// The higher-priority VM that preempted this one.
@@ -57,12 +45,10 @@ pub enum WaitingOn {
          `blixard cluster network enable --range CIDR`"
     )]
     Address { range: AddressRange },
-    /// The VM failed recently.
     #[error("the VM failed {} and will be retried", blixard_types::text::count(.failures, "time"))]
     Backoff {
         /// How many times in a row the VM has failed.
         failures: u32,
-        /// When the failed VM is retried.
         until: UnixMillis,
     },
     /// The VM failed too often, and is not retried until an operator starts or redeploys it.
@@ -88,10 +74,8 @@ pub enum RefusalReason {
     /// The node does not have the role `host`, so it runs no VMs.
     #[error("the node does not run VMs")]
     Role,
-    /// The host is being removed from the cluster.
     #[error("the host is leaving the cluster")]
     Leaving,
-    /// The host's daemon has not connected to the cluster yet.
     #[error("the host has not reported to the cluster yet")]
     NoSession,
     /// The host's heartbeats timed out, or an operator declared it lost.
@@ -112,7 +96,6 @@ pub enum RefusalReason {
     /// VMs from before a recovery or restore may still run.
     #[error("the host cannot accept VMs until the leases from before the recovery or restore expire")]
     Quarantine,
-    /// The VM is built for a different platform than the host's.
     #[error("the host is {host}, but the VM is built for {vm}")]
     System {
         /// The host's Nix platform, such as `x86_64-linux`.
@@ -120,50 +103,36 @@ pub enum RefusalReason {
         /// The Nix platform that the VM is built for.
         vm: String,
     },
-    /// The VM requires KVM, and the host has none that is usable.
     #[error("the host has no usable KVM, which the VM requires")]
     Kvm,
-    /// The host's configuration does not allow the hypervisor.
     #[error("the host does not allow the hypervisor {hypervisor}")]
     Hypervisor { hypervisor: String },
-    /// The host's configuration does not allow the tenant.
     #[error("the host does not accept VMs of tenant {tenant}")]
     Tenant { tenant: String },
-    /// The host does not match one of the VM's placement constraints.
     #[error("the host does not match the constraint: {}", blixard_types::text::one_line(.constraint))]
     Constraint {
         /// The placement constraint as text. It is stored in the replicated state, so `Constraint`'s `Display` must not
         /// change.
         constraint: String,
     },
-    /// The host has too little free capacity for the VM.
     #[error("{0}")]
     #[serde(rename = "room")]
     FreeCapacity(Shortage),
-    /// The VM's volume is on another host.
     #[error("the host does not have volume {volume}, which is on {host}")]
-    VolumeElsewhere {
-        volume: VolumeName,
-        /// The host that has the volume.
-        host: String,
-    },
-    /// The host's configuration does not list the shared volume.
+    VolumeElsewhere { volume: VolumeName, host: String },
     #[error("the host does not have the shared volume {volume}")]
     NotShared { volume: VolumeName },
     /// The host's configuration forbids sharing a directory that the VM needs.
     #[error("{0}")]
     Share(NoShare),
-    /// The host policy does not offer one of the VM's devices, or another VM has it.
     #[error("{0}")]
     Device(NoDevice),
-    /// The VM's previous host is lost, and may still write to the VM's shared volume.
     #[error("the lost host {host} may still write to the VM's shared volume {volume}")]
     MayBeWritten {
         volume: VolumeName,
         /// The lost host that may still write to the shared volume.
         host: String,
     },
-    /// The VM's volume is being deleted.
     #[error("the VM's volume {volume} is still being deleted")]
     VolumeGoing { volume: VolumeName },
     /// The host's daemon cannot read keys of the VM's spec. Only from state machine version 4.

@@ -54,7 +54,6 @@ pub struct Registry {
 pub struct Token {
     /// The node roles that a machine may request with this join token.
     pub roles: Roles,
-    /// When the join token expires.
     pub expires: UnixMillis,
     /// Which machine used the join token, if one has.
     pub used: Option<TokenUse>,
@@ -80,7 +79,6 @@ pub struct RemovedNode {
     pub node: NodeId,
     /// The removed node's name, which another node may have now.
     pub name: NodeName,
-    /// When the node was removed.
     pub at: UnixMillis,
 }
 
@@ -89,7 +87,6 @@ pub struct RemovedNode {
 pub enum PeerStatus {
     /// The peer is a member of the cluster, and its certificate is valid.
     Member,
-    /// The peer was removed from the cluster.
     Removed,
     /// The peer is a member of the cluster, but its certificate was replaced.
     Replaced,

@@ -28,7 +28,6 @@ pub use volume::VolumeRejection;
 /// Why the state machine rejects a command: the invariant that it would break.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "rejection")]
-#[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum Rejection {
     /// The cluster is not initialised: its first command must be `InitCluster`.
     #[error("the cluster is not initialised")]
@@ -50,7 +49,6 @@ pub enum Rejection {
     /// A newer report, or a newer desired state, has superseded this host's report about the VM.
     #[error("the report about VM {vm} is outdated")]
     Overtaken { vm: VmId },
-    /// The command names a placement (epoch) or host that is not the VM's current one.
     #[error("VM {vm} is not at epoch {epoch} on node {node}")]
     OtherEpoch { vm: VmId, node: NodeId, epoch: Epoch },
     /// The VM cannot be placed, because it may still run on its previous host.
@@ -76,7 +74,6 @@ pub enum Rejection {
     /// The node does not have the role `host`, or its daemon has not connected.
     #[error("node {node} does not run VMs")]
     NotAHost { node: NodeId },
-    /// The command was issued by a former Raft leader.
     #[error("the command was proposed by the leader of Raft term {term}, which is not the current term")]
     OtherLeadership { term: u64 },
     /// Only a host whose lease has a deadline can be marked as lost by a heartbeat timeout.
@@ -85,7 +82,6 @@ pub enum Rejection {
     /// The host may hold an extended lease, so it cannot be declared lost yet.
     #[error("node {node} may still hold the extended lease of its stopped daemon")]
     LeaseExtended { node: NodeId },
-    /// An operator declared the host lost, and its lease may not have expired yet.
     #[error("node {node} was declared lost, and its lease may not have expired yet")]
     DeclaredLost { node: NodeId },
     #[error("node {node} is lost")]
@@ -116,7 +112,6 @@ pub enum Rejection {
     #[error("VM {vm} does not fit on node {node}: {shortage}")]
     #[serde(rename = "no-room")]
     InsufficientCapacity { vm: VmId, node: NodeId, shortage: Shortage },
-    /// The host does not meet the VM's requirements.
     #[error("cannot place VM {vm} on {node}: {reason}")]
     Unfit { vm: VmId, node: NodeName, reason: Box<RefusalReason> },
     /// No host could run the VM's new generation, so the deployment is rejected and the VM is not stopped.
@@ -126,7 +121,6 @@ pub enum Rejection {
     EmptyDeployment,
     #[error("the deployment contains VM {vm} twice")]
     NamedTwice { vm: VmId },
-    /// The VM belongs to another flake.
     #[error("VM {vm} is defined by {owner}, not by {source_id}")]
     OtherSource { vm: VmId, owner: SourceId, source_id: SourceId },
     /// A concurrent deployment changed the VM first.
@@ -152,13 +146,10 @@ pub enum Rejection {
     Task(#[from] TaskRejection),
     #[error(transparent)]
     Rollout(#[from] RolloutRejection),
-    /// The deployment is not signed by the node that built it.
     #[error("the deployment is not signed by its builder")]
     NotSigned,
-    /// The node that signed the deployment is not a builder, or its signing key is unknown.
     #[error("the deployment is signed by node {node}, which is not a builder with a known key")]
     NotABuilder { node: NodeId },
-    /// The signature does not match the deployment.
     #[error("the deployment's signature by node {node} is invalid")]
     BadSignature { node: NodeId },
     #[error("cannot encode the spec of VM {vm}")]

@@ -79,7 +79,6 @@ impl RequestLog {
         self.applied.len() >= room
     }
 
-    /// Stores the outcome of a new request.
     pub(crate) fn remember(&mut self, request: RequestId, outcome: Result<Outcome, Rejection>) {
         if self.outcomes.insert(request, outcome).is_none() {
             self.applied.push_back((request, self.clock));

@@ -26,7 +26,6 @@ pub enum DirectoryUse {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Sharing {
-    /// Whether the host has virtiofsd.
     pub virtiofs: bool,
     /// The host directories that may be shared with guests, by absolute path.
     pub directories: BTreeMap<String, DirectoryUse>,
@@ -43,18 +42,14 @@ pub struct ShareRequirement {
 /// Why a host cannot share a directory with a VM.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum NoShare {
-    /// The host's configuration does not allow sharing the directory.
     #[error("the host does not allow sharing {directory}: add it to the host's `shared_directories`")]
     NotNamed { directory: String },
-    /// The share is writable, but the host only allows reading.
     #[error(
         "the host allows VMs only to read {directory}, but the VM's share is writable: set `readOnly` on the \
          share, or `writable` in the host's `shared_directories`"
     )]
     NotWritable { directory: String },
-    /// The share uses virtiofs, and the host has no virtiofsd.
     #[error("the host has no virtiofsd, which the VM's shares require")]
     NoVirtiofs,
 }
@@ -95,8 +90,6 @@ impl Sharing {
     }
 
     /// Checks that the host can serve these shares.
-    ///
-    /// # Errors
     /// Describes the first share that it cannot serve.
     pub fn grants<'a>(
         &self,

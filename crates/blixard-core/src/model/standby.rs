@@ -30,8 +30,8 @@ pub struct Standbys {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Standby {
     pub node: NodeId,
-    /// The VM's epoch (placement number) when this host became its standby host. The host's reports about prefetching
-    /// the VM's closure carry this epoch.
+    /// The VM's epoch when this host became its standby host. The host's reports about prefetching the VM's closure
+    /// carry this epoch.
     pub epoch: Epoch,
     /// The VM generations whose closures the standby host has reported as prefetched. It keeps them until they are
     /// pruned.
@@ -85,7 +85,7 @@ impl Standbys {
         }
     }
 
-    /// The record of a host that became the VM's standby host at this epoch (placement number).
+    /// The record of a host that became the VM's standby host at this epoch.
     pub(crate) fn of(&mut self, node: NodeId, epoch: Epoch) -> Option<&mut Standby> {
         let all = self.next.iter_mut().chain(&mut self.before);
         all.into_iter().find(|standby| (standby.node, standby.epoch) == (node, epoch))

@@ -107,7 +107,6 @@ impl TaskState {
         *self == Self::default()
     }
 
-    /// The run in progress.
     #[must_use]
     pub fn current(&self) -> Option<&TaskRun> {
         self.runs.last().filter(|run| run.end.is_none())

@@ -121,7 +121,6 @@ impl Default for LeaseTimings {
 
 /// Why lease timings are invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum TimingsError {
     /// A lease timing is too small, or longer than a day. `name` is part of an error text in the replicated state, so
     /// it must not change.
@@ -193,8 +192,6 @@ impl LeaseTimings {
     }
 
     /// Checks safety (no VM runs twice) and liveness (no healthy host loses its lease).
-    ///
-    /// # Errors
     /// Returns the first rule that the timings break.
     pub const fn check(&self) -> Result<(), TimingsError> {
         let Self { heartbeat_ms, lease_ms, grace_ms, heartbeat_timeout_ms, tick_ms, election_ms } = *self;

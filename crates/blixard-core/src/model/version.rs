@@ -34,7 +34,6 @@ pub struct SupportedVersions {
 /// Why this program does not support the cluster's state machine version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UnsupportedVersion {
-    /// The cluster uses a newer state machine version than this program supports.
     #[error(
         "the cluster uses state machine version {active}, but this program supports at most {newest}: \
          upgrade this server to the release that the others run"
@@ -84,8 +83,6 @@ impl SupportedVersions {
     }
 
     /// Checks that a program with this range can continue at version `active`.
-    ///
-    /// # Errors
     /// Fails if it would apply the next entry differently from the other servers.
     pub fn check(self, active: StateMachineVersion) -> Result<(), UnsupportedVersion> {
         let Self { oldest, newest } = self;

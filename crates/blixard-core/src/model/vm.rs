@@ -25,7 +25,7 @@ use crate::time::UnixMillis;
 
 use super::{NamedFlake, SourceId};
 
-/// Number of generations (deployed versions) kept per VM. Older ones are deleted, along with their Nix GC roots.
+/// Number of generations kept per VM. Older ones are deleted, along with their Nix GC roots.
 pub const GENERATIONS_KEPT: usize = 10;
 
 /// The replicated record of one VM.
@@ -58,13 +58,13 @@ pub struct Vm {
     /// prefetched closures.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub balances: bool,
-    /// The VM's most recent generations (deployed versions), by number.
+    /// The VM's most recent generations, by number.
     pub generations: BTreeMap<GenerationNumber, Generation>,
-    /// The generation (deployed version) that the VM should run.
+    /// The generation that the VM should run.
     pub target: GenerationNumber,
     pub run: Run,
-    /// The VM's newest epoch (placement number). Before its first placement, this is
-    /// [`super::ClusterState::retired_epoch`] at its creation.
+    /// The VM's newest epoch. Before its first placement, this is [`super::ClusterState::retired_epoch`] at its
+    /// creation.
     pub last_epoch: Epoch,
     /// The host that the VM was most recently placed on.
     pub last_host: Option<NodeId>,
@@ -126,7 +126,7 @@ pub struct Rollback {
 }
 
 impl Vm {
-    /// The generation (deployed version) that the VM should run.
+    /// The generation that the VM should run.
     pub fn target_generation(&self) -> Option<&Generation> {
         self.generations.get(&self.target)
     }
@@ -299,7 +299,6 @@ pub struct Generation {
     /// The node that built and signed this generation of the VM.
     #[serde(default)]
     pub builder: Option<NodeId>,
-    /// When the generation was added.
     pub at: UnixMillis,
     /// Who deployed this generation of the VM, or has taken it over since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -307,7 +306,6 @@ pub struct Generation {
     /// The revision of the cluster state that added this generation of the VM.
     #[serde(default)]
     pub revision: Revision,
-    /// Whether the generation has ever been healthy.
     #[serde(default, skip_serializing_if = "HealthHistory::is_none")]
     #[serde(rename = "proof")]
     pub health_history: HealthHistory,
@@ -370,7 +368,7 @@ pub enum Unplaced {
     Stopped,
     /// The VM's host was lost, and can no longer run it.
     Lost { node: NodeId },
-    /// A task (a VM that runs to completion) has finished successfully.
+    /// A task has finished successfully.
     Succeeded { at: UnixMillis, generation: GenerationNumber },
     /// The VM exited, or could not be started.
     Failed {
@@ -403,12 +401,13 @@ pub enum Phase {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum HealthStatus {
-    /// The VM's health is not known yet.
     Pending,
     /// The VM sent READY or stayed active long enough, and all checks passed.
     Healthy,
     /// The VM did not become healthy by its deadline.
-    Unhealthy { reason: String },
+    Unhealthy {
+        reason: String,
+    },
 }
 
 /// Maximum length of a failure reason that a host reports. The rest is truncated. This is far below the command size
@@ -445,10 +444,9 @@ pub enum VmReport {
     Running { generation: GenerationNumber, health: HealthStatus },
     /// The VM was stopped on request, and no process is left.
     Stopped,
-    /// The host has removed the files of a deleted VM. The report carries the VM's last epoch (placement number).
+    /// The host has removed the files of a deleted VM. The report carries the VM's last epoch.
     FilesGone,
-    /// The host has deleted a volume on request. The report carries the epoch (placement number) in which the volume
-    /// was created.
+    /// The host has deleted a volume on request. The report carries the epoch in which the volume was created.
     VolumeGone { volume: VolumeName },
     /// A task has finished successfully, and no process is left.
     Succeeded { generation: GenerationNumber },

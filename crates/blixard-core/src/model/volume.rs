@@ -28,10 +28,8 @@ pub type Volumes = BTreeMap<VmId, BTreeMap<VolumeName, Volume>>;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Volume {
-    /// The host that has the volume.
     pub node: NodeId,
-    /// The epoch (placement number) that the volume was created for. It distinguishes this image from others with the
-    /// same name.
+    /// The epoch that the volume was created for. It distinguishes this image from others with the same name.
     #[serde(rename = "life")]
     pub instance: Epoch,
     /// The volume's size, which never shrinks.
@@ -89,7 +87,6 @@ pub enum PinReason {
 }
 
 impl ClusterState {
-    /// The volumes of a VM.
     pub fn volumes_of(&self, vm: &VmId) -> impl Iterator<Item = (&VolumeName, &Volume)> {
         self.volumes.get(vm).into_iter().flatten()
     }

@@ -18,8 +18,6 @@ impl ClusterState {
     }
 
     /// Checks `allow` and the quotas for these VMs, as if they replaced the VMs with the same names.
-    ///
-    /// # Errors
     /// Names the first resource that the VMs add against the policy.
     pub fn check_tenant_limits(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), AccessRejection> {
         let Some(policy) = &self.access.policy else { return Ok(()) };

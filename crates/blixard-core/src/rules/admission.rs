@@ -20,9 +20,6 @@ pub enum Admission {
 impl ClusterState {
     /// Decides a join request. A token admits only one node, and two machines that race with it are distinguished by
     /// their keys.
-    ///
-    /// # Errors
-    /// Returns why the machine is refused.
     pub fn admission(&self, admit: &AdmitNode, now: UnixMillis) -> Result<Admission, Rejection> {
         let token = self.registry.tokens.get(&admit.token).ok_or(Refused::UnknownToken)?;
         if let Some(used) = token.used {

@@ -39,9 +39,6 @@ impl ClusterState {
     }
 
     /// Checks the names in `update.after`, and that they form no cycle, also together with the deployed VMs.
-    ///
-    /// # Errors
-    /// Names the first problem.
     pub fn check_order(&self, vms: &BTreeMap<&VmId, &Spec>, settings: &Settings) -> Result<(), Rejection> {
         if settings.values().all(|own| own.after.is_empty()) {
             return Ok(());

@@ -31,8 +31,7 @@ pub(crate) fn admits(node: &Node) -> Result<(), RefusalReason> {
     Ok(())
 }
 
-/// Whether a cordoned host (one that accepts no new VMs) takes a VM back: the VM last ran there and was not being moved
-/// away.
+/// Whether a cordoned host takes a VM back: the VM last ran there and was not being moved away.
 pub(crate) fn takes_back(id: NodeId, node: &Node, vm: &Vm) -> bool {
     let stayed = vm.last_host == Some(id) && vm.moves_from != Some(id);
     stayed && node.eligibility == Eligibility::Cordoned

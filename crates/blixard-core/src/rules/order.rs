@@ -73,8 +73,6 @@ pub(crate) fn initial_canaries(
 }
 
 /// Sorts the units that have settings or are named in them, so that each follows its `after`.
-///
-/// # Errors
 /// Returns a cycle, in which each unit is after the next one and the last is the first again.
 pub(crate) fn sorted<'a>(settings: &BTreeMap<&'a VmId, &'a Rollout>) -> Result<Vec<&'a VmId>, Vec<VmId>> {
     let (mut sorted, mut finished) = (Vec::new(), BTreeSet::new());

@@ -14,8 +14,6 @@ impl ClusterState {
     }
 
     /// Checks that a new key would be known only to the servers that stay.
-    ///
-    /// # Errors
     /// Fails if a leaving or former server could obtain it.
     pub fn check_key_rotation(&self) -> Result<(), Rejection> {
         self.check_rotation_supported()?;
@@ -33,8 +31,6 @@ impl ClusterState {
     }
 
     /// Checks that the secrets in a VM's spec exist.
-    ///
-    /// # Errors
     /// Names the first missing secret.
     pub fn check_secrets(&self, vm: &VmId, spec: &Spec) -> Result<(), Rejection> {
         let mut ids = spec.secrets.iter().filter_map(|name| SecretId::new(vm.tenant().clone(), name).ok());

@@ -25,10 +25,8 @@ impl NeedsUpgrade {
 }
 
 impl ClusterState {
-    /// The active version never decreases, so this check still holds when a command is applied.
-    ///
-    /// # Errors
     /// Fails unless every server supports the feature.
+    /// The active version never decreases, so this check still holds when a command is applied.
     pub fn require(&self, feature: Feature) -> Result<(), NeedsUpgrade> {
         if self.has(feature) {
             return Ok(());

@@ -120,8 +120,6 @@ impl ClusterState {
     }
 
     /// Checks that a volume may be deleted. An abandoned volume must be identified by its instance number.
-    ///
-    /// # Errors
     /// Fails if the volume does not exist, or if its VM must be stopped first.
     pub fn check_volume_deletion(
         &self,
@@ -159,8 +157,6 @@ impl ClusterState {
     }
 
     /// The volumes that `volume forget` would abandon, with their hosts.
-    ///
-    /// # Errors
     /// Fails if there are none, or if the VM is placed with one of them.
     pub fn volumes_to_abandon(
         &self,

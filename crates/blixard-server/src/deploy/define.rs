@@ -27,7 +27,7 @@ pub(super) struct Roots {
     rooted: Vec<(VmId, StorePath)>,
 }
 
-/// The generation (deployed version) that a VM should run, according to the replicated state.
+/// The generation that a VM should run, according to the replicated state.
 struct Known {
     deployment: DeploymentId,
     closure: ClosureRef,

@@ -12,8 +12,6 @@ use crate::rules::groups::{Settings, units_of};
 
 impl ClusterState {
     /// Like [`Self::check_tenant_limits`], but without the VMs that the deployment removes by scaling.
-    ///
-    /// # Errors
     /// Names the first resource that the VMs add against the policy.
     pub fn check_limits_after_scaling(
         &self,

@@ -92,8 +92,6 @@ impl PolicyError {
 
 impl Policy {
     /// Parses and validates the JSON of `blixard.cluster`.
-    ///
-    /// # Errors
     /// Returns the first problem and its key.
     pub fn parse(json: &str) -> Result<Self, PolicyError> {
         let json: Value = serde_json::from_str(json)

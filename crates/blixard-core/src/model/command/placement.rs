@@ -21,7 +21,6 @@ pub enum PlacementCommand {
     /// Sets or clears a VM's standby host, which prefetches the VM's closure for failover.
     SetStandby {
         vm: VmId,
-        /// The epoch (placement number) of the VM's current placement.
         epoch: Epoch,
         /// The host that must prefetch the VM's closure for failover, or `None` to release the current one.
         node: Option<NodeId>,
@@ -30,7 +29,7 @@ pub enum PlacementCommand {
     Preempt {
         /// The lower-priority VM to stop.
         vm: VmId,
-        /// The epoch (placement number) of the preempted VM's placement, which ends.
+        /// The epoch of the preempted VM's placement, which ends.
         epoch: Epoch,
         /// The pending VM with a higher priority.
         by: VmId,

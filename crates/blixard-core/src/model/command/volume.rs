@@ -8,8 +8,8 @@ pub enum VolumeCommand {
     /// Orders the volume's host to delete the volume.
     Delete {
         volume: VolumeId,
-        /// Which of the volumes that have had this name to delete, by the epoch (placement number) of its creation. An
-        /// abandoned volume must be identified this way. `None` means the VM's current volume.
+        /// Which of the volumes that have had this name to delete, by the epoch of its creation. An abandoned volume
+        /// must be identified this way. `None` means the VM's current volume.
         instance: Option<Epoch>,
     },
     /// Abandons a VM's volumes, so that the VM can be placed elsewhere with new ones. The images stay on their host

@@ -8,7 +8,6 @@ use crate::model::{Role, Roles, TOKENS_MAX};
 /// Why the state machine rejects a command that changes cluster membership.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "membership")]
-#[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum MembershipRejection {
     /// Nodes cannot join until the cluster has a certificate authority.
     #[error("the cluster has no certificate authority yet")]
@@ -25,12 +24,10 @@ pub enum MembershipRejection {
     RotationMismatch,
     #[error("a join token needs at least one role")]
     TokenWithoutRoles,
-    /// The join token's lifetime is zero or too long.
     #[error("the lifetime of a join token (--ttl) must be more than 0 and at most 30d")]
     TokenLifetime { ttl_ms: u64 },
     #[error("this join token already exists")]
     TokenKnown,
-    /// The limit of stored join tokens is reached.
     #[error("the limit of {TOKENS_MAX} join tokens is reached")]
     TooManyTokens,
     #[error("the join token is unknown to this cluster, or expired long ago")]
@@ -40,7 +37,6 @@ pub enum MembershipRejection {
     /// Another machine has used the join token.
     #[error("the join token has already been used")]
     TokenUsed,
-    /// The machine requests roles that its token does not allow.
     #[error("the join token allows the roles {}, but the machine requests {}", list(.allowed), list(.wanted))]
     TokenRoles { wanted: Roles, allowed: Roles },
     #[error("the join token is for the node {allowed}, but the machine is named {name}")]

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 /// Why the state machine rejects a command that affects the cluster network.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "network")]
-#[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum NetworkRejection {
     #[error("the cluster network needs state machine version 5")]
     Unsupported,

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 /// Why the state machine rejects a rollout or a rollback.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "rollout")]
-#[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum RolloutRejection {
     #[error("replicas, rolling updates and rollbacks need state machine version 9")]
     Unsupported,

@@ -8,7 +8,6 @@ use crate::model::{SECRETS_MAX, SECRETS_MAX_BYTES};
 /// Why the state machine rejects a command that affects a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "secret")]
-#[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum SecretRejection {
     #[error("secrets need state machine version 6")]
     Unsupported,

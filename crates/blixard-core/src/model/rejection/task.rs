@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 /// Why the state machine rejects a command for a task.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "task")]
-#[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum TaskRejection {
     #[error("task runs need state machine version 8")]
     Unsupported,

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 /// Why the state machine rejects a command that affects a volume.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "volume")]
-#[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum VolumeRejection {
     #[error("volume {id} does not exist")]
     Unknown { id: VolumeId },
@@ -18,31 +17,24 @@ pub enum VolumeRejection {
         #[serde(rename = "life")]
         instance: Epoch,
     },
-    /// The VM has no volumes.
     #[error("VM {vm} has no volumes to abandon")]
     None { vm: VmId },
     /// A VM is running with the volume, or is about to.
     #[error("volume {id} is in use: VM {} {}", .id.vm, if *.placed { "is placed on a host" } else { "is meant to be running" })]
     InUse { id: VolumeId, placed: bool },
-    /// A volume's image path cannot change.
     #[error("the image of volume {id} is {image:?} and cannot be changed")]
     OtherImage { id: VolumeId, image: String },
-    /// Changing the kind of a local volume would lose its data.
     #[error("volume {id} is local, and changing its kind would lose its data")]
     IsLocal { id: VolumeId },
     /// Two volumes name the same image file.
     #[error("the image {image:?} belongs to volume {owner}")]
     ImageTaken { image: String, owner: VolumeId },
-    /// A VM's volumes are on different hosts.
     #[error("volume {one} of VM {vm} is on node {node}, but volume {other} is on node {elsewhere}")]
     Apart { vm: VmId, one: VolumeName, node: NodeId, other: VolumeName, elsewhere: NodeId },
-    /// The VM would be placed away from its volume.
     #[error("volume {id} is on node {host}, so VM {} cannot be placed on node {node}", .id.vm)]
     Elsewhere { id: VolumeId, host: NodeId, node: NodeId },
-    /// The volume's deletion has not finished.
     #[error("volume {id} is being deleted")]
     Going { id: VolumeId },
-    /// The host lacks a shared volume.
     #[error("node {node} does not have the shared volume {name}")]
     NotShared { node: NodeId, name: VolumeName },
     /// A lost host may still write to the shared volume, so it could have two writers.
