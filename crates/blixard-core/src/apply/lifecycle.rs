@@ -27,7 +27,7 @@ impl ClusterState {
         epoch: Epoch,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        let vm = self.vms.get(id).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
+        let vm = self.existing_vm(id)?;
         if let Run::Placed { node: host, epoch, .. } = vm.run {
             return Err(Rejection::StillPlaced { vm: id.clone(), host, epoch });
         }
@@ -175,16 +175,12 @@ impl ClusterState {
         epoch: Epoch,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
+        let (vm, node) = self.placement_at(id, epoch)?;
         let balanced = self.is_rebalanced(id, epoch);
-        let drained = self.vms.get(id).and_then(|vm| self.nodes.get(&vm.run.host()?));
-        let drained = drained.is_some_and(|host| matches!(host.eligibility, Eligibility::Draining { .. }));
-        let vm = self.known_vm(id)?;
-        let Run::Placed { node, epoch: at, .. } = vm.run else {
-            return Err(Rejection::NotPlaced { vm: id.clone() });
-        };
-        if at != epoch {
-            return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch });
-        }
+        let drained = self
+            .nodes
+            .get(&node)
+            .is_some_and(|host| matches!(host.eligibility, Eligibility::Draining { .. }));
         if !vm.wanted() {
             return Err(Rejection::NotWanted { vm: id.clone() });
         }

@@ -5,7 +5,7 @@ use blixard_types::{Epoch, VmId};
 use super::ApplyContext;
 use crate::model::command::{Outcome, PlacementCommand};
 use crate::model::rejection::Rejection;
-use crate::model::{ClusterState, EventKind, MOVES_MAX, Preemption, Rebalancing, Restart, Run};
+use crate::model::{ClusterState, EventKind, MOVES_MAX, Preemption, Rebalancing, Restart};
 
 impl ClusterState {
     pub(super) fn change_placement(
@@ -40,15 +40,7 @@ impl ClusterState {
         if moves.len() > MOVES_MAX {
             return Err(Rejection::TooManyMoves { moves: moves.len() });
         }
-        for (id, epoch) in moves {
-            let vm = self.vms.get(id).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
-            let Run::Placed { node, epoch: at, .. } = vm.run else {
-                return Err(Rejection::NotPlaced { vm: id.clone() });
-            };
-            if at != *epoch {
-                return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch: *epoch });
-            }
-        }
+        moves.iter().try_for_each(|(id, epoch)| self.placement_at(id, *epoch).map(drop))?;
         if moves.is_empty() && self.rebalancing.is_none() {
             return Ok(Outcome::Unchanged);
         }
@@ -99,14 +91,8 @@ impl ClusterState {
         if self.preemption == Preemption::Off {
             return Err(Rejection::NoPreemption);
         }
-        let vm = self.vms.get(id).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
-        let Run::Placed { node, epoch: at, .. } = vm.run else {
-            return Err(Rejection::NotPlaced { vm: id.clone() });
-        };
-        if at != epoch {
-            return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch });
-        }
-        let other = self.vms.get(by).ok_or_else(|| Rejection::UnknownVm { vm: by.clone() })?;
+        let (vm, _) = self.placement_at(id, epoch)?;
+        let other = self.existing_vm(by)?;
         if !other.wanted() || other.run.host().is_some() {
             return Err(Rejection::NotWanted { vm: by.clone() });
         }

@@ -3,6 +3,7 @@
 use blixard_types::{DaemonId, Epoch, NodeId, VmId};
 
 use super::ApplyContext;
+use super::standby::PrefetchResult;
 use crate::model::command::Outcome;
 use crate::model::rejection::Rejection;
 use crate::model::{
@@ -23,29 +24,21 @@ impl ClusterState {
         if host.session.as_ref().is_none_or(|session| session.daemon != daemon) {
             return Err(Rejection::StaleSession { node });
         }
-        if *report == VmReport::FilesGone {
-            return self.files_gone(id, node, epoch, context);
-        }
-        if let VmReport::VolumeGone { volume } = report {
-            return self.volume_gone(id, volume, node, epoch, context);
-        }
-        if let VmReport::Prefetched { generation, last_error } = report {
-            return self.record_standby_copy(
-                id,
-                node,
-                epoch,
-                super::standby::PrefetchResult { generation: *generation, last_error: last_error.as_deref() },
-                context,
-            );
+        match report {
+            VmReport::FilesGone => return self.files_gone(id, node, epoch, context),
+            VmReport::VolumeGone { volume } => return self.volume_gone(id, volume, node, epoch, context),
+            VmReport::Prefetched { generation, last_error } => {
+                let result = PrefetchResult { generation: *generation, last_error: last_error.as_deref() };
+                return self.record_standby_copy(id, node, epoch, result, context);
+            }
+            _ => {}
         }
         let is_task = self.vms.get(id).is_some_and(|vm| self.is_task(vm));
         let vm = self.known_vm(id)?;
-        let Run::Placed { node: host, epoch: at, phase } = &vm.run else {
-            return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch });
+        let phase = match &vm.run {
+            Run::Placed { node: host, epoch: current, phase } if *host == node && *current == epoch => phase,
+            _ => return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch }),
         };
-        if (*host, *at) != (node, epoch) {
-            return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch });
-        }
         // A delayed report must not overwrite a newer one, which the host would not send again.
         if sequence <= vm.last_report_sequence || is_late(vm, report) {
             return Err(Rejection::Overtaken { vm: id.clone() });

@@ -23,7 +23,7 @@ impl ClusterState {
         standby: Option<NodeId>,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        let vm = self.vms.get(id).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
+        let vm = self.existing_vm(id)?;
         if vm.deletion == Deletion::Requested {
             return Err(Rejection::BeingDeleted { vm: id.clone() });
         }

@@ -27,7 +27,7 @@ impl ClusterState {
         }
         let (TaskCommand::Run { vm: id } | TaskCommand::Cancel { vm: id } | TaskCommand::Fire { vm: id, .. }) =
             command;
-        let vm = self.vms.get(id).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
+        let vm = self.existing_vm(id)?;
         if !self.is_task(vm) {
             return Err(TaskRejection::NotATask { vm: id.clone() }.into());
         }

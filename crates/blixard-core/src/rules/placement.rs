@@ -2,14 +2,28 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{NodeId, VmId};
+use blixard_types::{Epoch, NodeId, VmId};
 
 use crate::model::pending::RefusalReason;
 use crate::model::rejection::{MembershipRejection, Rejection};
-use crate::model::{ClusterState, Departure, Eligibility, Node, Presence, Quarantine, Role, Vm};
+use crate::model::{ClusterState, Departure, Eligibility, Node, Presence, Quarantine, Role, Run, Vm};
 use crate::rules::host;
 
 impl ClusterState {
+    pub(crate) fn existing_vm(&self, id: &VmId) -> Result<&Vm, Rejection> {
+        self.vms.get(id).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })
+    }
+
+    /// The VM and its host, if the VM is placed at this epoch.
+    pub(crate) fn placement_at(&self, id: &VmId, epoch: Epoch) -> Result<(&Vm, NodeId), Rejection> {
+        let vm = self.existing_vm(id)?;
+        match vm.run {
+            Run::Placed { node, epoch: current, .. } if current == epoch => Ok((vm, node)),
+            Run::Placed { node, .. } => Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch }),
+            Run::Unplaced { .. } => Err(Rejection::NotPlaced { vm: id.clone() }),
+        }
+    }
+
     pub(crate) fn check_capacity(&self, id: &VmId, vm: &Vm, node: NodeId) -> Result<(), Rejection> {
         let host = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
         let session = host.session.as_ref().filter(|_| host.roles.contains(&Role::Host));
