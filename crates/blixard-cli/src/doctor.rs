@@ -5,16 +5,12 @@
 
 pub(crate) mod cluster;
 pub(crate) mod probe;
-#[cfg(test)]
-pub(crate) mod tests;
 
 use std::io;
 use std::path::PathBuf;
 
+use blixard_view::{one_line, size};
 use serde::Serialize;
-
-use crate::output::one_line;
-use crate::output::units::size;
 
 const SYSTEMD_MIN: u32 = 257;
 /// The oldest supported Nix version, as (major, minor). It is the oldest whose flake metadata Blixard understands.
@@ -191,3 +187,6 @@ fn clock(synchronized: Option<bool>) -> Check {
         None => Check::warning("clock", "`timedatectl` cannot tell whether the clock is synchronized", fix),
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -6,13 +6,13 @@ use std::error::Error;
 use std::io::{self, Write};
 
 use anstyle::AnsiColor;
+use blixard_pki::AccessToken;
 use blixard_proto::hint::hint_of;
+use blixard_view::{excerpt, lines, one_line};
 use tonic::{Code, Status};
 
 use crate::connect::RETRY_AFTER;
-use crate::output::excerpt;
 use crate::output::style::paint;
-use crate::output::{lines, one_line, without_tokens};
 
 /// The category of a failure. Each has its own exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -284,6 +284,17 @@ const fn own_hint(code: Code) -> Option<&'static str> {
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Internal => Some(DAEMON_LOG),
         _ => None,
     }
+}
+
+/// Masks the secrets of API tokens, which an error may quote if a token was passed in the wrong place.
+pub(crate) fn without_tokens(text: &str) -> String {
+    let mut parts = text.split(AccessToken::PREFIX);
+    let mut masked = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let rest = part.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "-_".contains(c));
+        masked.extend([AccessToken::PREFIX, if rest.len() < part.len() { "…" } else { "" }, rest]);
+    }
+    masked
 }
 
 #[cfg(test)]

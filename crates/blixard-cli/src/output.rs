@@ -1,4 +1,4 @@
-//! Output formats, and the formatting of untrusted text.
+//! Output formats, and absent values and lists in tables.
 
 pub(crate) mod access;
 pub(crate) mod cluster;
@@ -9,12 +9,11 @@ mod facts;
 pub(crate) mod failover;
 pub(crate) mod history;
 pub(crate) mod json;
-mod labels;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod placement;
 pub(crate) mod problem;
-pub(crate) mod sanitize;
+pub(crate) mod screen;
 pub(crate) mod spec;
 pub(crate) mod status;
 pub(crate) mod style;
@@ -23,17 +22,14 @@ pub(crate) mod task;
 pub(crate) mod text;
 pub(crate) mod token;
 pub(crate) mod top;
-pub(crate) mod units;
 pub(crate) mod volume;
 
-use blixard_pki::AccessToken;
-pub(crate) use blixard_types::text::count;
-pub(crate) use labels::{
-    NOTHING, VM_STATUSES, change, desired, label_list, list, node_state, or_nothing, role, shown_state,
-    stage, vm_status,
-};
-pub(crate) use style::Out;
-pub(crate) use units::utc;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use blixard_view::one_line;
+
+use crate::args::selector;
 
 /// The value of `--output`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -61,86 +57,36 @@ impl From<OutputFormat> for Format {
     }
 }
 
-/// Removes terminal control sequences from untrusted text, such as an error message, and joins its lines into one.
-pub(crate) fn one_line(text: &str) -> String {
-    lines(text)
-        .map(|line| line.trim().to_owned())
-        .filter(|line| !line.is_empty())
-        .collect::<Vec<_>>()
-        .join(" ")
+/// The text that a table shows for an absent value.
+pub(crate) const NOTHING: &str = "-";
+
+/// All VM status names that `--status` accepts.
+pub(crate) const VM_STATUSES: [&str; 12] = [
+    "pending",
+    "fetching",
+    "starting",
+    "running",
+    "healthy",
+    "unhealthy",
+    "paused",
+    "stopping",
+    "stopped",
+    "failed",
+    "succeeded",
+    "deleting",
+];
+
+pub(crate) fn or_nothing(value: Option<impl Display>) -> String {
+    value.map_or_else(|| NOTHING.to_owned(), |value| value.to_string())
 }
 
-/// Maximum length of untrusted text in a table cell, in characters.
-const CELL_MAX: usize = 200;
-
-/// Sanitizes untrusted text, and truncates it for a table cell.
-pub(crate) fn cell(text: &str) -> String {
-    truncate(&one_line(text), CELL_MAX)
+/// Formats labels as a selector would match them: `app=db,zone=a`.
+pub(crate) fn label_list(labels: &BTreeMap<String, String>) -> String {
+    let pairs: Vec<String> = labels.iter().map(|(key, value)| selector::of_label(key, value)).collect();
+    list(&pairs, ",")
 }
 
-/// Shortens a text to `max` characters, the last of which is then an ellipsis.
-pub(crate) fn truncate(text: &str, max: usize) -> String {
-    if text.chars().nth(max).is_none() {
-        return text.to_owned();
-    }
-    text.chars().take(max.saturating_sub(1)).chain(['…']).collect()
-}
-
-/// Shortens a text to about `max` characters by omitting its middle. The end of an error often names the problem.
-pub(crate) fn excerpt(text: &str, max: usize) -> String {
-    let omitted = text.chars().count().saturating_sub(max);
-    if omitted <= max / 4 {
-        return text.to_owned();
-    }
-    let head: String = text.chars().take(max / 2).collect();
-    let tail: String = text.chars().skip(max / 2 + omitted).collect();
-    format!("{head}[… {omitted} characters omitted …]{tail}")
-}
-
-/// Masks the secrets of API tokens, which an error may quote if a token was passed in the wrong place.
-pub(crate) fn without_tokens(text: &str) -> String {
-    let mut parts = text.split(AccessToken::PREFIX);
-    let mut masked = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let rest = part.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "-_".contains(c));
-        masked.extend([AccessToken::PREFIX, if rest.len() < part.len() { "…" } else { "" }, rest]);
-    }
-    masked
-}
-
-/// Sanitizes untrusted text, and indents every line after the first.
-pub(crate) fn indent_below(text: &str, by: usize) -> String {
-    let below = lines(text).skip(1).map(|line| format!("\n{:by$}{}", "", line.trim_end()));
-    let first = text.lines().next().map(one_line).unwrap_or_default();
-    first + &below.collect::<String>()
-}
-
-/// The lines of untrusted text, without escape sequences and control characters.
-pub(crate) fn lines(text: &str) -> impl Iterator<Item = String> {
-    text.lines().map(|line| sanitize::line(line, false).replace('\t', " "))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_line_joins_lines() {
-        assert_eq!(one_line("no room:\n  node a\r\n\n\tis full\n"), "no room: node a is full");
-    }
-
-    #[test]
-    fn continuation_lines_are_indented() {
-        let text = "it ended; last output:\n  \u{1b}[1mpanic\u{1b}[0m\r\nno init found";
-        assert_eq!(indent_below(text, 2), "it ended; last output:\n    panic\n  no init found");
-        assert_eq!(cell(text), "it ended; last output: panic no init found");
-        assert_eq!(cell(&"é".repeat(300)), "é".repeat(199) + "…");
-        assert_eq!(indent_below("", 2), "");
-    }
-
-    #[test]
-    fn terminal_controls_are_removed() {
-        let text = "\u{1b}[31;1merror:\u{1b}[0m é\u{7}\tx\u{9b}2J\u{1b}]0;title\u{7}\u{1b}[";
-        assert_eq!(one_line(text), "error: é x2J");
-    }
+/// Joins names with `separator`, and removes terminal control sequences from them.
+pub(crate) fn list(names: &[String], separator: &str) -> String {
+    if names.is_empty() { NOTHING.to_owned() } else { one_line(&names.join(separator)) }
 }

@@ -4,15 +4,15 @@ mod tips;
 
 use std::ffi::OsString;
 
+use blixard_view::{excerpt, sanitize, truncate};
 use clap::error::{ContextKind, ContextValue};
 use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _};
 
 use crate::args::Cli;
 use crate::context::Origin;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, without_tokens};
 use crate::output::style::Terminal;
-use crate::output::{excerpt, sanitize, truncate, without_tokens};
 
 /// Help is wrapped at this width, or at the terminal's if that is less.
 const HELP_WIDTH: usize = 100;

@@ -7,6 +7,7 @@ use blixard_proto::v1::{
     ApplyPolicyRequest, CreateApiTokenRequest, ListApiTokensRequest, ListTenantsRequest,
     RevokeApiTokenRequest, WhoAmIRequest,
 };
+use blixard_view::{count, lines, one_line, utc};
 use serde_json::json;
 use tonic::{Code, Response, Status};
 
@@ -15,7 +16,7 @@ use crate::args::access::{ApiTokenCommand, ApplyArgs, CreateTokenArgs};
 use crate::error::{ErrorKind, Failure};
 use crate::flake::Nix;
 use crate::output::access::{self, ApiToken, Tenant};
-use crate::output::{Format, count, json, lines, one_line, utc};
+use crate::output::{Format, json};
 
 pub(super) async fn token(session: &mut Session<'_, '_>, command: ApiTokenCommand) -> Result<(), Failure> {
     match command {

@@ -1,6 +1,7 @@
 //! `blixard audit`.
 
 use blixard_proto::v1::{AuditedCall, ListAuditRequest};
+use blixard_view::{cell, count, one_line, utc};
 use serde_json::{Value, json};
 
 use super::access::response;
@@ -8,7 +9,7 @@ use super::{Session, call};
 use crate::args::access::AuditArgs;
 use crate::error::Failure;
 use crate::output::table::Table;
-use crate::output::{Format, NOTHING, cell, count, json, one_line, utc};
+use crate::output::{Format, NOTHING, json};
 
 pub(super) async fn run(session: &mut Session<'_, '_>, args: AuditArgs) -> Result<(), Failure> {
     let request = ListAuditRequest {

@@ -8,14 +8,14 @@ use atomic_write_file::AtomicWriteFile;
 use atomic_write_file::unix::OpenOptionsExt as _;
 use blixard_proto::v1::backup_service_client::BackupServiceClient;
 use blixard_proto::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
+use blixard_view::{count, size};
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Code, Status};
 
 use super::{Session, call};
 use crate::args::backup::BackupArgs;
 use crate::error::{ErrorKind, Failure};
-use crate::output::units::size;
-use crate::output::{Format, count, json};
+use crate::output::{Format, json};
 
 pub(super) async fn run(session: &mut Session<'_, '_>, args: BackupArgs) -> Result<(), Failure> {
     let BackupArgs { file, recipients } = args;

@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_proto::v1::{self, Desired, RestartVmRequest, SetDesiredRequest};
+use blixard_view::{indent_below, one_line};
 use tonic::Status;
 
 use super::targets::{self, Target};
@@ -12,7 +13,7 @@ use super::{Session, millis, request_id, waiting_call};
 use crate::args::vm::ChangeArgs;
 use crate::error::{ErrorKind, Failure};
 use crate::output::json::Vm;
-use crate::output::{Format, indent_below, one_line, spec};
+use crate::output::{Format, spec};
 
 /// How long the command waits for a VM to start. Scheduling, fetching and booting a small guest takes seconds.
 const START_WAIT: Duration = Duration::from_mins(2);

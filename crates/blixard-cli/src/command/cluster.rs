@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use blixard_proto::v1::{InitRequest, RemoveNodeRequest, StatusRequest};
+use blixard_view::duration;
 
 use super::status::note_stale;
 use super::{Session, call, millis, request_id, waiting_call};
-
 use crate::args::node::RemoveArgs;
 use crate::error::{ErrorKind, Failure};
-use crate::output::cluster::{self, Cluster, Removal};
-use crate::output::units::duration;
+use crate::output::cluster::{self, Cluster, Initialized, Removal};
 use crate::output::{Format, json};
 
 /// How long `node remove` waits for the removal. A leader that is removed transfers leadership first, and a Raft
@@ -19,7 +18,7 @@ const REMOVE_WAIT: Duration = Duration::from_mins(1);
 
 pub(super) async fn init(session: &mut Session<'_, '_>) -> Result<(), Failure> {
     let answer = session.cluster().init(call(InitRequest {})).await?.into_inner();
-    let initialized = cluster::Initialized::from(answer);
+    let initialized = Initialized::from(answer);
     match session.format {
         Format::Json => json::write(session.out, &initialized),
         Format::Table => Ok(cluster::initialized(session.out, &initialized)?),

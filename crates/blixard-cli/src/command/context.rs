@@ -5,6 +5,7 @@ use std::io::{Read, Write as _};
 use std::path::Path;
 
 use blixard_pki::AccessToken;
+use blixard_view::one_line;
 use serde::Serialize;
 use serde_json::json;
 
@@ -12,11 +13,14 @@ use super::write_names;
 use crate::args::Cli;
 use crate::args::context::ContextCommand;
 use crate::connect::token_url;
-use crate::context::{ContextName, Contexts, Entry, LOCAL, RemoteAccess, SshUrl, TOKEN_VARIABLE};
-use crate::context::{requested, token_in_environment};
+use crate::context::{
+    ContextName, Contexts, Entry, LOCAL, RemoteAccess, SshUrl, TOKEN_VARIABLE, requested,
+    token_in_environment,
+};
 use crate::error::{ErrorKind, Failure};
+use crate::output::style::Out;
 use crate::output::table::Table;
-use crate::output::{Format, Out, json, one_line};
+use crate::output::{Format, json};
 
 const TOKEN_BYTES_MAX: u64 = 64 << 10;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use blixard_proto::v1::{DeleteVmRequest, DeleteVmResponse};
 use blixard_types::VmId;
+use blixard_view::one_line;
 
 use super::targets::{self, Target};
 use super::{Session, millis, request_id, unconfirmed, vm, volume, waiting_call};
@@ -12,7 +13,7 @@ use crate::args::vm::DeleteArgs;
 use crate::error::{ErrorKind, Failure};
 use crate::output::json::{self, Deleted, Vm, VolumeFile, WouldDelete};
 use crate::output::volume::Volume;
-use crate::output::{Format, one_line, text};
+use crate::output::{Format, text};
 
 pub(super) async fn run(session: &mut Session<'_, '_>, args: &DeleteArgs) -> Result<(), Failure> {
     if args.dry_run {

@@ -23,6 +23,7 @@ use blixard_proto::missing_input::missing_input_of;
 use blixard_proto::position::position_of;
 use blixard_proto::v1::deploy_event::Event;
 use blixard_proto::v1::{DeployEvent, DeployRequest, DeploymentStatus, GetDeploymentRequest};
+use blixard_view::{count, lines, one_line};
 use tokio::time::MissedTickBehavior;
 use tonic::{Code, Status, Streaming};
 
@@ -31,7 +32,7 @@ use crate::args::DeployArgs;
 use crate::error::{ErrorKind, Failure};
 use crate::flake::{Input, LockOptions, LockedFlake, Nix, local_tree, missing_file_hint, position_text};
 use crate::output::network::address_lines;
-use crate::output::{Format, count, json, lines, one_line};
+use crate::output::{Format, json};
 use outcome::{Outcome, verb};
 use progress::{Operation, Progress};
 use rollback::UNCONFIRMED_HINT;

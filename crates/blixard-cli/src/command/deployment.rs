@@ -7,6 +7,7 @@ use blixard_proto::v1::{
     ControlDeploymentRequest, DeploymentRecord, DeploymentStatus, GetDeploymentRequest,
     ListDeploymentsRequest,
 };
+use blixard_view::Label as _;
 use serde_json::json;
 use tonic::{Code, Request, Status};
 
@@ -37,7 +38,7 @@ pub(super) async fn run(session: &mut Session<'_, '_>, command: DeploymentComman
     match session.format {
         Format::Json => json::write(session.out, &deployment::record_json(&record)),
         Format::Table => {
-            Ok(writeln!(session.out, "deployment {}: {}", record.number, deployment::status(&record))?)
+            Ok(writeln!(session.out, "deployment {}: {}", record.number, record.status().label())?)
         }
     }
 }

@@ -3,13 +3,15 @@
 use std::io::{self, Write as _};
 
 use blixard_proto::v1::StatusRequest;
+use blixard_view::count;
 use serde::Serialize;
 
 use super::status;
 use crate::connect::Target;
 use crate::doctor::{Check, Machine, Status, check_machine, cluster};
 use crate::error::{ErrorKind, Failure};
-use crate::output::{Format, Out, count, json};
+use crate::output::style::Out;
+use crate::output::{Format, json};
 
 #[derive(Serialize)]
 struct Report {

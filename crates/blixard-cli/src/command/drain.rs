@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use blixard_proto::v1::node_verdict::Verdict;
 use blixard_proto::v1::{Admission, ExplainVmRequest, NodeState, SetAdmissionRequest, SetAdmissionResponse};
+use blixard_view::{cell, count, duration};
 use tokio::time::Instant;
 
 use super::{Session, call, millis, node, vm};
@@ -13,8 +14,7 @@ use crate::args::node::DrainArgs;
 use crate::error::{ErrorKind, Failure};
 use crate::output::json::{self, Vm};
 use crate::output::node::PlannedMove;
-use crate::output::units::duration;
-use crate::output::{Format, cell, count, spec};
+use crate::output::{Format, spec};
 
 /// How long `node drain` waits if the drain has no deadline.
 const WAIT: Duration = Duration::from_mins(30);

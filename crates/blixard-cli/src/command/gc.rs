@@ -1,16 +1,17 @@
 //! `blixard gc`.
 
-use blixard_proto::v1::{CollectGarbageRequest, CollectGarbageResponse};
-use serde::Serialize;
 use std::io::Write as _;
+
+use blixard_proto::v1::{CollectGarbageRequest, CollectGarbageResponse};
+use blixard_view::{count, one_line, size};
+use serde::Serialize;
 
 use super::{Session, request_id, waiting_call};
 use crate::args::GcArgs;
 use crate::error::{ErrorKind, Failure};
-use crate::output::Out;
+use crate::output::style::Out;
 use crate::output::table::Table;
-use crate::output::units::size;
-use crate::output::{Format, NOTHING, count, json, one_line, or_nothing};
+use crate::output::{Format, NOTHING, json, or_nothing};
 
 /// Timeout of `blixard gc`. It is long, because garbage collection scans the whole store, which is slow if the store is
 /// large.

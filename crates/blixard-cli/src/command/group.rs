@@ -10,6 +10,7 @@ use std::io::Write;
 use blixard_proto::v1::vm_service_client::VmServiceClient;
 use blixard_proto::v1::{self, ExplainVmRequest, GetVmRequest, ListVmsRequest, VmStatus};
 use blixard_types::VmId;
+use blixard_view::{Label as _, count};
 use serde::Serialize;
 use tonic::Code;
 
@@ -18,8 +19,9 @@ use crate::args::vm::VmCommand;
 use crate::connect::Channel;
 use crate::error::Failure;
 use crate::output::explain::{Explanation, explanation};
-use crate::output::json::{self, History, Vm};
-use crate::output::{Format, count, text, vm_status};
+use crate::output::history::History;
+use crate::output::json::{self, Vm};
+use crate::output::{Format, text};
 
 /// A group with at least one replica.
 pub(super) struct Group {
@@ -54,7 +56,7 @@ impl Group {
         let (id, vm) = self.replicas.iter().min_by_key(|(_, vm)| rank(vm))?;
         let line = match vm.status() {
             VmStatus::Healthy => format!("using {id}, the first healthy replica of {}", self.name),
-            _ => format!("using {id} ({}); no replica of {} is healthy", vm_status(vm.status), self.name),
+            _ => format!("using {id} ({}); no replica of {} is healthy", vm.status().label(), self.name),
         };
         Some((id.clone(), line))
     }

@@ -4,11 +4,11 @@ use std::io::{Read, Write as _};
 use std::time::Duration;
 
 use blixard_proto::v1::{JoinClusterRequest, StatusRequest};
+use blixard_view::duration;
 
 use super::{Session, status, waiting_call};
 use crate::connect::Target;
 use crate::error::{ErrorKind, Failure};
-use crate::output::units::duration;
 use crate::output::{Format, json};
 
 const TOKEN_BYTES_MAX: u64 = 1 << 20;

@@ -7,6 +7,7 @@ use blixard_proto::hint::hint_of;
 use blixard_proto::v1::{GuestJournalEntry, GuestJournalRequest};
 use blixard_types::VmId;
 use blixard_types::spec::failed_units;
+use blixard_view::{indent_below, one_line, sanitize};
 use serde::Serialize;
 use tonic::{Code, Status};
 
@@ -15,9 +16,9 @@ use super::guest::explain_unimplemented;
 use super::logs::{OfReplica, write_prefix};
 use crate::args::vm::LogsArgs;
 use crate::error::Failure;
+use crate::output::Format;
 use crate::output::json::{self, DeployedVm};
 use crate::output::style::has_colour;
-use crate::output::{Format, indent_below, one_line, sanitize};
 
 /// Entries of each failed unit that `deploy` prints.
 const EXCERPT_ENTRIES: u32 = 10;

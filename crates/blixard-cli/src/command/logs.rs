@@ -4,6 +4,7 @@ use std::io::Write as _;
 
 use blixard_proto::v1::{LogLine, LogLineKind, LogsRequest};
 use blixard_types::VmId;
+use blixard_view::{one_line, sanitize, utc};
 use serde::Serialize;
 
 use super::{Session, vm};
@@ -11,7 +12,7 @@ use crate::args::vm::{LogsArgs, VmArg};
 use crate::error::Failure;
 use crate::output::json::{self, Vm};
 use crate::output::style::has_colour;
-use crate::output::{Format, one_line, sanitize, spec, utc};
+use crate::output::{Format, spec};
 
 /// Lines of history that `vm console` shows: the height of a standard terminal.
 const SCREEN: u32 = 24;

@@ -4,13 +4,14 @@ use std::io::Write as _;
 
 use blixard_proto::v1::{CheckNetworkRequest, EnableNetworkRequest, NetworkStatusRequest};
 use blixard_types::network::AddressRange;
+use blixard_view::{count, one_line};
 use tonic::{Code, Response, Status};
 
 use super::{Session, call, request_id};
 use crate::args::network::ClusterNetworkCommand;
 use crate::error::{ErrorKind, Failure};
 use crate::output::network::{Enabled, NetworkCheck, NetworkStatus};
-use crate::output::{Format, count, json, list, one_line};
+use crate::output::{Format, json, list};
 
 pub(super) async fn run(
     session: &mut Session<'_, '_>,

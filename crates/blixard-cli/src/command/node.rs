@@ -2,9 +2,11 @@
 
 use std::io::Write as _;
 
-use blixard_proto::v1::RenameNodeRequest;
-use blixard_proto::v1::{Admission, DeclareLostRequest, ListNodesRequest, SetAdmissionRequest};
+use blixard_proto::v1::{
+    Admission, DeclareLostRequest, ListNodesRequest, RenameNodeRequest, SetAdmissionRequest,
+};
 use blixard_types::NodeName;
+use blixard_view::{count, truncate};
 
 use super::status::warn_of_nodes;
 use super::{Session, call, request_id, unconfirmed, vm, volume, write_names};
@@ -13,7 +15,7 @@ use crate::args::selector::Selector;
 use crate::error::{ErrorKind, Failure};
 use crate::output::json::{self, Node, NodeDetails, Nodes, ReadAt};
 use crate::output::node::{Eligibility, Lost, eligibility, lost as lost_text};
-use crate::output::{Format, count, status, truncate};
+use crate::output::{Format, status};
 
 pub(super) async fn read_all(session: &Session<'_, '_>, stale: bool) -> Result<Nodes, Failure> {
     let response = session.cluster().list_nodes(call(ListNodesRequest { stale })).await?.into_inner();

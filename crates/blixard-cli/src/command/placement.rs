@@ -4,13 +4,13 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_proto::v1::{RebalanceRequest, SetPreemptionRequest, StatusRequest};
+use blixard_view::duration;
 
 use super::status::note_stale;
 use super::{Session, call, millis, request_id, waiting_call};
 use crate::args::cluster::{RebalanceArgs, Switch};
 use crate::error::{ErrorKind, Failure};
 use crate::output::placement::{self, Preemption, Rebalance};
-use crate::output::units::duration;
 use crate::output::{Format, json};
 
 /// How long `blixard rebalance` waits for the VMs to move.

@@ -3,6 +3,7 @@
 use std::io::Write as _;
 
 use blixard_proto::v1::{RotateApiKeyRequest, RotateKeyRequest, RotateKeyResponse};
+use blixard_view::{count, one_line};
 use data_encoding::HEXLOWER;
 use serde_json::json;
 use tonic::{Code, Response, Status};
@@ -11,7 +12,7 @@ use super::{Session, call, request_id, unconfirmed};
 use crate::args::rotate_key::{RotateApiKeyArgs, RotateKeyArgs};
 use crate::error::{ErrorKind, Failure};
 use crate::output::access::{self, ApiToken};
-use crate::output::{Format, count, json, one_line};
+use crate::output::{Format, json};
 
 const NEW_BACKUP: &str = "create a new backup with `blixard cluster backup`";
 

@@ -8,6 +8,7 @@ use blixard_proto::v1::{
     DeleteSecretRequest, HostKeyRequest, ListSecretsRequest, SecretInfo, SetSecretRequest,
 };
 use blixard_types::{SECRET_MAX_BYTES, SecretId, VmId};
+use blixard_view::{one_line, utc};
 use serde_json::json;
 use tonic::{Code, Response, Status};
 
@@ -15,8 +16,9 @@ use super::group::{Group, write_json};
 use super::{Session, call, request_id, write_names};
 use crate::args::secret::SecretCommand;
 use crate::error::{ErrorKind, Failure};
+use crate::output::style::Out;
 use crate::output::table::Table;
-use crate::output::{Format, Out, json, one_line, utc};
+use crate::output::{Format, json};
 
 /// Runs a subcommand. `input` is standard input, unless that is a terminal.
 pub(super) async fn run(

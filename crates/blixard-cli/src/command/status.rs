@@ -6,6 +6,7 @@ use std::time::Duration;
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::monitoring_service_client::MonitoringServiceClient;
 use blixard_proto::v1::{ClusterHealth, ClusterHealthRequest, StatusRequest, StatusResponse};
+use blixard_view::{node_status, one_line};
 use tonic::Code;
 
 use super::clients::RESPONSE_MAX;
@@ -14,7 +15,8 @@ use crate::connect::{Target, connect};
 use crate::error::{ErrorKind, Failure};
 use crate::output::json::{self, Status};
 use crate::output::problem::Problem;
-use crate::output::{Format, Out, one_line, shown_state, status};
+use crate::output::style::Out;
+use crate::output::{Format, status};
 
 /// Timeout for querying the daemon in commands that also work without one. The daemon may take 2 s to detect a missing
 /// quorum, and 2 s more for an unresponsive server.
@@ -28,7 +30,7 @@ pub(super) async fn run(session: &mut Session<'_, '_>) -> Result<(), Failure> {
     // totals are still worth showing.
     for node in node::read_all(session, true).await.iter().flat_map(|list| &list.nodes) {
         let state =
-            if session.format == Format::Json { node.state } else { shown_state(node.state, node.vms) };
+            if session.format == Format::Json { node.state } else { node_status(node.state, node.vms) };
         *status.nodes_by_state.entry(state).or_default() += 1;
     }
     for vm in vm::read_all(session, None, true).await.iter().flat_map(|list| &list.vms) {

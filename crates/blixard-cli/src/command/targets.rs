@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use blixard_types::VmId;
+use blixard_view::{count, duration};
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tonic::Status;
@@ -14,8 +15,8 @@ use crate::args::selector::Selector;
 use crate::args::vm::ChangeArgs;
 use crate::error::{ErrorKind, Failure};
 use crate::output::json::{self, Vm};
-use crate::output::units::duration;
-use crate::output::{Out, count, spec};
+use crate::output::spec;
+use crate::output::style::Out;
 
 /// How long stopping a VM may take, in addition to the VM's own stop timeout.
 const STOP_WAIT: Duration = Duration::from_mins(1);

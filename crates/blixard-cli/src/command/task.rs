@@ -10,6 +10,7 @@ use blixard_proto::v1::{
     CancelTaskRequest, ListTasksRequest, RunTaskRequest, TaskRun, TaskRunStatus, WaitTaskRequest,
 };
 use blixard_types::{TenantName, VmId};
+use blixard_view::{Label as _, count, one_line};
 use serde_json::json;
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
@@ -18,7 +19,7 @@ use super::{Session, call, millis, request_id, waiting_call, write_names};
 use crate::args::task::{TaskCommand, WaitArgs};
 use crate::connect::Channel;
 use crate::error::{ErrorKind, Failure};
-use crate::output::{Format, count, json, one_line, task};
+use crate::output::{Format, json, task};
 use console::Console;
 
 /// How long one call waits for a run. After each call, the reason of a pending run is shown if it has changed.
@@ -137,7 +138,7 @@ fn result_of(run: &TaskRun) -> Result<(), Failure> {
         }
         TaskRunStatus::Cancelled => Failure::new(ErrorKind::Unfinished, format!("{name} was cancelled")),
         TaskRunStatus::Pending | TaskRunStatus::Running | TaskRunStatus::Unspecified => {
-            let text = format!("{name} is still {} after the timeout", task::status(run));
+            let text = format!("{name} is still {} after the timeout", run.status().label());
             Failure::new(ErrorKind::Unfinished, text).hint(resume_hint(&run.vm, run.number))
         }
     })
@@ -146,7 +147,9 @@ fn result_of(run: &TaskRun) -> Result<(), Failure> {
 fn print(session: &mut Session<'_, '_>, run: &TaskRun) -> Result<(), Failure> {
     match session.format {
         Format::Json => json::write_line(session.out, &task::run_json(run)),
-        Format::Table => Ok(writeln!(session.out, "{}: run {}: {}", run.vm, run.number, task::status(run))?),
+        Format::Table => {
+            Ok(writeln!(session.out, "{}: run {}: {}", run.vm, run.number, run.status().label())?)
+        }
     }
 }
 

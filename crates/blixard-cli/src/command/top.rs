@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use blixard_proto::v1::monitoring_service_client::MonitoringServiceClient;
 use blixard_proto::v1::{ClusterHealthRequest, UsageRequest};
+use blixard_view::{one_line, sanitize, utc};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
@@ -16,9 +17,9 @@ use crate::args::Cli;
 use crate::args::top::TopArgs;
 use crate::connect::{Channel, Target, connect};
 use crate::error::{ErrorKind, Failure};
-use crate::output::style::Terminal;
+use crate::output::style::{Out, Terminal};
 use crate::output::top::{Top, text};
-use crate::output::{Format, Out, OutputFormat, json, one_line, sanitize, utc};
+use crate::output::{Format, OutputFormat, json};
 use crate::run::Environment;
 
 /// The daemon responds within 8 s even if its hosts do not. After this time, the connection counts as lost.

@@ -12,8 +12,9 @@ use crate::args::selector::Selector;
 use crate::args::vm::ListArgs;
 use crate::connect::Channel;
 use crate::error::{ErrorKind, Failure};
-use crate::output::json::{self, History, ReadAt, Vm, Vms};
-use crate::output::{Format, history, spec, text};
+use crate::output::history::{self, History};
+use crate::output::json::{self, ReadAt, Vm, Vms};
+use crate::output::{Format, spec, text};
 
 /// Reads the VMs of one tenant, or of all.
 pub(super) async fn read_all(

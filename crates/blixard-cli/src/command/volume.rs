@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use blixard_proto::v1::{DeleteVolumeRequest, ForgetVolumesRequest, ListVolumesRequest};
 use blixard_types::TenantName;
+use blixard_view::{duration, one_line};
 
 use super::{Session, call, millis, request_id, unconfirmed, waiting_call, write_names};
 use crate::args::volume::{DeleteVolumeArgs, ForgetVolumesArgs};
 use crate::error::{ErrorKind, Failure};
 use crate::output::Format;
 use crate::output::json::{self, ReadAt};
-use crate::output::units::duration;
 use crate::output::volume::{self, Deletion, Forgotten, Volume, Volumes};
 
 /// How long `volume delete` waits. A reachable host removes the file immediately.
@@ -111,7 +111,7 @@ pub(super) async fn forget(session: &mut Session<'_, '_>, args: &ForgetVolumesAr
     };
     let answer = session.volumes().forget(call(request)).await?.into_inner();
     for warning in &answer.warnings {
-        session.reporter.warning(format_args!("{}", crate::output::one_line(warning)));
+        session.reporter.warning(format_args!("{}", one_line(warning)));
     }
     let forgotten = Forgotten::of(answer, dry_run);
     match session.format {

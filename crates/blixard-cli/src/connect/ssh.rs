@@ -15,6 +15,7 @@ use std::process::Stdio;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use blixard_view::lines;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
 use tokio::process::{Child, ChildStderr, Command};
@@ -24,7 +25,6 @@ use tokio::time::{sleep, timeout};
 use super::ssh_failure::diagnose;
 use crate::context::{ContextName, SshUrl, TOKEN_VARIABLE};
 use crate::error::{ErrorKind, Failure};
-use crate::output::lines;
 
 /// Clients and proxies of different versions rely on this line.
 pub(crate) const PROXY_GREETING: &[u8] = b"blixard-proxy 1\n";
@@ -170,7 +170,7 @@ impl Messages {
 
 /// A byte stream to the daemon. Dropping it kills `ssh`. If this process is killed instead, the proxy reads the end of
 /// its input and exits, which also ends `ssh`.
-pub(super) struct Tunnel {
+pub(crate) struct Tunnel {
     stream: UnixStream,
     _ssh: Child,
     _drain: JoinSet<()>,

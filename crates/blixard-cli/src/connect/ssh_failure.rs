@@ -1,8 +1,9 @@
 //! Derives the cause and the fix of a failed SSH connection from the exit code and the messages of `ssh`. Pure.
 
+use blixard_view::lines;
+
 use crate::context::SshUrl;
 use crate::error::{ErrorKind, Failure};
-use crate::output::lines;
 
 /// The exit code of `ssh` for its own errors. Any other code comes from the remote command.
 const SSH_ERROR: i32 = 255;

@@ -1,10 +1,10 @@
 //! The checks of `blixard doctor` that concern the local daemon and the other nodes.
 
 use blixard_proto::v1::StatusResponse;
+use blixard_view::count;
 
 use super::{Check, Status};
 use crate::error::{ErrorKind, Failure};
-use crate::output::count;
 
 pub(crate) fn check(status: Result<&StatusResponse, &Failure>, own_version: &str) -> [Check; 2] {
     match status {

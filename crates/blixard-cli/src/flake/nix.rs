@@ -7,6 +7,7 @@ use std::process::Stdio;
 
 use blixard_proto::v1::FlakeSource;
 use blixard_types::{HashError, Sha256Hash, StorePath, StorePathError};
+use blixard_view::lines;
 use bytes::{Bytes, BytesMut};
 use serde::Deserialize;
 use serde_json::Value;
@@ -20,7 +21,6 @@ use super::source::Metadata;
 use super::tree::{in_tree, tree_of};
 use crate::context::TOKEN_VARIABLE;
 use crate::error::{ErrorKind, Failure};
-use crate::output::lines;
 
 /// Size of the chunks in which a NAR is sent.
 const CHUNK: usize = 256 << 10;
@@ -433,7 +433,7 @@ fn command_text(program: &str, args: &[&str]) -> String {
     std::iter::once(program).chain(words).collect::<Vec<_>>().join(" ")
 }
 
-pub(super) struct Output {
+pub(crate) struct Output {
     stdout: String,
     stderr: String,
 }

@@ -3,11 +3,11 @@
 use std::io::{self, Write as _};
 
 use blixard_proto::v1;
+use blixard_view::{caller_roles, cell, one_line, size_of_mib, utc};
 use serde::Serialize;
 
+use super::style::Out;
 use super::table::Table;
-use super::units::size;
-use super::{Out, cell, one_line, utc};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -46,14 +46,7 @@ pub(crate) fn tokens(out: &mut Out<'_>, tokens: &[ApiToken]) -> io::Result<()> {
 }
 
 pub(crate) fn caller(out: &mut Out<'_>, caller: &v1::WhoAmIResponse) -> io::Result<()> {
-    let roles: Vec<String> =
-        caller.roles.iter().map(|(tenant, role)| format!("{role} in {tenant}")).collect();
-    let roles = match roles.as_slice() {
-        _ if caller.admin => "admin".to_owned(),
-        [] => "no roles".to_owned(),
-        roles => roles.join(", "),
-    };
-    writeln!(out, "{}: {}", one_line(&caller.name), one_line(&roles))
+    writeln!(out, "{}: {}", one_line(&caller.name), one_line(&caller_roles(caller)))
 }
 
 #[derive(Serialize)]
@@ -95,15 +88,14 @@ impl From<v1::TenantUse> for Tenant {
 
 pub(crate) fn tenants(out: &mut Out<'_>, tenants: &[Tenant]) -> io::Result<()> {
     let number = |number: u64| number.to_string();
-    let mebibytes = |mib: u64| size(mib.saturating_mul(1 << 20));
     let mut table = Table::new(["TENANT", "VMS", "VCPUS", "MEMORY", "DISK"]);
     for tenant in tenants {
         table.row([
             cell(&tenant.name),
             tenant.vms.text(number),
             tenant.vcpus.text(number),
-            tenant.memory_mib.text(mebibytes),
-            tenant.disk_mib.text(mebibytes),
+            tenant.memory_mib.text(size_of_mib),
+            tenant.disk_mib.text(size_of_mib),
         ]);
     }
     table.write(out)

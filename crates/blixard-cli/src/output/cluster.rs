@@ -1,17 +1,18 @@
 //! Text and JSON output for the cluster, its servers and events.
+
 #![expect(clippy::struct_field_names, reason = "field names are JSON keys")]
 
 use std::io::{self, Write as _};
 
 use blixard_proto::v1;
+use blixard_view::{Label as _, mebibytes, one_line, utc};
 use data_encoding::HEXLOWER;
 use serde::Serialize;
 
-use super::Out;
 use super::json::some;
+use super::or_nothing;
+use super::style::Out;
 use super::table::Table;
-use super::units::utc;
-use super::{one_line, or_nothing};
 
 /// The JSON output of `blixard cluster init`.
 #[derive(Debug, Serialize)]
@@ -147,9 +148,7 @@ impl From<v1::StatusResponse> for Cluster {
 fn member(status: v1::MemberStatus, leader: Option<u64>, most: u64) -> Member {
     let role = match status.role() {
         v1::MemberRole::Voter if leader == Some(status.node) => "leader",
-        v1::MemberRole::Voter => "voter",
-        v1::MemberRole::Learner => "learner",
-        v1::MemberRole::Unspecified => "unknown",
+        role => role.label(),
     };
     let report = status.report.unwrap_or_default();
     let answers = status.unreachable.is_empty();
@@ -212,7 +211,7 @@ pub(crate) fn status(out: &mut Out<'_>, cluster: &Cluster) -> io::Result<()> {
     let digests = cluster.members.iter().any(|member| member.digest.is_some());
     let mut table =
         Table::new(["NAME", "ROLE", "ADDRESS", "APPLIED", "LAG", "SNAPSHOT", "LOG", "FREE", "STATE"]);
-    let mib = |bytes: Option<u64>| or_nothing(bytes.map(|bytes| format!("{} MiB", bytes.div_ceil(1 << 20))));
+    let mib = |bytes: Option<u64>| or_nothing(bytes.map(|bytes| mebibytes(bytes.div_ceil(1 << 20))));
     for member in &cluster.members {
         let digest = member.digest.as_deref().and_then(|digest| digest.get(..12));
         let state = match (&member.unreachable, digest) {

@@ -2,57 +2,14 @@
 
 use std::io::{self, Write as _};
 
-use blixard_proto::v1::{
-    DeploymentKind, DeploymentRecord, DeploymentStatus, DeploymentStep, DeploymentStepStatus, RollbackPreview,
-};
+use blixard_proto::v1::{DeploymentRecord, DeploymentStep, RollbackPreview};
+use blixard_view::{Label as _, age, cell, flake_of, one_line, short_commit};
 use serde_json::{Value, json};
 
 use super::json::some;
+use super::style::Out;
 use super::table::Table;
-use super::units::age;
-use super::{Out, cell, list, one_line, or_nothing};
-
-/// Number of digits of a Git revision in a table.
-const SHORT_COMMIT: usize = 8;
-
-pub(crate) fn status(record: &DeploymentRecord) -> &'static str {
-    match record.status() {
-        DeploymentStatus::Running => "running",
-        DeploymentStatus::Paused => "paused",
-        DeploymentStatus::AwaitingPromotion => "awaiting-promotion",
-        DeploymentStatus::Reverting => "reverting",
-        DeploymentStatus::Succeeded => "succeeded",
-        DeploymentStatus::Failed => "failed",
-        DeploymentStatus::Reverted => "reverted",
-        DeploymentStatus::Aborted => "aborted",
-        DeploymentStatus::Superseded => "superseded",
-        DeploymentStatus::Unspecified => "unknown",
-    }
-}
-
-fn kind(record: &DeploymentRecord) -> &'static str {
-    match record.kind() {
-        DeploymentKind::Deploy => "deploy",
-        DeploymentKind::Rollback => "rollback",
-        DeploymentKind::VmRollback => "vm-rollback",
-        DeploymentKind::Unspecified => "unknown",
-    }
-}
-
-fn step_status(step: &DeploymentStep) -> &'static str {
-    match step.status() {
-        DeploymentStepStatus::Waiting => "waiting",
-        DeploymentStepStatus::Starting => "starting",
-        DeploymentStepStatus::Checking => "checking",
-        DeploymentStepStatus::Done => "done",
-        DeploymentStepStatus::Failed => "failed",
-        DeploymentStepStatus::Skipped => "skipped",
-        DeploymentStepStatus::Superseded => "superseded",
-        DeploymentStepStatus::Reverting => "reverting",
-        DeploymentStepStatus::Reverted => "reverted",
-        DeploymentStepStatus::Unspecified => "unknown",
-    }
-}
+use super::{list, or_nothing};
 
 const fn on_failure(record: &DeploymentRecord) -> &'static str {
     if record.revert_all { "revert-all" } else { "revert-vm" }
@@ -62,8 +19,8 @@ const fn on_failure(record: &DeploymentRecord) -> &'static str {
 pub(crate) fn summary_json(record: &DeploymentRecord) -> Value {
     json!({
         "number": record.number,
-        "kind": kind(record),
-        "status": status(record),
+        "kind": record.kind().label(),
+        "status": record.status().label(),
         "source": record.source,
         "flakeName": some(record.flake_name.clone()),
         "commit": some(record.commit.clone()),
@@ -87,7 +44,7 @@ pub(crate) fn record_json(record: &DeploymentRecord) -> Value {
             "vm": step.vm,
             "generationBefore": step.generation_before,
             "generation": step.generation,
-            "status": step_status(step),
+            "status": step.status().label(),
             "reason": some(step.reason.clone()),
         })
     };
@@ -99,12 +56,6 @@ pub(crate) fn record_json(record: &DeploymentRecord) -> Value {
     value
 }
 
-/// Shortens a Git revision, and keeps its suffix `-dirty`.
-pub(super) fn short_commit(commit: &str) -> String {
-    let dirty = if commit.ends_with("-dirty") { "-dirty" } else { "" };
-    commit.chars().take(SHORT_COMMIT).chain(dirty.chars()).collect()
-}
-
 pub(crate) fn records(out: &mut Out<'_>, records: &[DeploymentRecord]) -> io::Result<()> {
     let mut table = Table::new([
         "NUMBER", "KIND", "STATUS", "VMS", "STARTED", "DURATION", "BY", "COMMIT", "SOURCE", "REASON",
@@ -112,8 +63,8 @@ pub(crate) fn records(out: &mut Out<'_>, records: &[DeploymentRecord]) -> io::Re
     for record in records {
         table.row([
             record.number.to_string(),
-            kind(record).to_owned(),
-            status(record).to_owned(),
+            record.kind().label().to_owned(),
+            record.status().label().to_owned(),
             format!("{}/{}", record.vms_done, record.vms),
             out.time(record.started_at_ms),
             or_nothing(duration(record)),
@@ -137,12 +88,12 @@ pub(crate) fn record(out: &mut Out<'_>, record: &DeploymentRecord) -> io::Result
     let kind = match (record.restores, record.undoes_from) {
         (Some(to), _) => format!("rollback to deployment {to}"),
         (None, Some(from)) => format!("rollback of deployment {from}"),
-        (None, None) => kind(record).to_owned(),
+        (None, None) => record.kind().label().to_owned(),
     };
     let fields = [
         ("Number", record.number.to_string()),
         ("Kind", kind),
-        ("Status", out.status(status(record))),
+        ("Status", out.status(record.status().label())),
         ("Reason", one_line(&record.reason)),
         ("Source", one_line(&record.source)),
         ("Flake", one_line(&record.flake_name)),
@@ -168,7 +119,7 @@ pub(crate) fn record(out: &mut Out<'_>, record: &DeploymentRecord) -> io::Result
             Some(before) => format!("{before} -> {}", step.generation),
             None => format!("{} (new)", step.generation),
         };
-        table.row([step.vm.clone(), generation, step_status(step).to_owned(), cell(&step.reason)]);
+        table.row([step.vm.clone(), generation, step.status().label().to_owned(), cell(&step.reason)]);
     }
     table.write(out)
 }
@@ -176,7 +127,7 @@ pub(crate) fn record(out: &mut Out<'_>, record: &DeploymentRecord) -> io::Result
 /// Names the deployments that a rollback undoes. `verb` is `undoing` or `would undo`.
 pub(crate) fn undone(out: &Out<'_>, verb: &str, preview: &RollbackPreview) -> String {
     let Some(record) = &preview.deployment else { return format!("{verb} the latest deployment") };
-    let flake = if record.flake_name.is_empty() { &record.source } else { &record.flake_name };
+    let flake = flake_of(record);
     let facts = [("commit", short_commit(&record.commit)), ("by", record.by.clone())];
     let facts =
         facts.iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| format!("{name} {value}, "));

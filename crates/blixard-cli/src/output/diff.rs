@@ -1,11 +1,11 @@
 //! The differences between two generations of a VM, as text and JSON.
 
-use blixard_proto::v1::{self, DiffKind};
+use blixard_proto::v1;
+use blixard_view::{Label as _, count, one_line, size};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::units::size;
-use super::{count, json, one_line};
+use super::json;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -79,14 +79,14 @@ impl Changes {
 impl From<v1::ClosureDiff> for Closure {
     fn from(diff: v1::ClosureDiff) -> Self {
         let package = |package: v1::PackageChange| Package {
-            change: kind(package.change()),
+            change: package.change().label(),
             name: package.name,
             versions_before: package.versions_before,
             versions: package.versions,
             size_before: package.size_before,
             size: package.size,
         };
-        let unit = |unit: v1::UnitChange| Unit { change: kind(unit.change()), name: unit.name };
+        let unit = |unit: v1::UnitChange| Unit { change: unit.change().label(), name: unit.name };
         Self {
             size_before: diff.size_before,
             size: diff.size,
@@ -135,13 +135,4 @@ impl Package {
 
 fn growth(before: u64, after: u64) -> String {
     format!("{}{}", if after < before { '-' } else { '+' }, size(after.abs_diff(before)))
-}
-
-const fn kind(kind: DiffKind) -> &'static str {
-    match kind {
-        DiffKind::Added => "added",
-        DiffKind::Removed => "removed",
-        DiffKind::Changed => "changed",
-        DiffKind::Unspecified => "unknown",
-    }
 }

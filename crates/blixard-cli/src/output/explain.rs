@@ -3,13 +3,14 @@
 use std::io::{self, Write as _};
 
 use blixard_proto::v1::{self, node_verdict};
+use blixard_view::{Label as _, mebibytes, one_line, score_reasons};
 use serde::Serialize;
 
-use super::Out;
 use super::cluster::{Event, event_of_vm};
 use super::json::some;
+use super::or_nothing;
+use super::style::Out;
 use super::table::Table;
-use super::{one_line, or_nothing, vm_status};
 
 /// The status of a VM that has run to completion successfully. Such a VM is not scheduled again.
 const DONE: &str = "succeeded";
@@ -45,6 +46,9 @@ struct Verdict {
     score: Option<Score>,
     /// The same value as `score`, under the older JSON key that existing scripts may read.
     merit: Option<Score>,
+    /// The refusal or the parts of the score, for the table.
+    #[serde(skip)]
+    reason: String,
 }
 
 /// The scheduler's rating of a node for a VM. `points` is the sum of the next five fields.
@@ -73,7 +77,7 @@ impl From<v1::ExplainVmResponse> for Explanation {
     fn from(answer: v1::ExplainVmResponse) -> Self {
         Self {
             vm: answer.vm,
-            status: vm_status(answer.status),
+            status: v1::VmStatus::label_of(answer.status),
             node: some(answer.node),
             waiting_on: some(answer.waiting_on),
             best: some(answer.best),
@@ -86,14 +90,17 @@ impl From<v1::ExplainVmResponse> for Explanation {
 
 impl From<v1::NodeVerdict> for Verdict {
     fn from(verdict: v1::NodeVerdict) -> Self {
-        let (node, node_id) = (verdict.name, verdict.node);
-        let (refusal, score) = match verdict.verdict {
-            Some(node_verdict::Verdict::Refusal(refusal)) => (Some(refusal), None),
-            Some(node_verdict::Verdict::Merit(merit)) => (None, Some(Score::from(merit))),
+        let (reason, refusal, score) = match verdict.verdict {
+            Some(node_verdict::Verdict::Refusal(refusal)) => {
+                (format!("not eligible: {}", one_line(&refusal)), Some(refusal), None)
+            }
+            Some(node_verdict::Verdict::Merit(merit)) => {
+                (score_reasons(&merit), None, Some(Score::from(merit)))
+            }
             // A newer daemon sent a kind of scheduling result that this version does not know.
-            None => (None, None),
+            None => ("unknown".to_owned(), None, None),
         };
-        Self { node, node_id, refusal, score, merit: score }
+        Self { node: verdict.name, node_id: verdict.node, refusal, score, merit: score, reason }
     }
 }
 
@@ -139,27 +146,9 @@ pub(crate) fn explanation(out: &mut Out<'_>, result: &Explanation) -> io::Result
         table.row([
             verdict.node.clone(),
             or_nothing(score.map(|score| score.points)),
-            or_nothing(score.map(|score| format!("{} MiB", score.free_memory_mib))),
-            reason_cell(verdict),
+            or_nothing(score.map(|score| mebibytes(score.free_memory_mib))),
+            verdict.reason.clone(),
         ]);
     }
     table.write(out)
-}
-
-fn reason_cell(verdict: &Verdict) -> String {
-    if let Some(refusal) = &verdict.refusal {
-        return format!("not eligible: {}", one_line(refusal));
-    }
-    let Some(score) = &verdict.score else { return "unknown".to_owned() };
-    let parts = [
-        (score.preference, "preferred labels"),
-        (score.affinity, "affinity"),
-        (score.anti_affinity, "anti-affinity"),
-        (score.replicas, "other replicas"),
-        (score.history, if score.history < 0 { "failed there before" } else { "ran there last" }),
-    ];
-    let result =
-        parts.iter().filter(|(points, _)| *points != 0).map(|(points, why)| format!("{why} ({points:+})"));
-    let closure = score.has_closure.then(|| "has the closure".to_owned());
-    result.chain(closure).collect::<Vec<_>>().join(", ")
 }

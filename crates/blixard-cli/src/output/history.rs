@@ -4,12 +4,13 @@ use std::io;
 
 use blixard_proto::v1::{self, GenerationOutcome};
 use blixard_types::Sha256Hash;
+use blixard_view::{Label, cell, mebibytes, short_commit};
 use serde::Serialize;
 
-use super::deployment::short_commit;
 use super::json::{Vm, some};
+use super::style::Out;
 use super::table::Table;
-use super::{NOTHING, Out, cell, or_nothing};
+use super::{NOTHING, or_nothing};
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -83,19 +84,12 @@ fn sha256(bytes: &[u8]) -> Option<String> {
 
 impl From<v1::Generation> for Generation {
     fn from(generation: v1::Generation) -> Self {
-        let outcome = match generation.outcome() {
-            GenerationOutcome::Unproven => Some("unproven"),
-            GenerationOutcome::Healthy => Some("healthy"),
-            GenerationOutcome::Succeeded => Some("succeeded"),
-            GenerationOutcome::Failed => Some("failed"),
-            GenerationOutcome::Reverted => Some("reverted"),
-            GenerationOutcome::Unspecified => None,
-        };
+        let outcome = Some(generation.outcome()).filter(|outcome| *outcome != GenerationOutcome::Unspecified);
         Self {
             number: generation.number,
             deployment_number: Some(generation.deployment_number).filter(|number| *number > 0),
             commit: some(generation.commit),
-            outcome,
+            outcome: outcome.map(Label::label),
             deployment: generation.deployment_id,
             by: some(generation.by),
             at_ms: generation.at_ms,
@@ -119,7 +113,7 @@ pub(super) fn generations(out: &mut Out<'_>, generations: &[Generation]) -> io::
         table.row([
             generation.number.to_string(),
             out.time(generation.at_ms),
-            or_nothing(closure.map(|closure| format!("{} MiB", closure.nar_size.div_ceil(1 << 20)))),
+            or_nothing(closure.map(|closure| mebibytes(closure.nar_size.div_ceil(1 << 20)))),
             or_nothing(closure.map(|closure| closure.path_count)),
             or_nothing(closure.map(|closure| &closure.root)),
         ]);

@@ -2,20 +2,23 @@
 //!
 //! These structs are separate from the gRPC messages, so that changing a message cannot change the output. A key that
 //! was renamed is written under both names.
+
 #![expect(clippy::struct_field_names, reason = "field names are JSON keys")]
 
 use std::collections::BTreeMap;
 use std::io::Write;
 
 use blixard_proto::v1;
+use blixard_view::{Label as _, cell, node_status};
 use serde::Serialize;
 use serde_json::Value;
 
 use super::facts::NodeFacts;
-pub(crate) use super::history::{Generation, History};
+use super::failover::Failover;
+use super::history::Generation;
 use super::network::Port;
+use super::problem::Problem;
 use super::volume::Volume;
-use super::{desired, node_state, role, shown_state, vm_status};
 use crate::args::events::After;
 use crate::command::Unlisted;
 use crate::error::Failure;
@@ -127,8 +130,7 @@ impl Vm {
     pub(crate) fn progress(&self) -> String {
         let node = self.node.as_ref().filter(|_| self.status != "pending");
         let on = node.map(|node| format!(" on {node}")).unwrap_or_default();
-        let reason =
-            self.reason.as_ref().map(|reason| format!(": {}", super::cell(reason))).unwrap_or_default();
+        let reason = self.reason.as_ref().map(|reason| format!(": {}", cell(reason))).unwrap_or_default();
         format!("{}: {}{on}{reason}", self.vm, self.status)
     }
 }
@@ -280,9 +282,9 @@ pub(crate) struct Status {
     pub(crate) nodes_by_state: BTreeMap<&'static str, u64>,
     pub(crate) vms_by_status: BTreeMap<&'static str, u64>,
     /// Whether failover is on or paused; null if the server's version cannot pause failover.
-    pub(crate) failover: Option<super::failover::Failover>,
+    pub(crate) failover: Option<Failover>,
     /// The most severe first; null if they could not be read.
-    pub(crate) problems: Option<Vec<super::problem::Problem>>,
+    pub(crate) problems: Option<Vec<Problem>>,
     /// Exceeds the length of `problems` if the daemon is too old to list all.
     pub(crate) problems_total: Option<u64>,
 }
@@ -335,8 +337,8 @@ impl From<v1::Vm> for Vm {
         Self {
             vm: vm.vm,
             group: some(vm.group),
-            status: vm_status(vm.status),
-            desired: desired(vm.desired),
+            status: v1::VmStatus::label_of(vm.status),
+            desired: v1::Desired::label_of(vm.desired),
             node: some(vm.node),
             address: some(vm.address),
             dns_name: some(vm.dns_name),
@@ -372,16 +374,15 @@ impl From<v1::Node> for Node {
     fn from(node: v1::Node) -> Self {
         let raft_role = match node.member() {
             _ if node.leads => Some("leader"),
-            v1::MemberRole::Voter => Some("voter"),
-            v1::MemberRole::Learner => Some("learner"),
             v1::MemberRole::Unspecified => None,
+            role => Some(role.label()),
         };
         Self {
-            drained: shown_state(node_state(node.state), node.vms) == "drained",
+            drained: node_status(node.state().label(), node.vms) == "drained",
             node: node.name,
             node_id: node.id,
-            roles: node.roles.into_iter().map(role).collect(),
-            state: node_state(node.state),
+            roles: node.roles.into_iter().map(v1::Role::label_of).collect(),
+            state: v1::NodeState::label_of(node.state),
             vms: node.vms,
             used_vcpus: node.used_vcpus,
             used_memory_mib: node.used_memory_mib,

@@ -5,11 +5,13 @@ use std::fmt;
 use std::io::{self, Write as _};
 
 use blixard_proto::v1;
+use blixard_view::{Label as _, count, one_line};
 use serde::Serialize;
 
 use super::json::{DeployedVm, some};
+use super::or_nothing;
+use super::style::Out;
 use super::table::Table;
-use super::{Out, count, one_line, or_nothing};
 
 /// A port that a VM declares.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -28,11 +30,7 @@ pub(crate) struct Port {
 
 impl From<v1::VmPort> for Port {
     fn from(port: v1::VmPort) -> Self {
-        let protocol = match port.protocol() {
-            v1::PortProtocol::Tcp => "tcp",
-            v1::PortProtocol::Udp => "udp",
-            v1::PortProtocol::Unspecified => "unknown",
-        };
+        let protocol = port.protocol().label();
         Self { name: port.name, port: port.port, publish: port.publish, protocol, conflicts: port.conflicts }
     }
 }

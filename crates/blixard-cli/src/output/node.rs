@@ -3,10 +3,10 @@
 use std::io::{self, Write as _};
 
 use blixard_proto::v1;
+use blixard_view::{Label as _, count, node_status, one_line};
 use serde::Serialize;
 
-use super::Out;
-use super::{count, node_state, one_line, shown_state};
+use super::style::Out;
 
 /// The JSON output of `blixard node cordon`, `node uncordon`, `node drain`.
 #[derive(Debug, Serialize)]
@@ -49,7 +49,7 @@ impl From<v1::SetAdmissionResponse> for Eligibility {
         let stuck = |one: v1::StayingVm| StuckVm { vm: one.vm, reason: one.reason };
         Self {
             node: answer.node,
-            state: node_state(answer.state),
+            state: v1::NodeState::label_of(answer.state),
             eligibility: if answer.state == i32::from(v1::NodeState::Ready) {
                 "eligible"
             } else {
@@ -79,7 +79,7 @@ pub(crate) struct PlannedMove {
 }
 
 pub(crate) fn eligibility(out: &mut Out<'_>, result: &Eligibility) -> io::Result<()> {
-    writeln!(out, "{}: {}, {}", result.node, shown_state(result.state, result.vms), count(result.vms, "VM"))?;
+    writeln!(out, "{}: {}, {}", result.node, node_status(result.state, result.vms), count(result.vms, "VM"))?;
     for StuckVm { vm, reason } in &result.sole_copies {
         writeln!(
             out,

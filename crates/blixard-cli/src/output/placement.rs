@@ -3,10 +3,10 @@
 use std::io::{self, Write as _};
 
 use blixard_proto::v1;
+use blixard_view::one_line;
 use serde::Serialize;
 
-use super::Out;
-use super::one_line;
+use super::style::Out;
 use super::table::Table;
 
 /// The JSON output of `blixard rebalance`.

@@ -1,10 +1,9 @@
 //! A problem of the cluster, as `status` and `top` print it.
 
+use blixard_proto::v1;
 use blixard_proto::v1::problem::Subject;
-use blixard_proto::v1::{self, Severity};
+use blixard_view::one_line;
 use serde::Serialize;
-
-use super::one_line;
 
 #[derive(Debug, Serialize, Default)]
 pub(crate) struct Problem {
@@ -18,7 +17,7 @@ pub(crate) struct Problem {
 
 impl From<v1::Problem> for Problem {
     fn from(problem: v1::Problem) -> Self {
-        let severity = if problem.severity() == Severity::Critical { "critical" } else { "warning" };
+        let severity = blixard_view::severity(problem.severity());
         let base = Self { severity, summary: problem.summary, command: problem.command, ..Self::default() };
         match problem.subject {
             Some(Subject::Node(node)) => Self { node: Some(node), ..base },

@@ -5,9 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use blixard_view::{duration, mebibytes, one_line};
 use serde_json::Value;
-
-use super::one_line;
 
 fn text<'a>(of: &'a Value, key: &str) -> &'a str {
     of.get(key).and_then(Value::as_str).unwrap_or_default()
@@ -39,7 +38,7 @@ pub(super) fn vcpus(spec: &Value) -> Option<u64> {
 }
 
 pub(super) fn memory(spec: &Value) -> Option<String> {
-    resource(spec, "memoryMib").map(|mib| format!("{mib} MiB"))
+    resource(spec, "memoryMib").map(mebibytes)
 }
 
 /// Formats and joins the elements of the list `key` of a VM's spec. Returns `None` if it is missing or empty.
@@ -69,7 +68,7 @@ pub(super) fn volumes(spec: &Value) -> Option<String> {
 pub(super) fn health(spec: &Value) -> Option<String> {
     let health = spec.get("health")?;
     let up = number(health, "activeForMs")
-        .map(|ms| format!("must stay up for {}", super::units::duration(Duration::from_millis(ms))));
+        .map(|ms| format!("must stay up for {}", duration(Duration::from_millis(ms))));
     let checks = each(health, "checks", |check| {
         let port = number(check, "port").map(|port| format!(":{port}")).unwrap_or_default();
         format!("{} {}{port}{}", text(check, "kind"), text(check, "address"), text(check, "path"))

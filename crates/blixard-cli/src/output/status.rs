@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 
+use blixard_view::{node_status, one_line};
+
 use super::json::{Node, NodeDetails, Status};
+use super::style::Out;
 use super::table::Table;
-use super::{Out, label_list, list, one_line, or_nothing, shown_state, text};
+use super::{label_list, list, or_nothing, text};
 
 /// Writes the text output of `blixard status`. The Raft figures are shown only with `-o wide`.
 pub(crate) fn status(out: &mut Out<'_>, status: &Status) -> io::Result<()> {
@@ -76,7 +79,7 @@ pub(crate) fn nodes(out: &mut Out<'_>, nodes: &[Node]) -> io::Result<()> {
         let [vcpus, memory, disk] = usage(node);
         table.row([
             node.node.clone(),
-            shown_state(node.state, node.vms).to_owned(),
+            node_status(node.state, node.vms).to_owned(),
             node.roles.join(","),
             node.vms.to_string(),
             vcpus,
@@ -124,7 +127,7 @@ pub(crate) fn node(out: &mut Out<'_>, details: &NodeDetails) -> io::Result<()> {
     let node = &details.node;
     out.field("Name", &node.node)?;
     out.field("ID", node.node_id)?;
-    out.field("State", out.status(shown_state(node.state, node.vms)))?;
+    out.field("State", out.status(node_status(node.state, node.vms)))?;
     out.field("Last seen", or_nothing(node.last_seen_ms.map(|at_ms| out.time_ago(at_ms))))?;
     out.field("Roles", node.roles.join(", "))?;
     out.field("Raft role", or_nothing(node.raft_role))?;

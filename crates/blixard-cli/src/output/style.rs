@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::io::{self, Write};
 
 use anstyle::AnsiColor;
+use blixard_view::{age, utc};
 
 /// Returns a terminal's current width.
 pub(crate) type Columns = fn() -> usize;
@@ -75,17 +76,17 @@ impl Out<'_> {
 
     /// A time with its age: `2026-01-31T12:00:00Z (3h12m ago)`.
     pub(crate) fn time_ago(&self, at_ms: u64) -> String {
-        format!("{} ({} ago)", super::utc(at_ms), self.age(at_ms))
+        format!("{} ({} ago)", utc(at_ms), self.age(at_ms))
     }
 
     /// A time in a table: its age if the table must fit a terminal, and otherwise the exact time.
     pub(crate) fn time(&self, at_ms: u64) -> String {
-        if self.max_width().is_some() { format!("{} ago", self.age(at_ms)) } else { super::utc(at_ms) }
+        if self.max_width().is_some() { format!("{} ago", self.age(at_ms)) } else { utc(at_ms) }
     }
 
     /// Time since `at_ms`, such as `3h12m`.
     pub(crate) fn age(&self, at_ms: u64) -> String {
-        super::units::age((self.now_ms)().saturating_sub(at_ms))
+        age((self.now_ms)().saturating_sub(at_ms))
     }
 }
 

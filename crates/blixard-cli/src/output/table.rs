@@ -2,8 +2,9 @@
 
 use std::io::{self, Write as _};
 
+use blixard_view::truncate;
+
 use super::style::{Out, has_colour, paint};
-use super::truncate;
 
 /// Spaces between columns.
 const GAP: usize = 3;

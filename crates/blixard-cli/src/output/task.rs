@@ -2,40 +2,21 @@
 
 use std::io;
 
-use blixard_proto::v1::{TaskInfo, TaskRun, TaskRunStatus, TaskTrigger};
+use blixard_proto::v1::{TaskInfo, TaskRun};
+use blixard_view::{Label as _, age, cell, utc};
 use serde_json::{Value, json};
 
 use super::json::some;
+use super::or_nothing;
+use super::style::Out;
 use super::table::Table;
-use super::units::age;
-use super::{Out, cell, or_nothing, utc};
-
-pub(crate) fn status(run: &TaskRun) -> &'static str {
-    match run.status() {
-        TaskRunStatus::Pending => "pending",
-        TaskRunStatus::Running => "running",
-        TaskRunStatus::Succeeded => "succeeded",
-        TaskRunStatus::Failed => "failed",
-        TaskRunStatus::Cancelled => "cancelled",
-        TaskRunStatus::Unspecified => "unknown",
-    }
-}
-
-fn trigger(run: &TaskRun) -> &'static str {
-    match run.trigger() {
-        TaskTrigger::Deployment => "deployment",
-        TaskTrigger::Request => "request",
-        TaskTrigger::Schedule => "schedule",
-        TaskTrigger::Unspecified => "unknown",
-    }
-}
 
 pub(crate) fn run_json(run: &TaskRun) -> Value {
     json!({
         "vm": run.vm,
         "run": run.number,
-        "status": status(run),
-        "trigger": trigger(run),
+        "status": run.status().label(),
+        "trigger": run.trigger().label(),
         "by": some(run.by.clone()),
         "generation": run.generation,
         "attempts": run.attempts,
@@ -66,7 +47,7 @@ pub(crate) fn tasks(out: &mut Out<'_>, tasks: &[TaskInfo]) -> io::Result<()> {
         let schedule = (!task.cron.is_empty()).then(|| cell(&format!("{} ({})", task.cron, task.time_zone)));
         table.row([
             task.vm.clone(),
-            or_nothing(last.map(status)),
+            or_nothing(last.map(|run| run.status().label())),
             or_nothing(last.map(|run| utc(run.started_at_ms))),
             or_nothing(schedule),
             or_nothing(task.next_due_ms.map(utc)),
@@ -81,8 +62,8 @@ pub(crate) fn runs(out: &mut Out<'_>, runs: &[TaskRun]) -> io::Result<()> {
     for run in runs {
         table.row([
             run.number.to_string(),
-            status(run).to_owned(),
-            trigger(run).to_owned(),
+            run.status().label().to_owned(),
+            run.trigger().label().to_owned(),
             utc(run.started_at_ms),
             or_nothing(run.ended_at_ms.map(|end| age(end.saturating_sub(run.started_at_ms)))),
             run.attempts.to_string(),

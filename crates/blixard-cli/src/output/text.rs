@@ -2,12 +2,14 @@
 
 use std::io::{self, Write as _};
 
+use blixard_view::{cell, count, indent_below, one_line};
+
 use super::history::generations;
 use super::json::Vm;
-use super::style::FIELD_WIDTH;
+use super::style::{FIELD_WIDTH, Out};
 use super::table::Table;
 use super::volume::Volume;
-use super::{NOTHING, Out, cell, count, indent_below, label_list, one_line, or_nothing, spec};
+use super::{NOTHING, label_list, or_nothing, spec};
 
 /// On a terminal narrower than this, the address and ports of `vm list` replace the resources.
 const NARROW_TERMINAL: usize = 100;

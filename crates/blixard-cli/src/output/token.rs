@@ -3,11 +3,13 @@
 use std::io;
 
 use blixard_proto::v1;
+use blixard_view::{Label as _, utc};
 use serde::Serialize;
 
 use super::json::some;
+use super::or_nothing;
+use super::style::Out;
 use super::table::Table;
-use super::{Out, or_nothing, role, utc};
 
 /// The JSON output of `blixard cluster token create`.
 #[derive(Debug, Serialize)]
@@ -45,7 +47,7 @@ pub(crate) struct TokenInfo {
 
 impl From<v1::CreateTokenResponse> for Token {
     fn from(response: v1::CreateTokenResponse) -> Self {
-        let roles = response.roles.into_iter().map(role).collect();
+        let roles = response.roles.into_iter().map(v1::Role::label_of).collect();
         Self { token: response.token, id: some(response.id), roles, expires_at_ms: response.expires_at_ms }
     }
 }
@@ -58,7 +60,7 @@ impl From<v1::TokenInfo> for TokenInfo {
             None if token.expired => "expired",
             None => "unused",
         };
-        let roles = token.roles.into_iter().map(role).collect();
+        let roles = token.roles.into_iter().map(v1::Role::label_of).collect();
         Self {
             id: token.id,
             status,

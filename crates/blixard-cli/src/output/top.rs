@@ -6,11 +6,11 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use blixard_proto::v1;
+use blixard_view::Label as _;
 use serde::Serialize;
 
 use super::json::some;
 use super::problem::Problem;
-use super::vm_status;
 use crate::args::top::{Listing, SortKey, TopArgs};
 
 #[derive(Serialize)]
@@ -142,7 +142,14 @@ impl From<Option<v1::UsageSample>> for Sample {
 
 impl From<v1::VmUsage> for Vm {
     fn from(v1::VmUsage { vm, node, status, sample, vcpus, memory_mib }: v1::VmUsage) -> Self {
-        Self { name: vm, node, status: vm_status(status), vcpus, memory_mib, sample: sample.into() }
+        Self {
+            name: vm,
+            node,
+            status: v1::VmStatus::label_of(status),
+            vcpus,
+            memory_mib,
+            sample: sample.into(),
+        }
     }
 }
 

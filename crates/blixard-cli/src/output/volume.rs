@@ -3,11 +3,11 @@
 use std::io::{self, Write as _};
 
 use blixard_proto::v1::{self, ForgetVolumesResponse, VolumeState};
+use blixard_view::{Label as _, mebibytes, one_line, volume_use};
 use serde::Serialize;
 
-use super::Out;
 use super::json::ReadAt;
-use super::one_line;
+use super::style::Out;
 use super::table::Table;
 
 /// The JSON output of `blixard volume list`.
@@ -44,21 +44,24 @@ pub(crate) struct Volume {
     /// Whether the VM is running with the volume.
     pub(crate) in_use: bool,
     pub(crate) host_lost: bool,
+    #[serde(skip)]
+    usage: &'static str,
 }
 
 impl From<v1::Volume> for Volume {
     fn from(volume: v1::Volume) -> Self {
-        let (status, state) = match volume.state() {
-            VolumeState::Promised => ("reserved", "promised"),
-            VolumeState::Made => ("created", "made"),
-            VolumeState::Deleting => ("deleting", "deleting"),
-            VolumeState::GivenUp => ("abandoned", "given-up"),
-            VolumeState::Unspecified => ("unknown", "unknown"),
+        let state = match volume.state() {
+            VolumeState::Promised => "promised",
+            VolumeState::Made => "made",
+            VolumeState::Deleting => "deleting",
+            VolumeState::GivenUp => "given-up",
+            VolumeState::Unspecified => "unknown",
         };
         Self {
+            status: volume.state().label(),
+            usage: volume_use(&volume),
             volume: volume.volume,
             node: volume.node,
-            status,
             state,
             instance: volume.life,
             life: volume.life,
@@ -133,20 +136,15 @@ impl Forgotten {
 pub(crate) fn volumes(out: &mut Out<'_>, volumes: &[Volume]) -> io::Result<()> {
     let mut table = Table::new(["VOLUME", "NODE", "SIZE", "STATE", "USE", "IMAGE"]);
     for volume in volumes {
-        let used = match (volume.in_use, volume.wanted) {
-            (true, _) => "in use",
-            (false, true) => "wanted",
-            (false, false) => "unused",
-        };
         let abandoned = format!("abandoned, instance {}", volume.instance);
         let state = if volume.status == "abandoned" { abandoned } else { volume.status.to_owned() };
         let lost = if volume.host_lost { " (lost)" } else { "" };
         table.row([
             volume.volume.clone(),
             format!("{}{lost}", volume.node),
-            format!("{} MiB", volume.size_mib),
+            mebibytes(volume.size_mib),
             state,
-            used.to_owned(),
+            volume.usage.to_owned(),
             one_line(&volume.image),
         ]);
     }

@@ -15,9 +15,8 @@ const AUDITED_CALLS: u32 = 1000;
 
 fn event_table(events: &[Event]) -> Markup {
     let rows = events.iter().map(|one| {
-        let kind = one.kind.replace('-', " ");
         cells![
-            kind,
+            one.kind,
             format::time(one.at_ms),
             vm_link(&one.vm),
             node_link(&one.node_name),

@@ -4,6 +4,7 @@ use axum::extract::Path;
 use blixard_proto::v1::{
     DeploymentRecord, DeploymentStatus, DeploymentStep, GetDeploymentRequest, ListDeploymentsRequest,
 };
+use blixard_view::{Label as _, age, flake_of, short_commit};
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -16,14 +17,6 @@ use crate::view::widget::{self, action, cells, optional, vm_link, vm_name};
 async fn records(visit: &Visit) -> Result<Vec<DeploymentRecord>, Status> {
     let request = ListDeploymentsRequest { stale: true, ..Default::default() };
     Ok(visit.api().deployments().list(request).await?.into_inner().deployments)
-}
-
-fn flake(record: &DeploymentRecord) -> &str {
-    if record.flake_name.is_empty() { &record.source } else { &record.flake_name }
-}
-
-fn kind(record: &DeploymentRecord) -> String {
-    format::word(record.kind().as_str_name(), "DEPLOYMENT_KIND_")
 }
 
 fn progress(record: &DeploymentRecord) -> Markup {
@@ -41,7 +34,7 @@ pub(super) async fn list(visit: Context) -> PageResult {
         format!(
             "#{} {} {} {} {}",
             one.number,
-            flake(one),
+            flake_of(one),
             one.commit,
             one.by,
             status::deployment(one.status()).text
@@ -50,11 +43,11 @@ pub(super) async fn list(visit: Context) -> PageResult {
     let (shown, total) = visit.listing.select(&all, text);
     let rows = shown.iter().map(|one| {
         cells![
-            html! { a.name href={ "deployments/" (one.number) } { "#" (one.number) " " (kind(one)) } },
+            html! { a.name href={ "deployments/" (one.number) } { "#" (one.number) " " (one.kind().label()) } },
             status::deployment(one.status()),
             progress(one),
-            flake(one),
-            format::commit(&one.commit),
+            flake_of(one),
+            short_commit(&one.commit),
             one.by,
             format::time(one.started_at_ms),
         ]
@@ -76,7 +69,7 @@ pub(super) async fn show(visit: Context, Path(number): Path<u64>) -> PageResult 
     let (steps, total) = visit
         .listing
         .select(&record.steps, |step| format!("{} {}", step.vm, status::step(step.status()).text));
-    let took = record.ended_at_ms.map(|end| format::duration(end.saturating_sub(record.started_at_ms)));
+    let took = record.ended_at_ms.map(|end| age(end.saturating_sub(record.started_at_ms)));
     let title = format!("Deployment {}", record.number);
     let content = html! {
         header.heading {
@@ -87,9 +80,9 @@ pub(super) async fn show(visit: Context, Path(number): Path<u64>) -> PageResult 
         @if !record.reason.is_empty() { .notice.bad { (message(&record.reason)) } }
         (widget::facts(&[
             ("VMs done", &progress(&record)),
-            ("Kind", &kind(&record)),
-            ("Flake", &flake(&record)),
-            ("Commit", &format::commit(&record.commit)),
+            ("Kind", &record.kind().label()),
+            ("Flake", &flake_of(&record)),
+            ("Commit", &short_commit(&record.commit)),
             ("By", &record.by),
             ("Started", &format::time(record.started_at_ms)),
             ("Took", &optional(took)),
@@ -107,9 +100,9 @@ fn actions(record: &DeploymentRecord, all: &[DeploymentRecord]) -> Markup {
     let (number, status) = (record.number, record.status());
     let shares_tenant =
         |one: &DeploymentRecord| one.tenants.iter().any(|tenant| record.tenants.contains(tenant));
-    let mut related = all
-        .iter()
-        .filter(|one| flake(one) == flake(record) && (one.source == record.source || shares_tenant(one)));
+    let mut related = all.iter().filter(|one| {
+        flake_of(one) == flake_of(record) && (one.source == record.source || shares_tenant(one))
+    });
     let is_latest = related.next().is_none_or(|latest| latest.number == number);
     let target = if is_latest {
         related.find(|one| one.status() == DeploymentStatus::Succeeded).map(|one| one.number)

@@ -4,12 +4,12 @@ use axum::extract::Path;
 use blixard_proto::v1::{
     Node, NodeOverview, NodeState, OverviewRequest, OverviewResponse, Role, UsageRequest,
 };
+use blixard_view::{Label as _, size, size_of_mib};
 use maud::{Markup, html};
 use tonic::Status;
 
 use super::{Context, PART_TIMEOUT, Page, PageResult, Visit, activity, vm};
 use crate::error::within;
-use crate::view::format::{self, mebibytes};
 use crate::view::listing::PAGE_SIZE;
 use crate::view::status;
 use crate::view::widget::{self, action, cells, meter, node_link, optional};
@@ -47,8 +47,8 @@ pub(super) fn none() -> Markup {
 
 pub(super) fn roles(node: &Node) -> String {
     let name = |role: Role| match role {
-        Role::Server if node.leads => "leader".to_owned(),
-        _ => format::word(role.as_str_name(), "ROLE_"),
+        Role::Server if node.leads => "leader",
+        _ => role.label(),
     };
     node.roles().map(name).collect::<Vec<_>>().join(", ")
 }
@@ -78,7 +78,7 @@ pub(super) async fn list(visit: Context) -> PageResult {
             status::node(overview),
             roles(node),
             node.vms,
-            meter("Memory", overview.memory_mib, mebibytes),
+            meter("Memory", overview.memory_mib, size_of_mib),
             meter("vCPUs", overview.vcpus, |count| count.to_string()),
             optional(node.facts.as_ref().map(|facts| &facts.version)),
             actions(node),
@@ -111,15 +111,15 @@ pub(super) async fn show(visit: Context, Path(name): Path<String>) -> PageResult
     let content = html! {
         header.heading { a.parent href="nodes" { "Nodes" } h1 { (name) } (status::node(&overview)) (actions(&node)) }
         .card.meters {
-            (meter("Memory allocated", overview.memory_mib, mebibytes))
+            (meter("Memory allocated", overview.memory_mib, size_of_mib))
             (meter("vCPUs allocated", overview.vcpus, |count| count.to_string()))
-            (meter("Disk allocated", overview.disk_mib, mebibytes))
+            (meter("Disk allocated", overview.disk_mib, size_of_mib))
         }
         (widget::facts(&[
             ("Roles", &roles(&node)),
             ("Address", &node.address),
             ("CPU in use", &optional(usage.cpu_cores.map(|cores| format!("{cores:.2} of {} cores", facts.cpus)))),
-            ("Memory in use", &optional(usage.memory_bytes.map(format::bytes))),
+            ("Memory in use", &optional(usage.memory_bytes.map(size))),
             ("System", &facts.system),
             ("Kernel", &facts.kernel),
             ("Blixard", &facts.version),

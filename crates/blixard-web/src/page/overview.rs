@@ -2,10 +2,11 @@
 
 use blixard_proto::v1::problem::Subject;
 use blixard_proto::v1::{Allocation, ClusterHealth, NodeOverview, Problem};
+use blixard_view::{mebibytes, size_of_mib};
 use maud::{Markup, html};
 
 use super::{Context, Page, PageResult, node};
-use crate::view::format::{mebibytes, message};
+use crate::view::format::message;
 use crate::view::status::{self, GOOD, badge};
 use crate::view::widget::{self, node_link, vm_link, vm_name};
 
@@ -84,7 +85,7 @@ fn totals(health: &ClusterHealth) -> Markup {
         .totals {
             (total("Nodes up", &health.nodes.saturating_sub(health.nodes_down).to_string(), &health.nodes.to_string(), &leader))
             (total("VMs healthy", &health.vms_healthy.to_string(), &health.vms.saturating_sub(health.vms_idle).to_string(), &idle))
-            (allocated("Memory allocated", health.memory_mib, mebibytes))
+            (allocated("Memory allocated", health.memory_mib, size_of_mib))
             (allocated("vCPUs allocated", health.vcpus, |count| count.to_string()))
         }
     }
@@ -101,7 +102,7 @@ fn host(overview: &NodeOverview) -> Markup {
         article.card.host.down[overview.down] id={ "node-" (node.name) } {
             header { h3 { (node_link(&node.name)) } span.muted { (node::roles(node)) } (status::node(overview)) }
             .meters {
-                (widget::meter("Memory", overview.memory_mib, mebibytes))
+                (widget::meter("Memory", overview.memory_mib, size_of_mib))
                 (widget::meter("vCPUs", overview.vcpus, |count| count.to_string()))
             }
             .tiles {

@@ -1,10 +1,10 @@
 //! The list of volumes.
 
 use blixard_proto::v1::{ListVolumesRequest, Volume, VolumeState};
+use blixard_view::{Label as _, mebibytes, volume_use};
 use maud::html;
 
 use super::{Context, Page, PageResult};
-use crate::view::format::mebibytes;
 use crate::view::status::{BAD, BUSY, Badge, GOOD, IDLE, WARNING, badge};
 use crate::view::widget::{self, cells, node_link, vm_name};
 
@@ -34,13 +34,13 @@ pub(super) async fn list(visit: Context) -> PageResult {
 }
 
 fn status(volume: &Volume) -> Badge {
-    match volume.state() {
-        VolumeState::Deleting => badge(BUSY, "deleting"),
-        VolumeState::GivenUp => badge(WARNING, "abandoned"),
+    let state = volume.state();
+    match state {
+        VolumeState::Deleting => badge(BUSY, state.label()),
+        VolumeState::GivenUp => badge(WARNING, state.label()),
         _ if volume.host_lost => badge(BAD, "host lost"),
-        VolumeState::Promised => badge(BUSY, "reserved"),
-        _ if volume.in_use => badge(GOOD, "in use"),
-        _ if volume.wanted => badge(IDLE, "not in use"),
-        _ => badge(WARNING, "in no VM's spec"),
+        VolumeState::Promised => badge(BUSY, state.label()),
+        _ if volume.in_use => badge(GOOD, volume_use(volume)),
+        _ => badge(if volume.wanted { IDLE } else { WARNING }, volume_use(volume)),
     }
 }

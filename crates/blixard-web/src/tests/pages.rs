@@ -193,3 +193,23 @@ async fn finished_drain_is_shown_as_drained() {
         client.shows("/nodes", state).await;
     }
 }
+
+#[tokio::test]
+async fn values_have_the_words_and_formats_of_the_cli() {
+    let mut client = Client::signed_in().await;
+    let record = message!(DeploymentRecord {
+        status: DeploymentStatus::AwaitingPromotion,
+        ended_at_ms: 273_600_000_u64
+    });
+    client.api.returns("DeploymentService/Get", &record);
+    client.shows("/deployments/1", ">awaiting-promotion<").await;
+    client.shows("/deployments/1", ">3d4h<").await;
+    let volume = message!(Volume { size_mib: 2048_u64, wanted: true, image: "a\u{200f}b" });
+    client.api.returns("VolumeService/List", &message!(ListVolumesResponse { volumes: [volume] }));
+    for expected in [">2048 MiB<", ">wanted<", r">a\u200fb<"] {
+        client.shows("/volumes", expected).await;
+    }
+    let memory_mib = Allocation { allocated: 1024, capacity: 4096 };
+    client.api.returns("MonitoringService/Health", &message!(ClusterHealth { memory_mib }));
+    client.shows("/", ">1.0 GiB<").await;
+}

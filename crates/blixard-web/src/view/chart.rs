@@ -1,6 +1,7 @@
 //! Line charts of resource use, as SVG.
 
 use blixard_proto::v1::UsageSample;
+use blixard_view::size;
 use maud::{Markup, html};
 
 use super::format;
@@ -26,7 +27,7 @@ fn millicores(sample: &UsageSample) -> Option<u64> {
 
 /// The charts of CPU, memory, network and disk.
 pub(crate) fn usage(samples: &[UsageSample], memory_mib: u64) -> Markup {
-    let rate = |bytes| format::bytes(bytes) + "/s";
+    let rate = |bytes| size(bytes) + "/s";
     let charts = [
         Chart {
             title: "CPU",
@@ -37,7 +38,7 @@ pub(crate) fn usage(samples: &[UsageSample], memory_mib: u64) -> Markup {
         Chart {
             title: "Memory",
             series: &[("", |sample| sample.memory_bytes)],
-            unit: format::bytes,
+            unit: size,
             least_top: memory_mib.saturating_mul(1 << 20),
         },
         Chart {

@@ -2,9 +2,11 @@
 
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse as _, Response};
+use blixard_view::caller_roles;
+use blixard_view::sanitize::escape_bidi;
 use maud::{DOCTYPE, Markup, html};
 
-use super::format::{message, without_bidi_controls};
+use super::format::message;
 use super::status;
 use super::widget::icon;
 use crate::PublicUrl;
@@ -40,7 +42,7 @@ fn document(url: &PublicUrl, status: StatusCode, title: &str, body: &Markup) -> 
             body { (body) #toast role="status" {} }
         }
     };
-    (status, Html(without_bidi_controls(&document.0))).into_response()
+    (status, Html(escape_bidi(&document.0))).into_response()
 }
 
 fn brand() -> Markup {
@@ -77,7 +79,6 @@ pub(crate) fn framed(visit: &Visit, page: &Page) -> Response {
 
 fn sidebar(visit: &Visit, is_live: bool) -> Markup {
     let current = visit.location.split(['/', '?']).nth(1);
-    let roles: Vec<_> = visit.user.roles.iter().map(|(tenant, role)| format!("{role} in {tenant}")).collect();
     html! {
         aside.sidebar {
             (brand())
@@ -97,7 +98,7 @@ fn sidebar(visit: &Visit, is_live: bool) -> Markup {
             form.account method="post" action="logout" {
                 div {
                     strong { (visit.user.name) }
-                    span.muted { @if visit.user.admin { "admin" } @else { (roles.join(", ")) } }
+                    span.muted { (caller_roles(&visit.user)) }
                 }
                 input type="hidden" name="csrf" value=(visit.session.csrf.as_str());
                 button aria-label="Sign out" title="Sign out" { (icon("M10 4H5v16h5M10 12h10M16 8l4 4-4 4")) }

@@ -1,12 +1,11 @@
-//! The words and colours of statuses. The colour is never the only difference between two of them.
+//! The badges of statuses. The colour is never the only difference between two of them.
 
 use blixard_proto::v1::{
     DeploymentStatus, DeploymentStepStatus, DiffKind, GenerationOutcome, NodeOverview, NodeState, Severity,
     TaskRunStatus, VmStatus, VmSummary,
 };
+use blixard_view::{HOST_DOWN, Label as _, node_status};
 use maud::{Markup, Render, html};
-
-use super::format::word;
 
 /// CSS classes.
 pub(crate) const GOOD: &str = "good";
@@ -31,7 +30,7 @@ pub(crate) fn badge(tone: &'static str, text: impl Into<String>) -> Badge {
 }
 
 pub(crate) fn severity(severity: Severity) -> Badge {
-    if severity == Severity::Critical { badge(BAD, "critical") } else { badge(WARNING, "warning") }
+    badge(if severity == Severity::Critical { BAD } else { WARNING }, blixard_view::severity(severity))
 }
 
 pub(crate) fn vm(status: VmStatus) -> Badge {
@@ -42,26 +41,24 @@ pub(crate) fn vm(status: VmStatus) -> Badge {
         VmStatus::Stopped | VmStatus::Unspecified => IDLE,
         _ => BUSY,
     };
-    badge(tone, word(status.as_str_name(), "VM_STATUS_"))
+    badge(tone, status.label())
 }
 
 pub(crate) fn vm_summary(summary: &VmSummary) -> Badge {
-    if summary.host_down { badge(BAD, "host down") } else { vm(summary.status()) }
+    if summary.host_down { badge(BAD, HOST_DOWN) } else { vm(summary.status()) }
 }
 
 pub(crate) fn node(overview: &NodeOverview) -> Badge {
-    let state = overview.node.as_ref().map(blixard_proto::v1::Node::state).unwrap_or_default();
+    let node = overview.node.as_ref();
+    let state = node.map(blixard_proto::v1::Node::state).unwrap_or_default();
     let tone = match state {
         NodeState::Lost => BAD,
         _ if overview.down => return badge(BAD, "unreachable"),
-        NodeState::Draining if overview.node.as_ref().is_some_and(|node| node.vms == 0) => {
-            return badge(WARNING, "drained");
-        }
         NodeState::Ready => GOOD,
         NodeState::Cordoned | NodeState::Draining => WARNING,
         _ => BUSY,
     };
-    badge(tone, word(state.as_str_name(), "NODE_STATE_"))
+    badge(tone, node_status(state.label(), node.map_or(0, |node| node.vms)))
 }
 
 pub(crate) fn deployment(status: DeploymentStatus) -> Badge {
@@ -74,7 +71,7 @@ pub(crate) fn deployment(status: DeploymentStatus) -> Badge {
         DeploymentStatus::Failed | DeploymentStatus::Reverted => BAD,
         _ => IDLE,
     };
-    badge(tone, word(status.as_str_name(), "DEPLOYMENT_STATUS_"))
+    badge(tone, status.label())
 }
 
 pub(crate) fn step(status: DeploymentStepStatus) -> Badge {
@@ -85,7 +82,7 @@ pub(crate) fn step(status: DeploymentStepStatus) -> Badge {
         DeploymentStepStatus::Failed => BAD,
         _ => IDLE,
     };
-    badge(tone, word(status.as_str_name(), "DEPLOYMENT_STEP_STATUS_"))
+    badge(tone, status.label())
 }
 
 pub(crate) fn outcome(outcome: GenerationOutcome) -> Option<Badge> {
@@ -96,7 +93,7 @@ pub(crate) fn outcome(outcome: GenerationOutcome) -> Option<Badge> {
         GenerationOutcome::Unproven => IDLE,
         GenerationOutcome::Unspecified => return None,
     };
-    Some(badge(tone, word(outcome.as_str_name(), "GENERATION_OUTCOME_")))
+    Some(badge(tone, outcome.label()))
 }
 
 pub(crate) fn run(status: TaskRunStatus) -> Badge {
@@ -106,7 +103,7 @@ pub(crate) fn run(status: TaskRunStatus) -> Badge {
         TaskRunStatus::Failed => BAD,
         _ => IDLE,
     };
-    badge(tone, word(status.as_str_name(), "TASK_RUN_STATUS_"))
+    badge(tone, status.label())
 }
 
 pub(crate) fn change(kind: DiffKind) -> Badge {
@@ -115,5 +112,5 @@ pub(crate) fn change(kind: DiffKind) -> Badge {
         DiffKind::Removed => BAD,
         _ => BUSY,
     };
-    badge(tone, word(kind.as_str_name(), "DIFF_KIND_"))
+    badge(tone, kind.label())
 }

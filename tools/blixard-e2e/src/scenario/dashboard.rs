@@ -169,7 +169,7 @@ impl Test<'_> {
 
     fn canary_is_promoted_and_rolled_back(&self) -> anyhow::Result<()> {
         self.server.run_ok(&["blixard", "deploy", "--no-wait", flake(self.server, 640)?])?;
-        self.visit("deployments/2", "awaiting promotion")?;
+        self.visit("deployments/2", "awaiting-promotion")?;
         self.browser.await_text(".waves", "Wave 3")?;
         self.browser.await_text("details ins", "640")?;
         self.capture("deployment")?;

@@ -37,6 +37,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("blixard-pki", Layer::Adapter),
     ("blixard-peer", Layer::Adapter),
     ("blixard-guest", Layer::Adapter),
+    ("blixard-view", Layer::Adapter),
     ("blixard-server", Layer::Service),
     ("blixard-host", Layer::Service),
     ("blixard-metrics", Layer::Service),

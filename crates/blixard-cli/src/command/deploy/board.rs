@@ -10,10 +10,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anstyle::AnsiColor;
+use blixard_view::{cell, count};
 
-use super::super::progress::{Area, bar, clip};
+use crate::command::progress::{Area, bar, clip};
+use crate::output::NOTHING;
 use crate::output::style::paint;
-use crate::output::{NOTHING, cell, count};
 
 const GAP: usize = 2;
 /// Fits the common stages, so that the columns rarely move.

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_proto::split_console;
 use blixard_proto::v1::Stage;
 use blixard_proto::v1::deploy_event::StageReached;
+use blixard_view::{Label as _, count, indent_below};
 
 use super::progress::{Operation, is_good};
-use crate::output::{count, indent_below, json, stage};
+use crate::output::json;
 
 /// The result of a deployment.
 pub(super) struct Outcome {
@@ -107,7 +108,7 @@ pub(super) fn stage_line(reached: &StageReached, is_pending: bool, detail: &str)
         (Stage::Waiting, Some(_)) => ("healthy, waiting".to_owned(), ':'),
         (Stage::Stopped, _) if reached.scheduled => ("scheduled".to_owned(), ':'),
         (Stage::Checking, _) => (format!("running{on}, checking health"), ':'),
-        _ => (format!("{}{on}", stage(reached.stage)), ':'),
+        _ => (format!("{}{on}", reached.stage().label()), ':'),
     };
     let why =
         if detail.is_empty() { String::new() } else { format!("{separator} {}", indent_below(detail, 2)) };

@@ -1,18 +1,21 @@
 //! The calls and the output of `blixard plan`, `deploy --plan` and `deploy --dry-run`.
+
 #![expect(clippy::struct_field_names, reason = "field names are JSON keys")]
+
+use std::io::Write as _;
 
 use blixard_proto::v1::deploy_event::Planned;
 use blixard_proto::v1::{ApplyPlanRequest, DeployEvent, DeployRequest, Fate, PlannedVm};
+use blixard_view::{Label as _, one_line};
 use serde::Serialize;
-use std::io::Write as _;
 use tonic::{Status, Streaming};
 
-use super::Unlisted;
+use super::unlisted::Unlisted;
 use crate::args::DeployArgs;
 use crate::command::Session;
 use crate::error::Failure;
 use crate::output::diff::Changes;
-use crate::output::{Format, change, json, one_line};
+use crate::output::{Format, json};
 
 #[derive(Debug, Serialize)]
 struct Plan {
@@ -101,7 +104,7 @@ impl From<PlannedVm> for Vm {
             Fate::Unspecified => "unknown",
         };
         Self {
-            change: change(vm.change),
+            change: vm.change().label(),
             generation_before: vm.generation_before,
             generation: vm.generation,
             builds: vm.builds,

@@ -8,14 +8,15 @@ use blixard_proto::split_console;
 use blixard_proto::v1::deploy_event::{Accepted, BuildLog, Building, Event, Planned, StageReached};
 use blixard_proto::v1::{DeployedVm, Stage, VmAddress, VmChange};
 use blixard_types::derivation_name;
+use blixard_view::{Label as _, count, lines, one_line};
 use tokio::time::Instant;
 
-use super::super::progress::{Reporter, bar};
 use super::board::{Board, Report, State};
 use super::outcome::{Outcome, stage_line};
 use super::unlisted::Unlisted;
+use crate::command::progress::{Reporter, bar};
+use crate::output::json;
 use crate::output::network::Port;
-use crate::output::{change, count, json, lines, one_line, stage};
 
 /// The command whose events are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -266,7 +267,7 @@ impl Progress {
                 State::Failed if self.pending.contains(&reached.vm) => (state, "pending"),
                 State::Failed if reached.healthy_generation.is_some() => (State::Good, "healthy"),
                 State::Good if reached.scheduled => (state, "scheduled"),
-                _ => (state, stage(reached.stage)),
+                _ => (state, reached.stage().label()),
             };
             let report = Report { state, stage, node: &reached.node, detail: &reached.detail };
             board.update(&reached.vm, report, since.elapsed());
@@ -309,13 +310,15 @@ impl Progress {
 fn deployed(vm: DeployedVm, reached: Option<StageReached>, address: VmAddress) -> json::DeployedVm {
     let healthy_generation = reached.as_ref().and_then(|reached| reached.healthy_generation);
     let (stage, node, detail) = match reached {
-        Some(reached) => (Some(stage(reached.stage)), json::some(reached.node), json::some(reached.detail)),
+        Some(reached) => {
+            (Some(reached.stage().label()), json::some(reached.node), json::some(reached.detail))
+        }
         None => (None, None, None),
     };
     json::DeployedVm {
         vm: vm.vm,
         generation: vm.generation,
-        change: change(vm.change),
+        change: VmChange::label_of(vm.change),
         stage,
         node,
         detail,
@@ -344,9 +347,10 @@ fn build_log(reporter: &mut Reporter<'_>, log: &BuildLog) {
     lines(&log.line).for_each(|line| reporter.line(format_args!("{name}> {line}")));
 }
 
-fn accepted_line(DeployedVm { vm, generation, change: made }: &DeployedVm) -> String {
-    match VmChange::try_from(*made) {
-        Ok(VmChange::Unchanged) => format!("VM {vm}: unchanged (generation {generation})"),
-        _ => format!("VM {vm}: generation {generation} ({})", change(*made)),
+fn accepted_line(deployed: &DeployedVm) -> String {
+    let DeployedVm { vm, generation, .. } = deployed;
+    match deployed.change() {
+        VmChange::Unchanged => format!("VM {vm}: unchanged (generation {generation})"),
+        change => format!("VM {vm}: generation {generation} ({})", change.label()),
     }
 }

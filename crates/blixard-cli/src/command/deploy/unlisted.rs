@@ -1,9 +1,10 @@
 //! Output for deployed VMs that their flake no longer defines.
 
 use blixard_proto::v1::UnlistedVm;
+use blixard_view::one_line;
 use serde::Serialize;
 
-use crate::output::{json, one_line};
+use crate::output::json;
 
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Unlisted {

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use blixard_view::{count, duration};
 use tokio::time::Instant;
 
 use super::outcome::{Outcome, verb};
 use super::progress::{Operation, Progress};
 use super::rollback::UNCONFIRMED_HINT;
-use super::{DeployError, Session, finish, journal, unlisted};
+use super::{DeployError, finish, unlisted};
+use crate::command::{Session, journal};
 use crate::error::{ErrorKind, Failure};
-use crate::output::units::duration;
-use crate::output::{Format, count, json};
+use crate::output::{Format, json};
 
 const FOLLOW_HINT: &str =
     "the deployment continues in the background; follow it with `blixard vm list --watch`";

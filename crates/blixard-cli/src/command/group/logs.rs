@@ -5,6 +5,7 @@ use std::pin::Pin;
 
 use blixard_proto::v1::{GuestJournalEntry, LogLine, LogLineKind};
 use blixard_types::VmId;
+use blixard_view::one_line;
 use tokio_stream::{Stream, StreamExt as _, StreamMap};
 use tonic::Status;
 
@@ -13,7 +14,6 @@ use crate::args::vm::LogsArgs;
 use crate::command::guest::explain_unimplemented;
 use crate::command::{Session, journal, logs};
 use crate::error::{ErrorKind, Failure};
-use crate::output::one_line;
 
 /// Maximum number of replicas that are followed. Each holds an HTTP/2 stream.
 const FOLLOWED_MAX: usize = 32;

@@ -9,6 +9,7 @@ use blixard_proto::v1::guest_output::Output;
 use blixard_proto::v1::vm_service_client::VmServiceClient;
 use blixard_proto::v1::{ConsoleAttached, Desired, GetVmRequest, GuestConsole};
 use blixard_types::VmId;
+use blixard_view::{one_line, sanitize};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -20,7 +21,6 @@ use crate::command::clients::RESPONSE_MAX;
 use crate::command::group::choose_replica;
 use crate::connect::{Channel, Target, connect, reconnect};
 use crate::error::{ErrorKind, Failure};
-use crate::output::{one_line, sanitize};
 use crate::run::Environment;
 
 /// Ctrl-]
@@ -287,8 +287,7 @@ impl Display<'_> {
 /// Removes control sequences from old output. A replayed query would make the terminal type its reply into the guest,
 /// and a replayed reset would erase the line that names the detach key.
 fn replayable(backlog: &[u8]) -> String {
-    let text = String::from_utf8_lossy(backlog);
-    text.split('\n').map(|line| sanitize::line(line, true)).collect::<Vec<_>>().join("\n")
+    sanitize::text(&String::from_utf8_lossy(backlog), true)
 }
 
 #[cfg(test)]

@@ -12,13 +12,13 @@ use blixard_guest::archive::{
 use blixard_proto::v1::GuestUpload;
 use blixard_proto::v1::guest_open::Operation;
 use blixard_proto::v1::guest_output::Output;
+use blixard_view::one_line;
 use tonic::Status;
 
 use super::{Inputs, Outputs, interrupted, io_failure, open};
 use crate::args::guest::{CopyArgs, Location};
 use crate::connect::Channel;
 use crate::error::{ErrorKind, Failure};
-use crate::output::one_line;
 use crate::run::Environment;
 
 const STANDARD_STREAM: &str = "-";

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 
 use super::{CHUNK_MAX, Inputs, Outputs, io_failure};
 use crate::error::Failure;
-use crate::output::sanitize::Screen;
+use crate::output::screen::Screen;
 use crate::run::SUCCESS;
 
 /// Pause before another read, if the parent process has made standard input non-blocking.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use blixard_proto::v1::vm_service_client::VmServiceClient;
 use blixard_proto::v1::{LogLine, LogLineKind, LogsRequest, TaskRun};
+use blixard_view::{one_line, sanitize};
 use tokio::time::sleep;
 use tonic::{Status, Streaming};
 
@@ -15,7 +16,7 @@ use crate::command::Session;
 use crate::connect::Channel;
 use crate::error::Failure;
 use crate::output::style::has_colour;
-use crate::output::{Format, json, one_line, sanitize};
+use crate::output::{Format, json};
 
 /// How long to wait for the last lines after a run has ended. journald delivers lines up to 250 ms late.
 const DRAIN_TIME: Duration = Duration::from_millis(500);

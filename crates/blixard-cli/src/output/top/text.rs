@@ -2,9 +2,12 @@
 
 use std::io;
 
+use blixard_view::{cell, count, one_line};
+
 use super::{Sample, Top};
+use crate::output::style::Out;
 use crate::output::table::Table;
-use crate::output::{NOTHING, Out, cell, count, one_line, or_nothing};
+use crate::output::{NOTHING, or_nothing};
 
 /// The most hosts whose errors are shown one by one.
 const WARNINGS_MAX: usize = 3;

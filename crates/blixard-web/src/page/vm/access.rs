@@ -4,6 +4,7 @@ use axum::extract::Query;
 use axum::http::header::CONTENT_SECURITY_POLICY;
 use axum::response::IntoResponse;
 use blixard_proto::v1::{GuestJournalRequest, LogsRequest};
+use blixard_view::utc;
 use futures_util::TryStreamExt as _;
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -12,7 +13,7 @@ use tonic::{Code, Status};
 use super::VmPage;
 use crate::guard::TERMINAL_POLICY;
 use crate::page::Page;
-use crate::view::format::{plain, timestamp};
+use crate::view::format::plain;
 use crate::view::widget;
 
 const LINES: u32 = 500;
@@ -78,7 +79,7 @@ async fn read_lines(page: &VmPage, unit: &str) -> Result<Vec<Markup>, Status> {
 }
 
 fn line(at_ms: u64, text: &str) -> Markup {
-    let (time, text) = (timestamp(at_ms), plain(text));
+    let (time, text) = (utc(at_ms), plain(text));
     let shown = format!("{text:.LINE_MAX$}");
     html! {
         p {

@@ -2,12 +2,13 @@
 
 use axum::extract::Query;
 use blixard_proto::v1::{ClosureDiff, DiffRequest, DiffResponse};
+use blixard_view::{short_commit, size};
 use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::VmPage;
 use crate::page::Page;
-use crate::view::format::{self, bytes};
+use crate::view::format;
 use crate::view::status::{self, BUSY, GOOD, IDLE, badge};
 use crate::view::widget::{self, action, cells, optional, vm_name};
 
@@ -29,15 +30,15 @@ pub(crate) async fn list(page: VmPage) -> Page {
                 @if one.number != vm.generation { (action(verb, "rollback-vm", format!("{}/{}", vm.vm, one.number))) }
             }
         };
-        let size = one.closure.as_ref().map(|closure| bytes(closure.nar_size));
+        let closure_size = one.closure.as_ref().map(|closure| size(closure.nar_size));
         let deployment = html! {
             @if one.deployment_number > 0 {
                 a href={ "deployments/" (one.deployment_number) } { "#" (one.deployment_number) } " "
             }
-            @if !one.commit.is_empty() { code { (format::commit(&one.commit)) } }
+            @if !one.commit.is_empty() { code { (short_commit(&one.commit)) } }
         };
         let outcome = optional(status::outcome(one.outcome()));
-        cells![one.number, state, outcome, deployment, format::time(one.at_ms), one.by, optional(size), actions]
+        cells![one.number, state, outcome, deployment, format::time(one.at_ms), one.by, optional(closure_size), actions]
     });
     let table = widget::table(
         ["Generation", "Status", "Outcome", "Deployment", "Deployed", "By", "Closure", "Actions"],
@@ -79,13 +80,13 @@ fn changes(diff: &DiffResponse) -> Markup {
 
 fn closure_changes(diff: &ClosureDiff) -> Markup {
     let packages = diff.packages.iter().map(|one| {
-        let size = format!("{} → {}", bytes(one.size_before), bytes(one.size));
+        let sizes = format!("{} → {}", size(one.size_before), size(one.size));
         cells![
             one.name,
             status::change(one.change()),
             one.versions_before.join(", "),
             one.versions.join(", "),
-            size
+            sizes
         ]
     });
     let units = diff.units.iter().map(|one| cells![one.name, status::change(one.change())]);
@@ -93,7 +94,7 @@ fn closure_changes(diff: &ClosureDiff) -> Markup {
         @if !diff.packages.is_empty() { (widget::table(["Package", "Change", "Before", "After", "Size"], packages)) }
         @if !diff.units.is_empty() { (widget::table(["systemd unit", "Change"], units)) }
         p.muted {
-            "Closure: " @if let Some(before) = diff.size_before { (bytes(before)) " → " } (bytes(diff.size))
+            "Closure: " @if let Some(before) = diff.size_before { (size(before)) " → " } (size(diff.size))
             @if diff.rebuilt > 0 { " · packages rebuilt at the same version: " (diff.rebuilt) }
             @if !diff.note.is_empty() { " · " (format::message(&diff.note)) }
         }

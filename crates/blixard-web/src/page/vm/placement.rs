@@ -1,12 +1,13 @@
 //! Why a VM is on its host, or on none.
 
 use blixard_proto::v1::ExplainVmRequest;
-use blixard_proto::v1::node_verdict::{Merit, Verdict};
+use blixard_proto::v1::node_verdict::Verdict;
+use blixard_view::{mebibytes, score_reasons};
 use maud::html;
 
 use super::VmPage;
 use crate::page::{PageResult, node};
-use crate::view::format::{mebibytes, message};
+use crate::view::format::message;
 use crate::view::status::{BUSY, GOOD, IDLE, badge};
 use crate::view::widget::{self, cells, node_link};
 
@@ -18,12 +19,18 @@ pub(crate) async fn show(page: VmPage) -> PageResult {
     let rows = verdicts.iter().filter_map(|one| {
         Some(match one.verdict.as_ref()? {
             Verdict::Refusal(reason) => {
-                cells![node_link(&one.name), badge(IDLE, "not eligible"), "", message(reason)]
+                cells![node_link(&one.name), badge(IDLE, "not eligible"), "", "", message(reason)]
             }
             Verdict::Merit(merit) => {
                 let verdict =
                     if one.name == why.node { badge(GOOD, "current host") } else { badge(BUSY, "eligible") };
-                cells![node_link(&one.name), verdict, merit.points, reasons(merit)]
+                cells![
+                    node_link(&one.name),
+                    verdict,
+                    merit.points,
+                    mebibytes(merit.free_memory_mib),
+                    score_reasons(merit)
+                ]
             }
         })
     });
@@ -37,22 +44,7 @@ pub(crate) async fn show(page: VmPage) -> PageResult {
             }
             (listing.search_box("Search nodes"))
         }
-        (listing.results(total, &widget::table(["Node", "Verdict", "Score", "Detail"], rows), &node::none()))
+        (listing.results(total, &widget::table(["Node", "Verdict", "Score", "Free memory", "Detail"], rows), &node::none()))
     };
     Ok(page.tab("Placement", "blixard vm explain", &content))
-}
-
-fn reasons(merit: &Merit) -> String {
-    let points = [
-        ("preferred labels", merit.preference),
-        ("affinity", merit.affinity),
-        ("anti-affinity", merit.anti_affinity),
-        ("other replicas", merit.replicas),
-        ("previous host", merit.history),
-    ];
-    let points = points.into_iter().filter(|&(_, points)| points != 0);
-    let mut reasons: Vec<_> = points.map(|(name, points)| format!("{name} {points:+}")).collect();
-    reasons.push(format!("{} free", mebibytes(merit.free_memory_mib)));
-    reasons.extend(merit.has_closure.then(|| "has the closure".to_owned()));
-    reasons.join(" · ")
 }

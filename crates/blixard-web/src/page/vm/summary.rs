@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use blixard_proto::v1::UsageHistoryRequest;
+use blixard_view::{mebibytes, short_commit};
 use maud::{Markup, html};
 
 use super::VmPage;
@@ -61,7 +62,7 @@ fn facts(page: &VmPage, memory_mib: u64) -> Markup {
             "Generation",
             &html! { (vm.generation) @if let Some(running) = running { " (running " (running) ")" } },
         ),
-        ("Size", &format!("{} vCPU · {}", page.spec("/resources/vcpus"), format::mebibytes(memory_mib))),
+        ("Size", &format!("{} vCPU · {}", page.spec("/resources/vcpus"), mebibytes(memory_mib))),
         ("Health checks", &health_checks(page)),
         ("Failures", &optional((vm.failures > 0).then_some(vm.failures))),
         ("Exit status", &optional(vm.exit_status)),
@@ -73,7 +74,7 @@ fn facts(page: &VmPage, memory_mib: u64) -> Markup {
             &html! { @if !vm.group.is_empty() { a href={ "vms?q=" (vm.group) "-" } { (vm.group) } } },
         ),
         ("Flake", if vm.flake_name.is_empty() { &vm.source } else { &vm.flake_name }),
-        ("Commit", &format::commit(&vm.flake_commit)),
+        ("Commit", &short_commit(&vm.flake_commit)),
         ("Labels", &widget::labels(&labels)),
     ])
 }

@@ -3,15 +3,13 @@
 //! A guest that could send any sequence could set the window title, hide lines, or make the terminal respond as if the
 //! user had typed. Only colours (SGR) may pass. Bidirectional controls, which reorder the text around them, are escaped.
 
-use std::io::{self, Write};
-
 use anstyle_parse::{DefaultCharAccumulator, Params, Parser, Perform};
 
 const RESET: &str = "\u{1b}[0m";
 
 /// Removes terminal control sequences from one line. If `keep_colours` is set, colours are kept and reset at the end of
 /// the line.
-pub(crate) fn line(text: &str, keep_colours: bool) -> String {
+pub fn line(text: &str, keep_colours: bool) -> String {
     let mut filter = Filter { text: String::with_capacity(text.len()), keep_colours, needs_reset: false };
     let mut parser = Parser::<DefaultCharAccumulator>::new();
     for byte in text.bytes() {
@@ -23,6 +21,29 @@ pub(crate) fn line(text: &str, keep_colours: bool) -> String {
     filter.text
 }
 
+/// Like [`line()`], for text with several lines.
+pub fn text(text: &str, keep_colours: bool) -> String {
+    text.split('\n').map(|part| line(part, keep_colours)).collect::<Vec<_>>().join("\n")
+}
+
+/// Escapes only the bidirectional controls, for a document that no terminal reads.
+pub fn escape_bidi(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    text.chars().for_each(|char| push_escaped(&mut escaped, char));
+    escaped
+}
+
+/// Escapes the Unicode characters that change the text direction (`Bidi_Control`) or separate lines. The escape
+/// sequence is also valid in a JSON string.
+fn push_escaped(text: &mut String, char: char) {
+    match char {
+        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+            text.push_str(&format!("\\u{:04x}", u32::from(char)));
+        }
+        char => text.push(char),
+    }
+}
+
 struct Filter {
     text: String,
     keep_colours: bool,
@@ -31,14 +52,8 @@ struct Filter {
 
 impl Perform for Filter {
     fn print(&mut self, char: char) {
-        match char {
-            // Escape the Unicode characters that change the text direction (`Bidi_Control`) or separate lines. The
-            // escape sequence is also valid in a JSON string.
-            '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
-                self.text.push_str(&format!("\\u{:04x}", u32::from(char)));
-            }
-            char if char.is_control() => {}
-            char => self.text.push(char),
+        if !char.is_control() {
+            push_escaped(&mut self.text, char);
         }
     }
 
@@ -56,46 +71,6 @@ impl Perform for Filter {
         let parameters = params.iter().map(parameter).collect::<Vec<_>>().join(";");
         self.text.push_str(&format!("\u{1b}[{parameters}m"));
         self.needs_reset = parameters != "0";
-    }
-}
-
-/// A writer that removes unsafe control sequences from everything that is written to a terminal, line by line.
-pub(crate) struct Screen<W: Write> {
-    to: W,
-    /// The start of a line whose end has not been written yet.
-    partial: Vec<u8>,
-}
-
-impl<W: Write> Screen<W> {
-    pub(crate) fn new(to: W) -> Self {
-        Self { to, partial: Vec::new() }
-    }
-
-    fn pass(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let end = if bytes.ends_with(b"\n") { "\n" } else { "" };
-        write!(self.to, "{}{end}", line(&String::from_utf8_lossy(bytes), true))
-    }
-}
-
-impl<W: Write> Write for Screen<W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.partial.extend_from_slice(bytes);
-        if let Some(end) = self.partial.iter().rposition(|&byte| byte == b'\n') {
-            let rest = self.partial.split_off(end + 1);
-            for line in std::mem::replace(&mut self.partial, rest).split_inclusive(|&byte| byte == b'\n') {
-                self.pass(line)?;
-            }
-        }
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        // Keep the start of a character whose other bytes have not been written yet.
-        let incomplete = self.partial.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
-        let rest = self.partial.split_off(self.partial.len() - incomplete);
-        let partial = std::mem::replace(&mut self.partial, rest);
-        self.pass(&partial)?;
-        self.to.flush()
     }
 }
 
@@ -130,16 +105,5 @@ mod tests {
     #[test]
     fn bidirectional_controls_are_escaped() {
         assert_eq!(line("a\u{202e}b\u{2066}", true), "a\\u202eb\\u2066");
-    }
-
-    #[test]
-    fn screen_resets_state_at_each_line_end() {
-        let mut out = Vec::new();
-        let mut screen = Screen::new(&mut out);
-        for piece in [&b"\x1b[3"[..], b"1mred\nplain \xc3", b"\xa9\x1b]0;\n", b"open"] {
-            screen.write_all(piece).unwrap();
-        }
-        screen.flush().unwrap();
-        assert_eq!(String::from_utf8(out).unwrap(), "\u{1b}[31mred\u{1b}[0m\nplain é\nopen");
     }
 }

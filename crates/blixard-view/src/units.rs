@@ -6,18 +6,18 @@ use std::time::{Duration, UNIX_EPOCH};
 const LAST_SECOND: u64 = 253_402_300_799;
 
 /// Formats milliseconds since the Unix epoch as `2026-01-31T12:00:00Z`.
-pub(crate) fn utc(at_ms: u64) -> String {
+pub fn utc(at_ms: u64) -> String {
     let time = UNIX_EPOCH + Duration::from_secs((at_ms / 1000).min(LAST_SECOND));
     humantime::format_rfc3339_seconds(time).to_string()
 }
 
 /// Formats a duration in the form that command-line flags accept, such as `1m 30s`.
-pub(crate) fn duration(time: Duration) -> String {
+pub fn duration(time: Duration) -> String {
     humantime::format_duration(time).to_string()
 }
 
 /// Formats milliseconds in at most two units and without spaces, such as `3d4h`.
-pub(super) fn age(ms: u64) -> String {
+pub fn age(ms: u64) -> String {
     match ms / 1000 {
         seconds @ ..60 => format!("{seconds}s"),
         seconds @ 60..3600 => format!("{}m", seconds / 60),
@@ -27,8 +27,18 @@ pub(super) fn age(ms: u64) -> String {
 }
 
 /// Formats bytes in binary units, such as `1.5 GiB`.
-pub(crate) fn size(bytes: u64) -> String {
+pub fn size(bytes: u64) -> String {
     bytesize::ByteSize(bytes).display().iec().to_string()
+}
+
+/// Formats a total or a capacity in MiB like [`size`].
+pub fn size_of_mib(mib: u64) -> String {
+    size(mib.saturating_mul(1 << 20))
+}
+
+/// Formats the memory of a VM or the size of a volume in the unit of its spec, such as `2048 MiB`.
+pub fn mebibytes(mib: u64) -> String {
+    format!("{mib} MiB")
 }
 
 #[cfg(test)]

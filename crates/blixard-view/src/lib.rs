@@ -1,0 +1,15 @@
+//! The words and formats in which the CLI and the dashboard show the API's values, and the filter for untrusted text.
+//!
+//! Layout and colour depend on the medium, so each program has its own. The functions here are pure.
+
+mod label;
+pub mod sanitize;
+mod summary;
+mod text;
+mod units;
+
+pub use blixard_types::text::count;
+pub use label::{HOST_DOWN, Label, node_status, severity, volume_use};
+pub use summary::{caller_roles, flake_of, score_reasons, short_commit};
+pub use text::{cell, excerpt, indent_below, lines, one_line, truncate};
+pub use units::{age, duration, mebibytes, size, size_of_mib, utc};

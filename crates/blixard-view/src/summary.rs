@@ -1,0 +1,44 @@
+//! Short descriptions of flakes, users and placements.
+
+use blixard_proto::v1::node_verdict::Merit;
+use blixard_proto::v1::{DeploymentRecord, WhoAmIResponse};
+
+/// Number of digits of a short Git revision.
+const COMMIT_DIGITS: usize = 8;
+
+/// Shortens a Git revision, and keeps its suffix `-dirty`.
+pub fn short_commit(commit: &str) -> String {
+    let dirty = if commit.ends_with("-dirty") { "-dirty" } else { "" };
+    format!("{commit:.COMMIT_DIGITS$}{dirty}")
+}
+
+/// The name of a deployment's flake, or its source if it has none.
+pub fn flake_of(record: &DeploymentRecord) -> &str {
+    if record.flake_name.is_empty() { &record.source } else { &record.flake_name }
+}
+
+/// A user's roles, such as `viewer in shop`.
+pub fn caller_roles(caller: &WhoAmIResponse) -> String {
+    let roles: Vec<String> =
+        caller.roles.iter().map(|(tenant, role)| format!("{role} in {tenant}")).collect();
+    match roles.as_slice() {
+        _ if caller.admin => "admin".to_owned(),
+        [] => "no roles".to_owned(),
+        roles => roles.join(", "),
+    }
+}
+
+/// The parts of a node's score for a VM, such as `affinity (+50), has the closure`.
+pub fn score_reasons(score: &Merit) -> String {
+    let parts = [
+        (score.preference, "preferred labels"),
+        (score.affinity, "affinity"),
+        (score.anti_affinity, "anti-affinity"),
+        (score.replicas, "other replicas"),
+        (score.history, if score.history < 0 { "failed there before" } else { "ran there last" }),
+    ];
+    let reasons = parts.iter().filter(|(points, _)| *points != 0);
+    let reasons = reasons.map(|(points, reason)| format!("{reason} ({points:+})"));
+    let closure = score.has_closure.then(|| "has the closure".to_owned());
+    reasons.chain(closure).collect::<Vec<_>>().join(", ")
+}
