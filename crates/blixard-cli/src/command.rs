@@ -42,8 +42,9 @@ mod ui;
 mod vm;
 mod volume;
 
+use std::fmt::Display;
 use std::fs::File;
-use std::io::{Read as _, Write};
+use std::io::{self, Read as _, Write};
 use std::time::Duration;
 
 use crate::args::access::TenantCommand;
@@ -57,24 +58,63 @@ use crate::connect::{Channel, Target, connect};
 use crate::error::{ErrorKind, Failure};
 use crate::output::screen::Screen;
 use crate::output::style::Out;
-use crate::output::{Format, OutputFormat};
+use crate::output::{Format, OutputFormat, json};
 use crate::run::{Environment, SUCCESS};
+use bytes::Bytes;
 use change::Action;
 pub(crate) use deploy::Unlisted;
 use progress::Reporter;
+use serde::Serialize;
 
 /// Timeout of a call, in addition to any time that the call asks the daemon to wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The daemon connection and the output streams of one command.
-struct Session<'a, 'out> {
+struct Session<'a> {
     channel: Channel,
     format: Format,
     /// Whether list commands print only names (`--quiet`).
     quiet: bool,
     poll_interval: Duration,
-    out: &'a mut Out<'out>,
+    out: &'a mut Out<'a>,
     reporter: Reporter<'a>,
+}
+
+impl Session<'_> {
+    /// Prints a result in the selected format.
+    fn print(
+        &mut self,
+        json: &impl Serialize,
+        write_text: impl FnOnce(&mut Out<'_>) -> io::Result<()>,
+    ) -> Result<(), Failure> {
+        match self.format {
+            Format::Json => json::write(self.out, json),
+            Format::Table => Ok(write_text(self.out)?),
+        }
+    }
+
+    /// Prints a result whose text is one line.
+    fn print_line(&mut self, json: &impl Serialize, text: impl Display) -> Result<(), Failure> {
+        self.print(json, |out| writeln!(out, "{text}"))
+    }
+
+    /// Prints a list. `--quiet` prints only the names, and an empty table is replaced by a note on standard error.
+    fn print_list(
+        &mut self,
+        json: &impl Serialize,
+        names: impl ExactSizeIterator<Item = impl Display>,
+        empty_note: &str,
+        write_table: impl FnOnce(&mut Out<'_>) -> io::Result<()>,
+    ) -> Result<(), Failure> {
+        match self.format {
+            Format::Table if self.quiet => write_names(self.out, names),
+            Format::Table if names.len() == 0 => {
+                self.reporter.line(empty_note);
+                Ok(())
+            }
+            _ => self.print(json, write_table),
+        }
+    }
 }
 
 /// Runs a command and returns its exit code, which is not zero only if it comes from a program in a guest.
@@ -119,7 +159,7 @@ async fn run_formatted(cli: Cli, target: &Target, environment: &mut Environment<
         &mut *environment.out
     };
     let wide = output == OutputFormat::Wide;
-    let out = &mut Out { to, terminal: environment.out_terminal, wide, now_ms: environment.now_ms };
+    let out = &mut Out { to: &mut *to, terminal: environment.out_terminal, wide, now_ms: environment.now_ms };
     let result = match cli.command {
         Command::Completions { shell } => packaging::completions(shell, out),
         Command::Man { dir } => packaging::manual(&dir),
@@ -163,8 +203,8 @@ async fn run_formatted(cli: Cli, target: &Target, environment: &mut Environment<
                 Command::Rollback(args) => {
                     announce(session, target);
                     let can_ask = environment.input_is_terminal && environment.err_terminal.is_some();
-                    let keyboard = can_ask
-                        .then(|| std::mem::replace(&mut environment.input, Box::new(std::io::empty())));
+                    let keyboard =
+                        can_ask.then(|| std::mem::replace(&mut environment.input, Box::new(io::empty())));
                     deploy::rollback::flake(session, &args, keyboard, environment.interrupt.as_mut()).await
                 }
                 Command::Vm(VmCommand::Rollback(args)) => {
@@ -189,19 +229,19 @@ async fn run_formatted(cli: Cli, target: &Target, environment: &mut Environment<
         }
     };
     // Flush standard output even if the command failed, so that its output appears before the error message.
-    let flushed = out.flush();
+    let flushed = to.flush();
     result.and_then(|()| Ok(flushed?))
 }
 
 /// Names a remote cluster before a command changes it.
-fn announce(session: &mut Session<'_, '_>, target: &Target) {
+fn announce(session: &mut Session<'_>, target: &Target) {
     if let Some(description) = target.description() {
         session.reporter.line(format_args!("using {description}"));
     }
 }
 
 /// Runs a command that needs only the daemon.
-async fn dispatch(session: &mut Session<'_, '_>, command: Command) -> Result<(), Failure> {
+async fn dispatch(session: &mut Session<'_>, command: Command) -> Result<(), Failure> {
     match command {
         Command::Vm(command) => vm_command(session, command).await,
         Command::Ps(args) => vm_command(session, VmCommand::List(args)).await,
@@ -242,7 +282,7 @@ async fn dispatch(session: &mut Session<'_, '_>, command: Command) -> Result<(),
     }
 }
 
-async fn node_command(session: &mut Session<'_, '_>, command: NodeCommand) -> Result<(), Failure> {
+async fn node_command(session: &mut Session<'_>, command: NodeCommand) -> Result<(), Failure> {
     match command {
         NodeCommand::List { labels, stale } => node::list(session, &labels.selector, stale.stale).await,
         NodeCommand::Show { node, stale } => node::show(session, &node.node, stale.stale).await,
@@ -257,7 +297,7 @@ async fn node_command(session: &mut Session<'_, '_>, command: NodeCommand) -> Re
     }
 }
 
-async fn cluster_command(session: &mut Session<'_, '_>, command: ClusterCommand) -> Result<(), Failure> {
+async fn cluster_command(session: &mut Session<'_>, command: ClusterCommand) -> Result<(), Failure> {
     match command {
         ClusterCommand::Init => cluster::init(session).await,
         ClusterCommand::Token(TokenCommand::Create { ttl, roles, node }) => {
@@ -279,7 +319,7 @@ async fn cluster_command(session: &mut Session<'_, '_>, command: ClusterCommand)
 }
 
 /// Runs a `vm` command. If its name is not that of a VM, runs it on the group with that name.
-async fn vm_command(session: &mut Session<'_, '_>, command: VmCommand) -> Result<(), Failure> {
+async fn vm_command(session: &mut Session<'_>, command: VmCommand) -> Result<(), Failure> {
     let (failure, name) = match (vm_action(session, &command).await, command.vm()) {
         (Err(failure), Some(name)) if failure.kind == ErrorKind::NotFound => (failure, name.clone()),
         (result, _) => return result,
@@ -291,7 +331,7 @@ async fn vm_command(session: &mut Session<'_, '_>, command: VmCommand) -> Result
     }
 }
 
-async fn vm_action(session: &mut Session<'_, '_>, command: &VmCommand) -> Result<(), Failure> {
+async fn vm_action(session: &mut Session<'_>, command: &VmCommand) -> Result<(), Failure> {
     match command {
         VmCommand::List(args) if args.watch => vm::watch(session, args).await,
         VmCommand::List(args) => vm::list(session, args).await,
@@ -315,13 +355,13 @@ async fn vm_action(session: &mut Session<'_, '_>, command: &VmCommand) -> Result
 }
 
 /// Prints the names in a list, for `--quiet`.
-fn write_names<'a>(out: &mut Out<'_>, mut names: impl Iterator<Item = &'a String>) -> Result<(), Failure> {
+fn write_names(out: &mut Out<'_>, mut names: impl Iterator<Item = impl Display>) -> Result<(), Failure> {
     Ok(names.try_for_each(|name| writeln!(out, "{name}"))?)
 }
 
 /// The error returned when a destructive command only showed a preview, because `--confirm` was not given.
 fn unconfirmed() -> Failure {
-    let error = std::io::Error::other("not confirmed; nothing was changed");
+    let error = "not confirmed; nothing was changed";
     Failure::new(ErrorKind::Refused, error).hint("run again with `--confirm`")
 }
 
@@ -343,9 +383,9 @@ fn millis(time: Duration) -> u64 {
 
 /// Generates the request ID of a call that changes the cluster. The daemon applies each ID at most once, which makes
 /// retries safe.
-fn request_id() -> Result<[u8; 16], Failure> {
+fn request_id() -> Result<Bytes, Failure> {
     let mut id = [0; 16];
     let drawn = File::open("/dev/urandom").and_then(|mut random| random.read_exact(&mut id));
     drawn.map_err(|error| Failure::new(ErrorKind::Internal, error))?;
-    Ok(id)
+    Ok(Bytes::copy_from_slice(&id))
 }

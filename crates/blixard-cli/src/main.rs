@@ -8,6 +8,7 @@
 
 mod args;
 mod command;
+mod compatibility;
 mod connect;
 mod context;
 mod doctor;

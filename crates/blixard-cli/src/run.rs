@@ -43,6 +43,13 @@ pub(crate) struct Environment<'a> {
     pub(crate) interrupt: Pin<Box<dyn Future<Output = ()>>>,
 }
 
+impl Environment<'_> {
+    /// Takes standard input, so that another thread can read it.
+    pub(crate) fn take_input(&mut self) -> Box<dyn Read + Send> {
+        std::mem::replace(&mut self.input, Box::new(std::io::empty()))
+    }
+}
+
 /// Runs one command line, which starts with the program name, and returns the exit code.
 pub(crate) async fn run(args: impl IntoIterator<Item = OsString>, mut environment: Environment<'_>) -> u8 {
     let environment = &mut environment;

@@ -1,24 +1,25 @@
 //! `blixard audit`.
 
+use blixard_core::model::Feature;
 use blixard_proto::v1::{AuditedCall, ListAuditRequest};
 use blixard_view::{cell, count, one_line, utc};
 use serde_json::{Value, json};
 
-use super::access::response;
 use super::{Session, call};
 use crate::args::access::AuditArgs;
+use crate::compatibility::Requires as _;
 use crate::error::Failure;
 use crate::output::table::Table;
 use crate::output::{Format, NOTHING, json};
 
-pub(super) async fn run(session: &mut Session<'_, '_>, args: AuditArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: AuditArgs) -> Result<(), Failure> {
     let request = ListAuditRequest {
         since_ms: args.since.map_or(0, |since| since.at_ms((session.out.now_ms)())),
         user: args.user.unwrap_or_default(),
         tenant: args.tenant.map(|tenant| tenant.to_string()).unwrap_or_default(),
         limit: args.limit,
     };
-    let listed = response(session.audit().list(call(request)).await)?;
+    let listed = session.audit().list(call(request)).await.requires(Feature::AccessControl)?;
     if session.format == Format::Json {
         let entries: Vec<Value> = listed.calls.iter().map(view).collect();
         return json::write(session.out, &json!({ "entries": entries, "truncated": listed.truncated }));

@@ -6,18 +6,19 @@ use std::path::Path;
 
 use atomic_write_file::AtomicWriteFile;
 use atomic_write_file::unix::OpenOptionsExt as _;
-use blixard_proto::v1::backup_service_client::BackupServiceClient;
+use blixard_core::model::Feature;
 use blixard_proto::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
 use blixard_view::{count, size};
 use tokio_stream::{Stream, StreamExt as _};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{Session, call};
 use crate::args::backup::BackupArgs;
+use crate::compatibility::Requires as _;
 use crate::error::{ErrorKind, Failure};
 use crate::output::{Format, json};
 
-pub(super) async fn run(session: &mut Session<'_, '_>, args: BackupArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: BackupArgs) -> Result<(), Failure> {
     let BackupArgs { file, recipients } = args;
     let encrypted = !recipients.is_empty();
     let is_stream = file.as_os_str() == "-";
@@ -28,15 +29,15 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: BackupArgs) -> Resu
         )
         .hint("pass a file name, or redirect standard output and leave out `--json`"));
     }
-    let mut client = BackupServiceClient::new(session.channel.clone());
-    let response = client.create_backup(call(CreateBackupRequest { recipients })).await.map_err(rejected)?;
+    let request = call(CreateBackupRequest { recipients });
+    let stream = session.backups().create_backup(request).await.requires(Feature::ClusterBackup)?;
     let BackupSummary { revision, nodes, vms, size: bytes } = if is_stream {
         // Unlike other output, a backup that ends at a closed pipe is a failure.
         let unwritable =
             |error| Failure::new(ErrorKind::Internal, error).context("cannot write the backup".to_owned());
-        copy(response.into_inner(), session.out, unwritable).await?
+        copy(stream, session.out, unwritable).await?
     } else {
-        save(&file, response.into_inner()).await?
+        save(&file, stream).await?
     };
     let file = file.display().to_string();
     match session.format {
@@ -57,15 +58,6 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: BackupArgs) -> Resu
             Ok(writeln!(session.out, "{file}: {summary}")?)
         }
     }
-}
-
-fn rejected(status: Status) -> Failure {
-    if status.code() != Code::Unimplemented {
-        return status.into();
-    }
-    Failure::new(ErrorKind::Refused, "this node's daemon cannot create backups")
-        .hint("run the command on a node with the `server` role")
-        .hint("if this node is a server, upgrade blixardd; compare the versions with `blixard version`")
 }
 
 /// Writes the backup that the daemon streams to `path`. An earlier backup is replaced only once the new one is complete

@@ -58,11 +58,7 @@ impl Action {
     }
 }
 
-pub(super) async fn run(
-    session: &mut Session<'_, '_>,
-    args: &ChangeArgs,
-    action: Action,
-) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &ChangeArgs, action: Action) -> Result<(), Failure> {
     let targets = targets::resolve(session, args, action != Action::Start && !args.no_wait).await?;
     let rounds = if action == Action::Restart {
         check_restart(args, &targets)?;
@@ -124,7 +120,7 @@ fn check_restart(args: &ChangeArgs, targets: &[Target]) -> Result<(), Failure> {
 
 /// Changes all of `targets` at the same time, and returns their results in the same order.
 async fn change_all(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     targets: &[Target],
     action: Action,
     no_wait: bool,
@@ -141,13 +137,13 @@ async fn change_all(
 }
 
 fn request(
-    session: &Session<'_, '_>,
+    session: &Session<'_>,
     action: Action,
     target: &Target,
     wait: Duration,
 ) -> Result<impl Future<Output = Result<v1::Vm, Status>> + use<>, Failure> {
     let mut client = session.vms();
-    let (request_id, vm, wait_ms) = (request_id()?.to_vec().into(), target.id.to_string(), millis(wait));
+    let (request_id, vm, wait_ms) = (request_id()?, target.id.to_string(), millis(wait));
     Ok(async move {
         let response = if action == Action::Restart {
             client.restart(waiting_call(RestartVmRequest { request_id, vm, wait_ms }, wait)).await

@@ -15,7 +15,7 @@ use crate::output::json::{self, Deleted, Vm, VolumeFile, WouldDelete};
 use crate::output::volume::Volume;
 use crate::output::{Format, text};
 
-pub(super) async fn run(session: &mut Session<'_, '_>, args: &DeleteArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &DeleteArgs) -> Result<(), Failure> {
     if args.dry_run {
         return preview(session, args).await;
     }
@@ -27,14 +27,14 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: &DeleteArgs) -> Res
     delete(session, args).await
 }
 
-async fn delete(session: &mut Session<'_, '_>, args: &DeleteArgs) -> Result<(), Failure> {
+async fn delete(session: &mut Session<'_>, args: &DeleteArgs) -> Result<(), Failure> {
     let no_wait = args.change.no_wait;
     let targets = targets::resolve(session, &args.change, !no_wait).await?;
     let wait = |target: &Target| if no_wait { Duration::ZERO } else { target.stop_wait() };
     let mut calls = Vec::new();
     for target in &targets {
         let request = DeleteVmRequest {
-            request_id: request_id()?.to_vec().into(),
+            request_id: request_id()?,
             vm: target.id.to_string(),
             wait_ms: millis(wait(target)),
             discard_files: args.volumes,
@@ -91,7 +91,7 @@ fn outcome(vm: &VmId, response: DeleteVmResponse, volumes: &[Volume]) -> Deleted
 
 /// Prints the files that remain after a VM is deleted. The path is relative if their host is unreachable or runs an
 /// older version.
-fn report_kept(session: &mut Session<'_, '_>, deleted: &Deleted) {
+fn report_kept(session: &mut Session<'_>, deleted: &Deleted) {
     let vm = &deleted.vm;
     if let Some(node) = &deleted.kept_on {
         let dir =
@@ -108,7 +108,7 @@ fn report_kept(session: &mut Session<'_, '_>, deleted: &Deleted) {
 }
 
 /// Shows what deleting the VMs would remove.
-async fn preview(session: &mut Session<'_, '_>, args: &DeleteArgs) -> Result<(), Failure> {
+async fn preview(session: &mut Session<'_>, args: &DeleteArgs) -> Result<(), Failure> {
     let removed = if args.volumes { volumes(session, args).await? } else { Vec::new() };
     let mut vms: Vec<(Vm, Vec<Volume>)> = Vec::new();
     for target in targets::resolve(session, &args.change, false).await? {
@@ -131,7 +131,7 @@ async fn preview(session: &mut Session<'_, '_>, args: &DeleteArgs) -> Result<(),
     }
 }
 
-async fn volumes(session: &Session<'_, '_>, args: &DeleteArgs) -> Result<Vec<Volume>, Failure> {
+async fn volumes(session: &Session<'_>, args: &DeleteArgs) -> Result<Vec<Volume>, Failure> {
     let tenant = args.change.single().map(VmId::tenant).or(args.change.tenant.as_ref());
     Ok(volume::read_all(session, tenant, false).await?.volumes)
 }

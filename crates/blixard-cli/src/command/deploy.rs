@@ -32,7 +32,6 @@ use crate::args::DeployArgs;
 use crate::error::{ErrorKind, Failure};
 use crate::flake::{Input, LockOptions, LockedFlake, Nix, local_tree, missing_file_hint, position_text};
 use crate::output::network::address_lines;
-use crate::output::{Format, json};
 use outcome::{Outcome, verb};
 use progress::{Operation, Progress};
 use rollback::UNCONFIRMED_HINT;
@@ -65,7 +64,7 @@ enum DeployError {
 }
 
 pub(super) async fn run(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     args: DeployArgs,
     nix: &Nix,
     mut interrupt: Pin<&mut dyn Future<Output = ()>>,
@@ -93,7 +92,7 @@ pub(super) async fn run(
     let mut progress = Progress::new(&locked.source.path, args.print_build_logs);
     progress.set_no_wait(args.no_wait);
     let request = DeployRequest {
-        request_id: request_id()?.to_vec().into(),
+        request_id: request_id()?,
         source: Some(locked.source.clone()),
         attributes,
         configurations,
@@ -129,7 +128,7 @@ pub(super) async fn run(
 }
 
 /// Reports the result of a deployment or rollback whose events have all been read.
-async fn conclude(session: &mut Session<'_, '_>, outcome: Outcome, no_wait: bool) -> Result<(), Failure> {
+async fn conclude(session: &mut Session<'_>, outcome: Outcome, no_wait: bool) -> Result<(), Failure> {
     if no_wait {
         return wait::committed(session, &outcome);
     }
@@ -149,7 +148,7 @@ fn interrupted(progress: &Progress) -> Failure {
 
 /// Uploads the flake and deploys it. Uploads each input that the builder reports as missing, and tries again.
 async fn deploy(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     flake: &LockedFlake,
     request: DeployRequest,
     args: &DeployArgs,
@@ -182,7 +181,7 @@ async fn deploy(
 
 /// Makes one `Deploy` call and prints its events. Returns whether it succeeded, or `None` if the stream ends early.
 async fn follow(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     request: DeployRequest,
     args: &DeployArgs,
     progress: &mut Progress,
@@ -194,7 +193,7 @@ async fn follow(
 
 /// Prints the events of a deployment or rollback. Returns whether it succeeded, or `None` if the stream ends early.
 async fn read_events(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     mut events: Streaming<DeployEvent>,
     progress: &mut Progress,
 ) -> Result<Option<bool>, Status> {
@@ -266,13 +265,10 @@ fn with_background_hint(failure: Failure, progress: &Progress) -> Failure {
     failure
 }
 
-async fn finish(session: &mut Session<'_, '_>, outcome: Outcome) -> Result<(), Failure> {
+async fn finish(session: &mut Session<'_>, outcome: Outcome) -> Result<(), Failure> {
     let deployment = &outcome.deployment;
     let left = unlisted::not_removed(&deployment.unlisted);
-    let written = match session.format {
-        Format::Json => json::write(session.out, deployment),
-        Format::Table => Ok(()),
-    };
+    let written = session.print(deployment, |_| Ok(()));
     if deployment.good {
         session.reporter.line(outcome.success());
         address_lines(&deployment.vms).for_each(|line| session.reporter.line(line));
@@ -297,7 +293,7 @@ async fn finish(session: &mut Session<'_, '_>, outcome: Outcome) -> Result<(), F
     Err(failure)
 }
 
-async fn describe_failure(session: &Session<'_, '_>, outcome: &Outcome) -> DeployError {
+async fn describe_failure(session: &Session<'_>, outcome: &Outcome) -> DeployError {
     let (unhealthy, total) = (outcome.unhealthy(), count(outcome.stages.len(), "VM"));
     let mut summary = match unhealthy {
         0 if outcome.has_survivors() => "no VM is unhealthy".to_owned(),
@@ -306,7 +302,7 @@ async fn describe_failure(session: &Session<'_, '_>, outcome: &Outcome) -> Deplo
     let mut first_failure = String::new();
     if let Some(number) = outcome.deployment.number.filter(|_| outcome.has_survivors()) {
         // Without the record, the report is only less precise.
-        let record = session.history().get(call(GetDeploymentRequest { number, stale: true })).await;
+        let record = session.deployments().get(call(GetDeploymentRequest { number, stale: true })).await;
         let record = record.map(tonic::Response::into_inner).unwrap_or_default();
         let result = match record.status() {
             DeploymentStatus::Reverted => "was reverted",

@@ -20,10 +20,10 @@ struct Diff {
     changes: Changes,
 }
 
-pub(super) async fn run(session: &mut Session<'_, '_>, args: &DiffArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &DiffArgs) -> Result<(), Failure> {
     let request = DiffRequest { vm: args.vm.vm.to_string(), from: args.from, to: args.to };
     let DiffResponse { vm, from, to, spec_changes, closure } =
-        session.deployments().diff(call(request)).await?.into_inner();
+        session.deploy().diff(call(request)).await?.into_inner();
     let changes = Changes::new(spec_changes, closure);
     if session.format == Format::Json {
         return json::write(session.out, &Diff { vm, from, to, changes });

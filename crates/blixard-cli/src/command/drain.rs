@@ -38,7 +38,7 @@ enum End {
     Cancelled(&'static str),
 }
 
-pub(super) async fn run(session: &mut Session<'_, '_>, args: DrainArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: DrainArgs) -> Result<(), Failure> {
     let request = SetAdmissionRequest {
         max_parallel: args.max_parallel,
         deadline_in_ms: args.deadline.map(millis),
@@ -102,7 +102,7 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: DrainArgs) -> Resul
 
 /// Waits until other hosts have the closures that only the emptied node has, and prints the result of the drain.
 async fn await_copies(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     request: SetAdmissionRequest,
     mut result: SetAdmissionResponse,
 ) -> Result<(), Failure> {
@@ -140,7 +140,7 @@ struct Progress<'a> {
 }
 
 impl Progress<'_> {
-    async fn follow(&mut self, session: &mut Session<'_, '_>) -> Result<End, Failure> {
+    async fn follow(&mut self, session: &mut Session<'_>) -> Result<End, Failure> {
         loop {
             match self.poll(session).await {
                 Ok(Some(end)) => return Ok(end),
@@ -153,7 +153,7 @@ impl Progress<'_> {
         }
     }
 
-    async fn poll(&mut self, session: &mut Session<'_, '_>) -> Result<Option<End>, Failure> {
+    async fn poll(&mut self, session: &mut Session<'_>) -> Result<Option<End>, Failure> {
         let node = node::find(session, self.node, false).await?;
         let vms = vm::read_all(session, None, false).await?.vms;
         for vm in &vms {
@@ -171,7 +171,7 @@ impl Progress<'_> {
     }
 
     /// Prints the status changes of a VM that is on the draining node, or was on it earlier in this drain.
-    fn report(&mut self, session: &mut Session<'_, '_>, vm: &Vm) {
+    fn report(&mut self, session: &mut Session<'_>, vm: &Vm) {
         if !vm.occupies(self.node) && !self.lines.contains_key(&vm.vm) {
             return;
         }
@@ -182,7 +182,7 @@ impl Progress<'_> {
         }
     }
 
-    async fn is_blocked(&self, session: &Session<'_, '_>, vms: &[Vm]) -> Result<bool, Failure> {
+    async fn is_blocked(&self, session: &Session<'_>, vms: &[Vm]) -> Result<bool, Failure> {
         let mut is_any_left = false;
         for vm in vms.iter().filter(|vm| vm.occupies(self.node)) {
             // A VM that runs to completion (a task) leaves the draining node when it finishes.
@@ -197,7 +197,7 @@ impl Progress<'_> {
 }
 
 /// Asks the scheduler for the best host for the VM other than the draining `node`.
-async fn plan(session: &Session<'_, '_>, vm: &Vm, node: &str) -> Result<PlannedMove, Failure> {
+async fn plan(session: &Session<'_>, vm: &Vm, node: &str) -> Result<PlannedMove, Failure> {
     let stays = |reason| PlannedMove { vm: vm.vm.clone(), to: None, reason: Some(reason) };
     if spec::is_task(&vm.spec) {
         return Ok(stays("a task runs until it finishes or the deadline expires".to_owned()));
@@ -216,7 +216,7 @@ async fn plan(session: &Session<'_, '_>, vm: &Vm, node: &str) -> Result<PlannedM
 }
 
 /// Runs `node drain --dry-run`, which shows where each VM of the node would move.
-pub(super) async fn preview(session: &mut Session<'_, '_>, name: &str) -> Result<(), Failure> {
+pub(super) async fn preview(session: &mut Session<'_>, name: &str) -> Result<(), Failure> {
     let name = node::find(session, name, false).await?.node;
     let mut moves = Vec::new();
     for vm in vm::read_all(session, None, false).await?.vms.iter().filter(|vm| vm.occupies(&name)) {

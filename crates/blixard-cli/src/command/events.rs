@@ -18,12 +18,12 @@ use crate::output::{Format, json};
 const BEGINNING: After = After { incarnation: 0, revision: 0 };
 
 /// Runs `blixard events`, which by default lists events from the oldest stored one.
-pub(super) async fn list(session: &mut Session<'_, '_>, args: &EventsArgs) -> Result<(), Failure> {
+pub(super) async fn list(session: &mut Session<'_>, args: &EventsArgs) -> Result<(), Failure> {
     Printer::new(session, &args.filter, args.follow).run(session, Some(BEGINNING)).await
 }
 
 /// Runs `blixard watch`, which by default prints only new events.
-pub(super) async fn watch(session: &mut Session<'_, '_>, filter: &EventFilter) -> Result<(), Failure> {
+pub(super) async fn watch(session: &mut Session<'_>, filter: &EventFilter) -> Result<(), Failure> {
     Printer::new(session, filter, true).run(session, filter.start().map(|_| BEGINNING)).await
 }
 
@@ -43,7 +43,7 @@ struct Printer<'a> {
 }
 
 impl<'a> Printer<'a> {
-    fn new(session: &Session<'_, '_>, filter: &'a EventFilter, follow: bool) -> Self {
+    fn new(session: &Session<'_>, filter: &'a EventFilter, follow: bool) -> Self {
         let since_ms = match filter.start() {
             Some(Start::Time(since)) => since.at_ms((session.out.now_ms)()),
             _ => 0,
@@ -51,7 +51,7 @@ impl<'a> Printer<'a> {
         Self { filter, follow, since_ms, has_seen_node: false, is_group: None }
     }
 
-    async fn run(mut self, session: &mut Session<'_, '_>, default: Option<After>) -> Result<(), Failure> {
+    async fn run(mut self, session: &mut Session<'_>, default: Option<After>) -> Result<(), Failure> {
         if let Some(Start::Revision(after)) = self.filter.start() {
             return check_compacted(Some(after), self.stream(session, Some(after)).await?);
         }
@@ -80,7 +80,7 @@ impl<'a> Printer<'a> {
     /// revision instead.
     async fn stream(
         &mut self,
-        session: &mut Session<'_, '_>,
+        session: &mut Session<'_>,
         after: Option<After>,
     ) -> Result<Option<After>, Failure> {
         let mut responses = session.cluster().watch(request(after, self.follow)).await?.into_inner();
@@ -123,7 +123,7 @@ impl<'a> Printer<'a> {
 
     /// Fails if the node that the user filters events by does not exist. A removed node still counts while it has
     /// events.
-    async fn check_node(&mut self, session: &Session<'_, '_>) -> Result<(), Failure> {
+    async fn check_node(&mut self, session: &Session<'_>) -> Result<(), Failure> {
         if let Some(name) = self.filter.node.as_ref().filter(|_| !self.has_seen_node) {
             node::find(session, name, true).await?;
             self.has_seen_node = true;
@@ -138,7 +138,7 @@ fn is_replica_name(event: &Event, group: &VmId) -> bool {
     parts.is_some_and(|(name, index)| name == group.to_string() && index.parse::<u32>().is_ok())
 }
 
-fn print(session: &mut Session<'_, '_>, events: &mut Vec<EventLine>) -> Result<(), Failure> {
+fn print(session: &mut Session<'_>, events: &mut Vec<EventLine>) -> Result<(), Failure> {
     for line in events.drain(..) {
         match session.format {
             Format::Json => json::write_line(session.out, &line)?,
@@ -160,5 +160,5 @@ fn check_compacted(after: Option<After>, oldest: Option<After>) -> Result<(), Fa
         _ => format!("events up to revision {oldest} have been compacted"),
     };
     let hint = format!("get the current state with `blixard vm list`, then continue with `--after {oldest}`");
-    Err(Failure::new(ErrorKind::Refused, std::io::Error::other(reason)).hint(&hint))
+    Err(Failure::new(ErrorKind::Refused, reason).hint(&hint))
 }

@@ -6,13 +6,9 @@ use blixard_types::VmId;
 use super::{Session, call};
 use crate::error::Failure;
 use crate::output::explain::{Explanation, explanation};
-use crate::output::{Format, json};
 
-pub(super) async fn run(session: &mut Session<'_, '_>, vm: &VmId, stale: bool) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, vm: &VmId, stale: bool) -> Result<(), Failure> {
     let request = ExplainVmRequest { vm: vm.to_string(), stale };
     let answer = Explanation::from(session.vms().explain(call(request)).await?.into_inner());
-    match session.format {
-        Format::Json => json::write(session.out, &answer),
-        Format::Table => Ok(explanation(session.out, &answer)?),
-    }
+    session.print(&answer, |out| explanation(out, &answer))
 }

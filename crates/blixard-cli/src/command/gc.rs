@@ -11,7 +11,7 @@ use crate::args::GcArgs;
 use crate::error::{ErrorKind, Failure};
 use crate::output::style::Out;
 use crate::output::table::Table;
-use crate::output::{Format, NOTHING, json, or_nothing};
+use crate::output::{NOTHING, json, or_nothing};
 
 /// Timeout of `blixard gc`. It is long, because garbage collection scans the whole store, which is slow if the store is
 /// large.
@@ -56,9 +56,9 @@ struct Store {
     failed: Option<String>,
 }
 
-pub(super) async fn run(session: &mut Session<'_, '_>, args: &GcArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &GcArgs) -> Result<(), Failure> {
     let request = CollectGarbageRequest {
-        request_id: request_id()?.to_vec().into(),
+        request_id: request_id()?,
         dry_run: args.dry_run,
         keep: args.keep,
         node: args.node.clone().unwrap_or_default(),
@@ -77,10 +77,7 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: &GcArgs) -> Result<
         stores.collect_garbage(request).await
     };
     let collected = collected(answer?.into_inner(), args);
-    match session.format {
-        Format::Json => json::write(session.out, &collected)?,
-        Format::Table => write(session.out, &collected)?,
-    }
+    session.print(&collected, |out| write(out, &collected))?;
     failure(&collected).map_or(Ok(()), Err)
 }
 
@@ -159,12 +156,12 @@ fn failure(collected: &Collected) -> Option<Failure> {
         } else {
             "garbage collection failed on"
         };
-        let error = std::io::Error::other(format!("{done} {names}"));
+        let error = format!("{done} {names}");
         let hint = format!("retry one node with `blixard gc{flag} --node NAME`");
         return Some(Failure::new(ErrorKind::Unreachable, error).hint(hint));
     }
     let left = collected.stores.iter().find(|store| store.roots_left > 0)?;
-    let error = std::io::Error::other(format!("deleted generations still have GC roots on {}", left.node));
+    let error = format!("deleted generations still have GC roots on {}", left.node);
     let hint =
         format!("run `blixard gc{flag} --node {}` again once its daemon has removed the roots", left.node);
     Some(Failure::new(ErrorKind::Unfinished, error).hint(hint))

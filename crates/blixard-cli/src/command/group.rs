@@ -78,7 +78,7 @@ pub(super) async fn choose_replica(mut vms: VmServiceClient<Channel>, name: &mut
 }
 
 pub(super) async fn run(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     mut command: VmCommand,
     group: &Group,
 ) -> Result<(), Failure> {
@@ -99,7 +99,7 @@ pub(super) async fn run(
     vm_action(session, &command).await
 }
 
-fn use_one(session: &mut Session<'_, '_>, group: &Group, name: &mut VmId) {
+fn use_one(session: &mut Session<'_>, group: &Group, name: &mut VmId) {
     if let Some((replica, line)) = group.choose() {
         session.reporter.line(line);
         *name = replica;
@@ -116,7 +116,7 @@ pub(super) fn write_json<T: Serialize>(out: &mut dyn Write, group: &Group, vms: 
     json::write(out, &Replicas { group: &group.name, vms })
 }
 
-fn show(session: &mut Session<'_, '_>, group: &Group) -> Result<(), Failure> {
+fn show(session: &mut Session<'_>, group: &Group) -> Result<(), Failure> {
     let (vms, out): (Vec<Vm>, _) = (group.views().collect(), &mut *session.out);
     if session.format == Format::Json {
         return write_json(out, group, &vms);
@@ -128,7 +128,7 @@ fn show(session: &mut Session<'_, '_>, group: &Group) -> Result<(), Failure> {
     Ok(text::vm_table(out, &vms, text::has_addresses(&vms)).write(out)?)
 }
 
-fn history(session: &mut Session<'_, '_>, group: &Group) -> Result<(), Failure> {
+fn history(session: &mut Session<'_>, group: &Group) -> Result<(), Failure> {
     let histories: Vec<History> = group.views().map(History::from).collect();
     if session.format == Format::Json {
         return write_json(session.out, group, &histories);
@@ -140,7 +140,7 @@ fn history(session: &mut Session<'_, '_>, group: &Group) -> Result<(), Failure> 
     Ok(())
 }
 
-async fn explain(session: &mut Session<'_, '_>, group: &Group, stale: bool) -> Result<(), Failure> {
+async fn explain(session: &mut Session<'_>, group: &Group, stale: bool) -> Result<(), Failure> {
     let mut answers = Vec::new();
     for (id, _) in &group.replicas {
         let response = session.vms().explain(call(ExplainVmRequest { vm: id.to_string(), stale })).await?;

@@ -15,24 +15,22 @@ mod streams;
 use std::io;
 use std::pin::Pin;
 
-use blixard_proto::hint::{hint_of, with_hint};
+use blixard_core::model::Feature;
 use blixard_proto::v1::guest_input::Input;
 use blixard_proto::v1::guest_open::Operation;
 use blixard_proto::v1::guest_output::Output;
-use blixard_proto::v1::guest_service_client::GuestServiceClient;
-use blixard_proto::v1::vm_service_client::VmServiceClient;
 use blixard_proto::v1::{GuestEof, GuestInput, GuestOpen, GuestOutput};
 use blixard_types::VmId;
 use bytes::Bytes;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
-use super::clients::RESPONSE_MAX;
 use super::group::choose_replica;
 use crate::args::Cli;
 use crate::args::vm::GuestCommand;
+use crate::compatibility::{Requires as _, name_missing_feature};
 use crate::connect::{Channel, Target, connect};
 use crate::error::{ErrorKind, Failure};
 use crate::run::{Environment, SUCCESS};
@@ -53,7 +51,7 @@ pub(super) async fn run(
         return Err(ssh::exec(target, args));
     }
     let channel = connect(target).await?;
-    let vms = VmServiceClient::new(channel.clone()).max_decoding_message_size(RESPONSE_MAX);
+    let vms = channel.vms();
     let mut command = command.clone();
     if let Some(name) = command.vm_mut()
         && let Some(line) = choose_replica(vms.clone(), name).await.filter(|_| !cli.quiet)
@@ -84,8 +82,8 @@ async fn open(channel: Channel, vm: &VmId, operation: Operation) -> Result<(Inpu
     inputs
         .send(Input::Open(GuestOpen { vm: vm.to_string(), operation: Some(operation), sparse: true }))
         .await;
-    let response = GuestServiceClient::new(channel).session(ReceiverStream::new(queue)).await;
-    Ok((inputs, Outputs(response.map_err(explain_unimplemented)?.into_inner())))
+    let response = channel.guests().session(ReceiverStream::new(queue)).await;
+    Ok((inputs, Outputs(response.requires(Feature::GuestAccess)?)))
 }
 
 /// The sending half of a session.
@@ -114,22 +112,15 @@ struct Outputs(Streaming<GuestOutput>);
 impl Outputs {
     /// The next message. The last one is `Exit`, so the end of the stream is an error.
     async fn next(&mut self) -> Result<Output, Status> {
-        while let Some(message) = self.0.message().await.map_err(explain_unimplemented)? {
+        while let Some(message) =
+            self.0.message().await.map_err(|status| name_missing_feature(status, Feature::GuestAccess))?
+        {
             if let Some(output) = message.output {
                 return Ok(output);
             }
         }
         Err(Status::unavailable("lost the connection to the guest before the operation finished"))
     }
-}
-
-/// Replaces the error of a daemon that predates `GuestService`.
-pub(super) fn explain_unimplemented(status: Status) -> Status {
-    if status.code() != Code::Unimplemented || hint_of(&status).is_some() {
-        return status;
-    }
-    let status = Status::failed_precondition("blixardd is too old to reach guest agents");
-    with_hint(status, "upgrade this node, the servers and the VM's host; see `blixard version`")
 }
 
 /// Completes on Ctrl-C, `SIGTERM` or `SIGHUP`, so that the caller can clean up before the process exits.

@@ -14,7 +14,6 @@ use crate::args::volume::ImportVolumeArgs;
 use crate::connect::Target;
 use crate::error::{ErrorKind, Failure};
 use crate::output::volume::{self, Imported};
-use crate::output::{Format, json};
 use disk::Disk;
 use target::Cluster;
 
@@ -22,7 +21,7 @@ use target::Cluster;
 const PARTS_QUEUED: usize = 4;
 
 pub(super) async fn run(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     daemon: &Target,
     args: &ImportVolumeArgs,
 ) -> Result<(), Failure> {
@@ -44,10 +43,7 @@ pub(super) async fn run(
         ));
     }
     let imported = Imported { volume, node: target.node, path, size_bytes, data_bytes };
-    match session.format {
-        Format::Json => json::write(session.out, &imported)?,
-        Format::Table => volume::imported(session.out, &imported)?,
-    }
+    session.print(&imported, |out| volume::imported(out, &imported))?;
     let vm = &args.volume.vm;
     session.reporter.line(match cluster.vm {
         Some(_) => format!("{vm} uses the disk from its next start: `blixard vm start {vm}`"),
@@ -62,7 +58,7 @@ fn unreachable_host(node: &str) -> Failure {
         .hint(format!("run the command on {node}, or with an SSH context for it"))
 }
 
-async fn read_cluster(session: &Session<'_, '_>, args: &ImportVolumeArgs) -> Result<Cluster, Failure> {
+async fn read_cluster(session: &Session<'_>, args: &ImportVolumeArgs) -> Result<Cluster, Failure> {
     let vm = match vm::get(session, &args.volume.vm, false).await {
         Ok(vm) => Some(vm),
         Err(failure) if failure.kind == ErrorKind::NotFound => None,
@@ -76,7 +72,7 @@ async fn read_cluster(session: &Session<'_, '_>, args: &ImportVolumeArgs) -> Res
 
 /// Streams a disk to the daemon. Returns where the daemon stored the disk, and how many bytes of data it has. The call
 /// has no timeout, because its duration depends on the size of the disk.
-async fn upload(session: &mut Session<'_, '_>, header: Header, disk: Disk) -> Result<(String, u64), Failure> {
+async fn upload(session: &mut Session<'_>, header: Header, disk: Disk) -> Result<(String, u64), Failure> {
     let (sender, parts) = mpsc::channel(PARTS_QUEUED);
     let mut client = session.imports();
     let sending = send(&mut session.reporter, header, disk, sender);

@@ -1,6 +1,6 @@
 //! `blixard cluster join`: hands a token to the daemon, and waits until it has restarted as a member.
 
-use std::io::{Read, Write as _};
+use std::io::Read;
 use std::time::Duration;
 
 use blixard_proto::v1::{JoinClusterRequest, StatusRequest};
@@ -9,7 +9,6 @@ use blixard_view::duration;
 use super::{Session, status, waiting_call};
 use crate::connect::Target;
 use crate::error::{ErrorKind, Failure};
-use crate::output::{Format, json};
 
 const TOKEN_BYTES_MAX: u64 = 1 << 20;
 /// How long to wait for a cluster to admit this node. The daemon tries each server in the join token for up to 20 s.
@@ -37,7 +36,7 @@ pub(super) fn read_token(argument: String, input: &mut dyn Read) -> Result<Strin
 }
 
 pub(super) async fn run(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     target: &Target,
     token: String,
     no_wait: bool,
@@ -59,13 +58,8 @@ pub(super) async fn run(
             .hint("check `journalctl -u blixardd`, and that the servers can reach this node's address")
         })?;
     }
-    match session.format {
-        Format::Json => json::write(
-            session.out,
-            &serde_json::json!({ "clusterId": cluster, "node": name, "nodeId": joined.node }),
-        ),
-        Format::Table => Ok(writeln!(session.out, "{name}: joined cluster {cluster}")?),
-    }
+    let json = serde_json::json!({ "clusterId": cluster, "node": name, "nodeId": joined.node });
+    session.print_line(&json, format_args!("{name}: joined cluster {cluster}"))
 }
 
 /// Reconnects until the daemon reports the new cluster. Errors are expected while it restarts.

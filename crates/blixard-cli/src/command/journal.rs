@@ -3,6 +3,7 @@
 use std::io::Write as _;
 use std::time::Duration;
 
+use blixard_core::model::Feature;
 use blixard_proto::hint::hint_of;
 use blixard_proto::v1::{GuestJournalEntry, GuestJournalRequest};
 use blixard_types::VmId;
@@ -12,9 +13,9 @@ use serde::Serialize;
 use tonic::{Code, Status};
 
 use super::Session;
-use super::guest::explain_unimplemented;
 use super::logs::{OfReplica, write_prefix};
 use crate::args::vm::LogsArgs;
+use crate::compatibility::{Requires as _, name_missing_feature};
 use crate::error::Failure;
 use crate::output::Format;
 use crate::output::json::{self, DeployedVm};
@@ -36,7 +37,7 @@ struct JsonEntry {
     generation: u64,
 }
 
-pub(super) fn request(session: &Session<'_, '_>, args: &LogsArgs, vm: &VmId) -> GuestJournalRequest {
+pub(super) fn request(session: &Session<'_>, args: &LogsArgs, vm: &VmId) -> GuestJournalRequest {
     GuestJournalRequest {
         vm: vm.to_string(),
         unit: args.unit.clone().unwrap_or_default(),
@@ -47,7 +48,7 @@ pub(super) fn request(session: &Session<'_, '_>, args: &LogsArgs, vm: &VmId) -> 
     }
 }
 
-pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result<(), Failure> {
     let request = request(session, args, &args.vm.vm);
     if args.follow {
         // The unit may still start, so a name that the journal lacks is only worth a warning.
@@ -60,8 +61,10 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Resul
             session.reporter.warning(one_line(&format!("{} yet; {hint}", status.message())));
         }
     }
-    let mut entries = session.guests().journal(request).await.map_err(explain_unimplemented)?.into_inner();
-    while let Some(entry) = entries.message().await.map_err(explain_unimplemented)? {
+    let mut entries = session.guests().journal(request).await.requires(Feature::GuestAccess)?;
+    while let Some(entry) =
+        entries.message().await.map_err(|status| name_missing_feature(status, Feature::GuestAccess))?
+    {
         write(session, args, None, &entry)?;
         if args.follow {
             session.out.flush()?;
@@ -72,7 +75,7 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Resul
 
 /// Writes a journal entry. `replica` is its VM, if the command prints a group.
 pub(super) fn write(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     args: &LogsArgs,
     replica: Option<&VmId>,
     entry: &GuestJournalEntry,
@@ -103,7 +106,7 @@ fn prefix(entry: &GuestJournalEntry) -> String {
 
 /// Appends the last entries of each failed unit to the report of its VM. Errors are ignored, because the failure of the
 /// deployment matters more.
-pub(super) async fn append_excerpts(session: &Session<'_, '_>, vms: &[DeployedVm], reports: &mut [String]) {
+pub(super) async fn append_excerpts(session: &Session<'_>, vms: &[DeployedVm], reports: &mut [String]) {
     let append = async {
         for vm in vms {
             let start = format!("{}: ", vm.vm);
@@ -119,7 +122,7 @@ pub(super) async fn append_excerpts(session: &Session<'_, '_>, vms: &[DeployedVm
     let _ = tokio::time::timeout(EXCERPT_TIMEOUT, append).await;
 }
 
-async fn excerpt(session: &Session<'_, '_>, vm: &DeployedVm, unit: &str) -> Result<String, Status> {
+async fn excerpt(session: &Session<'_>, vm: &DeployedVm, unit: &str) -> Result<String, Status> {
     let request = GuestJournalRequest {
         vm: vm.vm.clone(),
         unit: unit.to_owned(),

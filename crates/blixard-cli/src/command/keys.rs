@@ -2,7 +2,9 @@
 
 use std::io::{self, BufRead as _, BufReader, Read};
 
-use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
+use rustix::termios::{
+    LocalModes, OptionalActions, OutputModes, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
+};
 use tokio::sync::oneshot;
 
 /// Maximum length of an answer, in bytes.
@@ -27,7 +29,7 @@ pub(super) async fn is_confirmed(input: Box<dyn Read + Send>) -> bool {
 
 /// Completes when `q` is pressed. Until then, the terminal passes on single keys, and does not echo them.
 pub(super) async fn quit(input: Box<dyn Read + Send>) {
-    let _mode = SingleKeys::enter();
+    let _mode = TerminalMode::single_keys();
     let is_pressed =
         move || BufReader::new(input).bytes().map_while(Result::ok).any(|key| matches!(key, b'q' | b'Q'));
     if !in_background(is_pressed).await {
@@ -35,23 +37,44 @@ pub(super) async fn quit(input: Box<dyn Read + Send>) {
     }
 }
 
-/// Restores the terminal's modes when it is dropped.
-struct SingleKeys(Termios);
+/// A change of the modes of the terminal on standard input. Dropping it restores them.
+pub(super) struct TerminalMode {
+    original: Termios,
+}
 
-impl SingleKeys {
-    fn enter() -> Option<Self> {
-        let original = tcgetattr(io::stdin()).ok()?;
-        let mut single = original.clone();
-        single.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
-        (single.special_codes[SpecialCodeIndex::VMIN], single.special_codes[SpecialCodeIndex::VTIME]) =
-            (1, 0);
-        tcsetattr(io::stdin(), OptionalActions::Now, &single).ok().map(|()| Self(original))
+impl TerminalMode {
+    pub(super) fn raw() -> io::Result<Self> {
+        Self::change(OptionalActions::Drain, Termios::make_raw)
+    }
+
+    /// For output that mixes in lines without a carriage return, such as a hypervisor's own messages.
+    pub(super) fn raw_with_newline_translation() -> io::Result<Self> {
+        Self::change(OptionalActions::Drain, |modes| {
+            modes.make_raw();
+            modes.output_modes |= OutputModes::OPOST | OutputModes::ONLCR;
+        })
+    }
+
+    fn single_keys() -> io::Result<Self> {
+        Self::change(OptionalActions::Now, |modes| {
+            modes.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
+            modes.special_codes[SpecialCodeIndex::VMIN] = 1;
+            modes.special_codes[SpecialCodeIndex::VTIME] = 0;
+        })
+    }
+
+    fn change(when: OptionalActions, edit: fn(&mut Termios)) -> io::Result<Self> {
+        let original = tcgetattr(io::stdin())?;
+        let mut modes = original.clone();
+        edit(&mut modes);
+        tcsetattr(io::stdin(), when, &modes)?;
+        Ok(Self { original })
     }
 }
 
-impl Drop for SingleKeys {
+impl Drop for TerminalMode {
     fn drop(&mut self) {
         // This fails only if the terminal is gone.
-        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
+        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.original);
     }
 }

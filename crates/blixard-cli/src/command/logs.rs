@@ -56,7 +56,7 @@ impl CurrentRun {
     }
 }
 
-pub(super) fn request(session: &Session<'_, '_>, args: &LogsArgs, vm: &VmId) -> LogsRequest {
+pub(super) fn request(session: &Session<'_>, args: &LogsArgs, vm: &VmId) -> LogsRequest {
     LogsRequest {
         vm: vm.to_string(),
         tail: args.lines,
@@ -66,7 +66,7 @@ pub(super) fn request(session: &Session<'_, '_>, args: &LogsArgs, vm: &VmId) -> 
     }
 }
 
-pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result<(), Failure> {
     let request = request(session, args, &args.vm.vm);
     let since_ms = request.since_ms;
     let mut run = CurrentRun::default();
@@ -101,7 +101,7 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Resul
     }
 }
 
-async fn check_ending(session: &Session<'_, '_>, id: &VmId) -> Ending {
+async fn check_ending(session: &Session<'_>, id: &VmId) -> Ending {
     match vm::get(session, id, false).await.map(Vm::from) {
         Ok(vm) if !spec::is_task(&vm.spec) => Ending::Never,
         Ok(vm) if vm.finished => Ending::Finished,
@@ -109,7 +109,7 @@ async fn check_ending(session: &Session<'_, '_>, id: &VmId) -> Ending {
     }
 }
 
-pub(super) async fn console(session: &mut Session<'_, '_>, vm: VmArg) -> Result<(), Failure> {
+pub(super) async fn console(session: &mut Session<'_>, vm: VmArg) -> Result<(), Failure> {
     session.reporter.line(format_args!("console of {} (read-only); press Ctrl-C to exit", vm.vm));
     run(
         session,
@@ -128,16 +128,14 @@ pub(super) async fn console(session: &mut Session<'_, '_>, vm: VmArg) -> Result<
 
 /// Writes a console line. `replica` is its VM, if the command prints a group.
 pub(super) fn write(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     args: &LogsArgs,
     replica: Option<&VmId>,
     line: &LogLine,
 ) -> Result<(), Failure> {
-    let LogLine { at_ms, text, node, run_id, .. } = line;
+    let LogLine { at_ms, text, .. } = line;
     if session.format == Format::Json {
-        let (node, run_id) = (json::some(node.clone()), json::some(run_id.clone()));
-        let line = json::LogLine { at_ms: *at_ms, text, node, run_id };
-        return json::write_line(session.out, &OfReplica { vm: replica, line });
+        return json::write_line(session.out, &OfReplica { vm: replica, line: json::LogLine::from(line) });
     }
     write_prefix(session, args, replica, *at_ms)?;
     // Remove terminal control sequences from piped output too, because `| tail` or `| grep` passes it on to a terminal.
@@ -156,7 +154,7 @@ pub(super) struct OfReplica<'a, T> {
 
 /// Starts a line with the replica's name and the time, where they apply.
 pub(super) fn write_prefix(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     args: &LogsArgs,
     replica: Option<&VmId>,
     at_ms: u64,

@@ -1,7 +1,5 @@
 //! `blixard node …`.
 
-use std::io::Write as _;
-
 use blixard_proto::v1::{
     Admission, DeclareLostRequest, ListNodesRequest, RenameNodeRequest, SetAdmissionRequest,
 };
@@ -17,14 +15,14 @@ use crate::output::json::{self, Node, NodeDetails, Nodes, ReadAt};
 use crate::output::node::{Eligibility, Lost, eligibility, lost as lost_text};
 use crate::output::{Format, status};
 
-pub(super) async fn read_all(session: &Session<'_, '_>, stale: bool) -> Result<Nodes, Failure> {
+pub(super) async fn read_all(session: &Session<'_>, stale: bool) -> Result<Nodes, Failure> {
     let response = session.cluster().list_nodes(call(ListNodesRequest { stale })).await?.into_inner();
     let read = ReadAt::new(response.incarnation, response.revision);
     Ok(Nodes { nodes: response.nodes.into_iter().map(Node::from).collect(), read })
 }
 
 /// Finds a node by its name or ID.
-pub(super) async fn find(session: &Session<'_, '_>, name: &str, stale: bool) -> Result<Node, Failure> {
+pub(super) async fn find(session: &Session<'_>, name: &str, stale: bool) -> Result<Node, Failure> {
     take(&mut read_all(session, stale).await?.nodes, name)
 }
 
@@ -40,7 +38,7 @@ fn take(nodes: &mut Vec<Node>, name: &str) -> Result<Node, Failure> {
 }
 
 pub(super) async fn list(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     selector: &[Selector],
     stale: bool,
 ) -> Result<(), Failure> {
@@ -56,7 +54,7 @@ pub(super) async fn list(
     }
 }
 
-pub(super) async fn show(session: &mut Session<'_, '_>, name: &str, stale: bool) -> Result<(), Failure> {
+pub(super) async fn show(session: &mut Session<'_>, name: &str, stale: bool) -> Result<(), Failure> {
     let node = find(session, name, stale).await?;
     let mut placed_vms = vm::read_all(session, None, stale).await?.vms;
     placed_vms.retain(|vm| vm.occupies(&node.node));
@@ -70,16 +68,16 @@ pub(super) async fn show(session: &mut Session<'_, '_>, name: &str, stale: bool)
     }
 }
 
-pub(super) async fn cordon(session: &mut Session<'_, '_>, args: NodeArg) -> Result<(), Failure> {
+pub(super) async fn cordon(session: &mut Session<'_>, args: NodeArg) -> Result<(), Failure> {
     set_eligibility(session, request(args.node, Admission::Cordoned)?).await
 }
 
-pub(super) async fn uncordon(session: &mut Session<'_, '_>, args: NodeArg) -> Result<(), Failure> {
+pub(super) async fn uncordon(session: &mut Session<'_>, args: NodeArg) -> Result<(), Failure> {
     set_eligibility(session, request(args.node, Admission::Open)?).await
 }
 
 /// Runs `node remove --dry-run`. Repeats the cluster's checks for removing a node, and fails if the real removal would.
-pub(super) async fn preview_removal(session: &mut Session<'_, '_>, name: &str) -> Result<(), Failure> {
+pub(super) async fn preview_removal(session: &mut Session<'_>, name: &str) -> Result<(), Failure> {
     let mut others = read_all(session, false).await?.nodes;
     let node = take(&mut others, name)?;
     let name = &node.node;
@@ -97,59 +95,37 @@ pub(super) async fn preview_removal(session: &mut Session<'_, '_>, name: &str) -
     ];
     let blockers: Vec<String> =
         blockers.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect();
-    match session.format {
-        Format::Json => {
-            json::write(
-                session.out,
-                &serde_json::json!({ "node": name, "dryRun": true, "blockers": blockers }),
-            )?;
-        }
-        Format::Table if blockers.is_empty() => {
-            let leader =
-                if node.raft_role == Some("leader") { ", after transferring leadership" } else { "" };
-            writeln!(session.out, "{name}: would be removed{leader}")?;
-        }
-        Format::Table => {}
-    }
+    let json = serde_json::json!({ "node": name, "dryRun": true, "blockers": blockers });
     if blockers.is_empty() {
-        return Ok(());
+        let leader = if node.raft_role == Some("leader") { ", after transferring leadership" } else { "" };
+        return session.print_line(&json, format_args!("{name}: would be removed{leader}"));
     }
+    session.print(&json, |_| Ok(()))?;
     Err(Failure::new(ErrorKind::Refused, format!("node {name} cannot be removed\n{}", blockers.join("\n"))))
 }
 
-pub(super) async fn lost(session: &mut Session<'_, '_>, args: LostArgs) -> Result<(), Failure> {
+pub(super) async fn lost(session: &mut Session<'_>, args: LostArgs) -> Result<(), Failure> {
     let request = DeclareLostRequest {
-        request_id: request_id()?.to_vec().into(),
+        request_id: request_id()?,
         node: args.node.node,
         force: args.force,
         dry_run: !args.confirm,
     };
     let answer = Lost::of(session.cluster().declare_lost(call(request)).await?.into_inner(), args.confirm);
-    match session.format {
-        Format::Json => json::write(session.out, &answer)?,
-        Format::Table => lost_text(session.out, &answer)?,
-    }
+    session.print(&answer, |out| lost_text(out, &answer))?;
     if args.confirm { Ok(()) } else { Err(unconfirmed()) }
 }
 
-pub(super) async fn rename(
-    session: &mut Session<'_, '_>,
-    node: String,
-    name: &NodeName,
-) -> Result<(), Failure> {
-    let request_id = request_id()?.to_vec().into();
+pub(super) async fn rename(session: &mut Session<'_>, node: String, name: &NodeName) -> Result<(), Failure> {
+    let request_id = request_id()?;
     let request = RenameNodeRequest { request_id, node: node.clone(), name: name.to_string() };
     let renamed = session.cluster().rename_node(call(request)).await?.into_inner();
-    match session.format {
-        Format::Json => {
-            json::write(session.out, &serde_json::json!({ "node": renamed.name, "nodeId": renamed.node_id }))
-        }
-        Format::Table => Ok(writeln!(session.out, "{node}: renamed to {name}")?),
-    }
+    let json = serde_json::json!({ "node": renamed.name, "nodeId": renamed.node_id });
+    session.print_line(&json, format_args!("{node}: renamed to {name}"))
 }
 
 pub(super) fn request(node: String, admission: Admission) -> Result<SetAdmissionRequest, Failure> {
-    let request_id = request_id()?.to_vec().into();
+    let request_id = request_id()?;
     Ok(SetAdmissionRequest {
         request_id,
         node,
@@ -158,14 +134,11 @@ pub(super) fn request(node: String, admission: Admission) -> Result<SetAdmission
     })
 }
 
-async fn set_eligibility(session: &mut Session<'_, '_>, request: SetAdmissionRequest) -> Result<(), Failure> {
+async fn set_eligibility(session: &mut Session<'_>, request: SetAdmissionRequest) -> Result<(), Failure> {
     let response = session.cluster().set_admission(call(request)).await?.into_inner();
     write_eligibility(session, &response.into())
 }
 
-pub(super) fn write_eligibility(session: &mut Session<'_, '_>, result: &Eligibility) -> Result<(), Failure> {
-    match session.format {
-        Format::Json => json::write(session.out, result),
-        Format::Table => Ok(eligibility(session.out, result)?),
-    }
+pub(super) fn write_eligibility(session: &mut Session<'_>, result: &Eligibility) -> Result<(), Failure> {
+    session.print(result, |out| eligibility(out, result))
 }

@@ -17,7 +17,7 @@ pub(super) async fn run(socket: &Path, environment: &mut Environment<'_>) -> Res
     let daemon: UnixStream = open_socket(socket).await?.into_std().map_err(internal)?;
     daemon.set_nonblocking(false).map_err(internal)?;
     let mut to_daemon = daemon.try_clone().map_err(internal)?;
-    let input = std::mem::replace(&mut environment.input, Box::new(io::empty()));
+    let input = environment.take_input();
     // A read of standard input cannot be cancelled, so the thread is not joined.
     let upload = std::thread::Builder::new().spawn(move || {
         let _ = io::copy(&mut BufReader::with_capacity(BUFFER_BYTES, input), &mut to_daemon);

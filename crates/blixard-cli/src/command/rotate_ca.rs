@@ -10,8 +10,8 @@ use crate::args::rotate_ca::RotateCaArgs;
 use crate::error::{ErrorKind, Failure};
 use crate::output::{Format, json};
 
-pub(super) async fn run(session: &mut Session<'_, '_>, args: RotateCaArgs) -> Result<(), Failure> {
-    let request_id = request_id()?.to_vec().into();
+pub(super) async fn run(session: &mut Session<'_>, args: RotateCaArgs) -> Result<(), Failure> {
+    let request_id = request_id()?;
     let request = RotateCaRequest { request_id, restart: args.restart, status_only: false };
     let mut progress = session.cluster().rotate_ca(call(request)).await?.into_inner();
     check(&progress)?;
@@ -23,7 +23,7 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: RotateCaArgs) -> Re
 }
 
 /// Polls until the rotation has finished, and prints each change.
-async fn follow(session: &mut Session<'_, '_>, progress: &mut RotateCaResponse) -> Result<(), Failure> {
+async fn follow(session: &mut Session<'_>, progress: &mut RotateCaResponse) -> Result<(), Failure> {
     let mut printed = String::new();
     while progress.phase() != RotationPhase::Unspecified {
         let line = waiting(progress);
@@ -53,7 +53,7 @@ fn waiting(progress: &RotateCaResponse) -> String {
 }
 
 fn unfinished(message: String) -> Failure {
-    Failure::new(ErrorKind::Unfinished, std::io::Error::other(message))
+    Failure::new(ErrorKind::Unfinished, message)
 }
 
 /// Fails if the rotation can never finish.
@@ -81,7 +81,7 @@ fn timed_out(progress: &RotateCaResponse) -> Failure {
         .hint("the rotation continues in the background; run `blixard cluster rotate-ca` to wait again")
 }
 
-fn write(session: &mut Session<'_, '_>, progress: &RotateCaResponse) -> Result<(), Failure> {
+fn write(session: &mut Session<'_>, progress: &RotateCaResponse) -> Result<(), Failure> {
     let authority = HEXLOWER.encode(&progress.authority);
     let finished = progress.phase() == RotationPhase::Unspecified;
     match session.format {

@@ -2,23 +2,24 @@
 
 use std::io::Write as _;
 
+use blixard_core::model::Feature;
 use blixard_proto::v1::{RotateApiKeyRequest, RotateKeyRequest, RotateKeyResponse};
 use blixard_view::{count, one_line};
 use data_encoding::HEXLOWER;
 use serde_json::json;
-use tonic::{Code, Response, Status};
 
 use super::{Session, call, request_id, unconfirmed};
 use crate::args::rotate_key::{RotateApiKeyArgs, RotateKeyArgs};
+use crate::compatibility::Requires as _;
 use crate::error::{ErrorKind, Failure};
 use crate::output::access::{self, ApiToken};
 use crate::output::{Format, json};
 
 const NEW_BACKUP: &str = "create a new backup with `blixard cluster backup`";
 
-pub(super) async fn cluster_key(session: &mut Session<'_, '_>, args: RotateKeyArgs) -> Result<(), Failure> {
-    let request = RotateKeyRequest { request_id: request_id()?.to_vec().into(), status_only: false };
-    let mut progress = response(session.secrets().rotate_key(call(request)).await)?;
+pub(super) async fn cluster_key(session: &mut Session<'_>, args: RotateKeyArgs) -> Result<(), Failure> {
+    let request = RotateKeyRequest { request_id: request_id()?, status_only: false };
+    let mut progress = session.secrets().rotate_key(call(request)).await.requires(Feature::KeyRotation)?;
     if !args.no_wait {
         let followed = tokio::time::timeout(args.timeout, follow(session, &mut progress)).await;
         followed.unwrap_or_else(|_| Err(timed_out(&progress)))?;
@@ -45,14 +46,20 @@ pub(super) async fn cluster_key(session: &mut Session<'_, '_>, args: RotateKeyAr
 }
 
 /// Polls until every secret is re-encrypted.
-async fn follow(session: &mut Session<'_, '_>, progress: &mut RotateKeyResponse) -> Result<(), Failure> {
+async fn follow(session: &mut Session<'_>, progress: &mut RotateKeyResponse) -> Result<(), Failure> {
     if !progress.waiting_for.is_empty() {
         session.reporter.line(format_args!("re-encrypting {}", count(progress.waiting_for.len(), "secret")));
     }
     while !progress.waiting_for.is_empty() {
         tokio::time::sleep(session.poll_interval).await;
         let request = RotateKeyRequest { status_only: true, ..RotateKeyRequest::default() };
-        match response(session.secrets().rotate_key(call(request)).await) {
+        match session
+            .secrets()
+            .rotate_key(call(request))
+            .await
+            .requires(Feature::KeyRotation)
+            .map_err(Failure::from)
+        {
             Ok(response) => *progress = response,
             Err(failure) if failure.is_temporary() => {}
             Err(failure) => return Err(failure),
@@ -70,9 +77,9 @@ fn timed_out(progress: &RotateKeyResponse) -> Failure {
         .hint("replace a secret that cannot be decrypted with `blixard secret set`")
 }
 
-pub(super) async fn api_key(session: &mut Session<'_, '_>, args: RotateApiKeyArgs) -> Result<(), Failure> {
-    let request = RotateApiKeyRequest { request_id: request_id()?.to_vec().into(), confirm: args.confirm };
-    let listed = response(session.access().rotate_api_key(call(request)).await)?;
+pub(super) async fn api_key(session: &mut Session<'_>, args: RotateApiKeyArgs) -> Result<(), Failure> {
+    let request = RotateApiKeyRequest { request_id: request_id()?, confirm: args.confirm };
+    let listed = session.access().rotate_api_key(call(request)).await.requires(Feature::KeyRotation)?;
     let now_ms = (session.out.now_ms)();
     let view = |token| match ApiToken::new(token, now_ms) {
         token if args.confirm => ApiToken { status: "revoked", ..token },
@@ -99,15 +106,4 @@ pub(super) async fn api_key(session: &mut Session<'_, '_>, args: RotateApiKeyArg
     }
     Err(unconfirmed()
         .hint("no token works afterwards, so you need root on a server or an SSH context to create one"))
-}
-
-/// Unwraps a response, and explains the error of a daemon that predates the rotations.
-fn response<T>(result: Result<Response<T>, Status>) -> Result<T, Failure> {
-    match result {
-        Err(status) if status.code() == Code::Unimplemented => {
-            Err(Failure::new(ErrorKind::Refused, "this daemon does not support rotating keys")
-                .hint("upgrade blixardd on every server"))
-        }
-        result => Ok(result?.into_inner()),
-    }
 }

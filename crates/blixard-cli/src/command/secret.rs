@@ -4,25 +4,26 @@ use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::path::Path;
 
+use blixard_core::model::Feature;
 use blixard_proto::v1::{
     DeleteSecretRequest, HostKeyRequest, ListSecretsRequest, SecretInfo, SetSecretRequest,
 };
 use blixard_types::{SECRET_MAX_BYTES, SecretId, VmId};
 use blixard_view::{one_line, utc};
 use serde_json::json;
-use tonic::{Code, Response, Status};
 
 use super::group::{Group, write_json};
-use super::{Session, call, request_id, write_names};
+use super::{Session, call, request_id};
 use crate::args::secret::SecretCommand;
+use crate::compatibility::Requires as _;
 use crate::error::{ErrorKind, Failure};
 use crate::output::style::Out;
 use crate::output::table::Table;
-use crate::output::{Format, json};
+use crate::output::{Format, NOTHING, json};
 
 /// Runs a subcommand. `input` is standard input, unless that is a terminal.
 pub(super) async fn run(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     command: SecretCommand,
     input: Option<impl Read>,
 ) -> Result<(), Failure> {
@@ -58,10 +59,10 @@ fn read_value(file: Option<&Path>, input: Option<impl Read>) -> Result<Vec<u8>, 
     }
 }
 
-async fn set(session: &mut Session<'_, '_>, id: &SecretId, value: Vec<u8>) -> Result<(), Failure> {
+async fn set(session: &mut Session<'_>, id: &SecretId, value: Vec<u8>) -> Result<(), Failure> {
     let secret = id.to_string();
-    let request = SetSecretRequest { request_id: request_id()?.to_vec().into(), secret, value: value.into() };
-    let set = response(session.secrets().set(call(request)).await)?;
+    let request = SetSecretRequest { request_id: request_id()?, secret, value: value.into() };
+    let set = session.secrets().set(call(request)).await.requires(Feature::Secrets)?;
     if session.format == Format::Json {
         let result = json!({ "secret": id, "version": set.version, "changed": set.changed, "restarting": set.restarting });
         return json::write(session.out, &result);
@@ -74,8 +75,8 @@ async fn set(session: &mut Session<'_, '_>, id: &SecretId, value: Vec<u8>) -> Re
     Ok(writeln!(session.out, "{id}: version {}{effect}", set.version)?)
 }
 
-async fn list(session: &mut Session<'_, '_>, request: ListSecretsRequest) -> Result<(), Failure> {
-    let secrets = response(session.secrets().list(call(request)).await)?.secrets;
+async fn list(session: &mut Session<'_>, request: ListSecretsRequest) -> Result<(), Failure> {
+    let secrets = session.secrets().list(call(request)).await.requires(Feature::Secrets)?.secrets;
     let view = |info: &SecretInfo| {
         json!({
             "secret": info.secret,
@@ -84,39 +85,34 @@ async fn list(session: &mut Session<'_, '_>, request: ListSecretsRequest) -> Res
             "usedBy": info.used_by,
         })
     };
-    match session.format {
-        Format::Json => {
-            json::write(session.out, &json!({ "secrets": secrets.iter().map(view).collect::<Vec<_>>() }))
-        }
-        Format::Table if session.quiet => write_names(session.out, secrets.iter().map(|info| &info.secret)),
-        Format::Table if secrets.is_empty() => {
-            session.reporter.line("no secrets; store one with `blixard secret set`");
-            Ok(())
-        }
-        Format::Table => Ok(table(session.out, secrets)?),
-    }
+    let json = json!({ "secrets": secrets.iter().map(view).collect::<Vec<_>>() });
+    let names = secrets.iter().map(|info| &info.secret);
+    session.print_list(&json, names, "no secrets; store one with `blixard secret set`", |out| {
+        table(out, &secrets)
+    })
 }
 
-fn table(out: &mut Out<'_>, secrets: Vec<SecretInfo>) -> io::Result<()> {
+fn table(out: &mut Out<'_>, secrets: &[SecretInfo]) -> io::Result<()> {
     let mut table = Table::new(["NAME", "VERSION", "UPDATED", "USED BY"]);
     for info in secrets {
-        let users = if info.used_by.is_empty() { "-".to_owned() } else { info.used_by.join(", ") };
-        table.row([info.secret, info.version.to_string(), utc(info.updated_at_ms), users]);
+        let users = if info.used_by.is_empty() { NOTHING.to_owned() } else { info.used_by.join(", ") };
+        table.row([info.secret.clone(), info.version.to_string(), utc(info.updated_at_ms), users]);
     }
     table.write(out)
 }
 
-async fn delete(session: &mut Session<'_, '_>, id: &SecretId) -> Result<(), Failure> {
-    let request = DeleteSecretRequest { request_id: request_id()?.to_vec().into(), secret: id.to_string() };
-    response(session.secrets().delete(call(request)).await)?;
-    match session.format {
-        Format::Json => json::write(session.out, &json!({ "secret": id, "deleted": true })),
-        Format::Table => Ok(writeln!(session.out, "{id}: deleted")?),
-    }
+async fn delete(session: &mut Session<'_>, id: &SecretId) -> Result<(), Failure> {
+    let request = DeleteSecretRequest { request_id: request_id()?, secret: id.to_string() };
+    session.secrets().delete(call(request)).await.requires(Feature::Secrets)?;
+    session.print_line(&json!({ "secret": id, "deleted": true }), format_args!("{id}: deleted"))
 }
 
-pub(super) async fn host_key(session: &mut Session<'_, '_>, vm: &VmId) -> Result<(), Failure> {
-    let key = response(session.secrets().host_key(call(HostKeyRequest { vm: vm.to_string() })).await)?;
+pub(super) async fn host_key(session: &mut Session<'_>, vm: &VmId) -> Result<(), Failure> {
+    let key = session
+        .secrets()
+        .host_key(call(HostKeyRequest { vm: vm.to_string() }))
+        .await
+        .requires(Feature::Secrets)?;
     // The daemon derives a key for any name, but no guest gets that of a group.
     if !key.delivered
         && let Some(group) = Group::find(session.vms(), vm).await
@@ -136,10 +132,14 @@ pub(super) async fn host_key(session: &mut Session<'_, '_>, vm: &VmId) -> Result
 }
 
 /// Prints the key of each replica, with its name as the comment.
-async fn replica_host_keys(session: &mut Session<'_, '_>, group: &Group) -> Result<(), Failure> {
+async fn replica_host_keys(session: &mut Session<'_>, group: &Group) -> Result<(), Failure> {
     let mut keys = Vec::new();
     for (vm, _) in &group.replicas {
-        let key = response(session.secrets().host_key(call(HostKeyRequest { vm: vm.to_string() })).await)?;
+        let key = session
+            .secrets()
+            .host_key(call(HostKeyRequest { vm: vm.to_string() }))
+            .await
+            .requires(Feature::Secrets)?;
         if session.format == Format::Table {
             let without_comment: Vec<&str> = key.public_key.split(' ').take(2).collect();
             writeln!(session.out, "{} {vm}", one_line(&without_comment.join(" ")))?;
@@ -147,16 +147,6 @@ async fn replica_host_keys(session: &mut Session<'_, '_>, group: &Group) -> Resu
         keys.push(json!({ "vm": vm, "publicKey": key.public_key, "delivered": key.delivered }));
     }
     if session.format == Format::Json { write_json(session.out, group, &keys) } else { Ok(()) }
-}
-
-fn response<T>(result: Result<Response<T>, Status>) -> Result<T, Failure> {
-    match result {
-        Err(status) if status.code() == Code::Unimplemented => {
-            Err(Failure::new(ErrorKind::Refused, "this daemon does not support cluster secrets")
-                .hint("upgrade blixardd on this node and on every server"))
-        }
-        result => Ok(result?.into_inner()),
-    }
 }
 
 #[cfg(test)]

@@ -3,14 +3,11 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
-use blixard_proto::v1::monitoring_service_client::MonitoringServiceClient;
 use blixard_proto::v1::{ClusterHealth, ClusterHealthRequest, StatusRequest, StatusResponse};
 use blixard_view::{node_status, one_line};
-use tonic::Code;
 
-use super::clients::RESPONSE_MAX;
 use super::{Session, call, node, vm};
+use crate::compatibility::lacks_method;
 use crate::connect::{Target, connect};
 use crate::error::{ErrorKind, Failure};
 use crate::output::json::{self, Status};
@@ -22,10 +19,8 @@ use crate::output::{Format, status};
 /// quorum, and 2 s more for an unresponsive server.
 const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) async fn run(session: &mut Session<'_, '_>) -> Result<(), Failure> {
-    let mut status =
-        Status::from(session.cluster().status(call(StatusRequest::default())).await?.into_inner());
-    note_stale(session, &status.node, status.stale.as_deref());
+pub(super) async fn run(session: &mut Session<'_>) -> Result<(), Failure> {
+    let mut status = Status::from(read_status(session, StatusRequest::default()).await?);
     // Read the node list from the server's local state, which works without a quorum. If it fails anyway, the cluster's
     // totals are still worth showing.
     for node in node::read_all(session, true).await.iter().flat_map(|list| &list.nodes) {
@@ -41,25 +36,20 @@ pub(super) async fn run(session: &mut Session<'_, '_>) -> Result<(), Failure> {
             status.problems = Some(health.problems.into_iter().map(Problem::from).collect());
             status.problems_total = Some(health.problems_total);
         }
-        Err(error) if error.code() == Code::Unimplemented => {}
+        Err(error) if lacks_method(&error) => {}
         Err(error) => {
             session.reporter.warning(format_args!("cannot list the problems: {}", one_line(error.message())));
         }
     }
-    match session.format {
-        Format::Json => json::write(session.out, &status),
-        Format::Table => Ok(status::status(session.out, &status)?),
-    }
+    session.print(&status, |out| status::status(out, &status))
 }
 
-async fn health(session: &Session<'_, '_>, all_problems: bool) -> Result<ClusterHealth, tonic::Status> {
-    let mut client =
-        MonitoringServiceClient::new(session.channel.clone()).max_decoding_message_size(RESPONSE_MAX);
-    Ok(client.health(call(ClusterHealthRequest { all_problems })).await?.into_inner())
+async fn health(session: &Session<'_>, all_problems: bool) -> Result<ClusterHealth, tonic::Status> {
+    Ok(session.monitoring().health(call(ClusterHealthRequest { all_problems })).await?.into_inner())
 }
 
 /// Warns of the problems that a node's state does not show, such as a host that is down but not yet lost.
-pub(super) async fn warn_of_nodes(session: &mut Session<'_, '_>, nodes: &[json::Node]) {
+pub(super) async fn warn_of_nodes(session: &mut Session<'_>, nodes: &[json::Node]) {
     let problems = health(session, false).await.map(|health| health.problems).unwrap_or_default();
     for problem in problems.into_iter().map(Problem::from) {
         if nodes.iter().any(|node| Some(&node.node) == problem.node.as_ref() && node.state != "lost") {
@@ -68,13 +58,19 @@ pub(super) async fn warn_of_nodes(session: &mut Session<'_, '_>, nodes: &[json::
     }
 }
 
-/// Warns that the output is a server's local state, which may be out of date.
-pub(super) fn note_stale(session: &mut Session<'_, '_>, node: &str, stale: Option<&str>) {
-    if let Some(reason) = stale {
+/// Reads the cluster's status. Warns if it is a server's local state, which may be out of date.
+pub(super) async fn read_status(
+    session: &mut Session<'_>,
+    request: StatusRequest,
+) -> Result<StatusResponse, Failure> {
+    let status = session.cluster().status(call(request)).await?.into_inner();
+    if !status.stale.is_empty() {
+        let reason = one_line(&status.stale);
         session
             .reporter
-            .warning(format_args!("showing the last state known to {node}: {}", one_line(reason)));
+            .warning(format_args!("showing the last state known to {}: {reason}", status.node_name));
     }
+    Ok(status)
 }
 
 /// Connects to the daemon and reads the cluster's status, for a command that continues if this fails.
@@ -86,7 +82,7 @@ pub(super) async fn try_read(target: &Target, request: StatusRequest) -> Result<
             Some(channel) => channel,
             None => connect(target).await?,
         };
-        Ok(ClusterServiceClient::new(channel).status(request).await?.into_inner())
+        Ok(channel.cluster().status(request).await?.into_inner())
     };
     let timed_out = |_| Err(Failure::new(ErrorKind::Unreachable, "blixardd did not respond in time"));
     tokio::time::timeout(OPTIONAL_TIMEOUT, read).await.unwrap_or_else(timed_out)

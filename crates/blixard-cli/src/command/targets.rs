@@ -45,7 +45,7 @@ impl Target {
 /// Finds the VMs that a command acts on. Several names are all looked up first, so that a typo in one of them changes
 /// nothing.
 pub(super) async fn resolve(
-    session: &Session<'_, '_>,
+    session: &Session<'_>,
     args: &ChangeArgs,
     waits_for_stop: bool,
 ) -> Result<Vec<Target>, Failure> {
@@ -74,7 +74,7 @@ pub(super) async fn resolve(
 }
 
 /// Returns the VM with this name, or the replicas of the group with this name.
-async fn look_up(session: &Session<'_, '_>, args: &ChangeArgs, name: &VmId) -> Result<Vec<Target>, Failure> {
+async fn look_up(session: &Session<'_>, args: &ChangeArgs, name: &VmId) -> Result<Vec<Target>, Failure> {
     match vm::get(session, name, false).await {
         Ok(vm) => Ok(vec![Target::of(&vm.into())?]),
         // For a single name, `vm_command` looks for the group, because the form of the JSON output depends on it.
@@ -102,7 +102,7 @@ pub(super) fn rounds(targets: Vec<Target>) -> Vec<Vec<Target>> {
 
 /// Prints what the command waits for. `goal` is a verb, such as "stop".
 pub(super) fn announce(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     targets: &[Target],
     wait: impl Fn(&Target) -> Duration,
     goal: &str,
@@ -117,7 +117,7 @@ pub(super) fn announce(
 
 /// Runs `calls`, one for each VM that the command acts on, and returns their results in the same order.
 pub(super) async fn call_all<T: Send + 'static>(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     targets: &[Target],
     calls: Vec<impl Future<Output = Result<T, Status>> + Send + 'static>,
 ) -> Result<Vec<Result<T, Status>>, Failure> {
@@ -149,7 +149,7 @@ struct Waiting<'a> {
     last_line: String,
 }
 
-async fn report_progress(session: &mut Session<'_, '_>, waiting: &mut BTreeMap<usize, Waiting<'_>>) {
+async fn report_progress(session: &mut Session<'_>, waiting: &mut BTreeMap<usize, Waiting<'_>>) {
     tokio::time::sleep(session.poll_interval).await;
     for Waiting { id, last_line } in waiting.values_mut() {
         // Ignore a failure to read the VM's progress. If there is a real problem, the call that changes the VM reports

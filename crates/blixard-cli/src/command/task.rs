@@ -13,13 +13,14 @@ use blixard_types::{TenantName, VmId};
 use blixard_view::{Label as _, count, one_line};
 use serde_json::json;
 use tokio::time::Instant;
-use tonic::{Code, Response, Status};
 
-use super::{Session, call, millis, request_id, waiting_call, write_names};
+use super::{Session, call, millis, request_id, waiting_call};
 use crate::args::task::{TaskCommand, WaitArgs};
+use crate::compatibility::Requires as _;
 use crate::connect::Channel;
 use crate::error::{ErrorKind, Failure};
 use crate::output::{Format, json, task};
+use blixard_core::model::Feature;
 use console::Console;
 
 /// How long one call waits for a run. After each call, the reason of a pending run is shown if it has changed.
@@ -27,12 +28,11 @@ const ROUND: Duration = Duration::from_secs(10);
 /// Number of consecutive calls that may find the cluster unavailable, as during an election or a restart.
 const RETRIES: u32 = 30;
 
-pub(super) async fn run(session: &mut Session<'_, '_>, command: TaskCommand) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, command: TaskCommand) -> Result<(), Failure> {
     match command {
         TaskCommand::Run { wait, no_wait } => {
-            let request =
-                RunTaskRequest { request_id: request_id()?.to_vec().into(), vm: wait.task.to_string() };
-            let run = response(session.tasks().run(call(request)).await)?;
+            let request = RunTaskRequest { request_id: request_id()?, vm: wait.task.to_string() };
+            let run = session.tasks().run(call(request)).await.requires(Feature::TaskRuns)?;
             if no_wait {
                 return print(session, &run);
             }
@@ -44,14 +44,13 @@ pub(super) async fn run(session: &mut Session<'_, '_>, command: TaskCommand) -> 
         }
         TaskCommand::Wait { wait: WaitArgs { task, timeout }, run } => {
             let request = WaitTaskRequest { vm: task.to_string(), run: run.unwrap_or(0), wait_ms: 0 };
-            let run = response(session.tasks().wait(call(request)).await)?;
+            let run = session.tasks().wait(call(request)).await.requires(Feature::TaskRuns)?;
             let run = await_end(session, run, timeout, None).await?;
             conclude(session, &run)
         }
         TaskCommand::Cancel { wait, no_wait } => {
-            let request =
-                CancelTaskRequest { request_id: request_id()?.to_vec().into(), vm: wait.task.to_string() };
-            let run = response(session.tasks().cancel(call(request)).await)?;
+            let request = CancelTaskRequest { request_id: request_id()?, vm: wait.task.to_string() };
+            let run = session.tasks().cancel(call(request)).await.requires(Feature::TaskRuns)?;
             if no_wait {
                 return print(session, &run);
             }
@@ -68,7 +67,7 @@ pub(super) async fn run(session: &mut Session<'_, '_>, command: TaskCommand) -> 
 
 /// Waits until a run has ended or the timeout has expired, and prints the console meanwhile.
 async fn await_end(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     mut run: TaskRun,
     timeout: Option<Duration>,
     mut console: Option<&mut Console>,
@@ -101,7 +100,12 @@ async fn wait_once(
 ) -> Result<TaskRun, Failure> {
     let (wait, mut retries) = (Duration::from_millis(request.wait_ms), 0);
     loop {
-        match response(tasks.wait(waiting_call(request.clone(), wait)).await) {
+        match tasks
+            .wait(waiting_call(request.clone(), wait))
+            .await
+            .requires(Feature::TaskRuns)
+            .map_err(Failure::from)
+        {
             Err(failure) if failure.kind == ErrorKind::Unreachable && retries < RETRIES => retries += 1,
             Err(failure) if failure.kind == ErrorKind::Unreachable => {
                 return Err(failure.hint(resume_hint(&request.vm, request.run)));
@@ -117,7 +121,7 @@ fn resume_hint(vm: &str, run: u64) -> String {
 }
 
 /// Prints a run that the command has waited for, and fails unless it has succeeded.
-fn conclude(session: &mut Session<'_, '_>, run: &TaskRun) -> Result<(), Failure> {
+fn conclude(session: &mut Session<'_>, run: &TaskRun) -> Result<(), Failure> {
     // The exit code must show the task's result even if standard output is closed.
     let printed = match session.format {
         Format::Json => json::write_line(session.out, &task::run_json(run)),
@@ -144,7 +148,7 @@ fn result_of(run: &TaskRun) -> Result<(), Failure> {
     })
 }
 
-fn print(session: &mut Session<'_, '_>, run: &TaskRun) -> Result<(), Failure> {
+fn print(session: &mut Session<'_>, run: &TaskRun) -> Result<(), Failure> {
     match session.format {
         Format::Json => json::write_line(session.out, &task::run_json(run)),
         Format::Table => {
@@ -154,11 +158,11 @@ fn print(session: &mut Session<'_, '_>, run: &TaskRun) -> Result<(), Failure> {
 }
 
 async fn list(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     request: ListTasksRequest,
     only: Option<&VmId>,
 ) -> Result<(), Failure> {
-    let mut tasks = response(session.tasks().list(call(request)).await)?.tasks;
+    let mut tasks = session.tasks().list(call(request)).await.requires(Feature::TaskRuns)?.tasks;
     if let Some(name) = only.map(VmId::to_string) {
         tasks.retain(|task| task.vm == name);
         if tasks.is_empty() {
@@ -166,29 +170,14 @@ async fn list(
             return Err(failure.hint("run `blixard task list` to see the tasks"));
         }
     }
-    match (session.format, tasks.first()) {
-        (Format::Json, _) => json::write(
-            session.out,
-            &json!({ "tasks": tasks.iter().map(task::task_json).collect::<Vec<_>>() }),
-        ),
-        _ if session.quiet => write_names(session.out, tasks.iter().map(|task| &task.vm)),
-        (_, None) => {
-            session.reporter.line("no tasks; deploy a VM with `blixard.vm.task = true`");
-            Ok(())
-        }
-        (_, Some(one)) if only.is_some() => Ok(task::runs(session.out, &one.runs)?),
-        (_, Some(_)) => Ok(task::tasks(session.out, &tasks)?),
-    }
-}
-
-fn response<T>(result: Result<Response<T>, Status>) -> Result<T, Failure> {
-    match result {
-        Err(status) if status.code() == Code::Unimplemented => {
-            Err(Failure::new(ErrorKind::Refused, "this daemon does not support `blixard task`")
-                .hint("upgrade blixardd on this node and on every server"))
-        }
-        result => Ok(result?.into_inner()),
-    }
+    let json = json!({ "tasks": tasks.iter().map(task::task_json).collect::<Vec<_>>() });
+    let names = tasks.iter().map(|task| &task.vm);
+    session.print_list(&json, names, "no tasks; deploy a VM with `blixard.vm.task = true`", |out| match tasks
+        .first()
+    {
+        Some(task) if only.is_some() => task::runs(out, &task.runs),
+        _ => task::tasks(out, &tasks),
+    })
 }
 
 #[cfg(test)]

@@ -1,19 +1,17 @@
 //! `blixard cluster token`.
 
-use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_proto::v1::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, Role};
 use blixard_types::NodeName;
 
-use super::{Session, call, millis, request_id, write_names};
+use super::{Session, call, millis, request_id};
 use crate::args::cluster::RoleArg;
 use crate::error::Failure;
 use crate::output::token::{self, Token, TokenInfo, Tokens};
-use crate::output::{Format, json};
 
 pub(super) async fn create(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     ttl: Duration,
     roles: &[RoleArg],
     node: Option<NodeName>,
@@ -24,7 +22,7 @@ pub(super) async fn create(
         RoleArg::Builder => Role::Builder.into(),
     };
     let request = CreateTokenRequest {
-        request_id: request_id()?.to_vec().into(),
+        request_id: request_id()?,
         roles: roles.iter().map(role).collect(),
         ttl_ms: millis(ttl),
         node: node.as_ref().map(ToString::to_string).unwrap_or_default(),
@@ -36,30 +34,19 @@ pub(super) async fn create(
             .warning(format_args!("the server is too old for `--node`, so this token admits any name"));
     }
     let token = Token::from(response);
-    match session.format {
-        Format::Json => json::write(session.out, &token),
-        // Print only the token, so that it can be redirected to a file.
-        Format::Table => Ok(writeln!(session.out, "{}", token.token)?),
-    }
+    // Print only the token, so that it can be redirected to a file.
+    session.print_line(&token, &token.token)
 }
 
-pub(super) async fn list(session: &mut Session<'_, '_>) -> Result<(), Failure> {
+pub(super) async fn list(session: &mut Session<'_>) -> Result<(), Failure> {
     let response = session.cluster().list_tokens(call(ListTokensRequest {})).await?.into_inner();
     let list = Tokens { tokens: response.tokens.into_iter().map(TokenInfo::from).collect() };
-    match session.format {
-        Format::Json => json::write(session.out, &list),
-        Format::Table if session.quiet => write_names(session.out, list.tokens.iter().map(|token| &token.id)),
-        Format::Table if list.tokens.is_empty() => {
-            session.reporter.line("no join tokens");
-            Ok(())
-        }
-        Format::Table => Ok(token::table(session.out, &list.tokens)?),
-    }
+    let names = list.tokens.iter().map(|token| &token.id);
+    session.print_list(&list, names, "no join tokens", |out| token::table(out, &list.tokens))
 }
 
-pub(super) async fn revoke(session: &mut Session<'_, '_>, token: &str) -> Result<(), Failure> {
-    let request =
-        RevokeTokenRequest { request_id: request_id()?.to_vec().into(), token: token.trim().to_owned() };
+pub(super) async fn revoke(session: &mut Session<'_>, token: &str) -> Result<(), Failure> {
+    let request = RevokeTokenRequest { request_id: request_id()?, token: token.trim().to_owned() };
     let response = session.cluster().revoke_token(call(request)).await?.into_inner();
     let revoked = TokenInfo { status: "revoked", ..response.token.unwrap_or_default().into() };
     if let Some(node) = &revoked.used_by {
@@ -67,8 +54,5 @@ pub(super) async fn revoke(session: &mut Session<'_, '_>, token: &str) -> Result
             .reporter
             .warning(format_args!("{node} has already joined with this token; see `blixard node remove`"));
     }
-    match session.format {
-        Format::Json => json::write(session.out, &revoked),
-        Format::Table => Ok(writeln!(session.out, "{}: revoked", revoked.id)?),
-    }
+    session.print_line(&revoked, format_args!("{}: revoked", revoked.id))
 }

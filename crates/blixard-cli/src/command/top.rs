@@ -3,18 +3,17 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use blixard_proto::v1::monitoring_service_client::MonitoringServiceClient;
+use blixard_core::model::Feature;
 use blixard_proto::v1::{ClusterHealthRequest, UsageRequest};
 use blixard_view::{one_line, sanitize, utc};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Status};
 
-use super::clients::RESPONSE_MAX;
 use super::progress::{Area, Reporter, clip};
 use super::{Session, call, keys, write_names};
 use crate::args::Cli;
 use crate::args::top::TopArgs;
+use crate::compatibility::Requires as _;
 use crate::connect::{Channel, Target, connect};
 use crate::error::{ErrorKind, Failure};
 use crate::output::style::{Out, Terminal};
@@ -25,7 +24,7 @@ use crate::run::Environment;
 /// The daemon responds within 8 s even if its hosts do not. After this time, the connection counts as lost.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(12);
 
-pub(super) async fn once(session: &mut Session<'_, '_>, args: &TopArgs) -> Result<(), Failure> {
+pub(super) async fn once(session: &mut Session<'_>, args: &TopArgs) -> Result<(), Failure> {
     let top = read(session.channel.clone(), args).await?;
     if session.format == Format::Json {
         return json::write(session.out, &top);
@@ -56,10 +55,10 @@ pub(crate) async fn live(
     let channel = connect(target).await?;
     let top = read(channel.clone(), args).await?;
     let link = Link { target: target.without_prompts(), channel: Some(channel) };
+    let input = environment.take_input();
     let reporter = Reporter::new(&mut *environment.out, Some(terminal));
     let has_keys = environment.input_is_terminal;
     let mut display = Display { reporter, terminal, now_ms: environment.now_ms, has_keys };
-    let input = std::mem::replace(&mut environment.input, Box::new(std::io::empty()));
     let terminated = async { signal(SignalKind::terminate()).ok()?.recv().await };
     tokio::select! {
         biased;
@@ -114,20 +113,12 @@ impl Link {
 }
 
 async fn read(channel: Channel, args: &TopArgs) -> Result<Top, Failure> {
-    let mut client = MonitoringServiceClient::new(channel).max_decoding_message_size(RESPONSE_MAX);
+    let mut client = channel.monitoring();
     let tenant = args.tenant.as_ref().map(ToString::to_string).unwrap_or_default();
-    let health = client.health(call(ClusterHealthRequest::default())).await.map_err(failure)?;
+    let health = client.health(call(ClusterHealthRequest::default())).await.requires(Feature::Top)?;
     let usage =
-        client.usage(call(UsageRequest { nodes: args.node.clone(), tenant })).await.map_err(failure)?;
-    Ok(Top::new(health.into_inner(), usage.into_inner(), args))
-}
-
-fn failure(status: Status) -> Failure {
-    if status.code() != Code::Unimplemented {
-        return status.into();
-    }
-    Failure::new(ErrorKind::Refused, "this daemon does not support `blixard top`")
-        .hint("upgrade blixardd on this node and on every server")
+        client.usage(call(UsageRequest { nodes: args.node.clone(), tenant })).await.requires(Feature::Top)?;
+    Ok(Top::new(health, usage, args))
 }
 
 struct Display<'a> {

@@ -6,36 +6,26 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_core::model::Feature;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::ClusterHealthRequest;
-use blixard_proto::v1::monitoring_service_client::MonitoringServiceClient;
 use blixard_web::{Api, Dashboard, Login, OneTimeLink};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
-use tonic::{Code, Status};
+use tonic::Status;
 use tower::ServiceExt as _;
 
 use super::{Session, call};
 use crate::args::ui::UiArgs;
+use crate::compatibility::Requires as _;
 use crate::connect::{Channel, Target, reconnect};
 use crate::error::{ErrorKind, Failure};
 use crate::output::{Format, json};
 
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(
-    session: &mut Session<'_, '_>,
-    target: &Target,
-    args: &UiArgs,
-) -> Result<(), Failure> {
-    let mut monitoring = MonitoringServiceClient::new(session.channel.clone());
-    monitoring.health(call(ClusterHealthRequest::default())).await.map_err(|status| match status.code() {
-        Code::Unimplemented => {
-            Failure::new(ErrorKind::Refused, "this version of blixardd does not support the dashboard")
-                .hint("upgrade Blixard on the cluster; `blixard version` shows both versions")
-        }
-        _ => status.into(),
-    })?;
+pub(super) async fn run(session: &mut Session<'_>, target: &Target, args: &UiArgs) -> Result<(), Failure> {
+    session.monitoring().health(call(ClusterHealthRequest::default())).await.requires(Feature::Dashboard)?;
     let port = args.port.unwrap_or(0);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(|error| {
         Failure::new(ErrorKind::Usage, format!("cannot listen on 127.0.0.1:{port}: {error}"))
@@ -73,7 +63,7 @@ fn api(channel: watch::Receiver<Channel>, lost: Arc<Notify>) -> Api {
 }
 
 async fn keep_connected(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     target: &Target,
     channel: &watch::Sender<Channel>,
     lost: &Notify,

@@ -18,7 +18,7 @@ use crate::output::{Format, spec, text};
 
 /// Reads the VMs of one tenant, or of all.
 pub(super) async fn read_all(
-    session: &Session<'_, '_>,
+    session: &Session<'_>,
     tenant: Option<&TenantName>,
     stale: bool,
 ) -> Result<Vms, Failure> {
@@ -28,7 +28,7 @@ pub(super) async fn read_all(
     Ok(Vms { vms: response.vms.into_iter().map(Vm::from).collect(), read })
 }
 
-async fn read_filtered(session: &Session<'_, '_>, args: &ListArgs) -> Result<Vms, Failure> {
+async fn read_filtered(session: &Session<'_>, args: &ListArgs) -> Result<Vms, Failure> {
     let mut list = read_all(session, args.tenant.as_ref(), args.stale.stale).await?;
     if let Some(name) = &args.node {
         // If no VM matches the node filter by name, look the node up: the filter may be a node ID, a node without VMs,
@@ -49,25 +49,18 @@ async fn read_filtered(session: &Session<'_, '_>, args: &ListArgs) -> Result<Vms
     Ok(list)
 }
 
-pub(super) async fn list(session: &mut Session<'_, '_>, args: &ListArgs) -> Result<(), Failure> {
+pub(super) async fn list(session: &mut Session<'_>, args: &ListArgs) -> Result<(), Failure> {
     let list = read_filtered(session, args).await?;
-    match session.format {
-        Format::Json => json::write(session.out, &list),
-        Format::Table if session.quiet => write_names(session.out, list.vms.iter().map(|vm| &vm.vm)),
-        Format::Table if list.vms.is_empty() => {
-            session.reporter.line("no VMs");
-            Ok(())
-        }
-        Format::Table => {
-            Ok(text::vm_table(session.out, &list.vms, text::has_addresses(&list.vms)).write(session.out)?)
-        }
-    }
+    let names = list.vms.iter().map(|vm| &vm.vm);
+    session.print_list(&list, names, "no VMs", |out| {
+        text::vm_table(out, &list.vms, text::has_addresses(&list.vms)).write(out)
+    })
 }
 
 /// Prints the list of VMs, and then each VM that changes. A VM that leaves the list is printed with the status `gone`.
 ///
 /// This polls, because a pending VM's reason changes without an event.
-pub(super) async fn watch(session: &mut Session<'_, '_>, args: &ListArgs) -> Result<(), Failure> {
+pub(super) async fn watch(session: &mut Session<'_>, args: &ListArgs) -> Result<(), Failure> {
     let mut vms = read_filtered(session, args).await?.vms;
     // The heading is printed once, so the columns must not change afterwards.
     let with_addresses = text::has_addresses(&vms);
@@ -91,7 +84,7 @@ pub(super) async fn watch(session: &mut Session<'_, '_>, args: &ListArgs) -> Res
 const GONE: &str = "gone";
 
 fn write_changes(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     vms: &[Vm],
     previous: &BTreeMap<String, Vm>,
     with_addresses: bool,
@@ -109,20 +102,14 @@ fn write_changes(
     Ok(session.out.flush()?)
 }
 
-pub(super) async fn show(session: &mut Session<'_, '_>, vm: &VmId, stale: bool) -> Result<(), Failure> {
+pub(super) async fn show(session: &mut Session<'_>, vm: &VmId, stale: bool) -> Result<(), Failure> {
     let vm = Vm::from(get(session, vm, stale).await?);
-    match session.format {
-        Format::Json => json::write(session.out, &vm),
-        Format::Table => Ok(text::vm(session.out, &vm)?),
-    }
+    session.print(&vm, |out| text::vm(out, &vm))
 }
 
-pub(super) async fn history(session: &mut Session<'_, '_>, vm: &VmId) -> Result<(), Failure> {
+pub(super) async fn history(session: &mut Session<'_>, vm: &VmId) -> Result<(), Failure> {
     let history = History::from(Vm::from(get(session, vm, false).await?));
-    match session.format {
-        Format::Json => json::write(session.out, &history),
-        Format::Table => Ok(history::history(session.out, &history)?),
-    }
+    session.print(&history, |out| history::history(out, &history))
 }
 
 /// Adds a hint to a "not found" error if another tenant has a VM of the same name.
@@ -156,6 +143,6 @@ pub(super) fn hint_similar_names(vms: &[v1::Vm], vm: &VmId, failure: Failure) ->
     if others.is_empty() { failure } else { failure.hint(format!("did you mean {}?", others.join(", "))) }
 }
 
-pub(super) async fn get(session: &Session<'_, '_>, vm: &VmId, stale: bool) -> Result<v1::Vm, Failure> {
+pub(super) async fn get(session: &Session<'_>, vm: &VmId, stale: bool) -> Result<v1::Vm, Failure> {
     Ok(session.vms().get(call(GetVmRequest { vm: vm.to_string(), stale })).await?.into_inner())
 }

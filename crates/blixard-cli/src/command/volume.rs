@@ -6,11 +6,10 @@ use blixard_proto::v1::{DeleteVolumeRequest, ForgetVolumesRequest, ListVolumesRe
 use blixard_types::TenantName;
 use blixard_view::{duration, one_line};
 
-use super::{Session, call, millis, request_id, unconfirmed, waiting_call, write_names};
+use super::{Session, call, millis, request_id, unconfirmed, waiting_call};
 use crate::args::volume::{DeleteVolumeArgs, ForgetVolumesArgs};
 use crate::error::{ErrorKind, Failure};
-use crate::output::Format;
-use crate::output::json::{self, ReadAt};
+use crate::output::json::ReadAt;
 use crate::output::volume::{self, Deletion, Forgotten, Volume, Volumes};
 
 /// How long `volume delete` waits. A reachable host removes the file immediately.
@@ -26,7 +25,7 @@ struct NotRemovedYet {
 
 /// Reads the volumes of one tenant, or of all.
 pub(super) async fn read_all(
-    session: &Session<'_, '_>,
+    session: &Session<'_>,
     tenant: Option<&TenantName>,
     stale: bool,
 ) -> Result<Volumes, Failure> {
@@ -37,29 +36,20 @@ pub(super) async fn read_all(
 }
 
 pub(super) async fn list(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     tenant: Option<TenantName>,
     stale: bool,
 ) -> Result<(), Failure> {
     let volumes = read_all(session, tenant.as_ref(), stale).await?;
-    match session.format {
-        Format::Json => json::write(session.out, &volumes),
-        Format::Table if session.quiet => {
-            write_names(session.out, volumes.volumes.iter().map(|volume| &volume.volume))
-        }
-        Format::Table if volumes.volumes.is_empty() => {
-            session.reporter.line("no volumes");
-            Ok(())
-        }
-        Format::Table => Ok(volume::volumes(session.out, &volumes.volumes)?),
-    }
+    let names = volumes.volumes.iter().map(|volume| &volume.volume);
+    session.print_list(&volumes, names, "no volumes", |out| volume::volumes(out, &volumes.volumes))
 }
 
-pub(super) async fn delete(session: &mut Session<'_, '_>, args: &DeleteVolumeArgs) -> Result<(), Failure> {
+pub(super) async fn delete(session: &mut Session<'_>, args: &DeleteVolumeArgs) -> Result<(), Failure> {
     let dry_run = args.dry_run || !args.confirm;
     let wait = if args.no_wait || dry_run { Duration::ZERO } else { DELETE_WAIT };
     let request = DeleteVolumeRequest {
-        request_id: request_id()?.to_vec().into(),
+        request_id: request_id()?,
         volume: args.volume.to_string(),
         wait_ms: millis(wait),
         dry_run,
@@ -76,11 +66,8 @@ pub(super) async fn delete(session: &mut Session<'_, '_>, args: &DeleteVolumeArg
     let gone = answer.gone;
     let deletion = Deletion { volume: Volume::from(answer.volume.unwrap_or_default()), gone, dry_run };
     let done = gone || args.no_wait || dry_run;
-    let written = match session.format {
-        Format::Json => json::write(session.out, &deletion),
-        Format::Table if done => volume::deletion(session.out, &deletion).map_err(Failure::from),
-        Format::Table => Ok(()),
-    };
+    let written =
+        session.print(&deletion, |out| if done { volume::deletion(out, &deletion) } else { Ok(()) });
     if dry_run && !args.dry_run {
         return written.and(Err(unconfirmed()));
     }
@@ -101,10 +88,10 @@ pub(super) async fn delete(session: &mut Session<'_, '_>, args: &DeleteVolumeArg
     Err(Failure::new(ErrorKind::Unfinished, NotRemovedYet { volume, node, lost }).hint(hint))
 }
 
-pub(super) async fn forget(session: &mut Session<'_, '_>, args: &ForgetVolumesArgs) -> Result<(), Failure> {
+pub(super) async fn forget(session: &mut Session<'_>, args: &ForgetVolumesArgs) -> Result<(), Failure> {
     let dry_run = args.dry_run || !args.confirm;
     let request = ForgetVolumesRequest {
-        request_id: request_id()?.to_vec().into(),
+        request_id: request_id()?,
         vm: args.target.vm.to_string(),
         name: args.target.name.as_ref().map(ToString::to_string).unwrap_or_default(),
         dry_run,
@@ -114,9 +101,6 @@ pub(super) async fn forget(session: &mut Session<'_, '_>, args: &ForgetVolumesAr
         session.reporter.warning(format_args!("{}", one_line(warning)));
     }
     let forgotten = Forgotten::of(answer, dry_run);
-    match session.format {
-        Format::Json => json::write(session.out, &forgotten)?,
-        Format::Table => volume::forgotten(session.out, &forgotten)?,
-    }
+    session.print(&forgotten, |out| volume::forgotten(out, &forgotten))?;
     if dry_run && !args.dry_run { Err(unconfirmed()) } else { Ok(()) }
 }

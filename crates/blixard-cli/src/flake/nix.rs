@@ -251,8 +251,7 @@ impl Nix {
     }
 
     fn metadata(&self, flake: &str, options: LockOptions<'_>) -> Result<Output, LockError> {
-        let [features, which] = FEATURES;
-        let mut words = vec![features, which, "flake", "metadata", "--json", "--no-write-lock-file", flake];
+        let mut words = vec!["flake", "metadata", "--json", "--no-write-lock-file", flake];
         for pair in options.overrides.chunks(2) {
             words.push("--override-input");
             words.extend(pair.iter().map(String::as_str));
@@ -283,8 +282,7 @@ impl Nix {
     }
 
     fn prefetch(&self, reference: &str) -> Result<Prefetched, LockError> {
-        let [features, which] = FEATURES;
-        let printed = self.run("nix", &[features, which, "flake", "prefetch", "--json", reference])?;
+        let printed = self.run("nix", &["flake", "prefetch", "--json", reference])?;
         parse("nix flake prefetch --json", &printed.stdout)
     }
 
@@ -315,9 +313,8 @@ impl Nix {
 
     /// Evaluates a call of `builtins.fetchTree` to a string. No code of the flake runs here.
     fn evaluate(&self, expression: &str) -> Result<String, LockError> {
-        let [features, which] = FEATURES;
         // Pure mode refuses a git tree with uncommitted changes.
-        let mut words = vec![features, which, "eval", "--json", "--impure", "--expr", expression];
+        let mut words = vec!["eval", "--json", "--impure", "--expr", expression];
         if self.has_lazy_trees {
             words.extend(["--option", "lazy-trees", "false"]);
         }
@@ -330,8 +327,8 @@ impl Nix {
 
     /// Evaluates the output `blixard.cluster` of a flake. Returns it as JSON, and the warnings of Nix.
     pub(crate) fn policy(&self, flake: &str) -> Result<(String, String), Failure> {
-        let ([features, which], attribute) = (FEATURES, format!("{flake}#blixard.cluster"));
-        let words = [features, which, "eval", "--json", "--no-write-lock-file", &attribute];
+        let attribute = format!("{flake}#blixard.cluster");
+        let words = ["eval", "--json", "--no-write-lock-file", &attribute];
         let printed = match (self.run("nix", &words), private_store()) {
             (Err(error), Some(store)) if is_daemon_denied(&error) => {
                 Self { store: Some(store), ..self.clone() }.run("nix", &words)
@@ -350,8 +347,7 @@ impl Nix {
 
     /// Starts streaming the NAR of a store path.
     pub(crate) fn dump(&self, path: &str) -> Result<Dump, LockError> {
-        let [features, which] = FEATURES;
-        let words = [features, which, "store", "dump-path", path];
+        let words = ["store", "dump-path", path];
         let mut command = tokio::process::Command::from(self.command("nix", &words));
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let child = command.spawn().map_err(|source| LockError::Start { program: "nix", source })?;
@@ -370,6 +366,9 @@ impl Nix {
     fn command(&self, program: &'static str, args: &[&str]) -> std::process::Command {
         let path = self.dir.as_ref().map(|dir| dir.join(program).into_os_string());
         let mut command = std::process::Command::new(path.as_deref().unwrap_or(OsStr::new(program)));
+        if program == "nix" {
+            command.args(FEATURES);
+        }
         command.args(args).stdin(Stdio::null()).env_remove(TOKEN_VARIABLE);
         if let Some(store) = &self.store {
             command.arg("--store").arg(store);
@@ -429,8 +428,7 @@ fn private_store() -> Option<PathBuf> {
 
 /// Formats a command for an error message, without the `FEATURES` flags.
 fn command_text(program: &str, args: &[&str]) -> String {
-    let words = args.iter().copied().filter(|word| !FEATURES.contains(word));
-    std::iter::once(program).chain(words).collect::<Vec<_>>().join(" ")
+    format!("{program} {}", args.join(" "))
 }
 
 pub(crate) struct Output {

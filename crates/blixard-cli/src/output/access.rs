@@ -1,9 +1,9 @@
 //! Text and JSON output of `token`, `whoami` and `tenant list`.
 
-use std::io::{self, Write as _};
+use std::io;
 
 use blixard_proto::v1;
-use blixard_view::{caller_roles, cell, one_line, size_of_mib, utc};
+use blixard_view::{cell, size_of_mib, utc};
 use serde::Serialize;
 
 use super::style::Out;
@@ -43,10 +43,6 @@ pub(crate) fn tokens(out: &mut Out<'_>, tokens: &[ApiToken]) -> io::Result<()> {
         table.row([cell(&token.id), cell(&token.user), status, created, expires, cell(&token.note)]);
     }
     table.write(out)
-}
-
-pub(crate) fn caller(out: &mut Out<'_>, caller: &v1::WhoAmIResponse) -> io::Result<()> {
-    writeln!(out, "{}: {}", one_line(&caller.name), one_line(&caller_roles(caller)))
 }
 
 #[derive(Serialize)]

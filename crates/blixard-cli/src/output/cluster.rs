@@ -196,11 +196,6 @@ pub(crate) fn initialized(out: &mut Out<'_>, initialized: &Initialized) -> io::R
     writeln!(out, "Create a join token with `blixard cluster token create`.")
 }
 
-pub(crate) fn removal(out: &mut Out<'_>, removal: &Removal) -> io::Result<()> {
-    let state = if removal.gone { "removed" } else { "leaving" };
-    writeln!(out, "{}: {state}", removal.node)
-}
-
 pub(crate) fn status(out: &mut Out<'_>, cluster: &Cluster) -> io::Result<()> {
     let leader = cluster.leader.as_deref().unwrap_or("none");
     writeln!(out, "Cluster {}, term {}, leader: {leader}", cluster.cluster_id, cluster.term)?;

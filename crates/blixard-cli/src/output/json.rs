@@ -199,6 +199,17 @@ pub(crate) struct LogLine<'a> {
     pub(crate) run_id: Option<String>,
 }
 
+impl<'a> From<&'a v1::LogLine> for LogLine<'a> {
+    fn from(line: &'a v1::LogLine) -> Self {
+        Self {
+            at_ms: line.at_ms,
+            text: &line.text,
+            node: some(line.node.clone()),
+            run_id: some(line.run_id.clone()),
+        }
+    }
+}
+
 /// The JSON output of `blixard node list`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Nodes {

@@ -42,13 +42,6 @@ struct Host {
     then_percent: f64,
 }
 
-/// The JSON output of `blixard cluster preemption`.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Preemption {
-    pub(crate) on: bool,
-}
-
 impl From<v1::RebalanceResponse> for Rebalance {
     fn from(answer: v1::RebalanceResponse) -> Self {
         let moved = |one: v1::VmMove| Move {
@@ -101,16 +94,4 @@ pub(crate) fn rebalance(out: &mut Out<'_>, result: &Rebalance, dry_run: bool) ->
         hosts.row([host.node.clone(), percent(host.now_percent), percent(host.then_percent)]);
     }
     hosts.write(out)
-}
-
-pub(crate) fn preemption(out: &mut Out<'_>, result: &Preemption) -> io::Result<()> {
-    writeln!(
-        out,
-        "{}",
-        if result.on {
-            "preemption is on: VMs with `placement.preempts` may stop VMs of lower priority"
-        } else {
-            "preemption is off"
-        }
-    )
 }

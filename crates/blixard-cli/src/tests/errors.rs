@@ -1,9 +1,10 @@
-//! Errors for an unreachable daemon.
+//! Errors for a daemon that is unreachable or too old.
 
 use std::path::Path;
 
 use tokio::io::AsyncReadExt as _;
 
+use super::daemon::{Daemon, Script};
 use super::{Run, blixard};
 use crate::flake::Nix;
 
@@ -57,5 +58,24 @@ async fn lost_connection_is_not_retried() {
             assert_eq!(ran.code, 3, "{ran}");
         }
         () = hang_up => panic!("connected twice"),
+    }
+}
+
+#[tokio::test]
+async fn missing_service_is_refused_with_its_feature_and_a_hint() {
+    let daemon = Daemon::start(Script::default());
+    for (words, feature, hint) in [
+        ("whoami", "access control", "upgrade blixardd"),
+        ("audit", "access control", "upgrade blixardd"),
+        ("secret list", "storing secrets", "upgrade blixardd"),
+        ("task list", "`blixard task`", "upgrade blixardd"),
+        ("cluster rotate-key", "rotating a key", "upgrade blixardd"),
+        ("cluster backup -", "`blixard cluster backup`", "run the command on a node with the `server` role"),
+        ("ui --no-open", "the dashboard", "upgrade Blixard on the cluster"),
+    ] {
+        let ran = daemon.blixard(words).await;
+        assert_eq!(ran.code, 6, "{words}: {ran}");
+        assert!(ran.err.starts_with(&format!("error: this daemon does not support {feature}")), "{ran}");
+        assert!(ran.err.contains(&format!("hint: {hint}")), "{ran}");
     }
 }

@@ -57,11 +57,11 @@ struct Vm {
 /// Starts the call that the flags select. Plans have their own methods, because an older daemon would ignore a request
 /// field and deploy the flake.
 pub(super) async fn start(
-    session: &Session<'_, '_>,
+    session: &Session<'_>,
     request: DeployRequest,
     args: &DeployArgs,
 ) -> Result<Streaming<DeployEvent>, Status> {
-    let mut client = session.deployments();
+    let mut client = session.deploy();
     let response = match args.plan.clone() {
         Some(plan_id) => client.apply_plan(ApplyPlanRequest { deploy: Some(request), plan_id }).await,
         None if args.plan_only => client.plan(request).await,
@@ -71,7 +71,7 @@ pub(super) async fn start(
 }
 
 pub(super) fn write(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     planned: Planned,
     unlisted: Vec<Unlisted>,
 ) -> Result<(), Failure> {

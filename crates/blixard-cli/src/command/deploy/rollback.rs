@@ -3,16 +3,18 @@
 use std::io::{Read, Write as _};
 use std::pin::Pin;
 
+use blixard_core::model::Feature;
 use blixard_proto::v1::{RollbackPreview, RollbackRequest, RollbackVmRequest};
 use blixard_types::VmId;
-use tonic::{Code, Status};
+use bytes::Bytes;
+use tonic::Status;
 
 use super::progress::Progress;
 use super::wait::{self, Deadline};
 use super::{INTERRUPT_WAIT, conclude, interrupted, lost, read_events, with_background_hint};
 use crate::args::deployment::{RollbackArgs, RollbackWait, VmRollbackArgs};
-use crate::command::deployment::explain_unimplemented;
 use crate::command::{Session, call, keys, request_id, unconfirmed, vm};
+use crate::compatibility::{UPGRADE_HINT, lacks_method, name_missing_feature};
 use crate::error::{ErrorKind, Failure};
 use crate::flake::is_source_of;
 use crate::output::{Format, deployment, json};
@@ -31,7 +33,7 @@ enum Scope<'a> {
 
 /// `keyboard` is standard input, if the command can ask a question there.
 pub(in crate::command) async fn flake(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     args: &RollbackArgs,
     keyboard: Option<Box<dyn Read + Send>>,
     interrupt: Interrupt<'_>,
@@ -51,7 +53,7 @@ pub(in crate::command) async fn flake(
                 ErrorKind::Refused,
                 "this daemon cannot preview a rollback; nothing was changed",
             )
-            .hint("upgrade blixardd on this node and on every server"));
+            .hint(UPGRADE_HINT));
         }
         None => {}
     }
@@ -59,21 +61,21 @@ pub(in crate::command) async fn flake(
 }
 
 /// Returns `None` if the daemon is too old.
-async fn preview(session: &Session<'_, '_>, args: &RollbackArgs) -> Result<Option<RollbackPreview>, Failure> {
-    let (deadline, mut client) = (Deadline::after(args.wait.timeout), session.history());
+async fn preview(session: &Session<'_>, args: &RollbackArgs) -> Result<Option<RollbackPreview>, Failure> {
+    let (deadline, mut client) = (Deadline::after(args.wait.timeout), session.deployments());
     let request = call(RollbackRequest { to: args.to, ..RollbackRequest::default() });
     tokio::select! {
         biased;
         response = client.preview_rollback(request) => match response {
             Ok(response) => Ok(Some(response.into_inner())),
-            Err(status) if status.code() == Code::Unimplemented => Ok(None),
+            Err(status) if lacks_method(&status) => Ok(None),
             Err(status) => Err(status.into()),
         },
         () = deadline.reached() => Err(deadline.not_committed()),
     }
 }
 
-fn write_preview(session: &mut Session<'_, '_>, preview: &RollbackPreview) -> Result<(), Failure> {
+fn write_preview(session: &mut Session<'_>, preview: &RollbackPreview) -> Result<(), Failure> {
     if session.format == Format::Json {
         return json::write(session.out, &deployment::preview_json(preview));
     }
@@ -81,7 +83,7 @@ fn write_preview(session: &mut Session<'_, '_>, preview: &RollbackPreview) -> Re
 }
 
 async fn confirm(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     args: &RollbackArgs,
     shown: &RollbackPreview,
     keyboard: Box<dyn Read + Send>,
@@ -102,7 +104,7 @@ async fn confirm(
 }
 
 pub(in crate::command) async fn vm(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     args: &VmRollbackArgs,
     interrupt: Interrupt<'_>,
 ) -> Result<(), Failure> {
@@ -114,7 +116,7 @@ pub(in crate::command) async fn vm(
 }
 
 async fn run(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     scope: Scope<'_>,
     RollbackWait { no_wait, timeout }: RollbackWait,
     mut interrupt: Interrupt<'_>,
@@ -133,7 +135,7 @@ async fn run(
     let failure = match ended {
         Some(Ok(Some(good))) => return conclude(session, progress.end(good), no_wait).await,
         Some(Ok(None)) => lost(),
-        Some(Err(status)) => explain_unimplemented(status).into(),
+        Some(Err(status)) => name_missing_feature(status, Feature::Rollouts).into(),
         None if deadline.has_passed() => return wait::timed_out(session, deadline, progress, false).await,
         None => return Err(interrupted(&progress)),
     };
@@ -148,12 +150,12 @@ async fn run(
 }
 
 async fn follow(
-    session: &mut Session<'_, '_>,
-    id: [u8; 16],
+    session: &mut Session<'_>,
+    request_id: Bytes,
     scope: Scope<'_>,
     progress: &mut Progress,
 ) -> Result<Option<bool>, Status> {
-    let (mut client, request_id) = (session.history(), id.to_vec().into());
+    let mut client = session.deployments();
     progress.mark_sent();
     let events = match scope {
         Scope::Flake { to } => client.rollback(RollbackRequest { request_id, to }).await,

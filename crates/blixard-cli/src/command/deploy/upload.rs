@@ -29,10 +29,7 @@ pub(super) struct Held {
 }
 
 /// Sends the parts of a flake that the builder lacks and can never fetch: its source, its lock file and its local inputs.
-pub(super) async fn upload_flake(
-    session: &mut Session<'_, '_>,
-    flake: &LockedFlake,
-) -> Result<Held, Failure> {
+pub(super) async fn upload_flake(session: &mut Session<'_>, flake: &LockedFlake) -> Result<Held, Failure> {
     let own = OfferedSource { path: flake.source.path.clone(), nar_hash: flake.source.nar_hash.clone() };
     let lock = flake.lock.iter().map(|lock| offered(&lock.path, &lock.nar_hash));
     let inputs = flake.inputs.iter().filter(|input| input.is_local);
@@ -57,7 +54,7 @@ pub(super) async fn upload_flake(
 
 /// Sends one flake input to the builder. The input must be in the caller's store.
 pub(super) async fn upload_input(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     flake: &LockedFlake,
     input: &Input,
 ) -> Result<Held, Failure> {
@@ -77,20 +74,18 @@ struct Call {
 }
 
 impl Call {
-    async fn begin(session: &mut Session<'_, '_>, sources: Vec<OfferedSource>) -> Result<Self, Failure> {
+    async fn begin(session: &mut Session<'_>, sources: Vec<OfferedSource>) -> Result<Self, Failure> {
         let (parts, queue) = mpsc::channel(CHUNKS_QUEUED);
         let offered: BTreeSet<String> = sources.iter().map(|source| source.path.clone()).collect();
         // The upload's message queue is empty and its receiver still exists, so sending cannot fail.
         let _ = parts.send(UploadRequest { part: Some(Part::Offer(Offer { sources })) }).await;
-        let mut answers = session.deployments().upload(ReceiverStream::new(queue)).await?.into_inner();
+        let mut answers = session.deploy().upload(ReceiverStream::new(queue)).await?.into_inner();
         let Event::Wanted(wanted) = answer(&mut answers).await? else {
             return Err(unexpected().into());
         };
         // A builder that could request any path could read everything in this machine's store.
         if let Some(path) = wanted.paths.iter().find(|path| !offered.contains(*path)) {
-            let error = std::io::Error::other(format!(
-                "the builder requested {path}, which is not part of the flake"
-            ));
+            let error = format!("the builder requested {path}, which is not part of the flake");
             return Err(Failure::new(ErrorKind::Refused, error)
                 .hint("nothing was uploaded; check that the builder is trustworthy"));
         }

@@ -11,7 +11,6 @@ use super::rollback::UNCONFIRMED_HINT;
 use super::{DeployError, finish, unlisted};
 use crate::command::{Session, journal};
 use crate::error::{ErrorKind, Failure};
-use crate::output::{Format, json};
 
 const FOLLOW_HINT: &str =
     "the deployment continues in the background; follow it with `blixard vm list --watch`";
@@ -70,7 +69,7 @@ impl Deadline {
 
 /// Reports how far the deployment got before the deadline.
 pub(super) async fn timed_out(
-    session: &mut Session<'_, '_>,
+    session: &mut Session<'_>,
     deadline: Deadline,
     progress: Progress,
     dry_run: bool,
@@ -96,7 +95,7 @@ pub(super) async fn timed_out(
     let mut report = outcome.report("");
     journal::append_excerpts(session, &outcome.deployment.vms, &mut report).await;
     // The timeout takes precedence over an error in writing the output.
-    let _ = write_json(session, &outcome.deployment);
+    let _ = session.print(&outcome.deployment, |_| Ok(()));
     let problem = match outcome.unhealthy() {
         0 => "has not finished; no VM is unhealthy".to_owned(),
         unhealthy => format!(
@@ -110,9 +109,9 @@ pub(super) async fn timed_out(
 }
 
 /// Reports a committed deployment for `--no-wait`. The health of its VMs does not affect the result.
-pub(super) fn committed(session: &mut Session<'_, '_>, outcome: &Outcome) -> Result<(), Failure> {
+pub(super) fn committed(session: &mut Session<'_>, outcome: &Outcome) -> Result<(), Failure> {
     let deployment = &outcome.deployment;
-    let written = write_json(session, deployment);
+    let written = session.print(deployment, |_| Ok(()));
     session.reporter.line(format_args!(
         "committed the {} of {}",
         outcome.operation.noun(),
@@ -124,12 +123,5 @@ pub(super) fn committed(session: &mut Session<'_, '_>, outcome: &Outcome) -> Res
         written
     } else {
         Err(Failure::new(ErrorKind::Unfinished, DeployError::NotRemoved(left)))
-    }
-}
-
-fn write_json(session: &mut Session<'_, '_>, deployment: &json::Deployment) -> Result<(), Failure> {
-    match session.format {
-        Format::Json => json::write(session.out, deployment),
-        Format::Table => Ok(()),
     }
 }

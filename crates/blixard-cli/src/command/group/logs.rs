@@ -3,6 +3,7 @@
 use std::io::Write as _;
 use std::pin::Pin;
 
+use blixard_core::model::Feature;
 use blixard_proto::v1::{GuestJournalEntry, LogLine, LogLineKind};
 use blixard_types::VmId;
 use blixard_view::one_line;
@@ -11,8 +12,8 @@ use tonic::Status;
 
 use super::Group;
 use crate::args::vm::LogsArgs;
-use crate::command::guest::explain_unimplemented;
 use crate::command::{Session, journal, logs};
+use crate::compatibility::Requires as _;
 use crate::error::{ErrorKind, Failure};
 
 /// Maximum number of replicas that are followed. Each holds an HTTP/2 stream.
@@ -27,11 +28,7 @@ type Lines = Pin<Box<dyn Stream<Item = Result<Line, Status>>>>;
 
 /// Prints one replica after the other, or all as their lines arrive with `--follow`. A replica whose lines cannot be
 /// read gets a warning. The command fails if that happens to all.
-pub(super) async fn run(
-    session: &mut Session<'_, '_>,
-    args: &LogsArgs,
-    group: &Group,
-) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs, group: &Group) -> Result<(), Failure> {
     let total = group.replicas.len();
     if args.follow && total > FOLLOWED_MAX {
         let text = format!("{} has {total} replicas, but at most {FOLLOWED_MAX} can be followed", group.name);
@@ -70,16 +67,16 @@ pub(super) async fn run(
     Ok(())
 }
 
-fn warn(session: &mut Session<'_, '_>, replica: &VmId, text: &str) -> Result<(), Failure> {
+fn warn(session: &mut Session<'_>, replica: &VmId, text: &str) -> Result<(), Failure> {
     session.out.flush()?;
     session.reporter.warning(format_args!("{replica}: {}", one_line(text)));
     Ok(())
 }
 
-async fn open(session: &Session<'_, '_>, args: &LogsArgs, replica: &VmId) -> Result<Lines, Status> {
+async fn open(session: &Session<'_>, args: &LogsArgs, replica: &VmId) -> Result<Lines, Status> {
     if args.unit.is_some() {
         let entries = session.guests().journal(journal::request(session, args, replica)).await;
-        let entries = entries.map_err(explain_unimplemented)?.into_inner();
+        let entries = entries.requires(Feature::GuestAccess)?;
         return Ok(Box::pin(entries.map(|entry| entry.map(Line::Journal))));
     }
     let lines = session.vms().logs(logs::request(session, args, replica)).await?.into_inner();

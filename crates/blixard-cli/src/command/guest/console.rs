@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use blixard_proto::v1::guest_open::Operation;
 use blixard_proto::v1::guest_output::Output;
-use blixard_proto::v1::vm_service_client::VmServiceClient;
 use blixard_proto::v1::{ConsoleAttached, Desired, GetVmRequest, GuestConsole};
 use blixard_types::VmId;
 use blixard_view::{one_line, sanitize};
@@ -15,10 +14,9 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-use super::exec::RawMode;
 use super::{Inputs, Outputs, interrupted, io_failure, open, streams};
-use crate::command::clients::RESPONSE_MAX;
 use crate::command::group::choose_replica;
+use crate::command::keys::TerminalMode;
 use crate::connect::{Channel, Target, connect, reconnect};
 use crate::error::{ErrorKind, Failure};
 use crate::run::Environment;
@@ -42,9 +40,8 @@ pub(in crate::command) async fn run(
     environment: &mut Environment<'_>,
 ) -> Result<bool, Failure> {
     let channel = connect(target).await?;
-    let vms = VmServiceClient::new(channel.clone()).max_decoding_message_size(RESPONSE_MAX);
     let mut vm = vm.clone();
-    if let Some(line) = choose_replica(vms, &mut vm).await {
+    if let Some(line) = choose_replica(channel.vms(), &mut vm).await {
         let _ = writeln!(environment.err, "{line}");
     }
     let vm = &vm;
@@ -63,11 +60,11 @@ pub(in crate::command) async fn run(
             return Ok(false);
         }
     };
-    let _raw_mode = RawMode::enter_with_newline_translation()
+    let _raw_mode = TerminalMode::raw_with_newline_translation()
         .map_err(|error| io_failure("cannot set up the terminal".to_owned(), error))?;
     let _ = writeln!(environment.err, "console of {vm}; press Ctrl-] to detach");
 
-    let input = std::mem::replace(&mut environment.input, Box::new(io::empty()));
+    let input = environment.take_input();
     let (sender, keys) = mpsc::channel(CHUNKS_QUEUED);
     let mut display = Display { out: &mut *environment.out, err: &mut *environment.err, shown: None };
     let ending = {
@@ -232,7 +229,7 @@ async fn reattach(link: &mut Link, vm: &VmId) -> Reattach {
         Err(_) => {}
     }
     let request = GetVmRequest { vm: vm.to_string(), stale: false };
-    match VmServiceClient::new(channel).get(request).await.map(tonic::Response::into_inner) {
+    match channel.vms().get(request).await.map(tonic::Response::into_inner) {
         Ok(vm) if vm.finished || vm.desired() == Desired::Stopped => Reattach::Ended(Ending::Stopped),
         Err(status) if status.code() == Code::NotFound => Reattach::Ended(Ending::Deleted),
         _ => Reattach::NotYet,

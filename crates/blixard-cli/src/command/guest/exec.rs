@@ -5,11 +5,12 @@ use std::io;
 use blixard_proto::v1::guest_input::Input;
 use blixard_proto::v1::guest_open::Operation;
 use blixard_proto::v1::{GuestExec, TerminalSize};
-use rustix::termios::{OptionalActions, OutputModes, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+use rustix::termios::tcgetwinsize;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::{Inputs, interrupted, io_failure, open, streams};
 use crate::args::guest::ExecArgs;
+use crate::command::keys::TerminalMode;
 use crate::connect::Channel;
 use crate::error::Failure;
 use crate::run::Environment;
@@ -35,9 +36,9 @@ pub(super) async fn run(
     }
     let (inputs, mut outputs) = open(channel, &args.vm.vm, Operation::Exec(exec)).await?;
 
-    let raw_mode = (has_terminal && reads_terminal).then(RawMode::enter).transpose();
+    let raw_mode = (has_terminal && reads_terminal).then(TerminalMode::raw).transpose();
     let raw_mode = raw_mode.map_err(|error| io_failure("cannot set up the terminal".to_owned(), error))?;
-    let mut input = std::mem::replace(&mut environment.input, Box::new(io::empty()));
+    let mut input = environment.take_input();
     if args.no_stdin {
         input = Box::new(io::empty());
     }
@@ -69,36 +70,4 @@ fn terminal_size() -> TerminalSize {
     // A terminal that does not know its size reports 0.
     size.filter(|size| size.ws_row > 0 && size.ws_col > 0)
         .map_or(DEFAULT_SIZE, |size| TerminalSize { rows: size.ws_row.into(), columns: size.ws_col.into() })
-}
-
-/// Keeps the terminal on standard input in raw mode until it is dropped.
-pub(super) struct RawMode {
-    original: Termios,
-}
-
-impl RawMode {
-    fn enter() -> io::Result<Self> {
-        Self::enter_with(OutputModes::empty())
-    }
-
-    /// For output that mixes in lines without a carriage return, such as a hypervisor's own messages.
-    pub(super) fn enter_with_newline_translation() -> io::Result<Self> {
-        Self::enter_with(OutputModes::OPOST | OutputModes::ONLCR)
-    }
-
-    fn enter_with(output_modes: OutputModes) -> io::Result<Self> {
-        let original = tcgetattr(io::stdin())?;
-        let mut raw = original.clone();
-        raw.make_raw();
-        raw.output_modes |= output_modes;
-        tcsetattr(io::stdin(), OptionalActions::Drain, &raw)?;
-        Ok(Self { original })
-    }
-}
-
-impl Drop for RawMode {
-    fn drop(&mut self) {
-        // This fails only if the terminal is gone.
-        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.original);
-    }
 }

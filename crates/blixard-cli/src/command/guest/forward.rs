@@ -6,7 +6,6 @@ use std::net::Ipv4Addr;
 use blixard_proto::v1::GetVmRequest;
 use blixard_proto::v1::guest_open::Operation;
 use blixard_proto::v1::guest_output::Output;
-use blixard_proto::v1::vm_service_client::VmServiceClient;
 use blixard_types::VmId;
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -38,7 +37,7 @@ pub(super) async fn stdio(
     environment: &mut Environment<'_>,
 ) -> Result<(), Failure> {
     let (inputs, mut outputs) = open(channel, &args.vm.vm, dial(args)).await?;
-    let input = std::mem::replace(&mut environment.input, Box::new(io::empty()));
+    let input = environment.take_input();
     let mut out = streams::filtered(&mut *environment.out, environment.out_terminal.is_some());
     let mut err = io::sink();
     tokio::select! {
@@ -57,9 +56,7 @@ pub(super) async fn listen(
 ) -> Result<(), Failure> {
     let (vm, port, format) = (&args.vm.vm, args.ports.local, Format::from(cli.output()));
     // Report an unknown VM now instead of at the first connection.
-    VmServiceClient::new(channel.clone())
-        .get(call(GetVmRequest { vm: vm.to_string(), stale: false }))
-        .await?;
+    channel.vms().get(call(GetVmRequest { vm: vm.to_string(), stale: false })).await?;
     let cannot_listen = |error| {
         io_failure(format!("cannot listen on 127.0.0.1:{port}"), error)
             .hint(format!("let the system pick a local port: `0:{}`", args.ports.guest))

@@ -57,7 +57,7 @@ pub(super) struct Console {
 }
 
 impl Console {
-    pub(super) fn new(session: &Session<'_, '_>, run: &TaskRun) -> Self {
+    pub(super) fn new(session: &Session<'_>, run: &TaskRun) -> Self {
         let cursor = Cursor { at_ms: run.started_at_ms, ..Cursor::default() };
         Self {
             vms: session.vms(),
@@ -71,7 +71,7 @@ impl Console {
     /// Prints lines until `work` completes.
     pub(super) async fn print_during<T>(
         &mut self,
-        session: &mut Session<'_, '_>,
+        session: &mut Session<'_>,
         work: impl Future<Output = T>,
     ) -> T {
         let mut work = std::pin::pin!(work);
@@ -85,7 +85,7 @@ impl Console {
     }
 
     /// Prints the remaining lines. A failure is only a warning, because the exit code must show the task's result.
-    pub(super) async fn finish(mut self, session: &mut Session<'_, '_>) {
+    pub(super) async fn finish(mut self, session: &mut Session<'_>) {
         self.print_during(session, sleep(DRAIN_TIME)).await;
         let rest = async {
             let mut stream = self.open(false).await?;
@@ -127,7 +127,7 @@ impl Console {
         }
     }
 
-    fn print(&mut self, session: &mut Session<'_, '_>, line: &LogLine) {
+    fn print(&mut self, session: &mut Session<'_>, line: &LogLine) {
         if line.kind() == LogLineKind::Warning {
             session.reporter.warning(one_line(&line.text));
         } else if self.cursor.advance(line.at_ms) {
@@ -137,13 +137,11 @@ impl Console {
     }
 }
 
-fn write(session: &mut Session<'_, '_>, line: &LogLine) -> Result<(), Failure> {
-    let LogLine { at_ms, text, node, run_id, .. } = line;
+fn write(session: &mut Session<'_>, line: &LogLine) -> Result<(), Failure> {
     if session.format == Format::Json {
-        let (node, run_id) = (json::some(node.clone()), json::some(run_id.clone()));
-        json::write_line(session.out, &json::LogLine { at_ms: *at_ms, text, node, run_id })?;
+        json::write_line(session.out, &json::LogLine::from(line))?;
     } else {
-        let text = sanitize::line(text, has_colour(session.out.terminal));
+        let text = sanitize::line(&line.text, has_colour(session.out.terminal));
         writeln!(session.out, "{text}")?;
     }
     Ok(session.out.flush()?)
