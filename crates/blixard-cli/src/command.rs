@@ -148,7 +148,8 @@ pub(crate) async fn run(cli: Cli, environment: &mut Environment<'_>) -> Result<u
 
 /// Runs a command that formats its own output, unlike the commands that pass on the bytes of a guest.
 async fn run_formatted(cli: Cli, target: &Target, environment: &mut Environment<'_>) -> Result<(), Failure> {
-    let (output, quiet) = (cli.output(), cli.quiet);
+    let output = cli.output();
+    let quiet = cli.quiet;
     let format = Format::from(output);
     let is_raw = matches!(&cli.command, Command::Logs(args) | Command::Vm(VmCommand::Logs(args)) if args.raw);
     let mut screen;

@@ -170,8 +170,8 @@ fn disk(disk: &Disk) -> Check {
             &format!("check `df {path}`"),
         );
     };
-    let (detail, fix) =
-        (format!("{} free for {path}", size(free)), "free space with `blixard gc`, or enlarge the disk");
+    let detail = format!("{} free for {path}", size(free));
+    let fix = "free space with `blixard gc`, or enlarge the disk";
     match free {
         ..FREE_BYTES_MIN => Check::failed("disk", &detail, fix),
         FREE_BYTES_MIN..FREE_BYTES_LOW => Check::warning("disk", &detail, fix),

@@ -93,7 +93,8 @@ fn tidy(mut error: clap::Error) -> clap::Error {
 
 /// Whether `typed` is plausibly a typo of `name`. clap's own test is too loose: it suggests `--prune` for `--impure`.
 fn is_typo_of(typed: &str, name: &str) -> bool {
-    let (typed, name) = (typed.trim_start_matches('-'), name.trim_start_matches('-'));
+    let typed = typed.trim_start_matches('-');
+    let name = name.trim_start_matches('-');
     let allowed_edits = if name.len() < 8 { 1 } else { 2 };
     (typed.len() > 2 && name.starts_with(typed)) || strsim::damerau_levenshtein(typed, name) <= allowed_edits
 }

@@ -39,7 +39,9 @@ async fn create_token(session: &mut Session<'_>, args: CreateTokenArgs) -> Resul
     if session.format == Format::Json {
         return json::write(session.out, &ApiToken { token: Some(created.token), ..info });
     }
-    let (id, user, expires) = (one_line(&info.id), one_line(&info.user), utc(info.expires_at_ms));
+    let id = one_line(&info.id);
+    let user = one_line(&info.user);
+    let expires = utc(info.expires_at_ms);
     session.reporter.line(format_args!("created token {id} for {user}; it expires at {expires}"));
     // Print only the token, so that it can be redirected to a file.
     Ok(writeln!(session.out, "{}", one_line(&created.token))?)

@@ -48,7 +48,9 @@ pub(super) async fn run(session: &mut Session<'_>, args: BackupArgs) -> Result<(
             }),
         ),
         Format::Table => {
-            let (nodes, vms, bytes) = (count(nodes, "node"), count(vms, "VM"), size(bytes));
+            let nodes = count(nodes, "node");
+            let vms = count(vms, "VM");
+            let bytes = size(bytes);
             let form = if encrypted { "encrypted" } else { "not encrypted; keep it secret" };
             let summary = format!("backed up {nodes} and {vms} at revision {revision} ({bytes}, {form})");
             if is_stream {
@@ -80,7 +82,8 @@ async fn copy(
     file: &mut impl Write,
     unwritable: impl Fn(io::Error) -> Failure,
 ) -> Result<BackupSummary, Failure> {
-    let (mut summary, mut written) = (None, 0);
+    let mut summary = None;
+    let mut written = 0;
     while let Some(message) = stream.next().await {
         let message = message?;
         summary = summary.or(message.summary);

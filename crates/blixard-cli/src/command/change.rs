@@ -67,7 +67,9 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ChangeArgs, action: Ac
         vec![targets]
     };
     let is_done = |vm: &&Vm| args.no_wait || action.is_done(vm);
-    let (mut vms, mut failures, mut skipped) = (Vec::new(), Vec::new(), Vec::<String>::new());
+    let mut vms = Vec::new();
+    let mut failures = Vec::new();
+    let mut skipped: Vec<String> = Vec::new();
     // The groups with a replica that did not come back. Restarting more of their replicas could stop them all.
     let mut halted: BTreeSet<String> = BTreeSet::new();
     for mut round in rounds {
@@ -143,7 +145,9 @@ fn request(
     wait: Duration,
 ) -> Result<impl Future<Output = Result<v1::Vm, Status>> + use<>, Failure> {
     let mut client = session.vms();
-    let (request_id, vm, wait_ms) = (request_id()?, target.id.to_string(), millis(wait));
+    let request_id = request_id()?;
+    let vm = target.id.to_string();
+    let wait_ms = millis(wait);
     Ok(async move {
         let response = if action == Action::Restart {
             client.restart(waiting_call(RestartVmRequest { request_id, vm, wait_ms }, wait)).await

@@ -16,8 +16,8 @@ use crate::output::cluster::{self, Cluster, Initialized, Removal};
 const REMOVE_WAIT: Duration = Duration::from_mins(1);
 
 pub(super) async fn init(session: &mut Session<'_>) -> Result<(), Failure> {
-    let answer = session.cluster().init(call(InitRequest {})).await?.into_inner();
-    let initialized = Initialized::from(answer);
+    let response = session.cluster().init(call(InitRequest {})).await?.into_inner();
+    let initialized = Initialized::from(response);
     session.print(&initialized, |out| cluster::initialized(out, &initialized))
 }
 
@@ -38,15 +38,15 @@ pub(super) async fn remove(session: &mut Session<'_>, args: &RemoveArgs) -> Resu
             args.node
         ));
     }
-    let answer = session.cluster().remove_node(waiting_call(request, wait)).await?.into_inner();
-    if answer.was_server {
+    let response = session.cluster().remove_node(waiting_call(request, wait)).await?.into_inner();
+    if response.was_server {
         session.reporter.warning(format_args!(
             "{} still has the cluster's keys; after the removal, run `blixard cluster rotate-ca` as root on \
              a server, and then `rotate-key` and `rotate-api-key`",
             args.node
         ));
     }
-    let removal = Removal::of(&args.node, answer);
+    let removal = Removal::of(&args.node, response);
     let state = if removal.gone { "removed" } else { "leaving" };
     session.print_line(&removal, format_args!("{}: {state}", removal.node))?;
     if removal.gone || args.no_wait {

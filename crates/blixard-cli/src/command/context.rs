@@ -115,7 +115,8 @@ fn add(
         _ => entry.url == url,
     };
     if is_same_cluster {
-        (entry.url, entry.token) = (url.to_owned(), text);
+        url.clone_into(&mut entry.url);
+        entry.token = text;
         return Ok(());
     }
     Err(Failure::new(
@@ -143,7 +144,8 @@ fn remove(contexts: &mut Contexts, name: &str) -> Result<String, Failure> {
 }
 
 fn list(cli: &Cli, access: &RemoteAccess, out: &mut Out<'_>) -> Result<(), Failure> {
-    let (contexts, token) = (access.contexts.read()?, token_in_environment(cli, access)?);
+    let contexts = access.contexts.read()?;
+    let token = token_in_environment(cli, access)?;
     let current = requested(cli)?.unwrap_or_else(|| contexts.current());
     let current = if token.is_some() { TOKEN_VARIABLE } else { current };
     let row =

@@ -39,14 +39,16 @@ async fn delete(session: &mut Session<'_>, args: &DeleteArgs) -> Result<(), Fail
             wait_ms: millis(wait(target)),
             discard_files: args.volumes,
         };
-        let (mut client, request) = (session.vms(), waiting_call(request, wait(target)));
+        let mut client = session.vms();
+        let request = waiting_call(request, wait(target));
         calls.push(async move { client.delete(request).await });
     }
     targets::announce(session, &targets, wait, "be deleted");
     let results = targets::call_all(session, &targets, calls).await?;
     // The VMs are already deleted, so a failure to list their volumes must not fail the command.
     let kept = if args.volumes { Vec::new() } else { volumes(session, args).await.unwrap_or_default() };
-    let (mut deleted, mut failures) = (Vec::new(), Vec::new());
+    let mut deleted = Vec::new();
+    let mut failures = Vec::new();
     for (target, result) in targets.iter().zip(results) {
         match result.map(tonic::Response::into_inner) {
             Ok(response) => deleted.push(outcome(&target.id, response, &kept)),

@@ -294,7 +294,8 @@ async fn finish(session: &mut Session<'_>, outcome: Outcome) -> Result<(), Failu
 }
 
 async fn describe_failure(session: &Session<'_>, outcome: &Outcome) -> DeployError {
-    let (unhealthy, total) = (outcome.unhealthy(), count(outcome.stages.len(), "VM"));
+    let unhealthy = outcome.unhealthy();
+    let total = count(outcome.stages.len(), "VM");
     let mut summary = match unhealthy {
         0 if outcome.has_survivors() => "no VM is unhealthy".to_owned(),
         _ => format!("{unhealthy} of {total} {} not healthy", verb(unhealthy)),
@@ -309,7 +310,8 @@ async fn describe_failure(session: &Session<'_>, outcome: &Outcome) -> DeployErr
             DeploymentStatus::Aborted => "was aborted",
             _ => "failed",
         };
-        (summary, first_failure) = (format!("deployment {number} {result}; {summary}"), record.reason);
+        summary = format!("deployment {number} {result}; {summary}");
+        first_failure = record.reason;
     }
     let mut report = outcome.report(&first_failure);
     journal::append_excerpts(session, &outcome.deployment.vms, &mut report).await;

@@ -38,7 +38,8 @@ pub(super) async fn run(
             skipped("the cluster is remote; run `blixard doctor` on a node to check it".to_owned())
         }
         Target::Ssh(remote) => {
-            let (name, login) = (&remote.name, remote.url.login_command());
+            let name = &remote.name;
+            let login = remote.url.login_command();
             skipped(format!("context {name} is remote; check its machine with `{login} blixard doctor`"))
         }
     };

@@ -87,7 +87,8 @@ pub(super) async fn run(session: &mut Session<'_>, args: DrainArgs) -> Result<()
     if result.vms == 0 {
         return await_copies(session, request, result).await;
     }
-    let (left, is_draining) = (result.vms, result.state() == NodeState::Draining);
+    let left = result.vms;
+    let is_draining = result.state() == NodeState::Draining;
     node::write_eligibility(session, &result.into())?;
     let left = count(left, "VM");
     let failure = match end {
@@ -106,12 +107,14 @@ async fn await_copies(
     request: SetAdmissionRequest,
     mut result: SetAdmissionResponse,
 ) -> Result<(), Failure> {
-    let (request, deadline) =
-        (SetAdmissionRequest { wait_ms: millis(COPY_POLL), ..request }, Instant::now() + WAIT);
+    let request = SetAdmissionRequest { wait_ms: millis(COPY_POLL), ..request };
+    let deadline = Instant::now() + WAIT;
     let mut shown = Vec::new();
     while result.copying && Instant::now() < deadline {
         for copy in result.sole_copies.iter().filter(|copy| !shown.contains(*copy)) {
-            let (vm, node, reason) = (&copy.vm, &result.node, cell(&copy.reason));
+            let vm = &copy.vm;
+            let node = &result.node;
+            let reason = cell(&copy.reason);
             session.reporter.line(format_args!(
                 "waiting for a copy of the closure of {vm}, which only {node} has: {reason}"
             ));
@@ -119,7 +122,8 @@ async fn await_copies(
         shown.clone_from(&result.sole_copies);
         result = session.cluster().set_admission(call(request.clone())).await?.into_inner();
     }
-    let (name, is_copying) = (result.node.clone(), result.copying);
+    let name = result.node.clone();
+    let is_copying = result.copying;
     node::write_eligibility(session, &result.into())?;
     if is_copying {
         let failure =

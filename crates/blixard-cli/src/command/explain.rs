@@ -9,6 +9,6 @@ use crate::output::explain::{Explanation, explanation};
 
 pub(super) async fn run(session: &mut Session<'_>, vm: &VmId, stale: bool) -> Result<(), Failure> {
     let request = ExplainVmRequest { vm: vm.to_string(), stale };
-    let answer = Explanation::from(session.vms().explain(call(request)).await?.into_inner());
-    session.print(&answer, |out| explanation(out, &answer))
+    let response = Explanation::from(session.vms().explain(call(request)).await?.into_inner());
+    session.print(&response, |out| explanation(out, &response))
 }

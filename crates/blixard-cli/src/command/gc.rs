@@ -70,25 +70,26 @@ pub(super) async fn run(session: &mut Session<'_>, args: &GcArgs) -> Result<(), 
         ));
     }
     session.reporter.line("waiting for Nix to scan the stores; this can take several minutes");
-    let (mut stores, request) = (session.stores(), waiting_call(request, TIMEOUT));
-    let answer = if args.only_blixard {
+    let mut stores = session.stores();
+    let request = waiting_call(request, TIMEOUT);
+    let response = if args.only_blixard {
         stores.collect_own_garbage(request).await
     } else {
         stores.collect_garbage(request).await
     };
-    let collected = collected(answer?.into_inner(), args);
+    let collected = collected(response?.into_inner(), args);
     session.print(&collected, |out| write(out, &collected))?;
     failure(&collected).map_or(Ok(()), Err)
 }
 
-fn collected(answer: CollectGarbageResponse, args: &GcArgs) -> Collected {
+fn collected(response: CollectGarbageResponse, args: &GcArgs) -> Collected {
     let GcArgs { dry_run, only_blixard, .. } = *args;
-    let CollectGarbageResponse { node: _, forgotten, paths, bytes, stores } = answer;
-    let forgotten = forgotten.into_iter().map(|one| Forgotten {
-        vm: one.vm,
-        generation: one.generation,
-        root: one.root,
-        nar_size: one.nar_size,
+    let CollectGarbageResponse { node: _, forgotten, paths, bytes, stores } = response;
+    let forgotten = forgotten.into_iter().map(|generation| Forgotten {
+        vm: generation.vm,
+        generation: generation.generation,
+        root: generation.root,
+        nar_size: generation.nar_size,
     });
     let stores = stores.into_iter().map(|store| Store {
         node: store.node,
@@ -196,13 +197,14 @@ mod tests {
 
     #[test]
     fn report_lists_sizes_and_failures_by_node() {
-        let one = Forgotten { vm: "shop/web".into(), generation: 3, root: String::new(), nar_size: 5 << 20 };
+        let generation =
+            Forgotten { vm: "shop/web".into(), generation: 3, root: String::new(), nar_size: 5 << 20 };
         let gone = Store { failed: Some("node 3 cannot\nbe reached".to_owned()), ..store("c", 0, 0) };
         let stores = vec![store("a", 7, 3 << 29), store("b", 1, 1), gone];
         let mut collected = Collected {
             dry_run: true,
             only_blixard: false,
-            forgotten: vec![one],
+            forgotten: vec![generation],
             paths: 8,
             bytes: (3 << 29) + 1,
             stores,

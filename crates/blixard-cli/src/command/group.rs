@@ -117,7 +117,8 @@ pub(super) fn write_json<T: Serialize>(out: &mut dyn Write, group: &Group, vms: 
 }
 
 fn show(session: &mut Session<'_>, group: &Group) -> Result<(), Failure> {
-    let (vms, out): (Vec<Vm>, _) = (group.views().collect(), &mut *session.out);
+    let vms: Vec<Vm> = group.views().collect();
+    let out = &mut *session.out;
     if session.format == Format::Json {
         return write_json(out, group, &vms);
     }
@@ -141,19 +142,19 @@ fn history(session: &mut Session<'_>, group: &Group) -> Result<(), Failure> {
 }
 
 async fn explain(session: &mut Session<'_>, group: &Group, stale: bool) -> Result<(), Failure> {
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for (id, _) in &group.replicas {
         let response = session.vms().explain(call(ExplainVmRequest { vm: id.to_string(), stale })).await?;
-        answers.push(Explanation::from(response.into_inner()));
+        responses.push(Explanation::from(response.into_inner()));
     }
     if session.format == Format::Json {
-        return write_json(session.out, group, &answers);
+        return write_json(session.out, group, &responses);
     }
-    for (index, answer) in answers.iter().enumerate() {
+    for (index, response) in responses.iter().enumerate() {
         if index > 0 {
             writeln!(session.out)?;
         }
-        explanation(session.out, answer)?;
+        explanation(session.out, response)?;
     }
     Ok(())
 }

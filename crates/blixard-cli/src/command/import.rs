@@ -32,7 +32,8 @@ pub(super) async fn run(
         session.channel =
             Box::pin(api.connect_to(&target.node)).await?.ok_or_else(|| unreachable_host(&target.node))?;
     }
-    let (volume, size_bytes) = (args.volume.to_string(), disk.size());
+    let volume = args.volume.to_string();
+    let size_bytes = disk.size();
     let header =
         Header { volume: volume.clone(), node: target.node.clone(), size_bytes, replace: args.replace };
     let (path, data_bytes) = upload(session, header, disk).await?;
@@ -89,7 +90,8 @@ async fn send(
     mut disk: Disk,
     sender: mpsc::Sender<ImportVolumeRequest>,
 ) -> Result<u64, Failure> {
-    let (mut part, mut data_bytes) = (Part::Header(header), 0);
+    let mut part = Part::Header(header);
+    let mut data_bytes = 0;
     loop {
         let is_last = matches!(part, Part::End(_));
         // A closed channel means that the daemon ended the upload early. Its response carries the reason.
@@ -103,7 +105,8 @@ async fn send(
         part = match extent? {
             Some(extent) => {
                 data_bytes += extent.data.len() as u64;
-                let (done, size) = (extent.offset, disk.size());
+                let done = extent.offset;
+                let size = disk.size();
                 reporter.status_line(&format!(
                     "importing [{}] {} of {} MiB",
                     bar(done, size),

@@ -44,7 +44,8 @@ pub(super) async fn run(
     session.reporter.line("waiting for the cluster to admit this node");
     let request = waiting_call(JoinClusterRequest { token }, ADMISSION_WAIT);
     let joined = session.local().join_cluster(request).await?.into_inner();
-    let (name, cluster) = (&joined.node_name, &joined.cluster_id);
+    let name = &joined.node_name;
+    let cluster = &joined.cluster_id;
     if !no_wait {
         session
             .reporter

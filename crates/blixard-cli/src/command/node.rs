@@ -111,8 +111,8 @@ pub(super) async fn lost(session: &mut Session<'_>, args: LostArgs) -> Result<()
         force: args.force,
         dry_run: !args.confirm,
     };
-    let answer = Lost::of(session.cluster().declare_lost(call(request)).await?.into_inner(), args.confirm);
-    session.print(&answer, |out| lost_text(out, &answer))?;
+    let response = Lost::of(session.cluster().declare_lost(call(request)).await?.into_inner(), args.confirm);
+    session.print(&response, |out| lost_text(out, &response))?;
     if args.confirm { Ok(()) } else { Err(unconfirmed()) }
 }
 

@@ -31,8 +31,8 @@ pub(super) async fn rebalance(session: &mut Session<'_>, args: &RebalanceArgs) -
             .reporter
             .line(format_args!("waiting up to {} for the moved VMs to become healthy", duration(wait)));
     }
-    let answer = session.placement().rebalance(waiting_call(request, wait)).await?.into_inner();
-    let result = Rebalance::from(answer);
+    let response = session.placement().rebalance(waiting_call(request, wait)).await?.into_inner();
+    let result = Rebalance::from(response);
     match session.format {
         Format::Json => json::write(session.out, &result)?,
         Format::Table if args.stop => {

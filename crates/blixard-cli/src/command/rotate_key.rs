@@ -25,7 +25,8 @@ pub(super) async fn cluster_key(session: &mut Session<'_>, args: RotateKeyArgs) 
         followed.unwrap_or_else(|_| Err(timed_out(&progress)))?;
     }
     let RotateKeyResponse { key, secrets, waiting_for } = progress;
-    let (key, finished) = (HEXLOWER.encode(&key), waiting_for.is_empty());
+    let key = HEXLOWER.encode(&key);
+    let finished = waiting_for.is_empty();
     match session.format {
         Format::Json => json::write(
             session.out,

@@ -46,7 +46,8 @@ fn read_value(file: Option<&Path>, input: Option<impl Read>) -> Result<Vec<u8>, 
         Failure::new(ErrorKind::Usage, format!("cannot read the secret from {source}: {problem}"))
             .hint("pass 1 byte to 64 KiB through a pipe, with `< FILE` or with `--from-file FILE`")
     };
-    let (mut value, limit) = (Vec::new(), SECRET_MAX_BYTES as u64 + 1);
+    let mut value = Vec::new();
+    let limit = SECRET_MAX_BYTES as u64 + 1;
     let read = match (file, input) {
         (Some(file), _) => File::open(file).and_then(|file| file.take(limit).read_to_end(&mut value)),
         (None, Some(input)) => input.take(limit).read_to_end(&mut value),

@@ -55,9 +55,11 @@ pub(super) async fn resolve(
     let mut targets: Vec<Target> = Vec::new();
     for id in &args.vms {
         if targets.iter().all(|target| target.id != *id) {
-            let named = look_up(session, args, id).await?;
-            let new: Vec<Target> =
-                named.into_iter().filter(|one| targets.iter().all(|target| target.id != one.id)).collect();
+            let named = targets_named(session, args, id).await?;
+            let new: Vec<Target> = named
+                .into_iter()
+                .filter(|found| targets.iter().all(|target| target.id != found.id))
+                .collect();
             targets.extend(new);
         }
     }
@@ -74,7 +76,11 @@ pub(super) async fn resolve(
 }
 
 /// Returns the VM with this name, or the replicas of the group with this name.
-async fn look_up(session: &Session<'_>, args: &ChangeArgs, name: &VmId) -> Result<Vec<Target>, Failure> {
+async fn targets_named(
+    session: &Session<'_>,
+    args: &ChangeArgs,
+    name: &VmId,
+) -> Result<Vec<Target>, Failure> {
     match vm::get(session, name, false).await {
         Ok(vm) => Ok(vec![Target::of(&vm.into())?]),
         // For a single name, `vm_command` looks for the group, because the form of the JSON output depends on it.

@@ -98,7 +98,8 @@ async fn wait_once(
     request: WaitTaskRequest,
     retry_delay: Duration,
 ) -> Result<TaskRun, Failure> {
-    let (wait, mut retries) = (Duration::from_millis(request.wait_ms), 0);
+    let wait = Duration::from_millis(request.wait_ms);
+    let mut retries = 0;
     loop {
         match tasks
             .wait(waiting_call(request.clone(), wait))
@@ -134,7 +135,8 @@ fn conclude(session: &mut Session<'_>, run: &TaskRun) -> Result<(), Failure> {
 
 fn result_of(run: &TaskRun) -> Result<(), Failure> {
     let name = format!("run {} of task {}", run.number, run.vm);
-    let (attempts, reason) = (count(run.attempts, "attempt"), one_line(&run.reason));
+    let attempts = count(run.attempts, "attempt");
+    let reason = one_line(&run.reason);
     Err(match run.status() {
         TaskRunStatus::Succeeded => return Ok(()),
         TaskRunStatus::Failed => {

@@ -75,7 +75,8 @@ async fn refresh(
     mut top: Top,
     display: &mut Display<'_>,
 ) -> Result<Infallible, Failure> {
-    let (mut read_at_ms, mut outage) = ((display.now_ms)(), None);
+    let mut read_at_ms = (display.now_ms)();
+    let mut outage = None;
     loop {
         display.draw(&top, outage.take())?;
         sleep(args.interval).await;
@@ -139,7 +140,8 @@ impl Display<'_> {
         lines.push(String::new());
         // The heading and the footer take one row each.
         let total = top.names().len();
-        let (shown, mut table) = (area.rows.saturating_sub(lines.len() + 2).min(total), Vec::new());
+        let shown = area.rows.saturating_sub(lines.len() + 2).min(total);
+        let mut table = Vec::new();
         let out =
             &mut Out { to: &mut table, terminal: Some(self.terminal), wide: false, now_ms: self.now_ms };
         text::table(out, top, shown)?;

@@ -41,7 +41,8 @@ pub(super) async fn run(session: &mut Session<'_>, target: &Target, args: &UiArg
     let action = if is_opening { "opening this link in your browser" } else { "open this link in a browser" };
     session.reporter.line(format_args!("{action}; it works once. Press Ctrl-C to stop the dashboard"));
 
-    let (channel, lost) = (watch::Sender::new(session.channel.clone()), Arc::new(Notify::new()));
+    let channel = watch::Sender::new(session.channel.clone());
+    let lost = Arc::new(Notify::new());
     let url = link.dashboard_url();
     let dashboard = Dashboard::new(api(channel.subscribe(), Arc::clone(&lost)), Login::Link(link), url);
     tokio::join!(dashboard.serve(listener), keep_connected(session, target, &channel, &lost));
@@ -51,7 +52,8 @@ pub(super) async fn run(session: &mut Session<'_>, target: &Target, args: &UiArg
 /// Sends each call over the current channel. A failed call is not repeated, because it may have been executed.
 fn api(channel: watch::Receiver<Channel>, lost: Arc<Notify>) -> Api {
     Api::new(tower::service_fn(move |request| {
-        let (channel, lost) = (channel.borrow().clone(), Arc::clone(&lost));
+        let channel = channel.borrow().clone();
+        let lost = Arc::clone(&lost);
         async move {
             channel.oneshot(request).await.map_err(|_| {
                 lost.notify_one();

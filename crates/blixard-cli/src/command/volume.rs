@@ -62,9 +62,9 @@ pub(super) async fn delete(session: &mut Session<'_>, args: &DeleteVolumeArgs) -
             args.volume
         ));
     }
-    let answer = session.volumes().delete(waiting_call(request, wait)).await?.into_inner();
-    let gone = answer.gone;
-    let deletion = Deletion { volume: Volume::from(answer.volume.unwrap_or_default()), gone, dry_run };
+    let response = session.volumes().delete(waiting_call(request, wait)).await?.into_inner();
+    let gone = response.gone;
+    let deletion = Deletion { volume: Volume::from(response.volume.unwrap_or_default()), gone, dry_run };
     let done = gone || args.no_wait || dry_run;
     let written =
         session.print(&deletion, |out| if done { volume::deletion(out, &deletion) } else { Ok(()) });
@@ -96,11 +96,11 @@ pub(super) async fn forget(session: &mut Session<'_>, args: &ForgetVolumesArgs) 
         name: args.target.name.as_ref().map(ToString::to_string).unwrap_or_default(),
         dry_run,
     };
-    let answer = session.volumes().forget(call(request)).await?.into_inner();
-    for warning in &answer.warnings {
+    let response = session.volumes().forget(call(request)).await?.into_inner();
+    for warning in &response.warnings {
         session.reporter.warning(format_args!("{}", one_line(warning)));
     }
-    let forgotten = Forgotten::of(answer, dry_run);
+    let forgotten = Forgotten::of(response, dry_run);
     session.print(&forgotten, |out| volume::forgotten(out, &forgotten))?;
     if dry_run && !args.dry_run { Err(unconfirmed()) } else { Ok(()) }
 }

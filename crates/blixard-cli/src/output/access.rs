@@ -38,7 +38,7 @@ pub(crate) fn tokens(out: &mut Out<'_>, tokens: &[ApiToken]) -> io::Result<()> {
         table.hide(&["CREATED"]);
     }
     for token in tokens {
-        let (created, expires) = (utc(token.created_at_ms), utc(token.expires_at_ms));
+        let [created, expires] = [token.created_at_ms, token.expires_at_ms].map(utc);
         let status = token.status.to_owned();
         table.row([cell(&token.id), cell(&token.user), status, created, expires, cell(&token.note)]);
     }

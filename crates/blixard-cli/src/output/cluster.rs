@@ -109,14 +109,14 @@ fn hex(bytes: &[u8]) -> Option<String> {
 }
 
 impl From<v1::InitResponse> for Initialized {
-    fn from(answer: v1::InitResponse) -> Self {
-        Self { authority: HEXLOWER.encode(&answer.authority), address: answer.address }
+    fn from(response: v1::InitResponse) -> Self {
+        Self { authority: HEXLOWER.encode(&response.authority), address: response.address }
     }
 }
 
 impl Removal {
-    pub(crate) fn of(node: &str, answer: v1::RemoveNodeResponse) -> Self {
-        Self { node: node.to_owned(), gone: answer.gone, waiting_on: some(answer.waiting_on) }
+    pub(crate) fn of(node: &str, response: v1::RemoveNodeResponse) -> Self {
+        Self { node: node.to_owned(), gone: response.gone, waiting_on: some(response.waiting_on) }
     }
 }
 
@@ -125,7 +125,8 @@ impl From<v1::StatusResponse> for Cluster {
         let applied = |member: &v1::MemberStatus| member.report.as_ref().map(|report| report.applied_index);
         let most = status.members.iter().filter_map(applied).max().unwrap_or_default();
         let leader = status.leader;
-        let mut members: Vec<_> = status.members.into_iter().map(|one| member(one, leader, most)).collect();
+        let mut members: Vec<_> =
+            status.members.into_iter().map(|server| member(server, leader, most)).collect();
         // Fill in the responding node's own name. The Raft membership has no name for the cluster's first node until a
         // second server joins.
         for own in members.iter_mut().filter(|member| member.node_id == status.node && member.node.is_empty())

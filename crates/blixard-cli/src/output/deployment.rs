@@ -131,7 +131,9 @@ pub(crate) fn undone(out: &Out<'_>, verb: &str, preview: &RollbackPreview) -> St
     let facts = [("commit", short_commit(&record.commit)), ("by", record.by.clone())];
     let facts =
         facts.iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| format!("{name} {value}, "));
-    let (number, facts, age) = (record.number, facts.collect::<String>(), out.age(record.started_at_ms));
+    let number = record.number;
+    let facts = facts.collect::<String>();
+    let age = out.age(record.started_at_ms);
     let named = format!("deployment {number} of {flake} ({facts}{age} ago)");
     if preview.undone.contains(&number) {
         return one_line(&format!("{verb} {named}"));

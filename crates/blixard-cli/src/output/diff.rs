@@ -123,13 +123,14 @@ impl Closure {
 
 impl Package {
     fn line(&self) -> String {
-        let (before, after) = (self.versions_before.join(", "), self.versions.join(", "));
-        let what = match (before.as_str(), after.as_str()) {
+        let before = self.versions_before.join(", ");
+        let after = self.versions.join(", ");
+        let versions = match (before.as_str(), after.as_str()) {
             ("", version) | (version, "") => format!("{} {version}", self.change),
             _ if before == after => format!("{} {after}", self.change),
             _ => format!("{before} -> {after}"),
         };
-        format!("package {}: {} ({})", self.name, what.trim_end(), growth(self.size_before, self.size))
+        format!("package {}: {} ({})", self.name, versions.trim_end(), growth(self.size_before, self.size))
     }
 }
 

@@ -74,16 +74,16 @@ struct Score {
 }
 
 impl From<v1::ExplainVmResponse> for Explanation {
-    fn from(answer: v1::ExplainVmResponse) -> Self {
+    fn from(response: v1::ExplainVmResponse) -> Self {
         Self {
-            vm: answer.vm,
-            status: v1::VmStatus::label_of(answer.status),
-            node: some(answer.node),
-            waiting_on: some(answer.waiting_on),
-            best: some(answer.best),
-            nodes: answer.verdicts.into_iter().map(Verdict::from).collect(),
-            last_change: answer.asked.clone().map(Event::from),
-            asked: answer.asked.map(Event::from),
+            vm: response.vm,
+            status: v1::VmStatus::label_of(response.status),
+            node: some(response.node),
+            waiting_on: some(response.waiting_on),
+            best: some(response.best),
+            nodes: response.verdicts.into_iter().map(Verdict::from).collect(),
+            last_change: response.asked.clone().map(Event::from),
+            asked: response.asked.map(Event::from),
         }
     }
 }

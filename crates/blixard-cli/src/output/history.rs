@@ -53,10 +53,9 @@ pub(crate) struct PastGeneration {
 
 impl From<Vm> for History {
     fn from(vm: Vm) -> Self {
-        let (running, target) = (vm.running_generation, vm.generation);
         let past = |generation: Generation| PastGeneration {
-            runs: running == Some(generation.number),
-            target: target == generation.number,
+            runs: vm.running_generation == Some(generation.number),
+            target: vm.generation == generation.number,
             generation,
         };
         Self { vm: vm.vm, generations: vm.generations.into_iter().rev().map(past).collect() }

@@ -58,7 +58,8 @@ pub(crate) fn address_lines(vms: &[DeployedVm]) -> impl Iterator<Item = String> 
 
 /// The line with a deployed VM's DNS name, address and published ports, if the VM has an address.
 fn address_line(vm: &DeployedVm) -> Option<String> {
-    let (name, address) = (vm.dns_name.as_ref()?, vm.address.as_ref()?);
+    let name = vm.dns_name.as_ref()?;
+    let address = vm.address.as_ref()?;
     let mut line = format!("{}: {name} ({address})", vm.vm);
     let published: Vec<String> =
         vm.ports.iter().filter(|port| port.publish.is_some()).map(ToString::to_string).collect();

@@ -45,26 +45,26 @@ pub(crate) struct Lost {
 }
 
 impl From<v1::SetAdmissionResponse> for Eligibility {
-    fn from(answer: v1::SetAdmissionResponse) -> Self {
-        let stuck = |one: v1::StayingVm| StuckVm { vm: one.vm, reason: one.reason };
+    fn from(response: v1::SetAdmissionResponse) -> Self {
+        let convert = |stuck: v1::StayingVm| StuckVm { vm: stuck.vm, reason: stuck.reason };
         Self {
-            node: answer.node,
-            state: v1::NodeState::label_of(answer.state),
-            eligibility: if answer.state == i32::from(v1::NodeState::Ready) {
+            node: response.node,
+            state: v1::NodeState::label_of(response.state),
+            eligibility: if response.state == i32::from(v1::NodeState::Ready) {
                 "eligible"
             } else {
                 "ineligible"
             },
-            vms: answer.vms,
-            staying: answer.staying.into_iter().map(stuck).collect(),
-            sole_copies: answer.sole_copies.into_iter().map(stuck).collect(),
+            vms: response.vms,
+            staying: response.staying.into_iter().map(convert).collect(),
+            sole_copies: response.sole_copies.into_iter().map(convert).collect(),
         }
     }
 }
 
 impl Lost {
-    pub(crate) fn of(answer: v1::DeclareLostResponse, declared: bool) -> Self {
-        Self { node: answer.node, declared, vms: answer.vms, warnings: answer.warnings }
+    pub(crate) fn of(response: v1::DeclareLostResponse, declared: bool) -> Self {
+        Self { node: response.node, declared, vms: response.vms, warnings: response.warnings }
     }
 }
 
@@ -88,7 +88,10 @@ pub(crate) fn eligibility(out: &mut Out<'_>, result: &Eligibility) -> io::Result
             one_line(reason)
         )?;
     }
-    result.staying.iter().try_for_each(|one| writeln!(out, "  {} stays: {}", one.vm, one_line(&one.reason)))
+    result
+        .staying
+        .iter()
+        .try_for_each(|stuck| writeln!(out, "  {} stays: {}", stuck.vm, one_line(&stuck.reason)))
 }
 
 pub(crate) fn lost(out: &mut Out<'_>, result: &Lost) -> io::Result<()> {

@@ -43,24 +43,25 @@ struct Host {
 }
 
 impl From<v1::RebalanceResponse> for Rebalance {
-    fn from(answer: v1::RebalanceResponse) -> Self {
-        let moved = |one: v1::VmMove| Move {
-            vm: one.vm,
-            from: one.from,
-            to: one.to,
-            reason: one.because.clone(),
-            because: one.because,
+    fn from(response: v1::RebalanceResponse) -> Self {
+        let moved = |step: v1::VmMove| Move {
+            vm: step.vm,
+            from: step.from,
+            to: step.to,
+            reason: step.because.clone(),
+            because: step.because,
         };
         let percent = |thousandths: u32| f64::from(thousandths) / 10.0;
-        let host = |one: v1::HostShare| {
-            let (now_percent, then_percent) = (percent(one.now), percent(one.then));
-            Host { node: one.node, now_percent, then_percent }
+        let host = |share: v1::HostShare| Host {
+            node: share.node,
+            now_percent: percent(share.now),
+            then_percent: percent(share.then),
         };
         Self {
-            moves: answer.moves.into_iter().map(moved).collect(),
-            hosts: answer.hosts.into_iter().map(host).collect(),
-            unfinished: answer.unfinished,
-            under_way: answer.under_way,
+            moves: response.moves.into_iter().map(moved).collect(),
+            hosts: response.hosts.into_iter().map(host).collect(),
+            unfinished: response.unfinished,
+            under_way: response.under_way,
         }
     }
 }
@@ -83,8 +84,8 @@ pub(crate) fn rebalance(out: &mut Out<'_>, result: &Rebalance, dry_run: bool) ->
         return writeln!(out, "the cluster is balanced; nothing to move");
     }
     let mut moves = Table::new(["VM", "FROM", if dry_run { "WOULD MOVE TO" } else { "TO" }, "REASON"]);
-    for one in &result.moves {
-        moves.row([one.vm.clone(), one.from.clone(), one.to.clone(), one_line(&one.reason)]);
+    for step in &result.moves {
+        moves.row([step.vm.clone(), step.from.clone(), step.to.clone(), one_line(&step.reason)]);
     }
     moves.write(out)?;
     writeln!(out)?;

@@ -42,8 +42,9 @@ pub(super) fn memory(spec: &Value) -> Option<String> {
 }
 
 /// Formats and joins the elements of the list `key` of a VM's spec. Returns `None` if it is missing or empty.
-fn each(spec: &Value, key: &str, words: impl Fn(&Value) -> String) -> Option<String> {
-    let all: Vec<String> = spec.get(key)?.as_array()?.iter().map(|one| one_line(&words(one))).collect();
+fn each(spec: &Value, key: &str, describe: impl Fn(&Value) -> String) -> Option<String> {
+    let all: Vec<String> =
+        spec.get(key)?.as_array()?.iter().map(|element| one_line(&describe(element))).collect();
     (!all.is_empty()).then(|| all.join(", "))
 }
 

@@ -158,8 +158,8 @@ pub(crate) fn vm(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
 fn closure(vm: &Vm) -> Option<String> {
     let on = vm.closure_on.join(", ");
     match (&vm.no_standby_reason, vm.closure_on.is_empty()) {
-        (Some(why), true) => Some(why.clone()),
-        (Some(why), false) => Some(format!("{on} only ({why})")),
+        (Some(reason), true) => Some(reason.clone()),
+        (Some(reason), false) => Some(format!("{on} only ({reason})")),
         (None, false) => Some(on),
         (None, true) => None,
     }

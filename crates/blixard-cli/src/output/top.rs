@@ -83,11 +83,11 @@ impl Top {
             let hosts: BTreeSet<_> = vms.iter().map(|vm| &vm.node).collect();
             nodes.retain(|node| hosts.contains(&node.name));
         }
-        vms.sort_by(|one, other| {
-            other.sample.compare(&one.sample, args.sort).then(one.name.cmp(&other.name))
+        vms.sort_by(|left, right| {
+            right.sample.compare(&left.sample, args.sort).then(left.name.cmp(&right.name))
         });
-        nodes.sort_by(|one, other| {
-            other.sample.compare(&one.sample, args.sort).then(one.name.cmp(&other.name))
+        nodes.sort_by(|left, right| {
+            right.sample.compare(&left.sample, args.sort).then(left.name.cmp(&right.name))
         });
         Self { health: health.into(), nodes, vms: (args.listing == Listing::Vms).then_some(vms) }
     }

@@ -121,15 +121,15 @@ struct ForgottenVolume {
 }
 
 impl Forgotten {
-    pub(crate) fn of(answer: ForgetVolumesResponse, dry_run: bool) -> Self {
-        let one = |v1::ForgottenVolume { volume, node, size_mib, life }| ForgottenVolume {
+    pub(crate) fn of(response: ForgetVolumesResponse, dry_run: bool) -> Self {
+        let convert = |v1::ForgottenVolume { volume, node, size_mib, life }| ForgottenVolume {
             volume,
             node,
             size_mib,
             instance: life,
             life,
         };
-        Self { forgotten: answer.volumes.into_iter().map(one).collect(), dry_run }
+        Self { forgotten: response.volumes.into_iter().map(convert).collect(), dry_run }
     }
 }
 

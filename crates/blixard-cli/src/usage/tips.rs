@@ -16,7 +16,8 @@ const SECRET_TIP: &str =
 pub(super) fn add(mut error: clap::Error, args: &[OsString]) -> clap::Error {
     let words: Vec<_> = args.iter().skip(1).map(|arg| arg.to_string_lossy()).collect();
     let root = Cli::command();
-    let (mut command, mut path) = (&root, Vec::new());
+    let mut command = &root;
+    let mut path = Vec::new();
     for word in &words {
         if let Some(found) = command.find_subcommand(&**word) {
             command = found;
@@ -24,7 +25,8 @@ pub(super) fn add(mut error: clap::Error, args: &[OsString]) -> clap::Error {
         }
     }
     let quoted = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
-    let (argument, value) = (quoted(ContextKind::InvalidArg), quoted(ContextKind::InvalidValue));
+    let argument = quoted(ContextKind::InvalidArg);
+    let value = quoted(ContextKind::InvalidValue);
     let is_option = argument.starts_with('-');
     // clap reads `-web` as the options `-w`, `-e` and `-b`.
     let is_dashed_name = |word: &str| word.len() > 2 && word.starts_with('-') && !word.starts_with("--");

@@ -14,14 +14,14 @@ const RECENT_EVENTS: u32 = 6;
 const AUDITED_CALLS: u32 = 1000;
 
 fn event_table(events: &[Event]) -> Markup {
-    let rows = events.iter().map(|one| {
+    let rows = events.iter().map(|event| {
         cells![
-            one.kind,
-            format::time(one.at_ms),
-            vm_link(&one.vm),
-            node_link(&one.node_name),
-            one.by,
-            message(&one.detail)
+            event.kind,
+            format::time(event.at_ms),
+            vm_link(&event.vm),
+            node_link(&event.node_name),
+            event.by,
+            message(&event.detail)
         ]
     });
     widget::table(["Event", "Time", "VM", "Node", "By", "Detail"], rows)

@@ -22,7 +22,13 @@ async fn warnings(visit: &Visit, action: &Action) -> Option<Vec<String>> {
     match action {
         Action::RollBackVm(vm, number) => {
             let vm = visit.api().vms().get(GetVmRequest { vm: vm.to_string(), stale: true }).await.ok()?;
-            let problem = match vm.get_ref().generations.iter().find(|one| one.number == *number)?.outcome() {
+            let problem = match vm
+                .get_ref()
+                .generations
+                .iter()
+                .find(|generation| generation.number == *number)?
+                .outcome()
+            {
                 GenerationOutcome::Failed => "has failed before",
                 GenerationOutcome::Reverted => "was reverted",
                 GenerationOutcome::Unproven => "has never been healthy",

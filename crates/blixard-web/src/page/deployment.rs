@@ -30,26 +30,26 @@ fn progress(record: &DeploymentRecord) -> Markup {
 
 pub(super) async fn list(visit: Context) -> PageResult {
     let all = records(&visit).await?;
-    let text = |one: &DeploymentRecord| {
+    let text = |record: &DeploymentRecord| {
         format!(
             "#{} {} {} {} {}",
-            one.number,
-            flake_of(one),
-            one.commit,
-            one.by,
-            status::deployment(one.status()).text
+            record.number,
+            flake_of(record),
+            record.commit,
+            record.by,
+            status::deployment(record.status()).text
         )
     };
     let (shown, total) = visit.listing.select(&all, text);
-    let rows = shown.iter().map(|one| {
+    let rows = shown.iter().map(|record| {
         cells![
-            html! { a.name href={ "deployments/" (one.number) } { "#" (one.number) " " (one.kind().label()) } },
-            status::deployment(one.status()),
-            progress(one),
-            flake_of(one),
-            short_commit(&one.commit),
-            one.by,
-            format::time(one.started_at_ms),
+            html! { a.name href={ "deployments/" (record.number) } { "#" (record.number) " " (record.kind().label()) } },
+            status::deployment(record.status()),
+            progress(record),
+            flake_of(record),
+            short_commit(&record.commit),
+            record.by,
+            format::time(record.started_at_ms),
         ]
     });
     let table = widget::table(["Deployment", "Status", "VMs done", "Flake", "Commit", "By", "Started"], rows);
@@ -99,13 +99,13 @@ pub(super) async fn show(visit: Context, Path(number): Path<u64>) -> PageResult 
 fn actions(record: &DeploymentRecord, all: &[DeploymentRecord]) -> Markup {
     let (number, status) = (record.number, record.status());
     let shares_tenant =
-        |one: &DeploymentRecord| one.tenants.iter().any(|tenant| record.tenants.contains(tenant));
-    let mut related = all.iter().filter(|one| {
-        flake_of(one) == flake_of(record) && (one.source == record.source || shares_tenant(one))
+        |other: &DeploymentRecord| other.tenants.iter().any(|tenant| record.tenants.contains(tenant));
+    let mut related = all.iter().filter(|other| {
+        flake_of(other) == flake_of(record) && (other.source == record.source || shares_tenant(other))
     });
     let is_latest = related.next().is_none_or(|latest| latest.number == number);
     let target = if is_latest {
-        related.find(|one| one.status() == DeploymentStatus::Succeeded).map(|one| one.number)
+        related.find(|other| other.status() == DeploymentStatus::Succeeded).map(|other| other.number)
     } else {
         (status == DeploymentStatus::Succeeded).then_some(number)
     };
@@ -124,7 +124,7 @@ fn actions(record: &DeploymentRecord, all: &[DeploymentRecord]) -> Markup {
 fn waves(steps: &[&DeploymentStep]) -> Markup {
     html! {
         ol.card.waves {
-            @for wave in steps.chunk_by(|one, next| one.wave.max(1) == next.wave.max(1)) {
+            @for wave in steps.chunk_by(|step, next| step.wave.max(1) == next.wave.max(1)) {
                 li {
                     h3 { "Wave " (wave.first().map_or(1, |step| step.wave.max(1))) }
                     ul {

@@ -30,7 +30,7 @@ pub(super) async fn find(visit: &Visit, name: &str) -> Result<NodeOverview, Stat
         let OverviewResponse { nodes, total } =
             visit.api().monitoring().overview(request.clone()).await?.into_inner();
         if let Some(found) =
-            nodes.into_iter().find(|one| one.node.as_ref().is_some_and(|node| node.name == name))
+            nodes.into_iter().find(|overview| overview.node.as_ref().is_some_and(|node| node.name == name))
         {
             return Ok(found);
         }

@@ -41,12 +41,12 @@ fn problems(health: &ClusterHealth) -> Markup {
         @if !first.is_empty() {
             section.card #problems {
                 h2 { "Needs attention" }
-                ul { @for one in first { (problem(one)) } }
+                ul { @for problem in first { (problem_item(problem)) } }
                 @if !others.is_empty() {
                     details {
                         summary { (others.len() as u64 + unlisted) " more" }
                         ul {
-                            @for one in others { (problem(one)) }
+                            @for problem in others { (problem_item(problem)) }
                             @if unlisted > 0 { li.muted { "The lists of nodes and VMs start with the other " (unlisted) "." } }
                         }
                     }
@@ -56,7 +56,7 @@ fn problems(health: &ClusterHealth) -> Markup {
     }
 }
 
-fn problem(problem: &Problem) -> Markup {
+fn problem_item(problem: &Problem) -> Markup {
     html! {
         li {
             (status::severity(problem.severity()))

@@ -11,17 +11,18 @@ use crate::view::widget::{self, cells, node_link, vm_name};
 pub(super) async fn list(visit: Context) -> PageResult {
     let request = ListVolumesRequest { stale: true, ..Default::default() };
     let all = visit.api().volumes().list(request).await?.into_inner().volumes;
-    let (shown, total) =
-        visit.listing.select(&all, |one| format!("{} {} {}", one.volume, one.node, status(one).text));
-    let rows = shown.iter().map(|one| {
+    let (shown, total) = visit
+        .listing
+        .select(&all, |volume| format!("{} {} {}", volume.volume, volume.node, status(volume).text));
+    let rows = shown.iter().map(|volume| {
         let name = html! {
-            @if let Some((vm, _)) = one.volume.split_once(':').filter(|_| one.wanted) {
-                a.name href={ "vms/" (vm) } { (vm_name(&one.volume)) }
+            @if let Some((vm, _)) = volume.volume.split_once(':').filter(|_| volume.wanted) {
+                a.name href={ "vms/" (vm) } { (vm_name(&volume.volume)) }
             } @else {
-                (vm_name(&one.volume))
+                (vm_name(&volume.volume))
             }
         };
-        cells![name, status(one), node_link(&one.node), mebibytes(one.size_mib), one.image]
+        cells![name, status(volume), node_link(&volume.node), mebibytes(volume.size_mib), volume.image]
     });
     let table = widget::table(["Volume", "Status", "Node", "Size", "Image"], rows);
     let empty = widget::empty("No volumes", "Give a VM a disk with `blixard.vm.volumes` in your flake.");

@@ -77,7 +77,7 @@ pub(crate) fn bar(name: &str, Allocation { allocated, capacity }: Allocation) ->
 /// A bar with its figures. Empty if there is no capacity.
 pub(crate) fn meter(name: &str, allocation: Option<Allocation>, unit: fn(u64) -> String) -> Markup {
     html! {
-        @if let Some(allocation) = allocation.filter(|one| one.capacity > 0) {
+        @if let Some(allocation) = allocation.filter(|allocation| allocation.capacity > 0) {
             .meter {
                 span.muted { (name) }
                 span { (unit(allocation.allocated)) span.muted { " / " (unit(allocation.capacity)) } }

@@ -81,7 +81,9 @@ impl Board {
 
     pub(super) fn update(&mut self, vm: &str, report: Report<'_>, elapsed: Duration) {
         let Some(row) = self.rows.get_mut(vm) else { return };
-        (row.state, row.stage, row.reported) = (report.state, report.stage, elapsed);
+        row.state = report.state;
+        row.stage = report.stage;
+        row.reported = elapsed;
         row.node = cell(if report.node.is_empty() { NOTHING } else { report.node });
         // The reason for a failure is printed in full above the table.
         row.detail = if report.state == State::Active { cell(report.detail) } else { String::new() };
@@ -112,7 +114,8 @@ impl Board {
 
     fn header(&self, columns: usize) -> String {
         let with = |state| self.rows.values().filter(|row| row.state == state).count() as u64;
-        let (failed, total) = (with(State::Failed), self.rows.len() as u64);
+        let failed = with(State::Failed);
+        let total = self.rows.len() as u64;
         let done = failed + with(State::Good);
         let bar = if columns < BAR_COLUMNS { String::new() } else { format!("[{}] ", bar(done, total)) };
         let failed = if failed == 0 { String::new() } else { format!(", {failed} failed") };
@@ -121,7 +124,8 @@ impl Board {
 
     fn layout(&self, columns: usize) -> Layout {
         let widest = |of: fn(&Row) -> &str| self.rows.values().map(|row| of(row).len()).max().unwrap_or(0);
-        let (name, node) = (widest(|row| &row.name), widest(|row| &row.node));
+        let name = widest(|row| &row.name);
+        let node = widest(|row| &row.node);
         let stage = widest(|row| row.stage).max(STAGE_WIDTH);
         let free = columns.saturating_sub(GAP + stage + GAP + ELAPSED_WIDTH);
         let beside_node = free.saturating_sub(GAP + node);

@@ -52,7 +52,7 @@ impl Outcome {
         let mut groups = BTreeMap::<&str, Vec<Option<u64>>>::new();
         let mut affected = BTreeSet::new();
         for (reached, vm) in
-            self.stages.iter().zip(&self.deployment.vms).filter(|(one, _)| !one.group.is_empty())
+            self.stages.iter().zip(&self.deployment.vms).filter(|(reached, _)| !reached.group.is_empty())
         {
             let updated = (reached.stage() == Stage::Healthy).then_some(vm.generation);
             groups.entry(&reached.group).or_default().push(reached.healthy_generation.or(updated));
@@ -93,7 +93,7 @@ fn without_repeats(detail: &str) -> String {
     let Some(console) = split_console(detail).1 else { return detail.to_owned() };
     let lines: Vec<&str> = console.lines().collect();
     let repeats =
-        |period: &usize| lines.iter().zip(lines.iter().skip(*period)).all(|(one, other)| one == other);
+        |period: &usize| lines.iter().zip(lines.iter().skip(*period)).all(|(line, other)| line == other);
     let Some(period) = (1..=lines.len() / 2).find(repeats) else { return detail.to_owned() };
     let round = lines.split_at(lines.len() - period).1.join("\n");
     format!("{}{round}", detail.strip_suffix(console).unwrap_or_default())
@@ -101,7 +101,7 @@ fn without_repeats(detail: &str) -> String {
 
 pub(super) fn stage_line(reached: &StageReached, is_pending: bool, detail: &str) -> String {
     let on = if reached.node.is_empty() { String::new() } else { format!(" on {}", reached.node) };
-    let (what, separator) = match (reached.stage(), reached.healthy_generation) {
+    let (status, separator) = match (reached.stage(), reached.healthy_generation) {
         (Stage::Unspecified, _) if reached.stage == 0 => ("no status was reported".to_owned(), ':'),
         (Stage::Failed, _) if is_pending => ("pending".to_owned(), ':'),
         (Stage::Failed, Some(_)) => ("healthy".to_owned(), ';'),
@@ -110,7 +110,7 @@ pub(super) fn stage_line(reached: &StageReached, is_pending: bool, detail: &str)
         (Stage::Checking, _) => (format!("running{on}, checking health"), ':'),
         _ => (format!("{}{on}", reached.stage().label()), ':'),
     };
-    let why =
+    let detail =
         if detail.is_empty() { String::new() } else { format!("{separator} {}", indent_below(detail, 2)) };
-    format!("{}: {what}{why}", reached.vm)
+    format!("{}: {status}{detail}", reached.vm)
 }

@@ -136,7 +136,10 @@ impl Vm {
         let on = self.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
         let wave = self.wave.map(|wave| format!(", wave {wave}")).unwrap_or_default();
         let canary = if self.canary { " (canary)" } else { "" };
-        let why = self.detail.as_ref().map(|why| format!(": {}", one_line(why))).unwrap_or_default();
-        format!("{}: {}, {generation}{build}, {}{on}{wave}{canary}{why}", self.vm, self.change, self.action)
+        let reason = self.detail.as_ref().map(|detail| format!(": {}", one_line(detail))).unwrap_or_default();
+        format!(
+            "{}: {}, {generation}{build}, {}{on}{wave}{canary}{reason}",
+            self.vm, self.change, self.action
+        )
     }
 }

@@ -204,11 +204,12 @@ impl Progress {
                         reporter.line(format_args!("VM {}", vm.line()));
                     }
                 }
-                self.unlisted.retain(|earlier| reported.iter().all(|one| one.vm != earlier.vm));
+                self.unlisted.retain(|earlier| reported.iter().all(|vm| vm.vm != earlier.vm));
                 self.unlisted.extend(reported);
             }
             Event::Addresses(addresses) => {
-                self.addresses = addresses.vms.into_iter().map(|one| (one.vm.clone(), one)).collect();
+                self.addresses =
+                    addresses.vms.into_iter().map(|address| (address.vm.clone(), address)).collect();
             }
             Event::Stage(reached) => self.stage(reporter, reached),
             Event::BuildLog(_) | Event::Finished(_) => {}
@@ -297,10 +298,15 @@ impl Progress {
             let address = self.addresses.remove(&vm.vm).unwrap_or_default();
             vms.push(deployed(vm, reached, address));
         }
-        let (deployment, unlisted) = (accepted.deployment_id, self.unlisted);
         Outcome {
             operation: self.operation,
-            deployment: json::Deployment { deployment, number, good, vms, unlisted },
+            deployment: json::Deployment {
+                deployment: accepted.deployment_id,
+                number,
+                good,
+                vms,
+                unlisted: self.unlisted,
+            },
             stages,
             pending: self.pending,
         }

@@ -41,8 +41,10 @@ pub(in crate::command) async fn flake(
     match preview(session, args).await? {
         Some(preview) if args.dry_run => return write_preview(session, &preview),
         Some(preview) => {
-            let is_own =
-                preview.deployment.as_ref().is_some_and(|one| is_source_of(&args.own_flake, &one.source));
+            let is_own = preview
+                .deployment
+                .as_ref()
+                .is_some_and(|record| is_source_of(&args.own_flake, &record.source));
             match keyboard.filter(|_| !is_own && !args.confirm) {
                 Some(keyboard) => confirm(session, args, &preview, keyboard).await?,
                 None => session.reporter.line(deployment::undone(session.out, "undoing", &preview)),
@@ -62,7 +64,8 @@ pub(in crate::command) async fn flake(
 
 /// Returns `None` if the daemon is too old.
 async fn preview(session: &Session<'_>, args: &RollbackArgs) -> Result<Option<RollbackPreview>, Failure> {
-    let (deadline, mut client) = (Deadline::after(args.wait.timeout), session.deployments());
+    let deadline = Deadline::after(args.wait.timeout);
+    let mut client = session.deployments();
     let request = call(RollbackRequest { to: args.to, ..RollbackRequest::default() });
     tokio::select! {
         biased;
@@ -121,7 +124,8 @@ async fn run(
     RollbackWait { no_wait, timeout }: RollbackWait,
     mut interrupt: Interrupt<'_>,
 ) -> Result<(), Failure> {
-    let (deadline, id) = (Deadline::after(timeout), request_id()?);
+    let deadline = Deadline::after(timeout);
+    let id = request_id()?;
     let mut progress = Progress::of_rollback();
     progress.set_no_wait(no_wait);
     let ended = tokio::select! {

@@ -33,11 +33,11 @@ impl From<UnlistedVm> for Unlisted {
 
 impl Unlisted {
     pub(super) fn line(&self) -> String {
-        if let (Some(why), true) = (&self.detail, self.kept) {
-            return format!("{}: not pruned: {}", self.vm, one_line(why));
+        if let (Some(reason), true) = (&self.detail, self.kept) {
+            return format!("{}: not pruned: {}", self.vm, one_line(reason));
         }
         let action = match (&self.detail, self.removed) {
-            (Some(why), _) => format!("cannot be pruned: {}", one_line(why)),
+            (Some(reason), _) => format!("cannot be pruned: {}", one_line(reason)),
             (None, true) if self.deferred => {
                 "deleted once the other VMs are healthy; its volumes are kept".to_owned()
             }

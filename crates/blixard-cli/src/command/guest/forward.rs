@@ -54,7 +54,9 @@ pub(super) async fn listen(
     args: &ForwardArgs,
     environment: &mut Environment<'_>,
 ) -> Result<(), Failure> {
-    let (vm, port, format) = (&args.vm.vm, args.ports.local, Format::from(cli.output()));
+    let vm = &args.vm.vm;
+    let port = args.ports.local;
+    let format = Format::from(cli.output());
     // Report an unknown VM now instead of at the first connection.
     channel.vms().get(call(GetVmRequest { vm: vm.to_string(), stale: false })).await?;
     let cannot_listen = |error| {

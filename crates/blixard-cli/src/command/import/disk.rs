@@ -124,7 +124,8 @@ impl Disk {
             return Err(Problem::NotADisk);
         }
         let mut file = File::open(path)?;
-        let (opened, size) = (file.metadata()?, file.seek(SeekFrom::End(0))?);
+        let opened = file.metadata()?;
+        let size = file.seek(SeekFrom::End(0))?;
         if let Some(format) = format_of(&read(&file, 0, size.min(SECTOR))?) {
             return Err(Problem::NotRaw(format));
         }
@@ -149,7 +150,8 @@ impl Disk {
     fn find_extent(&mut self) -> Result<Option<Extent>, Problem> {
         while !self.buffer.is_empty() || self.refill()? {
             self.take_run(true);
-            let (offset, data) = (self.position, self.take_run(false));
+            let offset = self.position;
+            let data = self.take_run(false);
             if !data.is_empty() {
                 return Ok(Some(Extent { offset, data }));
             }
@@ -205,7 +207,8 @@ fn format_of(head: &[u8]) -> Option<Format> {
 /// detects a running guest even if it writes nothing during the import.
 #[cfg(target_os = "linux")]
 fn is_locked(file: &Metadata) -> bool {
-    let (major, minor) = (rustix::fs::major(file.dev()), rustix::fs::minor(file.dev()));
+    let major = rustix::fs::major(file.dev());
+    let minor = rustix::fs::minor(file.dev());
     let id = format!("{major:02x}:{minor:02x}:{}", file.ino());
     let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
     locks.split_whitespace().any(|field| field == id)

@@ -102,7 +102,8 @@ impl Console {
     }
 
     async fn open(&mut self, follow: bool) -> Result<Streaming<LogLine>, Status> {
-        (self.stream, self.cursor.read) = (None, 0);
+        self.stream = None;
+        self.cursor.read = 0;
         let since_ms = Some(self.cursor.at_ms);
         let request = LogsRequest { vm: self.vm.clone(), tail: None, follow, since_ms, earlier_hosts: true };
         Ok(self.vms.logs(request).await?.into_inner())

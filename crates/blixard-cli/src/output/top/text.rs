@@ -14,8 +14,8 @@ const WARNINGS_MAX: usize = 3;
 
 /// The cluster's health in one line, which ends with the most severe problem.
 pub(crate) fn summary(Top { health, .. }: &Top) -> String {
-    let (up, active) =
-        (health.nodes.saturating_sub(health.nodes_down), health.vms.saturating_sub(health.vms_idle));
+    let up = health.nodes.saturating_sub(health.nodes_down);
+    let active = health.vms.saturating_sub(health.vms_idle);
     let totals = format!("{up}/{} nodes up, {}/{active} VMs healthy", health.nodes, health.vms_healthy);
     let Some(first) = health.problems.first() else { return format!("{totals}, no problems") };
     format!("{totals}, {}: {}", count(health.problems_total, "problem"), cell(&first.text()))

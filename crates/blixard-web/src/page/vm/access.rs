@@ -64,7 +64,7 @@ async fn read_lines(page: &VmPage, unit: &str) -> Result<Vec<Markup>, Status> {
             .logs(request)
             .await?
             .into_inner()
-            .map_ok(|one| line(one.at_ms, &one.text))
+            .map_ok(|entry| line(entry.at_ms, &entry.text))
             .try_collect()
             .await;
     }
@@ -73,7 +73,7 @@ async fn read_lines(page: &VmPage, unit: &str) -> Result<Vec<Markup>, Status> {
         .journal(request)
         .await?
         .into_inner()
-        .map_ok(|one| line(one.at_ms, &one.text))
+        .map_ok(|entry| line(entry.at_ms, &entry.text))
         .try_collect()
         .await
 }

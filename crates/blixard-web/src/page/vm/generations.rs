@@ -15,30 +15,30 @@ use crate::view::widget::{self, action, cells, optional, vm_name};
 pub(crate) async fn list(page: VmPage) -> Page {
     let vm = &page.vm;
     let mut generations: Vec<_> = vm.generations.iter().collect();
-    generations.sort_by_key(|one| std::cmp::Reverse(one.number));
-    let oldest = generations.last().map(|one| one.number);
-    let rows = generations.iter().map(|one| {
+    generations.sort_by_key(|generation| std::cmp::Reverse(generation.number));
+    let oldest = generations.last().map(|generation| generation.number);
+    let rows = generations.iter().map(|generation| {
         let state = html! {
-            @if vm.running_generation == Some(one.number) { (badge(GOOD, "running")) }
-            @else if vm.generation == one.number { (badge(BUSY, "target")) }
+            @if vm.running_generation == Some(generation.number) { (badge(GOOD, "running")) }
+            @else if vm.generation == generation.number { (badge(BUSY, "target")) }
             @else { (badge(IDLE, "inactive")) }
         };
-        let verb = if one.number < vm.generation { "Roll back" } else { "Restore" };
+        let verb = if generation.number < vm.generation { "Roll back" } else { "Restore" };
         let actions = html! {
             .actions {
-                @if oldest != Some(one.number) { a.button href={ "vms/" (vm.vm) "/diff?to=" (one.number) } { "Changes" } }
-                @if one.number != vm.generation { (action(verb, "rollback-vm", format!("{}/{}", vm.vm, one.number))) }
+                @if oldest != Some(generation.number) { a.button href={ "vms/" (vm.vm) "/diff?to=" (generation.number) } { "Changes" } }
+                @if generation.number != vm.generation { (action(verb, "rollback-vm", format!("{}/{}", vm.vm, generation.number))) }
             }
         };
-        let closure_size = one.closure.as_ref().map(|closure| size(closure.nar_size));
+        let closure_size = generation.closure.as_ref().map(|closure| size(closure.nar_size));
         let deployment = html! {
-            @if one.deployment_number > 0 {
-                a href={ "deployments/" (one.deployment_number) } { "#" (one.deployment_number) } " "
+            @if generation.deployment_number > 0 {
+                a href={ "deployments/" (generation.deployment_number) } { "#" (generation.deployment_number) } " "
             }
-            @if !one.commit.is_empty() { code { (short_commit(&one.commit)) } }
+            @if !generation.commit.is_empty() { code { (short_commit(&generation.commit)) } }
         };
-        let outcome = optional(status::outcome(one.outcome()));
-        cells![one.number, state, outcome, deployment, format::time(one.at_ms), one.by, optional(closure_size), actions]
+        let outcome = optional(status::outcome(generation.outcome()));
+        cells![generation.number, state, outcome, deployment, format::time(generation.at_ms), generation.by, optional(closure_size), actions]
     });
     let table = widget::table(
         ["Generation", "Status", "Outcome", "Deployment", "Deployed", "By", "Closure", "Actions"],
@@ -64,8 +64,8 @@ pub(crate) async fn diff(page: VmPage, Query(Range { from, to }): Query<Range>) 
 }
 
 fn changes(diff: &DiffResponse) -> Markup {
-    let settings = diff.spec_changes.iter().map(|one| {
-        [html! { code { (one.key) } }, html! { del { (one.before) } }, html! { ins { (one.after) } }]
+    let settings = diff.spec_changes.iter().map(|change| {
+        [html! { code { (change.key) } }, html! { del { (change.before) } }, html! { ins { (change.after) } }]
     });
     html! {
         .toolbar {
@@ -79,17 +79,17 @@ fn changes(diff: &DiffResponse) -> Markup {
 }
 
 fn closure_changes(diff: &ClosureDiff) -> Markup {
-    let packages = diff.packages.iter().map(|one| {
-        let sizes = format!("{} → {}", size(one.size_before), size(one.size));
+    let packages = diff.packages.iter().map(|package| {
+        let sizes = format!("{} → {}", size(package.size_before), size(package.size));
         cells![
-            one.name,
-            status::change(one.change()),
-            one.versions_before.join(", "),
-            one.versions.join(", "),
+            package.name,
+            status::change(package.change()),
+            package.versions_before.join(", "),
+            package.versions.join(", "),
             sizes
         ]
     });
-    let units = diff.units.iter().map(|one| cells![one.name, status::change(one.change())]);
+    let units = diff.units.iter().map(|unit| cells![unit.name, status::change(unit.change())]);
     html! {
         @if !diff.packages.is_empty() { (widget::table(["Package", "Change", "Before", "After", "Size"], packages)) }
         @if !diff.units.is_empty() { (widget::table(["systemd unit", "Change"], units)) }

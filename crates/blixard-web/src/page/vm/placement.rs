@@ -13,19 +13,22 @@ use crate::view::widget::{self, cells, node_link};
 
 pub(crate) async fn show(page: VmPage) -> PageResult {
     let (listing, request) = (&page.visit.listing, ExplainVmRequest { vm: page.vm.vm.clone(), stale: true });
-    let mut why = page.visit.api().vms().explain(request).await?.into_inner();
-    why.verdicts.sort_by_key(|one| one.name != why.node);
-    let (verdicts, total) = listing.select(&why.verdicts, |one| one.name.clone());
-    let rows = verdicts.iter().filter_map(|one| {
-        Some(match one.verdict.as_ref()? {
+    let mut placement = page.visit.api().vms().explain(request).await?.into_inner();
+    placement.verdicts.sort_by_key(|candidate| candidate.name != placement.node);
+    let (verdicts, total) = listing.select(&placement.verdicts, |candidate| candidate.name.clone());
+    let rows = verdicts.iter().filter_map(|candidate| {
+        Some(match candidate.verdict.as_ref()? {
             Verdict::Refusal(reason) => {
-                cells![node_link(&one.name), badge(IDLE, "not eligible"), "", "", message(reason)]
+                cells![node_link(&candidate.name), badge(IDLE, "not eligible"), "", "", message(reason)]
             }
             Verdict::Merit(merit) => {
-                let verdict =
-                    if one.name == why.node { badge(GOOD, "current host") } else { badge(BUSY, "eligible") };
+                let verdict = if candidate.name == placement.node {
+                    badge(GOOD, "current host")
+                } else {
+                    badge(BUSY, "eligible")
+                };
                 cells![
-                    node_link(&one.name),
+                    node_link(&candidate.name),
                     verdict,
                     merit.points,
                     mebibytes(merit.free_memory_mib),
@@ -37,10 +40,10 @@ pub(crate) async fn show(page: VmPage) -> PageResult {
     let content = html! {
         .toolbar #choice {
             p {
-                @if why.node.is_empty() { "The VM is on no host. " } @else { "The VM is on " (node_link(&why.node)) ". " }
-                @if why.best.is_empty() { "No node is eligible now." }
-                @else if why.best == why.node { "The scheduler would choose it again." }
-                @else { "The scheduler would now choose " (node_link(&why.best)) "." }
+                @if placement.node.is_empty() { "The VM is on no host. " } @else { "The VM is on " (node_link(&placement.node)) ". " }
+                @if placement.best.is_empty() { "No node is eligible now." }
+                @else if placement.best == placement.node { "The scheduler would choose it again." }
+                @else { "The scheduler would now choose " (node_link(&placement.best)) "." }
             }
             (listing.search_box("Search nodes"))
         }
