@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_pki::AccessToken;
 use blixard_proto::http2::SESSION_WINDOW_BYTES;
 use blixard_proto::v1::StatusRequest;
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -20,9 +21,11 @@ use tokio::sync::Mutex;
 use tonic::transport::Endpoint;
 use tower::service_fn;
 
+use crate::args::GlobalArgs;
+use crate::context::{LOCAL, RemoteAccess, requested, token_in_environment};
 use crate::error::{ErrorKind, Failure};
 pub(crate) use api::{Api, token_url};
-pub(crate) use channel::{Channel, RETRY_AFTER};
+pub(crate) use channel::Channel;
 pub(crate) use ssh::{PROXY_GREETING, Remote};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -136,6 +139,44 @@ fn endpoint() -> Endpoint {
         Endpoint::from_static("http://blixardd").initial_connection_window_size(SESSION_WINDOW_BYTES);
     // Accept large HTTP/2 headers, because gRPC errors are sent in headers and an older daemon does not shorten them.
     endpoint.http2_max_header_list_size(4 << 20)
+}
+
+/// Determines the daemon that a command connects to. The contexts file is not read if the local one was requested.
+pub(crate) fn select(
+    global: &GlobalArgs,
+    access: &RemoteAccess,
+    on_terminal: bool,
+) -> Result<Target, Failure> {
+    if let Some(token) = token_in_environment(global, access)? {
+        return Ok(Target::Api(Box::new(Api { context: None, token })));
+    }
+    let local = || Ok(Target::Socket(global.socket.clone()));
+    let requested = requested(global)?;
+    if requested == Some(LOCAL) {
+        return local();
+    }
+    let contexts = access.contexts.read()?;
+    let name = requested.unwrap_or_else(|| contexts.current());
+    if name == LOCAL {
+        return local();
+    }
+    let entry = contexts.get(name)?;
+    let invalid = |problem: &str| {
+        Failure::new(ErrorKind::Usage, format!("cannot use context `{name}`: {problem}"))
+            .hint("remove it with `blixard context remove` and add it again, or upgrade blixard")
+    };
+    if let Some(token) = &entry.token {
+        let token = token.parse::<AccessToken>().map_err(|error| invalid(&error.to_string()))?;
+        return Ok(Target::Api(Box::new(Api { context: Some(name.parse().map_err(invalid)?), token })));
+    }
+    Ok(Target::Ssh(Box::new(Remote {
+        name: name.parse().map_err(invalid)?,
+        url: entry.url.parse().map_err(invalid)?,
+        program: access.ssh.clone(),
+        leading_arguments: access.ssh_arguments.clone(),
+        on_terminal,
+        may_prompt: true,
+    })))
 }
 
 #[cfg(test)]

@@ -10,8 +10,7 @@ use std::str::FromStr;
 
 use blixard_pki::AccessToken;
 
-use crate::args::Cli;
-use crate::connect::{Api, Remote, Target};
+use crate::args::{GlobalArgs, Origin};
 use crate::error::{ErrorKind, Failure};
 pub(crate) use file::{Contexts, ContextsFile, Entry};
 pub(crate) use url::SshUrl;
@@ -50,15 +49,6 @@ impl fmt::Display for ContextName {
     }
 }
 
-/// Where the value of `--socket` or `--context` came from, in ascending order of precedence.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Origin {
-    #[default]
-    Default,
-    Environment,
-    CommandLine,
-}
-
 /// The parts of the user's environment that remote access depends on.
 pub(crate) struct RemoteAccess {
     pub(crate) contexts: ContextsFile,
@@ -83,23 +73,26 @@ impl RemoteAccess {
 }
 
 /// The context that the options and the environment select, or `None` if the contexts file decides.
-pub(crate) fn requested(cli: &Cli) -> Result<Option<&str>, Failure> {
+pub(crate) fn requested(global: &GlobalArgs) -> Result<Option<&str>, Failure> {
     // Scripts clear a variable by setting it to the empty string. An empty `--context` is an error.
-    let is_set = |name: &&str| !name.is_empty() || cli.context_origin == Origin::CommandLine;
-    match cli.context.as_deref().filter(is_set) {
+    let is_set = |name: &&str| !name.is_empty() || global.context_origin == Origin::CommandLine;
+    match global.context.as_deref().filter(is_set) {
         Some(LOCAL) => Ok(Some(LOCAL)),
-        Some(_) if cli.socket_origin.min(cli.context_origin) == Origin::CommandLine => {
+        Some(_) if global.socket_origin.min(global.context_origin) == Origin::CommandLine => {
             Err(Failure::new(ErrorKind::Usage, "--socket and --context cannot be used together")
                 .hint("put the path of a remote socket in the context's URL: `ssh://HOST/PATH`"))
         }
-        Some(name) if cli.context_origin >= cli.socket_origin => Ok(Some(name)),
-        _ => Ok((cli.socket_origin != Origin::Default).then_some(LOCAL)),
+        Some(name) if global.context_origin >= global.socket_origin => Ok(Some(name)),
+        _ => Ok((global.socket_origin != Origin::Default).then_some(LOCAL)),
     }
 }
 
 /// The token in `BLIXARD_TOKEN`, unless an option selects another daemon.
-pub(crate) fn token_in_environment(cli: &Cli, access: &RemoteAccess) -> Result<Option<AccessToken>, Failure> {
-    let is_overridden = cli.socket_origin.max(cli.context_origin) == Origin::CommandLine;
+pub(crate) fn token_in_environment(
+    global: &GlobalArgs,
+    access: &RemoteAccess,
+) -> Result<Option<AccessToken>, Failure> {
+    let is_overridden = global.socket_origin.max(global.context_origin) == Origin::CommandLine;
     let Some(text) = access.token.as_ref().filter(|_| !is_overridden) else { return Ok(None) };
     let text = text.to_string_lossy();
     // Using another context instead could deploy to the wrong cluster.
@@ -108,7 +101,7 @@ pub(crate) fn token_in_environment(cli: &Cli, access: &RemoteAccess) -> Result<O
             "in CI, check that the secret exists and that this job may read it; otherwise unset the variable",
         ));
     }
-    if cli.context.as_ref().is_some_and(|name| !name.is_empty()) {
+    if global.context.as_ref().is_some_and(|name| !name.is_empty()) {
         return Err(Failure::new(ErrorKind::Usage, "BLIXARD_TOKEN and BLIXARD_CONTEXT are both set")
             .hint("unset one of them, or pass `--context`"));
     }
@@ -118,45 +111,10 @@ pub(crate) fn token_in_environment(cli: &Cli, access: &RemoteAccess) -> Result<O
     })
 }
 
-/// Determines the daemon that a command connects to. The contexts file is not read if the local one was requested.
-pub(crate) fn select(cli: &Cli, access: &RemoteAccess, on_terminal: bool) -> Result<Target, Failure> {
-    if let Some(token) = token_in_environment(cli, access)? {
-        return Ok(Target::Api(Box::new(Api { context: None, token })));
-    }
-    let local = || Ok(Target::Socket(cli.socket.clone()));
-    let requested = requested(cli)?;
-    if requested == Some(LOCAL) {
-        return local();
-    }
-    let contexts = access.contexts.read()?;
-    let name = requested.unwrap_or_else(|| contexts.current());
-    if name == LOCAL {
-        return local();
-    }
-    let entry = contexts.get(name)?;
-    let invalid = |problem: &str| {
-        Failure::new(ErrorKind::Usage, format!("cannot use context `{name}`: {problem}"))
-            .hint("remove it with `blixard context remove` and add it again, or upgrade blixard")
-    };
-    if let Some(token) = &entry.token {
-        let token = token.parse::<AccessToken>().map_err(|error| invalid(&error.to_string()))?;
-        return Ok(Target::Api(Box::new(Api { context: Some(name.parse().map_err(invalid)?), token })));
-    }
-    Ok(Target::Ssh(Box::new(Remote {
-        name: name.parse().map_err(invalid)?,
-        url: entry.url.parse().map_err(invalid)?,
-        program: access.ssh.clone(),
-        leading_arguments: access.ssh_arguments.clone(),
-        on_terminal,
-        may_prompt: true,
-    })))
-}
-
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
-
     use super::*;
+    use crate::usage;
 
     #[test]
     fn options_override_the_environment() {
@@ -172,10 +130,10 @@ mod tests {
             (CommandLine, Some(LOCAL), CommandLine, Ok(Some(LOCAL))),
             (CommandLine, Some("prod"), CommandLine, Err(ErrorKind::Usage)),
         ] {
-            let mut cli = Cli::parse_from(["blixard", "status"]);
-            cli.context = context.map(str::to_owned);
-            (cli.socket_origin, cli.context_origin) = (socket_origin, context_origin);
-            assert_eq!(requested(&cli).map_err(|failure| failure.kind), expected, "{cli:?}");
+            let mut global = usage::parse(&["blixard".into(), "status".into()], None).unwrap().global;
+            global.context = context.map(str::to_owned);
+            (global.socket_origin, global.context_origin) = (socket_origin, context_origin);
+            assert_eq!(requested(&global).map_err(|failure| failure.kind), expected, "{global:?}");
         }
     }
 }

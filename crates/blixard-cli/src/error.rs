@@ -11,8 +11,7 @@ use blixard_proto::hint::hint_of;
 use blixard_view::{excerpt, lines, one_line};
 use tonic::{Code, Status};
 
-use crate::connect::RETRY_AFTER;
-use crate::output::style::paint;
+use crate::terminal::paint;
 
 /// The category of a failure. Each has its own exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -296,6 +295,9 @@ pub(crate) fn without_tokens(text: &str) -> String {
     }
     masked
 }
+
+/// The metadata of a rate limit error: the time in milliseconds after which a retry is allowed.
+pub(crate) const RETRY_AFTER: &str = "retry-after-ms";
 
 #[cfg(test)]
 mod tests {

@@ -1,21 +1,25 @@
 //! The `blixard` command: parses the arguments, runs one command, and maps its result to an exit code.
 //!
 //! ```text
-//! args → run → command::{deploy, vm, node, doctor, …} → connect (gRPC) and flake (Nix)
-//!           ↘ error (exit code, causes, hints)        ↘ output (table, json)
+//! run → commands → rollout, resources → session → connect (gRPC), flake (Nix) → args, output, error, terminal
 //! ```
-//! All decisions about the cluster are made by the daemon.
+//! Imports follow the arrows. All decisions about the cluster are made by the daemon.
 
 mod args;
-mod command;
+mod commands;
 mod compatibility;
 mod connect;
 mod context;
-mod doctor;
+mod environment;
 mod error;
 mod flake;
+mod machine;
 mod output;
+mod resources;
+mod rollout;
 mod run;
+mod session;
+mod terminal;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -25,9 +29,10 @@ use std::os::fd::AsFd;
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use environment::Environment;
 use flake::Nix;
-use output::style::{DEFAULT_ROWS, Terminal};
-use run::{Environment, run};
+use run::run;
+use terminal::{DEFAULT_ROWS, Terminal};
 
 fn main() -> ExitCode {
     let mut out = BufWriter::new(io::stdout().lock());
@@ -54,7 +59,7 @@ fn main() -> ExitCode {
         err_terminal: terminal(&io::stderr(), || columns(io::stderr()), || rows(io::stderr())),
         now_ms,
         poll_interval: Duration::from_secs(1),
-        probe: |state_dir| Box::pin(doctor::probe::machine(state_dir)),
+        probe: |state_dir| Box::pin(machine::probe(state_dir)),
         nix: Nix::in_path(),
         remote_access: context::RemoteAccess::from_environment(),
         interrupt,

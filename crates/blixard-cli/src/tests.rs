@@ -52,8 +52,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::context::{ContextsFile, RemoteAccess};
+use crate::environment::Environment;
 use crate::flake::Nix;
-use crate::run::{Environment, run};
+use crate::machine::{Disk, Machine};
+use crate::run::run;
 use daemon::Daemon;
 
 /// The exit code and output of a command.
@@ -76,6 +78,18 @@ impl fmt::Display for Run {
 /// The tests' clock: 2025-11-24T00:00:00Z.
 const NOW_MS: u64 = 1_763_942_400_000;
 
+pub(crate) fn healthy_machine() -> Machine {
+    Machine {
+        kvm: Ok(()),
+        nix_version: Some("nix (Nix) 2.26.3\n".to_owned()),
+        has_nix_daemon_socket: true,
+        systemd_version: Some("systemd 257 (257.8-1)\n+PAM +AUDIT\n".to_owned()),
+        cgroup_controllers: Some("cpuset cpu io memory pids\n".to_owned()),
+        disks: vec![Disk { path: "/nix/store".into(), free_bytes: Some(20 << 30) }],
+        clock_synchronized: Some(true),
+    }
+}
+
 /// An environment without terminals, in which waiting commands never poll.
 fn environment<'a>(out: &'a mut dyn Write, err: &'a mut dyn Write) -> Environment<'a> {
     Environment {
@@ -87,7 +101,7 @@ fn environment<'a>(out: &'a mut dyn Write, err: &'a mut dyn Write) -> Environmen
         err_terminal: None,
         now_ms: || NOW_MS,
         poll_interval: Duration::from_hours(1),
-        probe: |_| Box::pin(async { crate::doctor::tests::healthy() }),
+        probe: |_| Box::pin(async { healthy_machine() }),
         nix: Nix::in_path(),
         remote_access: RemoteAccess {
             contexts: ContextsFile(None),

@@ -9,10 +9,10 @@ use clap::error::{ContextKind, ContextValue};
 use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _};
 
-use crate::args::Cli;
-use crate::context::Origin;
+use crate::args::Origin;
+use crate::commands::Cli;
 use crate::error::{ErrorKind, Failure, without_tokens};
-use crate::output::style::Terminal;
+use crate::terminal::Terminal;
 
 /// Help is wrapped at this width, or at the terminal's if that is less.
 const HELP_WIDTH: usize = 100;
@@ -35,7 +35,8 @@ pub(crate) fn parse(args: &[OsString], terminal: Option<Terminal>) -> Result<Cli
     };
     let mut cli = Cli::from_arg_matches(&matches)?;
     tips::check_copy(&cli)?;
-    (cli.socket_origin, cli.context_origin) = (origin("socket"), origin("context"));
+    cli.global.socket_origin = origin("socket");
+    cli.global.context_origin = origin("context");
     Ok(cli)
 }
 

@@ -12,4 +12,4 @@ pub use blixard_types::text::count;
 pub use label::{HOST_DOWN, Label, node_status, severity, volume_use};
 pub use summary::{caller_roles, flake_of, score_reasons, short_commit};
 pub use text::{cell, excerpt, indent_below, lines, one_line, truncate};
-pub use units::{age, duration, mebibytes, size, size_of_mib, utc};
+pub use units::{age, duration, mebibytes, size, size_of_mib, time_taken, utc};

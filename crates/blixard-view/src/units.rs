@@ -26,6 +26,11 @@ pub fn age(ms: u64) -> String {
     }
 }
 
+/// The [`age`] at which a deployment or a run ended, if it has.
+pub fn time_taken(started_at_ms: u64, ended_at_ms: Option<u64>) -> Option<String> {
+    ended_at_ms.map(|end| age(end.saturating_sub(started_at_ms)))
+}
+
 /// Formats bytes in binary units, such as `1.5 GiB`.
 pub fn size(bytes: u64) -> String {
     bytesize::ByteSize(bytes).display().iec().to_string()

@@ -7,6 +7,8 @@ use std::str::FromStr;
 
 use clap::Args;
 
+use crate::output::list;
+
 #[derive(Debug, Args)]
 pub(crate) struct SelectorArg {
     /// Filter by labels: `KEY=VALUE`, `KEY!=VALUE`, `KEY` or `!KEY`. Join several with commas; all must match.
@@ -87,7 +89,7 @@ fn word(text: &mut &str, ends: &[char]) -> (String, bool) {
 }
 
 /// Formats a label as the selector that matches it.
-pub(crate) fn of_label(key: &str, value: &str) -> String {
+fn of_label(key: &str, value: &str) -> String {
     let quoted = |text: &str, is_special: bool| {
         let is_plain = text.trim() == text && !text.contains([',', '"']) && !text.contains(char::is_control);
         if is_plain && !is_special { text.to_owned() } else { serde_json::Value::from(text).to_string() }
@@ -97,6 +99,12 @@ pub(crate) fn of_label(key: &str, value: &str) -> String {
         quoted(key, key.is_empty() || key.contains([' ', '=', '!'])),
         quoted(value, value.starts_with('='))
     )
+}
+
+/// Formats labels as a selector would match them: `app=db,zone=a`.
+pub(crate) fn label_list(labels: &BTreeMap<String, String>) -> String {
+    let pairs: Vec<String> = labels.iter().map(|(key, value)| of_label(key, value)).collect();
+    list(&pairs, ",")
 }
 
 #[cfg(test)]

@@ -20,8 +20,8 @@ use tonic::body::Body;
 use tonic::{Status, transport};
 use tower::{Service, ServiceExt as _};
 
-/// The metadata of a rate limit error: the time in milliseconds after which a retry is allowed.
-pub(crate) const RETRY_AFTER: &str = "retry-after-ms";
+use crate::error::RETRY_AFTER;
+
 /// Maximum time that one call waits for the rate limit.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Minimum pause before a call is repeated.

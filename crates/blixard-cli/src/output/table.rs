@@ -4,7 +4,8 @@ use std::io::{self, Write as _};
 
 use blixard_view::truncate;
 
-use super::style::{Out, has_colour, paint};
+use super::Out;
+use crate::terminal::{has_colour, paint};
 
 /// Spaces between columns.
 const GAP: usize = 3;
@@ -186,8 +187,8 @@ fn line(out: &Out<'_>, columns: &[Column], row: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::style::{Columns, Terminal};
     use super::*;
+    use crate::terminal::{Columns, Terminal};
 
     fn written(columns: Option<Columns>) -> String {
         let mut table = Table::new(["NAME", "NODE", "REASON"]);

@@ -17,8 +17,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::{NOW_MS, Run, environment};
-use crate::connect::{Api, RETRY_AFTER, Target, connect};
+use crate::connect::{Api, Target, connect};
 use crate::context::ContextsFile;
+use crate::error::RETRY_AFTER;
 use crate::run::run;
 
 #[derive(Clone)]

@@ -8,8 +8,9 @@ use blixard_proto::v1::VmStatus;
 use super::daemon::{Daemon, Script};
 use super::vm::{shop, vm};
 use super::{Run, blixard_with, environment};
-use crate::output::style::Terminal;
-use crate::run::{Environment, run};
+use crate::environment::Environment;
+use crate::run::run;
+use crate::terminal::Terminal;
 
 #[tokio::test]
 async fn aliases_give_same_output() {

@@ -17,7 +17,8 @@ use tonic::Status;
 use super::daemon::{Daemon, Script};
 use super::nix::FakeNix;
 use super::{Run, blixard};
-use crate::run::{Environment, run};
+use crate::environment::Environment;
+use crate::run::run;
 
 const STORE: &str = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm";
 

@@ -11,8 +11,9 @@ use super::daemon::{Daemon, Script};
 use super::deploy::{Bell, Events, accepted, all_well, deploy, evaluated, event, one_failed, stage};
 use super::nix::FakeNix;
 use super::{Run, blixard};
-use crate::output::style::Terminal;
-use crate::run::{Environment, run};
+use crate::environment::Environment;
+use crate::run::run;
+use crate::terminal::Terminal;
 
 /// Deploys with a timeout of one hour, which passes as soon as `word` is printed.
 pub(super) async fn time_out(

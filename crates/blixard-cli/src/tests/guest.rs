@@ -14,8 +14,8 @@ use super::daemon::{Daemon, Script};
 use super::deploy::one_failed;
 use super::nix::FakeNix;
 use super::{Run, blixard, blixard_with};
-use crate::output::style::Terminal;
-use crate::run::Environment;
+use crate::environment::Environment;
+use crate::terminal::Terminal;
 
 const TITLE: &str = "a\u{1b}]0;title\u{7}b";
 

@@ -8,8 +8,8 @@ use tonic::Status;
 
 use super::daemon::{Daemon, Script};
 
-use crate::output::style::Terminal;
 use crate::run::run;
+use crate::terminal::Terminal;
 
 fn lines() -> Vec<Result<LogLine, Status>> {
     let line = |at_ms, text: &str| Ok(LogLine { at_ms, text: text.to_owned(), ..LogLine::default() });

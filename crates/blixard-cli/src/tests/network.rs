@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status};
 use super::blixard_with;
 use super::daemon::{Daemon, Script};
 use super::vm::vm;
-use crate::output::style::Terminal;
+use crate::terminal::Terminal;
 
 const RANGE: &str = "10.213.0.0/16";
 

@@ -2,7 +2,7 @@
 
 use clap::{Arg, Command, CommandFactory as _};
 
-use crate::args::Cli;
+use crate::commands::Cli;
 
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/cli.md");
 const UPDATE: &str = "BLIXARD_UPDATE_SNAPSHOTS";

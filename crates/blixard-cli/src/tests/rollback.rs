@@ -6,7 +6,7 @@ use blixard_proto::v1::{DeploymentRecord, DeploymentStep, RollbackPreview};
 use super::daemon::{Daemon, Script};
 use super::deploy::event;
 use super::{NOW_MS, Run, blixard_with};
-use crate::output::style::Terminal;
+use crate::terminal::Terminal;
 
 fn script(source: &str) -> Script {
     let (source, by, commit) = (source.to_owned(), "bob".to_owned(), "ab".repeat(20));

@@ -2,7 +2,7 @@
 
 use anstyle_parse::{DefaultCharAccumulator, Params, Parser, Perform};
 
-use crate::output::style::Terminal;
+use crate::terminal::Terminal;
 
 struct Screen {
     /// The scrollback, followed by the visible rows.

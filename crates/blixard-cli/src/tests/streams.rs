@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 use super::daemon::{Daemon, Script};
 use super::{blixard_with, environment};
 use crate::context::ContextsFile;
-use crate::output::style::Terminal;
+use crate::terminal::Terminal;
 
 struct Backups;
 

@@ -11,7 +11,7 @@ use super::deploy::{Events, accepted, all_well, deploy, event, one_failed, stage
 use super::deploy_wait::time_out;
 use super::nix::FakeNix;
 use super::screen::replay;
-use crate::output::style::Terminal;
+use crate::terminal::Terminal;
 
 const TERMINAL: Terminal = Terminal { columns: || 60, rows: || 24, colour: false, can_redraw: true };
 /// Starts each drawing of the live table, and erases the last one.

@@ -13,10 +13,10 @@ use tonic::{Request, Response, Status};
 
 use super::daemon::{Daemon, Script};
 use super::{Run, blixard_with, environment, screen};
-use crate::args::{Command, top::TopArgs};
-use crate::command::top::live;
+use crate::commands::Command;
+use crate::commands::top::{TopArgs, live};
 use crate::connect::Target;
-use crate::output::style::Terminal;
+use crate::terminal::Terminal;
 
 /// The host `a` runs two VMs of `shop`. The host `b` is down.
 #[derive(Clone, Copy)]

@@ -4,9 +4,10 @@ use blixard_proto::v1::{self, DeploymentKind, DeploymentStatus, GenerationOutcom
 
 use super::daemon::{Daemon, Script};
 use super::{NOW_MS, blixard_with};
-use crate::args::Command;
-use crate::output::style::{Out, Terminal};
-use crate::output::top::{Top, text};
+use crate::commands::Command;
+use crate::commands::top::report::{Top, text};
+use crate::output::Out;
+use crate::terminal::Terminal;
 
 const TERMINAL: Terminal = Terminal { columns: || 80, rows: || 24, colour: false, can_redraw: true };
 

@@ -3,12 +3,13 @@
 use std::ffi::OsString;
 
 use blixard_types::{NAME_RULE, VmId};
+use clap::CommandFactory as _;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Command, CommandFactory as _};
 
-use crate::args::guest::Location;
-use crate::args::vm::{GuestCommand, VmCommand};
-use crate::args::{self, Cli};
+use crate::commands::vm::VmCommand;
+use crate::commands::vm::guest::GuestCommand;
+use crate::commands::vm::guest::copy::Location;
+use crate::commands::{Cli, Command};
 
 const SECRET_TIP: &str =
     "a secret's value is not an argument; run `blixard secret set SECRET < FILE`, or use `--from-file FILE`";
@@ -59,7 +60,7 @@ pub(super) fn add(mut error: clap::Error, args: &[OsString]) -> clap::Error {
 
 /// `vm cp` takes `Web:/etc` for a local path. If the other path is local too, a VM was meant.
 pub(super) fn check_copy(cli: &Cli) -> Result<(), clap::Error> {
-    let args::Command::Vm(VmCommand::Guest(GuestCommand::Cp(copy))) = &cli.command else { return Ok(()) };
+    let Command::Vm(VmCommand::Guest(GuestCommand::Cp(copy))) = &cli.command else { return Ok(()) };
     let (Location::Local(source), Location::Local(target)) = (&copy.source, &copy.target) else {
         return Ok(());
     };
@@ -69,13 +70,13 @@ pub(super) fn check_copy(cli: &Cli) -> Result<(), clap::Error> {
     invalid.map_or(Ok(()), |error| Err(clap::Error::raw(ErrorKind::ValueValidation, format!("{error}\n"))))
 }
 
-fn takes_vm(command: &Command) -> bool {
+fn takes_vm(command: &clap::Command) -> bool {
     let mut names = command.get_arguments().flat_map(|arg| arg.get_value_names().unwrap_or_default());
     names.any(|name| ["VM", "TASK", "GROUP", "VOLUME", "SOURCE"].iter().any(|kind| name.starts_with(kind)))
 }
 
 /// Names the command that has this word below another one, such as `vm exec`, if there is only one.
-fn nested(root: &Command, word: &str) -> Option<String> {
+fn nested(root: &clap::Command, word: &str) -> Option<String> {
     let mut parents = root.get_subcommands().filter(|parent| parent.find_subcommand(word).is_some());
     let parent = parents.next().filter(|_| parents.next().is_none())?;
     Some(format!("did you mean `blixard {} {word}`?", parent.get_name()))

@@ -4,7 +4,7 @@ use axum::extract::Path;
 use blixard_proto::v1::{
     DeploymentRecord, DeploymentStatus, DeploymentStep, GetDeploymentRequest, ListDeploymentsRequest,
 };
-use blixard_view::{Label as _, age, flake_of, short_commit};
+use blixard_view::{Label as _, flake_of, short_commit, time_taken};
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -69,7 +69,7 @@ pub(super) async fn show(visit: Context, Path(number): Path<u64>) -> PageResult 
     let (steps, total) = visit
         .listing
         .select(&record.steps, |step| format!("{} {}", step.vm, status::step(step.status()).text));
-    let took = record.ended_at_ms.map(|end| age(end.saturating_sub(record.started_at_ms)));
+    let took = time_taken(record.started_at_ms, record.ended_at_ms);
     let title = format!("Deployment {}", record.number);
     let content = html! {
         header.heading {

@@ -1,7 +1,7 @@
 //! The list of tasks, and the runs of one.
 
 use blixard_proto::v1::{ListTasksRequest, TaskInfo, TaskRun};
-use blixard_view::age;
+use blixard_view::time_taken;
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -21,7 +21,7 @@ async fn tasks(visit: &Visit) -> Result<Vec<TaskInfo>, Status> {
 }
 
 fn took(run: &TaskRun) -> Markup {
-    optional(run.ended_at_ms.map(|end| age(end.saturating_sub(run.started_at_ms))))
+    optional(time_taken(run.started_at_ms, run.ended_at_ms))
 }
 
 pub(super) async fn list(visit: Context) -> PageResult {

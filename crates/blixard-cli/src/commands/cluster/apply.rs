@@ -1,0 +1,60 @@
+//! `blixard cluster apply`.
+
+use std::io::Write as _;
+
+use blixard_core::model::Feature;
+use blixard_proto::v1::ApplyPolicyRequest;
+use blixard_view::{count, lines, one_line};
+use clap::Args;
+use serde_json::json;
+
+use crate::compatibility::Requires as _;
+use crate::error::Failure;
+use crate::output::{Format, json};
+use crate::session::{Session, call, request_id};
+
+#[derive(Debug, Args)]
+pub(crate) struct ApplyArgs {
+    /// Flake reference, without `#`.
+    #[arg(value_name = "FLAKEREF", default_value = ".", value_parser = whole_flake)]
+    pub(crate) flake: String,
+    /// Show the changes, without applying them.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+fn whole_flake(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() || text.starts_with('-') || text.contains('#') {
+        return Err(
+            "expected a flake reference without `#`; the policy is always its output `blixard.cluster`",
+        );
+    }
+    Ok(text.to_owned())
+}
+
+pub(super) async fn run(session: &mut Session<'_>, args: ApplyArgs) -> Result<(), Failure> {
+    session.announce_target();
+    let ApplyArgs { flake, dry_run } = args;
+    session.reporter.line(format_args!("evaluating {flake}#blixard.cluster"));
+    let (policy, messages) = session.nix.policy(&flake)?;
+    lines(&messages).for_each(|line| session.reporter.line(line));
+    let request = ApplyPolicyRequest { request_id: request_id()?, policy, dry_run };
+    let applied = session.access().apply_policy(call(request)).await.requires(Feature::AccessControl)?;
+    for warning in &applied.warnings {
+        session.reporter.warning(one_line(warning));
+    }
+    if session.format == Format::Json {
+        let result = json!({ "dryRun": dry_run, "changes": applied.changes, "warnings": applied.warnings });
+        return json::write(session.out, &result);
+    }
+    for change in &applied.changes {
+        writeln!(session.out, "{}", one_line(change))?;
+    }
+    session.out.flush()?;
+    session.reporter.line(match applied.changes.len() {
+        0 => "the policy is unchanged".to_owned(),
+        changes if dry_run => format!("dry run: {} not applied", count(changes, "change")),
+        changes => format!("applied {}", count(changes, "change")),
+    });
+    Ok(())
+}

@@ -1,0 +1,173 @@
+//! `blixard cluster backup`: writes the file that the daemon streams.
+
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use atomic_write_file::AtomicWriteFile;
+use atomic_write_file::unix::OpenOptionsExt as _;
+use blixard_core::model::Feature;
+use blixard_proto::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
+use blixard_view::{count, size};
+use clap::Args;
+use tokio_stream::{Stream, StreamExt as _};
+use tonic::Status;
+
+use crate::compatibility::Requires as _;
+use crate::error::{ErrorKind, Failure};
+use crate::output::{Format, json};
+use crate::session::{Session, call};
+
+const EXAMPLES: &str = "\
+Examples:
+  blixard cluster backup /root/blixard.backup
+  blixard cluster backup /mnt/blixard.backup.age --recipient age1...";
+
+/// Write a backup of the running cluster to a file.
+///
+/// The backup contains the cluster's state and its CA key, but no closures and no volumes. Run this command as root on
+/// a server, or as an admin of the policy. Restore the backup with `blixardd recover --from FILE`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct BackupArgs {
+    /// File to write, with mode 0600. An existing file is replaced atomically. `-` is standard output.
+    #[arg(value_name = "FILE")]
+    pub(crate) file: PathBuf,
+    /// Encrypt the backup to this age public key. Can be repeated.
+    #[arg(long = "recipient", value_name = "KEY")]
+    pub(crate) recipients: Vec<String>,
+}
+
+pub(super) async fn run(session: &mut Session<'_>, args: BackupArgs) -> Result<(), Failure> {
+    let BackupArgs { file, recipients } = args;
+    let encrypted = !recipients.is_empty();
+    let is_stream = file.as_os_str() == "-";
+    if is_stream && (session.out.terminal.is_some() || session.format == Format::Json) {
+        return Err(Failure::new(
+            ErrorKind::Usage,
+            "cannot write a backup to a terminal, or together with JSON output",
+        )
+        .hint("pass a file name, or redirect standard output and leave out `--json`"));
+    }
+    let request = call(CreateBackupRequest { recipients });
+    let stream = session.backups().create_backup(request).await.requires(Feature::ClusterBackup)?;
+    let BackupSummary { revision, nodes, vms, size: bytes } = if is_stream {
+        // Unlike other output, a backup that ends at a closed pipe is a failure.
+        let unwritable =
+            |error| Failure::new(ErrorKind::Internal, error).context("cannot write the backup".to_owned());
+        copy(stream, session.out, unwritable).await?
+    } else {
+        save(&file, stream).await?
+    };
+    let file = file.display().to_string();
+    match session.format {
+        Format::Json => json::write(
+            session.out,
+            &serde_json::json!({
+                "file": file, "revision": revision, "nodes": nodes, "vms": vms, "bytes": bytes, "encrypted": encrypted,
+            }),
+        ),
+        Format::Table => {
+            let nodes = count(nodes, "node");
+            let vms = count(vms, "VM");
+            let bytes = size(bytes);
+            let form = if encrypted { "encrypted" } else { "not encrypted; keep it secret" };
+            let summary = format!("backed up {nodes} and {vms} at revision {revision} ({bytes}, {form})");
+            if is_stream {
+                session.reporter.line(summary);
+                return Ok(());
+            }
+            Ok(writeln!(session.out, "{file}: {summary}")?)
+        }
+    }
+}
+
+/// Writes the backup that the daemon streams to `path`. An earlier backup is replaced only once the new one is complete
+/// and durable.
+async fn save(
+    path: &Path,
+    stream: impl Stream<Item = Result<CreateBackupResponse, Status>> + Unpin,
+) -> Result<BackupSummary, Failure> {
+    let unwritable =
+        |error| Failure::new(ErrorKind::Usage, error).context(format!("cannot write {}", path.display()));
+    let mut file = create(path).map_err(unwritable)?;
+    let summary = copy(stream, &mut file, unwritable).await?;
+    file.commit().map_err(unwritable)?;
+    Ok(summary)
+}
+
+/// Writes the whole backup to `file`, or fails.
+async fn copy(
+    mut stream: impl Stream<Item = Result<CreateBackupResponse, Status>> + Unpin,
+    file: &mut impl Write,
+    unwritable: impl Fn(io::Error) -> Failure,
+) -> Result<BackupSummary, Failure> {
+    let mut summary = None;
+    let mut written = 0;
+    while let Some(message) = stream.next().await {
+        let message = message?;
+        summary = summary.or(message.summary);
+        file.write_all(&message.chunk).map_err(&unwritable)?;
+        written += message.chunk.len() as u64;
+    }
+    let incomplete = || Failure::new(ErrorKind::Internal, "the daemon sent an incomplete backup");
+    let summary = summary.filter(|summary| summary.size == written).ok_or_else(incomplete)?;
+    file.flush().map_err(unwritable)?;
+    Ok(summary)
+}
+
+fn create(path: &Path) -> io::Result<AtomicWriteFile> {
+    // Reject a destination that is not a regular file, because renaming the finished backup into place would replace a
+    // device or a symlink such as /dev/stdout.
+    if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+        return Err(io::Error::other("it exists and is not a regular file"));
+    }
+    AtomicWriteFile::options().preserve_mode(false).preserve_owner(false).mode(0o600).open(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    fn first(size: u64) -> CreateBackupResponse {
+        let summary = Some(BackupSummary { size, ..BackupSummary::default() });
+        CreateBackupResponse { summary, chunk: "new".into() }
+    }
+
+    #[tokio::test]
+    async fn backup_replaces_readable_file_with_private_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("backup");
+        fs::write(&path, "old").unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
+        let second = CreateBackupResponse { summary: None, chunk: "er".into() };
+        save(&path, tokio_stream::iter([Ok(first(5)), Ok(second)])).await.unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "newer");
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+
+    #[tokio::test]
+    async fn interrupted_backup_keeps_earlier_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("backup");
+        fs::write(&path, "old").unwrap();
+        for messages in [vec![], vec![Ok(first(5))], vec![Ok(first(3)), Err(Status::unavailable("stopped"))]]
+        {
+            save(&path, tokio_stream::iter(messages)).await.unwrap_err();
+            assert_eq!(fs::read_to_string(&path).unwrap(), "old");
+            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "a temporary file remains");
+        }
+    }
+
+    #[tokio::test]
+    async fn symlink_is_not_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("link");
+        std::os::unix::fs::symlink("elsewhere", &path).unwrap();
+        let failure = save(&path, tokio_stream::iter([Ok(first(3))])).await.unwrap_err();
+        assert_eq!(failure.causes().collect::<Vec<_>>(), ["it exists and is not a regular file"]);
+    }
+}

@@ -1,0 +1,208 @@
+//! `blixard deployment list`, `show`, `promote`, `pause`, `resume` and `abort`.
+
+use std::io::{self, Write as _};
+
+use blixard_core::model::Feature;
+use blixard_proto::v1::{
+    ControlDeploymentRequest, DeploymentRecord, DeploymentStatus, DeploymentStep, GetDeploymentRequest,
+    ListDeploymentsRequest,
+};
+use blixard_types::TenantName;
+use blixard_view::{Label as _, cell, one_line, short_commit, time_taken};
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+use tonic::Request;
+
+use crate::args::{StaleArg, deployment_number};
+use crate::compatibility::Requires as _;
+use crate::error::Failure;
+use crate::output::json::{self, some};
+use crate::output::table::Table;
+use crate::output::{Format, Out, list, or_nothing};
+use crate::resources::deployment::{on_failure, summary_json};
+use crate::session::{Session, call, request_id};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum DeploymentCommand {
+    /// List deployments and rollbacks, newest first. Up to 100 are kept.
+    #[command(visible_alias = "ls", after_help = "Example:\n  blixard deployment list -o wide")]
+    List {
+        /// Only list deployments with a VM of this tenant.
+        #[arg(long, value_name = "TENANT")]
+        tenant: Option<TenantName>,
+        #[command(flatten)]
+        stale: StaleArg,
+    },
+    /// Show a deployment's source, revision, user and result, and the progress of each VM.
+    #[command(after_help = "Example:\n  blixard deployment show 7")]
+    Show {
+        /// Deployment number. Defaults to the deployment in progress, or else the latest one.
+        #[arg(value_name = "N", value_parser = deployment_number)]
+        number: Option<u64>,
+        #[command(flatten)]
+        stale: StaleArg,
+    },
+    /// Approve the canaries, so that the other replicas are updated.
+    #[command(after_help = "Example:\n  blixard deployment promote")]
+    Promote(NumberArg),
+    /// Update no further VM until the deployment is resumed.
+    #[command(after_help = "Example:\n  blixard deployment pause 7")]
+    Pause(NumberArg),
+    /// Continue a paused deployment.
+    #[command(after_help = "Example:\n  blixard deployment resume 7")]
+    Resume(NumberArg),
+    /// End a deployment, and return its updated VMs to their previous generations.
+    ///
+    /// The VMs that the deployment added are stopped. A second abort ends the revert and leaves the VMs as they are.
+    #[command(after_help = "Example:\n  blixard deployment abort 7")]
+    Abort(NumberArg),
+}
+
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct NumberArg {
+    /// Deployment number. Optional if only one deployment is in progress.
+    #[arg(value_name = "N", value_parser = deployment_number)]
+    pub(crate) number: Option<u64>,
+}
+
+pub(super) async fn run(session: &mut Session<'_>, command: DeploymentCommand) -> Result<(), Failure> {
+    let mut client = session.deployments();
+    let response = match command {
+        DeploymentCommand::List { tenant, stale } => {
+            let tenant = tenant.map(|tenant| tenant.to_string()).unwrap_or_default();
+            let response = client.list(call(ListDeploymentsRequest { tenant, stale: stale.stale })).await;
+            return print_list(session, &response.requires(Feature::Rollouts)?.deployments);
+        }
+        DeploymentCommand::Show { number, stale } => {
+            let request = GetDeploymentRequest { number: number.unwrap_or(0), stale: stale.stale };
+            let response = client.get(call(request)).await;
+            return show(session, &response.requires(Feature::Rollouts)?);
+        }
+        DeploymentCommand::Promote(number) => client.promote(control(number)?).await,
+        DeploymentCommand::Pause(number) => client.pause(control(number)?).await,
+        DeploymentCommand::Resume(number) => client.resume(control(number)?).await,
+        DeploymentCommand::Abort(number) => client.abort(control(number)?).await,
+    };
+    let record = response.requires(Feature::Rollouts)?;
+    session.print_line(
+        &record_json(&record),
+        format_args!("deployment {}: {}", record.number, record.status().label()),
+    )
+}
+
+fn control(NumberArg { number }: NumberArg) -> Result<Request<ControlDeploymentRequest>, Failure> {
+    Ok(call(ControlDeploymentRequest { request_id: request_id()?, number: number.unwrap_or(0) }))
+}
+
+fn print_list(session: &mut Session<'_>, records: &[DeploymentRecord]) -> Result<(), Failure> {
+    let deployments: Vec<_> = records.iter().map(summary_json).collect();
+    let numbers = records.iter().map(|record| record.number);
+    session.print_list(&json!({ "deployments": deployments }), numbers, "no deployments", |out| {
+        write_table(out, records)
+    })
+}
+
+fn show(session: &mut Session<'_>, record: &DeploymentRecord) -> Result<(), Failure> {
+    if session.format == Format::Json {
+        return json::write(session.out, &record_json(record));
+    }
+    write_record(session.out, record)?;
+    let verb = match record.status() {
+        DeploymentStatus::AwaitingPromotion => "promote",
+        DeploymentStatus::Paused => "resume",
+        _ => return Ok(()),
+    };
+    session.out.flush()?;
+    let number = record.number;
+    session.reporter.line(format_args!(
+        "hint: run `blixard deployment {verb} {number}` or `blixard deployment abort {number}`"
+    ));
+    Ok(())
+}
+
+/// The summary, and each VM.
+fn record_json(record: &DeploymentRecord) -> Value {
+    let step = |step: &DeploymentStep| {
+        json!({
+            "vm": step.vm,
+            "generationBefore": step.generation_before,
+            "generation": step.generation,
+            "status": step.status().label(),
+            "reason": some(step.reason.clone()),
+        })
+    };
+    let mut value = summary_json(record);
+    if let Some(object) = value.as_object_mut() {
+        object.insert("vms".to_owned(), record.steps.iter().map(step).collect());
+        object.insert("removed".to_owned(), json!(record.removed));
+    }
+    value
+}
+
+fn write_table(out: &mut Out<'_>, records: &[DeploymentRecord]) -> io::Result<()> {
+    let mut table = Table::new([
+        "NUMBER", "KIND", "STATUS", "VMS", "STARTED", "DURATION", "BY", "COMMIT", "SOURCE", "REASON",
+    ]);
+    for record in records {
+        table.row([
+            record.number.to_string(),
+            record.kind().label().to_owned(),
+            record.status().label().to_owned(),
+            format!("{}/{}", record.vms_done, record.vms),
+            out.time(record.started_at_ms),
+            or_nothing(duration(record)),
+            or_nothing(some(cell(&record.by))),
+            or_nothing(some(cell(&short_commit(&record.commit)))),
+            cell(&record.source),
+            cell(&record.reason),
+        ]);
+    }
+    if !out.wide {
+        table.hide(&["DURATION", "REASON"]);
+    }
+    table.write(out)
+}
+
+fn duration(record: &DeploymentRecord) -> Option<String> {
+    time_taken(record.started_at_ms, record.ended_at_ms)
+}
+
+fn write_record(out: &mut Out<'_>, record: &DeploymentRecord) -> io::Result<()> {
+    let kind = match (record.restores, record.undoes_from) {
+        (Some(to), _) => format!("rollback to deployment {to}"),
+        (None, Some(from)) => format!("rollback of deployment {from}"),
+        (None, None) => record.kind().label().to_owned(),
+    };
+    let fields = [
+        ("Number", record.number.to_string()),
+        ("Kind", kind),
+        ("Status", out.status(record.status().label())),
+        ("Reason", one_line(&record.reason)),
+        ("Source", one_line(&record.source)),
+        ("Flake", one_line(&record.flake_name)),
+        ("Commit", one_line(&record.commit)),
+        ("By", one_line(&record.by)),
+        ("Started", out.time_ago(record.started_at_ms)),
+        ("Duration", duration(record).unwrap_or_default()),
+        ("On failure", on_failure(record).to_owned()),
+    ];
+    for (name, value) in fields.into_iter().filter(|(_, value)| !value.is_empty()) {
+        out.field(name, value)?;
+    }
+    if !record.removed.is_empty() {
+        out.field("Removed", list(&record.removed, ", "))?;
+    }
+    if record.steps.is_empty() {
+        return Ok(());
+    }
+    writeln!(out)?;
+    let mut table = Table::new(["NAME", "GENERATION", "STATUS", "REASON"]);
+    for step in &record.steps {
+        let generation = match step.generation_before {
+            Some(before) => format!("{before} -> {}", step.generation),
+            None => format!("{} (new)", step.generation),
+        };
+        table.row([step.vm.clone(), generation, step.status().label().to_owned(), cell(&step.reason)]);
+    }
+    table.write(out)
+}

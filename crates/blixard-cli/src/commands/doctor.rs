@@ -1,0 +1,70 @@
+//! `blixard doctor`: runs the checks, and prints their results.
+
+mod checks;
+
+use std::io::{self, Write as _};
+
+use blixard_proto::v1::StatusRequest;
+use blixard_view::count;
+use serde::Serialize;
+
+use crate::connect::Target;
+use crate::error::{ErrorKind, Failure};
+use crate::machine::Machine;
+use crate::output::{Format, Out, json};
+use crate::resources::status;
+use checks::{Check, Status, check_machine, cluster};
+
+#[derive(Serialize)]
+struct Report {
+    /// False if any check of `blixard doctor` failed.
+    ok: bool,
+    checks: Vec<Check>,
+}
+
+pub(super) async fn run(
+    out: &mut Out<'_>,
+    format: Format,
+    target: &Target,
+    machine: impl Future<Output = Machine>,
+) -> Result<(), Failure> {
+    let status = status::try_read(target, StatusRequest { members: true, ..StatusRequest::default() }).await;
+    let [mut daemon, peers] = cluster::check(status.as_ref(), env!("CARGO_PKG_VERSION"));
+    if let Some(hint) = status.as_ref().err().and_then(Failure::first_hint).filter(|_| target.is_remote()) {
+        daemon.fix = Some(hint.to_owned());
+    }
+    let skipped = |detail| vec![Check { name: "machine", status: Status::Skipped, detail, fix: None }];
+    let mut checks = match target {
+        Target::Socket(_) => check_machine(&machine.await),
+        Target::Api(_) => {
+            skipped("the cluster is remote; run `blixard doctor` on a node to check it".to_owned())
+        }
+        Target::Ssh(remote) => {
+            let name = &remote.name;
+            let login = remote.url.login_command();
+            skipped(format!("context {name} is remote; check its machine with `{login} blixard doctor`"))
+        }
+    };
+    checks.extend([daemon, peers]);
+    let failed = checks.iter().filter(|check| check.status == Status::Failed).count();
+    let written = match format {
+        Format::Json => json::write(out, &Report { ok: failed == 0, checks }),
+        Format::Table => checks.iter().try_for_each(|check| Ok(write(out, check)?)),
+    };
+    if failed > 0 {
+        return Err(Failure::new(ErrorKind::Unfinished, format!("{} failed", count(failed, "check"))));
+    }
+    written
+}
+
+fn write(out: &mut Out<'_>, check: &Check) -> io::Result<()> {
+    let status = match check.status {
+        Status::Ok => "ok",
+        Status::Warning => "warning",
+        Status::Failed => "failed",
+        Status::Skipped => "skipped",
+    };
+    let status = out.status(&format!("{status:<9}"));
+    writeln!(out, "{status}{:<9}{}", check.name, check.detail)?;
+    check.fix.iter().try_for_each(|fix| writeln!(out, "{:18}fix: {fix}", ""))
+}

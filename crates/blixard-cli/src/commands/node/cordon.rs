@@ -1,0 +1,100 @@
+//! `blixard node cordon` and `uncordon`. A drain has the same request and result.
+
+use std::io::{self, Write as _};
+
+use blixard_proto::v1::{self, Admission, SetAdmissionRequest, SetAdmissionResponse};
+use blixard_view::{Label as _, count, node_status, one_line};
+use serde::Serialize;
+
+use crate::error::Failure;
+use crate::output::Out;
+use crate::session::{Session, call, request_id};
+
+pub(super) async fn run(
+    session: &mut Session<'_>,
+    node: String,
+    admission: Admission,
+) -> Result<(), Failure> {
+    let response = submit(session, &request(node, admission)?).await?;
+    write_eligibility(session, response)
+}
+
+pub(super) async fn submit(
+    session: &Session<'_>,
+    request: &SetAdmissionRequest,
+) -> Result<SetAdmissionResponse, Failure> {
+    Ok(session.cluster().set_admission(call(request.clone())).await?.into_inner())
+}
+
+pub(super) fn request(node: String, admission: Admission) -> Result<SetAdmissionRequest, Failure> {
+    let request_id = request_id()?;
+    Ok(SetAdmissionRequest {
+        request_id,
+        node,
+        admission: admission.into(),
+        ..SetAdmissionRequest::default()
+    })
+}
+
+pub(super) fn write_eligibility(
+    session: &mut Session<'_>,
+    response: SetAdmissionResponse,
+) -> Result<(), Failure> {
+    let result = Eligibility::from(response);
+    session.print(&result, |out| write_text(out, &result))
+}
+
+/// The JSON output of `blixard node cordon`, `node uncordon`, `node drain`.
+#[derive(Debug, Serialize)]
+#[expect(clippy::struct_field_names, reason = "field names are JSON keys")]
+struct Eligibility {
+    node: String,
+    /// The node's state: ready, cordoned, draining, lost, leaving, joining.
+    state: &'static str,
+    /// Whether the node accepts new VMs: `eligible` or `ineligible`.
+    eligibility: &'static str,
+    /// Number of VMs on the node.
+    vms: u64,
+    /// VMs that a drain cannot move at the moment.
+    staying: Vec<StuckVm>,
+    /// VMs whose closure only draining nodes have.
+    #[serde(rename = "soleCopies")]
+    sole_copies: Vec<StuckVm>,
+}
+
+#[derive(Debug, Serialize)]
+struct StuckVm {
+    vm: String,
+    reason: String,
+}
+
+impl From<SetAdmissionResponse> for Eligibility {
+    fn from(response: SetAdmissionResponse) -> Self {
+        let is_ready = response.state() == v1::NodeState::Ready;
+        let convert = |stuck: v1::StayingVm| StuckVm { vm: stuck.vm, reason: stuck.reason };
+        Self {
+            node: response.node,
+            state: v1::NodeState::label_of(response.state),
+            eligibility: if is_ready { "eligible" } else { "ineligible" },
+            vms: response.vms,
+            staying: response.staying.into_iter().map(convert).collect(),
+            sole_copies: response.sole_copies.into_iter().map(convert).collect(),
+        }
+    }
+}
+
+fn write_text(out: &mut Out<'_>, result: &Eligibility) -> io::Result<()> {
+    writeln!(out, "{}: {}, {}", result.node, node_status(result.state, result.vms), count(result.vms, "VM"))?;
+    for StuckVm { vm, reason } in &result.sole_copies {
+        writeln!(
+            out,
+            "  {vm} cannot start while {} is off, which has its only closure: {}",
+            result.node,
+            one_line(reason)
+        )?;
+    }
+    result
+        .staying
+        .iter()
+        .try_for_each(|stuck| writeln!(out, "  {} stays: {}", stuck.vm, one_line(&stuck.reason)))
+}

@@ -1,0 +1,277 @@
+//! `blixard node drain`. The leader carries out the drain; this command starts it and reports its progress.
+
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::time::Duration;
+
+use blixard_proto::v1::node_verdict::Verdict;
+use blixard_proto::v1::{Admission, ExplainVmRequest, NodeState, SetAdmissionRequest, SetAdmissionResponse};
+use blixard_view::{cell, count, duration};
+use clap::Args;
+use serde::Serialize;
+use tokio::time::Instant;
+
+use super::{NodeArg, cordon};
+use crate::args::time::parse_duration;
+use crate::error::{ErrorKind, Failure};
+use crate::output::{Format, json};
+use crate::resources::vm::{self, Vm};
+use crate::resources::{node, spec};
+use crate::session::{Session, call, millis};
+
+/// How long `node drain` waits if the drain has no deadline.
+const WAIT: Duration = Duration::from_mins(30);
+/// Additional wait after a drain's deadline, for the guests to shut down.
+const AFTER_DEADLINE: Duration = Duration::from_mins(5);
+/// `node drain` stops waiting after this many consecutive polls in which no VM can move. One poll is not enough,
+/// because a destination host may be unavailable only briefly.
+const BLOCKED_POLLS: u32 = 5;
+
+/// How long the server waits for the copies of closures in one call.
+const COPY_POLL: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Args)]
+pub(crate) struct DrainArgs {
+    #[command(flatten)]
+    pub(crate) node: NodeArg,
+    /// Stop the remaining VMs after this time, such as 30m, even if they cannot run elsewhere.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub(crate) deadline: Option<Duration>,
+    /// Maximum number of VMs to move at a time.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) max_parallel: u32,
+    /// Show where each VM would move, without changing anything.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Return immediately.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+}
+
+/// Why `node drain` stopped waiting for the node's VMs to move.
+#[derive(Clone, Copy)]
+enum End {
+    Empty,
+    /// None of the remaining VMs can move, and the drain has no deadline.
+    Blocked,
+    TimedOut,
+    /// The node is no longer draining, and has this state instead.
+    Cancelled(&'static str),
+}
+
+pub(super) async fn run(session: &mut Session<'_>, args: DrainArgs) -> Result<(), Failure> {
+    let request = SetAdmissionRequest {
+        max_parallel: args.max_parallel,
+        deadline_in_ms: args.deadline.map(millis),
+        ..cordon::request(args.node.node, Admission::Draining)?
+    };
+    let started = cordon::submit(session, &request).await?;
+    if args.no_wait {
+        return cordon::write_eligibility(session, started);
+    }
+    if started.vms == 0 {
+        return await_copies(session, request, started).await;
+    }
+    let name = started.node.clone();
+    let wait = args.deadline.map_or(WAIT, |deadline| deadline.saturating_add(AFTER_DEADLINE));
+    session.reporter.line(format_args!(
+        "waiting up to {} for {} to leave {name}",
+        duration(wait),
+        count(started.vms, "VM")
+    ));
+    for staying in &started.staying {
+        session.reporter.line(format_args!("{} stays for now: {}", staying.vm, cell(&staying.reason)));
+    }
+    let mut progress = Progress {
+        node: &name,
+        has_deadline: args.deadline.is_some(),
+        lines: BTreeMap::new(),
+        blocked_polls: 0,
+    };
+    let end = tokio::time::timeout(wait, progress.follow(session)).await.unwrap_or(Ok(End::TimedOut))?;
+    let result = match end {
+        End::Empty => {
+            let result = cordon::submit(session, &request).await?;
+            SetAdmissionResponse { vms: 0, staying: Vec::new(), ..result }
+        }
+        End::Cancelled(state) => {
+            return Err(Failure::new(
+                ErrorKind::Unfinished,
+                format!("the drain was cancelled: {name} is now {state}"),
+            ));
+        }
+        // Repeating the drain request with the same ID changes nothing, and returns why the remaining VMs cannot move.
+        End::Blocked | End::TimedOut => cordon::submit(session, &request).await?,
+    };
+    if result.vms == 0 {
+        return await_copies(session, request, result).await;
+    }
+    let left = result.vms;
+    let is_draining = result.state() == NodeState::Draining;
+    cordon::write_eligibility(session, result)?;
+    let left = count(left, "VM");
+    let failure = match end {
+        End::Blocked => Failure::new(ErrorKind::Unfinished, format!("{left} cannot move away from {name}"))
+            .hint(format!("to stop such VMs anyway, run `blixard node drain {name} --deadline 1m`")),
+        _ => Failure::new(ErrorKind::Unfinished, format!("timed out with {left} still on {name}")),
+    };
+    let background =
+        format!("the drain continues in the background; cancel it with `blixard node uncordon {name}`");
+    Err(if is_draining { failure.hint(background) } else { failure })
+}
+
+/// Waits until other hosts have the closures that only the emptied node has, and prints the result of the drain.
+async fn await_copies(
+    session: &mut Session<'_>,
+    request: SetAdmissionRequest,
+    mut result: SetAdmissionResponse,
+) -> Result<(), Failure> {
+    let request = SetAdmissionRequest { wait_ms: millis(COPY_POLL), ..request };
+    let deadline = Instant::now() + WAIT;
+    let mut shown = Vec::new();
+    while result.copying && Instant::now() < deadline {
+        for copy in result.sole_copies.iter().filter(|copy| !shown.contains(*copy)) {
+            let vm = &copy.vm;
+            let node = &result.node;
+            let reason = cell(&copy.reason);
+            session.reporter.line(format_args!(
+                "waiting for a copy of the closure of {vm}, which only {node} has: {reason}"
+            ));
+        }
+        shown.clone_from(&result.sole_copies);
+        result = cordon::submit(session, &request).await?;
+    }
+    let name = result.node.clone();
+    let is_copying = result.copying;
+    cordon::write_eligibility(session, result)?;
+    if is_copying {
+        let failure =
+            Failure::new(ErrorKind::Unfinished, format!("timed out while copying closures away from {name}"));
+        return Err(
+            failure.hint("the copies continue in the background; run the command again to wait for them")
+        );
+    }
+    Ok(())
+}
+
+struct Progress<'a> {
+    node: &'a str,
+    has_deadline: bool,
+    /// The last status line of each VM that was on the draining node.
+    lines: BTreeMap<String, String>,
+    blocked_polls: u32,
+}
+
+impl Progress<'_> {
+    async fn follow(&mut self, session: &mut Session<'_>) -> Result<End, Failure> {
+        loop {
+            match self.poll(session).await {
+                Ok(Some(end)) => return Ok(end),
+                Ok(None) => {}
+                // Keep waiting after a temporary error: reads fail during a leader election, but the drain continues.
+                Err(failure) if failure.is_temporary() => self.blocked_polls = 0,
+                Err(failure) => return Err(failure),
+            }
+            tokio::time::sleep(session.poll_interval).await;
+        }
+    }
+
+    async fn poll(&mut self, session: &mut Session<'_>) -> Result<Option<End>, Failure> {
+        let node = node::find(session, self.node, false).await?;
+        let vms = vm::read_all(session, None, false).await?.vms;
+        for vm in &vms {
+            self.report(session, vm);
+        }
+        if node.vms == 0 {
+            return Ok(Some(End::Empty));
+        }
+        if matches!(node.state, "ready" | "cordoned") {
+            return Ok(Some(End::Cancelled(node.state)));
+        }
+        let is_blocked = !self.has_deadline && self.is_blocked(session, &vms).await?;
+        self.blocked_polls = if is_blocked { self.blocked_polls + 1 } else { 0 };
+        Ok((self.blocked_polls >= BLOCKED_POLLS).then_some(End::Blocked))
+    }
+
+    /// Prints the status changes of a VM that is on the draining node, or was on it earlier in this drain.
+    fn report(&mut self, session: &mut Session<'_>, vm: &Vm) {
+        if !vm.occupies(self.node) && !self.lines.contains_key(&vm.vm) {
+            return;
+        }
+        let line = vm.progress();
+        if self.lines.insert(vm.vm.clone(), line.clone()).map_or(vm.status == "stopping", |last| last != line)
+        {
+            session.reporter.line(line);
+        }
+    }
+
+    async fn is_blocked(&self, session: &Session<'_>, vms: &[Vm]) -> Result<bool, Failure> {
+        let mut is_any_left = false;
+        for vm in vms.iter().filter(|vm| vm.occupies(self.node)) {
+            // A VM that runs to completion (a task) leaves the draining node when it finishes.
+            let is_leaving = matches!(vm.status, "stopping" | "deleting") || spec::is_task(&vm.spec);
+            if is_leaving || plan(session, vm, self.node).await?.to.is_some() {
+                return Ok(false);
+            }
+            is_any_left = true;
+        }
+        Ok(is_any_left)
+    }
+}
+
+/// Asks the scheduler for the best host for the VM other than the draining `node`.
+async fn plan(session: &Session<'_>, vm: &Vm, node: &str) -> Result<PlannedMove, Failure> {
+    let stays = |reason| PlannedMove { vm: vm.vm.clone(), to: None, reason: Some(reason) };
+    if spec::is_task(&vm.spec) {
+        return Ok(stays("a task runs until it finishes or the deadline expires".to_owned()));
+    }
+    let request = ExplainVmRequest { vm: vm.vm.clone(), stale: false };
+    let verdicts = session.vms().explain(call(request)).await?.into_inner().verdicts;
+    let mut refusals = Vec::new();
+    // The scheduler lists eligible nodes first, by descending score, so the first eligible one is the best.
+    for other in verdicts.into_iter().filter(|other| other.name != node) {
+        match other.verdict {
+            Some(Verdict::Refusal(refusal)) => refusals.push(format!("{}: {refusal}", other.name)),
+            _ => return Ok(PlannedMove { vm: vm.vm.clone(), to: Some(other.name), reason: None }),
+        }
+    }
+    Ok(stays(if refusals.is_empty() { "there is no other node".to_owned() } else { refusals.join("; ") }))
+}
+
+/// Runs `node drain --dry-run`, which shows where each VM of the node would move.
+pub(super) async fn preview(session: &mut Session<'_>, name: &str) -> Result<(), Failure> {
+    let name = node::find(session, name, false).await?.node;
+    let mut moves = Vec::new();
+    for vm in vm::read_all(session, None, false).await?.vms.iter().filter(|vm| vm.occupies(&name)) {
+        moves.push(plan(session, vm, &name).await?);
+    }
+    if moves.iter().filter(|planned| planned.to.is_some()).count() > 1 {
+        session
+            .reporter
+            .line("note: each VM is planned on its own, so they may not all fit on the same host");
+    }
+    if session.format == Format::Json {
+        return json::write(
+            session.out,
+            &serde_json::json!({ "node": name, "dryRun": true, "moves": moves }),
+        );
+    }
+    writeln!(session.out, "{name}: would be drained, {}", count(moves.len(), "VM"))?;
+    for PlannedMove { vm, to, reason } in moves {
+        match to {
+            Some(to) => writeln!(session.out, "  {vm} would move to {to}")?,
+            None => writeln!(session.out, "  {vm} would stay: {}", cell(&reason.unwrap_or_default()))?,
+        }
+    }
+    Ok(())
+}
+
+/// One VM and its destination in the output of `node drain --dry-run`.
+#[derive(Debug, Serialize)]
+struct PlannedMove {
+    vm: String,
+    /// The host that the scheduler would move the VM to now; null if the VM cannot move.
+    to: Option<String>,
+    /// Why the VM cannot move off the draining node.
+    reason: Option<String>,
+}

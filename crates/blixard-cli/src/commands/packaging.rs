@@ -1,0 +1,51 @@
+//! Generates shell completions and man pages from the clap definition. Neither needs a daemon.
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use clap::CommandFactory as _;
+use clap_complete::aot::{Bash, Fish, Generator, Zsh};
+
+use super::Cli;
+use crate::error::{ErrorKind, Failure};
+
+const PROGRAM: &str = "blixard";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Shell {
+    Bash,
+    Zsh,
+    Fish,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot write the man pages to {}", dir.display())]
+struct ManualError {
+    dir: PathBuf,
+    source: io::Error,
+}
+
+pub(super) fn completions(shell: Shell, out: &mut dyn Write) -> Result<(), Failure> {
+    match shell {
+        Shell::Bash => script(&Bash, out),
+        Shell::Zsh => script(&Zsh, out),
+        Shell::Fish => script(&Fish, out),
+    }
+}
+
+fn script(shell: &impl Generator, out: &mut dyn Write) -> Result<(), Failure> {
+    let mut command = Cli::command();
+    command.set_bin_name(PROGRAM);
+    command.build();
+    Ok(shell.try_generate(&command, out)?)
+}
+
+/// Writes one man page per command, such as `blixard-vm-list.1`.
+pub(super) fn manual(dir: &Path) -> Result<(), Failure> {
+    let written = fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Cli::command(), dir));
+    written.map_err(|source| {
+        Failure::new(ErrorKind::Internal, ManualError { dir: dir.to_owned(), source })
+            .hint("check that the directory is writable and the disk is not full")
+    })
+}

@@ -1,0 +1,114 @@
+//! `blixard token`.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use blixard_core::model::Feature;
+use blixard_pki::AccessToken;
+use blixard_proto::v1::{CreateApiTokenRequest, ListApiTokensRequest, RevokeApiTokenRequest};
+use blixard_types::NodeAddress;
+use blixard_view::{one_line, utc};
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use crate::args::time::parse_duration;
+use crate::compatibility::Requires as _;
+use crate::error::{ErrorKind, Failure};
+use crate::output::{Format, json};
+use crate::resources::api_token::{self, ApiToken};
+use crate::session::{Session, call, millis};
+
+const CREATE_HELP: &str = "\
+Examples:
+  blixard token create ci --note 'deploy job' > ci.token
+  blixard token create alice --expires 7d --address blixard.example.org:7443";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ApiTokenCommand {
+    /// Create and print an API token for a user.
+    ///
+    /// The token contains the servers' addresses and the hash of their key, so a client needs nothing else. It is shown
+    /// only once. This command needs the role `admin`, and `api.listen` or `web.listen` in the daemon's configuration.
+    #[command(after_help = CREATE_HELP)]
+    Create(CreateTokenArgs),
+    /// List your API tokens, or all of them if you are an admin.
+    #[command(visible_alias = "ls", after_help = "Example:\n  blixard token list")]
+    List,
+    /// Revoke an API token, and end the calls that use it.
+    #[command(visible_alias = "rm", after_help = "Example:\n  blixard token revoke 3f9a0c1b22de")]
+    Revoke {
+        /// The token's ID from `token list`.
+        #[arg(value_name = "ID")]
+        id: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateTokenArgs {
+    /// A user of `blixard.cluster.users`, or the built-in user `admin`.
+    #[arg(value_name = "USER")]
+    pub(crate) user: String,
+    /// Time until the token expires, such as 12h or 30d.
+    #[arg(long, value_name = "TIME", default_value = "90d", value_parser = parse_duration)]
+    pub(crate) expires: Duration,
+    /// Text that `token list` shows.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) note: Option<String>,
+    /// Address at which clients reach a server. May be repeated. By default, the addresses of all servers are used.
+    #[arg(long = "address", value_name = "HOST:PORT")]
+    pub(crate) addresses: Vec<NodeAddress>,
+}
+
+pub(super) async fn run(session: &mut Session<'_>, command: ApiTokenCommand) -> Result<(), Failure> {
+    match command {
+        ApiTokenCommand::Create(args) => create(session, args).await,
+        ApiTokenCommand::List => list(session).await,
+        ApiTokenCommand::Revoke { id } => revoke(session, &id).await,
+    }
+}
+
+async fn create(session: &mut Session<'_>, args: CreateTokenArgs) -> Result<(), Failure> {
+    let request = CreateApiTokenRequest {
+        user: args.user,
+        ttl_ms: millis(args.expires),
+        note: args.note.unwrap_or_default(),
+        addresses: args.addresses.iter().map(ToString::to_string).collect(),
+    };
+    let created = session.access().create_token(call(request)).await.requires(Feature::AccessControl)?;
+    let info = ApiToken::new(created.info.unwrap_or_default(), (session.out.now_ms)());
+    if session.format == Format::Json {
+        return json::write(session.out, &ApiToken { token: Some(created.token), ..info });
+    }
+    let id = one_line(&info.id);
+    let user = one_line(&info.user);
+    let expires = utc(info.expires_at_ms);
+    session.reporter.line(format_args!("created token {id} for {user}; it expires at {expires}"));
+    // Print only the token, so that it can be redirected to a file.
+    Ok(writeln!(session.out, "{}", one_line(&created.token))?)
+}
+
+async fn list(session: &mut Session<'_>) -> Result<(), Failure> {
+    let listed =
+        session.access().list_tokens(call(ListApiTokensRequest {})).await.requires(Feature::AccessControl)?;
+    let now_ms = (session.out.now_ms)();
+    let tokens: Vec<_> = listed.tokens.into_iter().map(|token| ApiToken::new(token, now_ms)).collect();
+    let names = tokens.iter().map(|token| &token.id);
+    session.print_list(
+        &json!({ "tokens": tokens }),
+        names,
+        "no API tokens; create one with `blixard token create USER`",
+        |out| api_token::write_table(out, &tokens),
+    )
+}
+
+async fn revoke(session: &mut Session<'_>, id: &str) -> Result<(), Failure> {
+    // The daemon would write the secret to the audit log.
+    if id.contains(AccessToken::PREFIX) {
+        return Err(Failure::new(ErrorKind::Usage, "expected the ID of a token, not the token itself")
+            .hint("`blixard token list` shows the IDs"));
+    }
+    let request = RevokeApiTokenRequest { id: id.trim().to_owned() };
+    let revoked = session.access().revoke_token(call(request)).await.requires(Feature::AccessControl)?;
+    let revoked = ApiToken { status: "revoked", ..ApiToken::new(revoked, 0) };
+    session.print_line(&revoked, format_args!("{}: revoked", one_line(&revoked.id)))
+}

@@ -1,0 +1,234 @@
+//! `blixard vm delete`.
+
+use std::io::{self, Write as _};
+use std::time::Duration;
+
+use blixard_proto::v1::{DeleteVmRequest, DeleteVmResponse};
+use blixard_types::VmId;
+use blixard_view::one_line;
+use clap::Args;
+use serde::Serialize;
+
+use super::targets::{self, ChangeArgs, Target};
+use crate::error::{ErrorKind, Failure};
+use crate::output::{Format, NOTHING, Out, json};
+use crate::resources::vm::{self, Vm};
+use crate::resources::volume::{self, Volume};
+use crate::session::{Session, millis, request_id, unconfirmed, waiting_call};
+
+#[derive(Debug, Args)]
+pub(crate) struct DeleteArgs {
+    #[command(flatten)]
+    pub(crate) change: ChangeArgs,
+    /// Also delete the VM's volumes and all other files in its state directory. Requires `--confirm`.
+    #[arg(long)]
+    pub(crate) volumes: bool,
+    /// Show what would be deleted, without deleting it.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Confirm `--volumes` or `--selector`, which otherwise only show what would be deleted.
+    #[arg(short = 'y', long, visible_alias = "yes")]
+    pub(crate) confirm: bool,
+}
+
+pub(super) async fn run(session: &mut Session<'_>, args: &DeleteArgs) -> Result<(), Failure> {
+    if args.dry_run {
+        return preview(session, args).await;
+    }
+    // Require `--confirm` to delete volumes, or to delete by label selector, which can match more VMs than the user
+    // expects.
+    if !args.confirm && (args.volumes || !args.change.selector.is_empty()) {
+        return preview(session, args).await.and(Err(unconfirmed()));
+    }
+    delete(session, args).await
+}
+
+async fn delete(session: &mut Session<'_>, args: &DeleteArgs) -> Result<(), Failure> {
+    let no_wait = args.change.no_wait;
+    let targets = targets::resolve(session, &args.change, !no_wait).await?;
+    let wait = |target: &Target| if no_wait { Duration::ZERO } else { target.stop_wait() };
+    let mut calls = Vec::new();
+    for target in &targets {
+        let request = DeleteVmRequest {
+            request_id: request_id()?,
+            vm: target.id.to_string(),
+            wait_ms: millis(wait(target)),
+            discard_files: args.volumes,
+        };
+        let mut client = session.vms();
+        let request = waiting_call(request, wait(target));
+        calls.push(async move { client.delete(request).await });
+    }
+    targets::announce(session, &targets, wait, "be deleted");
+    let results = targets::call_all(session, &targets, calls).await?;
+    // The VMs are already deleted, so a failure to list their volumes must not fail the command.
+    let kept = if args.volumes { Vec::new() } else { volumes(session, args).await.unwrap_or_default() };
+    let mut deleted = Vec::new();
+    let mut failures = Vec::new();
+    for (target, result) in targets.iter().zip(results) {
+        match result.map(tonic::Response::into_inner) {
+            Ok(response) => deleted.push(outcome(&target.id, response, &kept)),
+            Err(status) => failures.push(status.into()),
+        }
+    }
+    for vm in &deleted {
+        report_kept(session, vm);
+        if !vm.gone && !no_wait {
+            let failure = Failure::new(ErrorKind::Unfinished, format!("VM {} is still stopping", vm.vm));
+            failures.push(
+                failure.hint("the deletion continues in the background; check it with `blixard vm list`"),
+            );
+        }
+    }
+    let written = match session.format {
+        Format::Json => targets::write_json(session.out, &args.change, &deleted),
+        Format::Table => deleted.iter().filter(|vm| vm.gone || no_wait).try_for_each(|vm| {
+            Ok(writeln!(session.out, "{}: {}", vm.vm, if vm.gone { "deleted" } else { "deleting" })?)
+        }),
+    };
+    Failure::all(failures).and(written)
+}
+
+fn outcome(vm: &VmId, response: DeleteVmResponse, volumes: &[Volume]) -> Deleted {
+    let DeleteVmResponse { gone, kept_on, state_dirs } = response;
+    let file = |volume: &Volume| VolumeFile {
+        volume: volume.volume.clone(),
+        node: volume.node.clone(),
+        image: volume.image.clone(),
+        path: state_dirs.get(&volume.node).map(|dir| format!("{dir}/{}", volume.image)),
+    };
+    Deleted {
+        vm: vm.to_string(),
+        gone,
+        kept_directory: state_dirs.get(&kept_on).cloned(),
+        kept_on: json::some(kept_on),
+        kept_volumes: volumes_of(volumes, vm).map(|volume| volume.volume.clone()).collect(),
+        kept_volume_files: volumes_of(volumes, vm).map(file).collect(),
+    }
+}
+
+/// Prints the files that remain after a VM is deleted. The path is relative if their host is unreachable or runs an
+/// older version.
+fn report_kept(session: &mut Session<'_>, deleted: &Deleted) {
+    let vm = &deleted.vm;
+    if let Some(node) = &deleted.kept_on {
+        let dir =
+            deleted.kept_directory.clone().unwrap_or_else(|| format!("vms/{vm} of the state directory"));
+        session.reporter.line(format_args!("kept on {node}: any files in {}", one_line(&dir)));
+    }
+    for VolumeFile { volume, node, image, path } in &deleted.kept_volume_files {
+        let path = path.clone().unwrap_or_else(|| format!("vms/{vm}/{image} of the state directory"));
+        session.reporter.line(format_args!(
+            "kept volume {volume} on {node}: {}; delete it with `blixard volume delete {volume} --confirm`, which destroys its data",
+            one_line(&path)
+        ));
+    }
+}
+
+/// Shows what deleting the VMs would remove.
+async fn preview(session: &mut Session<'_>, args: &DeleteArgs) -> Result<(), Failure> {
+    let removed = if args.volumes { volumes(session, args).await? } else { Vec::new() };
+    let mut vms: Vec<(Vm, Vec<Volume>)> = Vec::new();
+    for target in targets::resolve(session, &args.change, false).await? {
+        let vm = vm::get(session, &target.id, false).await?;
+        let prefix = format!("{}:", target.id);
+        vms.push((
+            vm.into(),
+            removed.iter().filter(|volume| volume.volume.starts_with(&prefix)).cloned().collect(),
+        ));
+    }
+    match session.format {
+        Format::Json => {
+            let previews: Vec<_> =
+                vms.iter().map(|(vm, removed)| WouldDelete::of(vm, args.volumes, removed)).collect();
+            targets::write_json(session.out, &args.change, &previews)
+        }
+        Format::Table => Ok(vms
+            .iter()
+            .try_for_each(|(vm, removed)| write_preview(session.out, vm, args.volumes, removed))?),
+    }
+}
+
+async fn volumes(session: &Session<'_>, args: &DeleteArgs) -> Result<Vec<Volume>, Failure> {
+    let tenant = args.change.single().map(VmId::tenant).or(args.change.tenant.as_ref());
+    Ok(volume::read_all(session, tenant, false).await?.volumes)
+}
+
+/// A VM's current volumes. Those abandoned with `volume forget` are left out, because deleting by name does not affect
+/// them.
+fn volumes_of<'a>(all: &'a [Volume], vm: &VmId) -> impl Iterator<Item = &'a Volume> {
+    let prefix = format!("{vm}:");
+    all.iter().filter(move |volume| {
+        volume.volume.starts_with(&prefix) && !matches!(volume.status, "abandoned" | "deleting")
+    })
+}
+
+/// The JSON output of `blixard vm delete`.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Deleted {
+    vm: String,
+    /// Whether the VM's deletion is complete; false while it is still stopping.
+    gone: bool,
+    /// The node that keeps the deleted VM's files; null if they are deleted too, or if the VM has never run.
+    kept_on: Option<String>,
+    /// The volumes that remain after the VM is deleted.
+    kept_volumes: Vec<String>,
+    /// The directory with the deleted VM's remaining files, on the node `kept_on`; null if that node did not report it.
+    kept_directory: Option<String>,
+    /// The disk image of each volume that remains after the VM is deleted.
+    kept_volume_files: Vec<VolumeFile>,
+}
+
+/// The disk image of a volume.
+#[derive(Debug, Serialize)]
+struct VolumeFile {
+    volume: String,
+    node: String,
+    /// Path of the volume's disk image, relative to the VM's state directory.
+    image: String,
+    /// Absolute path of the volume's disk image; null if the node did not report its state directory.
+    path: Option<String>,
+}
+
+/// The JSON output of `blixard vm delete --dry-run`.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct WouldDelete<'a> {
+    vm: &'a str,
+    /// The host on which the VM would be stopped; null if it is not running.
+    stops_on: Option<&'a str>,
+    /// The VM's generations (deployed versions) that would be deleted, with their GC roots.
+    generations: Vec<u64>,
+    /// Whether the VM's volumes and files would be deleted.
+    volumes: bool,
+    removed_volumes: &'a [Volume],
+}
+
+impl<'a> WouldDelete<'a> {
+    fn of(vm: &'a Vm, volumes: bool, removed_volumes: &'a [Volume]) -> Self {
+        let stops_on = vm.node.as_deref().filter(|_| vm.running_generation.is_some());
+        let generations = vm.generations.iter().map(|generation| generation.number).collect();
+        Self { vm: &vm.vm, stops_on, generations, volumes, removed_volumes }
+    }
+}
+
+/// Writes the text output of `blixard vm delete --dry-run`.
+fn write_preview(out: &mut Out<'_>, vm: &Vm, volumes: bool, removed: &[Volume]) -> io::Result<()> {
+    let name = &vm.vm;
+    match (vm.running_generation, &vm.node) {
+        (Some(generation), Some(node)) => {
+            writeln!(out, "{name}: would be stopped on {node} (running generation {generation})")?;
+        }
+        _ => writeln!(out, "{name}: is not running")?,
+    }
+    let numbers: Vec<String> =
+        vm.generations.iter().map(|generation| generation.number.to_string()).collect();
+    let numbers = if numbers.is_empty() { NOTHING.to_owned() } else { numbers.join(", ") };
+    writeln!(out, "{name}: would be deleted (generations: {numbers})")?;
+    let action = if volumes { "be deleted, with all other files of the VM" } else { "be kept" };
+    writeln!(out, "{name}: its volumes would {action}")?;
+    let line =
+        |Volume { volume, node, size_mib, .. }: &Volume| format!("  {volume}: {size_mib} MiB on {node}");
+    removed.iter().try_for_each(|volume| writeln!(out, "{}", line(volume)))
+}

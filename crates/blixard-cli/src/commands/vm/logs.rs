@@ -1,0 +1,200 @@
+//! `blixard vm logs` and `vm console`.
+
+pub(super) mod group;
+pub(super) mod journal;
+
+use std::io::Write as _;
+
+use blixard_proto::v1::{LogLine, LogLineKind, LogsRequest};
+use blixard_types::VmId;
+use blixard_view::{one_line, sanitize, utc};
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use serde::Serialize;
+
+use crate::args::VmArg;
+use crate::args::time::{Since, parse_since};
+use crate::error::Failure;
+use crate::output::{Format, json};
+use crate::resources::vm::{self, Vm};
+use crate::resources::{log, spec};
+use crate::session::Session;
+use crate::terminal::has_colour;
+
+/// Lines of history that `vm console` shows: the height of a standard terminal.
+const SCREEN: u32 = 24;
+
+#[derive(Debug, Args)]
+pub(crate) struct LogsArgs {
+    #[command(flatten)]
+    pub(crate) vm: VmArg,
+    /// Print the guest's journal for this systemd unit, instead of the console. Requires the guest agent.
+    #[arg(short, long, value_name = "UNIT", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) unit: Option<String>,
+    /// Follow new output until interrupted or a task ends, even if the VM moves to another host.
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+    /// Start with the last N lines. Markers are not counted.
+    #[arg(short = 'n', long, visible_alias = "tail", value_name = "N")]
+    pub(crate) lines: Option<u32>,
+    /// Only print lines newer than a duration (10m) or a UTC time (2026-01-31T12:00:00Z).
+    #[arg(long, value_name = "TIME", value_parser = parse_since)]
+    pub(crate) since: Option<Since>,
+    /// Prefix each line with its timestamp.
+    #[arg(short, long)]
+    pub(crate) timestamps: bool,
+    /// Do not remove the guest's escape sequences. Unsafe on a terminal if the guest is not trusted.
+    #[arg(long)]
+    pub(crate) raw: bool,
+}
+
+/// Whether the console output that `vm logs` follows is expected to end.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    /// The VM is a long-running service, so its console is followed until the user interrupts.
+    Never,
+    NotYet,
+    /// The VM ran to completion and has finished, but its last console lines may still be in transit.
+    Finished,
+}
+
+/// The host and the run of the VM that produced the console lines printed last. A field is empty while it is unknown.
+#[derive(Default)]
+struct CurrentRun {
+    node: String,
+    run_id: String,
+}
+
+impl CurrentRun {
+    /// Returns a separator to print if `line` is the first console line from another host or another run of the VM.
+    fn marker_before(&mut self, line: &LogLine) -> Option<String> {
+        let mut change = None;
+        if !line.node.is_empty() && line.node != self.node {
+            // Print no separator for a notice line from the server, which already reports that the VM has moved to
+            // another host.
+            if !self.node.is_empty() && line.kind() != LogLineKind::Notice {
+                change = Some(format!("moved from {} to {}", one_line(&self.node), one_line(&line.node)));
+            }
+            *self = Self { node: line.node.clone(), run_id: String::new() };
+        }
+        if !line.run_id.is_empty() && line.run_id != self.run_id {
+            if !self.run_id.is_empty() {
+                change = Some("restarted".to_owned());
+            }
+            self.run_id.clone_from(&line.run_id);
+        }
+        change.map(|change| format!("-- {change} at {} --", utc(line.at_ms)))
+    }
+}
+
+fn request(session: &Session<'_>, args: &LogsArgs, vm: &VmId) -> LogsRequest {
+    LogsRequest {
+        vm: vm.to_string(),
+        tail: args.lines,
+        follow: args.follow,
+        since_ms: args.since.map(|since| since.at_ms((session.out.now_ms)())),
+        earlier_hosts: true,
+    }
+}
+
+pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result<(), Failure> {
+    let request = request(session, args, &args.vm.vm);
+    let since_ms = request.since_ms;
+    let mut run = CurrentRun::default();
+    let mut lines = session.vms().logs(request).await?.into_inner();
+    let mut ending = if args.follow { Ending::NotYet } else { Ending::Never };
+    loop {
+        tokio::select! {
+            biased;
+            line = lines.message() => {
+                let Some(line) = line? else { return Ok(()) };
+                if line.kind() == LogLineKind::Warning {
+                    session.out.flush()?;
+                    session.reporter.warning(one_line(&line.text));
+                // Filter the lines here too, because a host with an older Blixard version ignores `since_ms`.
+                } else if line.at_ms >= since_ms.unwrap_or_default() {
+                    if let Some(text) = run.marker_before(&line).filter(|_| session.format != Format::Json) {
+                        write(session, args, None, &LogLine { at_ms: line.at_ms, text, ..LogLine::default() })?;
+                    }
+                    write(session, args, None, &line)?;
+                }
+                if args.follow {
+                    session.out.flush()?;
+                }
+            }
+            () = tokio::time::sleep(session.poll_interval), if ending != Ending::Never => {
+                if ending == Ending::Finished {
+                    return Ok(());
+                }
+                ending = check_ending(session, &args.vm.vm).await;
+            }
+        }
+    }
+}
+
+async fn check_ending(session: &Session<'_>, id: &VmId) -> Ending {
+    match vm::get(session, id, false).await.map(Vm::from) {
+        Ok(vm) if !spec::is_task(&vm.spec) => Ending::Never,
+        Ok(vm) if vm.finished => Ending::Finished,
+        _ => Ending::NotYet,
+    }
+}
+
+pub(super) async fn console(session: &mut Session<'_>, vm: VmArg) -> Result<(), Failure> {
+    session.reporter.line(format_args!("console of {} (read-only); press Ctrl-C to exit", vm.vm));
+    run(
+        session,
+        &LogsArgs {
+            vm,
+            unit: None,
+            follow: true,
+            lines: Some(SCREEN),
+            since: None,
+            timestamps: false,
+            raw: false,
+        },
+    )
+    .await
+}
+
+/// Writes a console line. `replica` is its VM, if the command prints a group.
+fn write(
+    session: &mut Session<'_>,
+    args: &LogsArgs,
+    replica: Option<&VmId>,
+    line: &LogLine,
+) -> Result<(), Failure> {
+    let LogLine { at_ms, text, .. } = line;
+    if session.format == Format::Json {
+        return json::write_line(session.out, &OfReplica { vm: replica, line: log::LogLine::from(line) });
+    }
+    write_prefix(session, args, replica, *at_ms)?;
+    // Remove terminal control sequences from piped output too, because `| tail` or `| grep` passes it on to a terminal.
+    let text = if args.raw { text } else { &sanitize::line(text, has_colour(session.out.terminal)) };
+    Ok(writeln!(session.out, "{text}")?)
+}
+
+/// A line of JSON output, with the name of its VM if the command prints a group.
+#[derive(Serialize)]
+struct OfReplica<'a, T> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    vm: Option<&'a VmId>,
+    #[serde(flatten)]
+    line: T,
+}
+
+/// Starts a line with the replica's name and the time, where they apply.
+fn write_prefix(
+    session: &mut Session<'_>,
+    args: &LogsArgs,
+    replica: Option<&VmId>,
+    at_ms: u64,
+) -> Result<(), Failure> {
+    if let Some(replica) = replica {
+        write!(session.out, "{} | ", replica.name())?;
+    }
+    if args.timestamps {
+        write!(session.out, "{} ", utc(at_ms))?;
+    }
+    Ok(())
+}

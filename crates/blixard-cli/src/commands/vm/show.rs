@@ -1,0 +1,124 @@
+//! `blixard vm show`.
+
+use std::io::{self, Write as _};
+
+use blixard_types::VmId;
+use blixard_view::{count, indent_below, mebibytes, one_line};
+
+use crate::args::selector::label_list;
+use crate::error::Failure;
+use crate::output::table::Table;
+use crate::output::{FIELD_WIDTH, Format, Out, or_nothing};
+use crate::resources::generation::Generation;
+use crate::resources::group::{Group, write_json};
+use crate::resources::spec;
+use crate::resources::vm::{Vm, get};
+use crate::resources::vm_table::{self, deployed_at, generation_text};
+use crate::session::Session;
+
+pub(super) async fn run(session: &mut Session<'_>, vm: &VmId, stale: bool) -> Result<(), Failure> {
+    let vm = Vm::from(get(session, vm, stale).await?);
+    session.print(&vm, |out| write_text(out, &vm))
+}
+
+pub(super) fn run_on_group(session: &mut Session<'_>, group: &Group) -> Result<(), Failure> {
+    let vms: Vec<Vm> = group.views().collect();
+    let out = &mut *session.out;
+    if session.format == Format::Json {
+        return write_json(out, group, &vms);
+    }
+    let healthy = vms.iter().filter(|vm| vm.status == "healthy").count();
+    out.field("Group", &group.name)?;
+    out.field("Status", format_args!("{healthy} of {} healthy", count(vms.len(), "replica")))?;
+    writeln!(out)?;
+    Ok(vm_table::write(out, &vms)?)
+}
+
+/// Writes the text output of `blixard vm show`.
+fn write_text(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
+    out.field("Name", &vm.vm)?;
+    if let Some(group) = &vm.group {
+        out.field("Group", group)?;
+    }
+    out.field("Status", out.status(vm.status))?;
+    if let Some(reason) = &vm.reason {
+        out.field("Reason", indent_below(reason, FIELD_WIDTH + 2))?;
+    }
+    if let Some(status) = vm.exit_status {
+        out.field("Exit status", status)?;
+    }
+    if let Some(at_ms) = vm.started_at_ms {
+        out.field("Started", out.time_ago(at_ms))?;
+    }
+    out.field("Desired", vm.desired)?;
+    out.field("Node", or_nothing(vm.node.as_ref()))?;
+    if let Some(address) = &vm.address {
+        out.field("Address", address)?;
+    }
+    if let Some(name) = &vm.dns_name {
+        out.field("DNS name", name)?;
+    }
+    if !vm.ports.is_empty() {
+        let ports: Vec<String> =
+            vm.ports.iter().map(|port| format!("{} {port}", one_line(&port.name))).collect();
+        out.field("Ports", ports.join(", "))?;
+    }
+    out.field("Generation", generation_text(vm))?;
+    if let Some(at_ms) = deployed_at(vm) {
+        out.field("Deployed", out.time_ago(at_ms))?;
+    }
+    let target = vm.generations.iter().find(|generation| generation.number == vm.generation);
+    if let Some(number) = target.and_then(|target| target.deployment_number) {
+        out.field("Deployment", number)?;
+    }
+    if let Some(closure) = copies(vm) {
+        out.field("Copies", indent_below(&closure, FIELD_WIDTH + 2))?;
+    }
+    let resources = spec::vcpus(&vm.spec).zip(spec::memory(&vm.spec));
+    let resources = resources.map(|(vcpus, memory)| format!("{}, {memory} of memory", count(vcpus, "vCPU")));
+    out.field("Resources", or_nothing(resources))?;
+    out.field("Interfaces", or_nothing(spec::interfaces(&vm.spec)))?;
+    out.field("Volumes", or_nothing(spec::volumes(&vm.spec)))?;
+    out.field("Health check", or_nothing(spec::health(&vm.spec)))?;
+    out.field("Labels", label_list(&spec::labels(&vm.spec)))?;
+    out.field("Epoch", vm.epoch)?;
+    out.field("Failures", vm.failures)?;
+    out.field("Source", one_line(&vm.source))?;
+    for (label, value) in [("Flake", &vm.flake_name), ("Commit", &vm.flake_commit)] {
+        if let Some(value) = value {
+            out.field(label, one_line(value))?;
+        }
+    }
+    if !vm.generations.is_empty() {
+        writeln!(out)?;
+        write_generations(out, &vm.generations)?;
+    }
+    Ok(())
+}
+
+/// Formats the list of nodes that have the VM's Nix closure. An older daemon does not report them.
+fn copies(vm: &Vm) -> Option<String> {
+    let on = vm.closure_on.join(", ");
+    match (&vm.no_standby_reason, vm.closure_on.is_empty()) {
+        (Some(reason), true) => Some(reason.clone()),
+        (Some(reason), false) => Some(format!("{on} only ({reason})")),
+        (None, false) => Some(on),
+        (None, true) => None,
+    }
+}
+
+/// Writes the table at the end of `blixard vm show`.
+fn write_generations(out: &mut Out<'_>, generations: &[Generation]) -> io::Result<()> {
+    let mut table = Table::new(["GENERATION", "DEPLOYED", "SIZE", "PATHS", "RUNNER"]);
+    for generation in generations.iter().rev() {
+        let closure = generation.closure.as_ref();
+        table.row([
+            generation.number.to_string(),
+            out.time(generation.at_ms),
+            or_nothing(closure.map(|closure| mebibytes(closure.nar_size.div_ceil(1 << 20)))),
+            or_nothing(closure.map(|closure| closure.path_count)),
+            or_nothing(closure.map(|closure| &closure.root)),
+        ]);
+    }
+    table.write(out)
+}

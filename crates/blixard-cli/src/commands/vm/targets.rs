@@ -1,0 +1,213 @@
+//! Runs one call for each VM of `vm start`, `stop`, `restart` or `delete`, and reports progress while they wait.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use blixard_types::{TenantName, VmId};
+use blixard_view::{count, duration};
+use clap::Args;
+use serde::Serialize;
+use tokio::task::JoinSet;
+use tonic::Status;
+
+use crate::args::selector::Selector;
+use crate::error::{ErrorKind, Failure};
+use crate::output::{Out, json};
+use crate::resources::group::Group;
+use crate::resources::spec;
+use crate::resources::vm::{self, Vm};
+use crate::session::Session;
+
+/// How long stopping a VM may take, in addition to the VM's own stop timeout.
+const STOP_WAIT: Duration = Duration::from_mins(1);
+/// Maximum number of per-VM calls in flight. Each holds an HTTP/2 stream while it waits.
+const PARALLEL_MAX: usize = 32;
+
+#[derive(Debug, Args)]
+pub(crate) struct ChangeArgs {
+    /// VMs or groups: `tenant/name`, or `name` in the tenant `default`.
+    #[arg(value_name = "VM", required_unless_present = "selector", conflicts_with = "selector")]
+    pub(crate) vms: Vec<VmId>,
+    /// Select VMs by labels instead of names: `KEY=VALUE`, `KEY!=VALUE`, `KEY` or `!KEY`, joined by commas.
+    #[arg(short = 'l', long, value_name = "SELECTOR")]
+    pub(crate) selector: Vec<Selector>,
+    /// Apply the selector only to this tenant's VMs, instead of all tenants.
+    #[arg(long, value_name = "TENANT", conflicts_with = "vms")]
+    pub(crate) tenant: Option<TenantName>,
+    /// Return immediately.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+    /// Whether the only name has turned out to be that of a group.
+    #[arg(skip)]
+    pub(crate) names_group: bool,
+}
+
+impl ChangeArgs {
+    /// The VM, if the command line names exactly one. The command's JSON output is then an object instead of a list.
+    pub(crate) fn single(&self) -> Option<&VmId> {
+        self.vms.first().filter(|_| self.vms.len() == 1 && !self.names_group)
+    }
+}
+
+pub(super) struct Target {
+    pub(super) id: VmId,
+    /// The group of a replica; `None` if the VM was not looked up.
+    pub(super) group: Option<String>,
+    /// The VM's graceful shutdown timeout (`stopTimeoutMs` in its spec); zero if the VM was not looked up.
+    stop_timeout: Duration,
+}
+
+impl Target {
+    fn of(vm: &Vm) -> Result<Self, Failure> {
+        let id = vm.vm.parse::<VmId>().map_err(|error| Failure::new(ErrorKind::Internal, error))?;
+        Ok(Self { id, group: vm.group.clone(), stop_timeout: spec::stop_timeout(&vm.spec) })
+    }
+
+    pub(super) fn stop_wait(&self) -> Duration {
+        STOP_WAIT.saturating_add(self.stop_timeout)
+    }
+}
+
+/// Finds the VMs that a command acts on. Several names are all looked up first, so that a typo in one of them changes
+/// nothing.
+pub(super) async fn resolve(
+    session: &Session<'_>,
+    args: &ChangeArgs,
+    waits_for_stop: bool,
+) -> Result<Vec<Target>, Failure> {
+    if let Some(id) = args.single().filter(|_| !waits_for_stop) {
+        return Ok(vec![Target { id: id.clone(), group: None, stop_timeout: Duration::ZERO }]);
+    }
+    let mut targets: Vec<Target> = Vec::new();
+    for id in &args.vms {
+        if targets.iter().all(|target| target.id != *id) {
+            let named = targets_named(session, args, id).await?;
+            let new: Vec<Target> = named
+                .into_iter()
+                .filter(|found| targets.iter().all(|target| target.id != found.id))
+                .collect();
+            targets.extend(new);
+        }
+    }
+    if args.vms.is_empty() {
+        let all = vm::read_all(session, args.tenant.as_ref(), false).await?.vms;
+        let selected = all.iter().filter(|vm| Selector::all_match(&args.selector, &spec::labels(&vm.spec)));
+        targets = selected.map(Target::of).collect::<Result<_, _>>()?;
+    }
+    if targets.is_empty() {
+        let failure = Failure::new(ErrorKind::NotFound, "no VM matches the selector");
+        return Err(failure.hint("show the labels with `blixard vm list -o wide`"));
+    }
+    Ok(targets)
+}
+
+/// Returns the VM with this name, or the replicas of the group with this name.
+async fn targets_named(
+    session: &Session<'_>,
+    args: &ChangeArgs,
+    name: &VmId,
+) -> Result<Vec<Target>, Failure> {
+    match vm::get(session, name, false).await {
+        Ok(vm) => Ok(vec![Target::of(&vm.into())?]),
+        // For a single name, `vm_command` looks for the group, because the form of the JSON output depends on it.
+        Err(failure) if failure.kind == ErrorKind::NotFound && args.single().is_none() => {
+            let group = Group::find(session.vms(), name).await.ok_or(failure)?;
+            group.replicas.into_iter().map(|(_, vm)| Target::of(&vm.into())).collect()
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Splits VMs into rounds that each have at most one replica of every group.
+pub(super) fn rounds(targets: Vec<Target>) -> Vec<Vec<Target>> {
+    let mut rounds: BTreeMap<usize, Vec<Target>> = BTreeMap::new();
+    let mut seen: BTreeMap<String, usize> = BTreeMap::new();
+    for target in targets {
+        let round = target
+            .group
+            .clone()
+            .map_or(0, |group| *seen.entry(group).and_modify(|last| *last += 1).or_insert(0));
+        rounds.entry(round).or_default().push(target);
+    }
+    rounds.into_values().collect()
+}
+
+/// Prints what the command waits for. `goal` is a verb, such as "stop".
+pub(super) fn announce(
+    session: &mut Session<'_>,
+    targets: &[Target],
+    wait: impl Fn(&Target) -> Duration,
+    goal: &str,
+) {
+    let Some(longest) = targets.iter().map(wait).max().filter(|wait| !wait.is_zero()) else { return };
+    let subject = match targets {
+        [target] => target.id.to_string(),
+        _ => count(targets.len(), "VM"),
+    };
+    session.reporter.line(format_args!("waiting up to {} for {subject} to {goal}", duration(longest)));
+}
+
+/// Runs `calls`, one for each VM that the command acts on, and returns their results in the same order.
+pub(super) async fn call_all<T: Send + 'static>(
+    session: &mut Session<'_>,
+    targets: &[Target],
+    calls: Vec<impl Future<Output = Result<T, Status>> + Send + 'static>,
+) -> Result<Vec<Result<T, Status>>, Failure> {
+    let mut queued = targets.iter().zip(calls).enumerate();
+    let mut running = JoinSet::new();
+    let mut waiting = BTreeMap::new();
+    let mut results = BTreeMap::new();
+    loop {
+        for (index, (target, call)) in queued.by_ref().take(PARALLEL_MAX - running.len()) {
+            waiting.insert(index, Waiting { id: &target.id, last_line: String::new() });
+            running.spawn(async move { (index, call.await) });
+        }
+        let joined = tokio::select! {
+            biased;
+            joined = running.join_next() => joined,
+            () = report_progress(session, &mut waiting) => continue,
+        };
+        let Some(joined) = joined else { return Ok(results.into_values().collect()) };
+        let (index, result) = joined.map_err(|panic| Failure::new(ErrorKind::Internal, panic))?;
+        waiting.remove(&index);
+        results.insert(index, result);
+    }
+}
+
+/// A call for one VM that is in flight, and whose progress is being reported.
+struct Waiting<'a> {
+    id: &'a VmId,
+    /// The progress line that was printed last.
+    last_line: String,
+}
+
+async fn report_progress(session: &mut Session<'_>, waiting: &mut BTreeMap<usize, Waiting<'_>>) {
+    tokio::time::sleep(session.poll_interval).await;
+    for Waiting { id, last_line } in waiting.values_mut() {
+        // Ignore a failure to read the VM's progress. If there is a real problem, the call that changes the VM reports
+        // it.
+        let Ok(vm) = vm::get(session, id, true).await else { continue };
+        let line = Vm::from(vm).progress();
+        if line != *last_line {
+            session.reporter.line(&line);
+            *last_line = line;
+        }
+    }
+}
+
+/// Writes the JSON output: a single object for one named VM, and `{"vms": […]}` for a group, several names or a
+/// selector.
+pub(super) fn write_json<T: Serialize>(
+    out: &mut Out<'_>,
+    args: &ChangeArgs,
+    vms: &[T],
+) -> Result<(), Failure> {
+    #[derive(Serialize)]
+    struct List<'a, T> {
+        vms: &'a [T],
+    }
+    match args.single() {
+        Some(_) => vms.iter().try_for_each(|vm| json::write(out, vm)),
+        None => json::write(out, &List { vms }),
+    }
+}

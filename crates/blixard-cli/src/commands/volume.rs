@@ -1,0 +1,292 @@
+//! `blixard volume`.
+
+mod import;
+
+use std::io::{self, Write as _};
+use std::str::FromStr;
+use std::time::Duration;
+
+use blixard_proto::v1::{self, DeleteVolumeRequest, ForgetVolumesRequest, ForgetVolumesResponse};
+use blixard_types::{NameError, TenantName, VmId, VolumeId, VolumeName};
+use blixard_view::{duration, mebibytes, one_line};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+
+use crate::args::StaleArg;
+use crate::error::{ErrorKind, Failure};
+use crate::output::Out;
+use crate::output::table::Table;
+use crate::resources::volume::{Volume, read_all};
+use crate::session::{Session, call, millis, request_id, unconfirmed, waiting_call};
+use import::ImportVolumeArgs;
+
+/// How long `volume delete` waits. A reachable host removes the file immediately.
+const DELETE_WAIT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum VolumeCommand {
+    /// List volumes, including abandoned ones and those of deleted VMs.
+    #[command(visible_alias = "ls", after_help = "Example:\n  blixard volume list --tenant shop")]
+    List {
+        /// Only list volumes of this tenant.
+        #[arg(long, value_name = "TENANT")]
+        tenant: Option<TenantName>,
+        #[command(flatten)]
+        stale: StaleArg,
+    },
+    /// Copy an existing raw disk into a volume.
+    ///
+    /// The VM uses the disk from its next start. Run this on the VM's host or through a context that reaches it, before
+    /// the VM's first deployment or while it is stopped. FILE is only read, and the copy is sparse.
+    #[command(
+        after_help = "Examples:\n  blixard volume import web:var.img /var/lib/microvms/web/var.img\n  blixard volume import shop/db:data backup.img --replace"
+    )]
+    Import(ImportVolumeArgs),
+    /// Delete a volume and its data, and wait until its host has removed it.
+    ///
+    /// Fails while a VM that should run uses the volume. Afterwards, the VM can be scheduled on any host, with a new
+    /// volume.
+    #[command(
+        visible_alias = "rm",
+        alias = "remove",
+        after_help = "Examples:\n  blixard volume delete shop/db:data --confirm\n  blixard volume delete shop/db:data --instance 3 --confirm"
+    )]
+    Delete(DeleteVolumeArgs),
+    /// Abandon a VM's volumes, so that it can run on another host with new ones.
+    ///
+    /// Use this when a host is permanently lost. The images are not deleted, and the VM never uses them again. If the
+    /// host comes back, they use disk space until `volume delete --instance` removes them. For a shared volume, this
+    /// declares that the lost host can no longer write to it.
+    #[command(
+        after_help = "Examples:\n  blixard volume forget shop/db --dry-run\n  blixard volume forget shop/db:data --confirm"
+    )]
+    Forget(ForgetVolumesArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DeleteVolumeArgs {
+    /// Volume name: `vm:volume` or `tenant/vm:volume`.
+    #[arg(value_name = "VOLUME")]
+    pub(crate) volume: VolumeId,
+    /// Delete this abandoned instance of the volume. `volume list` shows the number.
+    #[arg(long, alias = "life", value_name = "NUMBER")]
+    pub(crate) instance: Option<u64>,
+    /// Show what would be deleted, without deleting it.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Confirm the deletion. Otherwise only a preview is shown.
+    #[arg(short = 'y', long, visible_alias = "yes")]
+    pub(crate) confirm: bool,
+    /// Return immediately.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ForgetVolumesArgs {
+    /// A VM or one of its volumes: `vm`, `tenant/vm` or `vm:volume`.
+    #[arg(value_name = "VM[:VOLUME]")]
+    pub(crate) target: VolumesOf,
+    /// Show what would be abandoned, without changing anything.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Confirm the change. Otherwise only a preview is shown.
+    #[arg(short = 'y', long, visible_alias = "yes")]
+    pub(crate) confirm: bool,
+}
+
+/// All volumes of a VM, or one of them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct VolumesOf {
+    pub(crate) vm: VmId,
+    pub(crate) name: Option<VolumeName>,
+}
+
+impl FromStr for VolumesOf {
+    type Err = NameError;
+
+    fn from_str(text: &str) -> Result<Self, NameError> {
+        if text.contains(':') {
+            let VolumeId { vm, name } = text.parse()?;
+            return Ok(Self { vm, name: Some(name) });
+        }
+        Ok(Self { vm: text.parse()?, name: None })
+    }
+}
+
+pub(super) async fn run(session: &mut Session<'_>, command: VolumeCommand) -> Result<(), Failure> {
+    match command {
+        VolumeCommand::List { tenant, stale } => list(session, tenant, stale.stale).await,
+        VolumeCommand::Import(args) => import::run(session, &args).await,
+        VolumeCommand::Delete(args) => delete(session, &args).await,
+        VolumeCommand::Forget(args) => forget(session, &args).await,
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("volume {volume} has not been removed yet by {node}{}", if *.lost { ", which is lost" } else { "" })]
+struct NotRemovedYet {
+    volume: String,
+    node: String,
+    lost: bool,
+}
+
+async fn list(session: &mut Session<'_>, tenant: Option<TenantName>, stale: bool) -> Result<(), Failure> {
+    let volumes = read_all(session, tenant.as_ref(), stale).await?;
+    let names = volumes.volumes.iter().map(|volume| &volume.volume);
+    session.print_list(&volumes, names, "no volumes", |out| write_table(out, &volumes.volumes))
+}
+
+async fn delete(session: &mut Session<'_>, args: &DeleteVolumeArgs) -> Result<(), Failure> {
+    let dry_run = args.dry_run || !args.confirm;
+    let wait = if args.no_wait || dry_run { Duration::ZERO } else { DELETE_WAIT };
+    let request = DeleteVolumeRequest {
+        request_id: request_id()?,
+        volume: args.volume.to_string(),
+        wait_ms: millis(wait),
+        dry_run,
+        life: args.instance,
+    };
+    if !wait.is_zero() {
+        session.reporter.line(format_args!(
+            "waiting up to {} for the host to remove {}",
+            duration(wait),
+            args.volume
+        ));
+    }
+    let response = session.volumes().delete(waiting_call(request, wait)).await?.into_inner();
+    let gone = response.gone;
+    let deletion = Deletion { volume: Volume::from(response.volume.unwrap_or_default()), gone, dry_run };
+    let done = gone || args.no_wait || dry_run;
+    let written = session.print(&deletion, |out| if done { write_deletion(out, &deletion) } else { Ok(()) });
+    if dry_run && !args.dry_run {
+        return written.and(Err(unconfirmed()));
+    }
+    if done {
+        return written;
+    }
+    let Volume { volume, node, host_lost: lost, .. } = deletion.volume;
+    let hint = if lost && args.instance.is_some() {
+        "the host removes it when it comes back".to_owned()
+    } else if lost {
+        format!(
+            "the host removes it when it comes back; to continue without the host, run `blixard volume \
+             forget {volume}`"
+        )
+    } else {
+        "the deletion continues in the background; check it with `blixard volume list`".to_owned()
+    };
+    Err(Failure::new(ErrorKind::Unfinished, NotRemovedYet { volume, node, lost }).hint(hint))
+}
+
+async fn forget(session: &mut Session<'_>, args: &ForgetVolumesArgs) -> Result<(), Failure> {
+    let dry_run = args.dry_run || !args.confirm;
+    let request = ForgetVolumesRequest {
+        request_id: request_id()?,
+        vm: args.target.vm.to_string(),
+        name: args.target.name.as_ref().map(ToString::to_string).unwrap_or_default(),
+        dry_run,
+    };
+    let response = session.volumes().forget(call(request)).await?.into_inner();
+    for warning in &response.warnings {
+        session.reporter.warning(format_args!("{}", one_line(warning)));
+    }
+    let forgotten = Forgotten::of(response, dry_run);
+    session.print(&forgotten, |out| write_forgotten(out, &forgotten))?;
+    if dry_run && !args.dry_run { Err(unconfirmed()) } else { Ok(()) }
+}
+
+/// The JSON output of `blixard volume delete`.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Deletion {
+    /// The volume as it was before it was deleted.
+    #[serde(flatten)]
+    volume: Volume,
+    gone: bool,
+    dry_run: bool,
+}
+
+/// The JSON output of `blixard volume forget`.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Forgotten {
+    forgotten: Vec<ForgottenVolume>,
+    dry_run: bool,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ForgottenVolume {
+    volume: String,
+    /// The host that still has the forgotten volume's disk image.
+    node: String,
+    /// Disk space that the image uses until it is deleted; 0 for a shared volume.
+    size_mib: u64,
+    /// The number to pass to `volume delete --instance` to delete the forgotten volume's image; 0 for a shared volume.
+    instance: u64,
+    /// The same value as `instance`, under the older JSON key that existing scripts may read.
+    life: u64,
+}
+
+impl Forgotten {
+    fn of(response: ForgetVolumesResponse, dry_run: bool) -> Self {
+        let convert = |v1::ForgottenVolume { volume, node, size_mib, life }| ForgottenVolume {
+            volume,
+            node,
+            size_mib,
+            instance: life,
+            life,
+        };
+        Self { forgotten: response.volumes.into_iter().map(convert).collect(), dry_run }
+    }
+}
+
+fn write_table(out: &mut Out<'_>, volumes: &[Volume]) -> io::Result<()> {
+    let mut table = Table::new(["VOLUME", "NODE", "SIZE", "STATE", "USE", "IMAGE"]);
+    for volume in volumes {
+        let abandoned = format!("abandoned, instance {}", volume.instance);
+        let state = if volume.status == "abandoned" { abandoned } else { volume.status.to_owned() };
+        let lost = if volume.host_lost { " (lost)" } else { "" };
+        table.row([
+            volume.volume.clone(),
+            format!("{}{lost}", volume.node),
+            mebibytes(volume.size_mib),
+            state,
+            volume.usage.to_owned(),
+            one_line(&volume.image),
+        ]);
+    }
+    table.write(out)
+}
+
+fn write_deletion(out: &mut Out<'_>, deletion: &Deletion) -> io::Result<()> {
+    let Deletion { volume: Volume { volume, node, size_mib, .. }, gone, dry_run } = deletion;
+    match (dry_run, gone) {
+        (true, _) => {
+            writeln!(out, "{volume}: would be deleted from {node}, with all its data ({size_mib} MiB)")
+        }
+        (false, true) => writeln!(out, "{volume}: deleted"),
+        (false, false) => writeln!(out, "{volume}: deleting"),
+    }
+}
+
+fn write_forgotten(out: &mut Out<'_>, forgotten: &Forgotten) -> io::Result<()> {
+    for ForgottenVolume { volume, node, size_mib, instance, .. } in &forgotten.forgotten {
+        let (abandoned, stays, takes) = if forgotten.dry_run {
+            ("would be abandoned", "would remain, unused", "would use")
+        } else {
+            ("abandoned", "remains, unused", "uses")
+        };
+        if *size_mib == 0 {
+            writeln!(out, "{volume}: {abandoned}; its data on {node} {stays}")?;
+        } else {
+            let delete = format!("`blixard volume delete {volume} --instance {instance} --confirm`");
+            writeln!(
+                out,
+                "{volume}: {abandoned}; it {takes} {size_mib} MiB on {node} until you run {delete}, which destroys its data"
+            )?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,74 @@
+//! Collects the facts that `blixard doctor` checks. It only reads, and needs no privileges.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+/// The facts about this machine that `blixard doctor` checks.
+#[derive(Debug)]
+pub(crate) struct Machine {
+    /// The result of opening /dev/kvm for reading and writing.
+    pub(crate) kvm: Result<(), io::ErrorKind>,
+    /// The output of `nix --version`.
+    pub(crate) nix_version: Option<String>,
+    pub(crate) has_nix_daemon_socket: bool,
+    /// The output of `systemctl --version`; `None` if systemd is not the init system.
+    pub(crate) systemd_version: Option<String>,
+    /// The contents of the root cgroup's `cgroup.controllers` file; `None` without cgroup v2.
+    pub(crate) cgroup_controllers: Option<String>,
+    pub(crate) disks: Vec<Disk>,
+    /// Whether a time service has synchronized the clock; `None` if unknown.
+    pub(crate) clock_synchronized: Option<bool>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Disk {
+    pub(crate) path: PathBuf,
+    pub(crate) free_bytes: Option<u64>,
+}
+
+/// Timeout for each program that `doctor` runs. A broken machine is the usual reason to run `doctor`, so a program may
+/// hang.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const NIX_DAEMON_SOCKET: &str = "/nix/var/nix/daemon-socket/socket";
+
+pub(crate) async fn probe(state_dir: PathBuf) -> Machine {
+    let (nix_version, systemd_version, synchronized) = tokio::join!(
+        output("nix", &["--version"]),
+        output("systemctl", &["--version"]),
+        output("timedatectl", &["show", "--property=NTPSynchronized", "--value"]),
+    );
+    Machine {
+        kvm: File::options().read(true).write(true).open("/dev/kvm").map(drop).map_err(|error| error.kind()),
+        nix_version,
+        // "Permission denied" counts as present, because Debian hides nix-daemon's socket from users outside the group
+        // `nix-users`.
+        has_nix_daemon_socket: fs::exists(NIX_DAEMON_SOCKET)
+            .unwrap_or_else(|error| error.kind() == io::ErrorKind::PermissionDenied),
+        // As in sd_booted(3), systemd is the init system if this directory exists.
+        systemd_version: Path::new("/run/systemd/system")
+            .is_dir()
+            .then(|| systemd_version.unwrap_or_default()),
+        cgroup_controllers: fs::read_to_string("/sys/fs/cgroup/cgroup.controllers").ok(),
+        disks: [state_dir, "/nix/store".into()].map(disk).into(),
+        clock_synchronized: synchronized.map(|value| value.trim() == "yes"),
+    }
+}
+
+/// Measures the free disk space for a directory. Before installation the directory does not exist, so its nearest
+/// ancestor is measured.
+fn disk(path: PathBuf) -> Disk {
+    let usage = path.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok());
+    Disk { free_bytes: usage.map(|usage| usage.f_bavail.saturating_mul(usage.f_frsize)), path }
+}
+
+/// Runs a program and returns its standard output. `None` if the program fails or times out.
+#[expect(clippy::disallowed_methods, reason = "this module is the adapter for these programs")]
+async fn output(program: &str, args: &[&str]) -> Option<String> {
+    let mut command = tokio::process::Command::new(program);
+    let running = command.args(args).stdin(Stdio::null()).kill_on_drop(true).output();
+    let output = tokio::time::timeout(TIMEOUT, running).await.ok()?.ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+}

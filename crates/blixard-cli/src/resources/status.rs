@@ -1,0 +1,51 @@
+//! Reads the cluster's status and health.
+
+use std::time::Duration;
+
+use blixard_proto::v1::{ClusterHealth, ClusterHealthRequest, StatusRequest, StatusResponse};
+use blixard_view::one_line;
+
+use crate::connect::{Target, connect};
+use crate::error::{ErrorKind, Failure};
+use crate::session::{Session, call};
+
+/// Timeout for querying the daemon in commands that also work without one. The daemon may take 2 s to detect a missing
+/// quorum, and 2 s more for an unresponsive server.
+const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) async fn health(
+    session: &Session<'_>,
+    all_problems: bool,
+) -> Result<ClusterHealth, tonic::Status> {
+    Ok(session.monitoring().health(call(ClusterHealthRequest { all_problems })).await?.into_inner())
+}
+
+/// Reads the cluster's status. Warns if it is a server's local state, which may be out of date.
+pub(crate) async fn read_status(
+    session: &mut Session<'_>,
+    request: StatusRequest,
+) -> Result<StatusResponse, Failure> {
+    let status = session.cluster().status(call(request)).await?.into_inner();
+    if !status.stale.is_empty() {
+        let reason = one_line(&status.stale);
+        session
+            .reporter
+            .warning(format_args!("showing the last state known to {}: {reason}", status.node_name));
+    }
+    Ok(status)
+}
+
+/// Connects to the daemon and reads the cluster's status, for a command that continues if this fails.
+pub(crate) async fn try_read(target: &Target, request: StatusRequest) -> Result<StatusResponse, Failure> {
+    // The timeout excludes an SSH login, which may wait for a password.
+    let logged_in = if target.is_remote() { Some(connect(target).await?) } else { None };
+    let read = async {
+        let channel = match logged_in {
+            Some(channel) => channel,
+            None => connect(target).await?,
+        };
+        Ok(channel.cluster().status(request).await?.into_inner())
+    };
+    let timed_out = |_| Err(Failure::new(ErrorKind::Unreachable, "blixardd did not respond in time"));
+    tokio::time::timeout(OPTIONAL_TIMEOUT, read).await.unwrap_or_else(timed_out)
+}

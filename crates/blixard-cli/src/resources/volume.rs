@@ -1,0 +1,86 @@
+//! A volume in JSON output, and the call that reads volumes.
+
+use blixard_proto::v1::{self, ListVolumesRequest, VolumeState};
+use blixard_types::TenantName;
+use blixard_view::{Label as _, volume_use};
+use serde::Serialize;
+
+use super::event::ReadAt;
+use crate::error::Failure;
+use crate::session::{Session, call};
+
+/// The JSON output of `blixard volume list`.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Volumes {
+    pub(crate) volumes: Vec<Volume>,
+    #[serde(flatten)]
+    pub(crate) read: ReadAt,
+}
+
+/// A VM volume on a host's local disk, in the JSON output.
+#[expect(clippy::struct_field_names, reason = "field names are JSON keys")]
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Volume {
+    pub(crate) volume: String,
+    pub(crate) node: String,
+    /// The volume's status: `reserved`, `created`, `deleting` or `abandoned`.
+    pub(crate) status: &'static str,
+    /// The volume's status under the older JSON key and with the older values: `promised`, `made`, `deleting` or
+    /// `given-up`.
+    pub(crate) state: &'static str,
+    /// The number that distinguishes this volume from earlier or later volumes of the same name.
+    /// `volume delete --instance` takes it.
+    pub(crate) instance: u64,
+    /// The same value as `instance`, under the older JSON key that existing scripts may read.
+    pub(crate) life: u64,
+    pub(crate) size_mib: u64,
+    /// Path of the disk image, relative to the VM's directory on the volume's host.
+    pub(crate) image: String,
+    /// Whether the VM's spec lists the volume.
+    pub(crate) wanted: bool,
+    /// Whether the VM is running with the volume.
+    pub(crate) in_use: bool,
+    pub(crate) host_lost: bool,
+    #[serde(skip)]
+    pub(crate) usage: &'static str,
+}
+
+impl From<v1::Volume> for Volume {
+    fn from(volume: v1::Volume) -> Self {
+        let state = match volume.state() {
+            VolumeState::Promised => "promised",
+            VolumeState::Made => "made",
+            VolumeState::Deleting => "deleting",
+            VolumeState::GivenUp => "given-up",
+            VolumeState::Unspecified => "unknown",
+        };
+        Self {
+            status: volume.state().label(),
+            usage: volume_use(&volume),
+            volume: volume.volume,
+            node: volume.node,
+            state,
+            instance: volume.life,
+            life: volume.life,
+            size_mib: volume.size_mib,
+            image: volume.image,
+            wanted: volume.wanted,
+            in_use: volume.in_use,
+            host_lost: volume.host_lost,
+        }
+    }
+}
+
+/// Reads the volumes of one tenant, or of all.
+pub(crate) async fn read_all(
+    session: &Session<'_>,
+    tenant: Option<&TenantName>,
+    stale: bool,
+) -> Result<Volumes, Failure> {
+    let tenant = tenant.map(ToString::to_string).unwrap_or_default();
+    let response = session.volumes().list(call(ListVolumesRequest { tenant, stale })).await?.into_inner();
+    let read = ReadAt::new(response.incarnation, response.revision);
+    Ok(Volumes { volumes: response.volumes.into_iter().map(Volume::from).collect(), read })
+}

@@ -1,0 +1,163 @@
+//! Follows the events of a deployment or a rollback, and reports its result.
+
+mod board;
+mod excerpts;
+mod outcome;
+pub(crate) mod progress;
+pub(crate) mod rollback;
+pub(crate) mod unlisted;
+pub(crate) mod wait;
+
+use std::time::Duration;
+
+use blixard_proto::v1::deploy_event::Event;
+use blixard_proto::v1::{DeployEvent, DeploymentStatus, GetDeploymentRequest};
+use blixard_view::count;
+use tokio::time::MissedTickBehavior;
+use tonic::{Status, Streaming};
+
+use crate::error::{ErrorKind, Failure};
+use crate::session::{Session, call};
+use outcome::{Outcome, address_lines, verb};
+use progress::{Operation, Progress};
+
+/// Repeating a rollback that was committed would undo one more deployment.
+const UNCONFIRMED_HINT: &str =
+    "the rollback may have been committed; check with `blixard deployment list` before you run it again";
+
+/// Ctrl-C also ends the `ssh` of a context, and the lost connection may be noticed before the signal.
+pub(crate) const INTERRUPT_WAIT: Duration = Duration::from_millis(100);
+
+/// The live table is redrawn on a timer, because hundreds of VMs may report at once.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug, thiserror::Error)]
+enum RolloutError {
+    #[error("{summary}\n  {}", report.join("\n  "))]
+    Failed { summary: String, report: Vec<String> },
+    #[error("could not prune {}\n  {}", count(.0.len(), "VM"), .0.join("\n  "))]
+    NotRemoved(Vec<String>),
+    #[error("lost the connection to the daemon before the deployment finished")]
+    Lost,
+    #[error("interrupted")]
+    Interrupted,
+}
+
+/// Reports the result of a deployment or rollback whose events have all been read.
+pub(crate) async fn conclude(
+    session: &mut Session<'_>,
+    outcome: Outcome,
+    no_wait: bool,
+) -> Result<(), Failure> {
+    if no_wait {
+        return wait::committed(session, &outcome);
+    }
+    finish(session, outcome).await
+}
+
+pub(crate) fn interrupted(progress: &Progress) -> Failure {
+    let failure = Failure::new(ErrorKind::Interrupted, RolloutError::Interrupted);
+    if progress.is_accepted() {
+        with_background_hint(failure, progress)
+    } else if progress.operation() == Operation::Rollback {
+        failure.hint(UNCONFIRMED_HINT)
+    } else {
+        failure.hint("the cluster had not confirmed the deployment yet; check with `blixard vm list`")
+    }
+}
+
+/// Prints the events of a deployment or rollback. Returns whether it succeeded, or `None` if the stream ends early.
+pub(crate) async fn read_events(
+    session: &mut Session<'_>,
+    mut events: Streaming<DeployEvent>,
+    progress: &mut Progress,
+) -> Result<Option<bool>, Status> {
+    let mut redraw = tokio::time::interval(REDRAW_INTERVAL);
+    redraw.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while !progress.may_disconnect() {
+        let message = tokio::select! {
+            message = events.message() => message?,
+            _ = redraw.tick(), if session.reporter.is_terminal() => {
+                progress.draw(&mut session.reporter);
+                continue;
+            }
+        };
+        let Some(DeployEvent { event }) = message else { return Ok(None) };
+        match event {
+            Some(Event::Finished(finished)) => return Ok(Some(finished.good)),
+            Some(event) => progress.handle(&mut session.reporter, event),
+            None => {}
+        }
+    }
+    Ok(Some(progress.are_all_good()))
+}
+
+pub(crate) fn lost() -> Failure {
+    Failure::new(ErrorKind::Unreachable, RolloutError::Lost)
+}
+
+pub(crate) fn with_background_hint(failure: Failure, progress: &Progress) -> Failure {
+    if let Some(number) = progress.number() {
+        let hint = format!(
+            "the deployment continues in the background; check it with `blixard deployment show {number}` or `blixard vm list`"
+        );
+        return failure.hint(hint);
+    }
+    if progress.is_accepted() {
+        return failure.hint("the deployment continues in the background; check it with `blixard vm list`");
+    }
+    failure
+}
+
+async fn finish(session: &mut Session<'_>, outcome: Outcome) -> Result<(), Failure> {
+    let deployment = &outcome.deployment;
+    let left = unlisted::not_removed(&deployment.unlisted);
+    let written = session.print(deployment, |_| Ok(()));
+    if deployment.good {
+        session.reporter.line(outcome.success());
+        address_lines(&deployment.vms).for_each(|line| session.reporter.line(line));
+        if !left.is_empty() {
+            return Err(Failure::new(ErrorKind::Unfinished, RolloutError::NotRemoved(left)));
+        }
+        return written;
+    }
+    // Failed VMs take precedence over an error in writing the output.
+    let mut failure = Failure::new(ErrorKind::Unfinished, describe_failure(session, &outcome).await);
+    if !outcome.pending.is_empty() {
+        failure =
+            failure.hint("a pending VM starts as soon as a node is eligible; see `blixard vm explain VM`");
+    }
+    if outcome.has_survivors() || outcome.pending.len() < outcome.unhealthy() {
+        failure = failure.hint("run `blixard vm show VM` and `blixard vm logs VM` for details");
+    }
+    if let Some(number) = deployment.number {
+        failure = failure
+            .hint(format!("run `blixard deployment show {number}` to see what was updated or reverted"));
+    }
+    Err(failure)
+}
+
+async fn describe_failure(session: &Session<'_>, outcome: &Outcome) -> RolloutError {
+    let unhealthy = outcome.unhealthy();
+    let total = count(outcome.stages.len(), "VM");
+    let mut summary = match unhealthy {
+        0 if outcome.has_survivors() => "no VM is unhealthy".to_owned(),
+        _ => format!("{unhealthy} of {total} {} not healthy", verb(unhealthy)),
+    };
+    let mut first_failure = String::new();
+    if let Some(number) = outcome.deployment.number.filter(|_| outcome.has_survivors()) {
+        // Without the record, the report is only less precise.
+        let record = session.deployments().get(call(GetDeploymentRequest { number, stale: true })).await;
+        let record = record.map(tonic::Response::into_inner).unwrap_or_default();
+        let result = match record.status() {
+            DeploymentStatus::Reverted => "was reverted",
+            DeploymentStatus::Aborted => "was aborted",
+            _ => "failed",
+        };
+        summary = format!("deployment {number} {result}; {summary}");
+        first_failure = record.reason;
+    }
+    let mut report = outcome.report(&first_failure);
+    excerpts::append(session, &outcome.deployment.vms, &mut report).await;
+    RolloutError::Failed { summary, report }
+}

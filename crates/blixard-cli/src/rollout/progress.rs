@@ -1,0 +1,362 @@
+//! Prints the events of a deployment, and collects the result of each VM.
+//!
+//! The daemon decides whether the deployment succeeded.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blixard_proto::split_console;
+use blixard_proto::v1::deploy_event::{Accepted, BuildLog, Building, Event, Planned, StageReached};
+use blixard_proto::v1::{DeployedVm, Stage, VmAddress, VmChange};
+use blixard_types::derivation_name;
+use blixard_view::{Label as _, count, lines, one_line};
+use tokio::time::Instant;
+
+use super::board::{Board, Report, State};
+use super::outcome::{self, Deployment, Outcome, stage_line};
+use super::unlisted::Unlisted;
+use crate::output::json;
+use crate::resources::vm::Port;
+use crate::terminal::progress::{Reporter, bar};
+
+/// The command whose events are printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Operation {
+    Deploy,
+    Rollback,
+}
+
+impl Operation {
+    pub(crate) const fn noun(self) -> &'static str {
+        match self {
+            Self::Deploy => "deployment",
+            Self::Rollback => "rollback",
+        }
+    }
+
+    pub(crate) const fn past_tense(self) -> &'static str {
+        match self {
+            Self::Deploy => "deployed",
+            Self::Rollback => "rolled back",
+        }
+    }
+}
+
+pub(crate) struct Progress {
+    operation: Operation,
+    source: String,
+    build_logs: bool,
+    accepted: Option<Accepted>,
+    reached: BTreeMap<String, StageReached>,
+    /// VMs for which the daemon stopped waiting while they had no host. It reports them as failed.
+    pending: BTreeSet<String>,
+    planned: Option<Planned>,
+    unlisted: Vec<Unlisted>,
+    addresses: BTreeMap<String, VmAddress>,
+    last_line: String,
+    builds: Building,
+    /// The derivation whose build started last.
+    current: String,
+    /// Whether the command returns once the deployment is committed (`--no-wait`).
+    no_wait: bool,
+    /// Whether the daemon may have received the request.
+    is_sent: bool,
+    /// The live table on a terminal, and when the commit was confirmed.
+    board: Option<(Board, Instant)>,
+}
+
+impl Progress {
+    pub(crate) fn new(source: &str, build_logs: bool) -> Self {
+        Self {
+            operation: Operation::Deploy,
+            source: source.to_owned(),
+            build_logs,
+            accepted: None,
+            reached: BTreeMap::new(),
+            pending: BTreeSet::new(),
+            planned: None,
+            unlisted: Vec::new(),
+            addresses: BTreeMap::new(),
+            last_line: String::new(),
+            builds: Building::default(),
+            current: String::new(),
+            no_wait: false,
+            is_sent: false,
+            board: None,
+        }
+    }
+
+    pub(crate) fn of_rollback() -> Self {
+        Self { operation: Operation::Rollback, ..Self::new("", false) }
+    }
+
+    pub(crate) const fn operation(&self) -> Operation {
+        self.operation
+    }
+
+    /// The number of the deployment's record, if it has one.
+    pub(crate) fn number(&self) -> Option<u64> {
+        self.accepted.as_ref().map(|accepted| accepted.number).filter(|number| *number > 0)
+    }
+
+    pub(crate) const fn set_no_wait(&mut self, no_wait: bool) {
+        self.no_wait = no_wait;
+    }
+
+    pub(crate) const fn mark_sent(&mut self) {
+        self.is_sent = true;
+    }
+
+    pub(crate) const fn is_sent(&self) -> bool {
+        self.is_sent
+    }
+
+    /// Whether `--no-wait` may disconnect. `accepted` is too early: the daemon then still reports the pruned VMs and
+    /// stores the evaluation in its cache. After that it sends the first stage of every VM, without waiting for hosts.
+    pub(crate) fn may_disconnect(&self) -> bool {
+        let has_all_stages = |accepted: &Accepted| self.reached.len() >= accepted.vms.len().max(1);
+        self.no_wait && self.accepted.as_ref().is_some_and(has_all_stages)
+    }
+
+    /// Whether every VM has reached its desired state, for a command that ends before the daemon's result.
+    pub(crate) fn are_all_good(&self) -> bool {
+        let is_ready = |vm: &DeployedVm| self.reached.get(&vm.vm).is_some_and(|last| is_good(last.stage()));
+        self.accepted.as_ref().is_some_and(|accepted| accepted.vms.iter().all(is_ready))
+    }
+
+    /// Redraws the live table, if there is one.
+    pub(crate) fn draw(&self, reporter: &mut Reporter<'_>) {
+        if let (Some((board, since)), Some(area)) = (&self.board, reporter.area()) {
+            reporter.block(board.frame(area, since.elapsed()));
+        }
+    }
+
+    /// Erases the live progress, and prints the last state of every VM in its place.
+    pub(crate) fn close(&mut self, reporter: &mut Reporter<'_>) {
+        reporter.status_line("");
+        if let (Some((board, since)), Some(area)) = (self.board.take(), reporter.area()) {
+            for line in board.table(area, since.elapsed()) {
+                reporter.line(line);
+            }
+        }
+    }
+
+    /// Whether the deployment continues without this client.
+    pub(crate) const fn is_accepted(&self) -> bool {
+        self.accepted.is_some()
+    }
+
+    /// The plan of a dry run.
+    pub(crate) const fn planned(&mut self) -> Option<Planned> {
+        self.planned.take()
+    }
+
+    /// VMs that were removed from the flake.
+    pub(crate) fn unlisted(&mut self) -> Vec<Unlisted> {
+        std::mem::take(&mut self.unlisted)
+    }
+
+    pub(crate) fn handle(&mut self, reporter: &mut Reporter<'_>, event: Event) {
+        match event {
+            Event::Evaluating(_) => self.transient(reporter, format!("evaluating {}", self.source)),
+            Event::Fetching(fetching) => {
+                self.transient(reporter, format!("fetching {}", count(fetching.inputs, "locked input")));
+            }
+            Event::Recalled(_) => {
+                self.transient(reporter, format!("using the cached evaluation of {}", self.source));
+            }
+            Event::Building(building) => {
+                self.builds = building;
+                self.building(reporter);
+            }
+            Event::BuildStarted(started) => {
+                self.current = one_line(derivation_name(&started.drv));
+                if !reporter.is_terminal() {
+                    reporter.line(format_args!("building {}", self.current));
+                }
+                self.building(reporter);
+            }
+            Event::BuildLog(log) if self.build_logs => build_log(reporter, &log),
+            Event::Message(message) => lines(&message.text).for_each(|line| reporter.line(line)),
+            Event::Accepted(accepted) => {
+                for vm in &accepted.vms {
+                    self.line(reporter, accepted_line(vm));
+                }
+                if accepted.number > 0 {
+                    self.line(reporter, format!("recorded as deployment {}", accepted.number));
+                }
+                reporter.status_line("");
+                if reporter.is_terminal() && !self.no_wait {
+                    let board = Board::new(accepted.vms.iter().map(|vm| vm.vm.as_str()));
+                    self.board = Some((board, Instant::now()));
+                    self.draw(reporter);
+                }
+                self.accepted = Some(accepted);
+            }
+            Event::Planned(planned) => {
+                reporter.status_line("");
+                self.planned = Some(planned);
+            }
+            Event::Unlisted(unlisted) => {
+                let reported: Vec<Unlisted> = unlisted.vms.into_iter().map(Unlisted::from).collect();
+                // A dry run prints the VMs that were removed from the flake together with its plan.
+                if self.is_accepted() {
+                    for vm in &reported {
+                        reporter.line(format_args!("VM {}", vm.line()));
+                    }
+                }
+                self.unlisted.retain(|earlier| reported.iter().all(|vm| vm.vm != earlier.vm));
+                self.unlisted.extend(reported);
+            }
+            Event::Addresses(addresses) => {
+                self.addresses =
+                    addresses.vms.into_iter().map(|address| (address.vm.clone(), address)).collect();
+            }
+            Event::Stage(reached) => self.stage(reporter, reached),
+            Event::BuildLog(_) | Event::Finished(_) => {}
+        }
+    }
+
+    /// Prints a progress line unless it repeats the previous one.
+    fn line(&mut self, reporter: &mut Reporter<'_>, line: String) {
+        if line != self.last_line {
+            reporter.line(&line);
+            self.last_line = line;
+        }
+    }
+
+    /// Prints transient progress: in the status line on a terminal, otherwise as a line.
+    fn transient(&mut self, reporter: &mut Reporter<'_>, line: String) {
+        if reporter.is_terminal() {
+            reporter.status_line(&line);
+        } else {
+            self.line(reporter, line);
+        }
+    }
+
+    fn building(&self, reporter: &mut Reporter<'_>) {
+        let Building { done, expected } = self.builds;
+
+        let current = match self.current.as_str() {
+            // No build is running once all have finished.
+            current if done < expected && !current.is_empty() => format!(" {current}"),
+            _ => String::new(),
+        };
+        reporter.status_line(&format!("building [{}] {done}/{expected}{current}", bar(done, expected)));
+    }
+
+    fn stage(&mut self, reporter: &mut Reporter<'_>, mut reached: StageReached) {
+        // A VM that failed with the deployed generation has failed, even if it is healthy at the moment.
+        let is_deployed =
+            |vm: &DeployedVm| vm.vm == reached.vm && Some(vm.generation) == reached.healthy_generation;
+        if reached.healthy_generation.is_some()
+            && reached.stage() == Stage::Failed
+            && self.accepted.iter().flat_map(|accepted| &accepted.vms).any(is_deployed)
+        {
+            reached.healthy_generation = None;
+        }
+        // When its wait for a host times out, the daemon repeats the reason of `Placing` as a failure.
+        let was_waiting =
+            |last: &StageReached| last.stage() == Stage::Placing && last.detail == reached.detail;
+        if reached.stage() == Stage::Failed && self.reached.get(&reached.vm).is_some_and(was_waiting) {
+            self.pending.insert(reached.vm.clone());
+        } else {
+            self.pending.remove(&reached.vm);
+        }
+        let state = state(reached.stage());
+        if let Some((board, since)) = &mut self.board {
+            let (state, stage) = match state {
+                State::Failed if self.pending.contains(&reached.vm) => (state, "pending"),
+                State::Failed if reached.healthy_generation.is_some() => (State::Good, "healthy"),
+                State::Good if reached.scheduled => (state, "scheduled"),
+                _ => (state, reached.stage().label()),
+            };
+            let report = Report { state, stage, node: &reached.node, detail: &reached.detail };
+            board.update(&reached.vm, report, since.elapsed());
+        }
+        // A change of health alone is not printed.
+        let is_repeated = self.reached.get(&reached.vm).is_some_and(|last| {
+            (last.stage, &last.node, &last.detail) == (reached.stage, &reached.node, &reached.detail)
+        });
+        if !is_repeated && (self.board.is_none() || state == State::Failed) {
+            // The console lines are printed once, with the result.
+            let cause = split_console(&reached.detail).0;
+            self.line(reporter, stage_line(&reached, self.pending.contains(&reached.vm), cause));
+        }
+        self.reached.insert(reached.vm.clone(), reached);
+    }
+
+    pub(crate) fn end(mut self, good: bool) -> Outcome {
+        let number = self.number();
+        let accepted = self.accepted.take().unwrap_or_default();
+        let mut vms = Vec::with_capacity(accepted.vms.len());
+        let mut stages = Vec::with_capacity(accepted.vms.len());
+        for vm in accepted.vms {
+            let reached = self.reached.remove(&vm.vm);
+            stages.push(
+                reached.clone().unwrap_or_else(|| StageReached { vm: vm.vm.clone(), ..Default::default() }),
+            );
+            let address = self.addresses.remove(&vm.vm).unwrap_or_default();
+            vms.push(deployed(vm, reached, address));
+        }
+        Outcome {
+            operation: self.operation,
+            deployment: Deployment {
+                deployment: accepted.deployment_id,
+                number,
+                good,
+                vms,
+                unlisted: self.unlisted,
+            },
+            stages,
+            pending: self.pending,
+        }
+    }
+}
+
+fn deployed(vm: DeployedVm, reached: Option<StageReached>, address: VmAddress) -> outcome::DeployedVm {
+    let healthy_generation = reached.as_ref().and_then(|reached| reached.healthy_generation);
+    let (stage, node, detail) = match reached {
+        Some(reached) => {
+            (Some(reached.stage().label()), json::some(reached.node), json::some(reached.detail))
+        }
+        None => (None, None, None),
+    };
+    outcome::DeployedVm {
+        vm: vm.vm,
+        generation: vm.generation,
+        change: VmChange::label_of(vm.change),
+        stage,
+        node,
+        detail,
+        healthy_generation,
+        address: json::some(address.address),
+        dns_name: json::some(address.dns_name),
+        ports: address.ports.into_iter().map(Port::from).collect(),
+    }
+}
+
+fn state(stage: Stage) -> State {
+    match stage {
+        Stage::Failed | Stage::Superseded => State::Failed,
+        stage if is_good(stage) => State::Good,
+        _ => State::Active,
+    }
+}
+
+pub(super) fn is_good(stage: Stage) -> bool {
+    matches!(stage, Stage::Healthy | Stage::Runs | Stage::Succeeded | Stage::Stopped)
+}
+
+/// Prints a build log line, prefixed with its derivation's name.
+fn build_log(reporter: &mut Reporter<'_>, log: &BuildLog) {
+    let name = one_line(&log.drv);
+    lines(&log.line).for_each(|line| reporter.line(format_args!("{name}> {line}")));
+}
+
+fn accepted_line(deployed: &DeployedVm) -> String {
+    let DeployedVm { vm, generation, .. } = deployed;
+    match deployed.change() {
+        VmChange::Unchanged => format!("VM {vm}: unchanged (generation {generation})"),
+        change => format!("VM {vm}: generation {generation} ({})", change.label()),
+    }
+}

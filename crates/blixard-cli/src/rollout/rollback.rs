@@ -1,0 +1,89 @@
+//! Starts a rollback, and prints its progress and result like those of a deployment.
+
+use std::time::Duration;
+
+use blixard_core::model::Feature;
+use blixard_proto::v1::{RollbackRequest, RollbackVmRequest};
+use blixard_types::VmId;
+use bytes::Bytes;
+use clap::Args;
+use tonic::Status;
+
+use super::progress::Progress;
+use super::wait::{self, Deadline};
+use super::{
+    INTERRUPT_WAIT, UNCONFIRMED_HINT, conclude, interrupted, lost, read_events, with_background_hint,
+};
+use crate::args::time::parse_duration;
+use crate::compatibility::name_missing_feature;
+use crate::error::{ErrorKind, Failure};
+use crate::session::{Session, request_id};
+
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct RollbackWait {
+    /// Return once the rollback is committed, without waiting for the VMs to become healthy.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+    /// Exit with code 8 after this time, such as 10m. A committed rollback continues.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub(crate) timeout: Option<Duration>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Scope<'a> {
+    Flake { to: Option<u64> },
+    Vm { vm: &'a VmId, generation: Option<u64> },
+}
+
+pub(crate) async fn run(
+    session: &mut Session<'_>,
+    scope: Scope<'_>,
+    wait: RollbackWait,
+) -> Result<(), Failure> {
+    let RollbackWait { no_wait, timeout } = wait;
+    let deadline = Deadline::after(timeout);
+    let id = request_id()?;
+    let mut interrupt = session.take_interrupt();
+    let mut progress = Progress::of_rollback();
+    progress.set_no_wait(no_wait);
+    let ended = tokio::select! {
+        // A result that is already available wins over an interruption.
+        biased;
+        ended = follow(session, id, scope, &mut progress) => Some(ended),
+        () = interrupt.as_mut() => None,
+        () = deadline.reached() => None,
+    };
+    progress.close(&mut session.reporter);
+    let failure = match ended {
+        Some(Ok(Some(good))) => return conclude(session, progress.end(good), no_wait).await,
+        Some(Ok(None)) => lost(),
+        Some(Err(status)) => name_missing_feature(status, Feature::Rollouts).into(),
+        None if deadline.has_passed() => return wait::timed_out(session, deadline, progress, false).await,
+        None => return Err(interrupted(&progress)),
+    };
+    if failure.kind == ErrorKind::Unreachable && tokio::time::timeout(INTERRUPT_WAIT, interrupt).await.is_ok()
+    {
+        return Err(interrupted(&progress));
+    }
+    if failure.kind == ErrorKind::Unreachable && !progress.is_accepted() {
+        return Err(failure.hint(UNCONFIRMED_HINT));
+    }
+    Err(with_background_hint(failure, &progress))
+}
+
+async fn follow(
+    session: &mut Session<'_>,
+    request_id: Bytes,
+    scope: Scope<'_>,
+    progress: &mut Progress,
+) -> Result<Option<bool>, Status> {
+    let mut client = session.deployments();
+    progress.mark_sent();
+    let events = match scope {
+        Scope::Flake { to } => client.rollback(RollbackRequest { request_id, to }).await,
+        Scope::Vm { vm, generation } => {
+            client.rollback_vm(RollbackVmRequest { request_id, vm: vm.to_string(), generation }).await
+        }
+    };
+    read_events(session, events?.into_inner(), progress).await
+}

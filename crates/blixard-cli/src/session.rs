@@ -1,0 +1,127 @@
+//! What a command needs to call the daemon and to print the result.
+
+mod clients;
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use crate::connect::{Channel, Target};
+use crate::environment::Interrupt;
+use crate::error::{ErrorKind, Failure};
+use crate::flake::Nix;
+use crate::output::{Format, Out, json};
+use crate::terminal::progress::Reporter;
+
+/// Timeout of a call, in addition to any time that the call asks the daemon to wait.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The daemon connection and the streams of one command.
+pub(crate) struct Session<'a> {
+    pub(crate) target: &'a Target,
+    pub(crate) channel: Channel,
+    pub(crate) format: Format,
+    /// Whether list commands print only names (`--quiet`).
+    pub(crate) quiet: bool,
+    pub(crate) poll_interval: Duration,
+    pub(crate) nix: &'a Nix,
+    pub(crate) input: Box<dyn Read + Send>,
+    pub(crate) input_is_terminal: bool,
+    /// Whether a user sees standard error and can answer a question.
+    pub(crate) can_ask: bool,
+    pub(crate) out: &'a mut Out<'a>,
+    pub(crate) reporter: Reporter<'a>,
+    pub(crate) interrupt: Interrupt,
+}
+
+impl Session<'_> {
+    /// Takes the signal of Ctrl-C, so that the caller can wait for it while it uses the session.
+    pub(crate) fn take_interrupt(&mut self) -> Interrupt {
+        std::mem::replace(&mut self.interrupt, Box::pin(std::future::pending()))
+    }
+
+    /// Names a remote cluster before a command changes it.
+    pub(crate) fn announce_target(&mut self) {
+        if let Some(description) = self.target.description() {
+            self.reporter.line(format_args!("using {description}"));
+        }
+    }
+
+    /// Prints a result in the selected format.
+    pub(crate) fn print(
+        &mut self,
+        json: &impl Serialize,
+        write_text: impl FnOnce(&mut Out<'_>) -> io::Result<()>,
+    ) -> Result<(), Failure> {
+        match self.format {
+            Format::Json => json::write(self.out, json),
+            Format::Table => Ok(write_text(self.out)?),
+        }
+    }
+
+    /// Prints a result whose text is one line.
+    pub(crate) fn print_line(&mut self, json: &impl Serialize, text: impl Display) -> Result<(), Failure> {
+        self.print(json, |out| writeln!(out, "{text}"))
+    }
+
+    /// Prints a list. `--quiet` prints only the names, and an empty table is replaced by a note on standard error.
+    pub(crate) fn print_list(
+        &mut self,
+        json: &impl Serialize,
+        names: impl ExactSizeIterator<Item = impl Display>,
+        empty_note: &str,
+        write_table: impl FnOnce(&mut Out<'_>) -> io::Result<()>,
+    ) -> Result<(), Failure> {
+        match self.format {
+            Format::Table if self.quiet => write_names(self.out, names),
+            Format::Table if names.len() == 0 => {
+                self.reporter.line(empty_note);
+                Ok(())
+            }
+            _ => self.print(json, write_table),
+        }
+    }
+}
+
+/// Prints the names in a list, for `--quiet`.
+pub(crate) fn write_names(
+    out: &mut Out<'_>,
+    mut names: impl Iterator<Item = impl Display>,
+) -> Result<(), Failure> {
+    Ok(names.try_for_each(|name| writeln!(out, "{name}"))?)
+}
+
+/// The error returned when a destructive command only showed a preview, because `--confirm` was not given.
+pub(crate) fn unconfirmed() -> Failure {
+    let error = "not confirmed; nothing was changed";
+    Failure::new(ErrorKind::Refused, error).hint("run again with `--confirm`")
+}
+
+/// Builds a gRPC request that the daemon answers immediately.
+pub(crate) fn call<T>(message: T) -> tonic::Request<T> {
+    waiting_call(message, Duration::ZERO)
+}
+
+/// Builds a gRPC request that the daemon may hold for up to `wait`.
+pub(crate) fn waiting_call<T>(message: T, wait: Duration) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.set_timeout(wait.saturating_add(TIMEOUT));
+    request
+}
+
+pub(crate) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Generates the request ID of a call that changes the cluster. The daemon applies each ID at most once, which makes
+/// retries safe.
+pub(crate) fn request_id() -> Result<Bytes, Failure> {
+    let mut id = [0; 16];
+    let drawn = File::open("/dev/urandom").and_then(|mut random| random.read_exact(&mut id));
+    drawn.map_err(|error| Failure::new(ErrorKind::Internal, error))?;
+    Ok(Bytes::copy_from_slice(&id))
+}
