@@ -36,7 +36,7 @@ use clap::{Parser, Subcommand};
 use crate::args::{GlobalArgs, no_stream};
 use crate::connect::{Target, connect, select};
 use crate::environment::{Environment, SUCCESS};
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::output::{Out, OutputFormat};
 use crate::session::Session;
 use crate::terminal::progress::Reporter;
@@ -232,7 +232,7 @@ pub(crate) enum Command {
 }
 
 /// Runs a command and returns its exit code, which is not zero only if it comes from a program in a guest.
-pub(crate) async fn run(cli: Cli, environment: &mut Environment<'_>) -> Result<u8, Failure> {
+pub(crate) async fn run(cli: Cli, environment: &mut Environment<'_>) -> Result<u8> {
     let Cli { global, command } = cli;
     let target = match command {
         // These commands must work whatever the contexts file contains.
@@ -266,7 +266,7 @@ async fn run_formatted(
     global: &GlobalArgs,
     target: &Target,
     environment: &mut Environment<'_>,
-) -> Result<(), Failure> {
+) -> Result {
     let format = global.format();
     let mut input = environment.take_input();
     let is_raw = matches!(&command, Command::Logs(args) | Command::Vm(VmCommand::Logs(args)) if args.raw);
@@ -290,7 +290,7 @@ async fn run_formatted(
             doctor::run(out, format, target, (environment.probe)(state_dir)).await
         }
         Command::Cluster(ClusterCommand::Join { .. }) if matches!(target, Target::Api(_)) => {
-            Err(Failure::new(ErrorKind::Usage, "`cluster join` cannot use an API token")
+            Err(Failure::usage("`cluster join` cannot use an API token")
                 .hint("run it as root on the machine that joins, with `--context local` or an SSH context"))
         }
         command => {
@@ -327,7 +327,7 @@ async fn run_formatted(
 }
 
 /// Runs a command that needs the daemon.
-async fn dispatch(session: &mut Session<'_>, command: Command) -> Result<(), Failure> {
+async fn dispatch(session: &mut Session<'_>, command: Command) -> Result {
     match command {
         Command::Deploy(args) => deploy::run(session, args).await,
         Command::Plan(args) => deploy::run(session, args.into()).await,

@@ -23,7 +23,7 @@ use tower::service_fn;
 
 use crate::args::GlobalArgs;
 use crate::context::{LOCAL, RemoteAccess, requested, token_in_environment};
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 pub(crate) use api::{Api, token_url};
 pub(crate) use channel::Channel;
 pub(crate) use ssh::{PROXY_GREETING, Remote};
@@ -86,7 +86,7 @@ impl From<ConnectError> for Failure {
     }
 }
 
-pub(crate) async fn connect(target: &Target) -> Result<Channel, Failure> {
+pub(crate) async fn connect(target: &Target) -> Result<Channel> {
     match target {
         Target::Socket(path) => {
             let channel = start_grpc(open_socket(path).await?).await;
@@ -101,7 +101,7 @@ pub(crate) async fn connect(target: &Target) -> Result<Channel, Failure> {
 }
 
 /// Like [`connect`], but returns `idle` if it is an SSH connection that still works. A login is slow, and may prompt.
-pub(crate) async fn reconnect(target: &Target, idle: Option<Channel>) -> Result<Channel, Failure> {
+pub(crate) async fn reconnect(target: &Target, idle: Option<Channel>) -> Result<Channel> {
     if let (Target::Ssh(_), Some(channel)) = (target, idle) {
         let mut client = ClusterServiceClient::new(channel.clone());
         let probe = client.status(StatusRequest { stale: true, ..StatusRequest::default() });
@@ -112,7 +112,7 @@ pub(crate) async fn reconnect(target: &Target, idle: Option<Channel>) -> Result<
     connect(target).await
 }
 
-pub(crate) async fn open_socket(path: &Path) -> Result<UnixStream, Failure> {
+pub(crate) async fn open_socket(path: &Path) -> Result<UnixStream> {
     let stream = UnixStream::connect(path).await;
     stream.map_err(|source| ConnectError::Socket { path: path.to_owned(), source }.into())
 }
@@ -142,11 +142,7 @@ fn endpoint() -> Endpoint {
 }
 
 /// Determines the daemon that a command connects to. The contexts file is not read if the local one was requested.
-pub(crate) fn select(
-    global: &GlobalArgs,
-    access: &RemoteAccess,
-    on_terminal: bool,
-) -> Result<Target, Failure> {
+pub(crate) fn select(global: &GlobalArgs, access: &RemoteAccess, on_terminal: bool) -> Result<Target> {
     if let Some(token) = token_in_environment(global, access)? {
         return Ok(Target::Api(Box::new(Api { context: None, token })));
     }
@@ -162,7 +158,7 @@ pub(crate) fn select(
     }
     let entry = contexts.get(name)?;
     let invalid = |problem: &str| {
-        Failure::new(ErrorKind::Usage, format!("cannot use context `{name}`: {problem}"))
+        Failure::usage(format!("cannot use context `{name}`: {problem}"))
             .hint("remove it with `blixard context remove` and add it again, or upgrade blixard")
     };
     if let Some(token) = &entry.token {

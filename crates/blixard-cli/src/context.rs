@@ -11,7 +11,7 @@ use std::str::FromStr;
 use blixard_pki::AccessToken;
 
 use crate::args::{GlobalArgs, Origin};
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 pub(crate) use file::{Contexts, ContextsFile, Entry};
 pub(crate) use url::SshUrl;
 
@@ -73,13 +73,13 @@ impl RemoteAccess {
 }
 
 /// The context that the options and the environment select, or `None` if the contexts file decides.
-pub(crate) fn requested(global: &GlobalArgs) -> Result<Option<&str>, Failure> {
+pub(crate) fn requested(global: &GlobalArgs) -> Result<Option<&str>> {
     // Scripts clear a variable by setting it to the empty string. An empty `--context` is an error.
     let is_set = |name: &&str| !name.is_empty() || global.context_origin == Origin::CommandLine;
     match global.context.as_deref().filter(is_set) {
         Some(LOCAL) => Ok(Some(LOCAL)),
         Some(_) if global.socket_origin.min(global.context_origin) == Origin::CommandLine => {
-            Err(Failure::new(ErrorKind::Usage, "--socket and --context cannot be used together")
+            Err(Failure::usage("--socket and --context cannot be used together")
                 .hint("put the path of a remote socket in the context's URL: `ssh://HOST/PATH`"))
         }
         Some(name) if global.context_origin >= global.socket_origin => Ok(Some(name)),
@@ -91,18 +91,18 @@ pub(crate) fn requested(global: &GlobalArgs) -> Result<Option<&str>, Failure> {
 pub(crate) fn token_in_environment(
     global: &GlobalArgs,
     access: &RemoteAccess,
-) -> Result<Option<AccessToken>, Failure> {
+) -> Result<Option<AccessToken>> {
     let is_overridden = global.socket_origin.max(global.context_origin) == Origin::CommandLine;
     let Some(text) = access.token.as_ref().filter(|_| !is_overridden) else { return Ok(None) };
     let text = text.to_string_lossy();
     // Using another context instead could deploy to the wrong cluster.
     if text.trim().is_empty() {
-        return Err(Failure::new(ErrorKind::Usage, "BLIXARD_TOKEN is set but empty").hint(
+        return Err(Failure::usage("BLIXARD_TOKEN is set but empty").hint(
             "in CI, check that the secret exists and that this job may read it; otherwise unset the variable",
         ));
     }
     if global.context.as_ref().is_some_and(|name| !name.is_empty()) {
-        return Err(Failure::new(ErrorKind::Usage, "BLIXARD_TOKEN and BLIXARD_CONTEXT are both set")
+        return Err(Failure::usage("BLIXARD_TOKEN and BLIXARD_CONTEXT are both set")
             .hint("unset one of them, or pass `--context`"));
     }
     text.parse().map(Some).map_err(|error| {

@@ -13,6 +13,9 @@ use tonic::{Code, Status};
 
 use crate::terminal::paint;
 
+/// The result of a command, or of one of its steps.
+pub(crate) type Result<T = (), E = Failure> = std::result::Result<T, E>;
+
 /// The category of a failure. Each has its own exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ErrorKind {
@@ -88,10 +91,32 @@ impl Failure {
         Self { kind, error: error.into(), position: None, hints: Vec::new(), others: Vec::new() }
     }
 
+    pub(crate) fn usage(error: impl Into<Box<dyn Error>>) -> Self {
+        Self::new(ErrorKind::Usage, error)
+    }
+
+    pub(crate) fn refused(error: impl Into<Box<dyn Error>>) -> Self {
+        Self::new(ErrorKind::Refused, error)
+    }
+
+    pub(crate) fn unfinished(error: impl Into<Box<dyn Error>>) -> Self {
+        Self::new(ErrorKind::Unfinished, error)
+    }
+
+    pub(crate) fn internal(error: impl Into<Box<dyn Error>>) -> Self {
+        Self::new(ErrorKind::Internal, error)
+    }
+
     /// Adds a suggestion for fixing the problem.
     #[must_use]
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hints.push(hint.into());
+        self
+    }
+
+    #[must_use]
+    pub(crate) fn optional_hint(mut self, hint: Option<impl Into<String>>) -> Self {
+        self.hints.extend(hint.map(Into::into));
         self
     }
 
@@ -246,12 +271,7 @@ impl From<Status> for Failure {
             "" => status.code().description().to_owned(),
             text => text.to_owned(),
         };
-        let failure = Self::new(kind, text);
-        match (hint_of(&status), own_hint(status.code())) {
-            (Some(hint), _) => failure.hint(hint),
-            (None, Some(hint)) => failure.hint(hint),
-            (None, None) => failure,
-        }
+        Self::new(kind, text).optional_hint(hint_of(&status).as_deref().or(own_hint(status.code())))
     }
 }
 
@@ -334,7 +354,7 @@ mod tests {
         #[derive(Debug, thiserror::Error)]
         #[error("cannot open the door")]
         struct Door(#[source] io::Error);
-        let failure = Failure::new(ErrorKind::Internal, Door(io::Error::other("it is locked")));
+        let failure = Failure::internal(Door(io::Error::other("it is locked")));
         insta::assert_snapshot!(rendered(&failure.hint("knock").hint("or ring")), @"
         error: cannot open the door
         caused by: it is locked
@@ -346,7 +366,7 @@ mod tests {
     #[test]
     fn long_and_multiline_values_are_contained() {
         let text = format!("invalid label \"{}\": too long\nhint: forged\u{202e}", "x".repeat(100_000));
-        let text = rendered(&Failure::new(ErrorKind::Refused, text));
+        let text = rendered(&Failure::refused(text));
         assert!(text.len() < 1200 && text.contains("characters omitted"), "{text}");
         assert!(text.ends_with("\": too long\n  hint: forged\\u202e\n"), "{text}");
     }

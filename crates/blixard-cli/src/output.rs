@@ -85,6 +85,11 @@ impl Out<'_> {
         writeln!(self, "{:<FIELD_WIDTH$}{value}", format!("{name}:"))
     }
 
+    /// Like [`Self::field`], but writes nothing for an absent value.
+    pub(crate) fn optional_field(&mut self, name: &str, value: Option<impl Display>) -> io::Result<()> {
+        value.map_or(Ok(()), |value| self.field(name, value))
+    }
+
     /// A time with its age: `2026-01-31T12:00:00Z (3h12m ago)`.
     pub(crate) fn time_ago(&self, at_ms: u64) -> String {
         format!("{} ({} ago)", utc(at_ms), self.age(at_ms))

@@ -16,7 +16,7 @@ use blixard_view::count;
 use tokio::time::MissedTickBehavior;
 use tonic::{Status, Streaming};
 
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 use crate::session::{Session, call};
 use outcome::{Outcome, address_lines, verb};
 use progress::{Operation, Progress};
@@ -44,11 +44,7 @@ enum RolloutError {
 }
 
 /// Reports the result of a deployment or rollback whose events have all been read.
-pub(crate) async fn conclude(
-    session: &mut Session<'_>,
-    outcome: Outcome,
-    no_wait: bool,
-) -> Result<(), Failure> {
+pub(crate) async fn conclude(session: &mut Session<'_>, outcome: Outcome, no_wait: bool) -> Result {
     if no_wait {
         return wait::committed(session, &outcome);
     }
@@ -59,7 +55,7 @@ pub(crate) fn interrupted(progress: &Progress) -> Failure {
     let failure = Failure::new(ErrorKind::Interrupted, RolloutError::Interrupted);
     if progress.is_accepted() {
         with_background_hint(failure, progress)
-    } else if progress.operation() == Operation::Rollback {
+    } else if progress.operation == Operation::Rollback {
         failure.hint(UNCONFIRMED_HINT)
     } else {
         failure.hint("the cluster had not confirmed the deployment yet; check with `blixard vm list`")
@@ -109,7 +105,7 @@ pub(crate) fn with_background_hint(failure: Failure, progress: &Progress) -> Fai
     failure
 }
 
-async fn finish(session: &mut Session<'_>, outcome: Outcome) -> Result<(), Failure> {
+async fn finish(session: &mut Session<'_>, outcome: Outcome) -> Result {
     let deployment = &outcome.deployment;
     let left = unlisted::not_removed(&deployment.unlisted);
     let written = session.print(deployment, |_| Ok(()));
@@ -117,12 +113,12 @@ async fn finish(session: &mut Session<'_>, outcome: Outcome) -> Result<(), Failu
         session.reporter.line(outcome.success());
         address_lines(&deployment.vms).for_each(|line| session.reporter.line(line));
         if !left.is_empty() {
-            return Err(Failure::new(ErrorKind::Unfinished, RolloutError::NotRemoved(left)));
+            return Err(Failure::unfinished(RolloutError::NotRemoved(left)));
         }
         return written;
     }
     // Failed VMs take precedence over an error in writing the output.
-    let mut failure = Failure::new(ErrorKind::Unfinished, describe_failure(session, &outcome).await);
+    let mut failure = Failure::unfinished(describe_failure(session, &outcome).await);
     if !outcome.pending.is_empty() {
         failure =
             failure.hint("a pending VM starts as soon as a node is eligible; see `blixard vm explain VM`");

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::connect::{Channel, Target};
 use crate::environment::Interrupt;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::flake::Nix;
 use crate::output::{Format, Out, json};
 use crate::terminal::progress::Reporter;
@@ -56,7 +56,7 @@ impl Session<'_> {
         &mut self,
         json: &impl Serialize,
         write_text: impl FnOnce(&mut Out<'_>) -> io::Result<()>,
-    ) -> Result<(), Failure> {
+    ) -> Result {
         match self.format {
             Format::Json => json::write(self.out, json),
             Format::Table => Ok(write_text(self.out)?),
@@ -64,7 +64,7 @@ impl Session<'_> {
     }
 
     /// Prints a result whose text is one line.
-    pub(crate) fn print_line(&mut self, json: &impl Serialize, text: impl Display) -> Result<(), Failure> {
+    pub(crate) fn print_line(&mut self, json: &impl Serialize, text: impl Display) -> Result {
         self.print(json, |out| writeln!(out, "{text}"))
     }
 
@@ -75,7 +75,7 @@ impl Session<'_> {
         names: impl ExactSizeIterator<Item = impl Display>,
         empty_note: &str,
         write_table: impl FnOnce(&mut Out<'_>) -> io::Result<()>,
-    ) -> Result<(), Failure> {
+    ) -> Result {
         match self.format {
             Format::Table if self.quiet => write_names(self.out, names),
             Format::Table if names.len() == 0 => {
@@ -88,17 +88,14 @@ impl Session<'_> {
 }
 
 /// Prints the names in a list, for `--quiet`.
-pub(crate) fn write_names(
-    out: &mut Out<'_>,
-    mut names: impl Iterator<Item = impl Display>,
-) -> Result<(), Failure> {
+pub(crate) fn write_names(out: &mut Out<'_>, mut names: impl Iterator<Item = impl Display>) -> Result {
     Ok(names.try_for_each(|name| writeln!(out, "{name}"))?)
 }
 
 /// The error returned when a destructive command only showed a preview, because `--confirm` was not given.
 pub(crate) fn unconfirmed() -> Failure {
     let error = "not confirmed; nothing was changed";
-    Failure::new(ErrorKind::Refused, error).hint("run again with `--confirm`")
+    Failure::refused(error).hint("run again with `--confirm`")
 }
 
 /// Builds a gRPC request that the daemon answers immediately.
@@ -119,9 +116,9 @@ pub(crate) fn millis(time: Duration) -> u64 {
 
 /// Generates the request ID of a call that changes the cluster. The daemon applies each ID at most once, which makes
 /// retries safe.
-pub(crate) fn request_id() -> Result<Bytes, Failure> {
+pub(crate) fn request_id() -> Result<Bytes> {
     let mut id = [0; 16];
     let drawn = File::open("/dev/urandom").and_then(|mut random| random.read_exact(&mut id));
-    drawn.map_err(|error| Failure::new(ErrorKind::Internal, error))?;
+    drawn.map_err(Failure::internal)?;
     Ok(Bytes::copy_from_slice(&id))
 }

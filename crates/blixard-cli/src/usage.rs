@@ -11,7 +11,7 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 
 use crate::args::Origin;
 use crate::commands::Cli;
-use crate::error::{ErrorKind, Failure, without_tokens};
+use crate::error::{Failure, without_tokens};
 use crate::terminal::Terminal;
 
 /// Help is wrapped at this width, or at the terminal's if that is less.
@@ -53,8 +53,7 @@ pub(crate) fn failure(error: &clap::Error) -> Failure {
     let text = render(error, false);
     let message = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
     let tips = text.lines().filter_map(|line| line.strip_prefix("  tip: "));
-    tips.fold(Failure::new(ErrorKind::Usage, message.to_owned()), Failure::hint)
-        .hint("run the command with `--help`")
+    tips.fold(Failure::usage(message.to_owned()), Failure::hint).hint("run the command with `--help`")
 }
 
 pub(crate) fn render(error: &clap::Error, colour: bool) -> String {

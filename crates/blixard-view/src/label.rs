@@ -7,6 +7,9 @@ pub const HOST_DOWN: &str = "host down";
 
 /// An enum of the API whose values have names.
 pub trait Label: TryFrom<i32> + Default {
+    /// The names of all known values.
+    const LABELS: &[&str];
+
     fn label(self) -> &'static str;
 
     /// The name of an encoded value. A value from a newer daemon is `unknown`.
@@ -18,6 +21,8 @@ pub trait Label: TryFrom<i32> + Default {
 macro_rules! labels {
     ($($enum:ident { $($variant:ident: $label:literal),* $(,)? })*) => {$(
         impl Label for v1::$enum {
+            const LABELS: &[&str] = &[$($label),*];
+
             fn label(self) -> &'static str {
                 match self {
                     $(Self::$variant => $label,)*

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::args::time::{Since, parse_since};
 use crate::compatibility::Requires as _;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::table::Table;
 use crate::output::{Format, NOTHING, json};
 use crate::session::{Session, call};
@@ -30,7 +30,7 @@ pub(crate) struct AuditArgs {
     pub(crate) limit: u32,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: AuditArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: AuditArgs) -> Result {
     let request = ListAuditRequest {
         since_ms: args.since.map_or(0, |since| since.at_ms((session.out.now_ms)())),
         user: args.user.unwrap_or_default(),

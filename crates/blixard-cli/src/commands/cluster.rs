@@ -14,7 +14,7 @@ mod token;
 
 use clap::Subcommand;
 
-use crate::error::Failure;
+use crate::error::Result;
 use crate::session::Session;
 use apply::ApplyArgs;
 use backup::BackupArgs;
@@ -86,7 +86,7 @@ pub(crate) enum ClusterCommand {
     },
 }
 
-pub(super) async fn run(session: &mut Session<'_>, command: ClusterCommand) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, command: ClusterCommand) -> Result {
     match command {
         ClusterCommand::Init => init::run(session).await,
         ClusterCommand::Token(command) => token::run(session, command).await,

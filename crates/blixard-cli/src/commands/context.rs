@@ -16,7 +16,7 @@ use crate::context::{
     ContextName, Contexts, Entry, LOCAL, RemoteAccess, SshUrl, TOKEN_VARIABLE, requested,
     token_in_environment,
 };
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::output::table::Table;
 use crate::output::{Format, Out, json};
 use crate::session::write_names;
@@ -83,7 +83,7 @@ pub(super) fn run(
     access: &RemoteAccess,
     input: &mut dyn Read,
     out: &mut Out<'_>,
-) -> Result<(), Failure> {
+) -> Result {
     let file = &access.contexts;
     let (text, value) = match command {
         ContextCommand::List => return list(global, access, out),
@@ -119,18 +119,18 @@ pub(super) fn run(
     }
 }
 
-fn refuse_local(name: &str) -> Result<(), Failure> {
+fn refuse_local(name: &str) -> Result {
     if name == LOCAL {
-        return Err(Failure::new(ErrorKind::Usage, "the context `local` is built in, and cannot be changed"));
+        return Err(Failure::usage("the context `local` is built in, and cannot be changed"));
     }
     Ok(())
 }
 
-fn read_token(path: &Path, input: &mut dyn Read) -> Result<AccessToken, Failure> {
+fn read_token(path: &Path, input: &mut dyn Read) -> Result<AccessToken> {
     let is_input = path == Path::new("-");
     let source = if is_input { "standard input".to_owned() } else { path.display().to_string() };
     let invalid = |problem: String| {
-        Failure::new(ErrorKind::Usage, format!("cannot read the token from {source}: {problem}"))
+        Failure::usage(format!("cannot read the token from {source}: {problem}"))
             .hint("pass a file with the output of `blixard token create USER`")
     };
     let mut text = String::new();
@@ -143,12 +143,7 @@ fn read_token(path: &Path, input: &mut dyn Read) -> Result<AccessToken, Failure>
     text.parse::<AccessToken>().map_err(|error| invalid(error.to_string()))
 }
 
-fn add(
-    contexts: &mut Contexts,
-    name: &ContextName,
-    url: &str,
-    token: Option<&AccessToken>,
-) -> Result<(), Failure> {
+fn add(contexts: &mut Contexts, name: &ContextName, url: &str, token: Option<&AccessToken>) -> Result {
     refuse_local(name.as_str())?;
     let text = token.map(AccessToken::to_string);
     let new = Entry { url: url.to_owned(), token: text.clone(), unknown: serde_json::Map::new() };
@@ -163,14 +158,11 @@ fn add(
         entry.token = text;
         return Ok(());
     }
-    Err(Failure::new(
-        ErrorKind::Refused,
-        format!("context `{name}` already exists, with the URL {}", entry.url),
-    )
-    .hint(format!("remove it first: `blixard context remove {name}`")))
+    Err(Failure::refused(format!("context `{name}` already exists, with the URL {}", entry.url))
+        .hint(format!("remove it first: `blixard context remove {name}`")))
 }
 
-fn set_current(contexts: &mut Contexts, name: &str) -> Result<(), Failure> {
+fn set_current(contexts: &mut Contexts, name: &str) -> Result {
     contexts.current = match name {
         LOCAL => None,
         _ => contexts.get(name).map(|_| Some(name.to_owned()))?,
@@ -179,7 +171,7 @@ fn set_current(contexts: &mut Contexts, name: &str) -> Result<(), Failure> {
 }
 
 /// Removes a context, and returns the name of the context that is current afterwards.
-fn remove(contexts: &mut Contexts, name: &str) -> Result<String, Failure> {
+fn remove(contexts: &mut Contexts, name: &str) -> Result<String> {
     refuse_local(name)?;
     contexts.get(name)?;
     contexts.entries.remove(name);
@@ -187,7 +179,7 @@ fn remove(contexts: &mut Contexts, name: &str) -> Result<String, Failure> {
     Ok(contexts.current().to_owned())
 }
 
-fn list(global: &GlobalArgs, access: &RemoteAccess, out: &mut Out<'_>) -> Result<(), Failure> {
+fn list(global: &GlobalArgs, access: &RemoteAccess, out: &mut Out<'_>) -> Result {
     let contexts = access.contexts.read()?;
     let token = token_in_environment(global, access)?;
     let current = requested(global)?.unwrap_or_else(|| contexts.current());

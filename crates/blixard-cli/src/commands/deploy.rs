@@ -20,7 +20,7 @@ use clap::Args;
 use tonic::{Code, Status};
 
 use crate::args::time;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 use crate::flake::{
     FlakeReference, Input, LockOptions, LockedFlake, local_tree, missing_file_hint, position_text,
 };
@@ -81,7 +81,7 @@ pub(crate) struct DeployArgs {
     pub(crate) impure: bool,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result {
     session.announce_target();
     session.channel.wait_for_rate_limit();
     let mut interrupt = session.take_interrupt();
@@ -89,8 +89,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result<(
     let nix = &session.nix.with_deadline(deadline.at);
     let Selected { flake, attributes, configurations } = Selected::merge(&args.flakes)?;
     if args.prune && !(attributes.is_empty() && configurations.is_empty()) {
-        return Err(Failure::new(
-            ErrorKind::Refused,
+        return Err(Failure::refused(
             "--prune requires the whole flake, but only some of its VMs were selected",
         )
         .hint("remove `#NAME` from the flake reference"));
@@ -99,7 +98,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result<(
         let hint = "move the file or value into the flake, or pass it as an input: `--override-input INPUT path:/DIRECTORY`";
         let message = "--impure is not supported: the builder evaluates the flake in pure mode, without your files and \
                        environment, and the cluster caches the result";
-        return Err(Failure::new(ErrorKind::Usage, message).hint(hint));
+        return Err(Failure::usage(message).hint(hint));
     }
     session.reporter.line(format_args!("locking {flake}"));
     let options = LockOptions { overrides: &args.override_input, show_trace: args.show_trace };
@@ -110,8 +109,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result<(
             .reporter
             .line("hint: run `nix flake lock` to pin the inputs, so that deployments are reproducible");
     }
-    let mut progress = Progress::new(&locked.source.path, args.print_build_logs);
-    progress.set_no_wait(args.no_wait);
+    let mut progress = Progress::of_deployment(&locked.source.path, args.print_build_logs, args.no_wait);
     let request = DeployRequest {
         request_id: request_id()?,
         source: Some(locked.source.clone()),
@@ -138,8 +136,8 @@ pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result<(
     let is_interrupted = is_lost && tokio::time::timeout(INTERRUPT_WAIT, interrupt).await.is_ok();
     let good = if is_interrupted || is_late { None } else { good.transpose()? };
     locked.nix.forget();
-    if let Some(planned) = progress.planned() {
-        return plan::write(session, planned, progress.unlisted());
+    if let Some(planned) = progress.planned {
+        return plan::write(session, planned, progress.unlisted);
     }
     if is_late {
         return wait::timed_out(session, deadline, progress, args.dry_run || args.plan_only).await;
@@ -155,7 +153,7 @@ async fn deploy(
     request: DeployRequest,
     args: &DeployArgs,
     progress: &mut Progress,
-) -> Result<bool, Failure> {
+) -> Result<bool> {
     // The builder keeps uploaded sources for as long as their `Upload` calls are open.
     let mut held = vec![upload::upload_flake(session, flake).await?];
     // Only inputs of the lock file are sent, and each of them once.
@@ -188,7 +186,7 @@ async fn follow(
     args: &DeployArgs,
     progress: &mut Progress,
 ) -> Result<Option<bool>, Status> {
-    progress.mark_sent();
+    progress.is_sent = true;
     let events = plan::start(session, request, args).await?;
     read_events(session, events, progress).await
 }

@@ -15,7 +15,7 @@ use tonic::Request;
 
 use crate::args::{StaleArg, deployment_number};
 use crate::compatibility::Requires as _;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::json::{self, some};
 use crate::output::table::Table;
 use crate::output::{Format, Out, list, or_nothing};
@@ -65,7 +65,7 @@ pub(crate) struct NumberArg {
     pub(crate) number: Option<u64>,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, command: DeploymentCommand) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, command: DeploymentCommand) -> Result {
     let mut client = session.deployments();
     let response = match command {
         DeploymentCommand::List { tenant, stale } => {
@@ -90,11 +90,11 @@ pub(super) async fn run(session: &mut Session<'_>, command: DeploymentCommand) -
     )
 }
 
-fn control(NumberArg { number }: NumberArg) -> Result<Request<ControlDeploymentRequest>, Failure> {
+fn control(NumberArg { number }: NumberArg) -> Result<Request<ControlDeploymentRequest>> {
     Ok(call(ControlDeploymentRequest { request_id: request_id()?, number: number.unwrap_or(0) }))
 }
 
-fn print_list(session: &mut Session<'_>, records: &[DeploymentRecord]) -> Result<(), Failure> {
+fn print_list(session: &mut Session<'_>, records: &[DeploymentRecord]) -> Result {
     let deployments: Vec<_> = records.iter().map(summary_json).collect();
     let numbers = records.iter().map(|record| record.number);
     session.print_list(&json!({ "deployments": deployments }), numbers, "no deployments", |out| {
@@ -102,7 +102,7 @@ fn print_list(session: &mut Session<'_>, records: &[DeploymentRecord]) -> Result
     })
 }
 
-fn show(session: &mut Session<'_>, record: &DeploymentRecord) -> Result<(), Failure> {
+fn show(session: &mut Session<'_>, record: &DeploymentRecord) -> Result {
     if session.format == Format::Json {
         return json::write(session.out, &record_json(record));
     }

@@ -9,7 +9,7 @@ use blixard_view::count;
 use serde::Serialize;
 
 use crate::connect::Target;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::machine::Machine;
 use crate::output::{Format, Out, json};
 use crate::resources::status;
@@ -27,7 +27,7 @@ pub(super) async fn run(
     format: Format,
     target: &Target,
     machine: impl Future<Output = Machine>,
-) -> Result<(), Failure> {
+) -> Result {
     let status = status::try_read(target, StatusRequest { members: true, ..StatusRequest::default() }).await;
     let [mut daemon, peers] = cluster::check(status.as_ref(), env!("CARGO_PKG_VERSION"));
     if let Some(hint) = status.as_ref().err().and_then(Failure::first_hint).filter(|_| target.is_remote()) {
@@ -52,7 +52,7 @@ pub(super) async fn run(
         Format::Table => checks.iter().try_for_each(|check| Ok(write(out, check)?)),
     };
     if failed > 0 {
-        return Err(Failure::new(ErrorKind::Unfinished, format!("{} failed", count(failed, "check"))));
+        return Err(Failure::unfinished(format!("{} failed", count(failed, "check"))));
     }
     written
 }

@@ -10,7 +10,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::args::time::{Since, parse_since};
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::output::{Format, Out, json};
 use crate::resources::event::{After, Event, write_details};
 use crate::resources::group::Group;
@@ -71,12 +71,12 @@ fn after(text: &str) -> Result<After, String> {
 }
 
 /// Runs `blixard events`, which by default lists events from the oldest stored one.
-pub(super) async fn list(session: &mut Session<'_>, args: &EventsArgs) -> Result<(), Failure> {
+pub(super) async fn list(session: &mut Session<'_>, args: &EventsArgs) -> Result {
     Printer::new(session, &args.filter, args.follow).run(session, Some(BEGINNING)).await
 }
 
 /// Runs `blixard watch`, which by default prints only new events.
-pub(super) async fn watch(session: &mut Session<'_>, filter: &EventFilter) -> Result<(), Failure> {
+pub(super) async fn watch(session: &mut Session<'_>, filter: &EventFilter) -> Result {
     Printer::new(session, filter, true).run(session, filter.start().map(|_| BEGINNING)).await
 }
 
@@ -104,7 +104,7 @@ impl<'a> Printer<'a> {
         Self { filter, follow, since_ms, has_seen_node: false, is_group: None }
     }
 
-    async fn run(mut self, session: &mut Session<'_>, default: Option<After>) -> Result<(), Failure> {
+    async fn run(mut self, session: &mut Session<'_>, default: Option<After>) -> Result {
         if let Some(Start::Revision(after)) = self.filter.start() {
             return check_compacted(Some(after), self.stream(session, Some(after)).await?);
         }
@@ -131,11 +131,7 @@ impl<'a> Printer<'a> {
 
     /// Prints cluster events. If the events at the requested revision have been discarded, returns the oldest available
     /// revision instead.
-    async fn stream(
-        &mut self,
-        session: &mut Session<'_>,
-        after: Option<After>,
-    ) -> Result<Option<After>, Failure> {
+    async fn stream(&mut self, session: &mut Session<'_>, after: Option<After>) -> Result<Option<After>> {
         let mut responses = session.cluster().watch(request(after, self.follow)).await?.into_inner();
         // Buffer events until all events of the same revision have arrived. Otherwise a client that resumes after the
         // last printed line would miss the rest of that revision.
@@ -176,7 +172,7 @@ impl<'a> Printer<'a> {
 
     /// Fails if the node that the user filters events by does not exist. A removed node still counts while it has
     /// events.
-    async fn check_node(&mut self, session: &Session<'_>) -> Result<(), Failure> {
+    async fn check_node(&mut self, session: &Session<'_>) -> Result {
         if let Some(name) = self.filter.node.as_ref().filter(|_| !self.has_seen_node) {
             node::find(session, name, true).await?;
             self.has_seen_node = true;
@@ -191,7 +187,7 @@ fn is_replica_name(event: &Event, group: &VmId) -> bool {
     parts.is_some_and(|(name, index)| name == group.to_string() && index.parse::<u32>().is_ok())
 }
 
-fn print(session: &mut Session<'_>, events: &mut Vec<EventLine>) -> Result<(), Failure> {
+fn print(session: &mut Session<'_>, events: &mut Vec<EventLine>) -> Result {
     for line in events.drain(..) {
         match session.format {
             Format::Json => json::write_line(session.out, &line)?,
@@ -201,7 +197,7 @@ fn print(session: &mut Session<'_>, events: &mut Vec<EventLine>) -> Result<(), F
     Ok(())
 }
 
-fn check_compacted(after: Option<After>, oldest: Option<After>) -> Result<(), Failure> {
+fn check_compacted(after: Option<After>, oldest: Option<After>) -> Result {
     let Some(oldest) = oldest else { return Ok(()) };
     let reason = match after {
         Some(after) if after.revision > 0 && after.incarnation < oldest.incarnation => {
@@ -213,7 +209,7 @@ fn check_compacted(after: Option<After>, oldest: Option<After>) -> Result<(), Fa
         _ => format!("events up to revision {oldest} have been compacted"),
     };
     let hint = format!("get the current state with `blixard vm list`, then continue with `--after {oldest}`");
-    Err(Failure::new(ErrorKind::Refused, reason).hint(&hint))
+    Err(Failure::refused(reason).hint(&hint))
 }
 
 /// The JSON output of `blixard events`, `watch`.

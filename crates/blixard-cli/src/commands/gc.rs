@@ -7,7 +7,7 @@ use blixard_view::{count, one_line, size};
 use clap::Args;
 use serde::Serialize;
 
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 use crate::output::table::Table;
 use crate::output::{NOTHING, Out, json, or_nothing};
 use crate::session::{Session, request_id, waiting_call};
@@ -78,7 +78,7 @@ struct Store {
     failed: Option<String>,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: &GcArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &GcArgs) -> Result {
     let request = CollectGarbageRequest {
         request_id: request_id()?,
         dry_run: args.dry_run,
@@ -187,7 +187,7 @@ fn failure(collected: &Collected) -> Option<Failure> {
     let error = format!("deleted generations still have GC roots on {}", left.node);
     let hint =
         format!("run `blixard gc{flag} --node {}` again once its daemon has removed the roots", left.node);
-    Some(Failure::new(ErrorKind::Unfinished, error).hint(hint))
+    Some(Failure::unfinished(error).hint(hint))
 }
 
 #[cfg(test)]

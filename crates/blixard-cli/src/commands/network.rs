@@ -9,7 +9,7 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use crate::compatibility::Requires as _;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::output::json::some;
 use crate::output::{Out, or_nothing};
 use crate::session::{Session, call};
@@ -24,19 +24,20 @@ pub(crate) enum NetworkCommand {
     Check,
 }
 
-pub(super) async fn check(session: &mut Session<'_>) -> Result<(), Failure> {
+pub(super) async fn check(session: &mut Session<'_>) -> Result {
     let checked =
         session.network().check(call(CheckNetworkRequest {})).await.requires(Feature::ClusterNetwork)?;
     if checked.range.is_empty() {
-        return Err(Failure::new(ErrorKind::Refused, "the cluster network is off")
-            .hint("run `blixard cluster network enable`"));
+        return Err(
+            Failure::refused("the cluster network is off").hint("run `blixard cluster network enable`")
+        );
     }
     let check = NetworkCheck::from(checked);
     let written = session.print(&check, |out| check.write(out));
     // Problems take precedence over an error in writing the output.
     match check.problem_count() {
         0 => written,
-        problems => Err(Failure::new(ErrorKind::Unfinished, format!("found {}", count(problems, "problem")))),
+        problems => Err(Failure::unfinished(format!("found {}", count(problems, "problem")))),
     }
 }
 

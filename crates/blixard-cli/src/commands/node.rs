@@ -12,7 +12,7 @@ use clap::{Args, Subcommand};
 
 use crate::args::StaleArg;
 use crate::args::selector::SelectorArg;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::session::{Session, call, request_id};
 use blixard_proto::v1::Admission;
 use drain::DrainArgs;
@@ -83,7 +83,7 @@ pub(crate) struct NodeArg {
     pub(crate) node: String,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, command: NodeCommand) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, command: NodeCommand) -> Result {
     match command {
         NodeCommand::List { labels, stale } => list::run(session, &labels.selector, stale.stale).await,
         NodeCommand::Show { node, stale } => list::show(session, &node.node, stale.stale).await,
@@ -98,7 +98,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: NodeCommand) -> Resu
     }
 }
 
-async fn rename(session: &mut Session<'_>, node: String, name: &NodeName) -> Result<(), Failure> {
+async fn rename(session: &mut Session<'_>, node: String, name: &NodeName) -> Result {
     let request_id = request_id()?;
     let request = RenameNodeRequest { request_id, node: node.clone(), name: name.to_string() };
     let renamed = session.cluster().rename_node(call(request)).await?.into_inner();

@@ -8,7 +8,7 @@ use clap::CommandFactory as _;
 use clap_complete::aot::{Bash, Fish, Generator, Zsh};
 
 use super::Cli;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 
 const PROGRAM: &str = "blixard";
 
@@ -26,7 +26,7 @@ struct ManualError {
     source: io::Error,
 }
 
-pub(super) fn completions(shell: Shell, out: &mut dyn Write) -> Result<(), Failure> {
+pub(super) fn completions(shell: Shell, out: &mut dyn Write) -> Result {
     match shell {
         Shell::Bash => script(&Bash, out),
         Shell::Zsh => script(&Zsh, out),
@@ -34,7 +34,7 @@ pub(super) fn completions(shell: Shell, out: &mut dyn Write) -> Result<(), Failu
     }
 }
 
-fn script(shell: &impl Generator, out: &mut dyn Write) -> Result<(), Failure> {
+fn script(shell: &impl Generator, out: &mut dyn Write) -> Result {
     let mut command = Cli::command();
     command.set_bin_name(PROGRAM);
     command.build();
@@ -42,10 +42,10 @@ fn script(shell: &impl Generator, out: &mut dyn Write) -> Result<(), Failure> {
 }
 
 /// Writes one man page per command, such as `blixard-vm-list.1`.
-pub(super) fn manual(dir: &Path) -> Result<(), Failure> {
+pub(super) fn manual(dir: &Path) -> Result {
     let written = fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Cli::command(), dir));
     written.map_err(|source| {
-        Failure::new(ErrorKind::Internal, ManualError { dir: dir.to_owned(), source })
+        Failure::internal(ManualError { dir: dir.to_owned(), source })
             .hint("check that the directory is writable and the disk is not full")
     })
 }

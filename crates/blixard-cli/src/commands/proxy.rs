@@ -7,16 +7,15 @@ use std::path::Path;
 
 use crate::connect::{PROXY_GREETING, open_socket};
 use crate::environment::Environment;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Copies in both directions until either side closes.
-pub(super) async fn run(socket: &Path, environment: &mut Environment<'_>) -> Result<(), Failure> {
-    let internal = |error: io::Error| Failure::new(ErrorKind::Internal, error);
-    let daemon: UnixStream = open_socket(socket).await?.into_std().map_err(internal)?;
-    daemon.set_nonblocking(false).map_err(internal)?;
-    let mut to_daemon = daemon.try_clone().map_err(internal)?;
+pub(super) async fn run(socket: &Path, environment: &mut Environment<'_>) -> Result {
+    let daemon: UnixStream = open_socket(socket).await?.into_std().map_err(Failure::internal)?;
+    daemon.set_nonblocking(false).map_err(Failure::internal)?;
+    let mut to_daemon = daemon.try_clone().map_err(Failure::internal)?;
     let input = environment.take_input();
     // A read of standard input cannot be cancelled, so the thread is not joined.
     let upload = std::thread::Builder::new().spawn(move || {
@@ -24,7 +23,7 @@ pub(super) async fn run(socket: &Path, environment: &mut Environment<'_>) -> Res
         // The client has gone, so also end the copy in the other direction.
         let _ = to_daemon.shutdown(Shutdown::Both);
     });
-    upload.map_err(internal)?;
+    upload.map_err(Failure::internal)?;
 
     let out = &mut *environment.out;
     out.write_all(PROXY_GREETING)?;

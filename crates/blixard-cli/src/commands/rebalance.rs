@@ -8,7 +8,7 @@ use blixard_view::{duration, one_line};
 use clap::Args;
 use serde::Serialize;
 
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::output::table::Table;
 use crate::output::{Format, Out, json};
 use crate::session::{Session, millis, request_id, waiting_call};
@@ -32,7 +32,7 @@ pub(crate) struct RebalanceArgs {
     pub(crate) stop: bool,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: &RebalanceArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &RebalanceArgs) -> Result {
     let waits = !(args.dry_run || args.no_wait || args.stop);
     let wait = if waits { WAIT } else { Duration::ZERO };
     let request = RebalanceRequest {
@@ -60,7 +60,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &RebalanceArgs) -> Resu
         return Ok(());
     }
     let error = result.still_under_way();
-    Err(Failure::new(ErrorKind::Unfinished, error)
+    Err(Failure::unfinished(error)
         .hint("the rebalance continues when they are healthy; cancel it with `blixard rebalance --stop`"))
 }
 

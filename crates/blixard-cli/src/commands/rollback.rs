@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::args::deployment_number;
 use crate::compatibility::{UPGRADE_HINT, lacks_method};
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::flake::is_source_of;
 use crate::output::{Format, Out, json, or_nothing};
 use crate::resources::deployment::summary_json;
@@ -36,7 +36,7 @@ pub(crate) struct RollbackArgs {
     pub(crate) wait: RollbackWait,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: &RollbackArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &RollbackArgs) -> Result {
     session.announce_target();
     match preview(session, args).await? {
         Some(preview) if args.dry_run => return write_preview(session, &preview),
@@ -52,11 +52,8 @@ pub(super) async fn run(session: &mut Session<'_>, args: &RollbackArgs) -> Resul
             }
         }
         None if args.dry_run => {
-            return Err(Failure::new(
-                ErrorKind::Refused,
-                "this daemon cannot preview a rollback; nothing was changed",
-            )
-            .hint(UPGRADE_HINT));
+            return Err(Failure::refused("this daemon cannot preview a rollback; nothing was changed")
+                .hint(UPGRADE_HINT));
         }
         None => {}
     }
@@ -64,7 +61,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &RollbackArgs) -> Resul
 }
 
 /// Returns `None` if the daemon is too old.
-async fn preview(session: &Session<'_>, args: &RollbackArgs) -> Result<Option<RollbackPreview>, Failure> {
+async fn preview(session: &Session<'_>, args: &RollbackArgs) -> Result<Option<RollbackPreview>> {
     let deadline = Deadline::after(args.wait.timeout);
     let mut client = session.deployments();
     let request = call(RollbackRequest { to: args.to, ..RollbackRequest::default() });
@@ -79,18 +76,14 @@ async fn preview(session: &Session<'_>, args: &RollbackArgs) -> Result<Option<Ro
     }
 }
 
-fn write_preview(session: &mut Session<'_>, preview: &RollbackPreview) -> Result<(), Failure> {
+fn write_preview(session: &mut Session<'_>, preview: &RollbackPreview) -> Result {
     if session.format == Format::Json {
         return json::write(session.out, &preview_json(preview));
     }
     Ok(writeln!(session.out, "{}", preview_lines(session.out, preview).join("\n"))?)
 }
 
-async fn confirm(
-    session: &mut Session<'_>,
-    args: &RollbackArgs,
-    shown: &RollbackPreview,
-) -> Result<(), Failure> {
+async fn confirm(session: &mut Session<'_>, args: &RollbackArgs, shown: &RollbackPreview) -> Result {
     let lines = preview_lines(session.out, shown).join("\n");
     session.reporter.ask(format_args!("{lines}\nIt was not deployed from this directory. Roll back?"));
     let keyboard = std::mem::replace(&mut session.input, Box::new(std::io::empty()));
@@ -100,11 +93,8 @@ async fn confirm(
     if preview(session, args).await?.is_some_and(|now| now.undone == shown.undone) {
         return Ok(());
     }
-    Err(Failure::new(
-        ErrorKind::Refused,
-        "another deployment or rollback has started meanwhile; nothing was changed",
-    )
-    .hint("run the command again"))
+    Err(Failure::refused("another deployment or rollback has started meanwhile; nothing was changed")
+        .hint("run the command again"))
 }
 
 /// Names the deployments that a rollback undoes. `verb` is `undoing` or `would undo`.

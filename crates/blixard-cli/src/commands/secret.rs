@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::args::StaleArg;
 use crate::compatibility::Requires as _;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::output::table::Table;
 use crate::output::{Format, NOTHING, Out, json};
 use crate::session::{Session, call, request_id};
@@ -57,7 +57,7 @@ pub(crate) enum SecretCommand {
     },
 }
 
-pub(super) async fn run(session: &mut Session<'_>, command: SecretCommand) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, command: SecretCommand) -> Result {
     match command {
         SecretCommand::Set { secret, from_file } => {
             let input = (!session.input_is_terminal).then_some(&mut session.input);
@@ -73,10 +73,10 @@ pub(super) async fn run(session: &mut Session<'_>, command: SecretCommand) -> Re
 }
 
 /// `input` is standard input, unless that is a terminal.
-fn read_value(file: Option<&Path>, input: Option<impl Read>) -> Result<Vec<u8>, Failure> {
+fn read_value(file: Option<&Path>, input: Option<impl Read>) -> Result<Vec<u8>> {
     let source = file.map_or_else(|| "standard input".to_owned(), |file| file.display().to_string());
     let invalid = |problem: &str| {
-        Failure::new(ErrorKind::Usage, format!("cannot read the secret from {source}: {problem}"))
+        Failure::usage(format!("cannot read the secret from {source}: {problem}"))
             .hint("pass 1 byte to 64 KiB through a pipe, with `< FILE` or with `--from-file FILE`")
     };
     let mut value = Vec::new();
@@ -93,7 +93,7 @@ fn read_value(file: Option<&Path>, input: Option<impl Read>) -> Result<Vec<u8>, 
     }
 }
 
-async fn set(session: &mut Session<'_>, id: &SecretId, value: Vec<u8>) -> Result<(), Failure> {
+async fn set(session: &mut Session<'_>, id: &SecretId, value: Vec<u8>) -> Result {
     let secret = id.to_string();
     let request = SetSecretRequest { request_id: request_id()?, secret, value: value.into() };
     let set = session.secrets().set(call(request)).await.requires(Feature::Secrets)?;
@@ -109,7 +109,7 @@ async fn set(session: &mut Session<'_>, id: &SecretId, value: Vec<u8>) -> Result
     Ok(writeln!(session.out, "{id}: version {}{effect}", set.version)?)
 }
 
-async fn list(session: &mut Session<'_>, request: ListSecretsRequest) -> Result<(), Failure> {
+async fn list(session: &mut Session<'_>, request: ListSecretsRequest) -> Result {
     let secrets = session.secrets().list(call(request)).await.requires(Feature::Secrets)?.secrets;
     let view = |info: &SecretInfo| {
         json!({
@@ -135,7 +135,7 @@ fn table(out: &mut Out<'_>, secrets: &[SecretInfo]) -> io::Result<()> {
     table.write(out)
 }
 
-async fn delete(session: &mut Session<'_>, id: &SecretId) -> Result<(), Failure> {
+async fn delete(session: &mut Session<'_>, id: &SecretId) -> Result {
     let request = DeleteSecretRequest { request_id: request_id()?, secret: id.to_string() };
     session.secrets().delete(call(request)).await.requires(Feature::Secrets)?;
     session.print_line(&json!({ "secret": id, "deleted": true }), format_args!("{id}: deleted"))

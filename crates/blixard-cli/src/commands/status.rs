@@ -8,7 +8,7 @@ use blixard_view::{node_status, one_line};
 use serde::Serialize;
 
 use crate::compatibility::lacks_method;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::json::some;
 use crate::output::{Format, Out};
 use crate::resources::failover::Failover;
@@ -17,7 +17,7 @@ use crate::resources::status::{health, read_status};
 use crate::resources::{node, vm};
 use crate::session::Session;
 
-pub(super) async fn run(session: &mut Session<'_>) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>) -> Result {
     let mut status = Status::from(read_status(session, StatusRequest::default()).await?);
     // Read the node list from the server's local state, which works without a quorum. If it fails anyway, the cluster's
     // totals are still worth showing.

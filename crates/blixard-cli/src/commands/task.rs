@@ -20,7 +20,7 @@ use crate::args::StaleArg;
 use crate::args::time::parse_duration;
 use crate::compatibility::Requires as _;
 use crate::connect::Channel;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 use crate::output::json::{self, some};
 use crate::output::table::Table;
 use crate::output::{Format, Out, or_nothing};
@@ -95,7 +95,7 @@ pub(crate) struct WaitArgs {
     pub(crate) timeout: Option<Duration>,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, command: TaskCommand) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, command: TaskCommand) -> Result {
     match command {
         TaskCommand::Run { wait, no_wait } => {
             let request = RunTaskRequest { request_id: request_id()?, vm: wait.task.to_string() };
@@ -138,7 +138,7 @@ async fn await_end(
     mut run: TaskRun,
     timeout: Option<Duration>,
     mut console: Option<&mut Console>,
-) -> Result<TaskRun, Failure> {
+) -> Result<TaskRun> {
     session.channel.wait_for_rate_limit();
     let began = Instant::now();
     while run.ended_at_ms.is_none() {
@@ -164,7 +164,7 @@ async fn wait_once(
     mut tasks: TaskServiceClient<Channel>,
     request: WaitTaskRequest,
     retry_delay: Duration,
-) -> Result<TaskRun, Failure> {
+) -> Result<TaskRun> {
     let wait = Duration::from_millis(request.wait_ms);
     let mut retries = 0;
     loop {
@@ -189,7 +189,7 @@ fn resume_hint(vm: &str, run: u64) -> String {
 }
 
 /// Prints a run that the command has waited for, and fails unless it has succeeded.
-fn conclude(session: &mut Session<'_>, run: &TaskRun) -> Result<(), Failure> {
+fn conclude(session: &mut Session<'_>, run: &TaskRun) -> Result {
     // The exit code must show the task's result even if standard output is closed.
     let printed = match session.format {
         Format::Json => json::write_line(session.out, &run_json(run)),
@@ -200,7 +200,7 @@ fn conclude(session: &mut Session<'_>, run: &TaskRun) -> Result<(), Failure> {
     printed
 }
 
-fn result_of(run: &TaskRun) -> Result<(), Failure> {
+fn result_of(run: &TaskRun) -> Result {
     let name = format!("run {} of task {}", run.number, run.vm);
     let attempts = count(run.attempts, "attempt");
     let reason = one_line(&run.reason);
@@ -209,15 +209,15 @@ fn result_of(run: &TaskRun) -> Result<(), Failure> {
         TaskRunStatus::Failed => {
             Failure::new(ErrorKind::TaskFailed, format!("{name} failed after {attempts}: {reason}"))
         }
-        TaskRunStatus::Cancelled => Failure::new(ErrorKind::Unfinished, format!("{name} was cancelled")),
+        TaskRunStatus::Cancelled => Failure::unfinished(format!("{name} was cancelled")),
         TaskRunStatus::Pending | TaskRunStatus::Running | TaskRunStatus::Unspecified => {
             let text = format!("{name} is still {} after the timeout", run.status().label());
-            Failure::new(ErrorKind::Unfinished, text).hint(resume_hint(&run.vm, run.number))
+            Failure::unfinished(text).hint(resume_hint(&run.vm, run.number))
         }
     })
 }
 
-fn print(session: &mut Session<'_>, run: &TaskRun) -> Result<(), Failure> {
+fn print(session: &mut Session<'_>, run: &TaskRun) -> Result {
     match session.format {
         Format::Json => json::write_line(session.out, &run_json(run)),
         Format::Table => {
@@ -226,11 +226,7 @@ fn print(session: &mut Session<'_>, run: &TaskRun) -> Result<(), Failure> {
     }
 }
 
-async fn list(
-    session: &mut Session<'_>,
-    request: ListTasksRequest,
-    only: Option<&VmId>,
-) -> Result<(), Failure> {
+async fn list(session: &mut Session<'_>, request: ListTasksRequest, only: Option<&VmId>) -> Result {
     let mut tasks = session.tasks().list(call(request)).await.requires(Feature::TaskRuns)?.tasks;
     if let Some(name) = only.map(VmId::to_string) {
         tasks.retain(|task| task.vm == name);

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::compatibility::Requires as _;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::Out;
 use crate::output::table::Table;
 use crate::session::{Session, call};
@@ -24,7 +24,7 @@ pub(crate) enum TenantCommand {
     List,
 }
 
-pub(super) async fn list(session: &mut Session<'_>) -> Result<(), Failure> {
+pub(super) async fn list(session: &mut Session<'_>) -> Result {
     let listed =
         session.access().list_tenants(call(ListTenantsRequest {})).await.requires(Feature::AccessControl)?;
     let tenants: Vec<Tenant> = listed.tenants.into_iter().map(Tenant::from).collect();

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::args::time::parse_duration;
 use crate::compatibility::Requires as _;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::output::{Format, json};
 use crate::resources::api_token::{self, ApiToken};
 use crate::session::{Session, call, millis};
@@ -59,7 +59,7 @@ pub(crate) struct CreateTokenArgs {
     pub(crate) addresses: Vec<NodeAddress>,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, command: ApiTokenCommand) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, command: ApiTokenCommand) -> Result {
     match command {
         ApiTokenCommand::Create(args) => create(session, args).await,
         ApiTokenCommand::List => list(session).await,
@@ -67,7 +67,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: ApiTokenCommand) -> 
     }
 }
 
-async fn create(session: &mut Session<'_>, args: CreateTokenArgs) -> Result<(), Failure> {
+async fn create(session: &mut Session<'_>, args: CreateTokenArgs) -> Result {
     let request = CreateApiTokenRequest {
         user: args.user,
         ttl_ms: millis(args.expires),
@@ -87,7 +87,7 @@ async fn create(session: &mut Session<'_>, args: CreateTokenArgs) -> Result<(), 
     Ok(writeln!(session.out, "{}", one_line(&created.token))?)
 }
 
-async fn list(session: &mut Session<'_>) -> Result<(), Failure> {
+async fn list(session: &mut Session<'_>) -> Result {
     let listed =
         session.access().list_tokens(call(ListApiTokensRequest {})).await.requires(Feature::AccessControl)?;
     let now_ms = (session.out.now_ms)();
@@ -101,10 +101,10 @@ async fn list(session: &mut Session<'_>) -> Result<(), Failure> {
     )
 }
 
-async fn revoke(session: &mut Session<'_>, id: &str) -> Result<(), Failure> {
+async fn revoke(session: &mut Session<'_>, id: &str) -> Result {
     // The daemon would write the secret to the audit log.
     if id.contains(AccessToken::PREFIX) {
-        return Err(Failure::new(ErrorKind::Usage, "expected the ID of a token, not the token itself")
+        return Err(Failure::usage("expected the ID of a token, not the token itself")
             .hint("`blixard token list` shows the IDs"));
     }
     let request = RevokeApiTokenRequest { id: id.trim().to_owned() };

@@ -18,7 +18,7 @@ use crate::args::time::parse_duration;
 use crate::compatibility::Requires as _;
 use crate::connect::{Channel, Target, connect};
 use crate::environment::Environment;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 use crate::output::{Format, Out, OutputFormat, json};
 use crate::session::{Session, call, write_names};
 use crate::terminal::progress::{Area, Reporter, clip};
@@ -82,7 +82,7 @@ fn interval(text: &str) -> Result<Duration, String> {
     if interval < INTERVAL_MIN { Err("the interval must be at least 1s".to_owned()) } else { Ok(interval) }
 }
 
-pub(super) async fn once(session: &mut Session<'_>, args: &TopArgs) -> Result<(), Failure> {
+pub(super) async fn once(session: &mut Session<'_>, args: &TopArgs) -> Result {
     let top = read(session.channel.clone(), args).await?;
     if session.format == Format::Json {
         return json::write(session.out, &top);
@@ -113,7 +113,7 @@ pub(crate) async fn live(
     args: &TopArgs,
     terminal: Terminal,
     environment: &mut Environment<'_>,
-) -> Result<(), Failure> {
+) -> Result {
     let channel = connect(target).await?;
     let top = read(channel.clone(), args).await?;
     let link = Link { target: target.without_prompts(), channel: Some(channel) };
@@ -136,7 +136,7 @@ async fn refresh(
     args: &TopArgs,
     mut top: Top,
     display: &mut Display<'_>,
-) -> Result<Infallible, Failure> {
+) -> Result<Infallible> {
     let mut read_at_ms = (display.now_ms)();
     let mut outage = None;
     loop {
@@ -164,7 +164,7 @@ struct Link {
 }
 
 impl Link {
-    async fn read(&mut self, args: &TopArgs) -> Result<Top, Failure> {
+    async fn read(&mut self, args: &TopArgs) -> Result<Top> {
         let channel = match self.channel.take() {
             Some(channel) => channel,
             None => connect(&self.target).await?,
@@ -175,7 +175,7 @@ impl Link {
     }
 }
 
-async fn read(channel: Channel, args: &TopArgs) -> Result<Top, Failure> {
+async fn read(channel: Channel, args: &TopArgs) -> Result<Top> {
     let mut client = channel.monitoring();
     let tenant = args.tenant.as_ref().map(ToString::to_string).unwrap_or_default();
     let health = client.health(call(ClusterHealthRequest::default())).await.requires(Feature::Top)?;
@@ -193,7 +193,7 @@ struct Display<'a> {
 }
 
 impl Display<'_> {
-    fn draw(&mut self, top: &Top, outage: Option<String>) -> Result<(), Failure> {
+    fn draw(&mut self, top: &Top, outage: Option<String>) -> Result {
         let Some(area) = self.reporter.area() else { return Ok(()) };
         let mut lines = vec![text::summary(top)];
         lines.extend(

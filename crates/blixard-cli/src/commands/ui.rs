@@ -18,7 +18,7 @@ use tower::ServiceExt as _;
 
 use crate::compatibility::Requires as _;
 use crate::connect::{Channel, reconnect};
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::output::{Format, json};
 use crate::session::{Session, call};
 
@@ -35,12 +35,12 @@ pub(crate) struct UiArgs {
     pub(crate) no_open: bool,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: &UiArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &UiArgs) -> Result {
     session.announce_target();
     session.monitoring().health(call(ClusterHealthRequest::default())).await.requires(Feature::Dashboard)?;
     let port = args.port.unwrap_or(0);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(|error| {
-        Failure::new(ErrorKind::Usage, format!("cannot listen on 127.0.0.1:{port}: {error}"))
+        Failure::usage(format!("cannot listen on 127.0.0.1:{port}: {error}"))
             .hint("leave out `--port` to use a free port")
     })?;
     let link = OneTimeLink::generate(listener.local_addr()?)?;

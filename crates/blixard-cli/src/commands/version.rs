@@ -6,11 +6,11 @@ use blixard_proto::v1::StatusRequest;
 use blixard_view::one_line;
 
 use crate::connect::Target;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::{Format, Out, json};
 use crate::resources::status::try_read;
 
-pub(super) async fn run(out: &mut Out<'_>, format: Format, target: &Target) -> Result<(), Failure> {
+pub(super) async fn run(out: &mut Out<'_>, format: Format, target: &Target) -> Result {
     let client = env!("CARGO_PKG_VERSION");
     let daemon = try_read(target, StatusRequest { stale: true, ..StatusRequest::default() }).await;
     let daemon = daemon.map(|status| status.version);

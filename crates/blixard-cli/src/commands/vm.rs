@@ -17,7 +17,7 @@ use blixard_types::VmId;
 use clap::Subcommand;
 
 use crate::args::{StaleArg, VmArg};
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Result};
 use crate::resources::group::Group;
 use crate::resources::vm::{hint_similar_names, list_for_lookup};
 use crate::session::Session;
@@ -154,7 +154,7 @@ impl VmCommand {
 }
 
 /// Runs a `vm` command. If its name is not that of a VM, runs it on the group with that name.
-pub(super) async fn run(session: &mut Session<'_>, command: VmCommand) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, command: VmCommand) -> Result {
     let (failure, name) = match (run_on_vms(session, &command).await, command.vm()) {
         (Err(failure), Some(name)) if failure.kind == ErrorKind::NotFound => (failure, name.clone()),
         (result, _) => return result,
@@ -166,7 +166,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: VmCommand) -> Result
     }
 }
 
-async fn run_on_vms(session: &mut Session<'_>, command: &VmCommand) -> Result<(), Failure> {
+async fn run_on_vms(session: &mut Session<'_>, command: &VmCommand) -> Result {
     match command {
         VmCommand::List(args) if args.watch => list::watch(session, args).await,
         VmCommand::List(args) => list::run(session, args).await,
@@ -190,11 +190,7 @@ async fn run_on_vms(session: &mut Session<'_>, command: &VmCommand) -> Result<()
     }
 }
 
-async fn run_on_group(
-    session: &mut Session<'_>,
-    mut command: VmCommand,
-    group: &Group,
-) -> Result<(), Failure> {
+async fn run_on_group(session: &mut Session<'_>, mut command: VmCommand, group: &Group) -> Result {
     match &mut command {
         VmCommand::Show { .. } => return show::run_on_group(session, group),
         VmCommand::History { .. } => return history::run_on_group(session, group),

@@ -13,7 +13,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::args::StaleArg;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::output::Out;
 use crate::output::table::Table;
 use crate::resources::volume::{Volume, read_all};
@@ -114,7 +114,7 @@ impl FromStr for VolumesOf {
     }
 }
 
-pub(super) async fn run(session: &mut Session<'_>, command: VolumeCommand) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, command: VolumeCommand) -> Result {
     match command {
         VolumeCommand::List { tenant, stale } => list(session, tenant, stale.stale).await,
         VolumeCommand::Import(args) => import::run(session, &args).await,
@@ -131,13 +131,13 @@ struct NotRemovedYet {
     lost: bool,
 }
 
-async fn list(session: &mut Session<'_>, tenant: Option<TenantName>, stale: bool) -> Result<(), Failure> {
+async fn list(session: &mut Session<'_>, tenant: Option<TenantName>, stale: bool) -> Result {
     let volumes = read_all(session, tenant.as_ref(), stale).await?;
     let names = volumes.volumes.iter().map(|volume| &volume.volume);
     session.print_list(&volumes, names, "no volumes", |out| write_table(out, &volumes.volumes))
 }
 
-async fn delete(session: &mut Session<'_>, args: &DeleteVolumeArgs) -> Result<(), Failure> {
+async fn delete(session: &mut Session<'_>, args: &DeleteVolumeArgs) -> Result {
     let dry_run = args.dry_run || !args.confirm;
     let wait = if args.no_wait || dry_run { Duration::ZERO } else { DELETE_WAIT };
     let request = DeleteVolumeRequest {
@@ -176,10 +176,10 @@ async fn delete(session: &mut Session<'_>, args: &DeleteVolumeArgs) -> Result<()
     } else {
         "the deletion continues in the background; check it with `blixard volume list`".to_owned()
     };
-    Err(Failure::new(ErrorKind::Unfinished, NotRemovedYet { volume, node, lost }).hint(hint))
+    Err(Failure::unfinished(NotRemovedYet { volume, node, lost }).hint(hint))
 }
 
-async fn forget(session: &mut Session<'_>, args: &ForgetVolumesArgs) -> Result<(), Failure> {
+async fn forget(session: &mut Session<'_>, args: &ForgetVolumesArgs) -> Result {
     let dry_run = args.dry_run || !args.confirm;
     let request = ForgetVolumesRequest {
         request_id: request_id()?,

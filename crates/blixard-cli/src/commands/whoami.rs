@@ -6,10 +6,10 @@ use blixard_view::{caller_roles, one_line};
 use serde_json::json;
 
 use crate::compatibility::Requires as _;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::session::{Session, call};
 
-pub(super) async fn run(session: &mut Session<'_>) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>) -> Result {
     let caller = session.access().who_am_i(call(WhoAmIRequest {})).await.requires(Feature::AccessControl)?;
     let json = json!({ "name": caller.name, "admin": caller.admin, "roles": caller.roles });
     let roles = if session.quiet { String::new() } else { format!(": {}", one_line(&caller_roles(&caller))) };

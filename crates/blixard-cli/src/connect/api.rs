@@ -24,7 +24,7 @@ use tower::service_fn;
 
 use super::{Channel, endpoint};
 use crate::context::{ContextName, TOKEN_VARIABLE};
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 
 /// Time for one server to complete the handshake and the health check.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -77,7 +77,7 @@ impl Api {
         format!("{source} ({})", token_url(&self.token))
     }
 
-    pub(super) async fn connect(&self) -> Result<Channel, Failure> {
+    pub(super) async fn connect(&self) -> Result<Channel> {
         let is_only = self.token.addresses.len() == 1;
         let found = first_of(&self.token.addresses, |address| {
             let token = self.token.clone();
@@ -91,7 +91,7 @@ impl Api {
     }
 
     /// Connects to the server with this name. Returns `None` if it does not respond at any address of the token.
-    pub(crate) async fn connect_to(&self, node: &str) -> Result<Option<Channel>, Failure> {
+    pub(crate) async fn connect_to(&self, node: &str) -> Result<Option<Channel>> {
         for address in &self.token.addresses {
             let Ok(Ok(channel)) = timeout(ATTEMPT_TIMEOUT, Box::pin(open(&self.token, address))).await else {
                 continue;
@@ -108,9 +108,9 @@ impl Api {
         Ok(None)
     }
 
-    fn authorized(&self, channel: transport::Channel) -> Result<Channel, Failure> {
+    fn authorized(&self, channel: transport::Channel) -> Result<Channel> {
         let value = HeaderValue::try_from(format!("Bearer {}", self.token));
-        let mut value = value.map_err(|error| Failure::new(ErrorKind::Internal, error))?;
+        let mut value = value.map_err(Failure::internal)?;
         value.set_sensitive(true);
         Ok(Channel::new(channel, Some(value)))
     }

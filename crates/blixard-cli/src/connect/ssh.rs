@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 
 use super::ssh_failure::diagnose;
 use crate::context::{ContextName, SshUrl, TOKEN_VARIABLE};
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 
 /// Clients and proxies of different versions rely on this line.
 pub(crate) const PROXY_GREETING: &[u8] = b"blixard-proxy 1\n";
@@ -64,7 +64,7 @@ pub(crate) struct Remote {
 }
 
 impl Remote {
-    pub(super) async fn open(&self) -> Result<Tunnel, Failure> {
+    pub(super) async fn open(&self) -> Result<Tunnel> {
         let (mut stream, mut ssh) = self.spawn().map_err(|error| {
             let failure = Failure::new(ErrorKind::Unreachable, error).context("cannot run ssh".to_owned());
             self.failed(failure.hint("install the OpenSSH client"))

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::LOCAL;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 
 const VERSION: u64 = 1;
 const FILE_MAX_BYTES: u64 = 1 << 20;
@@ -49,7 +49,7 @@ impl Contexts {
         self.current.as_deref().unwrap_or(LOCAL)
     }
 
-    pub(crate) fn get(&self, name: &str) -> Result<&Entry, Failure> {
+    pub(crate) fn get(&self, name: &str) -> Result<&Entry> {
         self.entries.get(name).ok_or_else(|| {
             let names: Vec<&str> =
                 [LOCAL].into_iter().chain(self.entries.keys().map(String::as_str)).collect();
@@ -84,24 +84,21 @@ impl ContextsFile {
         Self(directory.map(|directory| directory.join("blixard/contexts.json")))
     }
 
-    pub(crate) fn read(&self) -> Result<Contexts, Failure> {
+    pub(crate) fn read(&self) -> Result<Contexts> {
         // An inaccessible directory counts as empty, because `su` and `setpriv` keep another user's `HOME`.
         let Some(path) = self.0.as_deref().filter(|path| path.exists()) else { return Ok(Contexts::EMPTY) };
         let hint = "repair or delete the file; `--context local` works without it";
         let bytes = read_limited(path).map_err(|error| io_failure("read", path, error).hint(hint))?;
         Contexts::parse(&bytes).map_err(|problem| {
             let message = format!("invalid contexts file {}: {problem}", path.display());
-            Failure::new(ErrorKind::Usage, message).hint(hint)
+            Failure::usage(message).hint(hint)
         })
     }
 
     /// Applies `change` to the file. A lock on the directory keeps concurrent commands from losing a change.
-    pub(crate) fn update<T>(
-        &self,
-        change: impl FnOnce(&mut Contexts) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Contexts) -> Result<T>) -> Result<T> {
         let Some(path) = &self.0 else {
-            return Err(Failure::new(ErrorKind::Usage, "cannot determine the path of the contexts file")
+            return Err(Failure::usage("cannot determine the path of the contexts file")
                 .hint("set HOME or XDG_CONFIG_HOME to an absolute path"));
         };
         let cannot_write = |error| {

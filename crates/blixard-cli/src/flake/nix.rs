@@ -20,7 +20,7 @@ use super::lock::LockFile;
 use super::source::Metadata;
 use super::tree::{in_tree, tree_of};
 use crate::context::TOKEN_VARIABLE;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 
 /// Size of the chunks in which a NAR is sent.
 const CHUNK: usize = 256 << 10;
@@ -142,11 +142,7 @@ impl From<LockError> for Failure {
             LockError::Changed => Some("nothing was uploaded; deploy again"),
             _ => None,
         };
-        let failure = Self::new(ErrorKind::Flake, error);
-        match hint {
-            Some(hint) => failure.hint(hint),
-            None => failure,
-        }
+        Self::new(ErrorKind::Flake, error).optional_hint(hint)
     }
 }
 
@@ -326,7 +322,7 @@ impl Nix {
     }
 
     /// Evaluates the output `blixard.cluster` of a flake. Returns it as JSON, and the warnings of Nix.
-    pub(crate) fn policy(&self, flake: &str) -> Result<(String, String), Failure> {
+    pub(crate) fn policy(&self, flake: &str) -> Result<(String, String)> {
         let attribute = format!("{flake}#blixard.cluster");
         let words = ["eval", "--json", "--no-write-lock-file", &attribute];
         let printed = match (self.run("nix", &words), private_store()) {

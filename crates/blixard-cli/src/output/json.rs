@@ -7,15 +7,15 @@ use std::io::Write;
 
 use serde::Serialize;
 
-use crate::error::Failure;
+use crate::error::Result;
 
-pub(crate) fn write(out: &mut dyn Write, value: &impl Serialize) -> Result<(), Failure> {
+pub(crate) fn write(out: &mut dyn Write, value: &impl Serialize) -> Result {
     serde_json::to_writer_pretty(&mut *out, value)?;
     Ok(writeln!(out)?)
 }
 
 /// Writes one JSON value on a single line, for commands that stream their output.
-pub(crate) fn write_line(out: &mut dyn Write, value: &impl Serialize) -> Result<(), Failure> {
+pub(crate) fn write_line(out: &mut dyn Write, value: &impl Serialize) -> Result {
     serde_json::to_writer(&mut *out, value)?;
     Ok(writeln!(out)?)
 }

@@ -14,7 +14,7 @@ use tonic::Code;
 
 use super::vm::Vm;
 use crate::connect::Channel;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::json;
 use crate::session::call;
 
@@ -73,7 +73,7 @@ pub(crate) async fn choose_replica(mut vms: VmServiceClient<Channel>, name: &mut
 }
 
 /// Writes `{"group": NAME, "vms": […]}`, with the JSON that the command prints for each replica.
-pub(crate) fn write_json<T: Serialize>(out: &mut dyn Write, group: &Group, vms: &[T]) -> Result<(), Failure> {
+pub(crate) fn write_json<T: Serialize>(out: &mut dyn Write, group: &Group, vms: &[T]) -> Result {
     #[derive(Serialize)]
     struct Replicas<'a, T> {
         group: &'a VmId,

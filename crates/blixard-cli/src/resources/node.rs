@@ -7,7 +7,7 @@ use blixard_view::{Label as _, node_status, truncate};
 use serde::Serialize;
 
 use super::event::ReadAt;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 use crate::output::json::{self, some};
 use crate::session::{Session, call};
 
@@ -150,20 +150,20 @@ impl From<v1::NodeFacts> for NodeFacts {
     }
 }
 
-pub(crate) async fn read_all(session: &Session<'_>, stale: bool) -> Result<Nodes, Failure> {
+pub(crate) async fn read_all(session: &Session<'_>, stale: bool) -> Result<Nodes> {
     let response = session.cluster().list_nodes(call(ListNodesRequest { stale })).await?.into_inner();
     let read = ReadAt::new(response.incarnation, response.revision);
     Ok(Nodes { nodes: response.nodes.into_iter().map(Node::from).collect(), read })
 }
 
 /// Finds a node by its name or ID.
-pub(crate) async fn find(session: &Session<'_>, name: &str, stale: bool) -> Result<Node, Failure> {
+pub(crate) async fn find(session: &Session<'_>, name: &str, stale: bool) -> Result<Node> {
     take(&mut read_all(session, stale).await?.nodes, name)
 }
 
 /// Removes the node with the given name or ID from `nodes`, and returns it. Names are matched before IDs, because a
 /// name may be a number.
-pub(crate) fn take(nodes: &mut Vec<Node>, name: &str) -> Result<Node, Failure> {
+pub(crate) fn take(nodes: &mut Vec<Node>, name: &str) -> Result<Node> {
     let by_name = nodes.iter().position(|node| node.node == name);
     let index = by_name.or_else(|| nodes.iter().position(|node| node.node_id.to_string() == name));
     index.map(|index| nodes.remove(index)).ok_or_else(|| {

@@ -6,7 +6,7 @@ use blixard_proto::v1::{ClusterHealth, ClusterHealthRequest, StatusRequest, Stat
 use blixard_view::one_line;
 
 use crate::connect::{Target, connect};
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 use crate::session::{Session, call};
 
 /// Timeout for querying the daemon in commands that also work without one. The daemon may take 2 s to detect a missing
@@ -21,10 +21,7 @@ pub(crate) async fn health(
 }
 
 /// Reads the cluster's status. Warns if it is a server's local state, which may be out of date.
-pub(crate) async fn read_status(
-    session: &mut Session<'_>,
-    request: StatusRequest,
-) -> Result<StatusResponse, Failure> {
+pub(crate) async fn read_status(session: &mut Session<'_>, request: StatusRequest) -> Result<StatusResponse> {
     let status = session.cluster().status(call(request)).await?.into_inner();
     if !status.stale.is_empty() {
         let reason = one_line(&status.stale);
@@ -36,7 +33,7 @@ pub(crate) async fn read_status(
 }
 
 /// Connects to the daemon and reads the cluster's status, for a command that continues if this fails.
-pub(crate) async fn try_read(target: &Target, request: StatusRequest) -> Result<StatusResponse, Failure> {
+pub(crate) async fn try_read(target: &Target, request: StatusRequest) -> Result<StatusResponse> {
     // The timeout excludes an SSH login, which may wait for a password.
     let logged_in = if target.is_remote() { Some(connect(target).await?) } else { None };
     let read = async {

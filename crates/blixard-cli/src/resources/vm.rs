@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::event::ReadAt;
 use super::generation::Generation;
 use crate::connect::Channel;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 use crate::output::json::some;
 use crate::session::{Session, call};
 
@@ -34,7 +34,7 @@ pub(crate) struct Vm {
     /// The group of which the VM is a replica. Omitted if it is in none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) group: Option<String>,
-    /// The VM's status: one of `VM_STATUSES`.
+    /// The VM's status: one of `VmStatus::LABELS`.
     pub(crate) status: &'static str,
     /// The VM's desired state: running or stopped.
     pub(crate) desired: &'static str,
@@ -176,11 +176,7 @@ impl fmt::Display for Port {
 }
 
 /// Reads the VMs of one tenant, or of all.
-pub(crate) async fn read_all(
-    session: &Session<'_>,
-    tenant: Option<&TenantName>,
-    stale: bool,
-) -> Result<Vms, Failure> {
+pub(crate) async fn read_all(session: &Session<'_>, tenant: Option<&TenantName>, stale: bool) -> Result<Vms> {
     let tenant = tenant.map(ToString::to_string).unwrap_or_default();
     let response = session.vms().list(call(ListVmsRequest { tenant, stale })).await?.into_inner();
     let read = ReadAt::new(response.incarnation, response.revision);
@@ -218,6 +214,6 @@ pub(crate) fn hint_similar_names(vms: &[v1::Vm], vm: &VmId, failure: Failure) ->
     if others.is_empty() { failure } else { failure.hint(format!("did you mean {}?", others.join(", "))) }
 }
 
-pub(crate) async fn get(session: &Session<'_>, vm: &VmId, stale: bool) -> Result<v1::Vm, Failure> {
+pub(crate) async fn get(session: &Session<'_>, vm: &VmId, stale: bool) -> Result<v1::Vm> {
     Ok(session.vms().get(call(GetVmRequest { vm: vm.to_string(), stale })).await?.into_inner())
 }

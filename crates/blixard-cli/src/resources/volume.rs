@@ -6,7 +6,7 @@ use blixard_view::{Label as _, volume_use};
 use serde::Serialize;
 
 use super::event::ReadAt;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::session::{Session, call};
 
 /// The JSON output of `blixard volume list`.
@@ -78,7 +78,7 @@ pub(crate) async fn read_all(
     session: &Session<'_>,
     tenant: Option<&TenantName>,
     stale: bool,
-) -> Result<Volumes, Failure> {
+) -> Result<Volumes> {
     let tenant = tenant.map(ToString::to_string).unwrap_or_default();
     let response = session.volumes().list(call(ListVolumesRequest { tenant, stale })).await?.into_inner();
     let read = ReadAt::new(response.incarnation, response.revision);

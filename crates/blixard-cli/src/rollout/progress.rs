@@ -19,8 +19,9 @@ use crate::resources::vm::Port;
 use crate::terminal::progress::{Reporter, bar};
 
 /// The command whose events are printed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Operation {
+    #[default]
     Deploy,
     Rollback,
 }
@@ -41,16 +42,19 @@ impl Operation {
     }
 }
 
+#[derive(Default)]
 pub(crate) struct Progress {
-    operation: Operation,
+    pub(super) operation: Operation,
     source: String,
     build_logs: bool,
     accepted: Option<Accepted>,
     reached: BTreeMap<String, StageReached>,
     /// VMs for which the daemon stopped waiting while they had no host. It reports them as failed.
     pending: BTreeSet<String>,
-    planned: Option<Planned>,
-    unlisted: Vec<Unlisted>,
+    /// The plan of a dry run.
+    pub(crate) planned: Option<Planned>,
+    /// VMs that were removed from the flake.
+    pub(crate) unlisted: Vec<Unlisted>,
     addresses: BTreeMap<String, VmAddress>,
     last_line: String,
     builds: Building,
@@ -59,55 +63,23 @@ pub(crate) struct Progress {
     /// Whether the command returns once the deployment is committed (`--no-wait`).
     no_wait: bool,
     /// Whether the daemon may have received the request.
-    is_sent: bool,
+    pub(crate) is_sent: bool,
     /// The live table on a terminal, and when the commit was confirmed.
     board: Option<(Board, Instant)>,
 }
 
 impl Progress {
-    pub(crate) fn new(source: &str, build_logs: bool) -> Self {
-        Self {
-            operation: Operation::Deploy,
-            source: source.to_owned(),
-            build_logs,
-            accepted: None,
-            reached: BTreeMap::new(),
-            pending: BTreeSet::new(),
-            planned: None,
-            unlisted: Vec::new(),
-            addresses: BTreeMap::new(),
-            last_line: String::new(),
-            builds: Building::default(),
-            current: String::new(),
-            no_wait: false,
-            is_sent: false,
-            board: None,
-        }
+    pub(crate) fn of_deployment(source: &str, build_logs: bool, no_wait: bool) -> Self {
+        Self { source: source.to_owned(), build_logs, no_wait, ..Self::default() }
     }
 
-    pub(crate) fn of_rollback() -> Self {
-        Self { operation: Operation::Rollback, ..Self::new("", false) }
-    }
-
-    pub(crate) const fn operation(&self) -> Operation {
-        self.operation
+    pub(crate) fn of_rollback(no_wait: bool) -> Self {
+        Self { operation: Operation::Rollback, no_wait, ..Self::default() }
     }
 
     /// The number of the deployment's record, if it has one.
     pub(crate) fn number(&self) -> Option<u64> {
         self.accepted.as_ref().map(|accepted| accepted.number).filter(|number| *number > 0)
-    }
-
-    pub(crate) const fn set_no_wait(&mut self, no_wait: bool) {
-        self.no_wait = no_wait;
-    }
-
-    pub(crate) const fn mark_sent(&mut self) {
-        self.is_sent = true;
-    }
-
-    pub(crate) const fn is_sent(&self) -> bool {
-        self.is_sent
     }
 
     /// Whether `--no-wait` may disconnect. `accepted` is too early: the daemon then still reports the pruned VMs and
@@ -143,16 +115,6 @@ impl Progress {
     /// Whether the deployment continues without this client.
     pub(crate) const fn is_accepted(&self) -> bool {
         self.accepted.is_some()
-    }
-
-    /// The plan of a dry run.
-    pub(crate) const fn planned(&mut self) -> Option<Planned> {
-        self.planned.take()
-    }
-
-    /// VMs that were removed from the flake.
-    pub(crate) fn unlisted(&mut self) -> Vec<Unlisted> {
-        std::mem::take(&mut self.unlisted)
     }
 
     pub(crate) fn handle(&mut self, reporter: &mut Reporter<'_>, event: Event) {

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::args::time::parse_duration;
 use crate::compatibility::name_missing_feature;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Result};
 use crate::session::{Session, request_id};
 
 #[derive(Debug, Clone, Copy, Args)]
@@ -35,17 +35,12 @@ pub(crate) enum Scope<'a> {
     Vm { vm: &'a VmId, generation: Option<u64> },
 }
 
-pub(crate) async fn run(
-    session: &mut Session<'_>,
-    scope: Scope<'_>,
-    wait: RollbackWait,
-) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, scope: Scope<'_>, wait: RollbackWait) -> Result {
     let RollbackWait { no_wait, timeout } = wait;
     let deadline = Deadline::after(timeout);
     let id = request_id()?;
     let mut interrupt = session.take_interrupt();
-    let mut progress = Progress::of_rollback();
-    progress.set_no_wait(no_wait);
+    let mut progress = Progress::of_rollback(no_wait);
     let ended = tokio::select! {
         // A result that is already available wins over an interruption.
         biased;
@@ -78,7 +73,7 @@ async fn follow(
     progress: &mut Progress,
 ) -> Result<Option<bool>, Status> {
     let mut client = session.deployments();
-    progress.mark_sent();
+    progress.is_sent = true;
     let events = match scope {
         Scope::Flake { to } => client.rollback(RollbackRequest { request_id, to }).await,
         Scope::Vm { vm, generation } => {

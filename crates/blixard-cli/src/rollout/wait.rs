@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::outcome::{Outcome, verb};
 use super::progress::{Operation, Progress};
 use super::{RolloutError, UNCONFIRMED_HINT, excerpts, finish, unlisted};
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 use crate::session::Session;
 
 const FOLLOW_HINT: &str =
@@ -61,7 +61,7 @@ impl Deadline {
     }
 
     pub(crate) fn not_committed(self) -> Failure {
-        Failure::new(ErrorKind::Unfinished, TimeoutError::Unchanged(self.timeout))
+        Failure::unfinished(TimeoutError::Unchanged(self.timeout))
             .hint("run the command again with a longer `--timeout`")
     }
 }
@@ -72,17 +72,17 @@ pub(crate) async fn timed_out(
     deadline: Deadline,
     progress: Progress,
     dry_run: bool,
-) -> Result<(), Failure> {
-    if dry_run || !progress.is_sent() {
+) -> Result {
+    if dry_run || !progress.is_sent {
         return Err(deadline.not_committed());
     }
-    if !progress.is_accepted() && progress.operation() == Operation::Rollback {
-        let failure = Failure::new(ErrorKind::Unfinished, TimeoutError::Unconfirmed(deadline.timeout));
+    if !progress.is_accepted() && progress.operation == Operation::Rollback {
+        let failure = Failure::unfinished(TimeoutError::Unconfirmed(deadline.timeout));
         return Err(failure.hint(UNCONFIRMED_HINT));
     }
     if !progress.is_accepted() {
         // The daemon may have started to commit just before the call was dropped.
-        return Err(Failure::new(ErrorKind::Unfinished, TimeoutError::Unconfirmed(deadline.timeout)).hint(
+        return Err(Failure::unfinished(TimeoutError::Unconfirmed(deadline.timeout)).hint(
             "the evaluation or build is cancelled, but a commit that had begun completes; check with `blixard vm list`",
         ));
     }
@@ -104,11 +104,11 @@ pub(crate) async fn timed_out(
         ),
     };
     let error = TimeoutError::Unfinished { timeout: deadline.timeout, problem, report };
-    Err(Failure::new(ErrorKind::Unfinished, error).hint(FOLLOW_HINT))
+    Err(Failure::unfinished(error).hint(FOLLOW_HINT))
 }
 
 /// Reports a committed deployment for `--no-wait`. The health of its VMs does not affect the result.
-pub(super) fn committed(session: &mut Session<'_>, outcome: &Outcome) -> Result<(), Failure> {
+pub(super) fn committed(session: &mut Session<'_>, outcome: &Outcome) -> Result {
     let deployment = &outcome.deployment;
     let written = session.print(deployment, |_| Ok(()));
     session.reporter.line(format_args!(
@@ -118,9 +118,5 @@ pub(super) fn committed(session: &mut Session<'_>, outcome: &Outcome) -> Result<
     ));
     session.reporter.line(format_args!("hint: {FOLLOW_HINT}"));
     let left = unlisted::not_removed(&deployment.unlisted);
-    if left.is_empty() {
-        written
-    } else {
-        Err(Failure::new(ErrorKind::Unfinished, RolloutError::NotRemoved(left)))
-    }
+    if left.is_empty() { written } else { Err(Failure::unfinished(RolloutError::NotRemoved(left))) }
 }

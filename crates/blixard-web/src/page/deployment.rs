@@ -37,14 +37,14 @@ pub(super) async fn list(visit: Context) -> PageResult {
             flake_of(record),
             record.commit,
             record.by,
-            status::deployment(record.status()).text
+            record.status().label()
         )
     };
     let (shown, total) = visit.listing.select(&all, text);
     let rows = shown.iter().map(|record| {
         cells![
             html! { a.name href={ "deployments/" (record.number) } { "#" (record.number) " " (record.kind().label()) } },
-            status::deployment(record.status()),
+            status::of(record.status()),
             progress(record),
             flake_of(record),
             short_commit(&record.commit),
@@ -66,15 +66,14 @@ pub(super) async fn show(visit: Context, Path(number): Path<u64>) -> PageResult 
         visit.api().deployments().get(GetDeploymentRequest { number, stale: true }).await?.into_inner();
     record.steps.sort_by_key(|step| step.wave.max(1));
     let all = records(&visit).await?;
-    let (steps, total) = visit
-        .listing
-        .select(&record.steps, |step| format!("{} {}", step.vm, status::step(step.status()).text));
+    let (steps, total) =
+        visit.listing.select(&record.steps, |step| format!("{} {}", step.vm, step.status().label()));
     let took = time_taken(record.started_at_ms, record.ended_at_ms);
     let title = format!("Deployment {}", record.number);
     let content = html! {
         header.heading {
             a.parent href="deployments" { "Deployments" }
-            h1 { (title) } (status::deployment(record.status()))
+            h1 { (title) } (status::of(record.status()))
             .actions { (actions(&record, &all)) }
         }
         @if !record.reason.is_empty() { .notice.bad { (message(&record.reason)) } }
@@ -131,7 +130,7 @@ fn waves(steps: &[&DeploymentStep]) -> Markup {
                         @for step in wave {
                             li {
                                 span { (vm_link(&step.vm)) @if step.canary { " " span.tag { "canary" } } }
-                                span { (status::step(step.status())) }
+                                span { (status::of(step.status())) }
                                 span.muted {
                                     @if let Some(before) = step.generation_before { "generation " (before) " → " (step.generation) }
                                     @else { "new" }

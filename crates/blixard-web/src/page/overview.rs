@@ -107,7 +107,7 @@ fn host(overview: &NodeOverview) -> Markup {
             }
             .tiles {
                 @for vm in &overview.vms {
-                    @let status = status::vm_summary(vm);
+                    @let status = status::vm(vm.status(), vm.host_down);
                     a.tile.(status.tone) href={ "vms/" (vm.vm) } title=(vm.vm) {
                         strong { (vm_name(&vm.vm)) } " "
                         span { (status.text) " · " (mebibytes(vm.memory_mib)) }

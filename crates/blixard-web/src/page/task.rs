@@ -11,13 +11,8 @@ use crate::view::widget::{self, action, cells, node_link, optional, vm_name};
 use crate::view::{format, status};
 
 async fn tasks(visit: &Visit) -> Result<Vec<TaskInfo>, Status> {
-    Ok(visit
-        .api()
-        .tasks()
-        .list(ListTasksRequest { stale: true, ..Default::default() })
-        .await?
-        .into_inner()
-        .tasks)
+    let request = ListTasksRequest { stale: true, ..Default::default() };
+    Ok(visit.api().tasks().list(request).await?.into_inner().tasks)
 }
 
 fn took(run: &TaskRun) -> Markup {
@@ -32,7 +27,7 @@ pub(super) async fn list(visit: Context) -> PageResult {
         let is_running = last.is_some_and(|run| run.ended_at_ms.is_none());
         cells![
             html! { a.name href={ "vms/" (task.vm) "/runs" } { (vm_name(&task.vm)) } },
-            last.map_or_else(|| status::badge(status::IDLE, "none"), |run| status::run(run.status())),
+            last.map_or_else(|| status::badge(status::IDLE, "none"), |run| status::of(run.status())),
             optional(last.map(|run| format::time(run.started_at_ms))),
             optional(last.map(took)),
             html! { @if !task.cron.is_empty() { code { (task.cron) } " " span.muted { (task.time_zone) } } },
@@ -66,7 +61,7 @@ pub(super) async fn runs(page: VmPage) -> PageResult {
         let (started, reason) = (format::time(run.started_at_ms), format::message(&run.reason));
         cells![
             run.number,
-            status::run(run.status()),
+            status::of(run.status()),
             started,
             took(run),
             by,

@@ -11,7 +11,7 @@ use axum::RequestPartsExt as _;
 use axum::extract::{FromRequestParts, Path};
 use axum::http::request::Parts;
 use blixard_proto::v1::{Desired, GetVmRequest, SearchVmsRequest, Vm, VmStatus};
-use blixard_view::{HOST_DOWN, mebibytes};
+use blixard_view::mebibytes;
 use maud::{Markup, html};
 use serde_json::Value;
 use tonic::Status;
@@ -20,7 +20,7 @@ use super::{Context, Page, PageResult, Visit, no_such_page, node};
 use crate::error::PageError;
 use crate::view::format::message;
 use crate::view::listing::PAGE_SIZE;
-use crate::view::status::{self, BAD, badge};
+use crate::view::status;
 use crate::view::widget::{self, action, cells, node_link, vm_link, vm_name};
 
 pub(super) const FIRST_DEPLOYMENT: &str =
@@ -41,7 +41,7 @@ pub(super) async fn table(visit: &Visit, node: &str, empty: &Markup) -> Result<M
         let size = format!("{} vCPU · {}", vm.vcpus, mebibytes(vm.memory_mib));
         cells![
             vm_link(&vm.vm),
-            status::vm_summary(vm),
+            status::vm(vm.status(), vm.host_down),
             node_link(&vm.node),
             vm.generation,
             size,
@@ -115,7 +115,7 @@ impl VmPage {
     /// Puts the content of a tab below the VM's heading. `command` is the equivalent one, without the VM's name.
     pub(super) fn tab(&self, current: &str, command: &str, content: &Markup) -> Page {
         let (vm, name) = (&self.vm, vm_name(&self.vm.vm));
-        let status = if self.is_host_down { badge(BAD, HOST_DOWN) } else { status::vm(vm.status()) };
+        let status = status::vm(vm.status(), self.is_host_down);
         let tabs = ["Summary", "Runs", "Logs", "Terminal", "Generations", "Placement"];
         let content = html! {
             header.heading { a.parent href="vms" { "VMs" } h1 { (name) } (status) .actions { (self.actions()) } }

@@ -9,7 +9,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::compatibility::Requires as _;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::{Format, json};
 use crate::session::{Session, call, request_id};
 
@@ -32,7 +32,7 @@ fn whole_flake(text: &str) -> Result<String, &'static str> {
     Ok(text.to_owned())
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: ApplyArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: ApplyArgs) -> Result {
     session.announce_target();
     let ApplyArgs { flake, dry_run } = args;
     session.reporter.line(format_args!("evaluating {flake}#blixard.cluster"));

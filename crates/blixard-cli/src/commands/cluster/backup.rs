@@ -14,7 +14,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 
 use crate::compatibility::Requires as _;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::output::{Format, json};
 use crate::session::{Session, call};
 
@@ -38,23 +38,19 @@ pub(crate) struct BackupArgs {
     pub(crate) recipients: Vec<String>,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: BackupArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: BackupArgs) -> Result {
     let BackupArgs { file, recipients } = args;
     let encrypted = !recipients.is_empty();
     let is_stream = file.as_os_str() == "-";
     if is_stream && (session.out.terminal.is_some() || session.format == Format::Json) {
-        return Err(Failure::new(
-            ErrorKind::Usage,
-            "cannot write a backup to a terminal, or together with JSON output",
-        )
-        .hint("pass a file name, or redirect standard output and leave out `--json`"));
+        return Err(Failure::usage("cannot write a backup to a terminal, or together with JSON output")
+            .hint("pass a file name, or redirect standard output and leave out `--json`"));
     }
     let request = call(CreateBackupRequest { recipients });
     let stream = session.backups().create_backup(request).await.requires(Feature::ClusterBackup)?;
     let BackupSummary { revision, nodes, vms, size: bytes } = if is_stream {
         // Unlike other output, a backup that ends at a closed pipe is a failure.
-        let unwritable =
-            |error| Failure::new(ErrorKind::Internal, error).context("cannot write the backup".to_owned());
+        let unwritable = |error| Failure::internal(error).context("cannot write the backup".to_owned());
         copy(stream, session.out, unwritable).await?
     } else {
         save(&file, stream).await?
@@ -87,9 +83,8 @@ pub(super) async fn run(session: &mut Session<'_>, args: BackupArgs) -> Result<(
 async fn save(
     path: &Path,
     stream: impl Stream<Item = Result<CreateBackupResponse, Status>> + Unpin,
-) -> Result<BackupSummary, Failure> {
-    let unwritable =
-        |error| Failure::new(ErrorKind::Usage, error).context(format!("cannot write {}", path.display()));
+) -> Result<BackupSummary> {
+    let unwritable = |error| Failure::usage(error).context(format!("cannot write {}", path.display()));
     let mut file = create(path).map_err(unwritable)?;
     let summary = copy(stream, &mut file, unwritable).await?;
     file.commit().map_err(unwritable)?;
@@ -101,7 +96,7 @@ async fn copy(
     mut stream: impl Stream<Item = Result<CreateBackupResponse, Status>> + Unpin,
     file: &mut impl Write,
     unwritable: impl Fn(io::Error) -> Failure,
-) -> Result<BackupSummary, Failure> {
+) -> Result<BackupSummary> {
     let mut summary = None;
     let mut written = 0;
     while let Some(message) = stream.next().await {
@@ -110,7 +105,7 @@ async fn copy(
         file.write_all(&message.chunk).map_err(&unwritable)?;
         written += message.chunk.len() as u64;
     }
-    let incomplete = || Failure::new(ErrorKind::Internal, "the daemon sent an incomplete backup");
+    let incomplete = || Failure::internal("the daemon sent an incomplete backup");
     let summary = summary.filter(|summary| summary.size == written).ok_or_else(incomplete)?;
     file.flush().map_err(unwritable)?;
     Ok(summary)

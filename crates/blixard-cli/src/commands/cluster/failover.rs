@@ -7,7 +7,7 @@ use blixard_proto::v1::{SetFailoverRequest, StatusRequest};
 use clap::Subcommand;
 
 use crate::compatibility::{Requires as _, unsupported};
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::{Format, json};
 use crate::resources::failover::Failover;
 use crate::resources::status::read_status;
@@ -33,7 +33,7 @@ pub(crate) enum FailoverCommand {
     Status,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, command: FailoverCommand) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, command: FailoverCommand) -> Result {
     let status = if matches!(command, FailoverCommand::Status) {
         let status = read_status(session, StatusRequest::default()).await?;
         status.failover.ok_or_else(|| unsupported(Feature::FailoverPause))?

@@ -6,11 +6,11 @@ use blixard_proto::v1::InitRequest;
 use data_encoding::HEXLOWER;
 use serde::Serialize;
 
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::Out;
 use crate::session::{Session, call};
 
-pub(super) async fn run(session: &mut Session<'_>) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>) -> Result {
     let response = session.cluster().init(call(InitRequest {})).await?.into_inner();
     let initialized =
         Initialized { authority: HEXLOWER.encode(&response.authority), address: response.address };

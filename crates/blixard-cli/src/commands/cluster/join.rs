@@ -7,7 +7,7 @@ use blixard_proto::v1::{JoinClusterRequest, StatusRequest};
 use blixard_view::duration;
 
 use crate::connect::Target;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::resources::status;
 use crate::session::{Session, waiting_call};
 
@@ -19,12 +19,12 @@ const RESTART_WAIT: Duration = Duration::from_mins(2);
 
 /// Returns the join token: the argument, or standard input if the argument is `-`. Standard input keeps the secret out
 /// of the process list.
-fn read_token(argument: String, input: &mut dyn Read) -> Result<String, Failure> {
+fn read_token(argument: String, input: &mut dyn Read) -> Result<String> {
     if argument != "-" {
         return Ok(argument);
     }
     let invalid = |problem: &str| {
-        Failure::new(ErrorKind::Usage, format!("cannot read the token from standard input: {problem}"))
+        Failure::usage(format!("cannot read the token from standard input: {problem}"))
             .hint("pass the output of `blixard cluster token create`")
     };
     let mut bytes = Vec::new();
@@ -36,7 +36,7 @@ fn read_token(argument: String, input: &mut dyn Read) -> Result<String, Failure>
     Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
 }
 
-pub(super) async fn run(session: &mut Session<'_>, argument: String, no_wait: bool) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, argument: String, no_wait: bool) -> Result {
     let token = read_token(argument, &mut session.input)?;
     session.reporter.line("waiting for the cluster to admit this node");
     let request = waiting_call(JoinClusterRequest { token }, ADMISSION_WAIT);
@@ -49,11 +49,8 @@ pub(super) async fn run(session: &mut Session<'_>, argument: String, no_wait: bo
             .line(format_args!("waiting up to {} for blixardd to restart as {name}", duration(RESTART_WAIT)));
         let restarted = await_membership(session.target, cluster, session.poll_interval);
         tokio::time::timeout(RESTART_WAIT, restarted).await.map_err(|_| {
-            Failure::new(
-                ErrorKind::Unfinished,
-                format!("{name} was admitted, but its daemon is not a member yet"),
-            )
-            .hint("check `journalctl -u blixardd`, and that the servers can reach this node's address")
+            Failure::unfinished(format!("{name} was admitted, but its daemon is not a member yet"))
+                .hint("check `journalctl -u blixardd`, and that the servers can reach this node's address")
         })?;
     }
     let json = serde_json::json!({ "clusterId": cluster, "node": name, "nodeId": joined.node });

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::args::StaleArg;
 use crate::compatibility::Requires as _;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::json::{self, some};
 use crate::output::table::Table;
 use crate::output::{Format, Out, list, or_nothing};
@@ -35,14 +35,14 @@ pub(crate) enum ClusterNetworkCommand {
     Status(StaleArg),
 }
 
-pub(super) async fn run(session: &mut Session<'_>, command: ClusterNetworkCommand) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, command: ClusterNetworkCommand) -> Result {
     match command {
         ClusterNetworkCommand::Enable { range } => enable(session, range).await,
         ClusterNetworkCommand::Status(stale) => status(session, stale.stale).await,
     }
 }
 
-async fn enable(session: &mut Session<'_>, range: Option<AddressRange>) -> Result<(), Failure> {
+async fn enable(session: &mut Session<'_>, range: Option<AddressRange>) -> Result {
     let range = range.map(|range| range.to_string()).unwrap_or_default();
     let request = EnableNetworkRequest { request_id: request_id()?, range };
     let v1::EnableNetworkResponse { range, changed, unchecked_hosts } =
@@ -65,7 +65,7 @@ async fn enable(session: &mut Session<'_>, range: Option<AddressRange>) -> Resul
     Ok(())
 }
 
-async fn status(session: &mut Session<'_>, stale: bool) -> Result<(), Failure> {
+async fn status(session: &mut Session<'_>, stale: bool) -> Result {
     let request = call(NetworkStatusRequest { stale });
     let status =
         NetworkStatus::from(session.network().status(request).await.requires(Feature::ClusterNetwork)?);

@@ -3,7 +3,7 @@
 use blixard_proto::v1::{SetPreemptionRequest, StatusRequest};
 use clap::ValueEnum;
 
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::resources::status::read_status;
 use crate::session::{Session, call, request_id};
 
@@ -14,15 +14,14 @@ pub(crate) enum Switch {
 }
 
 /// Turns preemption (evicting VMs to free capacity for others) on or off, or shows the setting if `to` is `None`.
-pub(super) async fn run(session: &mut Session<'_>, to: Option<Switch>) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, to: Option<Switch>) -> Result {
     let on = if let Some(to) = to {
         let request = SetPreemptionRequest { request_id: request_id()?, on: to == Switch::On };
         session.placement().set_preemption(call(request)).await?.into_inner().on
     } else {
         let status = read_status(session, StatusRequest::default()).await?;
         status.preemption.ok_or_else(|| {
-            Failure::new(ErrorKind::Refused, "this server does not report the preemption setting")
-                .hint("upgrade blixardd")
+            Failure::refused("this server does not report the preemption setting").hint("upgrade blixardd")
         })?
     };
     let text = if on {

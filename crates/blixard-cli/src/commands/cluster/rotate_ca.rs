@@ -8,7 +8,7 @@ use clap::Args;
 use data_encoding::HEXLOWER;
 
 use crate::args::time::parse_duration;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::output::{Format, json};
 use crate::session::{Session, call, request_id};
 
@@ -33,7 +33,7 @@ pub(crate) struct RotateCaArgs {
     pub(crate) no_wait: bool,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: RotateCaArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: RotateCaArgs) -> Result {
     let request_id = request_id()?;
     let request = RotateCaRequest { request_id, restart: args.restart, status_only: false };
     let mut progress = session.cluster().rotate_ca(call(request)).await?.into_inner();
@@ -46,7 +46,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: RotateCaArgs) -> Result
 }
 
 /// Polls until the rotation has finished, and prints each change.
-async fn follow(session: &mut Session<'_>, progress: &mut RotateCaResponse) -> Result<(), Failure> {
+async fn follow(session: &mut Session<'_>, progress: &mut RotateCaResponse) -> Result {
     let mut printed = String::new();
     while progress.phase() != RotationPhase::Unspecified {
         let line = waiting(progress);
@@ -75,28 +75,27 @@ fn waiting(progress: &RotateCaResponse) -> String {
     format!("step {step} of 3: waiting for {} to {action}", progress.waiting_for.join(", "))
 }
 
-fn unfinished(message: String) -> Failure {
-    Failure::new(ErrorKind::Unfinished, message)
-}
-
 /// Fails if the rotation can never finish.
-fn check(progress: &RotateCaResponse) -> Result<(), Failure> {
+fn check(progress: &RotateCaResponse) -> Result {
     if !progress.disputed.is_empty() {
         let nodes = progress.disputed.join(", ");
-        return Err(unfinished(format!("the CA rotation has stopped: two machines claim to be {nodes}")).hint(
+        return Err(Failure::unfinished(format!(
+            "the CA rotation has stopped: two machines claim to be {nodes}"
+        ))
+        .hint(
             "a copy of the node is running, or the old CA key is being misused; block that machine, then run \
              `blixard cluster rotate-ca --restart`",
         ));
     }
     if progress.exposed {
         let message = "the CA rotation has stopped: a server that may have the new CA key was removed";
-        return Err(unfinished(message.to_owned()).hint("run `blixard cluster rotate-ca` to start again"));
+        return Err(Failure::unfinished(message).hint("run `blixard cluster rotate-ca` to start again"));
     }
     Ok(())
 }
 
 fn timed_out(progress: &RotateCaResponse) -> Failure {
-    unfinished(format!("the CA rotation has not finished: {}", waiting(progress)))
+    Failure::unfinished(format!("the CA rotation has not finished: {}", waiting(progress)))
         .hint(
             "start blixardd on each of these nodes and see `journalctl -u blixardd` there, or remove the node \
              with `blixard node remove`",
@@ -104,7 +103,7 @@ fn timed_out(progress: &RotateCaResponse) -> Failure {
         .hint("the rotation continues in the background; run `blixard cluster rotate-ca` to wait again")
 }
 
-fn write(session: &mut Session<'_>, progress: &RotateCaResponse) -> Result<(), Failure> {
+fn write(session: &mut Session<'_>, progress: &RotateCaResponse) -> Result {
     let authority = HEXLOWER.encode(&progress.authority);
     let finished = progress.phase() == RotationPhase::Unspecified;
     match session.format {

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::args::time::parse_duration;
 use crate::compatibility::Requires as _;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::output::{Format, json};
 use crate::resources::api_token::{self, ApiToken};
 use crate::session::{Session, call, request_id, unconfirmed};
@@ -50,7 +50,7 @@ pub(crate) struct RotateApiKeyArgs {
     pub(crate) confirm: bool,
 }
 
-pub(super) async fn cluster_key(session: &mut Session<'_>, args: RotateKeyArgs) -> Result<(), Failure> {
+pub(super) async fn cluster_key(session: &mut Session<'_>, args: RotateKeyArgs) -> Result {
     let request = RotateKeyRequest { request_id: request_id()?, status_only: false };
     let mut progress = session.secrets().rotate_key(call(request)).await.requires(Feature::KeyRotation)?;
     if !args.no_wait {
@@ -80,7 +80,7 @@ pub(super) async fn cluster_key(session: &mut Session<'_>, args: RotateKeyArgs) 
 }
 
 /// Polls until every secret is re-encrypted.
-async fn follow(session: &mut Session<'_>, progress: &mut RotateKeyResponse) -> Result<(), Failure> {
+async fn follow(session: &mut Session<'_>, progress: &mut RotateKeyResponse) -> Result {
     if !progress.waiting_for.is_empty() {
         session.reporter.line(format_args!("re-encrypting {}", count(progress.waiting_for.len(), "secret")));
     }
@@ -106,12 +106,12 @@ fn timed_out(progress: &RotateKeyResponse) -> Failure {
     let first = one_line(progress.waiting_for.first().map_or("", String::as_str));
     let waiting = count(progress.waiting_for.len(), "secret");
     let message = format!("the key rotation has not finished: waiting for {waiting}, starting with {first}");
-    Failure::new(ErrorKind::Unfinished, message)
+    Failure::unfinished(message)
         .hint("the rotation continues in the background; see `journalctl -u blixardd` on the leader")
         .hint("replace a secret that cannot be decrypted with `blixard secret set`")
 }
 
-pub(super) async fn api_key(session: &mut Session<'_>, args: RotateApiKeyArgs) -> Result<(), Failure> {
+pub(super) async fn api_key(session: &mut Session<'_>, args: RotateApiKeyArgs) -> Result {
     let request = RotateApiKeyRequest { request_id: request_id()?, confirm: args.confirm };
     let listed = session.access().rotate_api_key(call(request)).await.requires(Feature::KeyRotation)?;
     let now_ms = (session.out.now_ms)();

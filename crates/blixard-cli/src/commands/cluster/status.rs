@@ -7,14 +7,14 @@ use blixard_view::{Label as _, mebibytes, one_line};
 use data_encoding::HEXLOWER;
 use serde::Serialize;
 
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::json::some;
 use crate::output::table::Table;
 use crate::output::{Out, or_nothing};
 use crate::resources::status::read_status;
 use crate::session::Session;
 
-pub(super) async fn run(session: &mut Session<'_>, digest: bool) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, digest: bool) -> Result {
     let request = StatusRequest { members: true, digest, stale: false };
     let status = Cluster::from(read_status(session, request).await?);
     session.print(&status, |out| write_text(out, &status))

@@ -10,7 +10,7 @@ use clap::{Subcommand, ValueEnum};
 use serde::Serialize;
 
 use crate::args::time::parse_duration;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::json::some;
 use crate::output::table::Table;
 use crate::output::{Out, or_nothing};
@@ -53,7 +53,7 @@ pub(crate) enum RoleArg {
     Builder,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, command: TokenCommand) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, command: TokenCommand) -> Result {
     match command {
         TokenCommand::Create { ttl, roles, node } => create(session, ttl, &roles, node).await,
         TokenCommand::List => list(session).await,
@@ -66,7 +66,7 @@ async fn create(
     ttl: Duration,
     roles: &[RoleArg],
     node: Option<NodeName>,
-) -> Result<(), Failure> {
+) -> Result {
     let role = |role: &RoleArg| match role {
         RoleArg::Server => Role::Server.into(),
         RoleArg::Host => Role::Host.into(),
@@ -89,14 +89,14 @@ async fn create(
     session.print_line(&token, &token.token)
 }
 
-async fn list(session: &mut Session<'_>) -> Result<(), Failure> {
+async fn list(session: &mut Session<'_>) -> Result {
     let response = session.cluster().list_tokens(call(ListTokensRequest {})).await?.into_inner();
     let list = Tokens { tokens: response.tokens.into_iter().map(TokenInfo::from).collect() };
     let names = list.tokens.iter().map(|token| &token.id);
     session.print_list(&list, names, "no join tokens", |out| write_table(out, &list.tokens))
 }
 
-async fn revoke(session: &mut Session<'_>, token: &str) -> Result<(), Failure> {
+async fn revoke(session: &mut Session<'_>, token: &str) -> Result {
     let request = RevokeTokenRequest { request_id: request_id()?, token: token.trim().to_owned() };
     let response = session.cluster().revoke_token(call(request)).await?.into_inner();
     let revoked = TokenInfo { status: "revoked", ..response.token.unwrap_or_default().into() };

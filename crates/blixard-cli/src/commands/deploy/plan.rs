@@ -10,7 +10,7 @@ use serde::Serialize;
 use tonic::{Status, Streaming};
 
 use super::DeployArgs;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::flake::FlakeReference;
 use crate::output::{Format, json};
 use crate::resources::diff::Changes;
@@ -125,11 +125,7 @@ pub(super) async fn start(
     Ok(response?.into_inner())
 }
 
-pub(super) fn write(
-    session: &mut Session<'_>,
-    planned: Planned,
-    unlisted: Vec<Unlisted>,
-) -> Result<(), Failure> {
+pub(super) fn write(session: &mut Session<'_>, planned: Planned, unlisted: Vec<Unlisted>) -> Result {
     let mut vms: Vec<Vm> = planned.vms.into_iter().map(Vm::from).collect();
     let plan = json::some(planned.id);
     match session.format {

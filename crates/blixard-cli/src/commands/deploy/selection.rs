@@ -1,6 +1,6 @@
 //! Merges the flake references of a command line into one deployment.
 
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::flake::{FlakeReference, Selection};
 
 /// One flake and its selected VMs. If both lists are empty, the whole flake is deployed.
@@ -12,7 +12,7 @@ pub(super) struct Selected {
 }
 
 impl Selected {
-    pub(super) fn merge(references: &[FlakeReference]) -> Result<Self, Failure> {
+    pub(super) fn merge(references: &[FlakeReference]) -> Result<Self> {
         let flake = references.first().map_or(".", |first| &first.flake);
         let mut selected = Self { flake: flake.to_owned(), ..Self::default() };
         for reference in references {
@@ -39,5 +39,5 @@ impl Selected {
 }
 
 fn usage(message: String) -> Failure {
-    Failure::new(ErrorKind::Usage, message).hint("run `blixard deploy` once for each")
+    Failure::usage(message).hint("run `blixard deploy` once for each")
 }

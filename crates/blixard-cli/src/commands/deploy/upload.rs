@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::flake::{Input, LockedFlake};
 use crate::session::Session;
 use crate::terminal::progress::Reporter;
@@ -30,7 +30,7 @@ pub(super) struct Held {
 }
 
 /// Sends the parts of a flake that the builder lacks and can never fetch: its source, its lock file and its local inputs.
-pub(super) async fn upload_flake(session: &mut Session<'_>, flake: &LockedFlake) -> Result<Held, Failure> {
+pub(super) async fn upload_flake(session: &mut Session<'_>, flake: &LockedFlake) -> Result<Held> {
     let own = OfferedSource { path: flake.source.path.clone(), nar_hash: flake.source.nar_hash.clone() };
     let lock = flake.lock.iter().map(|lock| offered(&lock.path, &lock.nar_hash));
     let inputs = flake.inputs.iter().filter(|input| input.is_local);
@@ -58,7 +58,7 @@ pub(super) async fn upload_input(
     session: &mut Session<'_>,
     flake: &LockedFlake,
     input: &Input,
-) -> Result<Held, Failure> {
+) -> Result<Held> {
     let call = Call::begin(session, vec![offered(&input.path, &input.nar_hash)]).await?;
     call.send(&mut session.reporter, flake).await
 }
@@ -75,7 +75,7 @@ struct Call {
 }
 
 impl Call {
-    async fn begin(session: &mut Session<'_>, sources: Vec<OfferedSource>) -> Result<Self, Failure> {
+    async fn begin(session: &mut Session<'_>, sources: Vec<OfferedSource>) -> Result<Self> {
         let (parts, queue) = mpsc::channel(CHUNKS_QUEUED);
         let offered: BTreeSet<String> = sources.iter().map(|source| source.path.clone()).collect();
         // The upload's message queue is empty and its receiver still exists, so sending cannot fail.
@@ -87,13 +87,14 @@ impl Call {
         // A builder that could request any path could read everything in this machine's store.
         if let Some(path) = wanted.paths.iter().find(|path| !offered.contains(*path)) {
             let error = format!("the builder requested {path}, which is not part of the flake");
-            return Err(Failure::new(ErrorKind::Refused, error)
-                .hint("nothing was uploaded; check that the builder is trustworthy"));
+            return Err(
+                Failure::refused(error).hint("nothing was uploaded; check that the builder is trustworthy")
+            );
         }
         Ok(Self { parts, answers, wanted: wanted.paths })
     }
 
-    async fn send(mut self, reporter: &mut Reporter<'_>, flake: &LockedFlake) -> Result<Held, Failure> {
+    async fn send(mut self, reporter: &mut Reporter<'_>, flake: &LockedFlake) -> Result<Held> {
         let mut upload = Upload { parts: self.parts, reporter, flake };
         for path in &self.wanted {
             upload.source(path, &mut self.answers).await?;
@@ -123,7 +124,7 @@ impl Upload<'_, '_> {
         }
     }
 
-    async fn nar(&mut self, path: &str) -> Result<(), Failure> {
+    async fn nar(&mut self, path: &str) -> Result {
         if !self.reporter.is_terminal() {
             self.reporter.line(format_args!("uploading {path}"));
         }
@@ -140,7 +141,7 @@ impl Upload<'_, '_> {
         Ok(())
     }
 
-    async fn source(&mut self, path: &str, answers: &mut Streaming<UploadResponse>) -> Result<(), Failure> {
+    async fn source(&mut self, path: &str, answers: &mut Streaming<UploadResponse>) -> Result {
         match self.flake.lock.as_ref().filter(|lock| lock.path.as_str() == path) {
             Some(lock) => {
                 self.send(Part::Nar(lock.nar.clone())).await;

@@ -6,15 +6,11 @@ use blixard_proto::v1::{self, Admission, SetAdmissionRequest, SetAdmissionRespon
 use blixard_view::{Label as _, count, node_status, one_line};
 use serde::Serialize;
 
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::Out;
 use crate::session::{Session, call, request_id};
 
-pub(super) async fn run(
-    session: &mut Session<'_>,
-    node: String,
-    admission: Admission,
-) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, node: String, admission: Admission) -> Result {
     let response = submit(session, &request(node, admission)?).await?;
     write_eligibility(session, response)
 }
@@ -22,11 +18,11 @@ pub(super) async fn run(
 pub(super) async fn submit(
     session: &Session<'_>,
     request: &SetAdmissionRequest,
-) -> Result<SetAdmissionResponse, Failure> {
+) -> Result<SetAdmissionResponse> {
     Ok(session.cluster().set_admission(call(request.clone())).await?.into_inner())
 }
 
-pub(super) fn request(node: String, admission: Admission) -> Result<SetAdmissionRequest, Failure> {
+pub(super) fn request(node: String, admission: Admission) -> Result<SetAdmissionRequest> {
     let request_id = request_id()?;
     Ok(SetAdmissionRequest {
         request_id,
@@ -36,10 +32,7 @@ pub(super) fn request(node: String, admission: Admission) -> Result<SetAdmission
     })
 }
 
-pub(super) fn write_eligibility(
-    session: &mut Session<'_>,
-    response: SetAdmissionResponse,
-) -> Result<(), Failure> {
+pub(super) fn write_eligibility(session: &mut Session<'_>, response: SetAdmissionResponse) -> Result {
     let result = Eligibility::from(response);
     session.print(&result, |out| write_text(out, &result))
 }

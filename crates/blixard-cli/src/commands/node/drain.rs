@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::{NodeArg, cordon};
 use crate::args::time::parse_duration;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::output::{Format, json};
 use crate::resources::vm::{self, Vm};
 use crate::resources::{node, spec};
@@ -59,7 +59,7 @@ enum End {
     Cancelled(&'static str),
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: DrainArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: DrainArgs) -> Result {
     let request = SetAdmissionRequest {
         max_parallel: args.max_parallel,
         deadline_in_ms: args.deadline.map(millis),
@@ -95,10 +95,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: DrainArgs) -> Result<()
             SetAdmissionResponse { vms: 0, staying: Vec::new(), ..result }
         }
         End::Cancelled(state) => {
-            return Err(Failure::new(
-                ErrorKind::Unfinished,
-                format!("the drain was cancelled: {name} is now {state}"),
-            ));
+            return Err(Failure::unfinished(format!("the drain was cancelled: {name} is now {state}")));
         }
         // Repeating the drain request with the same ID changes nothing, and returns why the remaining VMs cannot move.
         End::Blocked | End::TimedOut => cordon::submit(session, &request).await?,
@@ -111,9 +108,9 @@ pub(super) async fn run(session: &mut Session<'_>, args: DrainArgs) -> Result<()
     cordon::write_eligibility(session, result)?;
     let left = count(left, "VM");
     let failure = match end {
-        End::Blocked => Failure::new(ErrorKind::Unfinished, format!("{left} cannot move away from {name}"))
+        End::Blocked => Failure::unfinished(format!("{left} cannot move away from {name}"))
             .hint(format!("to stop such VMs anyway, run `blixard node drain {name} --deadline 1m`")),
-        _ => Failure::new(ErrorKind::Unfinished, format!("timed out with {left} still on {name}")),
+        _ => Failure::unfinished(format!("timed out with {left} still on {name}")),
     };
     let background =
         format!("the drain continues in the background; cancel it with `blixard node uncordon {name}`");
@@ -125,7 +122,7 @@ async fn await_copies(
     session: &mut Session<'_>,
     request: SetAdmissionRequest,
     mut result: SetAdmissionResponse,
-) -> Result<(), Failure> {
+) -> Result {
     let request = SetAdmissionRequest { wait_ms: millis(COPY_POLL), ..request };
     let deadline = Instant::now() + WAIT;
     let mut shown = Vec::new();
@@ -145,8 +142,7 @@ async fn await_copies(
     let is_copying = result.copying;
     cordon::write_eligibility(session, result)?;
     if is_copying {
-        let failure =
-            Failure::new(ErrorKind::Unfinished, format!("timed out while copying closures away from {name}"));
+        let failure = Failure::unfinished(format!("timed out while copying closures away from {name}"));
         return Err(
             failure.hint("the copies continue in the background; run the command again to wait for them")
         );
@@ -163,7 +159,7 @@ struct Progress<'a> {
 }
 
 impl Progress<'_> {
-    async fn follow(&mut self, session: &mut Session<'_>) -> Result<End, Failure> {
+    async fn follow(&mut self, session: &mut Session<'_>) -> Result<End> {
         loop {
             match self.poll(session).await {
                 Ok(Some(end)) => return Ok(end),
@@ -176,7 +172,7 @@ impl Progress<'_> {
         }
     }
 
-    async fn poll(&mut self, session: &mut Session<'_>) -> Result<Option<End>, Failure> {
+    async fn poll(&mut self, session: &mut Session<'_>) -> Result<Option<End>> {
         let node = node::find(session, self.node, false).await?;
         let vms = vm::read_all(session, None, false).await?.vms;
         for vm in &vms {
@@ -205,7 +201,7 @@ impl Progress<'_> {
         }
     }
 
-    async fn is_blocked(&self, session: &Session<'_>, vms: &[Vm]) -> Result<bool, Failure> {
+    async fn is_blocked(&self, session: &Session<'_>, vms: &[Vm]) -> Result<bool> {
         let mut is_any_left = false;
         for vm in vms.iter().filter(|vm| vm.occupies(self.node)) {
             // A VM that runs to completion (a task) leaves the draining node when it finishes.
@@ -220,7 +216,7 @@ impl Progress<'_> {
 }
 
 /// Asks the scheduler for the best host for the VM other than the draining `node`.
-async fn plan(session: &Session<'_>, vm: &Vm, node: &str) -> Result<PlannedMove, Failure> {
+async fn plan(session: &Session<'_>, vm: &Vm, node: &str) -> Result<PlannedMove> {
     let stays = |reason| PlannedMove { vm: vm.vm.clone(), to: None, reason: Some(reason) };
     if spec::is_task(&vm.spec) {
         return Ok(stays("a task runs until it finishes or the deadline expires".to_owned()));
@@ -239,7 +235,7 @@ async fn plan(session: &Session<'_>, vm: &Vm, node: &str) -> Result<PlannedMove,
 }
 
 /// Runs `node drain --dry-run`, which shows where each VM of the node would move.
-pub(super) async fn preview(session: &mut Session<'_>, name: &str) -> Result<(), Failure> {
+pub(super) async fn preview(session: &mut Session<'_>, name: &str) -> Result {
     let name = node::find(session, name, false).await?.node;
     let mut moves = Vec::new();
     for vm in vm::read_all(session, None, false).await?.vms.iter().filter(|vm| vm.occupies(&name)) {

@@ -6,7 +6,7 @@ use blixard_view::{node_status, one_line};
 use serde::Serialize;
 
 use crate::args::selector::{Selector, label_list};
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::table::Table;
 use crate::output::{Format, Out, json, list, or_nothing};
 use crate::resources::node::{Node, find, read_all};
@@ -16,11 +16,7 @@ use crate::resources::vm::{self, Vm};
 use crate::resources::vm_table;
 use crate::session::{Session, write_names};
 
-pub(super) async fn run(
-    session: &mut Session<'_>,
-    selector: &[Selector],
-    stale: bool,
-) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, selector: &[Selector], stale: bool) -> Result {
     let mut list = read_all(session, stale).await?;
     list.nodes.retain(|node| Selector::all_match(selector, &node.labels()));
     match session.format {
@@ -33,7 +29,7 @@ pub(super) async fn run(
     }
 }
 
-pub(super) async fn show(session: &mut Session<'_>, name: &str, stale: bool) -> Result<(), Failure> {
+pub(super) async fn show(session: &mut Session<'_>, name: &str, stale: bool) -> Result {
     let node = find(session, name, stale).await?;
     let mut placed_vms = vm::read_all(session, None, stale).await?.vms;
     placed_vms.retain(|vm| vm.occupies(&node.node));

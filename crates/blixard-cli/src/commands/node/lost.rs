@@ -8,7 +8,7 @@ use clap::Args;
 use serde::Serialize;
 
 use super::NodeArg;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::Out;
 use crate::session::{Session, call, request_id, unconfirmed};
 
@@ -24,7 +24,7 @@ pub(crate) struct LostArgs {
     pub(crate) force: bool,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: LostArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: LostArgs) -> Result {
     let request = DeclareLostRequest {
         request_id: request_id()?,
         node: args.node.node,

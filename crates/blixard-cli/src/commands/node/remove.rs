@@ -7,7 +7,7 @@ use blixard_view::{count, duration};
 use clap::Args;
 use serde::Serialize;
 
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::output::json::some;
 use crate::resources::node::{read_all, take};
 use crate::resources::volume;
@@ -30,7 +30,7 @@ pub(crate) struct RemoveArgs {
     pub(crate) no_wait: bool,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: &RemoveArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &RemoveArgs) -> Result {
     let wait = if args.no_wait { Duration::ZERO } else { REMOVE_WAIT };
     let request =
         RemoveNodeRequest { request_id: request_id()?, node: args.node.clone(), wait_ms: millis(wait) };
@@ -57,11 +57,11 @@ pub(super) async fn run(session: &mut Session<'_>, args: &RemoveArgs) -> Result<
         return Ok(());
     }
     let reason = removal.waiting_on.unwrap_or_else(|| "the removal continues in the background".to_owned());
-    Err(Failure::new(ErrorKind::Unfinished, format!("node {} has not been removed yet: {reason}", args.node)))
+    Err(Failure::unfinished(format!("node {} has not been removed yet: {reason}", args.node)))
 }
 
 /// Runs `node remove --dry-run`. Repeats the cluster's checks for removing a node, and fails if the real removal would.
-pub(super) async fn preview(session: &mut Session<'_>, name: &str) -> Result<(), Failure> {
+pub(super) async fn preview(session: &mut Session<'_>, name: &str) -> Result {
     let mut others = read_all(session, false).await?.nodes;
     let node = take(&mut others, name)?;
     let name = &node.node;
@@ -85,7 +85,7 @@ pub(super) async fn preview(session: &mut Session<'_>, name: &str) -> Result<(),
         return session.print_line(&json, format_args!("{name}: would be removed{leader}"));
     }
     session.print(&json, |_| Ok(()))?;
-    Err(Failure::new(ErrorKind::Refused, format!("node {name} cannot be removed\n{}", blockers.join("\n"))))
+    Err(Failure::refused(format!("node {name} cannot be removed\n{}", blockers.join("\n"))))
 }
 
 /// The JSON output of `blixard node remove`.

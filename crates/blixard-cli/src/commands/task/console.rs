@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use tonic::{Status, Streaming};
 
 use crate::connect::Channel;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::{Format, json};
 use crate::resources::log;
 use crate::session::Session;
@@ -139,7 +139,7 @@ impl Console {
     }
 }
 
-fn write(session: &mut Session<'_>, line: &LogLine) -> Result<(), Failure> {
+fn write(session: &mut Session<'_>, line: &LogLine) -> Result {
     if session.format == Format::Json {
         json::write_line(session.out, &log::LogLine::from(line))?;
     } else {

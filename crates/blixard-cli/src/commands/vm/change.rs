@@ -9,7 +9,7 @@ use blixard_view::{indent_below, one_line};
 use tonic::Status;
 
 use super::targets::{self, ChangeArgs, Target};
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::output::Format;
 use crate::resources::spec;
 use crate::resources::vm::Vm;
@@ -58,7 +58,7 @@ impl Action {
     }
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: &ChangeArgs, action: Action) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &ChangeArgs, action: Action) -> Result {
     let targets = targets::resolve(session, args, action != Action::Start && !args.no_wait).await?;
     let rounds = if action == Action::Restart {
         check_restart(args, &targets)?;
@@ -108,13 +108,13 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ChangeArgs, action: Ac
 }
 
 /// Rejects `--no-wait` for a group, whose replicas would then all be down at once.
-fn check_restart(args: &ChangeArgs, targets: &[Target]) -> Result<(), Failure> {
+fn check_restart(args: &ChangeArgs, targets: &[Target]) -> Result {
     let is_named = |group: &&String| args.vms.iter().any(|name| name.to_string() == **group);
     match targets.iter().filter_map(|target| target.group.as_ref()).find(is_named) {
         Some(group) if args.no_wait => {
             let text =
                 format!("--no-wait cannot restart the group {group}, whose replicas restart one at a time");
-            Err(Failure::new(ErrorKind::Usage, text).hint("remove `--no-wait`, or name the replicas"))
+            Err(Failure::usage(text).hint("remove `--no-wait`, or name the replicas"))
         }
         _ => Ok(()),
     }
@@ -126,7 +126,7 @@ async fn change_all(
     targets: &[Target],
     action: Action,
     no_wait: bool,
-) -> Result<Vec<Result<Vm, Status>>, Failure> {
+) -> Result<Vec<Result<Vm, Status>>> {
     let wait = |target: &Target| if no_wait { Duration::ZERO } else { action.wait(target) };
     let calls = targets.iter().map(|target| request(session, action, target, wait(target)));
     let calls = calls.collect::<Result<_, _>>()?;
@@ -143,7 +143,7 @@ fn request(
     action: Action,
     target: &Target,
     wait: Duration,
-) -> Result<impl Future<Output = Result<v1::Vm, Status>> + use<>, Failure> {
+) -> Result<impl Future<Output = Result<v1::Vm, Status>> + use<>> {
     let mut client = session.vms();
     let request_id = request_id()?;
     let vm = target.id.to_string();
@@ -174,5 +174,5 @@ fn unfinished(vm: &Vm, action: Action) -> Failure {
     } else {
         format!("run `blixard vm show {name}` or `blixard vm logs {name}` for details")
     };
-    Failure::new(ErrorKind::Unfinished, message).hint(hint)
+    Failure::unfinished(message).hint(hint)
 }

@@ -10,7 +10,7 @@ use clap::Args;
 use serde::Serialize;
 
 use super::targets::{self, ChangeArgs, Target};
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::output::{Format, NOTHING, Out, json};
 use crate::resources::vm::{self, Vm};
 use crate::resources::volume::{self, Volume};
@@ -31,7 +31,7 @@ pub(crate) struct DeleteArgs {
     pub(crate) confirm: bool,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: &DeleteArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
     if args.dry_run {
         return preview(session, args).await;
     }
@@ -43,7 +43,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &DeleteArgs) -> Result<
     delete(session, args).await
 }
 
-async fn delete(session: &mut Session<'_>, args: &DeleteArgs) -> Result<(), Failure> {
+async fn delete(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
     let no_wait = args.change.no_wait;
     let targets = targets::resolve(session, &args.change, !no_wait).await?;
     let wait = |target: &Target| if no_wait { Duration::ZERO } else { target.stop_wait() };
@@ -74,7 +74,7 @@ async fn delete(session: &mut Session<'_>, args: &DeleteArgs) -> Result<(), Fail
     for vm in &deleted {
         report_kept(session, vm);
         if !vm.gone && !no_wait {
-            let failure = Failure::new(ErrorKind::Unfinished, format!("VM {} is still stopping", vm.vm));
+            let failure = Failure::unfinished(format!("VM {} is still stopping", vm.vm));
             failures.push(
                 failure.hint("the deletion continues in the background; check it with `blixard vm list`"),
             );
@@ -126,7 +126,7 @@ fn report_kept(session: &mut Session<'_>, deleted: &Deleted) {
 }
 
 /// Shows what deleting the VMs would remove.
-async fn preview(session: &mut Session<'_>, args: &DeleteArgs) -> Result<(), Failure> {
+async fn preview(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
     let removed = if args.volumes { volumes(session, args).await? } else { Vec::new() };
     let mut vms: Vec<(Vm, Vec<Volume>)> = Vec::new();
     for target in targets::resolve(session, &args.change, false).await? {
@@ -149,7 +149,7 @@ async fn preview(session: &mut Session<'_>, args: &DeleteArgs) -> Result<(), Fai
     }
 }
 
-async fn volumes(session: &Session<'_>, args: &DeleteArgs) -> Result<Vec<Volume>, Failure> {
+async fn volumes(session: &Session<'_>, args: &DeleteArgs) -> Result<Vec<Volume>> {
     let tenant = args.change.single().map(VmId::tenant).or(args.change.tenant.as_ref());
     Ok(volume::read_all(session, tenant, false).await?.volumes)
 }

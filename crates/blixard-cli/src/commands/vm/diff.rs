@@ -7,7 +7,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::args::VmArg;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::{Format, json};
 use crate::resources::diff::Changes;
 use crate::session::{Session, call};
@@ -33,7 +33,7 @@ struct Diff {
     changes: Changes,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: &DiffArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &DiffArgs) -> Result {
     let request = DiffRequest { vm: args.vm.vm.to_string(), from: args.from, to: args.to };
     let DiffResponse { vm, from, to, spec_changes, closure } =
         session.deploy().diff(call(request)).await?.into_inner();

@@ -7,7 +7,7 @@ use blixard_types::VmId;
 use blixard_view::{Label as _, mebibytes, one_line, score_reasons, utc};
 use serde::Serialize;
 
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::json::some;
 use crate::output::table::Table;
 use crate::output::{Format, Out, or_nothing};
@@ -18,21 +18,17 @@ use crate::session::{Session, call};
 /// The status of a VM that has run to completion successfully. Such a VM is not scheduled again.
 const DONE: &str = "succeeded";
 
-pub(super) async fn run(session: &mut Session<'_>, vm: &VmId, stale: bool) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, vm: &VmId, stale: bool) -> Result {
     let explanation = read(session, vm, stale).await?;
     session.print(&explanation, |out| write_text(out, &explanation))
 }
 
-async fn read(session: &Session<'_>, vm: &VmId, stale: bool) -> Result<Explanation, Failure> {
+async fn read(session: &Session<'_>, vm: &VmId, stale: bool) -> Result<Explanation> {
     let request = ExplainVmRequest { vm: vm.to_string(), stale };
     Ok(session.vms().explain(call(request)).await?.into_inner().into())
 }
 
-pub(super) async fn run_on_group(
-    session: &mut Session<'_>,
-    group: &Group,
-    stale: bool,
-) -> Result<(), Failure> {
+pub(super) async fn run_on_group(session: &mut Session<'_>, group: &Group, stale: bool) -> Result {
     let mut explanations = Vec::new();
     for (id, _) in &group.replicas {
         explanations.push(read(session, id, stale).await?);

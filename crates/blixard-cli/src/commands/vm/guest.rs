@@ -32,7 +32,7 @@ use crate::args::GlobalArgs;
 use crate::compatibility::{Requires as _, name_missing_feature};
 use crate::connect::{Channel, Target, connect};
 use crate::environment::{Environment, SUCCESS};
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 use crate::resources::group::choose_replica;
 use crate::resources::vm;
 use copy::{CopyArgs, Location};
@@ -104,7 +104,7 @@ pub(crate) async fn run(
     target: &Target,
     command: &GuestCommand,
     environment: &mut Environment<'_>,
-) -> Result<u8, Failure> {
+) -> Result<u8> {
     // The `ProxyCommand` logs in to the node itself, so a connection here would prompt for a password twice.
     if let (GuestCommand::Ssh(args), Target::Ssh(_)) = (command, target) {
         return Err(ssh::exec(target, args));

@@ -6,7 +6,7 @@ use blixard_types::VmId;
 use blixard_view::{cell, short_commit};
 use serde::Serialize;
 
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::table::Table;
 use crate::output::{Format, NOTHING, Out, or_nothing};
 use crate::resources::generation::Generation;
@@ -14,12 +14,12 @@ use crate::resources::group::{Group, write_json};
 use crate::resources::vm::{Vm, get};
 use crate::session::Session;
 
-pub(super) async fn run(session: &mut Session<'_>, vm: &VmId) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, vm: &VmId) -> Result {
     let history = History::from(Vm::from(get(session, vm, false).await?));
     session.print(&history, |out| write_table(out, &history))
 }
 
-pub(super) fn run_on_group(session: &mut Session<'_>, group: &Group) -> Result<(), Failure> {
+pub(super) fn run_on_group(session: &mut Session<'_>, group: &Group) -> Result {
     let histories: Vec<History> = group.views().map(History::from).collect();
     if session.format == Format::Json {
         return write_json(session.out, group, &histories);

@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 use tonic::Status;
 
 use crate::compatibility::Requires as _;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::{Format, json};
 use crate::resources::group::{Group, write_json};
 use crate::session::{Session, call};
 
-pub(super) async fn run(session: &mut Session<'_>, vm: &VmId) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, vm: &VmId) -> Result {
     let key = read(session, vm).await?;
     // The daemon derives a key for any name, but no guest gets that of a group.
     if !key.delivered
@@ -35,7 +35,7 @@ pub(super) async fn run(session: &mut Session<'_>, vm: &VmId) -> Result<(), Fail
 }
 
 /// Prints the key of each replica, with its name as the comment.
-async fn replica_host_keys(session: &mut Session<'_>, group: &Group) -> Result<(), Failure> {
+async fn replica_host_keys(session: &mut Session<'_>, group: &Group) -> Result {
     let mut keys = Vec::new();
     for (vm, _) in &group.replicas {
         let key = read(session, vm).await?;

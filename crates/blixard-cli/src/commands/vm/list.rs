@@ -3,32 +3,18 @@
 use std::collections::BTreeMap;
 use std::io::Write as _;
 
+use blixard_proto::v1::VmStatus;
 use blixard_types::{TenantName, VmId};
+use blixard_view::Label as _;
 use clap::Args;
 
 use crate::args::StaleArg;
 use crate::args::selector::{Selector, SelectorArg};
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::{Format, json};
 use crate::resources::vm::{Vm, Vms, read_all};
 use crate::resources::{node, spec, vm_table};
 use crate::session::{Session, write_names};
-
-/// All VM status names that `--status` accepts.
-const VM_STATUSES: [&str; 12] = [
-    "pending",
-    "fetching",
-    "starting",
-    "running",
-    "healthy",
-    "unhealthy",
-    "paused",
-    "stopping",
-    "stopped",
-    "failed",
-    "succeeded",
-    "deleting",
-];
 
 const GONE: &str = "gone";
 
@@ -44,7 +30,7 @@ pub(crate) struct ListArgs {
     #[arg(long, value_name = "GROUP")]
     pub(crate) group: Option<VmId>,
     /// Only list VMs with this status.
-    #[arg(long, value_name = "STATUS", value_parser = VM_STATUSES)]
+    #[arg(long, value_name = "STATUS", value_parser = VmStatus::LABELS.to_vec())]
     pub(crate) status: Option<String>,
     #[command(flatten)]
     pub(crate) labels: SelectorArg,
@@ -55,7 +41,7 @@ pub(crate) struct ListArgs {
     pub(crate) stale: StaleArg,
 }
 
-async fn read_filtered(session: &Session<'_>, args: &ListArgs) -> Result<Vms, Failure> {
+async fn read_filtered(session: &Session<'_>, args: &ListArgs) -> Result<Vms> {
     let mut list = read_all(session, args.tenant.as_ref(), args.stale.stale).await?;
     if let Some(name) = &args.node {
         // If no VM matches the node filter by name, look the node up: the filter may be a node ID, a node without VMs,
@@ -76,7 +62,7 @@ async fn read_filtered(session: &Session<'_>, args: &ListArgs) -> Result<Vms, Fa
     Ok(list)
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: &ListArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &ListArgs) -> Result {
     let list = read_filtered(session, args).await?;
     let names = list.vms.iter().map(|vm| &vm.vm);
     session.print_list(&list, names, "no VMs", |out| vm_table::write(out, &list.vms))
@@ -85,7 +71,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ListArgs) -> Result<()
 /// Prints the list of VMs, and then each VM that changes. A VM that leaves the list is printed with the status `gone`.
 ///
 /// This polls, because a pending VM's reason changes without an event.
-pub(super) async fn watch(session: &mut Session<'_>, args: &ListArgs) -> Result<(), Failure> {
+pub(super) async fn watch(session: &mut Session<'_>, args: &ListArgs) -> Result {
     let mut vms = read_filtered(session, args).await?.vms;
     // The heading is printed once, so the columns must not change afterwards.
     let with_addresses = vm_table::has_addresses(&vms);
@@ -111,7 +97,7 @@ fn write_changes(
     vms: &[Vm],
     previous: &BTreeMap<String, Vm>,
     with_addresses: bool,
-) -> Result<(), Failure> {
+) -> Result {
     let is_changed = |vm: &&Vm| previous.get(&vm.vm) != Some(*vm);
     let mut changed = vms.iter().filter(is_changed);
     match session.format {

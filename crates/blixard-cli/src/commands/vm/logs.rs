@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use crate::args::VmArg;
 use crate::args::time::{Since, parse_since};
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::{Format, json};
 use crate::resources::vm::{self, Vm};
 use crate::resources::{log, spec};
@@ -97,7 +97,7 @@ fn request(session: &Session<'_>, args: &LogsArgs, vm: &VmId) -> LogsRequest {
     }
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result {
     let request = request(session, args, &args.vm.vm);
     let since_ms = request.since_ms;
     let mut run = CurrentRun::default();
@@ -140,7 +140,7 @@ async fn check_ending(session: &Session<'_>, id: &VmId) -> Ending {
     }
 }
 
-pub(super) async fn console(session: &mut Session<'_>, vm: VmArg) -> Result<(), Failure> {
+pub(super) async fn console(session: &mut Session<'_>, vm: VmArg) -> Result {
     session.reporter.line(format_args!("console of {} (read-only); press Ctrl-C to exit", vm.vm));
     run(
         session,
@@ -158,12 +158,7 @@ pub(super) async fn console(session: &mut Session<'_>, vm: VmArg) -> Result<(), 
 }
 
 /// Writes a console line. `replica` is its VM, if the command prints a group.
-fn write(
-    session: &mut Session<'_>,
-    args: &LogsArgs,
-    replica: Option<&VmId>,
-    line: &LogLine,
-) -> Result<(), Failure> {
+fn write(session: &mut Session<'_>, args: &LogsArgs, replica: Option<&VmId>, line: &LogLine) -> Result {
     let LogLine { at_ms, text, .. } = line;
     if session.format == Format::Json {
         return json::write_line(session.out, &OfReplica { vm: replica, line: log::LogLine::from(line) });
@@ -184,12 +179,7 @@ struct OfReplica<'a, T> {
 }
 
 /// Starts a line with the replica's name and the time, where they apply.
-fn write_prefix(
-    session: &mut Session<'_>,
-    args: &LogsArgs,
-    replica: Option<&VmId>,
-    at_ms: u64,
-) -> Result<(), Failure> {
+fn write_prefix(session: &mut Session<'_>, args: &LogsArgs, replica: Option<&VmId>, at_ms: u64) -> Result {
     if let Some(replica) = replica {
         write!(session.out, "{} | ", replica.name())?;
     }

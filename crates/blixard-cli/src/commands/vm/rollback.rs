@@ -3,7 +3,7 @@
 use clap::Args;
 
 use crate::args::VmArg;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::resources::vm;
 use crate::rollout::rollback::{self, RollbackWait, Scope};
 use crate::session::Session;
@@ -19,7 +19,7 @@ pub(crate) struct VmRollbackArgs {
     pub(crate) wait: RollbackWait,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: &VmRollbackArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &VmRollbackArgs) -> Result {
     session.announce_target();
     let scope = Scope::Vm { vm: &args.vm.vm, generation: args.generation };
     match Box::pin(rollback::run(session, scope, args.wait)).await {

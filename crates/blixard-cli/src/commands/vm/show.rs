@@ -6,7 +6,7 @@ use blixard_types::VmId;
 use blixard_view::{count, indent_below, mebibytes, one_line};
 
 use crate::args::selector::label_list;
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::table::Table;
 use crate::output::{FIELD_WIDTH, Format, Out, or_nothing};
 use crate::resources::generation::Generation;
@@ -16,12 +16,12 @@ use crate::resources::vm::{Vm, get};
 use crate::resources::vm_table::{self, deployed_at, generation_text};
 use crate::session::Session;
 
-pub(super) async fn run(session: &mut Session<'_>, vm: &VmId, stale: bool) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, vm: &VmId, stale: bool) -> Result {
     let vm = Vm::from(get(session, vm, stale).await?);
     session.print(&vm, |out| write_text(out, &vm))
 }
 
-pub(super) fn run_on_group(session: &mut Session<'_>, group: &Group) -> Result<(), Failure> {
+pub(super) fn run_on_group(session: &mut Session<'_>, group: &Group) -> Result {
     let vms: Vec<Vm> = group.views().collect();
     let out = &mut *session.out;
     if session.format == Format::Json {
@@ -37,43 +37,25 @@ pub(super) fn run_on_group(session: &mut Session<'_>, group: &Group) -> Result<(
 /// Writes the text output of `blixard vm show`.
 fn write_text(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
     out.field("Name", &vm.vm)?;
-    if let Some(group) = &vm.group {
-        out.field("Group", group)?;
-    }
+    out.optional_field("Group", vm.group.as_ref())?;
     out.field("Status", out.status(vm.status))?;
-    if let Some(reason) = &vm.reason {
-        out.field("Reason", indent_below(reason, FIELD_WIDTH + 2))?;
-    }
-    if let Some(status) = vm.exit_status {
-        out.field("Exit status", status)?;
-    }
-    if let Some(at_ms) = vm.started_at_ms {
-        out.field("Started", out.time_ago(at_ms))?;
-    }
+    out.optional_field("Reason", vm.reason.as_ref().map(|reason| indent_below(reason, FIELD_WIDTH + 2)))?;
+    out.optional_field("Exit status", vm.exit_status)?;
+    out.optional_field("Started", vm.started_at_ms.map(|at_ms| out.time_ago(at_ms)))?;
     out.field("Desired", vm.desired)?;
     out.field("Node", or_nothing(vm.node.as_ref()))?;
-    if let Some(address) = &vm.address {
-        out.field("Address", address)?;
-    }
-    if let Some(name) = &vm.dns_name {
-        out.field("DNS name", name)?;
-    }
+    out.optional_field("Address", vm.address.as_ref())?;
+    out.optional_field("DNS name", vm.dns_name.as_ref())?;
     if !vm.ports.is_empty() {
         let ports: Vec<String> =
             vm.ports.iter().map(|port| format!("{} {port}", one_line(&port.name))).collect();
         out.field("Ports", ports.join(", "))?;
     }
     out.field("Generation", generation_text(vm))?;
-    if let Some(at_ms) = deployed_at(vm) {
-        out.field("Deployed", out.time_ago(at_ms))?;
-    }
+    out.optional_field("Deployed", deployed_at(vm).map(|at_ms| out.time_ago(at_ms)))?;
     let target = vm.generations.iter().find(|generation| generation.number == vm.generation);
-    if let Some(number) = target.and_then(|target| target.deployment_number) {
-        out.field("Deployment", number)?;
-    }
-    if let Some(closure) = copies(vm) {
-        out.field("Copies", indent_below(&closure, FIELD_WIDTH + 2))?;
-    }
+    out.optional_field("Deployment", target.and_then(|target| target.deployment_number))?;
+    out.optional_field("Copies", copies(vm).map(|closure| indent_below(&closure, FIELD_WIDTH + 2)))?;
     let resources = spec::vcpus(&vm.spec).zip(spec::memory(&vm.spec));
     let resources = resources.map(|(vcpus, memory)| format!("{}, {memory} of memory", count(vcpus, "vCPU")));
     out.field("Resources", or_nothing(resources))?;
@@ -84,11 +66,8 @@ fn write_text(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
     out.field("Epoch", vm.epoch)?;
     out.field("Failures", vm.failures)?;
     out.field("Source", one_line(&vm.source))?;
-    for (label, value) in [("Flake", &vm.flake_name), ("Commit", &vm.flake_commit)] {
-        if let Some(value) = value {
-            out.field(label, one_line(value))?;
-        }
-    }
+    out.optional_field("Flake", vm.flake_name.as_deref().map(one_line))?;
+    out.optional_field("Commit", vm.flake_commit.as_deref().map(one_line))?;
     if !vm.generations.is_empty() {
         writeln!(out)?;
         write_generations(out, &vm.generations)?;

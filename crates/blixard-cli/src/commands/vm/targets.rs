@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tonic::Status;
 
 use crate::args::selector::Selector;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 use crate::output::{Out, json};
 use crate::resources::group::Group;
 use crate::resources::spec;
@@ -58,8 +58,8 @@ pub(super) struct Target {
 }
 
 impl Target {
-    fn of(vm: &Vm) -> Result<Self, Failure> {
-        let id = vm.vm.parse::<VmId>().map_err(|error| Failure::new(ErrorKind::Internal, error))?;
+    fn of(vm: &Vm) -> Result<Self> {
+        let id = vm.vm.parse::<VmId>().map_err(Failure::internal)?;
         Ok(Self { id, group: vm.group.clone(), stop_timeout: spec::stop_timeout(&vm.spec) })
     }
 
@@ -74,7 +74,7 @@ pub(super) async fn resolve(
     session: &Session<'_>,
     args: &ChangeArgs,
     waits_for_stop: bool,
-) -> Result<Vec<Target>, Failure> {
+) -> Result<Vec<Target>> {
     if let Some(id) = args.single().filter(|_| !waits_for_stop) {
         return Ok(vec![Target { id: id.clone(), group: None, stop_timeout: Duration::ZERO }]);
     }
@@ -102,11 +102,7 @@ pub(super) async fn resolve(
 }
 
 /// Returns the VM with this name, or the replicas of the group with this name.
-async fn targets_named(
-    session: &Session<'_>,
-    args: &ChangeArgs,
-    name: &VmId,
-) -> Result<Vec<Target>, Failure> {
+async fn targets_named(session: &Session<'_>, args: &ChangeArgs, name: &VmId) -> Result<Vec<Target>> {
     match vm::get(session, name, false).await {
         Ok(vm) => Ok(vec![Target::of(&vm.into())?]),
         // For a single name, `vm_command` looks for the group, because the form of the JSON output depends on it.
@@ -152,7 +148,7 @@ pub(super) async fn call_all<T: Send + 'static>(
     session: &mut Session<'_>,
     targets: &[Target],
     calls: Vec<impl Future<Output = Result<T, Status>> + Send + 'static>,
-) -> Result<Vec<Result<T, Status>>, Failure> {
+) -> Result<Vec<Result<T, Status>>> {
     let mut queued = targets.iter().zip(calls).enumerate();
     let mut running = JoinSet::new();
     let mut waiting = BTreeMap::new();
@@ -168,7 +164,7 @@ pub(super) async fn call_all<T: Send + 'static>(
             () = report_progress(session, &mut waiting) => continue,
         };
         let Some(joined) = joined else { return Ok(results.into_values().collect()) };
-        let (index, result) = joined.map_err(|panic| Failure::new(ErrorKind::Internal, panic))?;
+        let (index, result) = joined.map_err(Failure::internal)?;
         waiting.remove(&index);
         results.insert(index, result);
     }
@@ -197,11 +193,7 @@ async fn report_progress(session: &mut Session<'_>, waiting: &mut BTreeMap<usize
 
 /// Writes the JSON output: a single object for one named VM, and `{"vms": […]}` for a group, several names or a
 /// selector.
-pub(super) fn write_json<T: Serialize>(
-    out: &mut Out<'_>,
-    args: &ChangeArgs,
-    vms: &[T],
-) -> Result<(), Failure> {
+pub(super) fn write_json<T: Serialize>(out: &mut Out<'_>, args: &ChangeArgs, vms: &[T]) -> Result {
     #[derive(Serialize)]
     struct List<'a, T> {
         vms: &'a [T],

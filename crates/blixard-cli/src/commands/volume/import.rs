@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::args::no_stream;
 use crate::connect::Target;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 use crate::output::Out;
 use crate::resources::vm;
 use crate::session::{Session, call};
@@ -49,7 +49,7 @@ fn volume_or_image(text: &str) -> Result<VolumeId, NameError> {
     format!("{vm}:{}", file.to_ascii_lowercase().replace(['_', '.', ' '], "-")).parse()
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> Result {
     let disk = Disk::open(&args.file)?;
     let cluster = read_cluster(session, args).await?;
     let target = target::find(&cluster, &args.volume, args.replace)?;
@@ -80,11 +80,10 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> R
 
 fn unreachable_host(node: &str) -> Failure {
     let text = format!("the disk must be sent to {node}, which does not respond at any address of the token");
-    Failure::new(ErrorKind::Refused, text)
-        .hint(format!("run the command on {node}, or with an SSH context for it"))
+    Failure::refused(text).hint(format!("run the command on {node}, or with an SSH context for it"))
 }
 
-async fn read_cluster(session: &Session<'_>, args: &ImportVolumeArgs) -> Result<Cluster, Failure> {
+async fn read_cluster(session: &Session<'_>, args: &ImportVolumeArgs) -> Result<Cluster> {
     let vm = match vm::get(session, &args.volume.vm, false).await {
         Ok(vm) => Some(vm),
         Err(failure) if failure.kind == ErrorKind::NotFound => None,
@@ -98,7 +97,7 @@ async fn read_cluster(session: &Session<'_>, args: &ImportVolumeArgs) -> Result<
 
 /// Streams a disk to the daemon. Returns where the daemon stored the disk, and how many bytes of data it has. The call
 /// has no timeout, because its duration depends on the size of the disk.
-async fn upload(session: &mut Session<'_>, header: Header, disk: Disk) -> Result<(String, u64), Failure> {
+async fn upload(session: &mut Session<'_>, header: Header, disk: Disk) -> Result<(String, u64)> {
     let (sender, parts) = mpsc::channel(PARTS_QUEUED);
     let mut client = session.imports();
     let sending = send(&mut session.reporter, header, disk, sender);
@@ -114,7 +113,7 @@ async fn send(
     header: Header,
     mut disk: Disk,
     sender: mpsc::Sender<ImportVolumeRequest>,
-) -> Result<u64, Failure> {
+) -> Result<u64> {
     let mut part = Part::Header(header);
     let mut data_bytes = 0;
     loop {
@@ -126,7 +125,7 @@ async fn send(
         }
         let read = tokio::task::spawn_blocking(move || (disk.next_extent(), disk)).await;
         let extent;
-        (extent, disk) = read.map_err(|panic| Failure::new(ErrorKind::Internal, panic))?;
+        (extent, disk) = read.map_err(Failure::internal)?;
         part = match extent? {
             Some(extent) => {
                 data_bytes += extent.data.len() as u64;

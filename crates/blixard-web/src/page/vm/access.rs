@@ -59,23 +59,12 @@ async fn read_lines(page: &VmPage, unit: &str) -> Result<Vec<Markup>, Status> {
     let (api, vm, tail) = (page.visit.api(), page.vm.vm.clone(), Some(LINES));
     if unit.is_empty() {
         let request = LogsRequest { vm, tail, earlier_hosts: true, ..LogsRequest::default() };
-        return api
-            .vms()
-            .logs(request)
-            .await?
-            .into_inner()
-            .map_ok(|entry| line(entry.at_ms, &entry.text))
-            .try_collect()
-            .await;
+        let lines = api.vms().logs(request).await?.into_inner();
+        return lines.map_ok(|console| line(console.at_ms, &console.text)).try_collect().await;
     }
     let request = GuestJournalRequest { vm, tail, unit: unit.to_owned(), ..GuestJournalRequest::default() };
-    api.guests()
-        .journal(request)
-        .await?
-        .into_inner()
-        .map_ok(|entry| line(entry.at_ms, &entry.text))
-        .try_collect()
-        .await
+    let entries = api.guests().journal(request).await?.into_inner();
+    entries.map_ok(|entry| line(entry.at_ms, &entry.text)).try_collect().await
 }
 
 fn line(at_ms: u64, text: &str) -> Markup {

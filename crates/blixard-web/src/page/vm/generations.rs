@@ -1,7 +1,7 @@
 //! A VM's generations, and the differences between two of them.
 
 use axum::extract::Query;
-use blixard_proto::v1::{ClosureDiff, DiffRequest, DiffResponse};
+use blixard_proto::v1::{ClosureDiff, DiffRequest, DiffResponse, GenerationOutcome};
 use blixard_view::{short_commit, size};
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -37,7 +37,8 @@ pub(crate) async fn list(page: VmPage) -> Page {
             }
             @if !generation.commit.is_empty() { code { (short_commit(&generation.commit)) } }
         };
-        let outcome = optional(status::outcome(generation.outcome()));
+        let outcome = Some(generation.outcome()).filter(|outcome| *outcome != GenerationOutcome::Unspecified);
+let outcome = optional(outcome.map(status::of));
         cells![generation.number, state, outcome, deployment, format::time(generation.at_ms), generation.by, optional(closure_size), actions]
     });
     let table = widget::table(
@@ -83,13 +84,13 @@ fn closure_changes(diff: &ClosureDiff) -> Markup {
         let sizes = format!("{} → {}", size(package.size_before), size(package.size));
         cells![
             package.name,
-            status::change(package.change()),
+            status::of(package.change()),
             package.versions_before.join(", "),
             package.versions.join(", "),
             sizes
         ]
     });
-    let units = diff.units.iter().map(|unit| cells![unit.name, status::change(unit.change())]);
+    let units = diff.units.iter().map(|unit| cells![unit.name, status::of(unit.change())]);
     html! {
         @if !diff.packages.is_empty() { (widget::table(["Package", "Change", "Before", "After", "Size"], packages)) }
         @if !diff.units.is_empty() { (widget::table(["systemd unit", "Change"], units)) }

@@ -18,7 +18,7 @@ use super::{Inputs, Outputs, interrupted, io_failure, open, streams};
 use crate::args::GlobalArgs;
 use crate::connect::{Channel, Target, connect, reconnect};
 use crate::environment::Environment;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 use crate::output::Format;
 use crate::resources::group::choose_replica;
 use crate::terminal::keys::TerminalMode;
@@ -41,7 +41,7 @@ pub(crate) async fn run(
     target: &Target,
     vm: &VmId,
     environment: &mut Environment<'_>,
-) -> Result<bool, Failure> {
+) -> Result<bool> {
     if !environment.input_is_terminal || environment.out_terminal.is_none() || global.format() == Format::Json
     {
         return Ok(false);
@@ -151,7 +151,7 @@ async fn stay_attached(
     mut attachment: Attachment,
     mut keys: mpsc::Receiver<Bytes>,
     display: &mut Display<'_>,
-) -> Result<Ending, Failure> {
+) -> Result<Ending> {
     loop {
         display.show_backlog(&attachment.start)?;
         relay(attachment, &mut keys, display).await?;

@@ -21,7 +21,7 @@ use tonic::Status;
 use super::{Inputs, Outputs, interrupted, io_failure, open};
 use crate::connect::Channel;
 use crate::environment::Environment;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 
 const STANDARD_STREAM: &str = "-";
 
@@ -80,19 +80,13 @@ impl Warnings<'_> {
     }
 }
 
-pub(super) async fn run(
-    channel: Channel,
-    args: &CopyArgs,
-    environment: &mut Environment<'_>,
-) -> Result<(), Failure> {
+pub(super) async fn run(channel: Channel, args: &CopyArgs, environment: &mut Environment<'_>) -> Result {
     let warnings = Warnings { to: RefCell::new(&mut *environment.err), has_loss: Cell::new(false) };
     match (&args.source, &args.target) {
         (Location::Local(source), Location::Guest { vm, .. }) if source == Path::new(STANDARD_STREAM) => {
-            return Err(Failure::new(ErrorKind::Usage, "`vm cp` does not read standard input").hint(
-                format!(
-                    "run `blixard vm exec {vm} -- sh -c 'cat > FILE'`, or write `./-` for a file named `-`"
-                ),
-            ));
+            return Err(Failure::usage("`vm cp` does not read standard input").hint(format!(
+                "run `blixard vm exec {vm} -- sh -c 'cat > FILE'`, or write `./-` for a file named `-`"
+            )));
         }
         (Location::Local(source), Location::Guest { vm, path }) => {
             let resolved = source.canonicalize().map_err(|error| unreadable(source, error))?;
@@ -119,11 +113,8 @@ pub(super) async fn run(
                 // The main thread holds the lock of `io::stdout()`, and another thread unpacks.
                 Destination::Stream(Box::new(std::fs::File::from(io::stdout().as_fd().try_clone_to_owned()?)))
             } else {
-                return Err(Failure::new(
-                    ErrorKind::Usage,
-                    "`vm cp` does not write a guest's file to a terminal",
-                )
-                .hint(format!("redirect the output, or run `blixard vm exec {vm} -- cat FILE`")));
+                return Err(Failure::usage("`vm cp` does not write a guest's file to a terminal")
+                    .hint(format!("redirect the output, or run `blixard vm exec {vm} -- cat FILE`")));
             };
             let (_inputs, mut outputs) = open(channel, vm, Operation::Download(path.clone())).await?;
             let is_staged = target.metadata().map_or(true, |found| found.is_file() || found.is_dir());
@@ -142,19 +133,13 @@ pub(super) async fn run(
             unpacking.finish().await.map_err(failed)?.iter().for_each(|note| warnings.print(note));
         }
         _ => {
-            return Err(Failure::new(
-                ErrorKind::Usage,
-                "exactly one of SOURCE and TARGET must be in a guest",
-            )
-            .hint("write a path in a guest as `VM:/path`"));
+            return Err(Failure::usage("exactly one of SOURCE and TARGET must be in a guest")
+                .hint("write a path in a guest as `VM:/path`"));
         }
     }
     if warnings.has_loss.get() {
-        return Err(Failure::new(
-            ErrorKind::Unfinished,
-            "the copy is incomplete: it lacks the data of the files above",
-        )
-        .hint("copy those files again, or stop the program that changes them"));
+        return Err(Failure::unfinished("the copy is incomplete: it lacks the data of the files above")
+            .hint("copy those files again, or stop the program that changes them"));
     }
     Ok(())
 }

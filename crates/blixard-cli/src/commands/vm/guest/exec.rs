@@ -13,7 +13,7 @@ use super::{Inputs, interrupted, io_failure, open, streams};
 use crate::args::VmArg;
 use crate::connect::Channel;
 use crate::environment::Environment;
-use crate::error::Failure;
+use crate::error::{Failure, Result};
 use crate::terminal::keys::TerminalMode;
 
 /// The size of the guest's terminal if this process has none.
@@ -34,11 +34,7 @@ pub(crate) struct ExecArgs {
     pub(crate) command: Vec<String>,
 }
 
-pub(super) async fn run(
-    channel: Channel,
-    args: &ExecArgs,
-    environment: &mut Environment<'_>,
-) -> Result<u8, Failure> {
+pub(super) async fn run(channel: Channel, args: &ExecArgs, environment: &mut Environment<'_>) -> Result<u8> {
     let reads_terminal = environment.input_is_terminal && !args.no_stdin;
     let has_terminal =
         args.tty || (args.command.is_empty() && reads_terminal && environment.out_terminal.is_some());

@@ -21,7 +21,7 @@ use super::{CHUNK_MAX, Inputs, Outputs, io_failure, open, streams};
 use crate::args::{GlobalArgs, VmArg};
 use crate::connect::{Channel, Target, reconnect};
 use crate::environment::{Environment, report};
-use crate::error::Failure;
+use crate::error::{Failure, Result};
 use crate::output::{Format, json};
 use crate::session::call;
 
@@ -63,11 +63,7 @@ fn dial(args: &ForwardArgs) -> Operation {
 }
 
 /// Connects the standard streams to the port, until the guest closes it.
-pub(super) async fn stdio(
-    channel: Channel,
-    args: &ForwardArgs,
-    environment: &mut Environment<'_>,
-) -> Result<(), Failure> {
+pub(super) async fn stdio(channel: Channel, args: &ForwardArgs, environment: &mut Environment<'_>) -> Result {
     let (inputs, mut outputs) = open(channel, &args.vm.vm, dial(args)).await?;
     let input = environment.take_input();
     let mut out = streams::filtered(&mut *environment.out, environment.out_terminal.is_some());
@@ -85,7 +81,7 @@ pub(super) async fn listen(
     target: &Target,
     args: &ForwardArgs,
     environment: &mut Environment<'_>,
-) -> Result<(), Failure> {
+) -> Result {
     let vm = &args.vm.vm;
     let port = args.ports.local;
     let format = global.format();

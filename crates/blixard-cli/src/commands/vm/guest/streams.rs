@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 
 use super::{CHUNK_MAX, Inputs, Outputs, io_failure};
 use crate::environment::SUCCESS;
-use crate::error::Failure;
+use crate::error::{Failure, Result};
 use crate::terminal::screen::Screen;
 
 /// Pause before another read, if the parent process has made standard input non-blocking.
@@ -62,11 +62,7 @@ pub(super) fn filtered<'a>(to: &'a mut dyn Write, sanitize: bool) -> Box<dyn Wri
 }
 
 /// Writes the guest's output until the operation ends, and returns its exit code.
-pub(super) async fn receive(
-    outputs: &mut Outputs,
-    out: &mut dyn Write,
-    err: &mut dyn Write,
-) -> Result<u8, Failure> {
+pub(super) async fn receive(outputs: &mut Outputs, out: &mut dyn Write, err: &mut dyn Write) -> Result<u8> {
     loop {
         match outputs.next().await? {
             Output::Data(bytes) => out.write_all(&bytes).and_then(|()| out.flush())?,

@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::{LogsArgs, journal, request, write};
 use crate::compatibility::Requires as _;
-use crate::error::{ErrorKind, Failure};
+use crate::error::{Failure, Result};
 use crate::resources::group::Group;
 use crate::session::Session;
 
@@ -28,13 +28,11 @@ type Lines = Pin<Box<dyn Stream<Item = Result<Line, Status>>>>;
 
 /// Prints one replica after the other, or all as their lines arrive with `--follow`. A replica whose lines cannot be
 /// read gets a warning. The command fails if that happens to all.
-pub(crate) async fn run(session: &mut Session<'_>, args: &LogsArgs, group: &Group) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, args: &LogsArgs, group: &Group) -> Result {
     let total = group.replicas.len();
     if args.follow && total > FOLLOWED_MAX {
         let text = format!("{} has {total} replicas, but at most {FOLLOWED_MAX} can be followed", group.name);
-        return Err(
-            Failure::new(ErrorKind::Refused, text).hint(format!("follow one, such as {}-0", group.name))
-        );
+        return Err(Failure::refused(text).hint(format!("follow one, such as {}-0", group.name)));
     }
     let mut failed = Vec::new();
     for batch in group.replicas.chunks(if args.follow { FOLLOWED_MAX } else { 1 }) {
@@ -67,7 +65,7 @@ pub(crate) async fn run(session: &mut Session<'_>, args: &LogsArgs, group: &Grou
     Ok(())
 }
 
-fn warn(session: &mut Session<'_>, replica: &VmId, text: &str) -> Result<(), Failure> {
+fn warn(session: &mut Session<'_>, replica: &VmId, text: &str) -> Result {
     session.out.flush()?;
     session.reporter.warning(format_args!("{replica}: {}", one_line(text)));
     Ok(())

@@ -12,7 +12,7 @@ use tonic::Code;
 
 use super::{LogsArgs, OfReplica, write_prefix};
 use crate::compatibility::{Requires as _, name_missing_feature};
-use crate::error::Failure;
+use crate::error::Result;
 use crate::output::{Format, json};
 use crate::resources::log::journal_prefix;
 use crate::session::Session;
@@ -40,7 +40,7 @@ pub(super) fn request(session: &Session<'_>, args: &LogsArgs, vm: &VmId) -> Gues
     }
 }
 
-pub(crate) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result {
     let request = request(session, args, &args.vm.vm);
     if args.follow {
         // The unit may still start, so a name that the journal lacks is only worth a warning.
@@ -71,7 +71,7 @@ pub(super) fn write(
     args: &LogsArgs,
     replica: Option<&VmId>,
     entry: &GuestJournalEntry,
-) -> Result<(), Failure> {
+) -> Result {
     let is_json = session.format == Format::Json;
     let colour = !is_json && has_colour(session.out.terminal);
     let clean = |line: &str| if args.raw { line.to_owned() } else { sanitize::line(line, colour) };

@@ -7,7 +7,7 @@ use blixard_proto::v1::{Node, NodeState, Role, Vm, VmStatus, Volume, VolumeState
 use blixard_types::spec::VolumeKind;
 use blixard_types::{Spec, VolumeId};
 
-use crate::error::{ErrorKind, Failure};
+use crate::error::{ErrorKind, Failure, Result};
 
 /// The part of the cluster's state that a volume import depends on.
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ pub(super) struct Target {
     pub(super) size_mib: Option<u64>,
 }
 
-pub(super) fn find(cluster: &Cluster, id: &VolumeId, replace: bool) -> Result<Target, Failure> {
+pub(super) fn find(cluster: &Cluster, id: &VolumeId, replace: bool) -> Result<Target> {
     let spec = cluster.vm.as_ref().map(|vm| serde_json::from_str::<Spec>(&vm.spec)).transpose()?;
     let size_mib = spec.as_ref().map(|spec| size_in_spec(spec, id)).transpose()?;
     if let Some(vm) = &cluster.vm {
@@ -50,10 +50,10 @@ pub(super) fn find(cluster: &Cluster, id: &VolumeId, replace: bool) -> Result<Ta
 }
 
 fn refused(text: String, hint: impl Into<String>) -> Failure {
-    Failure::new(ErrorKind::Refused, text).hint(hint)
+    Failure::refused(text).hint(hint)
 }
 
-fn size_in_spec(spec: &Spec, id: &VolumeId) -> Result<u64, Failure> {
+fn size_in_spec(spec: &Spec, id: &VolumeId) -> Result<u64> {
     let local: Vec<String> = spec.volumes_of(VolumeKind::Local).map(|(name, _)| name.to_string()).collect();
     let hint = if local.is_empty() {
         "it has no local volumes; add one to its flake and deploy it".to_owned()
@@ -69,7 +69,7 @@ fn size_in_spec(spec: &Spec, id: &VolumeId) -> Result<u64, Failure> {
     }
 }
 
-fn check_stopped(vm: &Vm, replace: bool) -> Result<(), Failure> {
+fn check_stopped(vm: &Vm, replace: bool) -> Result {
     let name = &vm.vm;
     match vm.status() {
         VmStatus::Stopped | VmStatus::Succeeded | VmStatus::Pending | VmStatus::Failed => Ok(()),
@@ -86,7 +86,7 @@ fn check_stopped(vm: &Vm, replace: bool) -> Result<(), Failure> {
 
 /// Returns the only host that accepts new VMs, where a VM without existing volumes must be placed. Fails if there is
 /// no such host, or several.
-fn only_host(nodes: &[Node], id: &VolumeId) -> Result<String, Failure> {
+fn only_host(nodes: &[Node], id: &VolumeId) -> Result<String> {
     let is_open = |node: &&Node| {
         node.roles().any(|role| role == Role::Host)
             && matches!(node.state(), NodeState::Ready | NodeState::Joining)
