@@ -6,21 +6,37 @@ use super::source::is_tests_file;
 use super::{Finding, Text};
 
 /// A crate's source directory and its top-level modules, lowest layer first. A module may import only from lower layers.
-const CRATES: &[(&str, &[&[&str]])] = &[(
-    "crates/blixard-core/src/",
-    &[
-        &["time"],
-        &["model"],
-        &["rules"],
-        &["frozen"],
-        // One layer, so that `apply` runs no current planner, and no planner changes the state.
-        &["apply", "scheduler", "fencing", "network", "store", "access"],
-        &["ports"],
-        &["host", "cluster"],
-        &["deploy"],
-        &["fixture"],
-    ],
-)];
+const CRATES: [(&str, &[&[&str]]); 2] = [("crates/blixard-core/src/", CORE), ("crates/blixard-cli/src/", CLI)];
+
+const CORE: &[&[&str]] = &[
+    &["time"],
+    &["model"],
+    &["rules"],
+    &["frozen"],
+    // One layer, so that `apply` runs no current planner, and no planner changes the state.
+    &["apply", "scheduler", "fencing", "network", "store", "access"],
+    &["ports"],
+    &["host", "cluster"],
+    &["deploy"],
+    &["fixture"],
+];
+
+const CLI: &[&[&str]] = &[
+    &["terminal"],
+    &["error"],
+    &["compatibility", "output"],
+    &["args"],
+    &["context"],
+    &["connect"],
+    &["flake", "machine"],
+    &["environment"],
+    &["session"],
+    &["resources"],
+    &["rollout"],
+    &["commands"],
+    &["usage"],
+    &["run"],
+];
 
 /// An import cannot show a call of a method, so only these modules of the core may add methods to the state.
 const STATE_MODULES: [&str; 3] = ["model", "rules", "apply"];
