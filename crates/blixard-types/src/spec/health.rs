@@ -22,7 +22,7 @@ pub struct Health {
     #[serde(deserialize_with = "units::milliseconds")]
     #[schemars(range(min = 1000, max = 86_400_000), transform = units::or_duration)]
     pub deadline_ms: u64,
-    /// Additional TCP or HTTP checks that must pass before the VM counts as healthy.
+    /// TCP, HTTP or command checks. The VM is healthy while all of them pass.
     pub checks: Vec<Check>,
     /// systemd units in the guest that must be active, such as `nginx.service`. If there are units or checks, other
     /// units may fail. Needs the guest agent.
