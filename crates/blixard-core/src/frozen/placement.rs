@@ -21,9 +21,9 @@ const RULE_POINTS: i64 = 10;
 /// Number of nodes whose refusals a rejection stores.
 const REFUSALS_STORED: usize = 8;
 
-/// Finds a host for each VM in `leaving`, after the pending VMs and the earlier moves. A VM without one stays where it is,
-/// if no reason can be given.
-/// Names the first VM that no host can run.
+/// Finds a host for each VM in `leaving`, after the pending VMs and the earlier moves.
+///
+/// The rejection names the first VM that no host can run. If no reason can be given, that VM stays where it is instead.
 pub(crate) fn destinations(
     state: &ClusterState,
     leaving: &[VmId],
