@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::BoxStream;
-use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError};
-use blixard_core::ports::consensus::{RaftStatus, SharedConsensus};
+use blixard_core::ports::consensus::{
+    Applied, Consensus, LinearizeError, ProposeError, RaftStatus, SharedConsensus,
+};
 use blixard_proto::v1::peer_service_client::PeerServiceClient;
 use blixard_proto::v1::{ProposeRequest, ReadIndexRequest, propose_response, read_index_response};
 use blixard_types::{LogPosition, NodeId};
@@ -61,40 +62,49 @@ impl Forwarding {
         Self { log, peers }
     }
 
-    async fn write(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
+    /// Repeats an attempt until it has a result: `here` while this server leads, and otherwise `there`, which is
+    /// cancelled when another leader is elected. Returns `None` after [`QUORUM_TIMEOUT`].
+    async fn at_leader<T, E, Here, There>(
+        &self,
+        stopped: fn(String) -> E,
+        here: impl Fn() -> Here,
+        there: impl Fn(NodeId) -> There,
+    ) -> Option<Result<T, E>>
+    where
+        Here: Future<Output = Attempt<T, E>>,
+        There: Future<Output = Attempt<T, E>>,
+    {
         let attempts = async {
             loop {
                 let raft_status = self.log.raft_status();
                 if let Some(reason) = raft_status.stopped {
-                    return Err(ProposeError::Stopped { reason });
+                    return Err(stopped(reason));
                 }
                 let attempt = match raft_status.leader {
                     None => Attempt::Retry,
-                    Some(leader) if leader == raft_status.node => self.write_here(command.clone()).await,
-                    Some(leader) => {
-                        self.while_leading(leader, self.write_there(leader, command.clone())).await
-                    }
+                    Some(leader) if leader == raft_status.node => here().await,
+                    Some(leader) => tokio::select! {
+                        biased;
+                        attempt = there(leader) => attempt,
+                        _ = leader_other_than(&*self.log, Some(leader)) => Attempt::Retry,
+                    },
                 };
-                match attempt {
-                    Attempt::Done(done) => return done,
-                    Attempt::Retry => tokio::time::sleep(FORWARD_RETRY_DELAY).await,
+                if let Attempt::Done(done) = attempt {
+                    return done;
                 }
+                tokio::time::sleep(FORWARD_RETRY_DELAY).await;
             }
         };
-        tokio::time::timeout(QUORUM_TIMEOUT, attempts).await.unwrap_or(Err(ProposeError::NoQuorum))
+        tokio::time::timeout(QUORUM_TIMEOUT, attempts).await.ok()
     }
 
-    /// Runs one attempt to forward a request to `leader`, and cancels it when another leader is elected.
-    async fn while_leading<T, E>(
-        &self,
-        leader: NodeId,
-        attempt: impl Future<Output = Attempt<T, E>>,
-    ) -> Attempt<T, E> {
-        tokio::select! {
-            biased;
-            attempt = attempt => attempt,
-            _ = leader_other_than(&*self.log, Some(leader)) => Attempt::Retry,
-        }
+    async fn write(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
+        let written = self.at_leader(
+            |reason| ProposeError::Stopped { reason },
+            || self.write_here(command.clone()),
+            |leader| self.write_there(leader, command.clone()),
+        );
+        written.await.unwrap_or(Err(ProposeError::NoQuorum))
     }
 
     async fn write_here(&self, command: Vec<u8>) -> Attempt<Applied, ProposeError> {
@@ -126,24 +136,12 @@ impl Forwarding {
     }
 
     async fn read(&self, lease: Lease) -> Result<LogPosition, LinearizeError> {
-        let attempts = async {
-            loop {
-                let raft_status = self.log.raft_status();
-                if let Some(reason) = raft_status.stopped {
-                    return Err(LinearizeError::Stopped { reason });
-                }
-                let attempt = match raft_status.leader {
-                    None => Attempt::Retry,
-                    Some(leader) if leader == raft_status.node => self.read_here(lease).await,
-                    Some(leader) => self.while_leading(leader, self.read_there(leader)).await,
-                };
-                match attempt {
-                    Attempt::Done(done) => return done,
-                    Attempt::Retry => tokio::time::sleep(FORWARD_RETRY_DELAY).await,
-                }
-            }
-        };
-        tokio::time::timeout(QUORUM_TIMEOUT, attempts).await.unwrap_or(Err(LinearizeError::NoQuorum))
+        let read = self.at_leader(
+            |reason| LinearizeError::Stopped { reason },
+            || self.read_here(lease),
+            |leader| self.read_there(leader),
+        );
+        read.await.unwrap_or(Err(LinearizeError::NoQuorum))
     }
 
     async fn read_here(&self, lease: Lease) -> Attempt<LogPosition, LinearizeError> {
