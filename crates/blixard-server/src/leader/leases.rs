@@ -104,8 +104,8 @@ impl LeaseManagerHandle {
     pub(crate) async fn ask(&self, heartbeat: Heartbeat, received: BootMillis) -> Answer {
         let (reply, answer) = oneshot::channel();
         self.received.lock().unwrap_or_else(PoisonError::into_inner).insert(heartbeat.node, received);
-        let asked = self.requests.send(GrantRequest { heartbeat, received, reply }).await;
-        asked.map_err(|_| NotGranted::Stopped)?;
+        let request = GrantRequest { heartbeat, received, reply };
+        self.requests.send(request).await.map_err(|_| NotGranted::Stopped)?;
         answer.await.unwrap_or(Err(NotGranted::Stopped))
     }
 }
@@ -113,7 +113,7 @@ impl LeaseManagerHandle {
 /// One confirmation of the leadership by a quorum, and the heartbeats that wait for it.
 struct Round {
     term: u64,
-    asks: Vec<GrantRequest>,
+    requests: Vec<GrantRequest>,
     outcome: Result<(), LinearizeError>,
 }
 
@@ -141,23 +141,19 @@ struct LeaseManager {
 }
 
 /// Runs the lease manager until the server stops. `timings` are the configured lease timings, if any.
-pub async fn run(server: Server, asks: LeaseRequests, timings: Option<LeaseTimings>) {
-    let LeaseRequests(mut asks) = asks;
-    let duties = Duties::new(&server);
-    let (rounds, watch, trust) = (FuturesUnordered::new(), ClockWatch::default(), Trust::Steady);
-    let (leases, waiting, round_done, transfer_at) = (None, Vec::new(), false, None);
+pub async fn run(server: Server, LeaseRequests(mut requests): LeaseRequests, timings: Option<LeaseTimings>) {
     let mut manager = LeaseManager {
+        duties: Duties::new(&server),
         server,
         timings,
-        leases,
-        waiting,
-        rounds,
-        round_done,
+        leases: None,
+        waiting: Vec::new(),
+        rounds: FuturesUnordered::new(),
+        round_done: false,
         paused_until: None,
-        duties,
-        watch,
-        trust,
-        transfer_at,
+        watch: ClockWatch::default(),
+        trust: Trust::Steady,
+        transfer_at: None,
     };
     let mut tick_at = Instant::now();
     loop {
@@ -169,10 +165,10 @@ pub async fn run(server: Server, asks: LeaseRequests, timings: Option<LeaseTimin
             }
             () = tokio::time::sleep_until(manager.paused_until.unwrap_or(tick_at)), if manager.paused_until.is_some() => {
                 manager.paused_until = None;
-                manager.receive(std::iter::from_fn(|| asks.try_recv().ok()).take(QUEUE_CAPACITY));
+                manager.receive(std::iter::from_fn(|| requests.try_recv().ok()).take(QUEUE_CAPACITY));
             }
-            ask = asks.recv(), if manager.paused_until.is_none() => match ask {
-                Some(ask) => manager.receive([ask]),
+            request = requests.recv(), if manager.paused_until.is_none() => match request {
+                Some(request) => manager.receive([request]),
                 None => return,
             },
             Some(round) = manager.rounds.next() => manager.answer(round),
@@ -199,18 +195,17 @@ impl LeaseManager {
         Duration::from_millis(self.server.state.read(|state| state.fencing.timings.tick_ms))
     }
 
-    fn receive(&mut self, asks: impl IntoIterator<Item = GrantRequest>) {
-        let asks: Vec<_> = asks.into_iter().collect();
+    fn receive(&mut self, requests: impl IntoIterator<Item = GrantRequest>) {
+        let requests: Vec<_> = requests.into_iter().collect();
         if let Some(leases) = &self.leases {
-            let duties: Vec<_> = self
-                .server
-                .state
-                .read(|state| asks.iter().filter_map(|ask| leases.heard(state, &ask.heartbeat)).collect());
+            let duties: Vec<_> = self.server.state.read(|state| {
+                requests.iter().filter_map(|request| leases.heard(state, &request.heartbeat)).collect()
+            });
             for duty in duties {
                 self.duties.propose(duty);
             }
         }
-        self.waiting.extend(asks);
+        self.waiting.extend(requests);
     }
 
     /// Starts one confirmation of leadership by a quorum for all waiting heartbeats. If none are waiting, starts one
@@ -219,9 +214,9 @@ impl LeaseManager {
         let Some(term) = self.leads() else {
             self.leases = None;
             let leader = self.server.log.raft_status().leader;
-            for ask in self.waiting.drain(..) {
+            for request in self.waiting.drain(..) {
                 // Ignore a failed send: the host's heartbeat stream may have closed.
-                let _ = ask.reply.send(Err(LinearizeError::NotLeader { leader }.into()));
+                let _ = request.reply.send(Err(LinearizeError::NotLeader { leader }.into()));
             }
             return;
         };
@@ -237,15 +232,15 @@ impl LeaseManager {
         if pause_ms > 0 && !self.waiting.is_empty() {
             self.paused_until = Some(Instant::now() + Duration::from_millis(pause_ms));
         }
-        let (asks, log) = (std::mem::take(&mut self.waiting), self.server.log.clone());
+        let (requests, log) = (std::mem::take(&mut self.waiting), self.server.log.clone());
         self.rounds.push(Box::pin(async move {
             let outcome = log.linearize().await.map(drop);
-            Round { term, asks, outcome }
+            Round { term, requests, outcome }
         }));
     }
 
     fn answer(&mut self, round: Round) {
-        let Round { term, asks, outcome } = round;
+        let Round { term, requests, outcome } = round;
         self.round_done = true;
         // The quorum's confirmation counts only if this server was the leader of the same Raft term before and after
         // it.
@@ -255,26 +250,25 @@ impl LeaseManager {
             if same { Ok(()) } else { Err(LinearizeError::NotLeader { leader: raft_status.leader }) }
         });
         if let Err(error) = led {
-            for ask in asks {
-                let _ = ask.reply.send(Err(error.clone().into()));
+            for request in requests {
+                let _ = request.reply.send(Err(error.clone().into()));
             }
             return;
         }
         let incarnation = self.server.state.read(ClusterState::incarnation);
         let stamp = LeaderStamp { incarnation, term };
         let now = self.server.clock.boot();
-        let fresh = || LeaderLeases::begin(stamp, now);
         let leases = match &mut self.leases {
             Some(leases) if leases.stamp() == stamp => leases,
             leases => {
                 tracing::info!(term, "this server is now granting leases");
-                leases.insert(fresh())
+                leases.insert(LeaderLeases::begin(stamp, now))
             }
         };
         leases.quorum_confirmed(now);
         // Read the state once for the whole round. On a busy leader, each read waits for a log entry to be applied.
         self.server.state.read(|state| {
-            for GrantRequest { heartbeat, received, reply } in asks {
+            for GrantRequest { heartbeat, received, reply } in requests {
                 let answer = leases.grant(state, &heartbeat, received, stamp).map(|lease_ms| {
                     let (revision, restart_lease_ms) =
                         (state.applied.revision(), state.restart_lease_ms(heartbeat.node));
