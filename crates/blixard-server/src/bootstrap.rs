@@ -20,13 +20,8 @@ pub async fn found_cluster(server: &Server, name: &NodeName, roles: &Roles) -> R
     let proposer = server.proposer();
     if server.state.read(|state| state.identity.is_none()) {
         let cluster = ClusterId(server.entropy.id());
-        match proposer
-            .propose(
-                proposer.fresh_request(),
-                Command::InitCluster { cluster, machine_version: SUPPORTED_VERSIONS.newest },
-            )
-            .await
-        {
+        let command = Command::InitCluster { cluster, machine_version: SUPPORTED_VERSIONS.newest };
+        match proposer.submit(command).await {
             Ok(_) => tracing::info!(%cluster, "initialised a new cluster"),
             Err(ProposeFailure::Rejected(Rejection::AlreadyInitialised)) => {}
             Err(failure) => return Err(failure),
@@ -37,7 +32,7 @@ pub async fn found_cluster(server: &Server, name: &NodeName, roles: &Roles) -> R
         // If another node has this node's name, the server still runs. `announce` logs it.
         introduce(server, &proposer, &Introduction { node, name, roles, address: None }).await?;
     } else {
-        proposer.propose(proposer.fresh_request(), Command::RegisterNode { node, name, roles }).await?;
+        proposer.submit(Command::RegisterNode { node, name, roles }).await?;
     }
     Ok(())
 }
@@ -76,11 +71,11 @@ pub(crate) async fn introduce(
     let name = if refusal.is_some() { &known.name } else { &wanted.name };
     if known.name != *name || known.roles != wanted.roles {
         let (name, roles) = (name.clone(), wanted.roles.clone());
-        proposer.propose(proposer.fresh_request(), Command::RegisterNode { node, name, roles }).await?;
+        proposer.submit(Command::RegisterNode { node, name, roles }).await?;
     }
     if let Some(address) = wanted.address.clone().filter(|here| known.address.as_ref() != Some(here)) {
         let command = Command::Membership(MembershipCommand::SetAddress { node, address });
-        proposer.propose(proposer.fresh_request(), command).await?;
+        proposer.submit(command).await?;
     }
     Ok(refusal)
 }
@@ -94,8 +89,7 @@ pub async fn announce_key(server: &Server) -> Result<(), ProposeFailure> {
     if server.state.read(known) {
         return Ok(());
     }
-    let proposer = server.proposer();
-    proposer.propose(proposer.fresh_request(), Command::SetNodeKey { node, key }).await?;
+    server.proposer().submit(Command::SetNodeKey { node, key }).await?;
     Ok(())
 }
 
@@ -106,8 +100,7 @@ async fn announce_version(server: &Server) -> Result<(), ProposeFailure> {
     if server.state.read(|state| state.has_announced(node, newest)) {
         return Ok(());
     }
-    let proposer = server.proposer();
-    proposer.propose(proposer.fresh_request(), Command::AnnounceVersion { node, newest }).await?;
+    server.proposer().submit(Command::AnnounceVersion { node, newest }).await?;
     let active = server.state.read(|state| state.machine_version);
     if active < newest {
         tracing::info!(%active, %newest, "state machine upgrade is waiting for the other servers");

@@ -10,8 +10,8 @@ mod rotation;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
+use blixard_core::model::PeerStatus;
 use blixard_core::model::command::{Command, MembershipCommand};
-use blixard_core::model::{PeerStatus, Role};
 use blixard_core::ports::Clock;
 use blixard_core::time::UnixMillis;
 use blixard_pki::{
@@ -30,6 +30,7 @@ pub(crate) use rotation::begin_rotation;
 pub use rotation::{RotationServers, TrustError, follow_rotation};
 
 use crate::service::certify;
+use crate::status::internal;
 use crate::{Server, status};
 
 /// How often a node checks whether its certificate needs renewal. The clock may have been corrected since it was
@@ -138,33 +139,19 @@ pub(crate) async fn found(server: &Server, address: &NodeAddress) -> Result<Sha2
             let identity = server.state.read(|state| state.identity);
             let cluster =
                 identity.ok_or_else(|| Status::unavailable("the cluster has no identity yet"))?.cluster;
-            let authority =
-                Authority::create(cluster, server.clock.wall()).map_err(|error| internal(&error))?;
-            server.keyring.save_authority(authority).map_err(|error| internal(&error))?
+            let authority = Authority::create(cluster, server.clock.wall()).map_err(internal)?;
+            server.keyring.save_authority(authority).map_err(internal)?
         }
     };
     let fingerprint = authority.root().fingerprint();
-    propose(server, MembershipCommand::AdoptAuthority { fingerprint }).await?;
-    propose(server, MembershipCommand::SetAddress { node: server.node, address: address.clone() }).await?;
+    let proposer = server.proposer();
+    proposer.submit(Command::Membership(MembershipCommand::AdoptAuthority { fingerprint })).await?;
+    let set_address = MembershipCommand::SetAddress { node: server.node, address: address.clone() };
+    proposer.submit(Command::Membership(set_address)).await?;
     if server.keyring.credentials.borrow().is_none() {
-        renew(server).await?;
+        renew_by(&server.keyring, |request| issue_own(server, request)).await?;
     }
     Ok(fingerprint)
-}
-
-async fn propose(server: &Server, command: MembershipCommand) -> Result<(), Status> {
-    let proposer = server.proposer();
-    let proposed = proposer.propose(proposer.fresh_request(), Command::Membership(command)).await;
-    proposed.map(drop).map_err(|failure| status::propose(&failure))
-}
-
-pub(crate) fn internal(error: &(dyn std::error::Error + 'static)) -> Status {
-    Status::internal(blixard_types::chain(error))
-}
-
-/// Issues this server's next certificate.
-async fn renew(server: &Server) -> Result<(), Status> {
-    renew_by(&server.keyring, |request| issue_own(server, request)).await
 }
 
 /// Issues a certificate for this server.
@@ -179,12 +166,12 @@ where
 {
     let _changing = keyring.changing.lock().await;
     let files = keyring.files();
-    let key = files.next_key().map_err(|error| internal(&error))?;
-    let request = key.signing_request().map_err(|error| internal(&error))?;
+    let key = files.next_key().map_err(internal)?;
+    let request = key.signing_request().map_err(internal)?;
     let certificate = certify(request).await?;
-    files.save_credentials(&key, &certificate).map_err(|error| internal(&error))?;
-    files.remove_next_key().map_err(|error| internal(&error))?;
-    keyring.reload().map_err(|error| internal(&error))
+    files.save_credentials(&key, &certificate).map_err(internal)?;
+    files.remove_next_key().map_err(internal)?;
+    keyring.reload().map_err(internal)
 }
 
 /// Renews this server's certificate before it expires, and follows CA rotations. Runs until dropped.
@@ -250,14 +237,9 @@ const FETCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Fetches the CA key from another server if it is missing. Returns once this server has it.
 pub async fn fetch_authority(server: Server) {
     while server.keyring.authority().is_none() {
-        let others: Vec<NodeId> = server.state.read(|state| {
-            // There is no CA before `cluster init`.
-            if state.registry.authority.is_none() {
-                return Vec::new();
-            }
-            let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
-            servers.map(|(&id, _)| id).filter(|&id| id != server.node).collect()
-        });
+        // There is no CA before `cluster init`.
+        let has_authority = server.state.read(|state| state.registry.authority.is_some());
+        let others = if has_authority { server.other_servers() } else { Vec::new() };
         for other in others {
             match fetch_from(&server, other).await {
                 Ok(()) => {
@@ -276,10 +258,10 @@ pub async fn fetch_authority(server: Server) {
 
 async fn fetch_from(server: &Server, other: NodeId) -> Result<(), Status> {
     let _changing = server.keyring.changing.lock().await;
-    let root = server.keyring.files().root().map_err(|error| internal(&error))?;
+    let root = server.keyring.files().root().map_err(internal)?;
     let root = root.ok_or_else(|| Status::internal("the CA certificate is missing"))?;
     let authority = request_key(server.peers.channel(other).await?, root).await?;
-    server.keyring.save_authority(authority).map_err(|error| internal(&error))?;
+    server.keyring.save_authority(authority).map_err(internal)?;
     Ok(())
 }
 
@@ -287,10 +269,10 @@ async fn fetch_from(server: &Server, other: NodeId) -> Result<(), Status> {
 /// issued this node's certificate on `channel`.
 async fn request_key(channel: Channel, root: Root) -> Result<Authority, Status> {
     let mut client = PeerServiceClient::new(channel);
-    let asked = client.authority(AuthorityRequest {});
-    let late = |_| Status::deadline_exceeded("the request timed out");
-    let answer = tokio::time::timeout(FETCH_TIMEOUT, asked).await.map_err(late)??.into_inner();
-    Authority::load(root, &answer.key).map_err(|error| internal(&error))
+    let call = client.authority(AuthorityRequest {});
+    let timed_out = |_| Status::deadline_exceeded("the request timed out");
+    let response = tokio::time::timeout(FETCH_TIMEOUT, call).await.map_err(timed_out)??.into_inner();
+    Authority::load(root, &response.key).map_err(internal)
 }
 
 /// Timeout of a request for the CA key.

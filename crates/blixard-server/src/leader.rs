@@ -85,19 +85,15 @@ pub async fn run(server: Server) {
 async fn place(server: &Server, planner: &mut Planner) -> (usize, Option<UnixMillis>) {
     let now = server.clock.wall();
     let plan = server.state.read(|state| planner.next_placements(state, now, PLACEMENTS_PER_ROUND));
-    let (count, proposer) = (plan.placements.len(), server.proposer());
-    let proposals = plan.placements.into_iter().map(|placement| {
-        let proposer = proposer.clone();
-        async move {
-            let (vm, node, epoch) = (placement.vm.clone(), placement.node, placement.epoch);
-            let span = placement_span(server, &vm, node);
-            let command = Command::Place { vm, node, epoch };
-            match proposer.propose(proposer.fresh_request(), command).await {
-                Ok(_) => tracing::info!(vm = %placement.vm, %node, %epoch, "placed VM"),
-                Err(failure) => {
-                    span.record("error", display(&failure));
-                    tracing::info!(vm = %placement.vm, %node, %epoch, %failure, "cannot place VM");
-                }
+    let count = plan.placements.len();
+    let proposals = plan.placements.into_iter().map(|placement| async move {
+        let (vm, node, epoch) = (&placement.vm, placement.node, placement.epoch);
+        let span = placement_span(server, vm, node);
+        match server.proposer().submit(Command::Place { vm: vm.clone(), node, epoch }).await {
+            Ok(_) => tracing::info!(%vm, %node, %epoch, "placed VM"),
+            Err(failure) => {
+                span.record("error", display(&failure));
+                tracing::info!(%vm, %node, %epoch, %failure, "cannot place VM");
             }
         }
     });
@@ -129,10 +125,7 @@ async fn advance_rollouts(server: &Server) -> Option<Duration> {
     if plan.actions.is_empty() {
         return plan.again_at.map(|at| delay_until(server, at));
     }
-    let proposer = server.proposer();
-    if let Err(failure) =
-        proposer.propose(proposer.fresh_request(), Command::Rollout(RolloutCommand::Advance)).await
-    {
+    if let Err(failure) = server.proposer().submit(Command::Rollout(RolloutCommand::Advance)).await {
         tracing::info!(%failure, "cannot advance the deployments");
     }
     Some(ADVANCE_RETRY_DELAY)
@@ -142,10 +135,8 @@ async fn advance_rollouts(server: &Server) -> Option<Duration> {
 async fn drain(server: &Server) -> Option<UnixMillis> {
     let now = server.clock.wall();
     let plan = server.state.read(|state| drain::plan(state, now));
-    let proposer = server.proposer();
     for (vm, epoch) in plan.moves {
-        let command = Command::MoveVm { vm: vm.clone(), epoch };
-        match proposer.propose(proposer.fresh_request(), command).await {
+        match server.proposer().submit(Command::MoveVm { vm: vm.clone(), epoch }).await {
             Ok(_) => tracing::info!(%vm, %epoch, "moving VM off a draining host"),
             Err(failure) => tracing::info!(%vm, %epoch, %failure, "cannot move VM off a draining host"),
         }
@@ -184,8 +175,7 @@ async fn preempt(server: &Server) {
 }
 
 async fn propose(server: &Server, command: Command, what: &str) {
-    let proposer = server.proposer();
-    match proposer.propose(proposer.fresh_request(), command).await {
+    match server.proposer().submit(command).await {
         Ok(_) => tracing::info!("{what}"),
         Err(failure) => tracing::info!(%failure, "proposal failed: {what}"),
     }

@@ -25,6 +25,7 @@ mod upload;
 
 use std::sync::Arc;
 
+use blixard_core::model::Role;
 use blixard_core::ports::consensus::SharedConsensus;
 use blixard_core::ports::members::Membership;
 use blixard_core::ports::nix::{FlakeEvaluator, NixStore};
@@ -112,5 +113,13 @@ impl Server {
     pub(crate) fn proposer_here(&self) -> Proposer {
         let (clock, entropy) = (Arc::clone(&self.clock), Arc::clone(&self.entropy));
         Proposer::new(Arc::clone(&self.log), clock, entropy).with_state_store(&self.state)
+    }
+
+    /// The other nodes with the `server` role, according to the local cluster state.
+    pub(crate) fn other_servers(&self) -> Vec<NodeId> {
+        self.state.read(|state| {
+            let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
+            servers.map(|(&id, _)| id).filter(|&id| id != self.node).collect()
+        })
     }
 }

@@ -8,13 +8,13 @@
 
 use blixard_core::model::access::Grants;
 use blixard_core::model::command::{Command, Outcome};
-use blixard_core::model::{ClusterState, Principal, Role};
+use blixard_core::model::{Principal, Role};
 use blixard_proto::principal::told_principal;
 use blixard_types::{NodeId, RequestId};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
-use crate::{Caller, CallingNode, Server, status};
+use crate::{Caller, CallingNode, Server};
 
 /// The uid of a caller on the local socket, as reported by the kernel. Present in the extensions of exactly the
 /// requests that arrive on that socket.
@@ -63,16 +63,12 @@ impl Server {
         by: Option<Principal>,
         command: Command,
     ) -> Result<Outcome, Status> {
-        let proposed = self.proposer().by(by).propose(request, command).await;
-        proposed.map_err(|failure| status::propose(&failure))
+        Ok(self.proposer().by(by).propose(request, command).await?)
     }
 
     /// Whether a node has the `server` role in this server's copy of the cluster state.
     pub(crate) fn is_server(&self, node: NodeId) -> bool {
-        let is_server = |state: &ClusterState| {
-            state.nodes.get(&node).is_some_and(|node| node.roles.contains(&Role::Server))
-        };
-        self.state.read(is_server)
+        self.state.read(|state| state.nodes.get(&node).is_some_and(|node| node.roles.contains(&Role::Server)))
     }
 }
 
@@ -89,7 +85,7 @@ fn who(
     acting_for(caller, told_principal(metadata)?, is_server).map(Some)
 }
 
-/// The principal of a call from the node `caller`, which claims to act for `told`.
+/// The principal of a call from the node `caller`, which claims to act for `forwarded`.
 pub(crate) fn acting_for(
     caller: NodeId,
     forwarded: Option<Principal>,

@@ -120,6 +120,11 @@ impl Proposer {
         Ok(decode_outcome(&applied.outcome)??)
     }
 
+    /// Like `propose`, with a new request ID.
+    pub(crate) async fn submit(&self, command: Command) -> Result<Outcome, ProposeFailure> {
+        self.propose(self.fresh_request(), command).await
+    }
+
     /// Like `propose`, but retries while the cluster's table of recent request IDs is full.
     pub(crate) async fn propose_with_retry(
         &self,

@@ -20,7 +20,9 @@ mod task;
 mod vm;
 mod volume;
 
+use std::fmt::Display;
 use std::pin::Pin;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -175,7 +177,7 @@ impl Server {
             return Ok(());
         }
         let mut changes = self.state.changes();
-        let there = async {
+        let arrival = async {
             loop {
                 changes.mark_unchanged();
                 if self.state.read(&arrived) {
@@ -188,7 +190,7 @@ impl Server {
         };
         let waited = tokio::select! {
             biased;
-            ended = there => ended,
+            ended = arrival => ended,
             () = tokio::time::sleep(Duration::from_millis(wait_ms).min(WAIT_MAX)) => self.linearize().await,
             error = self.quorum_lost() => Err(error),
         };
@@ -210,6 +212,17 @@ impl Server {
     pub(crate) async fn linearize(&self) -> Result<(), Status> {
         self.consensus.linearize().await.map(|_| ()).map_err(|error| status::linearize(&error))
     }
+
+    /// Like [`Self::linearize`], but does nothing for a request that accepts a `stale` state.
+    async fn linearize_unless(&self, stale: bool) -> Result<(), Status> {
+        if stale { Ok(()) } else { self.linearize().await }
+    }
+}
+
+/// Parses a field of a request that may be empty.
+pub(crate) fn parse_optional<T: FromStr<Err: Display>>(text: &str) -> Result<Option<T>, Status> {
+    let parsed = (!text.is_empty()).then(|| text.parse::<T>()).transpose();
+    parsed.map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 /// Rewords the error of a call that failed while waiting for its command to take effect, so that the caller knows that

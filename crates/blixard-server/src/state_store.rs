@@ -104,11 +104,11 @@ impl StateStore {
         self.digests.newest()
     }
 
-    /// Calls `look` with the cluster state. Keep `look` short, because no log entry can be applied while it runs.
-    pub fn read<T>(&self, look: impl FnOnce(&ClusterState) -> T) -> T {
+    /// Calls `inspect` with the cluster state. Keep `inspect` short, because no log entry can be applied while it runs.
+    pub fn read<T>(&self, inspect: impl FnOnce(&ClusterState) -> T) -> T {
         // A poisoned lock means that `apply` panicked, and the node is stopping. Remaining readers may see a partly
         // applied entry, but no new requests are served.
-        look(&self.state.read().unwrap_or_else(PoisonError::into_inner))
+        inspect(&self.state.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// The VMs that are assigned to a host. `state` must be this store's state, borrowed from `read`.

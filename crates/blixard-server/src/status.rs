@@ -10,7 +10,7 @@ mod secret;
 mod task;
 mod volume;
 
-use std::error::Error as _;
+use std::error::Error;
 use std::fmt::Write as _;
 
 use blixard_core::model::rejection::Rejection;
@@ -18,7 +18,7 @@ use blixard_core::model::{ClusterState, Feature};
 use blixard_core::ports::consensus::{LinearizeError, ProposeError};
 use blixard_core::rules::upgrade::NeedsUpgrade;
 use blixard_proto::hint::with_hint;
-use blixard_types::{NodeName, chain};
+use blixard_types::{NodeName, VmId, chain};
 pub(crate) use deploy::{deploy, not_a_builder};
 pub(crate) use nix::{closure, nix_command, root, take};
 use tonic::Status;
@@ -104,6 +104,12 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
     }
 }
 
+impl From<ProposeFailure> for Status {
+    fn from(failure: ProposeFailure) -> Self {
+        propose(&failure)
+    }
+}
+
 pub(crate) fn propose(failure: &ProposeFailure) -> Status {
     match failure {
         ProposeFailure::Rejected(rejected) => rejection(rejected),
@@ -111,6 +117,14 @@ pub(crate) fn propose(failure: &ProposeFailure) -> Status {
         ProposeFailure::Log(error) => log(error),
         ProposeFailure::Encode(_) | ProposeFailure::Decode(_) => Status::internal(chain(failure)),
     }
+}
+
+pub(crate) fn unknown_vm(vm: &VmId) -> Status {
+    rejection(&Rejection::UnknownVm { vm: vm.clone() })
+}
+
+pub(crate) fn internal(error: impl Error + 'static) -> Status {
+    Status::internal(chain(&error))
 }
 
 fn log(error: &ProposeError) -> Status {

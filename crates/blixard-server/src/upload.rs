@@ -14,7 +14,6 @@ use blixard_proto::v1::upload_request::{NarEnd, Offer, Part};
 use blixard_proto::v1::upload_response::{Event, Taken, Wanted};
 use blixard_proto::v1::{UploadRequest, UploadResponse};
 use blixard_types::{StorePath, UploadId};
-use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -101,25 +100,19 @@ async fn take(
 ) -> Result<(), Status> {
     let path = source.path().clone();
     let mut incoming = builder.spool.take(source).await.map_err(|error| status::take(&error))?;
-    while let Some(bytes) = piece(&path, parts).await? {
-        incoming.piece(&bytes).await.map_err(|error| status::take(&error))?;
+    loop {
+        match parts.next().await? {
+            Some(Part::Nar(bytes)) => incoming.piece(&bytes).await.map_err(|error| status::take(&error))?,
+            Some(Part::End(NarEnd {})) => break,
+            Some(Part::Offer(_)) => {
+                return Err(Status::invalid_argument("an upload may contain only one offer"));
+            }
+            None => return Err(Status::aborted(format!("the upload of {path} ended prematurely"))),
+        }
     }
     incoming.finish().await.map_err(|error| status::take(&error))?;
     tracing::info!(%path, "received a source");
     Ok(())
-}
-
-/// The next chunk of the uploaded source, or `None` after the last.
-async fn piece(
-    path: &StorePath,
-    parts: &mut Parts<impl Stream<Item = Result<UploadRequest, Status>> + Unpin>,
-) -> Result<Option<Bytes>, Status> {
-    match parts.next().await? {
-        Some(Part::Nar(bytes)) => Ok(Some(bytes)),
-        Some(Part::End(NarEnd {})) => Ok(None),
-        Some(Part::Offer(_)) => Err(Status::invalid_argument("an upload may contain only one offer")),
-        None => Err(Status::aborted(format!("the upload of {path} ended prematurely"))),
-    }
 }
 
 /// The messages of a client's upload stream.

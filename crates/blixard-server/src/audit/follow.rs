@@ -3,10 +3,9 @@
 //! A stream starts with the stored records of all servers, so the records of a dead server also reach a server that was
 //! down or had not joined when they were written.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use blixard_core::model::Role;
 use blixard_proto::v1::audit_peer_service_client::AuditPeerServiceClient;
 use blixard_proto::v1::{AuditBatch, FollowAuditRequest};
 use blixard_types::NodeId;
@@ -34,10 +33,7 @@ pub async fn follow_audit(server: Server) {
     let mut changes = server.state.changes();
     while server.audit.shared().is_ok() {
         changes.mark_unchanged();
-        let others: BTreeSet<NodeId> = server.state.read(|state| {
-            let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
-            servers.map(|(&id, _)| id).filter(|&id| id != server.node).collect()
-        });
+        let others = server.other_servers();
         followed.retain(|node, task| {
             if !others.contains(node) {
                 task.abort();

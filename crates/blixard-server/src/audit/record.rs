@@ -74,7 +74,7 @@ pub(super) fn tenant_of(object: &str) -> Option<TenantName> {
 
 fn shortened(mut text: String, max: usize) -> String {
     if text.len() > max {
-        text.truncate((0..=max).rev().find(|&end| text.is_char_boundary(end)).unwrap_or_default());
+        text.truncate(text.floor_char_boundary(max));
         text.push('…');
     }
     text

@@ -13,7 +13,7 @@ use tonic::{Extensions, Request, Response, Status};
 use super::AuditResult;
 use super::query::Query;
 use super::record::Record;
-use crate::service::{ResponseStream, answers};
+use crate::service::{ResponseStream, answers, parse_optional};
 use crate::{CallingNode, PeerCertificate, Server};
 
 const LIMIT_DEFAULT: usize = 100;
@@ -29,21 +29,17 @@ impl AuditService for AuditApi {
     async fn list(&self, request: Request<ListAuditRequest>) -> Result<Response<ListAuditResponse>, Status> {
         let caller = self.server.caller(&request)?;
         let ListAuditRequest { since_ms, user, tenant, limit } = request.into_inner();
-        let tenant = (!tenant.is_empty()).then(|| tenant.parse::<TenantName>()).transpose();
-        let tenant = tenant.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let tenant = parse_optional::<TenantName>(&tenant)?;
         if let Some(tenant) = &tenant {
             caller.require(tenant, TenantRole::Viewer)?;
         }
+        let reader = self.server.state.read(|state| caller.principal().map(|by| by.named(state)));
         let query = Query {
             since_ms,
             user: (!user.is_empty()).then_some(user),
             tenant,
             limit: if limit == 0 { LIMIT_DEFAULT } else { LIMIT_MAX.min(limit as usize) },
-            reader: self
-                .server
-                .state
-                .read(|state| caller.principal().map(|by| by.named(state)))
-                .unwrap_or_default(),
+            reader: reader.unwrap_or_default(),
             grants: caller.grants().clone(),
         };
         let log = self.server.audit.shared()?;

@@ -73,7 +73,7 @@ pub(super) enum Credential {
     },
     Node {
         node: NodeId,
-        told: Option<Principal>,
+        forwarded: Option<Principal>,
         login: Option<String>,
     },
     Token(Sha256Hash),
@@ -105,7 +105,7 @@ impl Credential {
             (Listener::Nodes, _, Some(&CallingNode(node))) => {
                 let login = request.headers().get(LOGIN).and_then(|login| login.to_str().ok());
                 match told_principal(&MetadataMap::from_headers(request.headers().clone())) {
-                    Ok(told) => Self::Node { node, told, login: login.map(str::to_owned) },
+                    Ok(forwarded) => Self::Node { node, forwarded, login: login.map(str::to_owned) },
                     Err(_) => Self::Unusable("the forwarded call names no valid caller"),
                 }
             }
@@ -162,8 +162,8 @@ impl Credential {
                 let by = Principal::User { node: here, uid: *uid };
                 Ok(Identity::limited(state, user_of(state, by, login.as_deref())))
             }
-            Self::Node { node, told, login } => {
-                let by = acting_for(*node, *told, is_server)?;
+            Self::Node { node, forwarded, login } => {
+                let by = acting_for(*node, *forwarded, is_server)?;
                 if is_server(*node) {
                     // The server that received the call has mapped the login and applied the rate limit.
                     return Ok(Identity { account: None, ..Identity::limited(state, by) });

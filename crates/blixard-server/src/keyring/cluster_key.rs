@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use blixard_core::model::command::{Command, SecretCommand};
-use blixard_core::model::{Feature, KeyPurpose, Role};
+use blixard_core::model::{Feature, KeyPurpose};
 use blixard_pki::ClusterKey;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
@@ -18,7 +18,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tonic::Status;
 
-use super::internal;
+use crate::status::internal;
 use crate::{Server, status};
 
 /// How long another server has to store or send a key.
@@ -81,7 +81,7 @@ impl Server {
         if self.state.read(|state| state.secrets.key.is_none()) {
             create(self).await?;
         }
-        let key = ClusterKey::generate().map_err(|error| internal(&error))?;
+        let key = ClusterKey::generate().map_err(internal)?;
         distribute(self, &key, true).await?;
         Ok(key.fingerprint())
     }
@@ -89,23 +89,24 @@ impl Server {
 
 async fn create(server: &Server) -> Result<(), Status> {
     server.state.read(|state| status::require(state, Feature::Secrets))?;
-    let fresh = ClusterKey::generate().map_err(|error| internal(&error))?;
+    let fresh = ClusterKey::generate().map_err(internal)?;
     let key = server.keyring.cluster_key.proposed.get_or_init(|| fresh);
     distribute(server, key, false).await?;
     let command = Command::Secret(SecretCommand::AdoptKey { fingerprint: key.fingerprint() });
-    server.ask_for(server.proposer().fresh_request(), None, command).await.map(drop)
+    server.proposer().submit(command).await?;
+    Ok(())
 }
 
 /// Stores a key here and on a majority of the voters. A rotation also waits for the other servers that respond, so that
 /// each of them can still recover the secrets alone.
 async fn distribute(server: &Server, key: &ClusterKey, rotation: bool) -> Result<(), Status> {
-    server.keyring.files().save_cluster_key(key).map_err(|error| internal(&error))?;
+    server.keyring.files().save_cluster_key(key).map_err(internal)?;
     let voters = server.log.raft_status().voters;
     let needed = voters.len() / 2 + 1;
     let mut stored = usize::from(voters.contains(&server.node));
     let request = &PutClusterKeyRequest { key: key.to_hex(), rotation };
     let put = |node| async move { (node, put(server, node, request.clone()).await) };
-    let mut puts: FuturesUnordered<_> = other_servers(server).into_iter().map(put).collect();
+    let mut puts: FuturesUnordered<_> = server.other_servers().into_iter().map(put).collect();
     while (rotation || stored < needed)
         && let Some((node, result)) = puts.next().await
     {
@@ -121,13 +122,6 @@ async fn distribute(server: &Server, key: &ClusterKey, rotation: bool) -> Result
     }
     let text = format!("cannot create a key: {stored} servers stored it, but {needed} must");
     Err(with_hint(Status::unavailable(text), "run `blixard cluster status`, and retry"))
-}
-
-fn other_servers(server: &Server) -> Vec<NodeId> {
-    server.state.read(|state| {
-        let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
-        servers.map(|(&id, _)| id).filter(|&id| id != server.node).collect()
-    })
 }
 
 async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
@@ -153,10 +147,10 @@ async fn get(server: &Server, node: NodeId, fingerprint: Sha256Hash) -> Result<C
 /// Requests a key from all other servers, and stores the first correct response.
 async fn fetch(server: &Server, fingerprint: Sha256Hash) -> Result<Arc<ClusterKey>, Status> {
     let mut gets: FuturesUnordered<_> =
-        other_servers(server).into_iter().map(|node| get(server, node, fingerprint)).collect();
+        server.other_servers().into_iter().map(|node| get(server, node, fingerprint)).collect();
     while let Some(result) = gets.next().await {
         let Ok(key) = result else { continue };
-        server.keyring.files().save_cluster_key(&key).map_err(|error| internal(&error))?;
+        server.keyring.files().save_cluster_key(&key).map_err(internal)?;
         tracing::info!(%fingerprint, "fetched the cluster key");
         return Ok(Arc::new(key));
     }

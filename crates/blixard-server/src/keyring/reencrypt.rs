@@ -6,8 +6,9 @@ use blixard_core::model::command::{Command, SecretCommand};
 use blixard_types::{SecretId, Sha256Hash};
 use tonic::{Code, Status};
 
-use super::{FETCH_RETRY_DELAY, internal};
+use super::FETCH_RETRY_DELAY;
 use crate::Server;
+use crate::status::internal;
 
 impl Server {
     /// Returns the value of a secret from its ciphertext and its key's fingerprint.
@@ -22,9 +23,10 @@ impl Server {
         let found = self.state.read(|state| Encrypted::of(&state.secrets, id).zip(state.secrets.key));
         let Some((secret, key)) = found.filter(|(secret, key)| secret.key != *key) else { return Ok(()) };
         let value = self.decrypt(&secret).await?;
-        let ciphertext = self.key(key).await?.encrypt(id, &value).map_err(|error| internal(&error))?;
+        let ciphertext = self.key(key).await?.encrypt(id, &value).map_err(internal)?;
         let command = Command::Secret(SecretCommand::Reencrypt { id: secret.id, ciphertext, key });
-        self.ask_for(self.proposer().fresh_request(), None, command).await.map(drop)
+        self.proposer().submit(command).await?;
+        Ok(())
     }
 
     /// Returns once `read` of the local cluster state differs from `known`.

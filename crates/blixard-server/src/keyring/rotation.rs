@@ -6,18 +6,19 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use blixard_core::model::Principal;
 use blixard_core::model::command::{Command, MembershipCommand};
-use blixard_core::model::{Principal, Role};
 use blixard_core::ports::BoxFuture;
 use blixard_pki::{Authority, FileError, MutualTls, Root, TlsSetupError};
 use blixard_proto::v1::peer_service_client::PeerServiceClient;
 use blixard_proto::v1::{RotationPhase, RotationRequest, RotationResponse};
-use blixard_types::{NodeId, RequestId};
+use blixard_types::RequestId;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::{Keyring, internal, request_key};
+use super::{Keyring, request_key};
 use crate::service::{answer_rotation, no_key};
+use crate::status::internal;
 use crate::{Server, status};
 
 /// Bounds of the delay between steps. It doubles while the phase stays the same, because a rotation may wait for an
@@ -90,8 +91,8 @@ pub(crate) async fn begin_rotation(
     // The last step of the previous rotation must not delete the new key.
     let _changing = server.keyring.changing.lock().await;
     let cluster = server.state.read(|state| state.identity).ok_or_else(no_key)?.cluster;
-    let authority = Authority::create(cluster, server.clock.wall()).map_err(|error| internal(&error))?;
-    server.keyring.files.save_next_authority(&authority).map_err(|error| internal(&error))?;
+    let authority = Authority::create(cluster, server.clock.wall()).map_err(internal)?;
+    server.keyring.files.save_next_authority(&authority).map_err(internal)?;
     let root = authority.root().der().to_vec();
     let begin = MembershipCommand::BeginRotation { root, origin: server.node, restart };
     server.ask_for(request, by, Command::Membership(begin)).await.map(drop)
@@ -100,12 +101,8 @@ pub(crate) async fn begin_rotation(
 impl RotationServers for Server {
     fn connect(&self) -> BoxFuture<'_, Vec<Channel>> {
         Box::pin(async {
-            let servers: Vec<NodeId> = self.state.read(|state| {
-                let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
-                servers.map(|(&id, _)| id).filter(|&id| id != self.node).collect()
-            });
             let mut channels = Vec::new();
-            for server in servers {
+            for server in self.other_servers() {
                 channels.extend(self.peers.bulk_channel(server).await.ok());
             }
             channels
@@ -159,7 +156,7 @@ async fn step(keyring: &Keyring, servers: &dyn RotationServers) -> Result<Rotati
     if phase == RotationPhase::Unspecified {
         return Ok(phase);
     }
-    let root = Root::new(current.root.to_vec()).map_err(|error| internal(&error))?;
+    let root = Root::new(current.root.to_vec()).map_err(internal)?;
     if !keyring.identity().is_some_and(|identity| root.has_issued(&identity)) {
         return request_certificate(keyring, servers, &root).await;
     }
@@ -167,7 +164,7 @@ async fn step(keyring: &Keyring, servers: &dyn RotationServers) -> Result<Rotati
         fetch_key(keyring, servers, &root).await?;
     }
     if phase == RotationPhase::Retire {
-        keyring.retire_all_but(&root).map_err(|error| internal(&error))?;
+        keyring.retire_all_but(&root).map_err(internal)?;
     }
     Ok(ask(servers, report(phase, &root)).await?.phase())
 }
@@ -183,16 +180,16 @@ async fn request_certificate(
     servers: &dyn RotationServers,
     root: &Root,
 ) -> Result<RotationPhase, Status> {
-    keyring.trust(root).map_err(|error| internal(&error))?;
-    let key = keyring.files.rotation_key(root).map_err(|error| internal(&error))?;
-    let signing_request = key.signing_request().map_err(|error| internal(&error))?.0.into();
+    keyring.trust(root).map_err(internal)?;
+    let key = keyring.files.rotation_key(root).map_err(internal)?;
+    let signing_request = key.signing_request().map_err(internal)?.0.into();
     let request = RotationRequest { signing_request, ..report(RotationPhase::Trust, root) };
     let response = ask(servers, request).await?;
     if !response.certificate.is_empty() {
         // An invalid `node.pem` would stop the daemon from starting.
-        blixard_pki::Credentials::new(&key, &response.certificate, root).map_err(|error| internal(&error))?;
-        keyring.files.save_credentials(&key, &response.certificate).map_err(|error| internal(&error))?;
-        keyring.reload().map_err(|error| internal(&error))?;
+        blixard_pki::Credentials::new(&key, &response.certificate, root).map_err(internal)?;
+        keyring.files.save_credentials(&key, &response.certificate).map_err(internal)?;
+        keyring.reload().map_err(internal)?;
         tracing::info!("switched to a certificate from the new CA");
     }
     Ok(response.phase())
@@ -200,13 +197,13 @@ async fn request_certificate(
 
 /// Fetches the new CA key from another server, unless this server has it.
 async fn fetch_key(keyring: &Keyring, servers: &dyn RotationServers, root: &Root) -> Result<(), Status> {
-    if keyring.files.authority_of(root).map_err(|error| internal(&error))?.is_some() {
+    if keyring.files.authority_of(root).map_err(internal)?.is_some() {
         return Ok(());
     }
     let mut failure = no_key();
     for channel in servers.connect().await {
         match request_key(channel, root.clone()).await {
-            Ok(next) => return keyring.files.save_next_authority(&next).map_err(|error| internal(&error)),
+            Ok(next) => return keyring.files.save_next_authority(&next).map_err(internal),
             Err(status) => failure = status,
         }
     }

@@ -15,9 +15,8 @@ pub async fn run(server: Server) {
         else {
             continue;
         };
-        let proposer = server.proposer();
         let check_digests = Command::CheckDigest { revision, digest, machine_version };
-        if let Err(failure) = proposer.propose(proposer.fresh_request(), check_digests).await {
+        if let Err(failure) = server.proposer().submit(check_digests).await {
             tracing::info!(%revision, %failure, "cannot propose the state digest check");
         }
     }

@@ -61,10 +61,8 @@ async fn attempt(server: &Server, step: MembershipStep) -> Result<(), String> {
         MembershipStep::HandOver { to } => membership.transfer_leadership(to).await.map_err(text),
         MembershipStep::Expel { node } => membership.remove(node).await.map_err(text),
         MembershipStep::Forget { node } => {
-            let proposer = server.proposer();
             let command = Command::Membership(MembershipCommand::ForgetNode { node });
-            let forgotten = proposer.propose(proposer.fresh_request(), command).await;
-            forgotten.map(drop).map_err(|failure| failure.to_string())
+            server.proposer().submit(command).await.map(drop).map_err(|failure| failure.to_string())
         }
     }
 }

@@ -59,9 +59,8 @@ impl StandbyScan {
 
 pub(super) async fn propose(server: &Server, change: StandbyChange) {
     let StandbyChange { vm, epoch, node } = change;
-    let proposer = server.proposer();
     let command = PlacementCommand::SetStandby { vm: vm.clone(), epoch, node };
-    match proposer.propose(proposer.fresh_request(), Command::Placement(command)).await {
+    match server.proposer().submit(Command::Placement(command)).await {
         Ok(_) => tracing::debug!(%vm, node = node.map(|node| node.0), "changed the standby host"),
         Err(failure) => tracing::info!(%vm, %failure, "cannot change the standby host"),
     }

@@ -106,9 +106,7 @@ impl ClusterService for ClusterApi {
         request: Request<ListNodesRequest>,
     ) -> Result<Response<ListNodesResponse>, Status> {
         let (ListNodesRequest { stale }, caller) = self.server.called(request)?;
-        if !stale {
-            self.server.linearize().await?;
-        }
+        self.server.linearize_unless(stale).await?;
         let raft_status = self.server.log.raft_status();
         let mut response = self.server.state.read(|state| {
             let loads = host_loads(state);

@@ -43,9 +43,7 @@ impl DeploymentService for DeploymentApi {
         request: Request<ListDeploymentsRequest>,
     ) -> Result<Response<ListDeploymentsResponse>, Status> {
         let (ListDeploymentsRequest { tenant, stale }, caller) = self.server.called(request)?;
-        if !stale {
-            self.server.linearize().await?;
-        }
+        self.server.linearize_unless(stale).await?;
         let is_listed =
             |vm: &VmId| caller.sees(vm.tenant()) && (tenant.is_empty() || vm.tenant().as_str() == tenant);
         let deployments = self.server.state.read(|state| {
@@ -62,9 +60,7 @@ impl DeploymentService for DeploymentApi {
         request: Request<GetDeploymentRequest>,
     ) -> Result<Response<DeploymentRecord>, Status> {
         let (GetDeploymentRequest { number, stale }, caller) = self.server.called(request)?;
-        if !stale {
-            self.server.linearize().await?;
-        }
+        self.server.linearize_unless(stale).await?;
         let number =
             if number == 0 { self.server.state.read(|state| newest(state, &caller))? } else { number };
         self.respond(number, &caller)

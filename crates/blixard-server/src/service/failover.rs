@@ -75,12 +75,8 @@ pub async fn pause_before_shutdown(server: &Server) {
         return;
     }
     let (proposer, pause) = (server.proposer(), FenceCommand::PauseFailover { server: Some(server.node) });
-    match timeout(
-        COMMIT_TIMEOUT,
-        proposer.propose_with_retry(proposer.fresh_request(), Command::Fence(pause)),
-    )
-    .await
-    {
+    let proposal = proposer.propose_with_retry(proposer.fresh_request(), Command::Fence(pause));
+    match timeout(COMMIT_TIMEOUT, proposal).await {
         Ok(Ok(_)) => tracing::info!("the quorum needs this server, so failover is paused until it is back"),
         Ok(Err(failure)) => return tracing::warn!(reason = chain(&failure), "cannot pause failover"),
         Err(_) => return tracing::warn!("cannot pause failover, because there is no quorum"),
@@ -100,13 +96,11 @@ async fn is_needed_for_quorum(server: &Server) -> bool {
 }
 
 async fn responds(server: &Server, voter: NodeId) -> bool {
-    let asked = async {
-        let channel = server.peers.channel(voter).await?;
-        ClusterServiceClient::new(channel)
-            .status(StatusRequest { stale: true, ..StatusRequest::default() })
-            .await
+    let call = async {
+        let request = StatusRequest { stale: true, ..StatusRequest::default() };
+        ClusterServiceClient::new(server.peers.channel(voter).await?).status(request).await
     };
-    matches!(timeout(PROBE_TIMEOUT, asked).await, Ok(Ok(_)))
+    matches!(timeout(PROBE_TIMEOUT, call).await, Ok(Ok(_)))
 }
 
 /// Ends the failover pause that this server requested at its last shutdown. Drop this future before calling
@@ -119,9 +113,8 @@ pub async fn resume_after_restart(server: Server) {
     loop {
         changes.mark_unchanged();
         if server.state.read(is_awaited) {
-            let (proposer, resume) =
-                (server.proposer(), FenceCommand::ResumeFailover { server: Some(server.node) });
-            if let Err(failure) = proposer.propose(proposer.fresh_request(), Command::Fence(resume)).await {
+            let resume = FenceCommand::ResumeFailover { server: Some(server.node) };
+            if let Err(failure) = server.proposer().submit(Command::Fence(resume)).await {
                 tracing::debug!(reason = chain(&failure), "cannot resume failover yet");
             }
             tokio::time::sleep(RESUME_RETRY_DELAY).await;

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::TenantRole;
-use blixard_core::model::rejection::Rejection;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::guest_input::Input;
 use blixard_proto::v1::guest_open::Operation;
@@ -122,7 +121,7 @@ fn name_of(operation: Option<&Operation>) -> &'static str {
 }
 
 fn running_host(state: &ClusterState, id: &VmId, needs_agent: bool) -> Result<NodeId, Status> {
-    let vm = state.vms.get(id).ok_or_else(|| status::rejection(&Rejection::UnknownVm { vm: id.clone() }))?;
+    let vm = state.vms.get(id).ok_or_else(|| status::unknown_vm(id))?;
     let generation = vm.generations.get(&vm.run.generation().unwrap_or(vm.target));
     if needs_agent
         && generation
@@ -139,7 +138,7 @@ fn running_host(state: &ClusterState, id: &VmId, needs_agent: bool) -> Result<No
 
 /// A generation that was rolled back may have written the journal, so any retained generation with an agent counts.
 fn journal_host(state: &ClusterState, id: &VmId) -> Result<NodeId, Status> {
-    let vm = state.vms.get(id).ok_or_else(|| status::rejection(&Rejection::UnknownVm { vm: id.clone() }))?;
+    let vm = state.vms.get(id).ok_or_else(|| status::unknown_vm(id))?;
     let mut specs = vm.generations.values().filter_map(|generation| state.specs.get(&generation.spec));
     if !specs.any(|spec| spec.agent.is_some()) {
         return Err(no_agent(id));

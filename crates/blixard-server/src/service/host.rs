@@ -96,7 +96,7 @@ async fn attend(
     tracing::info!(node = %hello.node, daemon = %hello.daemon, "host connected");
     let server = Arc::new(server);
     let mut changes = server.state.assignment_changes(hello.node);
-    let mut asked = FuturesUnordered::new();
+    let mut heartbeats = FuturesUnordered::new();
     let mut granted: Option<Granted> = None;
     let mut notified = Notified::Nothing;
     let mut reports = FuturesUnordered::new();
@@ -115,7 +115,7 @@ async fn attend(
                         renewals.push(renew_session(server.proposer(), newest.clone()));
                     }
                     let (leases, n, holds) = (server.leases.clone(), heartbeat.n, heartbeat.holds);
-                    asked.push(async move { (leases.ask(heartbeat, received).await, n, holds) });
+                    heartbeats.push(async move { (leases.ask(heartbeat, received).await, n, holds) });
                 }
                 Some(Some(host_message::Message::Report(report))) => {
                     let (proposer, hello) = (server.proposer(), hello.clone());
@@ -132,7 +132,7 @@ async fn attend(
                 }
                 Some(None) => return Err(Status::invalid_argument("expected a heartbeat or a report")),
             },
-            (answer, n, holds) = asked.select_next_some() => {
+            (answer, n, holds) = heartbeats.select_next_some() => {
                 if let Some(granting) = answered(answer)? {
                     let grant = grant(n, holds, granting, &mut granted);
                     let mut grant = encode_grant(&grant)?;
@@ -240,17 +240,15 @@ async fn open_session(
         return Err(Status::permission_denied("a node may only open its own session"));
     }
     let Hello { node, daemon, boot, facts } = hello.clone();
-    let proposer = server.proposer();
     let command = Command::OpenSession { node, daemon, boot, facts: Box::new(facts) };
-    let opened = proposer.propose(proposer.fresh_request(), command).await;
-    match opened {
+    match server.proposer().submit(command).await {
         Ok(_) => Ok(hello),
         // The hello message of the host's previous daemon arrived late and took over the session. The current daemon
         // must restart to get a new one.
         Err(ProposeFailure::Rejected(rejection @ Rejection::StaleSession { .. })) => {
             Err(Status::new(SESSION_TAKEN, rejection.to_string()))
         }
-        Err(failure) => Err(status::propose(&failure)),
+        Err(failure) => Err(failure.into()),
     }
 }
 
@@ -317,7 +315,7 @@ async fn propose_report(
         Err(ProposeFailure::Rejected(rejection)) => {
             Ok(ReportAnswer { sequence, refusal: rejection.to_string() })
         }
-        Err(failure) => Err(status::propose(&failure)),
+        Err(failure) => Err(failure.into()),
     }
 }
 

@@ -53,8 +53,7 @@ impl JoinService for JoinApi {
         let proposer = self.server.proposer().by(Some(Principal::TokenHolder));
         let (name, roles) = (admit.name.clone(), admit.roles.clone());
         let command = Command::Membership(MembershipCommand::AdmitNode(admit));
-        let outcome = proposer.propose(proposer.fresh_request(), command).await;
-        let outcome = outcome.map_err(|failure| status::propose(&failure))?;
+        let outcome = proposer.submit(command).await?;
         let certificate = issue(&self.server, &outcome, &signing)?;
         let Outcome::Certified { node, .. } = outcome else { return Err(no_key()) };
         tracing::info!(%node, %name, ?roles, "node joined the cluster");

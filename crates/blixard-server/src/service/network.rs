@@ -101,9 +101,7 @@ impl NetworkService for NetworkApi {
         &self,
         request: Request<NetworkStatusRequest>,
     ) -> Result<Response<NetworkStatusResponse>, Status> {
-        if !request.into_inner().stale {
-            self.server.linearize().await?;
-        }
+        self.server.linearize_unless(request.into_inner().stale).await?;
         Ok(Response::new(status_view(&self.server.state.read(NetworkMap::of))))
     }
 
@@ -141,8 +139,8 @@ pub(super) async fn announce_tunnel(
     }
     let command = Command::Network(NetworkCommand::AnnounceTunnel { node, key, port: port_number(port)? });
     let proposer = server.proposer();
-    let proposed = proposer.propose_with_retry(proposer.fresh_request(), command).await;
-    proposed.map(drop).map_err(|failure| status::propose(&failure))
+    proposer.propose_with_retry(proposer.fresh_request(), command).await?;
+    Ok(())
 }
 
 /// Fails if `range` overlaps a route of a host that responded.

@@ -23,7 +23,7 @@ pub(crate) use rotation::answer_rotation;
 pub(super) use rotation::phase_to;
 
 use crate::bootstrap::{Introduction, introduce};
-use crate::{ProposeFailure, Server, proposer, status};
+use crate::{Server, proposer, status};
 
 /// The calling node, according to its certificate. Present in the extensions of exactly the requests that arrive over
 /// mutual TLS.
@@ -168,10 +168,9 @@ impl PeerService for PeerApi {
         let roles = self.server.state.read(|state| state.nodes.get(&node).map(|node| node.roles.clone()));
         let roles = roles.ok_or_else(|| Status::not_found(format!("node {node} not found")))?;
         let proposer = self.server.proposer().by(Some(Principal::Node { node }));
-        let introduced =
-            introduce(&self.server, &proposer, &Introduction { node, name, roles, address }).await;
-        if let Some(taken) = introduced.map_err(|failure| status::propose(&failure))? {
-            return Err(status::propose(&ProposeFailure::Rejected(taken)));
+        let wanted = Introduction { node, name, roles, address };
+        if let Some(refusal) = introduce(&self.server, &proposer, &wanted).await? {
+            return Err(status::rejection(&refusal));
         }
         Ok(Response::new(AnnounceResponse {}))
     }
@@ -193,10 +192,9 @@ pub(crate) async fn certify(
     // Recording a new certificate revokes an older one, so first check that this server has the CA key needed to issue
     // it.
     server.keyring.authority().ok_or_else(no_key)?;
-    let proposer = server.proposer();
     let command = Command::Membership(MembershipCommand::CertifyNode { node, shown });
-    let outcome = proposer.propose(proposer.fresh_request(), command).await;
-    issue(server, &outcome.map_err(|failure| status::propose(&failure))?, request)
+    let outcome = server.proposer().submit(command).await?;
+    issue(server, &outcome, request)
 }
 
 /// Issues the node certificate that the applied command with this `outcome` recorded in the cluster state.

@@ -25,37 +25,6 @@ impl PlacementApi {
         let id = self.server.request_id(request_id)?;
         self.server.ask_for(id, by, Command::Placement(command)).await.map(drop)
     }
-
-    async fn rebalance(
-        &self,
-        request: RebalanceRequest,
-        by: Option<Principal>,
-    ) -> Result<RebalanceResponse, Status> {
-        self.server.linearize().await?;
-        if request.stop {
-            self.propose(&request.request_id, by, PlacementCommand::EndRebalance).await?;
-            return Ok(self.server.state.read(|state| rebalance_view(state, &RebalancePlan::default())));
-        }
-        // Planning a rebalance for thousands of VMs is slow, so plan on a copy of the cluster state instead of blocking
-        // `apply`.
-        let state = self.server.state.read(ClusterState::clone);
-        let planned = tokio::task::spawn_blocking(move || {
-            let plan = plan::plan(&state);
-            let view = rebalance_view(&state, &plan);
-            (plan, view)
-        });
-        let (plan, mut answer) =
-            planned.await.map_err(|error| Status::internal(format!("cannot plan the rebalance: {error}")))?;
-        if request.dry_run || plan.moves.is_empty() {
-            return Ok(answer);
-        }
-        let moves: Vec<_> = plan.moves.iter().map(|planned| (planned.vm.clone(), planned.epoch)).collect();
-        let begin = PlacementCommand::Rebalance { moves, max_parallel: request.max_parallel.max(1) };
-        self.propose(&request.request_id, by, begin).await?;
-        self.server.wait(request.wait_ms, |state| unfinished(state, &plan.moves) == 0).await?;
-        answer.unfinished = self.server.state.read(|state| unfinished(state, &plan.moves));
-        Ok(answer)
-    }
 }
 
 /// Number of moves that are still pending in the rebalance, or whose VMs are not healthy yet.
@@ -86,7 +55,31 @@ impl PlacementService for PlacementApi {
             caller.only_reads();
         }
         caller.acts_on("cluster");
-        Self::rebalance(self, request, caller.principal()).await.map(Response::new)
+        self.server.linearize().await?;
+        if request.stop {
+            self.propose(&request.request_id, caller.principal(), PlacementCommand::EndRebalance).await?;
+            let view = self.server.state.read(|state| rebalance_view(state, &RebalancePlan::default()));
+            return Ok(Response::new(view));
+        }
+        // Planning a rebalance for thousands of VMs is slow, so plan on a copy of the cluster state instead of blocking
+        // `apply`.
+        let state = self.server.state.read(ClusterState::clone);
+        let planned = tokio::task::spawn_blocking(move || {
+            let plan = plan::plan(&state);
+            let view = rebalance_view(&state, &plan);
+            (plan, view)
+        });
+        let (plan, mut response) =
+            planned.await.map_err(|error| Status::internal(format!("cannot plan the rebalance: {error}")))?;
+        if request.dry_run || plan.moves.is_empty() {
+            return Ok(Response::new(response));
+        }
+        let moves: Vec<_> = plan.moves.iter().map(|planned| (planned.vm.clone(), planned.epoch)).collect();
+        let begin = PlacementCommand::Rebalance { moves, max_parallel: request.max_parallel.max(1) };
+        self.propose(&request.request_id, caller.principal(), begin).await?;
+        self.server.wait(request.wait_ms, |state| unfinished(state, &plan.moves) == 0).await?;
+        response.unfinished = self.server.state.read(|state| unfinished(state, &plan.moves));
+        Ok(Response::new(response))
     }
 
     async fn set_preemption(

@@ -16,7 +16,7 @@ use blixard_types::{RequestId, SECRET_MAX_BYTES, SecretId};
 use tonic::{Code, Request, Response, Status};
 
 use super::cluster::require_root_or_admin;
-use crate::keyring::internal;
+use crate::status::internal;
 use crate::{Caller, Server};
 
 #[derive(Clone)]
@@ -40,7 +40,7 @@ impl SecretApi {
             Err(status) if status.code() != Code::DataLoss => return Err(status),
             _ => {}
         }
-        let (id, ciphertext) = (id.clone(), key.encrypt(id, value).map_err(|error| internal(&error))?);
+        let (id, ciphertext) = (id.clone(), key.encrypt(id, value).map_err(internal)?);
         let command = if server.state.read(|state| state.secrets.first_key.is_some()) {
             SecretCommand::SetWithKey { id, ciphertext, key: key.fingerprint() }
         } else {
@@ -82,9 +82,7 @@ impl SecretService for SecretApi {
         request: Request<ListSecretsRequest>,
     ) -> Result<Response<ListSecretsResponse>, Status> {
         let (ListSecretsRequest { tenant, stale }, caller) = self.server.called(request)?;
-        if !stale {
-            self.server.linearize().await?;
-        }
+        self.server.linearize_unless(stale).await?;
         Ok(Response::new(ListSecretsResponse {
             secrets: self.server.state.read(|state| views(state, &caller, &tenant)),
         }))
@@ -107,12 +105,7 @@ impl SecretService for SecretApi {
     async fn host_key(&self, request: Request<HostKeyRequest>) -> Result<Response<HostKeyResponse>, Status> {
         let vm = vm_id(&request.get_ref().vm)?;
         self.server.caller(&request)?.require_on(&vm, TenantRole::Viewer)?;
-        let key = self
-            .server
-            .key_for(KeyPurpose::HostKeys)
-            .await?
-            .host_key(&vm)
-            .map_err(|error| internal(&error))?;
+        let key = self.server.key_for(KeyPurpose::HostKeys).await?.host_key(&vm).map_err(internal)?;
         let delivered = self.server.state.read(|state| {
             state.vms.get(&vm).and_then(|vm| state.target_spec(vm)).is_some_and(|spec| spec.host_key)
         });

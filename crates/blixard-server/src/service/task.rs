@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Outcome, TaskCommand};
-use blixard_core::model::rejection::{Rejection, TaskRejection};
+use blixard_core::model::rejection::TaskRejection;
 use blixard_core::model::{ClusterState, Feature, TaskRun, TaskState, Vm};
 use blixard_core::scheduler::{self, SchedulePlan};
 use blixard_core::time::UnixMillis;
@@ -63,9 +63,7 @@ impl TaskService for TaskApi {
 
     async fn list(&self, request: Request<ListTasksRequest>) -> Result<Response<ListTasksResponse>, Status> {
         let (ListTasksRequest { tenant, stale }, caller) = self.server.called(request)?;
-        if !stale {
-            self.server.linearize().await?;
-        }
+        self.server.linearize_unless(stale).await?;
         let is_listed =
             |id: &VmId| caller.sees(id.tenant()) && (tenant.is_empty() || id.tenant().as_str() == tenant);
         let tasks = self.server.state.read(|state| {
@@ -98,8 +96,7 @@ impl TaskApi {
         select: impl FnOnce(&TaskState) -> Option<&TaskRun>,
     ) -> Result<Response<v1::TaskRun>, Status> {
         self.server.state.read(|state| {
-            let unknown = || status::rejection(&Rejection::UnknownVm { vm: id.clone() });
-            let vm = state.vms.get(id).ok_or_else(unknown)?;
+            let vm = state.vms.get(id).ok_or_else(|| status::unknown_vm(id))?;
             if let Some(run) = select(&vm.task) {
                 return Ok(Response::new(Views::new(state, caller, self.server.clock.wall()).run(id, run)));
             }

@@ -28,7 +28,7 @@ use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
 
 use super::console::ConsoleAccess;
-use super::{ResponseStream, answers};
+use super::{ResponseStream, answers, parse_optional};
 use crate::{Caller, Server, status};
 
 /// Number of lines buffered for a caller that follows a console. A full buffer applies backpressure to the host.
@@ -61,7 +61,7 @@ impl VmApi {
     fn view(&self, id: &VmId, caller: &Caller) -> Result<Vm, Status> {
         let now = self.server.clock.wall();
         self.server.state.read(|state| {
-            let vm = state.vms.get(id).ok_or_else(|| unknown(id))?;
+            let vm = state.vms.get(id).ok_or_else(|| status::unknown_vm(id))?;
             let waiting = scheduler::plan(state, now).waiting;
             Ok(redacted(state, caller, id, vm_view_at(state, id, vm, waiting.get(id), Some(now))?))
         })
@@ -91,10 +91,6 @@ fn redacted_explanation(
 /// The name of a `SetDesired` call in the audit log.
 pub(crate) fn desired_action(request: &SetDesiredRequest) -> &'static str {
     if request.desired() == blixard_proto::v1::Desired::Running { "vm start" } else { "vm stop" }
-}
-
-fn unknown(vm: &VmId) -> Status {
-    status::rejection(&blixard_core::model::rejection::Rejection::UnknownVm { vm: vm.clone() })
 }
 
 /// Converts a failure to read a VM's console. Passes on the host's own errors, and adds context to transport errors.
@@ -145,11 +141,8 @@ fn kept_on(state: &ClusterState, vm: &VmId, files: Files) -> String {
 impl VmService for VmApi {
     async fn list(&self, request: Request<ListVmsRequest>) -> Result<Response<ListVmsResponse>, Status> {
         let (ListVmsRequest { tenant, stale }, caller) = self.server.called(request)?;
-        let tenant = (!tenant.is_empty()).then(|| tenant.parse::<TenantName>()).transpose();
-        let tenant = tenant.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        if !stale {
-            self.server.linearize().await?;
-        }
+        let tenant = parse_optional::<TenantName>(&tenant)?;
+        self.server.linearize_unless(stale).await?;
         let now = self.server.clock.wall();
         let response = self.server.state.read(|state| {
             let waiting = scheduler::plan(state, now).waiting;
@@ -171,9 +164,7 @@ impl VmService for VmApi {
         let (GetVmRequest { vm, stale }, caller) = self.server.called(request)?;
         let vm = vm_id(&vm)?;
         caller.require_on(&vm, TenantRole::Viewer)?;
-        if !stale {
-            self.server.linearize().await?;
-        }
+        self.server.linearize_unless(stale).await?;
         self.view(&vm, &caller).map(Response::new)
     }
 
@@ -184,15 +175,13 @@ impl VmService for VmApi {
         let (ExplainVmRequest { vm: id, stale }, caller) = self.server.called(request)?;
         let id = vm_id(&id)?;
         caller.require_on(&id, TenantRole::Viewer)?;
-        if !stale {
-            self.server.linearize().await?;
-        }
+        self.server.linearize_unless(stale).await?;
         let now = self.server.clock.wall();
         let explained = self.server.state.read(|state| {
             let (vm, explanation) = (state.vms.get(&id)?, explain(state, &id, now)?);
             Some(redacted_explanation(state, &caller, explanation_view(state, &id, vm, &explanation)))
         });
-        explained.map(Response::new).ok_or_else(|| unknown(&id))
+        explained.map(Response::new).ok_or_else(|| status::unknown_vm(&id))
     }
 
     async fn set_desired(&self, request: Request<SetDesiredRequest>) -> Result<Response<Vm>, Status> {
@@ -258,10 +247,8 @@ impl VmService for VmApi {
         let vm = vm_id(&request.vm)?;
         caller.require_on(&vm, TenantRole::Operator)?;
         self.server.linearize().await?;
-        let host = self.server.state.read(|state| {
-            let vm = state.vms.get(&vm).ok_or_else(|| unknown(&vm))?;
-            Ok::<_, Status>(vm.last_host)
-        })?;
+        let host = self.server.state.read(|state| state.vms.get(&vm).map(|vm| vm.last_host));
+        let host = host.ok_or_else(|| status::unknown_vm(&vm))?;
         let host = host.ok_or_else(|| Status::failed_precondition(format!("VM {vm} has never run")))?;
         let console = self.console_with_history(host, &vm, &request).await?;
         if !request.follow {

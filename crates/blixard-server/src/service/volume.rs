@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use blixard_core::model::ClusterState;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, VolumeCommand};
 use blixard_core::model::rejection::Rejection;
-use blixard_core::model::{ClusterState, Principal};
 use blixard_proto::v1::volume_service_server::VolumeService;
 use blixard_proto::v1::{
     DeleteVolumeRequest, DeleteVolumeResponse, ForgetVolumesRequest, ForgetVolumesResponse, ForgottenVolume,
@@ -15,23 +15,12 @@ use blixard_proto::{vm_id, volume_id, volume_view};
 use blixard_types::{Epoch, NodeId, TenantName, VmId, VolumeId, VolumeName};
 use tonic::{Request, Response, Status};
 
+use super::parse_optional;
 use crate::{Server, status};
 
 #[derive(Clone)]
 pub struct VolumeApi {
     pub(super) server: Server,
-}
-
-impl VolumeApi {
-    async fn propose(
-        &self,
-        request_id: &[u8],
-        by: Option<Principal>,
-        command: VolumeCommand,
-    ) -> Result<(), Status> {
-        let id = self.server.request_id(request_id)?;
-        self.server.ask_for(id, by, Command::Volume(command)).await.map(drop)
-    }
 }
 
 fn forgotten(state: &ClusterState, vm: &VmId, name: VolumeName, node: NodeId) -> ForgottenVolume {
@@ -50,19 +39,17 @@ impl VolumeService for VolumeApi {
         request: Request<ListVolumesRequest>,
     ) -> Result<Response<ListVolumesResponse>, Status> {
         let (ListVolumesRequest { tenant, stale }, caller) = self.server.called(request)?;
-        let tenant = (!tenant.is_empty()).then(|| tenant.parse::<TenantName>()).transpose();
-        let tenant = tenant.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        if !stale {
-            self.server.linearize().await?;
-        }
+        let tenant = parse_optional::<TenantName>(&tenant)?;
+        self.server.linearize_unless(stale).await?;
         let response = self.server.state.read(|state| {
-            let meant = |vm: &VmId| tenant.as_ref().is_none_or(|tenant| tenant == vm.tenant());
+            let is_listed = |vm: &VmId| tenant.as_ref().is_none_or(|tenant| tenant == vm.tenant());
             let vms: BTreeSet<&VmId> = state.volumes.keys().chain(state.abandoned.keys()).collect();
-            let volumes = vms.into_iter().filter(|vm| meant(vm) && caller.sees(vm.tenant())).flat_map(|vm| {
-                state.images_of(vm).map(|(name, volume)| {
-                    volume_view(state, &VolumeId { vm: vm.clone(), name: name.clone() }, volume)
-                })
-            });
+            let volumes =
+                vms.into_iter().filter(|vm| is_listed(vm) && caller.sees(vm.tenant())).flat_map(|vm| {
+                    state.images_of(vm).map(|(name, volume)| {
+                        volume_view(state, &VolumeId { vm: vm.clone(), name: name.clone() }, volume)
+                    })
+                });
             let (revision, incarnation) = (state.applied.revision().0, state.incarnation().0);
             ListVolumesResponse { volumes: volumes.collect(), revision, incarnation }
         });
@@ -89,12 +76,9 @@ impl VolumeService for VolumeApi {
         if request.dry_run {
             return Ok(Response::new(DeleteVolumeResponse { volume: Some(volume), gone: false }));
         }
-        self.propose(
-            &request.request_id,
-            caller.principal(),
-            VolumeCommand::Delete { volume: id.clone(), instance: Some(instance) },
-        )
-        .await?;
+        let request_id = self.server.request_id(&request.request_id)?;
+        let command = VolumeCommand::Delete { volume: id.clone(), instance: Some(instance) };
+        self.server.ask_for(request_id, caller.principal(), Command::Volume(command)).await?;
         // Match the instance number as well as the name, because another instance of the volume may remain under the
         // same name.
         let gone = |state: &ClusterState| {
@@ -115,8 +99,7 @@ impl VolumeService for VolumeApi {
             caller.only_reads();
         }
         caller.acts_on(&vm);
-        let name = (!request.name.is_empty()).then(|| request.name.parse::<VolumeName>()).transpose();
-        let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let name = parse_optional::<VolumeName>(&request.name)?;
         self.server.linearize().await?;
         let found = self.server.state.read(|state| {
             let found = state.volumes_to_abandon(&vm, name.as_ref())?;
@@ -130,8 +113,9 @@ impl VolumeService for VolumeApi {
             Some(format!("{vm} may still be running on {host}, and would then run twice; make sure that {host} is powered off"))
         });
         if !request.dry_run {
-            self.propose(&request.request_id, caller.principal(), VolumeCommand::Forget { vm, volume: name })
-                .await?;
+            let request_id = self.server.request_id(&request.request_id)?;
+            let command = VolumeCommand::Forget { vm, volume: name };
+            self.server.ask_for(request_id, caller.principal(), Command::Volume(command)).await?;
         }
         Ok(Response::new(ForgetVolumesResponse { volumes, warnings: warnings.into_iter().collect() }))
     }

@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::AccessApi;
 use crate::gate::token_id;
-use crate::keyring::internal;
+use crate::status::internal;
 use crate::{Caller, Server, status};
 
 /// Maximum number of addresses in a token.
@@ -24,7 +24,7 @@ impl Server {
     /// is derived from. Creates the cluster key if necessary.
     pub async fn api_tls(&self) -> Result<(ApiTls, Sha256Hash), Status> {
         let key = self.key_for(KeyPurpose::Api).await?;
-        Ok((ApiTls::new(key.derive("api-tls")).map_err(|error| internal(&error))?, key.fingerprint()))
+        Ok((ApiTls::new(key.derive("api-tls")).map_err(internal)?, key.fingerprint()))
     }
 
     /// Returns once a rotation has replaced this key of the API.
@@ -56,11 +56,11 @@ impl AccessApi {
         let token = AccessToken { secret, pin: tls.pin(), addresses };
         let hash = token.hash();
         let command = Command::Access(AccessCommand::CreateToken { hash, user, ttl_ms, note });
-        server.ask_for(server.proposer().fresh_request(), caller.principal(), command).await?;
+        server.proposer().by(caller.principal()).submit(command).await?;
         if server.state.read(|state| state.secrets.key_for(KeyPurpose::Api)) != Some(key) {
             // The token pins the old key. Its secret is never revealed, so a failed revocation does no harm.
             let revoke = Command::Access(AccessCommand::RevokeToken { hash });
-            let _ = server.ask_for(server.proposer().fresh_request(), caller.principal(), revoke).await;
+            let _ = server.proposer().by(caller.principal()).submit(revoke).await;
             let status = Status::aborted("the API's key was rotated while the token was being created");
             return Err(with_hint(status, "run the command again"));
         }
@@ -105,7 +105,7 @@ impl AccessApi {
         caller.describe("token revoke", &format!("revoked {}", shown.id));
         caller.acts_on(format_args!("user {}", shown.user));
         let command = Command::Access(AccessCommand::RevokeToken { hash });
-        server.ask_for(server.proposer().fresh_request(), caller.principal(), command).await?;
+        server.proposer().by(caller.principal()).submit(command).await?;
         Ok(shown)
     }
 }

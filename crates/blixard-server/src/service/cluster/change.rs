@@ -166,8 +166,8 @@ impl ClusterApi {
         let left = || request.wait_ms.saturating_sub(self.server.clock.boot().since(begun));
         while left() > 0 {
             for &server in &staying {
-                let asked = self.ask_at(server, RemoveNodeRequest { wait_ms: left(), ..request.clone() });
-                match asked.await {
+                let call = self.ask_at(server, RemoveNodeRequest { wait_ms: left(), ..request.clone() });
+                match call.await {
                     Ok(answer) => return Some(answer.into_inner()),
                     Err(status) if status.code() == Code::NotFound || is_revoked(&status) => {
                         return Some(gone());

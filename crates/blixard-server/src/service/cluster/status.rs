@@ -107,7 +107,7 @@ impl ClusterApi {
     /// The status of every Raft member. Queries the other members.
     async fn members(&self, own: &StatusResponse, digest: bool) -> Vec<MemberStatus> {
         let raft_status = self.server.log.raft_status();
-        let asked = raft_status.members.iter().map(|member| async {
+        let reports = raft_status.members.iter().map(|member| async {
             let answer = if member.node == self.server.node {
                 Ok(own.clone())
             } else {
@@ -127,7 +127,7 @@ impl ClusterApi {
                 unreachable,
             }
         });
-        join_all(asked).await
+        join_all(reports).await
     }
 
     /// A Raft member's name and address. Prefers the cluster state to the Raft membership, which has neither value for
@@ -171,10 +171,8 @@ pub(super) fn count_vms(state: &ClusterState, caller: &Caller) -> (u64, u64) {
 }
 
 /// Applies `STATUS_TIMEOUT` to a call to another server.
-pub(super) async fn in_time<T>(
-    asked: impl Future<Output = Result<Response<T>, Status>>,
-) -> Result<T, Status> {
-    match tokio::time::timeout(STATUS_TIMEOUT, asked).await {
+pub(super) async fn in_time<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
+    match tokio::time::timeout(STATUS_TIMEOUT, call).await {
         Ok(answer) => answer.map(Response::into_inner),
         Err(_) => {
             Err(Status::deadline_exceeded(format!("no response within {} s", STATUS_TIMEOUT.as_secs())))

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use blixard_core::model::Role;
-use blixard_core::model::rejection::Rejection;
 use blixard_proto::hint::with_hint;
 use blixard_proto::host_loads;
 use blixard_proto::v1::{
@@ -18,6 +17,7 @@ use tonic::{Code, Response, Status};
 
 use super::view::ClusterView;
 use crate::service::cluster::find;
+use crate::service::parse_optional;
 use crate::{ConsoleAccess, status};
 
 const CONCURRENT_HOSTS: usize = 64;
@@ -77,8 +77,7 @@ pub(super) struct HostRows {
 /// Returns the rows that a request selects, without measurements.
 pub(super) fn rows(view: &ClusterView<'_>, request: &UsageRequest) -> Result<Vec<HostRows>, Status> {
     let state = view.state;
-    let tenant = (!request.tenant.is_empty()).then(|| request.tenant.parse::<TenantName>()).transpose();
-    let tenant = tenant.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let tenant = parse_optional::<TenantName>(&request.tenant)?;
     let names: BTreeSet<_> = request.nodes.iter().collect();
     let named = names.into_iter().map(|name| find(state, name)).collect::<Result<BTreeSet<_>, _>>()?;
     let (loads, mut rows) = (host_loads(state), BTreeMap::new());
@@ -150,8 +149,7 @@ async fn measure_host(hosts: &dyn ConsoleAccess, mut rows: HostRows, deadline: I
 }
 
 pub(super) fn host_of(view: &ClusterView<'_>, id: &VmId) -> Result<Option<Host>, Status> {
-    let vm =
-        view.state.vms.get(id).ok_or_else(|| status::rejection(&Rejection::UnknownVm { vm: id.clone() }))?;
+    let vm = view.state.vms.get(id).ok_or_else(|| status::unknown_vm(id))?;
     Ok(vm.run.host().map(|host| Host::of(view, host)))
 }
 

@@ -29,8 +29,8 @@ pub(super) async fn record(server: &Server, node: NodeId, report: NodeReport) ->
         return Ok(());
     }
     let (proposer, command) = (server.proposer(), Command::Network(NetworkCommand::Report { node, report }));
-    let proposed = proposer.propose_with_retry(proposer.fresh_request(), command).await;
-    proposed.map(drop).map_err(|failure| status::propose(&failure))
+    proposer.propose_with_retry(proposer.fresh_request(), command).await?;
+    Ok(())
 }
 
 /// Keeps the addresses of a server without the host role up to date while any VM has an address. Never returns.

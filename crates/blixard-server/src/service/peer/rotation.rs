@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::no_key;
 use crate::Server;
-use crate::keyring::internal;
+use crate::status::internal;
 
 /// Records the caller's progress, and returns the state of the rotation.
 pub(crate) async fn answer_rotation(
@@ -49,9 +49,9 @@ pub(in crate::service) fn phase_to(phase: model::RotationPhase) -> RotationPhase
 pub(super) fn issuer_of(server: &Server, caller: PeerIdentity) -> Result<Authority, Status> {
     require_member(server, caller)?;
     let files = server.keyring.files();
-    let roots = files.trusted_roots().map_err(|error| internal(&error))?;
+    let roots = files.trusted_roots().map_err(internal)?;
     let root = roots.iter().find(|root| root.has_issued(&caller)).ok_or_else(no_key)?;
-    files.authority_of(root).map_err(|error| internal(&error))?.ok_or_else(no_key)
+    files.authority_of(root).map_err(internal)?.ok_or_else(no_key)
 }
 
 /// Rejects a serial number that the cluster has not issued. Call this after a linearizable read.
@@ -68,7 +68,7 @@ fn is_about(request: &RotationRequest, rotation: &Rotation) -> bool {
 }
 
 fn root(rotation: &Rotation) -> Result<Root, Status> {
-    Root::new(rotation.root.clone()).map_err(|error| internal(&error))
+    Root::new(rotation.root.clone()).map_err(internal)
 }
 
 /// The progress that a request reports. `None` if it only reads, or belongs to a rotation that was replaced.
@@ -115,8 +115,8 @@ async fn record(
         return Ok(());
     }
     let command = MembershipCommand::ReportRotation { node, fingerprint: rotation.fingerprint(), report };
-    let request = server.proposer().fresh_request();
-    server.ask_for(request, Some(Principal::Node { node }), Command::Membership(command)).await.map(drop)
+    server.proposer().by(Some(Principal::Node { node })).submit(Command::Membership(command)).await?;
+    Ok(())
 }
 
 /// Issues the caller's certificate from the new CA (DER). Empty while no serial number is allocated for it.
@@ -134,8 +134,7 @@ fn issue(
         return Err(Status::permission_denied(text));
     }
     let Some(serial) = progress.serial else { return Ok(Vec::new()) };
-    let authority =
-        server.keyring.files().authority_of(&root(rotation)?).map_err(|error| internal(&error))?;
+    let authority = server.keyring.files().authority_of(&root(rotation)?).map_err(internal)?;
     let subject = Subject { node, cluster, serial, server: server.is_server(node) };
     let signing = SigningRequest(request.signing_request.to_vec());
     let issued = authority.ok_or_else(no_key)?.issue(&signing, subject, server.clock.wall());

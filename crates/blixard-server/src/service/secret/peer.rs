@@ -14,7 +14,8 @@ use blixard_proto::vm_id;
 use blixard_types::{GenerationNumber, HOST_KEY_CREDENTIAL, NodeId, SecretId, VmId};
 use tonic::{Extensions, Request, Response, Status};
 
-use crate::keyring::{Encrypted, internal};
+use crate::keyring::Encrypted;
+use crate::status::internal;
 use crate::{CallingNode, LocalUser, PeerCertificate, Server, status};
 
 #[derive(Clone)]
@@ -71,7 +72,7 @@ impl SecretPeerService for SecretPeerApi {
         }
         if host_key {
             let key = self.server.key_for(KeyPurpose::HostKeys).await?;
-            let private = key.host_key(&vm).map_err(|error| internal(&error))?.private;
+            let private = key.host_key(&vm).map_err(internal)?.private;
             credentials.insert(HOST_KEY_CREDENTIAL.to_owned(), private.into());
         }
         tracing::info!(%vm, %node, "sent a VM's secrets to its host");
@@ -106,7 +107,7 @@ impl SecretPeerService for SecretPeerApi {
         // A key that has already lost the race is not needed. Its proposal has no effect.
         let chosen = self.server.state.read(|state| state.secrets.key);
         if request.get_ref().rotation || chosen.is_none_or(|chosen| chosen == key.fingerprint()) {
-            self.server.keyring.files().save_cluster_key(&key).map_err(|error| internal(&error))?;
+            self.server.keyring.files().save_cluster_key(&key).map_err(internal)?;
         }
         Ok(Response::new(PutClusterKeyResponse {}))
     }
@@ -129,7 +130,7 @@ pub(super) fn release(
     })?;
     let mut ciphertexts = Vec::new();
     for name in &spec.secrets {
-        let secret = SecretId::new(id.tenant().clone(), name).map_err(|error| internal(&error))?;
+        let secret = SecretId::new(id.tenant().clone(), name).map_err(internal)?;
         let Some(stored) = Encrypted::of(&state.secrets, &secret) else {
             return Err(status::rejection(&SecretRejection::Missing { vm: id.clone(), id: secret }.into()));
         };

@@ -22,8 +22,8 @@ impl ClusterStores {
     pub(super) fn chosen(&self, wanted: &str) -> Result<Vec<(NodeId, String)>, Status> {
         self.server.state.read(|state| {
             let only = (!wanted.is_empty()).then(|| find(state, wanted)).transpose()?;
-            let meant = |(id, _): &(&NodeId, &Node)| only.is_none_or(|only| **id == only);
-            let nodes = state.nodes.iter().filter(meant);
+            let is_chosen = |(id, _): &(&NodeId, &Node)| only.is_none_or(|only| **id == only);
+            let nodes = state.nodes.iter().filter(is_chosen);
             Ok(nodes.map(|(id, node)| (*id, node.name.to_string())).collect())
         })
     }
@@ -36,8 +36,9 @@ impl ClusterStores {
         scope: Scope,
     ) -> Vec<StoreGarbage> {
         let on_each = nodes.into_iter().map(|(node, name)| async move {
-            let asked = tokio::time::timeout(GC_TIMEOUT, self.collect_at(node, request.clone(), scope)).await;
-            row(name, asked.unwrap_or_else(|_| Err(timed_out())))
+            let result =
+                tokio::time::timeout(GC_TIMEOUT, self.collect_at(node, request.clone(), scope)).await;
+            row(name, result.unwrap_or_else(|_| Err(timed_out())))
         });
         join_all(on_each).await
     }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::super::ResponseStream;
-use super::{VmApi, unknown};
+use super::VmApi;
 use crate::status;
 
 /// Time allowed for placing a VM elsewhere after its host is declared lost. It may include an election.
@@ -60,12 +60,12 @@ impl VmApi {
                 send(&outgoing, line).await?;
             }
             let name = self.server.state.read(|state| state.name_of(host));
-            let what = if host == before {
+            let notice = if host == before {
                 format!("-- reconnected to {name} --")
             } else {
                 format!("-- {vm} moved to {name} --")
             };
-            self.send_notice(&outgoing, host, what).await?;
+            self.send_notice(&outgoing, host, notice).await?;
             console = next?;
         }
     }
@@ -86,12 +86,8 @@ impl VmApi {
         }
         let (name, heartbeat_timeout_ms) =
             self.server.state.read(|state| (state.name_of(host), state.fencing.heartbeat_timeout_ms()));
-        self.send_notice(
-            outgoing,
-            host,
-            format!("-- {name} is not responding; waiting for it to return or for {vm} to move --"),
-        )
-        .await?;
+        let notice = format!("-- {name} is not responding; waiting for it to return or for {vm} to move --");
+        self.send_notice(outgoing, host, notice).await?;
         let wait_limit = Duration::from_millis(heartbeat_timeout_ms) + PLACEMENT_TIMEOUT;
         let resumed = async {
             loop {
@@ -116,7 +112,7 @@ impl VmApi {
         loop {
             changes.mark_unchanged();
             let host = self.server.state.read(|state| state.vms.get(vm).map(|vm| vm.last_host));
-            let host = host.ok_or_else(|| unknown(vm))?;
+            let host = host.ok_or_else(|| status::unknown_vm(vm))?;
             if let Some(host) = host.filter(|&host| host != from) {
                 return Ok(host);
             }
