@@ -260,10 +260,8 @@ impl Config {
             wrong(key, describe_types(error.into_inner().message().trim_end()))
         })?;
         let config = config.normalized();
-        match config.problem() {
-            Some((key, reason)) => Err(wrong(key.to_owned(), reason)),
-            None => Ok(config),
-        }
+        config.check().map_err(|InvalidKey { key, reason }| wrong(key.to_owned(), reason))?;
+        Ok(config)
     }
 
     /// Removes redundant slashes from the configured paths. systemd rejects them in a runtime directory, and paths are
@@ -276,86 +274,82 @@ impl Config {
         self
     }
 
-    /// Validates these settings. Returns the first invalid configuration key and the reason.
-    fn problem(&self) -> Option<(&'static str, String)> {
-        let absolute = [
-            ("storage.data_dir", &self.storage.data_dir),
-            ("api.socket", &self.api.socket),
-            ("host.state_dir", &self.host.state_dir),
-            ("host.runtime_dir", &self.host.runtime_dir),
-            ("host.credentials_dir", &self.host.credentials_dir),
-            ("nix.gc_roots", &self.nix.gc_roots),
-        ];
-        if let Some((key, path)) = absolute.into_iter().find(|(_, path)| !path.is_absolute()) {
-            return Some((key, format!("{} is not an absolute path", path.display())));
+    /// Fails with the first invalid key.
+    fn check(&self) -> Result<(), InvalidKey> {
+        let Self { node, api, host, .. } = self;
+        ensure_absolute("storage.data_dir", Some(&self.storage.data_dir))?;
+        ensure_absolute("api.socket", Some(&api.socket))?;
+        ensure_absolute("host.state_dir", Some(&host.state_dir))?;
+        ensure_absolute("host.runtime_dir", Some(&host.runtime_dir))?;
+        ensure_absolute("host.credentials_dir", Some(&host.credentials_dir))?;
+        ensure_absolute("nix.gc_roots", Some(&self.nix.gc_roots))?;
+        if !host.runtime_dir.starts_with("/run") || host.runtime_dir == Path::new("/run") {
+            let path = host.runtime_dir.display();
+            let reason =
+                format!("{path} must be below /run, because systemd creates it as a runtime directory");
+            return invalid("host.runtime_dir", reason);
         }
-        if !self.host.runtime_dir.starts_with("/run") || self.host.runtime_dir == Path::new("/run") {
-            let path = self.host.runtime_dir.display();
-            return Some((
-                "host.runtime_dir",
-                format!("{path} must be below /run, because systemd creates it as a runtime directory"),
-            ));
-        }
-        if self.api.socket.parent() == Some(self.host.runtime_dir.as_path()) {
+        if api.socket.parent() == Some(host.runtime_dir.as_path()) {
             let reason =
                 "must not be the directory of `api.socket`, which systemd empties when the daemon stops";
-            return Some(("host.runtime_dir", reason.to_owned()));
+            return invalid("host.runtime_dir", reason);
         }
-        let limits = self.sources.problem().or_else(|| self.evaluation.problem());
-        let limits = limits.or_else(|| self.builder.problem()).or_else(|| self.transfer.problem());
-        if let Some(problem) = limits.or_else(|| self.cache.problem()).or_else(|| self.network.problem()) {
-            return Some(problem);
+        self.sources.check()?;
+        self.evaluation.check()?;
+        self.builder.check()?;
+        self.transfer.check()?;
+        self.cache.check()?;
+        self.network.check()?;
+        self.cluster.check()?;
+        self.fencing.check()?;
+        ensure_absolute("host.lease_command", host.lease_command.as_deref())?;
+        self.tracing.check()?;
+        self.storage.check()?;
+        directories::check(self)?;
+        metrics::check(self)?;
+        if let Some(device) = host.devices.iter().find(|device| !is_pci_address(device)) {
+            return invalid("host.devices", format!("{device:?} is not a PCI address such as 0000:01:00.0"));
         }
-        if let Some(problem) = self.cluster.problem().or_else(|| self.fencing.problem()) {
-            return Some(problem);
+        web::check(self)?;
+        let is_server = node.roles.contains(&Role::Server);
+        ensure(!node.roles.is_empty(), "node.roles", "must contain at least one role")?;
+        if !is_server && node.roles.contains(&Role::Builder) {
+            return invalid("node.roles", "the `builder` role requires the `server` role");
         }
-        if let Some(path) = self.host.lease_command.as_ref().filter(|path| !path.is_absolute()) {
-            return Some(("host.lease_command", format!("{} is not an absolute path", path.display())));
+        if api.listen.is_some() {
+            ensure(is_server, "api.listen", "only a node with the `server` role accepts API tokens")?;
+            let reason = "must have another port than `cluster.listen`, such as 7443";
+            ensure(api.listen != self.cluster.listen, "api.listen", reason)?;
         }
-        if let Some(problem) = self.tracing.problem().or_else(|| self.storage.problem()) {
-            return Some(problem);
+        if let Some(label) = node.labels.keys().find(|label| label.starts_with("blixard/")) {
+            return invalid("node.labels", format!("{label}: the prefix blixard/ is reserved"));
         }
-        if let Some(problem) = directories::problem(self).or_else(|| metrics::problem(self)) {
-            return Some(problem);
+        ensure(host.cpu_overcommit >= 1, "host.cpu_overcommit", "must be at least 1")?;
+        match self.log.filter.parse::<tracing_subscriber::EnvFilter>() {
+            Ok(_) => Ok(()),
+            Err(error) => invalid("log.filter", error.to_string()),
         }
-        if let Some(device) = self.host.devices.iter().find(|device| !is_pci_address(device)) {
-            return Some(("host.devices", format!("{device:?} is not a PCI address such as 0000:01:00.0")));
-        }
-        if let Some(problem) = web::problem(self) {
-            return Some(problem);
-        }
-        if self.node.roles.is_empty() {
-            return Some(("node.roles", "must contain at least one role".to_owned()));
-        }
-        if !self.node.roles.contains(&Role::Server) && self.node.roles.contains(&Role::Builder) {
-            let reason = "the `builder` role requires the `server` role";
-            return Some(("node.roles", reason.to_owned()));
-        }
-        if let Some(listen) = &self.api.listen {
-            if !self.node.roles.contains(&Role::Server) {
-                return Some((
-                    "api.listen",
-                    "only a node with the `server` role accepts API tokens".to_owned(),
-                ));
-            }
-            if self.cluster.listen.as_ref() == Some(listen) {
-                return Some((
-                    "api.listen",
-                    "must have another port than `cluster.listen`, such as 7443".to_owned(),
-                ));
-            }
-        }
-        if let Some(label) = self.node.labels.keys().find(|label| label.starts_with("blixard/")) {
-            return Some(("node.labels", format!("{label}: the prefix blixard/ is reserved")));
-        }
-        if self.host.cpu_overcommit == 0 {
-            return Some(("host.cpu_overcommit", "must be at least 1".to_owned()));
-        }
-        if let Err(error) = self.log.filter.parse::<tracing_subscriber::EnvFilter>() {
-            return Some(("log.filter", error.to_string()));
-        }
-        None
     }
+}
+
+/// A key whose value has the right type, but is not allowed.
+#[derive(Debug, PartialEq, Eq)]
+struct InvalidKey {
+    key: &'static str,
+    reason: String,
+}
+
+fn invalid(key: &'static str, reason: impl Into<String>) -> Result<(), InvalidKey> {
+    Err(InvalidKey { key, reason: reason.into() })
+}
+
+fn ensure(is_valid: bool, key: &'static str, reason: impl Into<String>) -> Result<(), InvalidKey> {
+    if is_valid { Ok(()) } else { invalid(key, reason) }
+}
+
+fn ensure_absolute(key: &'static str, path: Option<&Path>) -> Result<(), InvalidKey> {
+    let Some(path) = path else { return Ok(()) };
+    ensure(path.is_absolute(), key, format!("{} is not an absolute path", path.display()))
 }
 
 /// Replaces Rust type names in a serde error with descriptions.

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Deserializer};
 
+use super::{InvalidKey, ensure_absolute, invalid};
+
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Cache {
@@ -25,17 +27,15 @@ pub(super) fn address<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Socke
 }
 
 impl Cache {
-    /// Validates these settings. Returns the first invalid configuration key and the reason.
-    pub(super) fn problem(&self) -> Option<(&'static str, String)> {
-        let bad =
-            |name: &&String| name.is_empty() || name.contains(':') || name.chars().any(char::is_whitespace);
-        if let Some(name) = self.key_name.as_ref().filter(bad) {
-            return Some((
+    pub(super) fn check(&self) -> Result<(), InvalidKey> {
+        if let Some(name) = &self.key_name
+            && (name.is_empty() || name.contains(':') || name.contains(char::is_whitespace))
+        {
+            return invalid(
                 "cache.key_name",
                 format!("{name:?} must be non-empty, without colons or whitespace"),
-            ));
+            );
         }
-        let relative = self.token_file.as_ref().filter(|file| !file.is_absolute());
-        relative.map(|file| ("cache.token_file", format!("{} is not an absolute path", file.display())))
+        ensure_absolute("cache.token_file", self.token_file.as_deref())
     }
 }

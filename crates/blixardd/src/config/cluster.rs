@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use blixard_types::{NodeAddress, NodeName};
 use serde::Deserialize;
 
+use super::{InvalidKey, ensure_absolute, invalid};
+
 /// The `[cluster]` table of the configuration file. The default is a single-node cluster that does not listen.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -27,10 +29,9 @@ impl Cluster {
         self.listen.as_ref().map(|listen| self.advertise.as_ref().unwrap_or(listen))
     }
 
-    /// Validates these settings. Returns the first invalid configuration key and the reason.
-    pub(super) fn problem(&self) -> Option<(&'static str, String)> {
+    pub(super) fn check(&self) -> Result<(), InvalidKey> {
         if self.advertise.is_some() && self.listen.is_none() {
-            return Some(("cluster.advertise", "requires `cluster.listen`".to_owned()));
+            return invalid("cluster.advertise", "requires `cluster.listen`");
         }
         if let Some(address) = self.address().filter(|address| address.is_unspecified()) {
             let key = if self.advertise.is_some() { "cluster.advertise" } else { "cluster.listen" };
@@ -38,9 +39,8 @@ impl Cluster {
                 "other nodes cannot connect to {address}; set cluster.advertise to this node's host name \
                  or IP address and port"
             );
-            return Some((key, reason));
+            return invalid(key, reason);
         }
-        let relative = self.join_file.as_ref().filter(|file| !file.is_absolute());
-        relative.map(|file| ("cluster.join_file", format!("{} is not an absolute path", file.display())))
+        ensure_absolute("cluster.join_file", self.join_file.as_deref())
     }
 }

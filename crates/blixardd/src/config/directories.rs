@@ -8,9 +8,8 @@ use blixard_core::model::DirectoryUse;
 use blixard_types::spec::is_plain_directory;
 use serde::Deserialize;
 
-use super::{Config, Host, SharedVolume};
+use super::{Config, Host, InvalidKey, SharedVolume, ensure_absolute, invalid};
 
-const KEY: &str = "host.shared_directories";
 const SPELLING: &str = "must be an absolute path without `.`, `..` or a trailing slash";
 const EXPOSED: &str = "which VMs can write to: a VM could replace it with a symlink";
 
@@ -29,11 +28,9 @@ pub(crate) fn uses(directories: &BTreeMap<String, SharedDirectory>) -> BTreeMap<
 }
 
 /// Validates the shared directories and volumes, and `virtiofsd_command`.
-pub(super) fn problem(config: &Config) -> Option<(&'static str, String)> {
+pub(super) fn check(config: &Config) -> Result<(), InvalidKey> {
     let host = &config.host;
-    if let Some(path) = host.virtiofsd_command.as_ref().filter(|path| !path.is_absolute()) {
-        return Some(("host.virtiofsd_command", format!("{} is not an absolute path", path.display())));
-    }
+    ensure_absolute("host.virtiofsd_command", host.virtiofsd_command.as_deref())?;
     let own = [&config.storage.data_dir, &host.state_dir, &host.credentials_dir, &host.runtime_dir];
     let wrong = |path: &String| {
         if !is_plain_directory(path) {
@@ -49,8 +46,10 @@ pub(super) fn problem(config: &Config) -> Option<(&'static str, String)> {
         let (above, _) = host.shared_directories.iter().find(above)?;
         Some(format!("{path} is below {above}, {EXPOSED}"))
     };
-    let problem = host.shared_directories.keys().find_map(wrong).map(|reason| (KEY, reason));
-    problem.or_else(|| volume_problem(host).map(|reason| ("host.shared_volumes", reason)))
+    if let Some(reason) = host.shared_directories.keys().find_map(wrong) {
+        return invalid("host.shared_directories", reason);
+    }
+    volume_problem(host).map_or(Ok(()), |reason| invalid("host.shared_volumes", reason))
 }
 
 /// Checks that no VM can replace a shared volume's file. The daemon changes the owner of a volume's file to the VM's

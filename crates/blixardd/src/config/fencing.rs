@@ -7,6 +7,8 @@ use blixard_peer::Keepalive;
 use blixard_raft::ElectionTiming;
 use serde::Deserialize;
 
+use super::{InvalidKey, ensure};
+
 /// The `[fencing]` table: a preset for the timings of the hosts' leases, and optional overrides. If the table is empty,
 /// the cluster keeps its current timings.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
@@ -71,12 +73,10 @@ impl Fencing {
         }
     }
 
-    /// Validates these settings. Returns the first invalid configuration key and the reason.
-    pub(super) fn problem(&self) -> Option<(&'static str, String)> {
-        if self.restart_lease_ms() > RESTART_LEASE_MAX_MS {
-            return Some(("fencing.restart_lease_ms", "must be at most one hour".to_owned()));
-        }
-        let timings = self.timings()?;
-        timings.check().err().map(|error| ("fencing", error.to_string()))
+    pub(super) fn check(&self) -> Result<(), InvalidKey> {
+        let is_short_enough = self.restart_lease_ms() <= RESTART_LEASE_MAX_MS;
+        ensure(is_short_enough, "fencing.restart_lease_ms", "must be at most one hour")?;
+        let Some(timings) = self.timings() else { return Ok(()) };
+        timings.check().map_err(|error| InvalidKey { key: "fencing", reason: error.to_string() })
     }
 }

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use blixard_nix::{BuildLimits, EvaluationLimits, SourceLimits};
 use serde::Deserialize;
 
+use super::{InvalidKey, ensure, ensure_absolute, invalid};
+
 /// The lowest allowed memory limit for a flake evaluation. Nix needs this much to start.
 const MEMORY_MIN_MIB: u64 = 128;
 
@@ -91,19 +93,11 @@ impl Sources {
         SourceLimits { upload_max: self.upload_max_mib << 20, fetch_s: self.fetch_time_limit_s }
     }
 
-    /// Validates these settings. Returns the first invalid configuration key and the reason.
-    pub(super) fn problem(&self) -> Option<(&'static str, String)> {
-        let at_least_one = || "must be at least 1".to_owned();
-        if self.upload_max_mib == 0 {
-            return Some(("sources.upload_max_mib", at_least_one()));
-        }
-        if self.fetch_time_limit_s == 0 {
-            return Some(("sources.fetch_time_limit_s", at_least_one()));
-        }
-        if let Some(file) = self.nix_conf_file.as_ref().filter(|file| !file.is_absolute()) {
-            return Some(("sources.nix_conf_file", format!("{} is not an absolute path", file.display())));
-        }
-        too_large("sources.upload_max_mib", self.upload_max_mib)
+    pub(super) fn check(&self) -> Result<(), InvalidKey> {
+        at_least("sources.upload_max_mib", self.upload_max_mib, 1)?;
+        at_least("sources.fetch_time_limit_s", self.fetch_time_limit_s, 1)?;
+        ensure_absolute("sources.nix_conf_file", self.nix_conf_file.as_deref())?;
+        fits_in_bytes("sources.upload_max_mib", self.upload_max_mib)
     }
 }
 
@@ -119,32 +113,21 @@ impl Evaluation {
         }
     }
 
-    /// Validates these settings. Returns the first invalid configuration key and the reason.
-    pub(super) fn problem(&self) -> Option<(&'static str, String)> {
-        let at_least = |least: u64| format!("must be at least {least}");
+    pub(super) fn check(&self) -> Result<(), InvalidKey> {
         if self.jobs.is_some_and(|jobs| !(1..=JOBS_MAX).contains(&jobs)) {
             let reason =
                 format!("must be between 1 and {JOBS_MAX}; omit it to choose by cores and available memory");
-            return Some(("evaluation.jobs", reason));
+            return invalid("evaluation.jobs", reason);
         }
-        if self.time_limit_s == 0 {
-            return Some(("evaluation.time_limit_s", at_least(1)));
-        }
-        if self.memory_max_mib < MEMORY_MIN_MIB {
-            return Some(("evaluation.memory_max_mib", at_least(MEMORY_MIN_MIB)));
-        }
-        if self.output_max_mib == 0 {
-            return Some(("evaluation.output_max_mib", at_least(1)));
-        }
+        at_least("evaluation.time_limit_s", self.time_limit_s, 1)?;
+        at_least("evaluation.memory_max_mib", self.memory_max_mib, MEMORY_MIN_MIB)?;
+        at_least("evaluation.output_max_mib", self.output_max_mib, 1)?;
         if self.user.as_deref() == Some("root") {
             let reason = "must be an unprivileged user, because it evaluates untrusted code";
-            return Some(("evaluation.user", reason.to_owned()));
+            return invalid("evaluation.user", reason);
         }
-        let mib = [
-            ("evaluation.memory_max_mib", self.memory_max_mib),
-            ("evaluation.output_max_mib", self.output_max_mib),
-        ];
-        mib.into_iter().find_map(|(key, value)| too_large(key, value))
+        fits_in_bytes("evaluation.memory_max_mib", self.memory_max_mib)?;
+        fits_in_bytes("evaluation.output_max_mib", self.output_max_mib)
     }
 }
 
@@ -159,19 +142,19 @@ impl Builder {
         }
     }
 
-    /// Validates these settings. Returns the first invalid configuration key and the reason.
-    pub(super) fn problem(&self) -> Option<(&'static str, String)> {
-        if self.log_max_mib == 0 {
-            return Some(("builder.log_max_mib", "must be at least 1".to_owned()));
-        }
+    pub(super) fn check(&self) -> Result<(), InvalidKey> {
+        at_least("builder.log_max_mib", self.log_max_mib, 1)?;
         if self.max_jobs == Some(0) {
-            let reason = "must be at least 1; omit it to use nix-daemon's setting";
-            return Some(("builder.max_jobs", reason.to_owned()));
+            return invalid("builder.max_jobs", "must be at least 1; omit it to use nix-daemon's setting");
         }
-        too_large("builder.log_max_mib", self.log_max_mib)
+        fits_in_bytes("builder.log_max_mib", self.log_max_mib)
     }
 }
 
-fn too_large(key: &'static str, mib: u64) -> Option<(&'static str, String)> {
-    (mib > MIB_MAX).then(|| (key, format!("must be at most {MIB_MAX}")))
+fn at_least(key: &'static str, value: u64, least: u64) -> Result<(), InvalidKey> {
+    ensure(value >= least, key, format!("must be at least {least}"))
+}
+
+fn fits_in_bytes(key: &'static str, mib: u64) -> Result<(), InvalidKey> {
+    ensure(mib <= MIB_MAX, key, format!("must be at most {MIB_MAX}"))
 }

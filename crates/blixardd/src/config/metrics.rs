@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use blixard_types::NodeAddress;
 use serde::Deserialize;
 
-use super::Config;
+use super::{Config, InvalidKey, ensure, ensure_absolute};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -18,24 +18,18 @@ pub(crate) struct Metrics {
     pub(crate) token_file: Option<PathBuf>,
 }
 
-/// Returns the first invalid key of `[metrics]` and the reason.
-pub(super) fn problem(config: &Config) -> Option<(&'static str, String)> {
-    if let Some(file) = config.metrics.token_file.as_ref().filter(|file| !file.is_absolute()) {
-        return Some(("metrics.token_file", format!("{} is not an absolute path", file.display())));
-    }
-    let port = config.metrics.listen?.port();
-    if port == 0 {
-        return Some((
-            "metrics.listen",
-            "port 0 cannot be scraped; use a fixed port such as 9440".to_owned(),
-        ));
-    }
-    let others = [
+pub(super) fn check(config: &Config) -> Result<(), InvalidKey> {
+    ensure_absolute("metrics.token_file", config.metrics.token_file.as_deref())?;
+    let Some(port) = config.metrics.listen.as_ref().map(SocketAddr::port) else { return Ok(()) };
+    ensure(port != 0, "metrics.listen", "port 0 cannot be scraped; use a fixed port such as 9440")?;
+    for (key, other) in [
         ("cluster.listen", config.cluster.listen.as_ref().map(NodeAddress::port)),
         ("api.listen", config.api.listen.as_ref().map(NodeAddress::port)),
         ("cache.listen", config.cache.listen.as_ref().map(SocketAddr::port)),
         ("web.listen", config.web.listen.as_ref().map(SocketAddr::port)),
-    ];
-    let (key, _) = others.into_iter().find(|(_, other)| *other == Some(port))?;
-    Some(("metrics.listen", format!("`{key}` already uses port {port}; choose another port")))
+    ] {
+        let reason = format!("`{key}` already uses port {port}; choose another port");
+        ensure(other != Some(port), "metrics.listen", reason)?;
+    }
+    Ok(())
 }

@@ -3,6 +3,8 @@
 use blixard_types::network::TUNNEL_PORT;
 use serde::Deserialize;
 
+use super::{InvalidKey, ensure};
+
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Network {
@@ -19,14 +21,10 @@ impl Default for Network {
 }
 
 impl Network {
-    /// Validates these settings. Returns the first invalid configuration key and the reason.
-    pub(super) fn problem(&self) -> Option<(&'static str, String)> {
-        if self.port == 0 {
-            return Some(("network.port", "must be from 1 to 65535".to_owned()));
-        }
-        let is_name =
-            |name: &str| (1..=15).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic());
-        let lan = self.lan.as_ref().filter(|name| !is_name(name))?;
-        Some(("network.lan", format!("{lan:?} is not an interface name such as eno1")))
+    pub(super) fn check(&self) -> Result<(), InvalidKey> {
+        ensure(self.port != 0, "network.port", "must be from 1 to 65535")?;
+        let Some(lan) = &self.lan else { return Ok(()) };
+        let is_name = (1..=15).contains(&lan.len()) && lan.bytes().all(|byte| byte.is_ascii_graphic());
+        ensure(is_name, "network.lan", format!("{lan:?} is not an interface name such as eno1"))
     }
 }

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use blixard_core::model::GENERATIONS_KEPT;
 use serde::Deserialize;
 
+use super::{InvalidKey, ensure};
+
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Storage {
@@ -27,9 +29,8 @@ impl Storage {
         self.gc_below_mib.saturating_mul(1 << 20)
     }
 
-    /// Returns the first invalid key and the reason.
-    pub(super) fn problem(&self) -> Option<(&'static str, String)> {
+    pub(super) fn check(&self) -> Result<(), InvalidKey> {
         let is_valid = (1..=GENERATIONS_KEPT).contains(&self.keep_generations);
-        (!is_valid).then(|| ("storage.keep_generations", format!("must be between 1 and {GENERATIONS_KEPT}")))
+        ensure(is_valid, "storage.keep_generations", format!("must be between 1 and {GENERATIONS_KEPT}"))
     }
 }

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use tonic::transport::Uri;
 
-use super::excerpt;
+use super::{InvalidKey, excerpt};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -13,9 +13,9 @@ pub(crate) struct Tracing {
 }
 
 impl Tracing {
-    /// Validates these settings. Returns the first invalid configuration key and the reason.
-    pub(super) fn problem(&self) -> Option<(&'static str, String)> {
-        Some(("tracing.endpoint", parse(self.endpoint.as_ref()?).err()?))
+    pub(super) fn check(&self) -> Result<(), InvalidKey> {
+        let Some(endpoint) = &self.endpoint else { return Ok(()) };
+        parse(endpoint).map(drop).map_err(|reason| InvalidKey { key: "tracing.endpoint", reason })
     }
 
     /// The collector of a validated configuration.
@@ -55,9 +55,9 @@ mod tests {
 
     #[test]
     fn only_configured_collector_is_used() {
-        assert_eq!((Tracing::default().problem(), Tracing::default().collector()), (None, None));
+        assert_eq!((Tracing::default().check(), Tracing::default().collector()), (Ok(()), None));
         for valid in ["http://127.0.0.1:4317", "http://[::1]:4317/", "http://otel.example.org:4317"] {
-            assert_eq!((with(valid).problem(), with(valid).collector()), (None, valid.parse().ok()));
+            assert_eq!((with(valid).check(), with(valid).collector()), (Ok(()), valid.parse().ok()));
         }
     }
 
@@ -73,7 +73,7 @@ mod tests {
             ("http://localhost:4318/v1/traces", "has a path"),
             ("http://user:secret@localhost:4317", "credentials are not supported"),
         ] {
-            let (_, reason) = with(endpoint).problem().unwrap();
+            let reason = with(endpoint).check().unwrap_err().reason;
             assert!(reason.contains(expected) && !reason.contains("secret"), "{endpoint}: {reason}");
         }
     }

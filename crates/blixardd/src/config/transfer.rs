@@ -3,6 +3,8 @@
 use blixard_closure::{FetchLimits, ServeLimits};
 use serde::Deserialize;
 
+use super::{InvalidKey, ensure, invalid};
+
 /// The highest allowed buffer size for closure transfers. More has no benefit.
 const MEMORY_MAX_MIB: u64 = 4096;
 
@@ -48,27 +50,19 @@ impl Transfer {
         ServeLimits { uploads, uploads_per_node, bytes_per_s: self.send_bytes_per_s }
     }
 
-    /// Validates these settings. Returns the first invalid configuration key and the reason.
-    pub(super) fn problem(&self) -> Option<(&'static str, String)> {
-        let within = |key, value: u64, least: u64, most: u64| {
-            let reason = || format!("must be between {least} and {most}, but is {value}");
-            (!(least..=most).contains(&value)).then(|| (key, reason()))
+    pub(super) fn check(&self) -> Result<(), InvalidKey> {
+        let within = |key, value: usize, most: usize| {
+            ensure((1..=most).contains(&value), key, format!("must be between 1 and {most}, but is {value}"))
         };
-        let peers = self.peers_max as u64;
-        within("transfer.peers_max", peers, 1, FetchLimits::PEERS_MAX as u64)
-            .or_else(|| self.memory_problem(peers))
-            .or_else(|| {
-                let most = ServeLimits::UPLOADS_MAX as u64;
-                within("transfer.uploads_max", self.uploads_max as u64, 1, most)
-            })
-            .or_else(|| {
-                let own = self.uploads_per_node_max as u64;
-                within("transfer.uploads_per_node_max", own, 1, self.uploads_max as u64)
-            })
-            .or_else(|| self.speed_problem())
+        within("transfer.peers_max", self.peers_max, FetchLimits::PEERS_MAX)?;
+        self.check_memory()?;
+        within("transfer.uploads_max", self.uploads_max, ServeLimits::UPLOADS_MAX)?;
+        within("transfer.uploads_per_node_max", self.uploads_per_node_max, self.uploads_max)?;
+        self.check_speeds()
     }
 
-    fn memory_problem(&self, peers: u64) -> Option<(&'static str, String)> {
+    fn check_memory(&self) -> Result<(), InvalidKey> {
+        let peers = self.peers_max as u64;
         let key = "transfer.memory_max_mib";
         let (memory, for_each) = (self.memory_max_mib, FetchLimits::MEMORY_MIN >> 20);
         let least = for_each * peers;
@@ -77,24 +71,25 @@ impl Transfer {
                 "must be at least {least} ({for_each} MiB per peer, with transfer.peers_max = {peers}), \
                  but is {memory}"
             );
-            return Some((key, reason));
+            return invalid(key, reason);
         }
-        (memory > MEMORY_MAX_MIB).then(|| (key, format!("must be at most {MEMORY_MAX_MIB}")))
+        ensure(memory <= MEMORY_MAX_MIB, key, format!("must be at most {MEMORY_MAX_MIB}"))
     }
 
-    fn speed_problem(&self) -> Option<(&'static str, String)> {
+    fn check_speeds(&self) -> Result<(), InvalidKey> {
         let least = FetchLimits::BYTES_PER_S_MIN;
         if let Some(speed) = self.fetch_bytes_per_s.filter(|speed| *speed < least) {
             let reason = format!("must be at least {least}, but is {speed}");
-            return Some(("transfer.fetch_bytes_per_s", reason));
+            return invalid("transfer.fetch_bytes_per_s", reason);
         }
         let (uploads, least) = (self.uploads_max, ServeLimits::bytes_per_s_min(self.uploads_max));
-        self.send_bytes_per_s.filter(|speed| *speed < least).map(|speed| {
+        if let Some(speed) = self.send_bytes_per_s.filter(|speed| *speed < least) {
             let reason = format!(
                 "{speed} is so slow that uploads would time out with transfer.uploads_max = {uploads}; set \
                  it to at least {least}, or lower transfer.uploads_max"
             );
-            ("transfer.send_bytes_per_s", reason)
-        })
+            return invalid("transfer.send_bytes_per_s", reason);
+        }
+        Ok(())
     }
 }

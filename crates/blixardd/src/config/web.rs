@@ -7,7 +7,7 @@ use blixard_types::NodeAddress;
 use blixard_web::PublicUrl;
 use serde::{Deserialize, Deserializer};
 
-use super::Config;
+use super::{Config, InvalidKey, ensure, invalid};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -32,27 +32,28 @@ impl Config {
     }
 }
 
-/// Validates these settings. Returns the first invalid configuration key and the reason.
-pub(super) fn problem(config: &Config) -> Option<(&'static str, String)> {
-    let listen = config.web.listen?;
+pub(super) fn check(config: &Config) -> Result<(), InvalidKey> {
+    let Some(listen) = config.web.listen else { return Ok(()) };
     if !config.node.roles.contains(&Role::Server) {
         let reason =
             "only a node with the `server` role serves the dashboard; `blixard ui` works on every node";
-        return Some(("web.listen", reason.to_owned()));
+        return invalid("web.listen", reason);
     }
     if config.web.url.is_none() && !listen.ip().is_loopback() {
         let reason = "is required unless `web.listen` is a loopback address; set it to the URL that browsers use, such \
                       as https://blixard.example.org";
-        return Some(("web.url", reason.to_owned()));
+        return invalid("web.url", reason);
     }
-    let others = [
+    for (key, port) in [
         ("api.listen", config.api.listen.as_ref().map(NodeAddress::port)),
         ("cluster.listen", config.cluster.listen.as_ref().map(NodeAddress::port)),
         ("cache.listen", config.cache.listen.map(|address| address.port())),
         ("metrics.listen", config.metrics.listen.map(|address| address.port())),
-    ];
-    let (other, _) = others.into_iter().find(|(_, port)| *port == Some(listen.port()))?;
-    Some(("web.listen", format!("must have another port than `{other}`, such as 7480")))
+    ] {
+        let reason = format!("must have another port than `{key}`, such as 7480");
+        ensure(port != Some(listen.port()), "web.listen", reason)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
