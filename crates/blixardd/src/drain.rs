@@ -7,7 +7,6 @@
 //! It also connects to the guest agents. That succeeds only if the daemon is down; otherwise the daemon asks them.
 
 use std::io;
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -45,7 +44,7 @@ pub(crate) enum DrainError {
 /// Shuts down all guests on this host, or allows them to start again.
 pub(crate) fn main(arguments: &DrainArguments) -> ExitCode {
     tracing_subscriber::fmt().with_ansi(false).without_time().init();
-    let done = if arguments.up { mark(Machine::Up) } else { shut_down() };
+    let done = if arguments.up { mark_up() } else { shut_down() };
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(&error, 1),
@@ -55,40 +54,33 @@ pub(crate) fn main(arguments: &DrainArguments) -> ExitCode {
 /// Extra time allowed for a host shutdown, beyond the longest stop timeout of its VMs.
 const MARGIN: Duration = Duration::from_secs(10);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Machine {
-    Up,
-    GoesDown,
+fn mark_going_down() -> Result<(), DrainError> {
+    std::fs::write(GOING_DOWN, "").map_err(DrainError::Mark)
 }
 
-fn mark(machine: Machine) -> Result<(), DrainError> {
-    let path = Path::new(GOING_DOWN);
-    let marked = match machine {
-        Machine::Up => match std::fs::remove_file(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        },
-        Machine::GoesDown => std::fs::write(path, ""),
-    };
-    marked.map_err(DrainError::Mark)
+fn mark_up() -> Result<(), DrainError> {
+    match std::fs::remove_file(GOING_DOWN) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(DrainError::Mark),
+    }
 }
 
 fn shut_down() -> Result<(), DrainError> {
     // Write the shutdown marker file before any guest exits, so that the agent does not treat the exit as a failure.
-    mark(Machine::GoesDown)?;
+    mark_going_down()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(DrainError::Runtime)?.block_on(stop_all())
 }
 
 /// Shuts down all guests and removes their units, while no daemon runs.
 pub(crate) async fn end_all_guests() -> Result<(), DrainError> {
-    mark(Machine::GoesDown)?;
+    mark_going_down()?;
     stop_all().await?;
     let systemd = Systemd::connect().await?;
     for unit in systemd.observe().await? {
         systemd.stop(RunUnitName::of(&unit.vm)).await?;
     }
-    mark(Machine::Up)
+    mark_up()
 }
 
 async fn stop_all() -> Result<(), DrainError> {
@@ -100,12 +92,12 @@ async fn stop_all() -> Result<(), DrainError> {
         notify::needs(longest);
     }
     let _requests = ask_agents(units);
-    let asked = stops.into_iter().map(|ask| {
+    let shutdowns = stops.into_iter().map(|stop| {
         let systemd = &systemd;
         async move {
-            let run = ask.run.as_str();
-            tracing::info!(unit = run, limit_ms = ask.timeout_ms, "shutting down guest");
-            match systemd.shutdown_without_unit(&ask).await {
+            let run = stop.run.as_str();
+            tracing::info!(unit = run, limit_ms = stop.timeout_ms, "shutting down guest");
+            match systemd.shutdown_without_unit(&stop).await {
                 Ok(ShutdownOutcome::Ended) => tracing::info!(unit = run, "guest shut down"),
                 Ok(ShutdownOutcome::Runs { reason }) => {
                     tracing::warn!(unit = run, reason, "guest did not shut down and will be killed");
@@ -116,7 +108,7 @@ async fn stop_all() -> Result<(), DrainError> {
             }
         }
     });
-    join_all(asked).await;
+    join_all(shutdowns).await;
     Ok(())
 }
 
@@ -135,6 +127,6 @@ fn ask_agents(units: Vec<ObservedUnit>) -> JoinSet<()> {
 /// The time needed to stop all guests concurrently. It is used to extend the timeout of `blixard-drain.service`, which
 /// is long enough only for VMs with the default stop timeout.
 fn longest(stops: &[GracefulStop]) -> Option<Duration> {
-    let longest = stops.iter().map(|ask| ask.timeout_ms).max()?;
+    let longest = stops.iter().map(|stop| stop.timeout_ms).max()?;
     Some(Duration::from_millis(longest).saturating_add(MARGIN))
 }

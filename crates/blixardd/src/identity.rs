@@ -228,6 +228,12 @@ pub(crate) fn node_name(configured: Option<NodeName>) -> Result<NodeName, Identi
     label.parse().map_err(IdentityError::BadHostName)
 }
 
+/// Like [`node_name`], for a node that joins or creates a cluster. Its name must not be a number.
+pub(crate) fn new_node_name(configured: Option<NodeName>) -> Result<NodeName, IdentityError> {
+    let name = node_name(configured)?;
+    if name.is_number() { Err(IdentityError::Number(name)) } else { Ok(name) }
+}
+
 #[cfg(test)]
 mod tests {
     use blixard_core::time::UnixMillis;

@@ -5,7 +5,6 @@ mod binary_cache;
 mod cluster_backup;
 mod compose;
 mod config;
-mod disk;
 mod drain;
 mod facts;
 mod file;

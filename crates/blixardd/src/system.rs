@@ -1,9 +1,11 @@
-//! The real clocks and random numbers of the operating system, behind the traits that the core logic uses.
+//! The clocks, random numbers and free disk space of the operating system, behind the traits that the core logic uses.
 
+use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use blixard_core::ports::{Clock, Entropy};
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
+use blixard_server::Disk;
 use rustix::rand::{GetRandomFlags, getrandom};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -42,6 +44,16 @@ impl Entropy for KernelEntropy {
         // call blocks and may be interrupted, so retry.
         while getrandom(&mut id, GetRandomFlags::empty()).is_err() {}
         id
+    }
+}
+
+/// Measures the free space of the file system that holds a directory.
+#[derive(Debug)]
+pub(crate) struct DataDisk(pub(crate) PathBuf);
+
+impl Disk for DataDisk {
+    fn free_bytes(&self) -> u64 {
+        rustix::fs::statvfs(&self.0).map_or(0, |stat| stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 }
 

@@ -26,7 +26,7 @@ use super::encryption::decrypt;
 use super::format::{Backup, StoredAuthority};
 use super::install::{Keys, install};
 use crate::config::Config;
-use crate::identity::{FIRST_NODE, IdentityError, NodeFile, node_name};
+use crate::identity::{FIRST_NODE, IdentityError, NodeFile, new_node_name};
 use crate::system::KernelEntropy;
 
 /// Maximum size of a backup file. A device such as /dev/zero never ends.
@@ -90,10 +90,7 @@ pub(crate) fn restore(
 ) -> Result<Recovery, RestoreError> {
     let unusable = |cause| RestoreError::File(options.file.to_owned(), cause);
     let Loaded { state_store, keys, created } = load(options).map_err(unusable)?;
-    let name = node_name(config.node.name.clone())?;
-    if name.is_number() {
-        return Err(IdentityError::Number(name).into());
-    }
+    let name = new_node_name(config.node.name.clone())?;
     check_machine(config)?;
     let known = state_store.read(|state| state.node_by_name(&name).map(|(id, node)| (id, node.departure)));
     let node = match known {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use blixard_closure::{ClosureServer, FileSigner};
 use blixard_core::ports::Clock;
 use blixard_host::{Host, console, guest, import};
-use blixard_nix::NixCli;
 use blixard_pki::KeyFiles;
 use blixard_proto::v1::access_service_server::AccessServiceServer;
 use blixard_proto::v1::audit_service_server::AuditServiceServer;
@@ -94,7 +93,13 @@ async fn serve(config: &Config, member: NodeFile, shutdown: &Shutdown) -> Result
     let (listener, socket_access) = listen(&config.api.socket, &config.api.group)?;
     let name = node_name(config.node.name.clone())?;
     let mut metrics = NodeMetrics::new(config, &name, &keyring, &systemd);
-    let services = PeerServices::of(config, &nix, &clock, &node_directory, metrics.usage_service());
+    let nodes = node_directory.clone();
+    let services = PeerServices {
+        closures: ClosureServer::new(nix.clone(), clock.clone(), config.transfer.serve(), cluster::caller),
+        store: host_store_service(nix.clone(), move |node| nodes.is_server(node)),
+        usage: metrics.usage_service(),
+        state_dir: config.host.state_dir.clone(),
+    };
     let serving_keyring = Arc::clone(&keyring);
     let here = Here { name: name.clone(), address: config.cluster.address().cloned() };
     let (follower, mut has_tls) = (servers.clone(), tls.subscribe());
@@ -167,26 +172,6 @@ struct PeerServices {
     store: StoreServiceServer<StoreApi>,
     usage: UsageService,
     state_dir: PathBuf,
-}
-
-impl PeerServices {
-    fn of(
-        config: &Config,
-        nix: &Arc<NixCli>,
-        clock: &Arc<dyn Clock>,
-        node_directory: &NodeDirectoryCache,
-        usage: UsageService,
-    ) -> Self {
-        let (limits, clock) = (config.transfer.serve(), Arc::clone(clock));
-        let closures = ClosureServer::new(nix.clone(), clock, limits, cluster::caller);
-        let node_directory = node_directory.clone();
-        Self {
-            closures,
-            usage,
-            store: host_store_service(nix.clone(), move |node| node_directory.is_server(node)),
-            state_dir: config.host.state_dir.clone(),
-        }
-    }
 }
 
 /// Serves the gRPC API to other nodes, once the list of the cluster's nodes is available.

@@ -9,12 +9,12 @@ use blixard_pki::JoinToken;
 use blixard_raft::{RaftNode, RaftOptions};
 use blixard_server::StateStore;
 use blixard_transport::mesh::Addresses;
-use blixard_types::{NodeName, chain};
+use blixard_types::chain;
 
 use super::live_join::PendingJoin;
 use super::{RunError, leftovers, log};
 use crate::config::Config;
-use crate::identity::{FIRST_NODE, IdentityError, NodeFile, node_name};
+use crate::identity::{FIRST_NODE, IdentityError, NodeFile, new_node_name};
 use crate::net::join::{Applicant, join};
 
 /// Prefix of the directory to which an unused single-node cluster is moved.
@@ -52,7 +52,7 @@ pub(super) async fn membership(config: &Config, token: Option<String>) -> Result
             return Err(IdentityError::NoCluster.into());
         }
         if !log::is_below(data_dir) {
-            new_name(config)?;
+            new_node_name(config.node.name.clone())?;
             leftovers::no_keys(data_dir)?;
             leftovers::none(config).await?;
             leftovers::clear_epoch_tombstones()?;
@@ -81,13 +81,7 @@ async fn join_with(config: &Config, token: &JoinToken) -> Result<NodeFile, RunEr
 
 pub(crate) fn applicant(config: &Config) -> Result<Applicant, IdentityError> {
     let (roles, address) = (config.node.roles.clone(), config.cluster.address().cloned());
-    Ok(Applicant { name: new_name(config)?, roles, address, rejoin: None })
-}
-
-/// Returns the validated name under which this node joins or creates a cluster.
-fn new_name(config: &Config) -> Result<NodeName, IdentityError> {
-    let name = node_name(config.node.name.clone())?;
-    if name.is_number() { Err(IdentityError::Number(name)) } else { Ok(name) }
+    Ok(Applicant { name: new_node_name(config.node.name.clone())?, roles, address, rejoin: None })
 }
 
 fn token_of(config: &Config, token: Option<String>) -> Result<Option<JoinToken>, RunError> {

@@ -29,14 +29,13 @@ use super::{Next, RunError, api, background, log, member, remote_api, standard_s
 use crate::binary_cache::BinaryCache;
 use crate::cluster_backup::LastBackup;
 use crate::config::Config;
-use crate::disk::DataDisk;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, node_name};
 use crate::net::cluster;
 use crate::net::cluster::{ClusterAccess, MeshChannels, Tls};
 use crate::net::servers::NodeDirectoryCache;
 use crate::net::socket::listen;
 use crate::notify;
-use crate::system::{KernelEntropy, SystemClock};
+use crate::system::{DataDisk, KernelEntropy, SystemClock};
 
 /// Runs the node until shutdown.
 pub(super) async fn run(
@@ -53,7 +52,8 @@ pub(super) async fn run(
         .with_keepalive(config.fencing.keepalive());
     let raft = log::open(config, member.as_ref(), &state_store, &mesh).await?;
     let local_api = LocalApi::new(config, member.is_none().then(|| Arc::clone(&state_store)));
-    let opened = Opened { raft: &raft, state_store, member, mesh, tls };
+    let node = member.map_or(FIRST_NODE, |member| member.node);
+    let opened = Opened { raft: &raft, state_store, node, mesh, tls };
     let shutdown = Shutdown::default();
     let ended = tokio::select! {
         ended = serve(config, opened, Arc::clone(&local_api), &shutdown) => ended.map(|()| Next::Exit),
@@ -69,7 +69,7 @@ pub(super) async fn run(
 struct Opened<'a> {
     raft: &'a RaftNode,
     state_store: Arc<StateStore>,
-    member: Option<NodeFile>,
+    node: NodeId,
     mesh: Mesh,
     tls: Tls,
 }
@@ -81,20 +81,12 @@ async fn serve(
     local_api: Arc<LocalApi>,
     shutdown: &Shutdown,
 ) -> Result<(), RunError> {
-    let Opened { raft, state_store, member, mesh, tls } = opened;
     let systemd = Arc::new(Systemd::connect().await?);
     let nix = nix(config, &systemd);
-    let node = member.as_ref().map_or(FIRST_NODE, |member| member.node);
-    let (leases, asks) = LeaseManagerHandle::new();
+    let (leases, lease_requests) = LeaseManagerHandle::new();
     let signer = Arc::new(FileSigner::open(&config.storage.data_dir, &KernelEntropy)?);
-    let server = make_server(
-        config,
-        raft,
-        state_store,
-        ThisNode { node, mesh: &mesh },
-        &nix,
-        Handles { signer: &signer, leases },
-    )?;
+    let server = make_server(config, &opened, &nix, &signer, leases)?;
+    let Opened { raft, node, mesh, tls, .. } = opened;
     let (name, roles) = (node_name(config.node.name.clone())?, config.node.roles.clone());
     // A single-node cluster is initialised before the API is served. A larger cluster is not, because that could block
     // on other servers.
@@ -136,12 +128,8 @@ async fn serve(
     if let Some(address) = &config.api.listen {
         let guarded = apis.gate.guard(Listener::Api, for_users.clone());
         let certificate = config.storage.data_dir.join(remote_api::CERTIFICATE_FILE);
-        parts.spawn(remote_api::serve(
-            server.clone(),
-            guarded,
-            remote_api::listen(address).await?,
-            certificate,
-        ));
+        let listener = remote_api::listen(address).await?;
+        parts.spawn(remote_api::serve(server.clone(), guarded, listener, certificate));
     }
     if let Some(address) = config.web.listen {
         let guarded = apis.gate.guard(Listener::Api, for_users.clone());
@@ -163,7 +151,11 @@ async fn serve(
         )));
     }
     parts.spawn(shutdown.clone().guard_quorum(server.clone()));
-    parts.spawn(run_until_stopped(leader::leases::run(server.clone(), asks, config.fencing.timings())));
+    parts.spawn(run_until_stopped(leader::leases::run(
+        server.clone(),
+        lease_requests,
+        config.fencing.timings(),
+    )));
     spawn_duties(&mut parts, &server);
     parts.spawn(background(leader::retention::run(server.clone(), config.storage.keep_generations)));
     parts.spawn(background(auto_gc::run(nix.clone(), nix.clone(), config.storage.gc_below_bytes())));
@@ -181,41 +173,25 @@ async fn serve(
 
 /// Starts the tasks that depend only on the server.
 fn spawn_duties(parts: &mut JoinSet<Result<(), RunError>>, server: &Server) {
-    for duty in [
-        Box::pin(leader::run(server.clone())) as std::pin::Pin<Box<dyn Future<Output = ()> + Send>>,
-        Box::pin(leader::members::run(server.clone())),
-        Box::pin(leader::digest_check::run(server.clone())),
-        Box::pin(blixard_server::follow_cluster_key(server.clone())),
-        Box::pin(blixard_server::follow_audit(server.clone())),
-    ] {
-        parts.spawn(run_until_stopped(duty));
-    }
+    parts.spawn(run_until_stopped(leader::run(server.clone())));
+    parts.spawn(run_until_stopped(leader::members::run(server.clone())));
+    parts.spawn(run_until_stopped(leader::digest_check::run(server.clone())));
+    parts.spawn(run_until_stopped(blixard_server::follow_cluster_key(server.clone())));
+    parts.spawn(run_until_stopped(blixard_server::follow_audit(server.clone())));
     parts.spawn(run_until_stopped(stopped(Arc::clone(&server.log))));
     parts.spawn(background(run_certificate_renewal(server.clone())));
     parts.spawn(background(fetch_authority(server.clone())));
 }
 
-/// The identity of this node, and its gRPC channels to the other nodes.
-#[derive(Clone, Copy)]
-struct ThisNode<'a> {
-    node: NodeId,
-    mesh: &'a Mesh,
-}
-
-/// The key with which this node signs its builds, and the handle of the task that renews the hosts' leases.
-struct Handles<'a> {
-    signer: &'a Arc<FileSigner>,
-    leases: LeaseManagerHandle,
-}
-
 fn make_server(
     config: &Config,
-    raft: &RaftNode,
-    state_store: Arc<StateStore>,
-    ThisNode { node, mesh }: ThisNode<'_>,
+    opened: &Opened<'_>,
     nix: &Arc<NixCli>,
-    Handles { signer, leases }: Handles<'_>,
+    signer: &Arc<FileSigner>,
+    leases: LeaseManagerHandle,
 ) -> Result<Server, RunError> {
+    let &Opened { raft, node, .. } = opened;
+    let peers = Arc::new(MeshChannels(opened.mesh.clone()));
     let (spool, evaluator, store) = (nix.clone(), nix.clone(), nix.clone());
     let builder = Builder { spool, evaluator, store, signer: signer.clone() };
     let log: Arc<RaftNode> = Arc::new(raft.clone());
@@ -225,11 +201,11 @@ fn make_server(
         audit: AuditLog::open(&dir, node).map_err(|cause| RunError::Audit { dir, cause })?,
         node,
         version: env!("CARGO_PKG_VERSION"),
-        state: state_store,
-        consensus: Arc::new(Forwarding::new(log.clone(), Arc::new(MeshChannels(mesh.clone())))),
+        state: Arc::clone(&opened.state_store),
+        consensus: Arc::new(Forwarding::new(log.clone(), peers.clone())),
         log: log.clone(),
         membership: log,
-        peers: Arc::new(MeshChannels(mesh.clone())),
+        peers,
         leases,
         keyring: Arc::new(Keyring::open(KeyFiles::below(data_dir))?),
         address: config.cluster.address().cloned(),

@@ -141,7 +141,7 @@ async fn ask(
     address: &NodeAddress,
     request: JoinRequest,
 ) -> Result<JoinResponse, Failure> {
-    let asked = async {
+    let call = async {
         let stream = TcpStream::connect((address.host(), address.port())).await;
         let stream = stream.map_err(|error| Failure::Transient(error.to_string()))?;
         let stream = joining_client(token.fingerprint, &token.pins, stream).await;
@@ -157,7 +157,7 @@ async fn ask(
         joined.map(Response::into_inner).map_err(Failure::from)
     };
     let timed_out = || Failure::Transient(format!("no response within {} s", JOIN_TIMEOUT.as_secs()));
-    tokio::time::timeout(JOIN_TIMEOUT, asked).await.unwrap_or_else(|_| Err(timed_out()))
+    tokio::time::timeout(JOIN_TIMEOUT, call).await.unwrap_or_else(|_| Err(timed_out()))
 }
 
 fn handshake(error: &JoiningError) -> String {

@@ -120,13 +120,12 @@ impl Servers {
     /// Asks all servers which one is the leader, until a majority agrees or no more responses are expected.
     async fn survey(&self) -> Survey {
         let servers = self.node_directory.servers();
-        let asked = servers
-            .iter()
-            .map(|(node, address)| async move { (*node, address.clone(), self.ask(*node).await) });
-        let mut asked: FuturesUnordered<_> = asked.collect();
+        let ask =
+            |(node, address): (NodeId, NodeAddress)| async move { (node, address, self.ask(node).await) };
+        let mut calls: FuturesUnordered<_> = servers.iter().cloned().map(ask).collect();
         let mut survey = Survey::default();
         let mut limit = FIRST_RESPONSE_TIMEOUT;
-        while let Ok(Some((node, address, response))) = tokio::time::timeout(limit, asked.next()).await {
+        while let Ok(Some((node, address, response))) = tokio::time::timeout(limit, calls.next()).await {
             match response {
                 Ok(leader_hint) => {
                     survey.answered.push(node);
@@ -200,9 +199,9 @@ impl Servers {
         }
         let mut client = PeerServiceClient::new(self.mesh.channel_to(server));
         let (name, address) = (here.name.to_string(), here.address.as_ref().map(ToString::to_string));
-        let asked = client.announce(AnnounceRequest { name, address });
+        let call = client.announce(AnnounceRequest { name, address });
         let timed_out = |_| "the request timed out".to_owned();
-        let announced = tokio::time::timeout(DIRECTORY_TIMEOUT, asked).await.map_err(timed_out)?;
+        let announced = tokio::time::timeout(DIRECTORY_TIMEOUT, call).await.map_err(timed_out)?;
         announced.map_err(|status| reason(&status))?;
         self.update(server).await
     }
@@ -210,9 +209,9 @@ impl Servers {
     async fn update(&self, server: NodeId) -> Result<(), String> {
         let known = self.node_directory.digest();
         let mut client = PeerServiceClient::new(self.mesh.channel_to(server));
-        let asked = client.directory(DirectoryRequest { known: known.into() });
+        let call = client.directory(DirectoryRequest { known: known.into() });
         let timed_out = |_| "the request timed out".to_owned();
-        let answer = tokio::time::timeout(DIRECTORY_TIMEOUT, asked).await.map_err(timed_out)?;
+        let answer = tokio::time::timeout(DIRECTORY_TIMEOUT, call).await.map_err(timed_out)?;
         let answer = answer.map_err(|status| reason(&status))?.into_inner();
         if answer.rotating {
             self.rotating.notify_one();
@@ -227,9 +226,9 @@ impl Servers {
         let servers = &self;
         let issue = |request: SigningRequest| async move {
             let mut client = PeerServiceClient::new(servers.mesh.channel_to(servers.any().await?));
-            let asked = client.renew(RenewRequest { signing_request: request.0.into() });
+            let call = client.renew(RenewRequest { signing_request: request.0.into() });
             let timed_out = |_| Status::deadline_exceeded("the request timed out");
-            let answer = tokio::time::timeout(RENEWAL_TIMEOUT, asked).await.map_err(timed_out)??;
+            let answer = tokio::time::timeout(RENEWAL_TIMEOUT, call).await.map_err(timed_out)??;
             Ok(answer.into_inner().certificate.to_vec())
         };
         let rotations = async {

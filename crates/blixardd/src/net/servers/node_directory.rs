@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use blixard_core::cluster::directory::{Directory, Listed};
 use blixard_core::model::{PeerStatus, Role};
@@ -29,15 +29,13 @@ const VERSION: u32 = 1;
 
 /// Why the cached list of the cluster's nodes cannot be read or written.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NodeDirectoryError {
-    #[error("cannot {step} the cached node list {}", .path.display())]
-    Step {
-        /// The file operation that failed, as a verb phrase for the error message.
-        step: &'static str,
-        path: PathBuf,
-        #[source]
-        cause: io::Error,
-    },
+#[error("cannot {step} the cached node list {}", .path.display())]
+pub(crate) struct NodeDirectoryError {
+    /// The file operation that failed, as a verb phrase for the error message.
+    step: &'static str,
+    path: PathBuf,
+    #[source]
+    cause: io::Error,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -56,8 +54,7 @@ struct Inner {
     path: PathBuf,
     /// The servers at the time this node joined.
     first: Vec<(NodeId, NodeAddress)>,
-    known: RwLock<Known>,
-    there: watch::Sender<bool>,
+    known: watch::Sender<Known>,
 }
 
 /// The cached list of the cluster's nodes, which is empty until a server has sent one.
@@ -81,13 +78,12 @@ impl NodeDirectoryCache {
         let directory = kept.map(|kept| kept.directory);
         let digest =
             directory.as_ref().map(|directory| directory_to(directory).1.0.to_vec()).unwrap_or_default();
-        let there = watch::Sender::new(directory.is_some());
-        let known = RwLock::new(Known { directory, digest });
-        Ok(Self(Arc::new(Inner { path, first: member.servers.clone(), known, there })))
+        let known = watch::Sender::new(Known { directory, digest });
+        Ok(Self(Arc::new(Inner { path, first: member.servers.clone(), known })))
     }
 
     fn inspect<T>(&self, inspect: impl FnOnce(&Known) -> T) -> T {
-        inspect(&self.0.known.read().unwrap_or_else(PoisonError::into_inner))
+        inspect(&self.0.known.borrow())
     }
 
     /// The hash of the cached list of nodes, or empty if there is no list yet.
@@ -136,9 +132,7 @@ impl NodeDirectoryCache {
         let kept = OnDisk { version: VERSION, directory };
         let written = file::write(&self.0.path, &kept).map_err(step("write", &self.0.path));
         let digest = if written.is_ok() { digest } else { Vec::new() };
-        let known = Known { directory: Some(kept.directory), digest };
-        *self.0.known.write().unwrap_or_else(PoisonError::into_inner) = known;
-        self.0.there.send_replace(true);
+        self.0.known.send_replace(Known { directory: Some(kept.directory), digest });
         written
     }
 
@@ -150,15 +144,15 @@ impl NodeDirectoryCache {
     /// Waits until a list of the cluster's nodes is available.
     pub(crate) async fn await_list(&self) {
         // Waiting cannot fail, because `self` owns the watch channel's sender.
-        let _ = self.0.there.subscribe().wait_for(|there| *there).await;
+        let _ = self.0.known.subscribe().wait_for(|known| known.directory.is_some()).await;
     }
 }
 
 impl PeerGate for NodeDirectoryCache {
     fn admits(&self, peer: &PeerIdentity) -> Result<(), PeerRefusal> {
-        let raft_status =
+        let status =
             |known: &Known| known.directory.as_ref().map(|list| list.raft_status(peer.node, peer.serial));
-        match self.inspect(raft_status) {
+        match self.inspect(status) {
             // Accepting a peer without a node list (`None`) is safe: this node does not listen until it has the list,
             // and outbound connections verify the peer's node ID.
             None | Some(PeerStatus::Member | PeerStatus::Newer) => Ok(()),
@@ -168,14 +162,14 @@ impl PeerGate for NodeDirectoryCache {
     }
 
     fn counts(&self, peer: &PeerIdentity) -> bool {
-        let raft_status = |known: &Known| Some(known.directory.as_ref()?.raft_status(peer.node, peer.serial));
-        self.inspect(raft_status) == Some(PeerStatus::Member)
+        let status = |known: &Known| Some(known.directory.as_ref()?.raft_status(peer.node, peer.serial));
+        self.inspect(status) == Some(PeerStatus::Member)
     }
 }
 
 fn step(step: &'static str, path: &Path) -> impl FnOnce(io::Error) -> NodeDirectoryError + use<> {
     let path = path.to_owned();
-    move |cause| NodeDirectoryError::Step { step, path, cause }
+    move |cause| NodeDirectoryError { step, path, cause }
 }
 
 #[cfg(test)]
