@@ -43,29 +43,18 @@ pub struct Slot {
     evicted: oneshot::Receiver<()>,
 }
 
-/// Whether an older connection was closed to keep a new one within the connection limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Eviction {
-    NotNeeded,
-    /// The oldest connection from this address was evicted.
-    Evicted(IpAddr),
-}
-
 impl ConnectionLimit {
     pub fn new(limits: Limits) -> Self {
         Self { limits, taken: Arc::default() }
     }
 
-    /// Counts a new connection from `from` against the connection limit.
-    pub fn enter(&self, from: IpAddr) -> (Slot, Eviction) {
+    /// Counts a new connection from `from` against the connection limit. If that evicts an older connection, also
+    /// returns its address.
+    pub fn enter(&self, from: IpAddr) -> (Slot, Option<IpAddr>) {
         let from = address_group(from);
         let mut taken = lock(&self.taken);
-        let eviction = match taken.oldest(from, self.limits) {
-            Some(oldest) => {
-                taken.slots.remove(&oldest).map_or(Eviction::NotNeeded, |(from, _)| Eviction::Evicted(from))
-            }
-            None => Eviction::NotNeeded,
-        };
+        let oldest = taken.oldest(from, self.limits);
+        let eviction = oldest.and_then(|oldest| taken.slots.remove(&oldest)).map(|(address, _)| address);
         let number = taken.next;
         taken.next += 1;
         let (open, evicted) = oneshot::channel();
@@ -141,9 +130,9 @@ mod tests {
         let (mut other, _) = limit.enter(ip("10.0.0.1"));
         let (mut first, _) = limit.enter(ip("10.0.0.2"));
         let (mut second, eviction) = limit.enter(ip("::ffff:10.0.0.2"));
-        assert_eq!(eviction, Eviction::NotNeeded);
+        assert_eq!(eviction, None);
         let (mut third, eviction) = limit.enter(ip("10.0.0.2"));
-        assert_eq!(eviction, Eviction::Evicted(ip("10.0.0.2")));
+        assert_eq!(eviction, Some(ip("10.0.0.2")));
         assert!(
             is_evicted(&mut first)
                 && !is_evicted(&mut second)
@@ -158,7 +147,7 @@ mod tests {
         let mut slots: Vec<Slot> =
             ["10.0.0.1", "10.0.0.2", "fd00::1"].into_iter().map(|from| limit.enter(ip(from)).0).collect();
         let (mut next, eviction) = limit.enter(ip("10.0.0.9"));
-        assert_eq!(eviction, Eviction::Evicted(ip("10.0.0.1")));
+        assert_eq!(eviction, Some(ip("10.0.0.1")));
         assert!(is_evicted(&mut slots[0]) && !is_evicted(&mut slots[1]) && !is_evicted(&mut next));
     }
 
@@ -168,9 +157,9 @@ mod tests {
         let (slot, _) = limit.enter(ip("fd00::1"));
         drop(slot);
         let (mut slot, eviction) = limit.enter(ip("fd00::2"));
-        assert_eq!(eviction, Eviction::NotNeeded);
+        assert_eq!(eviction, None);
         let (_next, eviction) = limit.enter(ip("fd00::3"));
-        assert_eq!(eviction, Eviction::Evicted(ip("fd00::")));
+        assert_eq!(eviction, Some(ip("fd00::")));
         assert!(is_evicted(&mut slot));
     }
 }

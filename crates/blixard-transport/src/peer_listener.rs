@@ -25,7 +25,7 @@ use tonic::transport::server::Connected;
 use blixard_core::ports::BoxFuture;
 use log_limiter::LogLimiter;
 
-use crate::connection_limit::{ConnectionLimit, Eviction, Limits, Slot};
+use crate::connection_limit::{ConnectionLimit, Limits, Slot};
 use crate::stream::{check_expiry, writes_through};
 use crate::{ACCEPT_RETRY_DELAY, HANDSHAKE_TIMEOUT};
 
@@ -115,7 +115,7 @@ pub fn incoming(
 
 fn enter(limit: &ConnectionLimit, from: IpAddr, of: &'static str, log_limiter: &LogLimiter) -> Slot {
     let (slot, eviction) = limit.enter(from);
-    if let Eviction::Evicted(address) = eviction
+    if let Some(address) = eviction
         && log_limiter.is_due(address, of)
     {
         tracing::warn!(%address, of, "too many connections; closing the oldest from this address");
