@@ -78,13 +78,13 @@ fn vms(out: &mut Samples, state: &ClusterState, down: &BTreeSet<NodeId>) {
 fn deployments(out: &mut Samples, state: &ClusterState) {
     const HELP: &str = "Recorded deployments.";
     let all = state.rollouts.deployments.values();
-    let open = all.clone().filter(|one| one.is_open());
+    let open = all.clone().filter(|deployment| deployment.is_open());
     for (status, paused) in [("running", false), ("paused", true)] {
-        let count = open.clone().filter(|one| one.paused == paused).count();
+        let count = open.clone().filter(|deployment| deployment.paused == paused).count();
         out.gauge("deployments", HELP).add(&[("status", status)], count as u64);
     }
     out.gauge("deployment_oldest_start_timestamp_seconds", "When the oldest unfinished deployment began.")
-        .add(&[], open.map(|one| one.started).min());
+        .add(&[], open.map(|deployment| deployment.started).min());
     for (status, result) in [
         ("succeeded", DeploymentResult::Succeeded),
         ("failed", DeploymentResult::Failed),
@@ -92,7 +92,7 @@ fn deployments(out: &mut Samples, state: &ClusterState) {
         ("aborted", DeploymentResult::Aborted),
         ("superseded", DeploymentResult::Superseded),
     ] {
-        let ends = all.clone().filter_map(|one| one.end).filter(|end| end.result == result);
+        let ends = all.clone().filter_map(|deployment| deployment.end).filter(|end| end.result == result);
         out.gauge("deployments", HELP).add(&[("status", status)], ends.clone().count() as u64);
         out.gauge(
             "deployment_last_end_timestamp_seconds",
@@ -110,7 +110,7 @@ fn quotas(out: &mut Samples, state: &ClusterState) {
             let labels = &[("tenant", tenant.as_str()), ("resource", name)];
             out.gauge("quota_used", "The tenant's use.").add(labels, convert(used.of(resource)));
             out.gauge("quota_limit", "The tenant's quota.")
-                .add(labels, declared.and_then(|one| one.quota.of(resource)).map(convert));
+                .add(labels, declared.and_then(|tenant| tenant.quota.of(resource)).map(convert));
         }
     }
 }

@@ -100,7 +100,7 @@ impl Endpoint {
 
 async fn collect(sources: &[Arc<dyn Source>], mut registry: Registry) -> Registry {
     let pending: Vec<_> =
-        sources.iter().map(|one| tokio::time::timeout(SOURCE_TIMEOUT, one.collect())).collect();
+        sources.iter().map(|source| tokio::time::timeout(SOURCE_TIMEOUT, source.collect())).collect();
     for collected in join_all(pending).await {
         if let Ok(samples) = collected {
             registry.register_collector(Box::new(samples));

@@ -41,25 +41,31 @@ impl MeteredUnits {
 
     /// The VMs that have a unit.
     pub(crate) fn loaded(&self) -> BTreeSet<VmId> {
-        self.vms().iter().filter(|(_, one)| one.unloaded.is_none()).map(|(vm, _)| vm.clone()).collect()
+        self.vms()
+            .iter()
+            .filter(|(_, counted)| counted.unloaded.is_none())
+            .map(|(vm, _)| vm.clone())
+            .collect()
     }
 
     fn vms(&self) -> MutexGuard<'_, BTreeMap<VmId, Restarts>> {
         let (now, mut vms) = (self.clock.boot(), lock(&self.vms));
-        vms.retain(|_, one| one.unloaded.is_none_or(|at| one.total > 0 && now.since(at) < KEPT_MS));
+        vms.retain(|_, counted| {
+            counted.unloaded.is_none_or(|at| counted.total > 0 && now.since(at) < KEPT_MS)
+        });
         vms
     }
 
     fn record(&self, was_queried: impl Fn(&VmId) -> bool, units: &[ObservedUnit]) {
         let (now, mut vms) = (self.clock.boot(), self.vms());
-        for (_, one) in vms.iter_mut().filter(|(vm, _)| was_queried(vm)) {
-            one.unloaded.get_or_insert(now);
+        for (_, counted) in vms.iter_mut().filter(|(vm, _)| was_queried(vm)) {
+            counted.unloaded.get_or_insert(now);
         }
         for unit in units {
-            let one = vms.entry(unit.vm.clone()).or_default();
-            let added = unit.restarts.checked_sub(one.of_unit).filter(|_| one.epoch == unit.epoch);
-            let total = one.total + u64::from(added.unwrap_or(unit.restarts));
-            *one = Restarts { total, of_unit: unit.restarts, epoch: unit.epoch, unloaded: None };
+            let counted = vms.entry(unit.vm.clone()).or_default();
+            let added = unit.restarts.checked_sub(counted.of_unit).filter(|_| counted.epoch == unit.epoch);
+            let total = counted.total + u64::from(added.unwrap_or(unit.restarts));
+            *counted = Restarts { total, of_unit: unit.restarts, epoch: unit.epoch, unloaded: None };
         }
     }
 }
@@ -99,8 +105,8 @@ impl Source for MeteredUnits {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         let mut samples = Samples::default();
         let restarts = samples.counter("vm_restarts", "Automatic restarts after a crash or a guest reboot.");
-        for (vm, one) in self.vms().iter() {
-            restarts.add(&vm_labels(vm), one.total);
+        for (vm, counted) in self.vms().iter() {
+            restarts.add(&vm_labels(vm), counted.total);
         }
         Box::pin(std::future::ready(samples))
     }

@@ -32,12 +32,12 @@ impl<'a> Interval<'a> {
             let rate = |of: fn(&VmReading) -> Option<u64>| self.per_second(from.and_then(of), of(to));
             let sample = UsageSample {
                 at_ms: self.to.wall.0,
-                cpu_cores: rate(|one| one.cpu_micros).map(cores),
+                cpu_cores: rate(|reading| reading.cpu_micros).map(cores),
                 memory_bytes: to.memory_bytes,
-                disk_read_bytes_per_second: rate(|one| one.disk_read_bytes),
-                disk_written_bytes_per_second: rate(|one| one.disk_written_bytes),
-                network_received_bytes_per_second: rate(|one| one.network_received_bytes),
-                network_sent_bytes_per_second: rate(|one| one.network_sent_bytes),
+                disk_read_bytes_per_second: rate(|reading| reading.disk_read_bytes),
+                disk_written_bytes_per_second: rate(|reading| reading.disk_written_bytes),
+                network_received_bytes_per_second: rate(|reading| reading.network_received_bytes),
+                network_sent_bytes_per_second: rate(|reading| reading.network_sent_bytes),
             };
             (vm, sample)
         })
@@ -55,10 +55,10 @@ impl<'a> Interval<'a> {
             at_ms: self.to.wall.0,
             cpu_cores: self.per_second(from.cpu_micros, to.cpu_micros).map(|rate| cores(rate).min(cpus)),
             memory_bytes: to.memory_used_bytes,
-            disk_read_bytes_per_second: sum(|one| one.disk_read_bytes_per_second),
-            disk_written_bytes_per_second: sum(|one| one.disk_written_bytes_per_second),
-            network_received_bytes_per_second: sum(|one| one.network_received_bytes_per_second),
-            network_sent_bytes_per_second: sum(|one| one.network_sent_bytes_per_second),
+            disk_read_bytes_per_second: sum(|sample| sample.disk_read_bytes_per_second),
+            disk_written_bytes_per_second: sum(|sample| sample.disk_written_bytes_per_second),
+            network_received_bytes_per_second: sum(|sample| sample.network_received_bytes_per_second),
+            network_sent_bytes_per_second: sum(|sample| sample.network_sent_bytes_per_second),
         };
         HostUsageResponse { host: Some(host), vms }
     }
