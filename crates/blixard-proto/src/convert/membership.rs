@@ -4,7 +4,7 @@ use blixard_core::model::Roles;
 use blixard_core::model::command::{AdmitNode, MembershipCommand, RotationReport};
 use blixard_types::{CertificateSerial, NodeId, Sha256Hash};
 
-use super::{ConvertError, hash, hash_bytes, role_to, roles_from};
+use super::{ConvertError, hash, hash_bytes, node_address, node_name, role_to, roles_from};
 use crate::v1::{MembershipChange, RotationPhase, membership_change as change};
 
 /// Converts roles to their proto enum numbers.
@@ -63,31 +63,26 @@ pub(super) fn membership_to(command: &MembershipCommand) -> MembershipChange {
 pub(super) fn membership_from(message: MembershipChange) -> Result<MembershipCommand, ConvertError> {
     use change::Change as From;
     let change = message.change.ok_or_else(|| ConvertError::of("membership", "unknown to this server"))?;
-    let address = |text: &str| text.parse().map_err(|error| ConvertError::of("address", &error));
     Ok(match change {
         From::AdoptAuthority(adopt) => {
             MembershipCommand::AdoptAuthority { fingerprint: hash("fingerprint", &adopt.fingerprint)? }
         }
         From::SetAddress(set) => {
-            MembershipCommand::SetAddress { node: NodeId(set.node), address: address(&set.address)? }
+            MembershipCommand::SetAddress { node: NodeId(set.node), address: node_address(&set.address)? }
         }
         From::CreateToken(create) => MembershipCommand::CreateToken {
             token: hash("token", &create.token)?,
             roles: roles_from(&create.roles)?,
             ttl_ms: create.ttl_ms,
-            name: create
-                .name
-                .map(|name| name.parse())
-                .transpose()
-                .map_err(|error| ConvertError::of("name", &error))?,
+            name: create.name.as_deref().map(node_name).transpose()?,
         },
         From::RevokeToken(revoke) => MembershipCommand::RevokeToken { token: hash("token", &revoke.token)? },
         From::AdmitNode(admit) => MembershipCommand::AdmitNode(AdmitNode {
             token: hash("token", &admit.token)?,
             key: hash("key", &admit.key)?,
-            name: admit.name.parse().map_err(|error| ConvertError::of("name", &error))?,
+            name: node_name(&admit.name)?,
             roles: roles_from(&admit.roles)?,
-            address: admit.address.as_deref().map(address).transpose()?,
+            address: admit.address.as_deref().map(node_address).transpose()?,
             rejoins: admit.rejoins.map(NodeId),
         }),
         From::CertifyNode(certify) => MembershipCommand::CertifyNode {
