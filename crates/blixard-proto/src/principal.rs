@@ -1,5 +1,5 @@
-//! Carries the original caller (principal) of a forwarded gRPC call in its metadata. A node uses this to name the local
-//! user that it acts for.
+//! Carries the original caller of a forwarded gRPC call in its metadata. A node uses this to name the local user that
+//! it acts for.
 
 use blixard_core::model::Principal;
 use blixard_types::NodeId;
@@ -20,8 +20,6 @@ pub fn principal_value(principal: Principal) -> Option<MetadataValue<Ascii>> {
 }
 
 /// Returns the user that a forwarded gRPC call claims to act for, or `None` if its metadata names none.
-///
-/// # Errors
 /// Fails if the value is not of the form `node/uid` or `user:NAME`.
 pub fn told_principal(metadata: &MetadataMap) -> Result<Option<Principal>, tonic::Status> {
     let Some(value) = metadata.get(PRINCIPAL) else { return Ok(None) };

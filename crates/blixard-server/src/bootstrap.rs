@@ -13,8 +13,6 @@ use crate::{ProposeFailure, Server};
 
 /// Initialises the cluster if it has no identity yet, and registers this node with the given name and roles.
 /// Idempotent.
-///
-/// # Errors
 /// Fails if a proposal fails or another node has the name.
 pub async fn found_cluster(server: &Server, name: &NodeName, roles: &Roles) -> Result<(), ProposeFailure> {
     let proposer = server.proposer();

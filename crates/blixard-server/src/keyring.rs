@@ -58,8 +58,6 @@ pub struct Keyring {
 
 impl Keyring {
     /// Loads the existing keys and certificates.
-    ///
-    /// # Errors
     /// Fails if a file is corrupt.
     pub fn open(files: KeyFiles) -> Result<Self, FileError> {
         let authority = RwLock::new(files.authority()?.map(Arc::new));

@@ -30,7 +30,6 @@ pub struct Proposer {
 /// Why a proposal failed. The command may still have been applied.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeFailure {
-    /// The state machine rejected the command.
     #[error(transparent)]
     Rejected(#[from] Rejection),
     #[error(transparent)]

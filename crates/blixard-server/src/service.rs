@@ -90,7 +90,6 @@ pub struct Services {
     pub network: Bounded<NetworkServiceServer<network::NetworkApi>>,
     /// The gRPC service that other nodes call.
     pub peer: Bounded<PeerServiceServer<peer::PeerApi>>,
-    /// The gRPC service for the placement of running VMs.
     pub placement: Bounded<PlacementServiceServer<placement::PlacementApi>>,
     pub secret: Bounded<SecretServiceServer<secret::SecretApi>>,
     /// The gRPC service from which hosts fetch secrets, and servers the cluster key.
@@ -112,7 +111,6 @@ pub fn access_service(
 /// The service for a node's Nix store.
 pub type StoreService = Bounded<StoreServiceServer<StoreApi>>;
 
-/// Creates the services of a server.
 #[must_use]
 pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn ConsoleAccess>) -> Services {
     let server = server.clone();
@@ -168,8 +166,6 @@ const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 impl Server {
     /// Waits until the predicate `arrived` is true of the cluster state, or the timeout expires. The local state is up
     /// to date afterwards, and the caller checks which of the two happened.
-    ///
-    /// # Errors
     /// Fails if this server loses its quorum or stops.
     async fn wait(&self, wait_ms: u64, arrived: impl Fn(&ClusterState) -> bool) -> Result<(), Status> {
         if wait_ms == 0 {

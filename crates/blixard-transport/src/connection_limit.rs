@@ -16,9 +16,7 @@ const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_mins(1);
 /// Maximum numbers of connections.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Maximum number of connections in total.
     pub total: usize,
-    /// Maximum number of connections from one IP address.
     pub per_address: usize,
 }
 

@@ -77,14 +77,12 @@ pub(crate) enum RunError {
     Cluster(#[from] ClusterError),
     #[error("cannot open the replicated log")]
     Open(#[from] OpenError),
-    /// The Raft log is corrupt.
     #[error("the replicated log is unusable. {hint}")]
     Damaged {
         hint: String,
         #[source]
         cause: OpenError,
     },
-    /// A newer release wrote the log or a checkpoint.
     #[error("the replicated log was written by a newer version of Blixard. {NEWER_DATA_HINT}")]
     Newer(#[source] OpenError),
     #[error("the Raft node stopped")]

@@ -17,7 +17,6 @@ pub(crate) const FIRST_NODE: NodeId = NodeId(1);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct NodeFile {
-    /// The format version of the file. See [`NodeFile::VERSION`].
     pub(crate) version: u32,
     pub(crate) node: NodeId,
     pub(crate) cluster: ClusterId,
@@ -29,7 +28,6 @@ impl NodeFile {
     /// The format version of `node.json`.
     pub(crate) const VERSION: u32 = 1;
 
-    /// Reads `node.json`. Returns `None` if the file does not exist.
     pub(crate) fn read(data_dir: &Path) -> Result<Option<Self>, IdentityError> {
         let path = data_dir.join(NODE_FILE);
         let found = file::read(&path, Self::VERSION);
@@ -61,7 +59,6 @@ pub(crate) enum IdentityError {
         #[source]
         cause: io::Error,
     },
-    /// The node was told to join a cluster, but its own single-node cluster is in use.
     #[error(
         "cannot join: this node already has its own cluster, with VMs, volumes or other nodes. To discard \
          that cluster, start blixardd without the token (`cluster.join_file` in its configuration, \
@@ -70,21 +67,18 @@ pub(crate) enum IdentityError {
          this node off, run `blixardd rejoin`", reset_steps(.0)
     )]
     InUse(PathBuf),
-    /// VMs of another cluster are running on this machine.
     #[error(
         "the data directory {} has no record of these running VMs: {}. Check that its disk is mounted. To start from \
          scratch, kill the VMs first, which loses what they have not written: systemctl stop 'blixard-vm-*-run.service'",
         .data_dir.display(), .guests.join(", ")
     )]
     Guests { guests: Vec<String>, data_dir: PathBuf },
-    /// GC roots of another cluster exist on this machine.
     #[error(
         "the directory {} holds Nix GC roots of VMs that the data directory {} has no record of. Check that the \
          data directory's disk is mounted. To start from scratch, remove the roots first: rm -r {0}",
         .roots.display(), .data_dir.display()
     )]
     Roots { roots: PathBuf, data_dir: PathBuf },
-    /// Volumes of another cluster exist on this machine.
     #[error(
         "the directory {} lists volumes that the data directory {} has no record of. Check that the data \
          directory's disk is mounted. To start from scratch, first move {0} and the images in {} to another \
@@ -97,7 +91,6 @@ pub(crate) enum IdentityError {
         images: PathBuf,
         data_dir: PathBuf,
     },
-    /// TLS keys exist on this machine without the Raft log of their cluster.
     #[error(
         "the directory {} holds the keys of a cluster whose Raft log is not in the data directory {}. Check \
          that the data directory's disk is mounted. If a join was interrupted, start blixardd with the token \
@@ -117,22 +110,18 @@ pub(crate) enum IdentityError {
          which would make this node {node}; restore `node.json` from the same backup as `pki`", .data_dir.display()
     )]
     OtherNode { node: NodeId, certified: NodeId, data_dir: PathBuf },
-    /// This node's certificate cannot be read.
     #[error(transparent)]
     Certificate(#[from] FileError),
-    /// The node has neither a cluster nor the `server` role.
     #[error(
         "this node is not in a cluster and cannot create one without the `server` role; start it with \
          --join TOKEN, or add `server` to node.roles"
     )]
     NoCluster,
-    /// The `server` role was removed from the configuration.
     #[error(
         "this node joined as a server, but node.roles lacks `server`; to change its role, run `blixard \
          node remove`, rename its data directory, which may hold the VMs' disks, and join again"
     )]
     JoinedAsServer,
-    /// The `server` role was added to the configuration.
     #[error(
         "this node joined without the `server` role, but node.roles contains it; to change its role, run \
          `blixard node remove`, rename its data directory, which may hold the VMs' disks, and join again with a token for servers"

@@ -17,9 +17,6 @@ const BASENAME_MAX: usize = 255;
 const STORE: &str = "/nix/store/";
 
 /// Decodes the reference that identifies a Nix closure from protobuf.
-///
-/// # Errors
-/// Fails if a field is missing or invalid.
 pub fn closure_from(closure: Option<v1::ClosureRef>) -> Result<ClosureRef, ConvertError> {
     reference_from(closure)
 }
@@ -72,8 +69,6 @@ impl<'a> ManifestReader<'a> {
     }
 
     /// Adds the next gRPC message of the closure manifest.
-    ///
-    /// # Errors
     /// Fails if a record is too large, or if there are too many records or references.
     pub fn push(&mut self, part: v1::ManifestPart) -> Result<(), ConvertError> {
         let is_small = |record: &v1::PathRecord| {
@@ -95,8 +90,6 @@ impl<'a> ManifestReader<'a> {
     }
 
     /// Returns the complete list of the closure's store paths.
-    ///
-    /// # Errors
     /// Fails if the manifest is invalid or does not match the closure reference.
     pub fn finish(self) -> Result<Manifest, ConvertError> {
         let paths: Vec<StorePath> = self.records.iter().map(path).collect::<Result<_, _>>()?;

@@ -30,10 +30,9 @@ use super::{
 use crate::v1::{self, envelope};
 
 /// The newest format version of Raft log entries that this build can read. It is written only for entries that record
-/// their caller (principal), because older builds do not know that field.
+/// their caller, because older builds do not know that field.
 pub const ENVELOPE_VERSION: u32 = 2;
-/// The format version of Raft log entries that record no caller (principal), which includes all entries from older
-/// builds.
+/// The format version of Raft log entries that record no caller, which includes all entries from older builds.
 const VERSION_WITHOUT_PRINCIPAL: u32 = 1;
 
 fn id(bytes: [u8; 16]) -> bytes::Bytes {
@@ -41,8 +40,6 @@ fn id(bytes: [u8; 16]) -> bytes::Bytes {
 }
 
 /// Encodes a log entry.
-///
-/// # Errors
 /// Fails if a spec cannot be serialized as JSON, which cannot happen for a parsed spec.
 pub fn encode_envelope(envelope: &Envelope) -> Result<Vec<u8>, ConvertError> {
     let message = v1::Envelope {
@@ -57,8 +54,6 @@ pub fn encode_envelope(envelope: &Envelope) -> Result<Vec<u8>, ConvertError> {
 }
 
 /// Decodes a log entry.
-///
-/// # Errors
 /// Fails if the version or the command is unknown, or if the bytes are malformed. The server must then stop.
 pub fn decode_envelope(bytes: &[u8]) -> Result<Envelope, ConvertError> {
     let message = compress::decode(bytes)?;

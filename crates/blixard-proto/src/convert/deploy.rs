@@ -15,9 +15,6 @@ use super::{ConvertError, store_path};
 use crate::v1::{self, deploy_event};
 
 /// Decodes the flake source that a client has locked.
-///
-/// # Errors
-/// Fails if a field is missing or malformed.
 pub fn locked_source(source: &v1::FlakeSource) -> Result<LockedSource, ConvertError> {
     let plain = |part: &str| !matches!(part, "" | "." | "..") && !part.chars().any(char::is_control);
     if !source.subdir.is_empty() && !source.subdir.split('/').all(plain) {
@@ -45,8 +42,6 @@ pub fn locked_source(source: &v1::FlakeSource) -> Result<LockedSource, ConvertEr
 }
 
 /// Decodes a source that a client offers to upload.
-///
-/// # Errors
 /// Fails if a field is malformed, or if the store path does not match the NAR hash.
 pub fn offered_source(source: &v1::OfferedSource) -> Result<ContentSource, ConvertError> {
     let path = store_path("offer.path", &source.path)?;

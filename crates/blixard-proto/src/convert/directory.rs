@@ -1,4 +1,4 @@
-//! Encodes the node directory (the list of cluster members) for nodes that have no copy of the cluster state.
+//! Encodes the node directory for nodes that have no copy of the cluster state.
 
 use blixard_core::cluster::directory::{Directory, Listed};
 use blixard_types::{CertificateSerial, NodeId, Sha256Hash};
@@ -8,8 +8,7 @@ use super::membership::roles_to;
 use super::{ConvertError, node_address, node_name, roles_from};
 use crate::v1::{ListedNode, NodeDirectory};
 
-/// Encodes the node directory (the list of cluster members). Also returns its hash, which changes whenever the list
-/// does.
+/// Encodes the node directory. Also returns its hash, which changes whenever the list does.
 #[must_use]
 pub fn directory_to(directory: &Directory) -> (NodeDirectory, Sha256Hash) {
     let listed = |(id, node): (&NodeId, &Listed)| ListedNode {
@@ -28,10 +27,7 @@ pub fn directory_to(directory: &Directory) -> (NodeDirectory, Sha256Hash) {
     (message, digest)
 }
 
-/// Decodes the node directory (the list of cluster members) from protobuf.
-///
-/// # Errors
-/// Fails if a field is malformed.
+/// Decodes the node directory from protobuf.
 pub fn directory_from(message: NodeDirectory) -> Result<Directory, ConvertError> {
     let listed = |node: ListedNode| {
         let listed = Listed {

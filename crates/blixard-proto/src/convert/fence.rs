@@ -165,8 +165,6 @@ pub(crate) fn eligibility_to(eligibility: Eligibility) -> (v1::Admission, u32, O
 }
 
 /// Decodes a host's eligibility for new VMs.
-///
-/// # Errors
 /// Fails if the enum value is unspecified or unknown.
 pub fn eligibility_from(
     eligibility: i32,

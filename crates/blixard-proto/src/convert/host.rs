@@ -61,9 +61,6 @@ pub fn encode_hello(hello: &Hello) -> v1::Hello {
 }
 
 /// Decodes the first message of a host's stream, which identifies the host.
-///
-/// # Errors
-/// Fails if a field is missing or malformed.
 pub fn decode_hello(hello: v1::Hello) -> Result<Hello, ConvertError> {
     Ok(Hello {
         node: NodeId(hello.node),
@@ -96,9 +93,6 @@ pub fn encode_heartbeat(heartbeat: &Heartbeat) -> v1::Heartbeat {
 }
 
 /// Decodes a heartbeat from the host that sent `hello`.
-///
-/// # Errors
-/// Fails if a field is malformed.
 pub fn decode_heartbeat(hello: &Hello, heartbeat: v1::Heartbeat) -> Result<Heartbeat, ConvertError> {
     let running = |vm: v1::RunningVm| {
         let (epoch, generation) = (Epoch(vm.epoch), GenerationNumber(vm.generation));
@@ -118,8 +112,6 @@ pub fn decode_heartbeat(hello: &Hello, heartbeat: v1::Heartbeat) -> Result<Heart
 }
 
 /// Encodes a grant, the leader's reply to a host's heartbeat.
-///
-/// # Errors
 /// Fails if a spec cannot be serialized as JSON, which cannot happen for a parsed spec.
 pub fn encode_grant(grant: &Grant) -> Result<v1::Grant, ConvertError> {
     let content = match &grant.content {
@@ -141,9 +133,6 @@ pub fn encode_grant(grant: &Grant) -> Result<v1::Grant, ConvertError> {
 }
 
 /// Decodes a grant, the leader's reply to a host's heartbeat.
-///
-/// # Errors
-/// Fails if a field is missing or malformed.
 pub fn decode_grant(grant: v1::Grant) -> Result<Grant, ConvertError> {
     let content = match grant.content.ok_or_else(|| ConvertError::missing("content"))? {
         grant::Content::Whole(set) => GrantContent::Whole(set_from(set)?),
@@ -350,9 +339,6 @@ pub fn encode_host_report(report: &HostReport) -> v1::Report {
 }
 
 /// Decodes a host's status report about a VM.
-///
-/// # Errors
-/// Fails if a field is missing or malformed.
 pub fn decode_host_report(report: v1::Report) -> Result<HostReport, ConvertError> {
     Ok(HostReport {
         sequence: report.sequence,

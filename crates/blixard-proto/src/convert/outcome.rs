@@ -9,17 +9,12 @@ use blixard_core::model::rejection::Rejection;
 pub struct OutcomeError(#[from] serde_json::Error);
 
 /// Encodes the outcome of a replicated command.
-///
-/// # Errors
 /// Does not fail in practice, because every outcome can be serialized as JSON.
 pub fn encode_outcome(outcome: &Result<Outcome, Rejection>) -> Result<Vec<u8>, OutcomeError> {
     Ok(serde_json::to_vec(outcome)?)
 }
 
 /// Decodes the outcome of a replicated command.
-///
-/// # Errors
-/// Fails if the bytes are not a valid outcome.
 pub fn decode_outcome(bytes: &[u8]) -> Result<Result<Outcome, Rejection>, OutcomeError> {
     Ok(serde_json::from_slice(bytes)?)
 }

@@ -19,8 +19,6 @@ use super::{ConvertError, closure_to, spec_to};
 use crate::v1::{self, VmStatus};
 
 /// Decodes a VM's desired state.
-///
-/// # Errors
 /// Fails if the enum value is unspecified or unknown.
 pub fn desired(number: i32) -> Result<Desired, ConvertError> {
     match v1::Desired::try_from(number) {
@@ -40,8 +38,6 @@ pub(crate) fn desired_to(desired: Desired) -> v1::Desired {
 }
 
 /// Converts a VM to its client API form. `waiting` is the scheduler's latest reason for not placing it.
-///
-/// # Errors
 /// Fails if the spec cannot be serialized as JSON, which cannot happen for a parsed spec.
 pub fn vm_view(
     state: &ClusterState,
@@ -53,9 +49,6 @@ pub fn vm_view(
 }
 
 /// Like [`vm_view`], but the time until a failed VM's next attempt counts from `now`, if that is given.
-///
-/// # Errors
-/// As for [`vm_view`].
 pub fn vm_view_at(
     state: &ClusterState,
     id: &VmId,

@@ -62,7 +62,6 @@ pub(crate) enum NotGranted {
     /// The leader could not confirm its leadership with a quorum of the servers.
     #[error(transparent)]
     NoRound(#[from] LinearizeError),
-    /// The lease manager has stopped.
     #[error("this server has stopped")]
     Stopped,
 }
@@ -135,8 +134,7 @@ struct LeaseManager {
     duties: Duties,
     watch: ClockWatch,
     trust: Trust,
-    /// When to transfer leadership next. Set only while this server is the leader and its clock is being slewed (sped
-    /// up or slowed down).
+    /// When to transfer leadership next. Set only while this server is the leader and its clock is being slewed.
     transfer_at: Option<Instant>,
 }
 
@@ -297,8 +295,8 @@ impl LeaseManager {
         self.duties.set_times(&self.server, self.timings);
     }
 
-    /// Transfers leadership if this server's clock is being slewed (sped up or slowed down). Such a leader declares no
-    /// host lost, so the VMs of a dead host would stay down.
+    /// Transfers leadership if this server's clock is being slewed. Such a leader declares no host lost, so the VMs of
+    /// a dead host would stay down.
     fn check_clock(&mut self) {
         let (boot, raw) = self.server.clock.boot_and_raw();
         let trust = self.watch.observe(boot, raw);
@@ -308,8 +306,8 @@ impl LeaseManager {
             return;
         }
         let now = Instant::now();
-        // If this server's clock was already being slewed (sped up or slowed down) when it was elected, the previous
-        // leader may have stepped down for the same reason. Wait before transferring leadership again.
+        // If this server's clock was already being slewed when it was elected, the previous leader may have stepped
+        // down for the same reason. Wait before transferring leadership again.
         let first = if before == Trust::Steady { now } else { now + TRANSFER_INTERVAL };
         if *self.transfer_at.get_or_insert(first) <= now {
             self.transfer_at = Some(now + TRANSFER_INTERVAL);

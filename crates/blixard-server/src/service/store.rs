@@ -58,7 +58,6 @@ struct ClusterStores {
     store: OwnStore,
 }
 
-/// Creates the store service of a server.
 #[must_use]
 pub fn store_service<T: NixStore + GarbageCollector>(server: &Server, store: Arc<T>) -> super::StoreService {
     let store = OwnStore::new(store);

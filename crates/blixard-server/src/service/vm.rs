@@ -214,8 +214,7 @@ impl VmService for VmApi {
         let requested = self.server.state.read(|state| state.applied.revision());
         let command = Command::RestartVm { vm: vm.clone() };
         self.server.ask_for(id, caller.principal(), command).await?;
-        // A restart places the VM again with a higher placement number (epoch), so wait until the VM runs with a higher
-        // one.
+        // A restart places the VM again with a higher epoch, so wait until the VM runs with a higher one.
         let runs_again = |vm: &VmState| Some(vm.last_epoch) > before && vm.restart == Restart::No;
         let arrived = |vm: &VmState| !vm.wanted() || runs_again(vm) && settled(vm, Desired::Running);
         self.server.wait(request.wait_ms, |state| state.vms.get(&vm).is_none_or(arrived)).await?;

@@ -36,7 +36,6 @@ pub struct StateDigest {
     pub revision: Revision,
     /// The version of the replicated state machine that was active after the log entry at which the hash was taken.
     pub machine_version: StateMachineVersion,
-    /// SHA-256 of the cluster state.
     pub digest: Sha256Hash,
 }
 

@@ -82,9 +82,8 @@ fn has_files(dir: &Path) -> bool {
     })
 }
 
-/// Removes the files that record which VM placement numbers (epochs) have ended, because a new cluster numbers
-/// placements from the start. Call this only once the node is certain to enter a new cluster: until then, the old Raft
-/// log may come back.
+/// Removes the files that record which epochs have ended, because a new cluster numbers placements from the start. Call
+/// this only once the node is certain to enter a new cluster: until then, the old Raft log may come back.
 pub(super) fn clear_epoch_tombstones() -> std::io::Result<()> {
     let marks = match fs::read_dir(EPOCHS_DIR) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),

@@ -53,7 +53,6 @@ pub(crate) fn write_marker(data_dir: &Path) -> io::Result<()> {
     File::open(data_dir)?.sync_all()
 }
 
-/// Moves the Raft log to another directory.
 pub(super) fn move_aside(data_dir: &Path, aside: &Path) -> io::Result<()> {
     for name in LOG_FILES {
         match fs::rename(data_dir.join(name), aside.join(name)) {
@@ -132,7 +131,6 @@ pub(super) async fn bootstrap_raft(raft: &RaftNode, node: NodeId) -> Result<bool
     Err(NodeStopped { reason: "it stopped before its voters were known".to_owned() }.into())
 }
 
-/// Whether this node is the only Raft voter.
 pub(super) fn is_alone(raft: &RaftNode, node: NodeId) -> bool {
     raft.raft_status().voters == [node]
 }

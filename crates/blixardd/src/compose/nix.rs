@@ -9,7 +9,6 @@ use blixard_systemd::{SandboxOptions, Systemd, SystemdSandbox};
 
 use crate::config::Config;
 
-/// Creates the component that runs Nix commands and accesses the Nix store.
 pub(super) fn nix(config: &Config, systemd: &Systemd) -> Arc<NixCli> {
     let sandbox: Arc<dyn Sandbox> = Arc::new(sandbox(config, systemd));
     let nix = NixCli::new(options(config), &sandbox);

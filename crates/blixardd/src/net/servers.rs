@@ -44,7 +44,6 @@ const NEXT_RESPONSE_TIMEOUT: Duration = Duration::from_millis(150);
 const DIRECTORY_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for fetching the list of the cluster's nodes, and for reporting this node's name and address to a server.
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout for a certificate renewal.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why no server is available.
@@ -68,7 +67,6 @@ impl From<NoServer> for Status {
     }
 }
 
-/// A server that did not respond.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("server {address}: {reason}")]
 pub(crate) struct ServerFailure {

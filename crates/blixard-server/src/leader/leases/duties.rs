@@ -72,7 +72,7 @@ impl Duties {
         }
     }
 
-    /// Transfers leadership to another voter because this server's clock is being slewed (sped up or slowed down).
+    /// Transfers leadership to another voter because this server's clock is being slewed.
     pub(super) fn step_down(&mut self, server: &Server) {
         let voters = server.log.raft_status().voters;
         let others: Vec<NodeId> = voters.into_iter().filter(|&voter| voter != server.node).collect();

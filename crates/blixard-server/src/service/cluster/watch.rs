@@ -17,8 +17,7 @@ const BATCH: usize = 128;
 /// How far a client that watches cluster events has read.
 #[derive(Clone, Copy)]
 struct Cursor {
-    /// The cluster incarnation (a number that each disaster recovery increases) that `revision` belongs to, or 0 if the
-    /// watcher did not specify it.
+    /// The cluster incarnation that `revision` belongs to, or 0 if the watcher did not specify it.
     incarnation: Incarnation,
     revision: Revision,
 }

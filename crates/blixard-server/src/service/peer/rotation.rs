@@ -36,7 +36,6 @@ pub(crate) async fn answer_rotation(
     Ok(RotationResponse { phase, root: rotation.root.into(), certificate: certificate.into() })
 }
 
-/// Converts a phase to its proto enum.
 pub(in crate::service) fn phase_to(phase: model::RotationPhase) -> RotationPhase {
     match phase {
         model::RotationPhase::Trust => RotationPhase::Trust,

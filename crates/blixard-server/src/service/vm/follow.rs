@@ -27,8 +27,6 @@ const CONSOLE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl VmApi {
     /// Forwards the VM's console from this host, and then from each following host.
-    ///
-    /// # Errors
     /// Fails if the console becomes unavailable or the VM is deleted.
     pub(super) async fn follow(
         self,

@@ -24,10 +24,8 @@ use crate::identity::NodeFile;
 /// have it.
 const FILE: &str = "directory.json";
 
-/// The format version of the file that caches the list of the cluster's nodes.
 const VERSION: u32 = 1;
 
-/// Why the cached list of the cluster's nodes cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {step} the cached node list {}", .path.display())]
 pub(crate) struct NodeDirectoryError {
@@ -96,7 +94,6 @@ impl NodeDirectoryCache {
         self.inspect(|known| known.directory.clone().unwrap_or_default())
     }
 
-    /// The servers and their addresses.
     pub(super) fn servers(&self) -> Vec<(NodeId, NodeAddress)> {
         let listed = self.inspect(|known| {
             let directory = known.directory.as_ref()?;
@@ -136,7 +133,6 @@ impl NodeDirectoryCache {
         written
     }
 
-    /// A node's entry in the cached list of the cluster's nodes.
     pub(super) fn listed(&self, node: NodeId) -> Option<Listed> {
         self.inspect(|known| known.directory.as_ref()?.nodes.get(&node).cloned())
     }
