@@ -1,6 +1,7 @@
 //! Implements the core's traits for Nix operations with the Nix command line. Each method delegates to another module
 //! of this crate.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -343,8 +344,9 @@ impl NixStore for NixCli {
             // An error that affects all GC roots is reported under the name of the first one.
             let first = roots.first().map(|(name, _)| name.0.clone()).unwrap_or_default();
             let refused = |cause| self.roots.error("add", &first, cause);
-            let gone = hold::first_gone(self.queries(), paths.clone()).await.map_err(refused)?;
-            if let Some((name, path)) = roots.iter().find(|(_, path)| gone.as_ref() == Some(path)) {
+            let missing =
+                self.queries().missing(paths.clone()).await.map_err(io::Error::other).map_err(refused)?;
+            if let Some((name, path)) = roots.iter().find(|(_, path)| missing.first() == Some(path)) {
                 return Err(self.roots.error("add", &name.0, hold::gone(path)));
             }
             self.roots.add(roots).await?;
@@ -402,8 +404,7 @@ impl GarbageCollector for NixCli {
     fn kept_bytes(&self, without: Vec<RootName>) -> BoxFuture<'_, Option<u64>> {
         Box::pin(async move {
             let roots = self.roots.list().await.ok()?.into_iter().filter(|(name, _)| !without.contains(name));
-            let kept =
-                garbage::kept_bytes(self.queries(), roots.map(|(name, path)| (name.0, path)).collect());
+            let kept = garbage::kept_bytes(self.queries(), roots.map(|(_, path)| path).collect());
             kept.await.inspect_err(|error| tracing::warn!(%error, "cannot measure the kept closures")).ok()
         })
     }

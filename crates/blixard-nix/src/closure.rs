@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_core::ports::nix::{ClosureError, NixCommandError};
 use blixard_types::{Manifest, PathRecord, StorePath};
 
-use crate::batches::batches;
 use crate::query::StoreQueries;
 
 /// Returns the closures of `roots` in the same order. The Nix store is queried once for all of them.
@@ -38,16 +37,9 @@ fn manifest(records: &BTreeMap<StorePath, PathRecord>, root: StorePath) -> Resul
 }
 
 async fn records(queries: StoreQueries<'_>, roots: &[StorePath]) -> Result<Vec<PathRecord>, NixCommandError> {
-    let mut paths = BTreeSet::new();
-    for batch in batches(roots, StorePath::as_str) {
-        paths.extend(queries.requisites(batch).await?);
-    }
-    let paths: Vec<StorePath> = paths.into_iter().collect();
-    let mut records = Vec::with_capacity(paths.len());
-    for batch in batches(&paths, StorePath::as_str) {
-        records.extend(queries.records(batch).await?);
-    }
-    Ok(records)
+    let mut paths = queries.requisites(roots).await?;
+    paths.sort();
+    queries.records(&paths).await
 }
 
 /// Classifies a failed closure query. A closure's root path may be missing, or may have been garbage-collected in the

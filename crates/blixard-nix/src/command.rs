@@ -13,7 +13,9 @@ use blixard_core::ports::nix::NixCommandError;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Child;
 
-pub(crate) use lines::{Line, LineSplitter};
+use crate::internal_json::Interpreter;
+
+pub(crate) use lines::LineSplitter;
 pub(crate) use sandbox::SandboxProfile;
 
 /// Maximum bytes read from a Nix command's standard output. Listing a closure of 100,000 paths takes 30 MB.
@@ -26,7 +28,7 @@ const DAEMON_SOCKET: &str = "/nix/var/nix/daemon-socket/socket";
 const CHUNK: usize = 64 * 1024;
 
 /// One call of `nix` or `nix-store`.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct NixCommand {
     program: PathBuf,
     arguments: Vec<String>,
@@ -82,7 +84,7 @@ impl NixCommand {
     /// If the process cannot be started or read, or prints too much. The exit status is not checked.
     pub(crate) async fn run(
         &self,
-        mut on_line: impl FnMut(Line<'_>) + Send,
+        mut on_line: impl FnMut(&[u8]) + Send,
     ) -> Result<Finished, NixCommandError> {
         tracing::debug!(command = self.label, "starting");
         let mut child = self.start()?;
@@ -93,6 +95,16 @@ impl NixCommand {
         let status = child.wait().await.map_err(|cause| self.io(cause))?;
         tracing::debug!(command = self.label, %status, "ended");
         Ok(Finished { status, stdout })
+    }
+
+    /// Runs the process and returns its standard output. A non-zero exit status is an error.
+    pub(crate) async fn run_checked(&self) -> Result<Vec<u8>, NixCommandError> {
+        let mut nix_log = Interpreter::default();
+        let finished = self.run(|line| drop(nix_log.line(line))).await?;
+        if !finished.status.success() {
+            return Err(self.failed(format!("{}: {}", finished.status, nix_log.stderr_tail())));
+        }
+        Ok(finished.stdout)
     }
 
     #[allow(clippy::disallowed_methods, reason = "this is the adapter's one wrapper around processes")]
@@ -132,7 +144,7 @@ impl NixCommand {
     async fn read_lines(
         &self,
         stream: Option<impl AsyncRead + Unpin>,
-        on_line: &mut (impl FnMut(Line<'_>) + Send),
+        on_line: &mut (impl FnMut(&[u8]) + Send),
     ) -> Result<(), NixCommandError> {
         let Some(mut stream) = stream else {
             return Ok(());

@@ -74,10 +74,8 @@ enum Trace {
 enum Failure {
     /// The evaluation failed because of an error in the flake.
     Flake(Interpreter),
-    /// The command failed for a reason unrelated to the flake.
-    Command(NixCommandError),
-    /// The builder lacks a flake input or disk space.
-    Builder(EvaluateError),
+    /// The command failed or reached a limit, or the builder lacks a flake input or disk space.
+    Other(EvaluateError),
 }
 
 /// Why an evaluation returned no VMs.
@@ -217,8 +215,7 @@ impl<'a> Evaluation<'a> {
         let json =
             self.print(&describing(batch), Trace::Short, progress).await.map_err(
                 |failure| match failure {
-                    Failure::Command(error) => command_error(error).into(),
-                    Failure::Builder(error) => error.into(),
+                    Failure::Other(error) => error.into(),
                     Failure::Flake(nix_log) => Stopped::Refused(named.map(<[Wanted]>::to_vec), nix_log),
                 },
             )?;
@@ -256,10 +253,7 @@ impl<'a> Evaluation<'a> {
         if found.culprits.is_empty() {
             // The VMs failed when evaluated together, but none failed alone (some may have timed out). No single VM can
             // be blamed, so report the error of the joint evaluation.
-            found = Search {
-                culprits: Culprit::new(None, nix_log, self.call).into_iter().collect(),
-                unchecked: 0,
-            };
+            return self.flake_error(nix_log);
         }
         outcome::failed(found, nix_log)
     }
@@ -271,8 +265,8 @@ impl<'a> Evaluation<'a> {
             None => self.list().await?,
         };
         found.unchecked = wanted.len();
-        for one in &wanted {
-            found.culprits.extend(self.alone(one).await?);
+        for vm in &wanted {
+            found.culprits.extend(self.alone(vm).await?);
             found.unchecked -= 1;
             if found.culprits.len() >= CULPRITS_MAX {
                 break;
@@ -286,15 +280,12 @@ impl<'a> Evaluation<'a> {
         let apply = describing(Batch::Named(std::slice::from_ref(wanted)));
         match self.print(&apply, Trace::Full, &silent()).await {
             Ok(_) => Ok(None),
-            Err(Failure::Command(error)) => Err(command_error(error)),
-            Err(Failure::Builder(error)) => Err(error),
-            Err(Failure::Flake(nix_log)) => {
-                let culprit = Culprit::new(Some(wanted.attribute()), &nix_log, self.call);
-                match culprit {
-                    Some(culprit) => Ok(Some(culprit)),
-                    None => self.alone_without_trace(wanted).await.map(Some),
-                }
-            }
+            Err(Failure::Other(error)) => Err(error),
+            Err(Failure::Flake(nix_log)) => match Culprit::new(Some(wanted.attribute()), &nix_log, self.call)
+            {
+                Some(culprit) => Ok(Some(culprit)),
+                None => self.alone_without_trace(wanted).await.map(Some),
+            },
         }
     }
 
@@ -308,11 +299,10 @@ impl<'a> Evaluation<'a> {
                 .unwrap_or_else(|| Culprit::unexplained(attribute))),
             // Even without a stack trace, Nix's output has no usable error message, so only the failing VM's name can
             // be reported.
-            Err(Failure::Command(NixCommandError::Failed { .. })) | Ok(_) => {
+            Err(Failure::Other(EvaluateError::Command(NixCommandError::Failed { .. }))) | Ok(_) => {
                 Ok(Culprit::unexplained(attribute))
             }
-            Err(Failure::Command(error)) => Err(command_error(error)),
-            Err(Failure::Builder(error)) => Err(error),
+            Err(Failure::Other(error)) => Err(error),
         }
     }
 
@@ -320,16 +310,15 @@ impl<'a> Evaluation<'a> {
     async fn list(&self) -> Result<Vec<Wanted>, EvaluateError> {
         match self.print(&naming(), Trace::Full, &silent()).await {
             Ok(json) => printed::names(&json),
-            Err(Failure::Command(error)) => Err(command_error(error)),
-            Err(Failure::Builder(error)) => Err(error),
-            Err(Failure::Flake(nix_log)) => {
-                let culprit = Culprit::new(None, &nix_log, self.call);
-                Err(outcome::failed(
-                    Search { culprits: culprit.into_iter().collect(), unchecked: 0 },
-                    &nix_log,
-                ))
-            }
+            Err(Failure::Other(error)) => Err(error),
+            Err(Failure::Flake(nix_log)) => Err(self.flake_error(&nix_log)),
         }
+    }
+
+    /// The error of an evaluation for which no single VM is to blame.
+    fn flake_error(&self, nix_log: &Interpreter) -> EvaluateError {
+        let culprits = Culprit::new(None, nix_log, self.call).into_iter().collect();
+        outcome::failed(Search { culprits, unchecked: 0 }, nix_log)
     }
 
     /// Runs `nix eval` and returns its JSON output.
@@ -352,27 +341,26 @@ impl<'a> Evaluation<'a> {
             BuildError::DiskFull { mib: disk_runs_out(space).await.free >> 20 }
         };
         let finished = tokio::select! {
-            finished = running => finished.map_err(Failure::Command)?,
-            error = disk_full => return Err(Failure::Builder(EvaluateError::Build(error))),
+            finished = running => finished.map_err(|error| Failure::Other(command_error(error)))?,
+            error = disk_full => return Err(Failure::Other(EvaluateError::Build(error))),
         };
         if finished.status.success() {
             return Ok(finished.stdout);
         }
         let message = nix_log.stderr_tail();
         if let Some(input) = self.call.inputs.iter().find(|input| input.is_reported_missing(&message)) {
-            return Err(Failure::Builder(input.missing("it is not in the store")));
+            return Err(Failure::Other(input.missing("it is not in the store")));
         }
         if let Some(error) =
             outcome::stack_overflow(&message).filter(|_| nix_log.faults().is_empty() && trace == Trace::Short)
         {
-            return Err(Failure::Builder(error));
+            return Err(Failure::Other(error));
         }
         // On an evaluation error, Nix exits with status 1 or 102. If it was killed or reported no error, the flake is
         // not at fault.
         if finished.status.code().is_none() || (nix_log.faults().is_empty() && trace == Trace::Short) {
-            let words = nix_log.stderr_tail();
-            let words = if words.is_empty() { NO_MESSAGE } else { &words };
-            return Err(Failure::Command(command.failed(format!("{}: {words}", finished.status))));
+            let message = if message.is_empty() { NO_MESSAGE } else { &message };
+            return Err(Failure::Other(command.failed(format!("{}: {message}", finished.status)).into()));
         }
         Err(Failure::Flake(nix_log))
     }

@@ -10,7 +10,6 @@ use blixard_core::ports::nix::{Garbage, NixCommandError};
 use blixard_core::store::gc_roots::RootName;
 use blixard_types::StorePath;
 
-use crate::batches::batches;
 use crate::query::StoreQueries;
 use crate::released::own_garbage;
 
@@ -25,17 +24,10 @@ pub(crate) async fn remove_unfinished(
     queries: StoreQueries<'_>,
     drvs: &[StorePath],
 ) -> Result<(), NixCommandError> {
-    let mut all = BTreeSet::new();
-    for batch in batches(drvs, StorePath::as_str) {
-        all.extend(queries.requisites(batch).await?);
-    }
-    let is_derivation =
-        |path: &StorePath| Path::new(path.as_str()).extension().is_some_and(|end| end == "drv");
-    let drvs: Vec<StorePath> = all.into_iter().filter(is_derivation).collect();
-    let mut outputs = Vec::new();
-    for batch in batches(&drvs, StorePath::as_str) {
-        outputs.extend(queries.outputs(batch).await?);
-    }
+    let mut drvs = queries.requisites(drvs).await?;
+    drvs.retain(StorePath::is_derivation);
+    drvs.sort();
+    let outputs = queries.outputs(&drvs).await?;
     let exists = |path: &str| Path::new(path).symlink_metadata().is_ok();
     let mut result = Ok(());
     for _ in 0..CLEANUP_ATTEMPTS {
@@ -94,50 +86,36 @@ async fn dead_paths(
         let roots = queries.all_roots().await?;
         let (going, staying): (Vec<_>, Vec<_>) =
             roots.into_iter().partition(|(link, _)| links.contains(link));
-        targets.extend(going.iter().map(|(_, path)| path.clone()));
-        let needed = requisites(queries, staying).await?;
-        dead.extend(requisites(queries, going).await?.difference(&needed).cloned());
+        targets.extend(going.into_iter().map(|(_, path)| path));
+        let needed = requisites(queries, staying.into_iter().map(|(_, path)| path).collect()).await?;
+        dead.extend(
+            requisites(queries, targets.iter().cloned().collect()).await?.difference(&needed).cloned(),
+        );
     }
     Ok((dead, targets))
 }
 
-/// The size of the closures of these GC roots.
+/// The size of the closures of these targets of GC roots.
 pub(crate) async fn kept_bytes(
     queries: StoreQueries<'_>,
-    roots: Vec<(String, StorePath)>,
+    targets: BTreeSet<StorePath>,
 ) -> Result<u64, NixCommandError> {
-    bytes(queries, requisites(queries, roots).await?.into_iter().collect()).await
+    bytes(queries, requisites(queries, targets).await?.into_iter().collect()).await
 }
 
 async fn requisites(
     queries: StoreQueries<'_>,
-    roots: Vec<(String, StorePath)>,
+    targets: BTreeSet<StorePath>,
 ) -> Result<BTreeSet<StorePath>, NixCommandError> {
-    let mut paths: Vec<StorePath> = roots.into_iter().map(|(_, path)| path).collect();
-    paths.sort();
-    paths.dedup();
-    // A GC root can point to a store path that does not exist.
-    let missing = queries.missing(paths.clone()).await?;
-    paths.retain(|path| !missing.contains(path));
-    let mut needed = BTreeSet::new();
-    for batch in batches(&paths, StorePath::as_str) {
-        needed.extend(queries.requisites(batch).await?);
-    }
-    Ok(needed)
+    Ok(queries.closure_of_present(targets.into_iter().collect()).await?.into_iter().collect())
 }
 
 /// Sums the sizes of the store paths, as NAR archives. Queries only these paths, because a dump of the whole Nix
 /// database would exceed the output limit.
-async fn bytes(queries: StoreQueries<'_>, mut paths: Vec<StorePath>) -> Result<u64, NixCommandError> {
+async fn bytes(queries: StoreQueries<'_>, paths: Vec<StorePath>) -> Result<u64, NixCommandError> {
     // Skip the paths that are on disk but not in the Nix database, because querying their size fails.
-    let invalid: BTreeSet<StorePath> = queries.missing(paths.clone()).await?.into_iter().collect();
-    paths.retain(|path| !invalid.contains(path));
-    let mut bytes = 0;
-    for batch in batches(&paths, StorePath::as_str) {
-        let records = queries.records(batch).await?;
-        bytes += records.iter().map(|record| record.nar_size).sum::<u64>();
-    }
-    Ok(bytes)
+    let records = queries.records(&queries.present(paths).await?).await?;
+    Ok(records.iter().map(|record| record.nar_size).sum())
 }
 
 #[cfg(test)]

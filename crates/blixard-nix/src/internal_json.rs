@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, VecDeque};
 use blixard_core::ports::nix::{NixProgress, SourcePosition};
 use blixard_types::{StorePath, derivation_name};
 
-use crate::command::Line;
 use logs::LogTails;
 use record::Record;
 pub(crate) use text::clean;
@@ -73,9 +72,8 @@ enum Activity {
 
 impl Interpreter {
     /// Processes a line of Nix's standard error and returns its progress event, if any.
-    pub(crate) fn line(&mut self, line: Line<'_>) -> Option<NixProgress> {
-        let (Line::Whole(bytes) | Line::Cut(bytes)) = line;
-        let text = String::from_utf8_lossy(bytes);
+    pub(crate) fn line(&mut self, line: &[u8]) -> Option<NixProgress> {
+        let text = String::from_utf8_lossy(line);
         if let Some(json) = text.strip_prefix("@nix ") {
             self.record(serde_json::from_str(json).ok()?)
         } else {

@@ -9,7 +9,6 @@ use blixard_types::{PathRecord, Sha256Hash, StorePath};
 use crate::batches::batches;
 use crate::command::NixCommand;
 use crate::dump_db;
-use crate::internal_json::Interpreter;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StoreQueries<'a> {
@@ -23,15 +22,19 @@ impl<'a> StoreQueries<'a> {
 
     /// Returns the paths that are not in the store, in input order.
     pub(crate) async fn missing(self, paths: Vec<StorePath>) -> Result<Vec<StorePath>, NixCommandError> {
-        let mut missing = BTreeSet::new();
-        for batch in batches(&paths, StorePath::as_str) {
-            let command = self
-                .command("--check-validity")
-                .args(["--check-validity", "--print-invalid"])
-                .args(batch.iter().map(StorePath::as_str));
-            missing.extend(store_paths(&command, &succeed(&command).await?)?);
-        }
+        let missing = self.invalid(&paths).await?;
         Ok(paths.into_iter().filter(|path| missing.contains(path)).collect())
+    }
+
+    /// Returns the paths that are in the store, in input order. The other queries fail for any other path.
+    pub(crate) async fn present(self, paths: Vec<StorePath>) -> Result<Vec<StorePath>, NixCommandError> {
+        let missing = self.invalid(&paths).await?;
+        Ok(paths.into_iter().filter(|path| !missing.contains(path)).collect())
+    }
+
+    async fn invalid(self, paths: &[StorePath]) -> Result<BTreeSet<StorePath>, NixCommandError> {
+        let command = self.command("--check-validity").args(["--print-invalid"]);
+        Ok(printed_paths(&command, paths).await?.into_iter().collect())
     }
 
     pub(crate) async fn has(self, path: &StorePath) -> Result<bool, NixCommandError> {
@@ -40,48 +43,52 @@ impl<'a> StoreQueries<'a> {
 
     /// Returns the NAR hash of a path that is in the Nix store.
     pub(crate) async fn nar_hash(self, path: &StorePath) -> Result<Sha256Hash, NixCommandError> {
-        let command = self.command("--query --hash").args(["--query", "--hash", path.as_str()]);
+        let command = self.command("--query --hash").args([path.as_str()]);
         let output = succeed(&command).await?;
         output.trim().parse().map_err(|cause: blixard_types::HashError| command.unexpected(cause.to_string()))
     }
 
-    /// Returns the given store paths and everything that they reference, directly or indirectly.
+    /// Returns the given store paths and everything that they reference, directly or indirectly. Like Nix, it lists
+    /// each path after those that it references.
     pub(crate) async fn requisites(self, roots: &[StorePath]) -> Result<Vec<StorePath>, NixCommandError> {
-        let command = self
-            .command("--query --requisites")
-            .args(["--query", "--requisites"])
-            .args(roots.iter().map(StorePath::as_str));
-        store_paths(&command, &succeed(&command).await?)
+        let mut paths = printed_paths(&self.command("--query --requisites"), roots).await?;
+        let mut seen = BTreeSet::new();
+        paths.retain(|path| seen.insert(path.clone()));
+        Ok(paths)
+    }
+
+    /// Like [`Self::requisites`], but skips the paths that are not in the store, such as the target of a dangling GC root.
+    pub(crate) async fn closure_of_present(
+        self,
+        paths: Vec<StorePath>,
+    ) -> Result<Vec<StorePath>, NixCommandError> {
+        self.requisites(&self.present(paths).await?).await
     }
 
     /// All outputs of these derivations.
     pub(crate) async fn outputs(self, drvs: &[StorePath]) -> Result<Vec<StorePath>, NixCommandError> {
-        let command = self
-            .command("--query --outputs")
-            .args(["--query", "--outputs"])
-            .args(drvs.iter().map(StorePath::as_str));
-        store_paths(&command, &succeed(&command).await?)
+        printed_paths(&self.command("--query --outputs"), drvs).await
     }
 
-    /// Returns the Nix database records of the given store paths, which must exist. Without arguments, `--dump-db`
-    /// would print the whole database.
+    /// Returns the Nix database records of the given store paths, which must exist.
     pub(crate) async fn records(self, paths: &[StorePath]) -> Result<Vec<PathRecord>, NixCommandError> {
-        if paths.is_empty() {
-            return Ok(Vec::new());
+        let mut records = Vec::new();
+        for command in batched(&self.command("--dump-db"), paths) {
+            let parsed = dump_db::parse(&succeed(&command).await?);
+            records.extend(parsed.map_err(|cause| command.unexpected(cause.to_string()))?);
         }
-        let command = self.command("--dump-db").args(["--dump-db"]).args(paths.iter().map(StorePath::as_str));
-        dump_db::parse(&succeed(&command).await?).map_err(|cause| command.unexpected(cause.to_string()))
+        Ok(records)
     }
 
     /// Returns the store paths that no GC root reaches, including unregistered leftovers.
     pub(crate) async fn dead(self) -> Result<Vec<StorePath>, NixCommandError> {
-        let command = self.command("--gc --print-dead").by_daemon().args(["--gc", "--print-dead"]);
+        let command = self.command("--gc --print-dead").by_daemon();
         Ok(succeed(&command).await?.lines().filter_map(|line| line.parse().ok()).collect())
     }
 
     /// Returns all GC roots and their targets.
     pub(crate) async fn all_roots(self) -> Result<Vec<(String, StorePath)>, NixCommandError> {
-        let command = self.command("--gc --print-roots").by_daemon().args(["--gc", "--print-roots"]);
+        let command = self.command("--gc --print-roots").by_daemon();
         let root = |line: &str| {
             let (link, path) = line.rsplit_once(" -> ")?;
             Some((unquoted(link), path.parse().ok()?))
@@ -92,26 +99,25 @@ impl<'a> StoreQueries<'a> {
     /// Deletes a store path, whether or not it is registered in the Nix database. Fails if a GC root or a running build
     /// needs it.
     pub(crate) async fn delete(self, path: &StorePath) -> Result<(), NixCommandError> {
-        succeed(&self.command("--delete").by_daemon().args(["--delete", path.as_str()])).await.map(drop)
+        succeed(&self.command("--delete").by_daemon().args([path.as_str()])).await.map(drop)
     }
 
     /// Deletes store paths. Each must be listed before the paths that it references. Fails if a GC root or a running
     /// build needs one.
     pub(crate) async fn delete_all(self, paths: &[StorePath]) -> Result<(), NixCommandError> {
-        for batch in batches(paths, StorePath::as_str) {
-            let command = self.command("--delete").by_daemon().args(["--delete"]);
-            succeed(&command.args(batch.iter().map(StorePath::as_str))).await?;
+        for command in batched(&self.command("--delete").by_daemon(), paths) {
+            succeed(&command).await?;
         }
         Ok(())
     }
 
     /// Runs garbage collection.
     pub(crate) async fn collect(self) -> Result<(), NixCommandError> {
-        succeed(&self.command("--gc").by_daemon().args(["--gc"])).await.map(drop)
+        succeed(&self.command("--gc").by_daemon()).await.map(drop)
     }
 
-    fn command(self, verb: &str) -> NixCommand {
-        NixCommand::new(self.nix_store, verb)
+    fn command(self, flags: &str) -> NixCommand {
+        NixCommand::new(self.nix_store, flags).args(flags.split(' '))
     }
 }
 
@@ -127,25 +133,24 @@ fn unquoted(link: &str) -> String {
     std::iter::from_fn(next).collect()
 }
 
-/// Runs the command and returns its output. A non-zero exit status is an error.
 async fn succeed(command: &NixCommand) -> Result<String, NixCommandError> {
-    let mut nix_log = Interpreter::default();
-    let finished = command
-        .run(|line| {
-            nix_log.line(line);
-        })
-        .await?;
-    if !finished.status.success() {
-        return Err(command.failed(format!("{}: {}", finished.status, nix_log.stderr_tail())));
-    }
-    String::from_utf8(finished.stdout).map_err(|cause| command.unexpected(cause.to_string()))
+    String::from_utf8(command.run_checked().await?).map_err(|cause| command.unexpected(cause.to_string()))
 }
 
-fn store_paths(command: &NixCommand, output: &str) -> Result<Vec<StorePath>, NixCommandError> {
-    output
-        .lines()
-        .map(|line| {
-            line.parse().map_err(|cause: blixard_types::StorePathError| command.unexpected(cause.to_string()))
-        })
-        .collect()
+/// Repeats the command for each batch of paths. Without paths there is no command, which matters for `--dump-db`: it
+/// would print the whole database.
+fn batched(command: &NixCommand, paths: &[StorePath]) -> Vec<NixCommand> {
+    let with_paths = |batch: &[StorePath]| command.clone().args(batch.iter().map(StorePath::as_str));
+    batches(paths, StorePath::as_str).into_iter().map(with_paths).collect()
+}
+
+/// Runs the command on all paths, and parses each line of its output as a store path.
+async fn printed_paths(command: &NixCommand, paths: &[StorePath]) -> Result<Vec<StorePath>, NixCommandError> {
+    let mut printed = Vec::new();
+    for command in batched(command, paths) {
+        for line in succeed(&command).await?.lines() {
+            printed.push(line.parse::<StorePath>().map_err(|cause| command.unexpected(cause.to_string()))?);
+        }
+    }
+    Ok(printed)
 }

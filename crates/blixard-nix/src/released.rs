@@ -12,7 +12,6 @@ use blixard_core::ports::nix::NixCommandError;
 use blixard_core::store::gc_roots::{RootName, generation_of};
 use blixard_types::StorePath;
 
-use crate::batches::batches;
 use crate::query::StoreQueries;
 
 const STALE_AFTER: Duration = Duration::from_hours(1);
@@ -63,28 +62,13 @@ pub(crate) async fn own_garbage(
     released: Vec<StorePath>,
     dead: &BTreeSet<StorePath>,
 ) -> Result<Vec<StorePath>, NixCommandError> {
-    let mut own = closure(queries, released).await?;
+    let mut own = queries.closure_of_present(released).await?;
     let is_own: BTreeSet<&StorePath> = own.iter().collect();
     let foreign = dead.iter().filter(|path| !is_own.contains(path)).cloned().collect();
-    let needed: BTreeSet<StorePath> = closure(queries, foreign).await?.into_iter().collect();
+    let needed: BTreeSet<StorePath> = queries.closure_of_present(foreign).await?.into_iter().collect();
     own.retain(|path| dead.contains(path) && !needed.contains(path));
     own.reverse();
     Ok(own)
-}
-
-/// The closure of those `paths` that are in the Nix store, with each path after those that it references.
-async fn closure(
-    queries: StoreQueries<'_>,
-    mut paths: Vec<StorePath>,
-) -> Result<Vec<StorePath>, NixCommandError> {
-    let invalid: BTreeSet<StorePath> = queries.missing(paths.clone()).await?.into_iter().collect();
-    paths.retain(|path| !invalid.contains(path));
-    let (mut sorted, mut seen) = (Vec::new(), BTreeSet::new());
-    for batch in batches(&paths, StorePath::as_str) {
-        // `nix-store --query --requisites` prints each path after those that it references, so no sorting is needed.
-        sorted.extend(queries.requisites(batch).await?.into_iter().filter(|path| seen.insert(path.clone())));
-    }
-    Ok(sorted)
 }
 
 #[cfg(test)]

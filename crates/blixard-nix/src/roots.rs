@@ -25,12 +25,6 @@ pub(crate) struct RootsDir {
     changing: Arc<Mutex<()>>,
 }
 
-/// The result of resolving the parent directory of a GC root.
-enum Reached {
-    Dir(PathBuf),
-    Absent,
-}
-
 impl RootsDir {
     pub(crate) fn new(dir: PathBuf) -> Self {
         Self { dir, changing: Arc::default() }
@@ -57,12 +51,6 @@ impl RootsDir {
     ) -> Result<Sharing, RootError> {
         let holder = RootFile::parse(&holder).map_err(|cause| self.error("read", &holder.0, cause))?;
         self.change("add", name, move |dir, root| share(dir, root, &path, &holder)).await
-    }
-
-    /// Removes a GC root's symlink, and any directories that become empty.
-    #[cfg(test)]
-    pub(crate) async fn remove(&self, name: RootName) -> Result<(), RootError> {
-        self.release(name, ReleasedPaths(None)).await
     }
 
     /// Removes a GC root's symlink and any directories that become empty, and records the root's target.
@@ -137,7 +125,7 @@ fn share(dir: &Path, root: &RootFile, path: &StorePath, holder: &RootFile) -> io
 }
 
 fn leads_to(dir: &Path, root: &RootFile, path: &StorePath) -> io::Result<bool> {
-    let Reached::Dir(within) = reach(dir, &root.dirs)? else {
+    let Some(within) = reach(dir, &root.dirs)? else {
         return Ok(false);
     };
     let link = within.join(&root.file);
@@ -162,7 +150,7 @@ fn add(dir: &Path, root: &RootFile, path: &StorePath) -> io::Result<PathBuf> {
 }
 
 fn remove(dir: &Path, name: &RootName, root: &RootFile, released: &ReleasedPaths) -> io::Result<()> {
-    let Reached::Dir(within) = reach(dir, &root.dirs)? else {
+    let Some(within) = reach(dir, &root.dirs)? else {
         return Ok(());
     };
     remove_file(&unfinished(&within, root))?;
@@ -249,17 +237,18 @@ fn make_dir(within: &mut PathBuf, part: &str) -> io::Result<()> {
     }
 }
 
-fn reach(dir: &Path, parts: &[String]) -> io::Result<Reached> {
+/// Returns a GC root's parent directory, or `None` if it does not exist.
+fn reach(dir: &Path, parts: &[String]) -> io::Result<Option<PathBuf>> {
     let mut within = dir.to_owned();
     for part in parts {
         within.push(part);
         match check_dir(&within) {
             Ok(()) => (),
-            Err(error) if is_absence(&error) => return Ok(Reached::Absent),
+            Err(error) if is_absence(&error) => return Ok(None),
             Err(error) => return Err(error),
         }
     }
-    Ok(Reached::Dir(within))
+    Ok(Some(within))
 }
 
 fn check_dir(path: &Path) -> io::Result<()> {

@@ -3,12 +3,11 @@
 //!
 //! The NAR is not parsed here: Nix unpacks it, verifies it again and registers it as a content-addressed path.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::{fs, io};
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::NixCommandError;
@@ -20,7 +19,6 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::sync::OnceCell;
 
 use crate::command::NixCommand;
-use crate::internal_json::Interpreter;
 
 /// File name of an uploaded archive (NAR) in its temporary directory. It cannot be `nar`, because Nix creates a
 /// directory of that name there.
@@ -90,16 +88,7 @@ impl SpoolRoot {
             .args(["copy", "--from", &cache, source.path().as_str()])
             .args(["--extra-experimental-features", "nix-command"])
             .args(["--log-format", "internal-json"]);
-        let mut nix_log = Interpreter::default();
-        let finished = command
-            .run(|line| {
-                nix_log.line(line);
-            })
-            .await?;
-        if finished.status.success() {
-            return Ok(());
-        }
-        Err(command.failed(format!("{}: {}", finished.status, nix_log.stderr_tail())))
+        command.run_checked().await.map(drop)
     }
 }
 

@@ -2,13 +2,12 @@ use blixard_core::ports::nix::{BuildError, NixProgress};
 
 use super::{failure, settings};
 use crate::cli::BuildLimits;
-use crate::command::Line;
 use crate::internal_json::Interpreter;
 
 fn reported(lines: &str) -> String {
     let mut nix_log = Interpreter::default();
     for line in lines.lines() {
-        nix_log.line(Line::Whole(line.as_bytes()));
+        nix_log.line(line.as_bytes());
     }
     match failure(&nix_log) {
         Some(BuildError::Failed { drv, message, log_tail }) => {
@@ -45,7 +44,7 @@ fn build_timeout_is_reported_as_time_limit() {
         let message = format!("building of '{drv}' timed out after 5 seconds{ending}");
         let line = serde_json::json!({ "action": "msg", "level": 0, "msg": message, "raw_msg": message });
         let mut nix_log = Interpreter::default();
-        nix_log.line(Line::Whole(format!("@nix {line}").as_bytes()));
+        nix_log.line(format!("@nix {line}").as_bytes());
         let Some(BuildError::TimeLimit { drv: reported, message: words }) = failure(&nix_log) else {
             panic!("{:?}", failure(&nix_log));
         };
@@ -89,7 +88,7 @@ fn enospc_earlier_in_log_is_ordinary_failure() {
 /// Checks that only `log_tail` contains the log, because the daemon appends it and a `nix log` hint to the message.
 fn assert_log_tail_is_reported_once(recorded: &str) {
     let mut nix_log = Interpreter::default();
-    let progress = recorded.lines().filter_map(|line| nix_log.line(Line::Whole(line.as_bytes())));
+    let progress = recorded.lines().filter_map(|line| nix_log.line(line.as_bytes()));
     // Build logs are printed only with `--print-build-logs`.
     let printed: Vec<_> = progress.filter(|event| !matches!(event, NixProgress::BuildLog { .. })).collect();
     let error = failure(&nix_log).unwrap();

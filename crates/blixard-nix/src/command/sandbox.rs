@@ -15,7 +15,7 @@ use blixard_core::ports::sandbox::{
     LimitReached, Limits, Network, ProgramEnd, Sandbox, SandboxError, SandboxedProgram,
 };
 
-use super::{Finished, Line, LineSplitter, NixCommand};
+use super::{Finished, LineSplitter, NixCommand};
 use crate::memory;
 
 /// Where nix-daemon listens.
@@ -55,11 +55,11 @@ impl NixCommand {
     pub(crate) async fn run_sandboxed(
         &self,
         cell: &SandboxProfile,
-        mut on_line: impl FnMut(Line<'_>) + Send,
+        mut on_line: impl FnMut(&[u8]) + Send,
     ) -> Result<Finished, NixCommandError> {
         let mut splitter = LineSplitter::default();
         let mut heap_is_full = false;
-        let mut watch = |line: Line<'_>| {
+        let mut watch = |line: &[u8]| {
             heap_is_full |= reports_full_heap(line);
             on_line(line);
         };
@@ -153,9 +153,8 @@ fn daemon_group(dir: &Path) -> Option<u32> {
 }
 
 /// Whether this line is a message in which Nix, or its memory garbage collector, reports a failed allocation.
-fn reports_full_heap(line: Line<'_>) -> bool {
-    let (Line::Whole(bytes) | Line::Cut(bytes)) = line;
-    let text = String::from_utf8_lossy(bytes);
+fn reports_full_heap(line: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(line);
     text.starts_with("GC Warning: Out of Memory!")
         || text.starts_with("GC Warning: Failed to expand heap")
         || text.ends_with("error:\\u001b[0m out of memory\"}")
@@ -179,7 +178,7 @@ mod tests {
 
     #[test]
     fn only_nix_messages_indicate_full_heap() {
-        let full = |text: &str| reports_full_heap(Line::Whole(text.as_bytes()));
+        let full = |text: &str| reports_full_heap(text.as_bytes());
         assert!(full("GC Warning: Out of Memory! Heap size: 512 MiB. Returning NULL!"));
         assert!(full(r#"@nix {"action":"msg","level":0,"msg":"\u001b[31;1merror:\u001b[0m out of memory"}"#));
         // A flake can print the same words.

@@ -3,17 +3,14 @@ use std::path::Path;
 use blixard_core::ports::nix::NixCommandError;
 
 use super::lines::LINE_MAX;
-use super::{Line, LineSplitter, NixCommand};
+use super::{LineSplitter, NixCommand};
 
 fn shell(script: &str) -> NixCommand {
     NixCommand::new(Path::new("/bin/sh"), "-c").args(["-c", script])
 }
 
-fn text(line: Line<'_>) -> String {
-    match line {
-        Line::Whole(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-        Line::Cut(bytes) => format!("{}… cut", bytes.len()),
-    }
+fn text(line: &[u8]) -> String {
+    String::from_utf8_lossy(line).into_owned()
 }
 
 fn split(chunks: &[&[u8]]) -> Vec<String> {
@@ -36,7 +33,7 @@ fn lines_are_split_across_chunks() {
 #[test]
 fn long_line_is_truncated_and_next_is_intact() {
     let long = vec![b'x'; LINE_MAX];
-    assert_eq!(split(&[&long, b"tail\n", b"next\n"]), [format!("{LINE_MAX}… cut"), "next".to_owned()]);
+    assert_eq!(split(&[&long, b"tail\n", b"next\n"]), ["x".repeat(LINE_MAX), "next".to_owned()]);
     assert_eq!(split(&[&long, b"\n"]), ["x".repeat(LINE_MAX)]);
 }
 

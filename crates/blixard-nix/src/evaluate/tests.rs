@@ -8,9 +8,8 @@ use blixard_fakes::sandbox::ChildProcesses;
 
 use super::expression::{Batch, Wanted, describing};
 use super::outcome::{Culprit, Search, failed};
-use super::printed;
-use super::{Evaluation, FlakeCall, Trace, command_error, silent};
-use crate::command::{Line, SandboxProfile};
+use super::{Evaluation, FlakeCall, Trace, command_error, printed, silent};
+use crate::command::SandboxProfile;
 use crate::internal_json::Interpreter;
 
 const VM: &str = r#""output":"microvms","name":"web","system":"x86_64-linux","spec":null"#;
@@ -55,7 +54,7 @@ fn wanted(name: &str) -> Wanted {
 fn nix_log(lines: &str) -> Interpreter {
     let mut nix_log = Interpreter::default();
     for line in lines.lines() {
-        nix_log.line(Line::Whole(line.as_bytes()));
+        nix_log.line(line.as_bytes());
     }
     nix_log
 }

@@ -1,6 +1,6 @@
 use blixard_core::ports::nix::{NixProgress, SourcePosition};
 
-use super::{Interpreter, Line, clean, text};
+use super::{Interpreter, clean, text};
 
 /// The recorded output of one case, for each Nix version.
 macro_rules! recorded {
@@ -19,7 +19,7 @@ struct Parsed {
 
 fn read(lines: &str) -> Parsed {
     let mut interpreter = Interpreter::default();
-    let progress = lines.lines().filter_map(|line| interpreter.line(Line::Whole(line.as_bytes()))).collect();
+    let progress = lines.lines().filter_map(|line| interpreter.line(line.as_bytes())).collect();
     Parsed { progress, interpreter }
 }
 
@@ -162,7 +162,7 @@ fn failed_build_log_survives_activity_stop() {
 fn only_successful_build_logs_are_evicted() {
     let mut interpreter = Interpreter::default();
     let mut emit = |json: String| {
-        interpreter.line(Line::Whole(format!("@nix {json}").as_bytes()));
+        interpreter.line(format!("@nix {json}").as_bytes());
     };
     let drv = |n: usize| format!("/nix/store/{n:032}-b.drv");
     for n in 0..1000 {

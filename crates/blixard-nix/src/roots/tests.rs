@@ -5,6 +5,7 @@ use blixard_core::store::gc_roots::RootName;
 use blixard_types::StorePath;
 
 use super::RootsDir;
+use crate::released::ReleasedPaths;
 
 const ONE: &str = "/nix/store/m3k2prd15qqhazcwmjg9gwk0cq3lyj42-one";
 const TWO: &str = "/nix/store/s50cxk2llpib3wlxn8i5c7y85k9zbr4x-two";
@@ -32,7 +33,7 @@ impl Fixture {
     }
 
     async fn remove(&self, name: &str) -> Result<(), String> {
-        let removed = self.roots.remove(RootName(name.to_owned())).await;
+        let removed = self.roots.release(RootName(name.to_owned()), ReleasedPaths(None)).await;
         removed.map_err(|error| error.cause.kind().to_string())
     }
 
@@ -123,7 +124,7 @@ async fn concurrent_add_and_remove_succeed() {
             let path: StorePath = ONE.parse().unwrap();
             match n % 2 {
                 0 => roots.add(vec![(name, path)]).await,
-                _ => roots.remove(name).await,
+                _ => roots.release(name, ReleasedPaths(None)).await,
             }
         });
     }
