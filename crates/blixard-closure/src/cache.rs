@@ -77,7 +77,7 @@ struct Inner {
 impl Cache {
     #[must_use]
     pub fn new(store: Arc<dyn NixStore>, signer: Arc<dyn Signer>, options: CacheOptions) -> Self {
-        let token = options.token.clone().map(Token::new);
+        let token = options.token.clone().map(Token);
         let nars = Arc::new(Semaphore::new(NARS_MAX));
         Self(Arc::new(Inner { index: PathIndex::new(store), signer, options, token, nars }))
     }
@@ -144,7 +144,7 @@ impl Cache {
             }
             Route::Other => not_found(),
         };
-        if request.method() == Method::HEAD { without_body(answer) } else { answer }
+        if request.method() == Method::HEAD { answer.map(|_| body::empty()) } else { answer }
     }
 
     async fn narinfo(&self, hash: &str) -> Answer {
@@ -237,8 +237,4 @@ fn with(mut answer: Answer, name: hyper::header::HeaderName, value: HeaderValue)
 
 fn value(text: &str) -> HeaderValue {
     HeaderValue::from_str(text).unwrap_or_else(|_| HeaderValue::from_static(""))
-}
-
-fn without_body(answer: Answer) -> Answer {
-    answer.map(|_| body::empty())
 }

@@ -19,7 +19,7 @@ impl Downloads {
     pub(crate) fn add(&self, closure: ClosureRef, manifest: Arc<Manifest>) -> Arc<Download> {
         let download = Arc::new(Download { closure, manifest });
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|one| one.strong_count() > 0);
+        all.retain(|download| download.strong_count() > 0);
         all.push(Arc::downgrade(&download));
         download
     }
@@ -28,7 +28,7 @@ impl Downloads {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.iter()
             .filter_map(Weak::upgrade)
-            .find(|one| one.closure == *closure)
-            .map(|one| Arc::clone(&one.manifest))
+            .find(|download| download.closure == *closure)
+            .map(|download| Arc::clone(&download.manifest))
     }
 }

@@ -14,19 +14,19 @@ mod peer;
 mod session;
 mod stream;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::ports::nix::NixStore;
 use blixard_core::ports::{BoxFuture, Clock};
-use blixard_core::store::transfer::{PeerFault, RateLimiter};
+use blixard_core::store::transfer::PeerFault;
 use blixard_types::{ClosureRef, NodeId, VmId};
 use tonic::transport::Channel;
 
 use crate::Downloads;
 use crate::import::client::ImporterCommand;
-use crate::limits::FetchLimits;
+use crate::limits::{FetchLimits, Throttle};
 
 /// Connects to other nodes. The HTTP/2 stream and connection windows must be [`FetchLimits::window`], which bounds the
 /// memory that one peer can occupy.
@@ -49,9 +49,8 @@ pub struct Fetcher {
     peers: Arc<dyn PeerAccess>,
     store: Arc<dyn NixStore>,
     importer: ImporterCommand,
-    clock: Arc<dyn Clock>,
     limits: FetchLimits,
-    pace: Option<Arc<Mutex<RateLimiter>>>,
+    throttle: Throttle,
     /// Serializes closure imports, because two of them would both create the store paths that they share.
     turn: Arc<tokio::sync::Mutex<()>>,
     downloads: Option<Downloads>,
@@ -66,8 +65,8 @@ impl Fetcher {
         clock: Arc<dyn Clock>,
         limits: FetchLimits,
     ) -> Self {
-        let pace = limits.bytes_per_s.map(|rate| Arc::new(Mutex::new(RateLimiter::new(rate))));
-        Self { peers, store, importer, clock, limits, pace, turn: Arc::default(), downloads: None }
+        let throttle = Throttle::new(limits.bytes_per_s, clock);
+        Self { peers, store, importer, limits, throttle, turn: Arc::default(), downloads: None }
     }
 
     /// Relays large files between the hosts that fetch them at the same time. Pass `None` if other nodes cannot reach

@@ -5,7 +5,7 @@
 //!                                         ¼ being parsed and written to the importer
 //! ```
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use blixard_core::ports::Clock;
@@ -20,12 +20,29 @@ pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(10);
 /// queues callers, so this is several minutes.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_mins(5);
 
-/// Waits until the rate limit, if there is one, allows `bytes` more.
-pub(crate) async fn throttle(limiter: Option<&Mutex<RateLimiter>>, clock: &dyn Clock, bytes: usize) {
-    let Some(limiter) = limiter else { return };
-    let wait = limiter.lock().unwrap_or_else(PoisonError::into_inner).take(bytes as u64, clock.boot());
-    if wait > 0 {
-        tokio::time::sleep(Duration::from_millis(wait)).await;
+/// An optional rate limit, which all clones share.
+#[derive(Clone)]
+pub(crate) struct Throttle {
+    limiter: Option<Arc<Mutex<RateLimiter>>>,
+    clock: Arc<dyn Clock>,
+}
+
+impl Throttle {
+    pub(crate) fn new(bytes_per_s: Option<u64>, clock: Arc<dyn Clock>) -> Self {
+        Self { limiter: bytes_per_s.map(|rate| Arc::new(Mutex::new(RateLimiter::new(rate)))), clock }
+    }
+
+    /// Accounts for `bytes`, and returns how long they must wait, if at all.
+    pub(crate) fn delay(&self, bytes: usize) -> Option<Duration> {
+        let mut limiter = self.limiter.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
+        let wait_ms = limiter.take(bytes as u64, self.clock.boot());
+        (wait_ms > 0).then(|| Duration::from_millis(wait_ms))
+    }
+
+    pub(crate) async fn wait(&self, bytes: usize) {
+        if let Some(delay) = self.delay(bytes) {
+            tokio::time::sleep(delay).await;
+        }
     }
 }
 

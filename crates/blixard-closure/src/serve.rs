@@ -15,7 +15,7 @@ use std::task::{Context, Poll};
 use blixard_core::ports::Clock;
 use blixard_core::ports::nix::NixStore;
 use blixard_core::store::relay::RelayChains;
-use blixard_core::store::transfer::{RateLimiter, may_serve};
+use blixard_core::store::transfer::may_serve;
 use blixard_proto::v1::block_service_server::BlockServiceServer;
 use blixard_proto::v1::closure_service_server::{ClosureService, ClosureServiceServer};
 use blixard_proto::v1::{FetchRequest, ManifestPart, ManifestRequest, NarPart, fetch_request};
@@ -28,7 +28,7 @@ use tokio_stream::StreamExt as _;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use crate::Downloads;
-use crate::limits::ServeLimits;
+use crate::limits::{ServeLimits, Throttle};
 use packer::{Packer, Work};
 
 /// Number of cached manifests. A host requests a manifest first and its paths afterwards.
@@ -46,14 +46,13 @@ type Manifests = VecDeque<(ClosureRef, Arc<Manifest>)>;
 #[derive(Clone)]
 pub struct ClosureServer {
     store: Arc<dyn NixStore>,
-    clock: Arc<dyn Clock>,
     manifests: Arc<Mutex<Manifests>>,
     caller: Caller,
     limits: ServeLimits,
     uploads: Arc<Semaphore>,
     /// Limits the concurrent closure uploads to each node. The map has at most one entry per node of the cluster.
     of_nodes: Arc<Mutex<BTreeMap<NodeId, Arc<Semaphore>>>>,
-    pace: Option<Arc<Mutex<RateLimiter>>>,
+    throttle: Throttle,
     downloads: Downloads,
     chains: Arc<Mutex<RelayChains>>,
 }
@@ -63,7 +62,6 @@ impl ClosureServer {
     pub fn new(store: Arc<dyn NixStore>, clock: Arc<dyn Clock>, limits: ServeLimits, caller: Caller) -> Self {
         Self {
             store,
-            clock,
             manifests: Arc::default(),
             caller,
             limits,
@@ -71,7 +69,7 @@ impl ClosureServer {
             chains: Arc::default(),
             of_nodes: Arc::default(),
             uploads: Arc::new(Semaphore::new(limits.uploads.max(1))),
-            pace: limits.bytes_per_s.map(|rate| Arc::new(Mutex::new(RateLimiter::new(rate)))),
+            throttle: Throttle::new(limits.bytes_per_s, clock),
         }
     }
 
@@ -194,7 +192,7 @@ impl ClosureService for ClosureServer {
         let turn = self.turn(caller).await?;
         let (sender, parts) = mpsc::channel(PARTS_QUEUED);
         let (wants, wanted) = mpsc::channel(blixard_core::store::transfer::WINDOW_PATHS);
-        let packer = Packer { manifest, pace: self.pace.clone(), clock: Arc::clone(&self.clock), sender };
+        let packer = Packer { manifest, throttle: self.throttle.clone(), sender };
         let mut work = JoinSet::new();
         work.spawn_blocking(move || {
             let _serving = turn;

@@ -2,13 +2,9 @@
 
 use data_encoding::BASE64;
 
-pub(super) struct Token(String);
+pub(super) struct Token(pub(super) String);
 
 impl Token {
-    pub(super) fn new(token: String) -> Self {
-        Self(token)
-    }
-
     /// Whether the `Authorization` header carries the binary cache's access token.
     pub(super) fn admits(&self, shown: Option<&[u8]>) -> bool {
         let Some((scheme, rest)) = shown.and_then(split) else { return false };
@@ -42,7 +38,7 @@ mod tests {
 
     #[test]
     fn only_bearer_token_or_password_is_accepted() {
-        let token = Token::new("secret".to_owned());
+        let token = Token("secret".to_owned());
         let basic = |pair: &str| format!("Basic {}", BASE64.encode(pair.as_bytes()));
         for valid in
             ["Bearer secret".to_owned(), "bearer  secret".to_owned(), basic("any:secret"), basic(":secret")]

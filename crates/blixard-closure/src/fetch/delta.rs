@@ -84,12 +84,11 @@ impl Delta<'_> {
     }
 
     async fn fetch_files(&self, import: &mut Import, paths: Vec<PathIndex>) -> Result<(), DeltaError> {
-        let Session { closure, access, clock, pace, limits, .. } = self.session;
+        let Session { closure, access, throttle, limits, .. } = self.session;
         let link = Link {
             closure: closure.clone(),
             access: Arc::clone(access),
-            clock: Arc::clone(clock),
-            pace: pace.clone(),
+            throttle: throttle.clone(),
             is_relay: false,
         };
         let pool = Pool::start(link, self.nodes, limits.block_requests());
@@ -100,13 +99,8 @@ impl Delta<'_> {
             if record.nar_size.abs_diff(size) > NAR_OVERHEAD_MAX {
                 return Err(DeltaError::Invalid(format!("{} does not have {size} bytes", record.path)));
             }
-            self.fetch_file(
-                &pool,
-                import,
-                RemoteFile { path, size, executable: described.executable },
-                record,
-            )
-            .await?;
+            let file = RemoteFile { path, size, executable: described.executable };
+            self.fetch_file(&pool, import, file, record).await?;
             self.session.transfer().landed(PeerIndex(BLOCKS_STREAM.into()), path);
             (self.progress)(self.session.transfer().progress());
         }

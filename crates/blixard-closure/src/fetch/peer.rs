@@ -2,6 +2,7 @@
 //! is dropped.
 
 use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use tonic::{Status, Streaming};
 
 use super::session::Session;
 use super::stream::{self, StreamEnd};
-use crate::limits::{ANSWER_MAX, STALLED_AFTER, throttle};
+use crate::limits::{ANSWER_MAX, STALLED_AFTER};
 use crate::nar::parse::Chunk;
 
 /// Fetches store paths from one peer until the closure is complete or the peer is excluded for failing.
@@ -44,13 +45,6 @@ pub(super) async fn run(session: Arc<Session>, index: PeerIndex, node: NodeId) {
 struct Expected {
     paths: VecDeque<u32>,
     received: u64,
-}
-
-/// Whether more store paths may have to be requested from a peer.
-#[derive(PartialEq, Eq)]
-enum More {
-    Perhaps,
-    Never,
 }
 
 /// Fetches store paths over one gRPC stream from a peer, until all are imported.
@@ -105,7 +99,7 @@ async fn receive(
         if let Some(reason) = session.refusal(index) {
             return Err(PeerFault::Lied(reason));
         }
-        if ask(session, index, &wants, &mut expected) == More::Never {
+        if request_paths(session, index, &wants, &mut expected).is_break() {
             return Ok(());
         }
         tokio::select! {
@@ -116,7 +110,7 @@ async fn receive(
                 let part = part.map_err(|status| broken(&status))?;
                 let part = part.ok_or_else(|| PeerFault::Broken("the peer closed the stream".to_owned()))?;
                 let chunk = expected.take(session, part)?;
-                throttle(session.pace.as_deref(), session.clock.as_ref(), chunk.data.len()).await;
+                session.throttle.wait(chunk.data.len()).await;
                 if chunks.send(chunk).await.is_err() {
                     return Ok(());
                 }
@@ -133,9 +127,8 @@ impl Expected {
     /// Accepts a part of a NAR from the peer if it belongs to the next expected store path.
     fn take(&mut self, session: &Session, part: NarPart) -> Result<Chunk, PeerFault> {
         let NarPart { path, data, last } = part;
-        match self.paths.front() {
-            Some(&next) if next == path => {}
-            _ => return Err(PeerFault::Lied(format!("received a part of path {path} out of order"))),
+        if self.paths.front() != Some(&path) {
+            return Err(PeerFault::Lied(format!("received a part of path {path} out of order")));
         }
         if data.is_empty() && !last {
             // Reject an empty NAR part, because a peer could otherwise send them indefinitely.
@@ -154,13 +147,13 @@ impl Expected {
     }
 }
 
-/// Requests store paths from a peer, up to its limit of outstanding requests.
-fn ask(
+/// Requests store paths from a peer, up to its limit of outstanding requests. Breaks once the closure is complete.
+fn request_paths(
     session: &Session,
     index: PeerIndex,
     wants: &mpsc::Sender<FetchRequest>,
     expected: &mut Expected,
-) -> More {
+) -> ControlFlow<()> {
     loop {
         match session.transfer().ask(index) {
             NextRequest::Path(path) => {
@@ -170,8 +163,8 @@ fn ask(
                 let request = Some(fetch_request::Request::Want(path));
                 let _ = wants.try_send(FetchRequest { request });
             }
-            NextRequest::Full | NextRequest::Nothing => return More::Perhaps,
-            NextRequest::Done => return More::Never,
+            NextRequest::Full | NextRequest::Nothing => return ControlFlow::Continue(()),
+            NextRequest::Done => return ControlFlow::Break(()),
         }
     }
 }

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use blixard_core::ports::Clock;
 use blixard_core::ports::closure::{FetchError, FetchProgress, HeldClosure};
-use blixard_core::store::transfer::{PeerIndex, RateLimiter, Transfer, check_capacity};
+use blixard_core::store::transfer::{PeerIndex, Transfer, check_capacity};
 use blixard_types::{ClosureRef, Manifest, NodeId, PathRecord, VmId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -14,7 +13,7 @@ use super::delta::Delta;
 use super::{Fetcher, PeerAccess, peer};
 use crate::import::client::{FrameWriter, Import, Pipe};
 use crate::import::{Answer, Order};
-use crate::limits::FetchLimits;
+use crate::limits::{FetchLimits, Throttle};
 
 /// State shared by the tasks of one closure fetch.
 pub(super) struct Session {
@@ -23,8 +22,7 @@ pub(super) struct Session {
     pub(super) access: Arc<dyn PeerAccess>,
     pub(super) pipe: Pipe,
     pub(super) limits: FetchLimits,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) pace: Option<Arc<Mutex<RateLimiter>>>,
+    pub(super) throttle: Throttle,
     transfer: Mutex<Transfer>,
     /// For each peer, why the importer rejected its data, until the peer's task has handled the rejection.
     refusals: Mutex<BTreeMap<PeerIndex, String>>,
@@ -80,8 +78,7 @@ pub(super) async fn run(
         access: Arc::clone(&fetcher.peers),
         pipe: import.pipe.clone(),
         limits: fetcher.limits,
-        clock: Arc::clone(&fetcher.clock),
-        pace: fetcher.pace.clone(),
+        throttle: fetcher.throttle.clone(),
         transfer: Mutex::new(transfer),
         refusals: Mutex::default(),
         changes: watch::Sender::new(0),
@@ -106,10 +103,7 @@ async fn missing(import: &mut Import, manifest: &Manifest) -> Result<Vec<(u32, u
         Some(Answer::Missing { store, paths }) => (store, paths),
         other => return Err(unexpected(other)),
     };
-    let size = |path: u32| {
-        let record = manifest.records().get(usize::try_from(path).ok()?)?;
-        Some((path, record.nar_size))
-    };
+    let size = |path: u32| Some((path, manifest.records().get(path as usize)?.nar_size));
     let missing: Vec<_> = paths.into_iter().filter_map(size).collect();
     let bytes = missing.iter().map(|(_, size)| size).sum();
     check_capacity(missing.len() as u64, bytes, store)?;
@@ -145,10 +139,7 @@ async fn receive(
                     return Err(FetchError::Import { reason: "all peer streams ended early".to_owned() });
                 }
                 if let Some(faults) = session.transfer().all_peers_failed() {
-                    let named = |(index, fault)| {
-                        let PeerIndex(index) = index;
-                        Some((*nodes.get(index)?, fault))
-                    };
+                    let named = |(PeerIndex(index), fault)| Some((*nodes.get(index)?, fault));
                     return Err(FetchError::Peers(faults.into_iter().filter_map(named).collect()));
                 }
             }
@@ -162,16 +153,15 @@ async fn receive(
 
 async fn register(import: &mut Import) -> Result<(), FetchError> {
     let mut writer = FrameWriter::new(import.pipe.clone(), 0);
-    let told = writer.put(Order::Register).and_then(|()| writer.flush());
+    // If the importer has exited, its last response has the cause.
+    let _ = writer.put(Order::Register).and_then(|()| writer.flush());
     drop(writer);
     loop {
         match import.answers.recv().await {
             Some(Answer::Registered) => return Ok(()),
             // Ignore the importer's result for a store path that a second peer was still sending.
             Some(Answer::Landed { .. } | Answer::Refused { .. }) => {}
-            other => {
-                return Err(told.map_or_else(|_| unexpected(other.clone()), |()| unexpected(other.clone())));
-            }
+            other => return Err(unexpected(other)),
         }
     }
 }

@@ -60,9 +60,9 @@ impl Import {
         );
         let pipe = Pipe(Arc::new(Mutex::new(stdin)));
         let to = pipe.clone();
-        let told = tokio::task::spawn_blocking(move || tell_manifest(&to, &closure, &manifest)).await;
+        let sent = tokio::task::spawn_blocking(move || send_manifest(&to, &closure, &manifest)).await;
         let mut import = Self { pipe, answers };
-        match told.map_err(io::Error::other)? {
+        match sent.map_err(io::Error::other)? {
             Ok(()) => Ok(import),
             // The importer closed the pipe, and may have reported the cause.
             Err(error) => Err(match import.answers.recv().await {
@@ -97,11 +97,11 @@ fn read(stdout: ChildStdout, mut child: Child, answers: &mpsc::Sender<Answer>) {
     tracing::debug!(?status, "importer exited");
 }
 
-fn tell_manifest(pipe: &Pipe, closure: &ClosureRef, manifest: &Manifest) -> io::Result<()> {
+fn send_manifest(pipe: &Pipe, closure: &ClosureRef, manifest: &Manifest) -> io::Result<()> {
     let mut writer = FrameWriter::new(pipe.clone(), 0);
     writer.put(Order::Closure(closure_line(closure).as_bytes()))?;
-    for one in manifest.records() {
-        writer.put(Order::Record(record::to_line(one).as_bytes()))?;
+    for path in manifest.records() {
+        writer.put(Order::Record(record::to_line(path).as_bytes()))?;
     }
     writer.put(Order::Check)?;
     writer.flush()

@@ -94,12 +94,11 @@ fn import(
     let mut locks = Locks::take(&missing).map_err(ImporterError::store("lock the paths"))?;
     // Check again: the process that held a store path's lock may have created that path in the meantime.
     let missing = registry::missing(&options.nix_store, &missing).map_err(ImporterError::store(step))?;
-    let index = |path: &&StorePath| paths.binary_search(path).ok().and_then(|at| u32::try_from(at).ok());
-    let missing: BTreeMap<u32, &PathRecord> = missing
-        .iter()
-        .filter_map(index)
-        .zip(missing.iter().filter_map(|path| find(&manifest, path)))
-        .collect();
+    let indexed = |path: &&StorePath| {
+        let index = paths.binary_search(path).ok()?;
+        Some((u32::try_from(index).ok()?, manifest.records().get(index)?))
+    };
+    let missing: BTreeMap<u32, &PathRecord> = missing.iter().filter_map(indexed).collect();
     let mut places = Places::new(&store, missing);
     places.take_leftovers().map_err(ImporterError::store("check the leftovers of an earlier import"))?;
     let space = place::space(&store).map_err(ImporterError::store("query the store's free space"))?;
@@ -113,11 +112,6 @@ fn import(
     // now.
     drop(roots);
     Ok(())
-}
-
-fn find<'a>(manifest: &'a Manifest, path: &StorePath) -> Option<&'a PathRecord> {
-    let records = manifest.records();
-    records.get(records.binary_search_by(|record| record.path.cmp(path)).ok()?)
 }
 
 /// Receives store paths from the daemon and registers them with Nix, until the pipe closes.

@@ -44,12 +44,7 @@ impl NarHasher {
             self.token(b"");
         }
         self.token(b"contents");
-        self.bytes(&size.to_le_bytes());
-    }
-
-    /// Adds contents of the current file to the NAR hash.
-    pub(crate) fn data(&mut self, bytes: &[u8]) {
-        self.bytes(bytes);
+        self.data(&size.to_le_bytes());
     }
 
     /// Adds the end of a file of this size to the NAR hash.
@@ -97,17 +92,18 @@ impl NarHasher {
     }
 
     fn token(&mut self, bytes: &[u8]) {
-        self.bytes(&(bytes.len() as u64).to_le_bytes());
-        self.bytes(bytes);
+        self.data(&(bytes.len() as u64).to_le_bytes());
+        self.data(bytes);
         self.pad(bytes.len() as u64);
     }
 
     fn pad(&mut self, size: u64) {
         let padding = usize::try_from((8 - size % 8) % 8).unwrap_or_default();
-        self.bytes(ZEROS.get(..padding).unwrap_or_default());
+        self.data(ZEROS.get(..padding).unwrap_or_default());
     }
 
-    fn bytes(&mut self, bytes: &[u8]) {
+    /// Adds bytes without any framing, such as the contents of the current file.
+    pub(crate) fn data(&mut self, bytes: &[u8]) {
         self.hash.update(bytes);
         self.size = self.size.saturating_add(bytes.len() as u64);
     }

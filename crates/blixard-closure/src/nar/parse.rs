@@ -52,24 +52,20 @@ pub(crate) fn read_pieces(
 ) -> Result<(), PiecesError> {
     let mut buffer = vec![0; DATA_MAX];
     let mut sink_error = None;
-    let mut give = |piece: Piece<'_>, failed: &mut Option<io::Error>| {
+    let mut give = |piece: Piece<'_>| {
         sink(piece).map_err(|error| {
             let kind = error.kind();
-            *failed = Some(error);
+            sink_error = Some(error);
             Error::Io(kind.into())
         })
     };
     let read = decode_events_reader(stream, |event| match event {
-        Event::DirectoryStart { name } => {
-            give(Piece::Directory { name: name.unwrap_or_default() }, &mut sink_error)
-        }
-        Event::DirectoryEnd { .. } => give(Piece::Up, &mut sink_error),
-        Event::Symlink { name, target } => {
-            give(Piece::Symlink { name: name.unwrap_or_default(), target }, &mut sink_error)
-        }
+        Event::DirectoryStart { name } => give(Piece::Directory { name: name.unwrap_or_default() }),
+        Event::DirectoryEnd { .. } => give(Piece::Up),
+        Event::Symlink { name, target } => give(Piece::Symlink { name: name.unwrap_or_default(), target }),
         Event::Regular { name, executable, mut contents } => {
             let size = contents.size();
-            give(Piece::File { name: name.unwrap_or_default(), executable, size }, &mut sink_error)?;
+            give(Piece::File { name: name.unwrap_or_default(), executable, size })?;
             let mut left = size;
             while left > 0 {
                 let want = usize::try_from(left).unwrap_or(usize::MAX).min(DATA_MAX);
@@ -78,7 +74,7 @@ pub(crate) fn read_pieces(
                 if read == 0 {
                     return Err(Error::UnexpectedEof);
                 }
-                give(Piece::Data(part.get(..read).unwrap_or_default()), &mut sink_error)?;
+                give(Piece::Data(part.get(..read).unwrap_or_default()))?;
                 left -= read as u64;
             }
             Ok(())
@@ -153,11 +149,7 @@ impl BufRead for NarStream {
 
 impl Read for NarStream {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let available = self.fill_buf()?;
-        let count = available.len().min(into.len());
-        if let (Some(to), Some(from)) = (into.get_mut(..count), available.get(..count)) {
-            to.copy_from_slice(from);
-        }
+        let count = self.fill_buf()?.read(into)?;
         self.consume(count);
         Ok(count)
     }

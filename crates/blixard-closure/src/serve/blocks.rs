@@ -15,7 +15,6 @@ use tonic::{Request, Response, Status, Streaming};
 use super::ClosureServer;
 use super::relay::{Membership, open_with_blocks};
 use crate::block_file::BlockFile;
-use crate::limits::throttle;
 
 const ZSTD_LEVEL: i32 = 1;
 
@@ -40,21 +39,22 @@ impl BlockService for ClosureServer {
             None => self.manifest_of(&closure).await?,
         };
         let mut membership = Membership::new(&self.chains);
-        let (slot, server) = (self.turn(caller).await?, self.clone());
+        let slot = self.turn(caller).await?;
+        let throttle = self.throttle.clone();
         let responses = requests.and_then(move |BlockRequest { path, request, offer_relay, .. }| {
             let _held_until_the_stream_ends = &slot;
             let relay = caller
                 .filter(|_| offer_relay)
                 .and_then(|caller| membership.join((closure.closure_digest, path), caller));
-            let (file, server) =
-                (manifest.records().get(path as usize).map(|one| one.path.clone()), server.clone());
+            let file = manifest.records().get(path as usize).map(|record| record.path.clone());
+            let throttle = throttle.clone();
             async move {
                 let file =
                     file.ok_or_else(|| Status::out_of_range(format!("path index {path} is out of range")))?;
                 let response = read(file.as_path().to_owned(), request, partial)
                     .await
                     .map_err(|error| Status::unavailable(format!("{file}: {error}")))?;
-                throttle(server.pace.as_deref(), server.clock.as_ref(), payload_bytes(&response)).await;
+                throttle.wait(payload_bytes(&response)).await;
                 Ok(BlockResponse { relay: relay.map(|node| node.0), ..response })
             }
         });

@@ -1,16 +1,14 @@
 //! Packs one caller's NARs sequentially on a blocking thread.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
 
-use blixard_core::ports::Clock;
-use blixard_core::store::transfer::RateLimiter;
 use blixard_proto::v1::NarPart;
-use blixard_types::{Manifest, PathRecord};
+use blixard_types::Manifest;
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use crate::limits::Throttle;
 use crate::nar;
 
 pub(super) enum Work {
@@ -20,8 +18,7 @@ pub(super) enum Work {
 
 pub(super) struct Packer {
     pub(super) manifest: Arc<Manifest>,
-    pub(super) pace: Option<Arc<Mutex<RateLimiter>>>,
-    pub(super) clock: Arc<dyn Clock>,
+    pub(super) throttle: Throttle,
     pub(super) sender: mpsc::Sender<Result<NarPart, Status>>,
 }
 
@@ -41,25 +38,16 @@ impl Packer {
     }
 
     fn pack(&self, path: u32) -> Result<(), Status> {
-        let place = usize::try_from(path).unwrap_or(usize::MAX);
-        let record: &PathRecord = self
-            .manifest
-            .records()
-            .get(place)
-            .ok_or_else(|| Status::out_of_range(format!("path index {path} is out of range")))?;
+        let record = self.manifest.records().get(path as usize);
+        let record =
+            record.ok_or_else(|| Status::out_of_range(format!("path index {path} is out of range")))?;
         nar::pack(record.path.as_path(), |data, last| {
-            self.throttle(data.len());
+            if let Some(delay) = self.throttle.delay(data.len()) {
+                std::thread::sleep(delay);
+            }
             let sent = self.sender.blocking_send(Ok(NarPart { path, data, last }));
             sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
         })
         .map_err(|error| Status::unavailable(format!("{}: {}", record.path, blixard_types::chain(&error))))
-    }
-
-    fn throttle(&self, bytes: usize) {
-        let Some(pace) = &self.pace else { return };
-        let wait = pace.lock().unwrap_or_else(PoisonError::into_inner).take(bytes as u64, self.clock.boot());
-        if wait > 0 {
-            std::thread::sleep(Duration::from_millis(wait));
-        }
     }
 }

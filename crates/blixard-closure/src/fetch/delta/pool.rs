@@ -2,13 +2,12 @@
 //! unanswered requests are repeated.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use blixard_core::ports::Clock;
 use blixard_core::store::delta::{BLOCK_BYTES, LinkSpeed};
-use blixard_core::store::transfer::{PathIndex, PeerFault, PeerRetry, RateLimiter};
+use blixard_core::store::transfer::{PathIndex, PeerFault, PeerRetry};
 use blixard_proto::manifest_request;
 use blixard_proto::v1::block_request::{Describe, Request};
 use blixard_proto::v1::block_service_client::BlockServiceClient;
@@ -22,7 +21,7 @@ use tonic::{Code, Status};
 
 use super::DeltaError;
 use crate::fetch::{PeerAccess, connect};
-use crate::limits::{ANSWER_MAX, STALLED_AFTER, throttle};
+use crate::limits::{ANSWER_MAX, STALLED_AFTER, Throttle};
 use crate::nar::CHUNK;
 use crate::serve::blocks::payload_bytes;
 
@@ -38,8 +37,7 @@ const RELAY_OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct Link {
     pub(super) closure: ClosureRef,
     pub(super) access: Arc<dyn PeerAccess>,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) pace: Option<Arc<Mutex<RateLimiter>>>,
+    pub(super) throttle: Throttle,
     /// Whether the peer may still be fetching the closure.
     pub(super) is_relay: bool,
 }
@@ -119,11 +117,8 @@ impl Pool {
     /// Offers to relay a file, and returns the host that relays it to this one.
     pub(super) async fn offer_relay(&self, path: PathIndex) -> Result<Option<NodeId>, DeltaError> {
         let request = Some(Request::Describe(Describe {}));
-        Ok(self
-            .send(BlockRequest { path, request, offer_relay: true, partial: false })
-            .await?
-            .relay
-            .map(NodeId))
+        let response = self.send(BlockRequest { path, request, offer_relay: true, partial: false }).await?;
+        Ok(response.relay.map(NodeId))
     }
 
     /// The response is not compressed, and has the requested number of hashes or blocks.
@@ -221,7 +216,7 @@ impl Peer {
                     let response = response.map_err(silent)?.map_err(broken)?;
                     let response = response.ok_or_else(|| PeerFault::Broken("the peer closed the stream".to_owned()))?;
                     received_bytes.fetch_add(payload_bytes(&response) as u64, Ordering::Relaxed);
-                    throttle(link.pace.as_deref(), link.clock.as_ref(), payload_bytes(&response)).await;
+                    link.throttle.wait(payload_bytes(&response)).await;
                     if !response.data.is_empty() {
                         speed.record(response.data.len(), waiting_since.elapsed());
                         self.shared.record_response(self.node, waiting_since.elapsed());

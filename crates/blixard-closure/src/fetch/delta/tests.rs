@@ -15,6 +15,7 @@ use tonic::{Response, Status, Streaming};
 use super::*;
 use crate::PeerAccess;
 use crate::fetch::tests::{Monotonic, closure};
+use crate::limits::Throttle;
 use crate::nar::unpack::Unpacker;
 use crate::serve::blocks::respond;
 
@@ -110,8 +111,7 @@ async fn transfer_with_relay(
     let link = Link {
         closure: closure(1, 1).closure_ref().unwrap(),
         access: Arc::new(channels),
-        clock: Arc::new(Monotonic),
-        pace: None,
+        throttle: Throttle::new(None, Arc::new(Monotonic)),
         is_relay: false,
     };
     let (pool, file) =

@@ -6,7 +6,8 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use blixard_types::{PathRecord, Sha256Hash, StorePath};
+use blixard_types::{PathRecord, StorePath};
+use data_encoding::HEXLOWER;
 
 /// Store paths per `nix-store` command line, far below the kernel's limit.
 const BATCH: usize = 1000;
@@ -53,7 +54,8 @@ pub(super) fn load(nix_store: &Path, records: &[&PathRecord]) -> io::Result<()> 
 fn text(records: &[&PathRecord]) -> String {
     let mut text = String::new();
     for PathRecord { path, nar_hash, nar_size, references } in records {
-        let _ = write!(text, "{path}\n{}\n{nar_size}\n\n{}\n", base16(nar_hash), references.len());
+        let hash = HEXLOWER.encode(&nar_hash.0);
+        let _ = write!(text, "{path}\n{hash}\n{nar_size}\n\n{}\n", references.len());
         for reference in references {
             let _ = writeln!(text, "{reference}");
         }
@@ -61,15 +63,10 @@ fn text(records: &[&PathRecord]) -> String {
     text
 }
 
-fn base16(hash: &Sha256Hash) -> String {
-    hash.0.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use blixard_types::Sha256Hash;
+
     use super::*;
 
     #[test]
