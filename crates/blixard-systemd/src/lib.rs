@@ -9,7 +9,6 @@ mod bus;
 mod cgroup;
 mod credentials;
 mod device_groups;
-mod direct_shutdown;
 mod directory;
 mod error;
 mod journal;

@@ -14,7 +14,7 @@ use tokio::sync::broadcast::error::RecvError;
 
 use crate::bus::Bus;
 use crate::error::CallError;
-use crate::{direct_shutdown, shutdown, start, stop};
+use crate::{shutdown, start, stop};
 
 const OBSERVE: &str = "observe";
 
@@ -48,7 +48,7 @@ impl Systemd {
     /// Like [`UnitManager::shutdown`], but runs the guest's shutdown program as a child process instead of a unit. Used
     /// during host shutdown, when systemd no longer starts units.
     pub async fn shutdown_without_unit(&self, order: &GracefulStop) -> Result<ShutdownOutcome, UnitError> {
-        direct_shutdown::shutdown(&self.bus.link()?, order).await
+        shutdown::shutdown_without_unit(&self.bus.link()?, order).await
     }
 
     fn is_new(&self, unit_name: &str) -> bool {
@@ -57,9 +57,8 @@ impl Systemd {
     }
 
     async fn observe_units(&self) -> Result<Vec<ObservedUnit>, UnitError> {
-        let link = self.bus.link()?;
-        let during = |error: CallError| error.during(OBSERVE, RUN_UNITS);
-        let units = link.units(RUN_UNITS).await.map_err(during)?;
+        let link = &self.bus.link()?;
+        let units = link.units(RUN_UNITS).await.map_err(|error| error.during(OBSERVE, RUN_UNITS))?;
         let vms = units.into_iter().filter_map(|(name, path)| {
             let vm = RunUnitName::vm(&name);
             if vm.is_none() && self.is_new(&name) {
@@ -67,38 +66,28 @@ impl Systemd {
             }
             Some((vm?, path))
         });
-        stream::iter(vms)
-            .map(|(vm, path)| {
-                let link = &link;
-                async move { Ok(link.properties(&path).await?.map(|unit| unit.observed(vm))) }
-            })
-            .buffered(READS_AT_ONCE)
-            .try_filter_map(|unit| async move { Ok(unit) })
-            .try_collect()
-            .await
-            .map_err(during)
+        let read =
+            |(vm, path)| async move { Ok(link.properties(&path).await?.map(|unit| unit.observed(vm))) };
+        read_all(vms.map(read)).await
+    }
+
+    async fn observe_vms(&self, vms: BTreeSet<VmId>) -> Result<Vec<ObservedUnit>, UnitError> {
+        let link = &self.bus.link()?;
+        // Look the unit up by name, not by object path. Reading a missing unit's path loads it, and unloading it
+        // signals a change, which would trigger another read in an endless loop.
+        let read = |vm: VmId| async move {
+            Ok(link.unit(RunUnitName::of(&vm).as_str()).await?.map(|unit| unit.observed(vm)))
+        };
+        read_all(vms.into_iter().map(read)).await
     }
 }
 
-impl Systemd {
-    async fn observe_vms(&self, vms: BTreeSet<VmId>) -> Result<Vec<ObservedUnit>, UnitError> {
-        let link = self.bus.link()?;
-        let one = |vm: VmId| {
-            let link = &link;
-            async move {
-                // Look the unit up by name, not by object path. Reading a missing unit's path loads it, and unloading
-                // it signals a change, which would trigger another read in an endless loop.
-                Ok(link.unit(RunUnitName::of(&vm).as_str()).await?.map(|unit| unit.observed(vm)))
-            }
-        };
-        stream::iter(vms)
-            .map(one)
-            .buffered(READS_AT_ONCE)
-            .try_filter_map(|unit| async move { Ok(unit) })
-            .try_collect()
-            .await
-            .map_err(|error: CallError| error.during(OBSERVE, RUN_UNITS))
-    }
+/// Runs a few reads at a time, and leaves out the units that are not loaded.
+async fn read_all(
+    reads: impl Iterator<Item = impl Future<Output = Result<Option<ObservedUnit>, CallError>>>,
+) -> Result<Vec<ObservedUnit>, UnitError> {
+    let loaded = stream::iter(reads).buffered(READS_AT_ONCE).try_filter_map(|unit| async move { Ok(unit) });
+    loaded.try_collect().await.map_err(|error| error.during(OBSERVE, RUN_UNITS))
 }
 
 impl UnitManager for Systemd {

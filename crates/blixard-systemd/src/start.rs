@@ -111,7 +111,7 @@ async fn has_leftover_process(link: &Link, unit: &TransientUnit) -> Result<bool,
 }
 
 /// Whether no unit of that name is running or starting.
-async fn has_ended(link: &Link, name: &str) -> Result<bool, CallError> {
+pub(crate) async fn has_ended(link: &Link, name: &str) -> Result<bool, CallError> {
     let unit = link.unit(name).await?;
     Ok(unit.is_none_or(|unit| matches!(unit.state(), UnitState::Ended { .. })))
 }

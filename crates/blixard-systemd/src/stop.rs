@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use blixard_core::ports::units::{UnitError, UnitState};
+use blixard_core::ports::units::UnitError;
 use blixard_types::unit::{FilesUnitName, RunUnitName};
 use tokio::time::timeout;
 
@@ -18,22 +18,13 @@ use crate::bus::{JobEnd, Link};
 use crate::cgroup;
 use crate::error::CallError;
 use crate::observed::UnitProperties;
-use crate::start::{DONE, JOB_MARGIN};
+use crate::start::{DONE, JOB_MARGIN, has_ended};
 
 const ACTION: &str = "stop";
 
 /// Timeout for unloading a unit whose cgroup is empty. systemd normally does so in its next event loop iteration.
 const FORGET_LIMIT: Duration = Duration::from_secs(5);
 const FORGET_PAUSE: Duration = Duration::from_millis(5);
-
-/// The result of a systemd job that stops a unit.
-#[derive(Debug, PartialEq, Eq)]
-enum Stopped {
-    /// systemd considers the unit stopped.
-    Yes,
-    /// systemd's job to stop the unit has failed.
-    No { result: String },
-}
 
 /// Stops a unit, and waits until its processes have exited and it is unloaded.
 pub(crate) async fn stop(link: &Link, name: &str) -> Result<(), UnitError> {
@@ -43,17 +34,17 @@ pub(crate) async fn stop(link: &Link, name: &str) -> Result<(), UnitError> {
         return Ok(());
     };
     let stopping = async {
-        let stopped = run_job(link, name).await?;
-        if stopped == Stopped::Yes
+        let result = run_job(link, name).await?;
+        if result == DONE
             && let Some(group) = unit.control_group()
         {
             cgroup::emptied(&cgroup::directory(&group)).await;
         }
-        Ok(stopped)
+        Ok(result)
     };
     match timeout(limit(&unit), stopping).await {
-        Ok(Ok(Stopped::Yes)) => forget(link, name).await.map_err(during),
-        Ok(Ok(Stopped::No { result })) => Err(failed(result)),
+        Ok(Ok(result)) if result == DONE => forget(link, name).await.map_err(during),
+        Ok(Ok(result)) => Err(failed(result)),
         Ok(Err(error)) => Err(during(error)),
         Err(_) => Err(failed("timeout".to_owned())),
     }
@@ -86,22 +77,17 @@ fn limit(unit: &UnitProperties) -> Duration {
     own.saturating_mul(2).saturating_add(JOB_MARGIN)
 }
 
-async fn run_job(link: &Link, name: &str) -> Result<Stopped, CallError> {
+/// Creates the systemd job that stops the unit, and waits for its result.
+async fn run_job(link: &Link, name: &str) -> Result<String, CallError> {
     let mut ticket = link.expect_job(name);
     let job = match link.stop(name).await {
         Ok(job) => job,
-        Err(CallError::NoSuchUnit) => return Ok(Stopped::Yes),
+        Err(CallError::NoSuchUnit) => return Ok(DONE.to_owned()),
         Err(error) => return Err(error),
     };
     match link.job_end(&mut ticket, &job).await? {
-        JobEnd::Result(result) if result == DONE => Ok(Stopped::Yes),
-        JobEnd::Result(result) => Ok(Stopped::No { result }),
-        JobEnd::Missed => {
-            let unit = link.unit(name).await?;
-            let has_ended = unit.is_none_or(|unit| matches!(unit.state(), UnitState::Ended { .. }));
-            let result = "unknown".to_owned();
-            Ok(if has_ended { Stopped::Yes } else { Stopped::No { result } })
-        }
+        JobEnd::Result(result) => Ok(result),
+        JobEnd::Missed => Ok(if has_ended(link, name).await? { DONE } else { "unknown" }.to_owned()),
     }
 }
 
