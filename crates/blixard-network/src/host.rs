@@ -13,7 +13,7 @@ use blixard_core::model::{NodeReport, PortConflict, REPORT_ENTRIES_MAX};
 use blixard_core::network::map::NetworkMap;
 use blixard_core::network::plan::Underlay;
 use blixard_core::network::ports::PortTable;
-use blixard_core::network::rules::{self, HostView};
+use blixard_core::network::rules;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{
     HostNetwork, HostNetworkError, Inspection, NetworkService, NetworkServices, ServiceKind,
@@ -101,7 +101,7 @@ impl LinuxNetwork {
         let own = interfaces::addresses(&interfaces);
         applied.report = Some(NodeReport::new(range, own.clone(), &applied.conflicts));
         let ports = PortTable::new(map, node, range, &applied.conflicts);
-        let script = rules::table(map, &HostView { node, underlay: &underlay, ports: &ports });
+        let script = rules::table(map, node, &underlay, &ports);
         if applied.firewall.apply(script).await? {
             // Flows that began without the rules are not translated.
             applied.flows = Flows::default();

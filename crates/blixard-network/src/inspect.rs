@@ -16,6 +16,7 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout};
 
 use crate::command::run;
+use crate::routes::text;
 
 /// The kernel sends at most one ICMP error per second to an address, after a short burst.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1100);
@@ -30,7 +31,7 @@ pub(crate) async fn routes(table: &str) -> Result<Vec<Ipv4Net>, HostNetworkError
 
 fn parse_routes(json: &str) -> Vec<Ipv4Net> {
     let route = |route: &Value| {
-        let link = route.get("dev").and_then(Value::as_str).unwrap_or_default();
+        let link = text(route, "dev");
         let target =
             route.get("dst")?.as_str().filter(|_| link != TUNNEL_LINK && !link.starts_with(LINK_PREFIX))?;
         target.parse().ok().or_else(|| target.parse::<Ipv4Addr>().ok().map(Ipv4Net::from))
@@ -64,8 +65,6 @@ pub(crate) async fn problems(map: &NetworkMap) -> Vec<String> {
 fn dropping_chains(ruleset: &str) -> Vec<String> {
     let ruleset: Value = serde_json::from_str(ruleset).unwrap_or_default();
     let objects = ruleset.get("nftables").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    let text =
-        |object: &Value, key: &str| object.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
     let mentions_guests = |table: &str| {
         let rules = objects.iter().filter_map(|object| object.get("rule"));
         rules
@@ -75,7 +74,7 @@ fn dropping_chains(ruleset: &str) -> Vec<String> {
     let chains = objects.iter().filter_map(|object| object.get("chain"));
     chains
         .filter(|chain| text(chain, "hook") == "forward" && text(chain, "policy") == "drop")
-        .filter(|chain| text(chain, "family") != "ip6" && !mentions_guests(&text(chain, "table")))
+        .filter(|chain| text(chain, "family") != "ip6" && !mentions_guests(text(chain, "table")))
         .map(|chain| {
             format!(
                 "the firewall's chain {} in table {} drops forwarded packets: accept those from and to the interfaces \

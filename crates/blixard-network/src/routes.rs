@@ -68,7 +68,7 @@ async fn list(command: &str) -> Result<Vec<Value>, HostNetworkError> {
         .map_err(|cause| HostNetworkError(format!("cannot read `ip {command}`: {cause}")))
 }
 
-fn text<'a>(object: &'a Value, key: &str) -> &'a str {
+pub(crate) fn text<'a>(object: &'a Value, key: &str) -> &'a str {
     object.get(key).and_then(Value::as_str).unwrap_or_default()
 }
 

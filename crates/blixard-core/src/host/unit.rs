@@ -15,7 +15,7 @@ use crate::fencing::assignment::{Attachment, RunIntent};
 use crate::host::attach;
 use crate::host::images::shared_paths;
 use crate::ports::taps::Tap;
-use crate::ports::units::{GracefulStop, ObservedUnit, Readiness, RestartPolicy, TransientUnit, UnitState};
+use crate::ports::units::{GracefulStop, ObservedUnit, Readiness, RestartPolicy, TransientUnit};
 
 pub use crate::host::paths::HostLayout;
 
@@ -205,7 +205,7 @@ fn identity_values(vm: &VmId, identity: &Identity, network: Attachment) -> Strin
 /// How to shut down a unit's guest gracefully. `None` if nothing runs or the unit does not support it.
 #[must_use]
 pub fn graceful_stop(unit: &ObservedUnit) -> Option<GracefulStop> {
-    if !matches!(unit.state, UnitState::Active | UnitState::Activating) {
+    if !unit.is_up() {
         return None;
     }
     let variable = |name: &str| unit.environment.get(name).cloned();

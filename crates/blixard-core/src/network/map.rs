@@ -130,19 +130,13 @@ fn update<K: Ord + Clone, V: Clone>(entries: &mut BTreeMap<K, V>, changes: &BTre
 
 impl MapNode {
     fn host(state: &ClusterState, id: NodeId) -> Option<Self> {
-        state
-            .nodes
-            .get(&id)
-            .filter(|node| node.roles.contains(&Role::Host))
-            .map(|node| Self::of(state, id, node))
+        let node = state.nodes.get(&id)?;
+        node.roles.contains(&Role::Host).then(|| Self::of(state, id, node))
     }
 
     fn server(state: &ClusterState, id: NodeId) -> Option<Self> {
-        state
-            .nodes
-            .get(&id)
-            .filter(|node| !node.roles.contains(&Role::Host))
-            .map(|node| Self::of(state, id, node))
+        let node = state.nodes.get(&id)?;
+        (!node.roles.contains(&Role::Host)).then(|| Self::of(state, id, node))
     }
 
     fn of(state: &ClusterState, id: NodeId, node: &Node) -> Self {
@@ -215,14 +209,7 @@ impl MapTracker {
     /// Updates the map from the cluster state, and returns the change, if any.
     pub fn follow(&mut self, state: &ClusterState) -> Option<MapChange> {
         let outdated = self.named_by_events(state).unwrap_or_else(|| Outdated {
-            nodes: self
-                .map
-                .nodes
-                .keys()
-                .chain(self.map.servers.keys())
-                .chain(state.nodes.keys())
-                .copied()
-                .collect(),
+            nodes: self.map.all_nodes().map(|(id, _)| id).chain(state.nodes.keys()).copied().collect(),
             vms: self.map.vms.keys().chain(state.network.addresses.keys()).cloned().collect(),
         });
         (self.identity, self.seen) = (state.identity, state.applied.revision());

@@ -21,26 +21,19 @@ pub const REMOVE: &str = "table ip blixard\ndelete table ip blixard\n";
 /// A host answers other hosts with "port unreachable" on this UDP port, which `network check` uses as an echo.
 pub const PROBE_PORT: u16 = 9;
 
-/// The inputs of a host's rules, other than the map.
-pub struct HostView<'a> {
-    pub node: NodeId,
-    pub underlay: &'a Underlay,
-    pub ports: &'a PortTable,
-}
-
 /// An `nft` script that replaces the table in one transaction.
 #[must_use]
-pub fn table(map: &NetworkMap, host: &HostView<'_>) -> String {
-    let range = host.ports.range;
+pub fn table(map: &NetworkMap, node: NodeId, underlay: &Underlay, ports: &PortTable) -> String {
+    let range = ports.range;
     let nodes = map.nodes.values().filter_map(|node| Some(node.tunnel.as_ref()?.address));
-    let endpoints = host.underlay.values().filter_map(|address| match address {
+    let endpoints = underlay.values().filter_map(|address| match address {
         IpAddr::V4(address) => Some(*address),
         IpAddr::V6(_) => None,
     });
     let reported = map.all_nodes().flat_map(|(_, node)| &node.report.addresses).copied();
     let hosts = endpoints.chain(reported).filter(|address| !range.contains(*address));
     let parts =
-        [set("nodes", nodes), set("hosts", hosts), tenants(map, host.node), ports(host.ports), chains(range)];
+        [set("nodes", nodes), set("hosts", hosts), tenants(map, node), port_chains(ports), chains(range)];
     format!("{REMOVE}table ip blixard {{\n{}}}\n", parts.concat())
 }
 
@@ -72,7 +65,7 @@ fn tenants(map: &NetworkMap, node: NodeId) -> String {
     format!("{sets}chain tenants {{\n{rules}}}\n")
 }
 
-fn ports(table: &PortTable) -> String {
+fn port_chains(table: &PortTable) -> String {
     let [mut listeners, mut published, mut closed, mut outbound] = [const { String::new() }; 4];
     for (&(protocol, port), entry) in &table.entries {
         let matched = format!("{protocol} dport {port}");
@@ -194,7 +187,7 @@ mod tests {
     fn rules(map: &NetworkMap, node: u64, conflicts: &[PortConflict]) -> String {
         let (node, conflicts) = (NodeId(node), conflicts.iter().copied().collect());
         let ports = &PortTable::new(map, node, AddressRange::DEFAULT, &conflicts);
-        table(map, &HostView { node, underlay: &Underlay::new(), ports })
+        table(map, node, &Underlay::new(), ports)
     }
 
     #[test]

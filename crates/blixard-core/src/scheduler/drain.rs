@@ -89,14 +89,8 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> DrainPlan {
         if let Some(deadline) = deadline.filter(|_| !forced) {
             plan.again_at = Some(plan.again_at.map_or(deadline, |at| at.min(deadline)));
         }
-        drain(
-            state,
-            &mut planner,
-            &mut budgets,
-            node,
-            if forced { None } else { Some(max_parallel) },
-            &mut plan,
-        );
+        let at_a_time = (!forced).then_some(max_parallel);
+        drain(state, &mut planner, &mut budgets, node, at_a_time, &mut plan);
     }
     plan
 }

@@ -12,7 +12,6 @@ use blixard_types::{Epoch, NodeId, VmId};
 
 use super::filter;
 use super::planner::Planner;
-use super::requirements::VmRequirements;
 use crate::model::{ClusterState, Preemption, Run, Usage, Vm};
 use crate::rules::host;
 use crate::rules::host::Gate;
@@ -68,19 +67,7 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> Vec<Eviction> {
     let mut candidates = candidates(state, &planner);
     let mut evictions = Vec::new();
     for (priority, id) in waits {
-        let Some(vm) = state.vms.get(&id) else { continue };
-        let Some(victims) =
-            room_for(state, &mut planner, &mut candidates, PendingVm { id: &id, vm }, priority)
-        else {
-            continue;
-        };
-        let gone = victims.into_iter().map(|(node, victim)| Eviction {
-            vm: victim.vm,
-            epoch: victim.epoch,
-            node,
-            by: id.clone(),
-        });
-        evictions.extend(gone);
+        evictions.extend(make_room(state, &mut planner, &mut candidates, &id, priority).unwrap_or_default());
     }
     evictions
 }
@@ -92,22 +79,16 @@ fn preempts(state: &ClusterState, vm: &Vm) -> Option<i32> {
     (placement.preempts && vm.tries() == 0).then_some(placement.priority)
 }
 
-/// The pending VM for which other VMs may be preempted.
-#[derive(Clone, Copy)]
-struct PendingVm<'a> {
-    id: &'a VmId,
-    vm: &'a Vm,
-}
-
-/// Reserves capacity for a pending VM and returns its victims, the VMs to preempt for it. Returns `None` if it needs no
-/// victims, or if none suffice.
-fn room_for(
+/// Reserves capacity for a pending VM and returns the VMs to preempt for it. Returns `None` if it needs no victims, or
+/// if none suffice.
+fn make_room(
     state: &ClusterState,
     planner: &mut Planner,
     candidates: &mut Candidates,
-    PendingVm { id, vm }: PendingVm<'_>,
+    id: &VmId,
     priority: i32,
-) -> Option<Vec<(NodeId, Victim)>> {
+) -> Option<Vec<Eviction>> {
+    let vm = state.vms.get(id)?;
     let gate = Gate::of(state);
     if let Some((node, new)) = planner.choose(state, gate, id, vm) {
         planner.take(id, node, new);
@@ -115,20 +96,21 @@ fn room_for(
     }
     let (requirements, pinning) = (planner.requirements_of(id)?, Pinning::of(state, id, vm));
     let takes = requirements.takes.and(pinning.new);
+    let is_eligible = |id: NodeId| {
+        state.nodes.get(&id).is_some_and(|node| {
+            pinning.admits(state, id).is_ok()
+                && host::admits(node).is_ok()
+                && filter::meets(node, &requirements.requirement).is_ok()
+                && planner.has_devices(id, &requirements).is_ok()
+                && gate.check(state, id).is_ok()
+        })
+    };
     let mut best: Option<((i32, usize, NodeId), Vec<Victim>)> = None;
-    for (&node, there) in &*candidates {
+    for (&node, there) in candidates.iter().filter(|(node, _)| is_eligible(**node)) {
         // The VMs that could be preempted are sorted by ascending priority, so the lower-priority ones come first.
         let lower = there.partition_point(|victim| victim.priority < priority);
         let lower = there.get(..lower).unwrap_or_default();
-        let Some(victims) = victims(
-            state,
-            planner,
-            gate,
-            Target { node, requirements: &requirements, pinning: &pinning },
-            Demand { takes, lower },
-        ) else {
-            continue;
-        };
+        let Some(victims) = victims(planner, node, takes, lower) else { continue };
         let highest = victims.iter().map(|victim| victim.priority).max()?;
         let rank = (highest, victims.len(), node);
         if best.as_ref().is_none_or(|(other, _)| rank < *other) {
@@ -144,38 +126,13 @@ fn room_for(
         there.retain(|candidate| victims.iter().all(|victim| victim.vm != candidate.vm));
     }
     planner.take(id, node, pinning.new);
-    Some(victims.into_iter().map(|victim| (node, victim)).collect())
+    let eviction = |Victim { vm, epoch, .. }| Eviction { vm, epoch, node, by: id.clone() };
+    Some(victims.into_iter().map(eviction).collect())
 }
 
-/// The host on which VMs would be preempted, and the pending VM that needs the capacity.
-#[derive(Clone, Copy)]
-struct Target<'a> {
-    node: NodeId,
-    requirements: &'a VmRequirements,
-    pinning: &'a Pinning,
-}
-
-/// The resources that a pending VM needs, and the lower-priority VMs that could be stopped to free them.
-#[derive(Clone, Copy)]
-struct Demand<'a> {
-    takes: Usage,
-    lower: &'a [Victim],
-}
-
-/// A minimal set of low-priority VMs to preempt on one host, or `None` if all of them together do not suffice.
-fn victims(
-    state: &ClusterState,
-    planner: &Planner,
-    gate: Gate,
-    Target { node, requirements, pinning }: Target<'_>,
-    Demand { takes, lower }: Demand<'_>,
-) -> Option<Vec<Victim>> {
-    let of = state.nodes.get(&node)?;
-    pinning.admits(state, node).ok()?;
-    host::admits(of).ok()?;
-    filter::meets(of, &requirements.requirement).ok()?;
-    planner.has_devices(node, requirements).ok()?;
-    gate.check(state, node).ok()?;
+/// A minimal subset of `lower` whose preemption lets `takes` fit on the host, or `None` if all of them together do not
+/// suffice.
+fn victims(planner: &Planner, node: NodeId, takes: Usage, lower: &[Victim]) -> Option<Vec<Victim>> {
     let mut freed = Usage::default();
     let last = lower.iter().position(|victim| {
         freed = freed.and(victim.takes);

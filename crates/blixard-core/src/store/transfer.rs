@@ -104,7 +104,6 @@ pub struct Progress {
 
 impl fmt::Display for Progress {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mib = |bytes: u64| bytes.div_ceil(1 << 20);
         let ((paths, of_paths), (bytes, of_bytes)) = (self.paths, self.bytes);
         write!(out, "{paths} of {of_paths} paths, {} of {} MiB", mib(bytes), mib(of_bytes))
     }

@@ -3,7 +3,7 @@
 use blixard_types::{GenerationNumber, Manifest, PathRecord, Sha256Hash, StorePath};
 
 use super::*;
-use crate::ports::units::Credential;
+use crate::ports::units::{Credential, UnitState};
 
 fn intent(spec: Spec) -> RunIntent {
     let root: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-runner".parse().unwrap();
