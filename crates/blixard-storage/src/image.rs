@@ -36,7 +36,6 @@ pub(crate) struct Owner {
 pub(crate) struct VmDir {
     dir: OwnedFd,
     path: String,
-    formatter: Formatter,
 }
 
 const DIR: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
@@ -47,7 +46,7 @@ const PRIVATE_FILE: Mode = Mode::RUSR.union(Mode::WUSR);
 
 impl VmDir {
     /// Opens a VM's state directory, creating it as root if needed. It is chowned when the VM starts.
-    pub(crate) fn make(state_dir: &Path, vm: &VmId, formatter: Formatter) -> Result<Self, VolumeError> {
+    pub(crate) fn make(state_dir: &Path, vm: &VmId) -> Result<Self, VolumeError> {
         let path = state_dir.join("vms").join(vm.tenant().as_str()).join(vm.name().as_str());
         let shown = path.display().to_string();
         let refused = |cause: Error| VolumeError::Disk { action: "create", path: shown.clone(), cause };
@@ -64,11 +63,11 @@ impl VmDir {
             fchmod(&dir, Mode::from_raw_mode(mode)).map_err(|error| refused(error.into()))?;
         }
         let dir = openat(CWD, &path, DIR, Mode::empty()).map_err(|error| refused(error.into()))?;
-        Ok(Self { dir, path: shown, formatter })
+        Ok(Self { dir, path: shown })
     }
 
     fn refused(&self, action: &'static str, image: &str) -> impl Fn(Errno) -> VolumeError {
-        let path = format!("{}/{image}", self.path);
+        let path = self.path_of(image);
         move |cause| match cause {
             Errno::LOOP | Errno::NOTDIR | Errno::ISDIR => VolumeError::NotPlain { image: path.clone() },
             cause => VolumeError::Disk { action, path: path.clone(), cause: cause.into() },
@@ -142,7 +141,7 @@ impl VmDir {
             Ok(found) if FileType::from_raw_mode(found.st_mode) == FileType::RegularFile => {
                 Ok(Some(u64::try_from(found.st_size).unwrap_or_default()))
             }
-            Ok(_) => Err(VolumeError::NotPlain { image: format!("{}/{image}", self.path) }),
+            Ok(_) => Err(VolumeError::NotPlain { image: self.path_of(image) }),
             Err(Errno::NOENT) => Ok(None),
             Err(error) => Err(self.refused("inspect", image)(error)),
         }
@@ -151,7 +150,7 @@ impl VmDir {
     /// Sets the owner of an existing disk image, and grows the image to the requested size. Never shrinks it.
     pub(crate) fn adopt(&self, wanted: &VolumeImage, owner: Option<Owner>) -> Result<(), VolumeError> {
         let image = wanted.image.as_str();
-        let not_plain = || VolumeError::NotPlain { image: format!("{}/{image}", self.path) };
+        let not_plain = || VolumeError::NotPlain { image: self.path_of(image) };
         let (Some(dir), name) = self.place(image)? else { return Err(not_plain()) };
         let file = openat(&dir, name, IMAGE, Mode::empty()).map_err(self.refused("open", image))?;
         let found = fstat(&file).map_err(self.refused("inspect", image))?;
@@ -162,17 +161,18 @@ impl VmDir {
         if u64::try_from(found.st_size).unwrap_or_default() < wanted.size_mib << 20 {
             ftruncate(&file, wanted.size_mib << 20).map_err(self.refused("grow", image))?;
             fsync(&file).map_err(self.refused("grow", image))?;
-            tracing::info!(
-                image = format!("{}/{image}", self.path),
-                size_mib = wanted.size_mib,
-                "grew image"
-            );
+            tracing::info!(image = self.path_of(image), size_mib = wanted.size_mib, "grew image");
         }
         Ok(())
     }
 
     /// Creates a sparse disk image. It is formatted and synced before it gets its final name.
-    pub(crate) fn create(&self, wanted: &VolumeImage, owner: Option<Owner>) -> Result<(), VolumeError> {
+    pub(crate) fn create(
+        &self,
+        wanted: &VolumeImage,
+        owner: Option<Owner>,
+        formatter: &Formatter,
+    ) -> Result<(), VolumeError> {
         let image = wanted.image.as_str();
         let refused = self.refused("create", image);
         let (dir, name) = self.make_place(image, owner)?;
@@ -182,7 +182,7 @@ impl VmDir {
         let file = file.map_err(&refused)?;
         disable_copy_on_write(&file);
         ftruncate(&file, wanted.size_mib << 20).map_err(&refused)?;
-        self.formatter.format(wanted, &file).inspect_err(|_| {
+        formatter.format(wanted, &file).inspect_err(|_| {
             // Remove the unformatted image. If the removal fails, the next attempt to create the image removes it.
             let _ = unlink(&dir, &new);
         })?;
@@ -191,7 +191,7 @@ impl VmDir {
         renameat_with(&dir, new.as_str(), &dir, name, RenameFlags::NOREPLACE).map_err(&refused)?;
         fsync(&dir).map_err(&refused)?;
         fsync(&self.dir).map_err(&refused)?;
-        tracing::info!(image = format!("{}/{image}", self.path), size_mib = wanted.size_mib, "created image");
+        tracing::info!(image = self.path_of(image), size_mib = wanted.size_mib, "created image");
         Ok(())
     }
 
@@ -215,7 +215,7 @@ impl VmDir {
         let (Some(dir), name) = self.place(image)? else { return Ok(()) };
         match renameat_with(&dir, name, &self.dir, aside, RenameFlags::NOREPLACE) {
             Ok(()) => {
-                let kept = format!("{}/{aside}", self.path);
+                let kept = self.path_of(aside);
                 tracing::warn!(kept, "renamed the image of an abandoned volume");
                 let written = fsync(&self.dir).and_then(|()| fsync(&dir));
                 written.map_err(self.refused("set aside", image))

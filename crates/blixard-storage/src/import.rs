@@ -32,9 +32,9 @@ pub(crate) async fn begin(
     volumes: DiskVolumes,
     import: Import,
 ) -> Result<Box<dyn ImportWriter>, VolumeError> {
-    let (formatter, checked) = (volumes.formatter.clone(), import.clone());
+    let checked = import.clone();
     let created = volumes.with_vm_lock(&import.volume.vm, move |state_dir| {
-        let vm_dir = VmDir::make(state_dir, &checked.volume.vm, formatter)?;
+        let vm_dir = VmDir::make(state_dir, &checked.volume.vm)?;
         check_vacant(state_dir, &vm_dir, &checked)?;
         Ok((vm_dir.create_unnamed(checked.size)?, vm_dir.path_of("")))
     });
@@ -115,11 +115,11 @@ impl ImportWriter for Writer {
         Box::pin(async move {
             self.with_file(File::sync_all).await?;
             let Self { volumes, import, file, .. } = *self;
-            let (vm, formatter) = (import.volume.vm.clone(), volumes.formatter.clone());
+            let vm = import.volume.vm.clone();
             let linked = volumes.with_vm_lock(&vm, move |state_dir| {
                 // Open the VM's directory again: the host agent may have removed it during the import, because it
                 // looked empty and the VM is not known yet.
-                let vm_dir = VmDir::make(state_dir, &import.volume.vm, formatter)?;
+                let vm_dir = VmDir::make(state_dir, &import.volume.vm)?;
                 check_vacant(state_dir, &vm_dir, &import)?;
                 let name = import_name(&import.volume.name);
                 keep_replaced(&vm_dir, &import.volume.name, &name)?;

@@ -117,8 +117,8 @@ impl Volumes for DiskVolumes {
         let formatter = self.formatter.clone();
         self.with_vm_lock(&vm.clone(), move |state_dir| {
             let owner = account.map(|account| ids(&account)).transpose()?;
-            let vm_dir = VmDir::make(state_dir, &vm, formatter)?;
-            let mut work = Work { vm_dir, register: Register::read(state_dir, &vm)?, owner, vm };
+            let vm_dir = VmDir::make(state_dir, &vm)?;
+            let mut work = Work { vm_dir, register: Register::read(state_dir, &vm)?, owner, formatter, vm };
             work.clear_conflicts(&images)?;
             let (imported, others) = work.split_imported(images)?;
             let made = work.prepare(&others)?;
@@ -134,13 +134,12 @@ impl Volumes for DiskVolumes {
     }
 
     fn end(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>> {
-        let formatter = self.formatter.clone();
         self.with_vm_lock(&vm.clone(), move |state_dir| {
             let mut register = Register::read(state_dir, &vm)?;
             if register.entries().all(|(_, entry)| entry.kind != Kind::Ephemeral) {
                 return Ok(());
             }
-            let vm_dir = VmDir::make(state_dir, &vm, formatter)?;
+            let vm_dir = VmDir::make(state_dir, &vm)?;
             for (name, entry) in register.all() {
                 if entry.kind == Kind::Ephemeral {
                     vm_dir.remove(&entry.image)?;
@@ -157,7 +156,6 @@ impl Volumes for DiskVolumes {
         volume: VolumeName,
         instance: Epoch,
     ) -> BoxFuture<'_, Result<(), VolumeError>> {
-        let formatter = self.formatter.clone();
         self.with_vm_lock(&vm.clone(), move |state_dir| {
             let mut register = Register::read(state_dir, &vm)?;
             let entry =
@@ -169,7 +167,7 @@ impl Volumes for DiskVolumes {
             if !known && register.entries().any(|(_, other)| other.image == image) {
                 return Ok(());
             }
-            VmDir::make(state_dir, &vm, formatter)?.remove(&image)?;
+            VmDir::make(state_dir, &vm)?.remove(&image)?;
             if known {
                 register.drop_entry(&volume)?;
             }
@@ -194,6 +192,7 @@ struct Work {
     vm_dir: VmDir,
     register: Register,
     owner: Option<Owner>,
+    formatter: Formatter,
 }
 
 impl Work {
@@ -288,7 +287,7 @@ impl Work {
                 if let Some(entry) = Entry::of(wanted).filter(|_| !known) {
                     self.register.add(&wanted.name, entry)?;
                 }
-                let created = self.vm_dir.create(wanted, self.owner);
+                let created = self.vm_dir.create(wanted, self.owner, &self.formatter);
                 if created.is_err() && !known {
                     self.roll_back(std::slice::from_ref(&wanted.name));
                 }
