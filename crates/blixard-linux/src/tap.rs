@@ -27,58 +27,46 @@ const UNMARKED: &str = "blixard-new";
 #[derive(Debug, Clone)]
 pub struct IpNetworks {
     ip: Ip,
-    network: Arc<Mutex<Network>>,
+    owners: Arc<Mutex<Owners>>,
 }
 
-#[derive(Debug)]
-struct Network {
-    ip: Ip,
-    /// Cache of the VMs that may have network interfaces. Avoids running `ip` on every start of a VM without any, the
-    /// common case.
-    owners: Option<BTreeSet<VmId>>,
-}
-
-impl Network {
-    async fn list_links(&mut self) -> Result<Vec<Link>, NetworkError> {
-        self.owners = None;
-        let links = self.ip.links().await?;
-        self.owners = Some(links.iter().filter_map(Link::vm).cloned().collect());
-        Ok(links)
-    }
-
-    fn has_none(&self, vm: &VmId) -> bool {
-        self.owners.as_ref().is_some_and(|owners| !owners.contains(vm))
-    }
-}
+/// Cache of the VMs that may have network interfaces. Avoids running `ip` on every start of a VM without any, the common
+/// case.
+type Owners = Option<BTreeSet<VmId>>;
 
 impl IpNetworks {
     /// Creates the manager of tap interfaces. `program` is the `ip` command: a path, or a name that is looked up in
     /// `PATH` on each use.
     #[must_use]
     pub fn new(program: impl Into<PathBuf>) -> Self {
-        let ip = Ip::new(program.into());
-        let network = Network { ip: ip.clone(), owners: None };
-        Self { ip, network: Arc::new(Mutex::new(network)) }
+        Self { ip: Ip::new(program.into()), owners: Arc::default() }
+    }
+
+    async fn list_links(&self, owners: &mut Owners) -> Result<Vec<Link>, NetworkError> {
+        *owners = None;
+        let links = self.ip.links().await?;
+        *owners = Some(links.iter().filter_map(Link::vm).cloned().collect());
+        Ok(links)
     }
 }
 
 impl Networks for IpNetworks {
     fn prepare(&self, vm: VmId, taps: Vec<Tap>) -> BoxFuture<'_, Result<(), NetworkError>> {
         Box::pin(async move {
-            let mut network = self.network.lock().await;
-            if taps.is_empty() && network.has_none(&vm) {
+            let mut owners = self.owners.lock().await;
+            if taps.is_empty() && owners.as_ref().is_some_and(|owners| !owners.contains(&vm)) {
                 return Ok(());
             }
-            let links = network.list_links().await?;
+            let links = self.list_links(&mut owners).await?;
             check(&links, &vm, &taps)?;
-            if let Some(owners) = network.owners.as_mut().filter(|_| !taps.is_empty()) {
+            if let Some(owners) = owners.as_mut().filter(|_| !taps.is_empty()) {
                 owners.insert(vm.clone());
             }
             for link in links.iter().filter(|link| link.vm() == Some(&vm) || link.name == UNMARKED) {
-                network.ip.delete(&link.name).await?;
+                self.ip.delete(&link.name).await?;
             }
             for tap in &taps {
-                network.ip.make(&vm, tap).await?;
+                self.ip.make(&vm, tap).await?;
             }
             Ok(())
         })
@@ -88,9 +76,9 @@ impl Networks for IpNetworks {
         Box::pin(async move {
             // List the host's interfaces instead of trusting the cached list of VMs that have some: another process may
             // have started this VM and created interfaces.
-            let mut network = self.network.lock().await;
-            for link in network.list_links().await?.iter().filter(|link| link.vm() == Some(&vm)) {
-                network.ip.delete(&link.name).await?;
+            let mut owners = self.owners.lock().await;
+            for link in self.list_links(&mut owners).await?.iter().filter(|link| link.vm() == Some(&vm)) {
+                self.ip.delete(&link.name).await?;
             }
             Ok(())
         })
@@ -102,7 +90,7 @@ impl Networks for IpNetworks {
 
     fn vms(&self) -> BoxFuture<'_, Result<BTreeSet<VmId>, NetworkError>> {
         Box::pin(async move {
-            let links = self.network.lock().await.list_links().await?;
+            let links = self.list_links(&mut *self.owners.lock().await).await?;
             Ok(links.iter().filter_map(Link::vm).cloned().collect())
         })
     }
