@@ -156,12 +156,8 @@ impl KeyFiles {
 
     /// Removes `next.key`, the private key for a requested certificate. Call this after that certificate is stored.
     pub fn remove_next_key(&self) -> Result<(), FileError> {
-        match fs::remove_file(self.path(NEXT_KEY)) {
-            Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
-                Err(FileError::Step { step: "remove", path: self.path(NEXT_KEY), cause })
-            }
-            _ => Ok(()),
-        }
+        let path = self.path(NEXT_KEY);
+        unless_missing(fs::remove_file(&path), "remove", &path)
     }
 
     /// Reads the cluster key with this fingerprint, if this node has it.
@@ -183,11 +179,7 @@ impl KeyFiles {
 
     fn read(&self, name: &str) -> Result<Option<String>, FileError> {
         let path = self.path(name);
-        match fs::read_to_string(&path) {
-            Ok(text) => Ok(Some(text)),
-            Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(cause) => Err(FileError::Step { step: "read", path, cause }),
-        }
+        unless_missing(fs::read_to_string(&path).map(Some), "read", &path)
     }
 
     /// Writes atomically and durably: temporary file, fsync, rename, fsync of the directory.
@@ -225,4 +217,15 @@ pub(crate) fn pem(label: &str, der: &[u8]) -> String {
         text.push('\n');
     }
     text + &format!("-----END {label}-----\n")
+}
+
+fn unless_missing<T: Default>(
+    result: io::Result<T>,
+    step: &'static str,
+    path: &Path,
+) -> Result<T, FileError> {
+    match result {
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(T::default()),
+        result => result.map_err(|cause| FileError::Step { step, path: path.to_owned(), cause }),
+    }
 }

@@ -11,7 +11,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use super::{AUTHORITY_KEY, FileError, KeyFiles, pem};
+use super::{AUTHORITY_KEY, FileError, KeyFiles, pem, unless_missing};
 use crate::authority::{Authority, Root};
 use crate::credentials::NodeKey;
 
@@ -94,15 +94,4 @@ impl KeyFiles {
 
 fn name(root: &Root, ending: &str) -> String {
     format!("{}.{ending}", data_encoding::HEXLOWER.encode(&root.fingerprint().0))
-}
-
-fn unless_missing<T: Default>(
-    result: io::Result<T>,
-    step: &'static str,
-    path: &Path,
-) -> Result<T, FileError> {
-    match result {
-        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(T::default()),
-        result => result.map_err(|cause| FileError::Step { step, path: path.to_owned(), cause }),
-    }
 }
