@@ -78,10 +78,8 @@ impl NixCommand {
         self
     }
 
-    /// Runs the process to completion and passes each line of standard error to `on_line`.
-    ///
-    /// # Errors
-    /// If the process cannot be started or read, or prints too much. The exit status is not checked.
+    /// Runs the process to completion and passes each line of standard error to `on_line`. Fails if the process cannot
+    /// be started or read, or prints too much. The exit status is not checked.
     pub(crate) async fn run(
         &self,
         mut on_line: impl FnMut(&[u8]) + Send,

@@ -57,7 +57,7 @@ impl<'a> StoreQueries<'a> {
         Ok(paths)
     }
 
-    /// Like [`Self::requisites`], but skips the paths that are not in the store, such as the target of a dangling GC root.
+    /// Like [`Self::requisites`], but skips the paths that are not in the store, such as a dangling root's target.
     pub(crate) async fn closure_of_present(
         self,
         paths: Vec<StorePath>,

@@ -44,10 +44,7 @@ pub struct Root {
 pub struct RootError;
 
 impl Root {
-    /// Wraps a DER certificate.
-    ///
-    /// # Errors
-    /// Fails if the bytes are not exactly one X.509 certificate.
+    /// Wraps a DER certificate. Fails if the bytes are not exactly one X.509 certificate.
     pub fn new(der: Vec<u8>) -> Result<Self, RootError> {
         use x509_parser::prelude::FromDer as _;
         let (name, not_after) = match x509_parser::prelude::X509Certificate::from_der(&der) {
@@ -59,7 +56,6 @@ impl Root {
         Ok(Self { certificate: der.into(), name, not_after })
     }
 
-    /// When the CA certificate expires.
     #[must_use]
     pub fn not_after(&self) -> UnixMillis {
         self.not_after
@@ -130,9 +126,6 @@ pub enum IssueError {
 
 impl Authority {
     /// Creates a CA for a cluster. Its name contains a part of its public key, which makes the name unique.
-    ///
-    /// # Errors
-    /// Fails if the system provides no randomness.
     pub fn create(cluster: ClusterId, now: UnixMillis) -> Result<Self, AuthorityError> {
         let key = KeyPair::generate_for(&PKCS_ED25519).map_err(AuthorityError::Key)?;
         let mut parameters = CertificateParams::default();
@@ -149,10 +142,8 @@ impl Authority {
         Ok(Self { root: Root::new(certificate.der().to_vec())?, key })
     }
 
-    /// Loads a CA that was stored or fetched from another server.
-    ///
-    /// # Errors
-    /// Fails if the key is invalid or does not match the certificate.
+    /// Loads a CA that was stored or fetched from another server. Fails if the key is invalid or does not match the
+    /// certificate.
     pub fn load(root: Root, key_pem: &str) -> Result<Self, AuthorityError> {
         use x509_parser::prelude::FromDer as _;
         let key = KeyPair::from_pem(key_pem).map_err(AuthorityError::Key)?;
@@ -175,10 +166,8 @@ impl Authority {
         self.key.serialize_pem()
     }
 
-    /// Issues a node certificate (DER). Only the public key is taken from the request.
-    ///
-    /// # Errors
-    /// Fails if the request does not prove possession of the key.
+    /// Issues a node certificate (DER). Only the public key is taken from the request. Fails if the request does not
+    /// prove possession of the key.
     pub fn issue(
         &self,
         request: &SigningRequest,

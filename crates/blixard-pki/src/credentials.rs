@@ -33,9 +33,6 @@ pub enum CredentialsError {
 
 impl NodeKey {
     /// Generates a key.
-    ///
-    /// # Errors
-    /// Fails if the system provides no randomness.
     pub fn generate() -> Result<Self, CredentialsError> {
         KeyPair::generate_for(&PKCS_ED25519).map(Self).map_err(CredentialsError::Key)
     }
@@ -72,10 +69,8 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Combines a key, its certificate and the CA certificate.
-    ///
-    /// # Errors
-    /// Fails if the certificate is invalid, names no node, or belongs to another key.
+    /// Combines a key, its certificate and the CA certificate. Fails if the certificate is invalid, names no node, or
+    /// belongs to another key.
     pub fn new(key: &NodeKey, certificate: &[u8], root: &Root) -> Result<Self, CredentialsError> {
         let certificate = CertificateDer::from(certificate.to_vec());
         let identity = PeerIdentity::of(&certificate).map_err(CredentialsError::Certificate)?;

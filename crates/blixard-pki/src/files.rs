@@ -40,7 +40,6 @@ pub struct KeyFiles(PathBuf);
 /// Why a key or certificate cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// Reading, writing or removing a key or certificate file failed.
     #[error("cannot {step} the key or certificate file {}", .path.display())]
     Step {
         /// The file operation that failed, as a verb phrase for the error message.
@@ -53,14 +52,12 @@ pub enum FileError {
     NoCertificate(PathBuf),
     #[error("the cluster key in {} is damaged", .0.display())]
     ClusterKey(PathBuf),
-    /// This node's key or certificate is invalid.
     #[error("cannot use the node's key or certificate in {}", .path.display())]
     Credentials {
         path: PathBuf,
         #[source]
         cause: CredentialsError,
     },
-    /// The CA key or certificate is invalid.
     #[error("cannot use the CA key or certificate in {}", .path.display())]
     Authority {
         path: PathBuf,
@@ -138,7 +135,6 @@ impl KeyFiles {
         Ok(key)
     }
 
-    /// Stores the CA certificate.
     pub fn save_root(&self, root: &Root) -> Result<(), FileError> {
         self.write(ROOT, &pem("CERTIFICATE", root.der()))
     }

@@ -37,10 +37,8 @@ pub enum PeerCertificateError {
 }
 
 impl PeerIdentity {
-    /// Extracts the identity from a certificate.
-    ///
-    /// # Errors
-    /// Fails if the certificate does not have the form that an [`Authority`](crate::Authority) issues.
+    /// Extracts the identity from a certificate. Fails if the certificate does not have the form that an
+    /// [`Authority`](crate::Authority) issues.
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, PeerCertificateError> {
         let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| PeerCertificateError::Syntax)?;
         let names = parsed.subject_alternative_name().ok().flatten();

@@ -34,10 +34,7 @@ const PROTOCOL: &[u8] = b"h2";
 
 /// Authorises a node that presented a valid certificate. Called at every handshake.
 pub trait PeerGate: fmt::Debug + Send + Sync + 'static {
-    /// Checks that the node may connect.
-    ///
-    /// # Errors
-    /// Fails if the node was removed or its certificate was replaced.
+    /// Checks that the node may connect. Fails if the node was removed or its certificate was replaced.
     fn admits(&self, peer: &PeerIdentity) -> Result<(), PeerRefusal>;
 
     /// Whether this certificate is known to belong to a member. Only such a certificate is accepted outside its
@@ -52,7 +49,6 @@ pub enum PeerRefusal {
     OtherCluster(ClusterId),
     #[error("node {0} was removed from the cluster")]
     Removed(NodeId),
-    /// The peer's certificate was replaced by newer ones.
     #[error("the certificate of node {0} was replaced")]
     Replaced(NodeId),
 }
@@ -74,7 +70,6 @@ pub enum TlsSetupError {
     Root(#[source] rustls::Error),
     #[error("cannot set up the verification of peers with the CA certificate")]
     Verifier(#[source] rustls::server::VerifierBuilderError),
-    /// The TLS library rejected the configuration.
     #[error("cannot configure TLS")]
     Settings(#[source] rustls::Error),
 }
@@ -82,7 +77,6 @@ pub enum TlsSetupError {
 /// Why a TLS handshake with another node failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
-    /// A TLS or network error.
     #[error("the TLS handshake failed")]
     Failed(#[source] std::io::Error),
     /// The peer's certificate names no node. This cannot happen after successful verification.
@@ -129,9 +123,6 @@ impl Trust {
 
 impl MutualTls {
     /// Creates the client and server configuration.
-    ///
-    /// # Errors
-    /// Fails if the CA certificate is invalid.
     pub fn new(
         root: &Root,
         credentials: &Credentials,
@@ -144,10 +135,7 @@ impl MutualTls {
         Ok(Self { shown, checks, trust })
     }
 
-    /// Trusts exactly these CAs from now on.
-    ///
-    /// # Errors
-    /// Fails if there is no CA certificate, or one is invalid.
+    /// Trusts exactly these CAs from now on. Fails if there is no CA certificate, or one is invalid.
     pub fn set_roots(&self, roots: Vec<Root>) -> Result<(), TlsSetupError> {
         self.trust.send_replace(Trust::new(roots, &self.shown, &self.checks)?);
         Ok(())
@@ -171,9 +159,6 @@ impl MutualTls {
     }
 
     /// Accepts a connection. A peer without a certificate has no identity, and may only join.
-    ///
-    /// # Errors
-    /// Fails if the peer's certificate is rejected or the handshake does not complete.
     pub async fn accept<S>(
         &self,
         stream: S,
@@ -188,10 +173,7 @@ impl MutualTls {
         Ok((stream, peer))
     }
 
-    /// Connects to `node` and verifies its identity.
-    ///
-    /// # Errors
-    /// Fails if another node responds, or the peer rejects this node.
+    /// Connects to `node` and verifies its identity. Fails if another node responds, or the peer rejects this node.
     pub async fn connect<S>(&self, stream: S, node: NodeId) -> Result<client::TlsStream<S>, HandshakeError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -224,9 +206,6 @@ pub fn is_certificate_revoked(error: &std::io::Error) -> bool {
 /// Connects without a client certificate, for a joining machine that has only a token. Accepts a server of the CA with
 /// this fingerprint, if the hash of its public key is in `pins`. Tokens from older servers have no pins, and accept any
 /// server.
-///
-/// # Errors
-/// Fails if the peer's certificate is not from that CA, or the peer is not such a server.
 pub async fn joining_client<S>(
     fingerprint: Sha256Hash,
     pins: &[KeyPin],

@@ -18,7 +18,6 @@ const CACHE_BYTES: usize = 4 << 20;
 pub enum DatabaseError {
     #[error(transparent)]
     Disk(#[from] io::Error),
-    /// The database file is corrupt.
     #[error("the database is damaged: {0}")]
     Damaged(String),
     /// A newer release of Blixard wrote the database file.

@@ -73,7 +73,7 @@ impl Membership for RaftNode {
     }
 }
 
-/// Whether a server that stops being a Raft voter stays in the group as a learner (non-voting member).
+/// Whether a server that stops being a Raft voter stays in the group as a learner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Retain {
     Yes,

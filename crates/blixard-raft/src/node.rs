@@ -116,10 +116,8 @@ impl RaftNode {
     /// Makes this node the only voter after its quorum is permanently lost. No process may have the node open. Blocks.
     ///
     /// Applies the whole log to the empty `machine`, including entries that are not known to be committed, because some
-    /// of them may be. `decide` then returns the recovery commands to append, or none to change nothing.
-    ///
-    /// # Errors
-    /// Fails if there is no log, this node is not a member, or the log cannot be read or written.
+    /// of them may be. `decide` then returns the recovery commands to append, or none to change nothing. Fails if there
+    /// is no log, this node is not a member, or the log cannot be read or written.
     pub fn force_single_voter<C: IntoIterator<Item = Vec<u8>>>(
         options: &RaftOptions,
         machine: &dyn ReplicatedMachine,

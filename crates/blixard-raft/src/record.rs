@@ -32,10 +32,8 @@ const LAST_KIND: u8 = NODE;
 /// Why a stored record of the Raft log cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum BadRecord {
-    /// The Raft log record is truncated.
     #[error("the Raft log record has only {length} bytes")]
     Short { length: usize },
-    /// The format version of the Raft log record is not supported.
     #[error("the Raft log record has format version {found}, this program reads {VERSION}")]
     Version { found: u8 },
     /// The record is corrupt or stored under the wrong key.

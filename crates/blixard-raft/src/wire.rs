@@ -42,10 +42,8 @@ pub(crate) enum BadMessage {
     Short,
     #[error("the Raft message has {left} trailing bytes")]
     Trailing { left: usize },
-    /// A tag byte in the Raft message has an unknown value.
     #[error("{what} has unknown kind {found} in a Raft message")]
     Kind { what: &'static str, found: u8 },
-    /// The log entries in an append request do not directly follow its previous log ID.
     #[error("the first entry of the append request is {first}, which does not follow {}", before.map_or("nothing".to_owned(), |index| index.to_string()))]
     Follows { first: u64, before: Option<u64> },
     #[error("invalid membership in a Raft message: {0}")]

@@ -73,10 +73,8 @@ pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitErr
     Err(UnitError::Job { action: ACTION, unit: failed, result })
 }
 
-/// Returns the `StartTransientUnit` properties of a VM's own unit.
-///
-/// # Errors
-/// If the unit is invalid, or one of its credentials is missing.
+/// Returns the `StartTransientUnit` properties of a VM's own unit. Fails if the unit is invalid, or one of its
+/// credentials is missing.
 pub async fn run_unit_settings(unit: &TransientUnit) -> Result<Vec<Setting>, UnitError> {
     let name = unit.name.as_str();
     let refused =

@@ -65,9 +65,7 @@ impl ImporterError {
 }
 
 /// Imports one closure. Reads frames from `input` and writes one answer per line to `output`, until `input` closes.
-///
-/// # Errors
-/// If the import fails. The reason is also written to `output`.
+/// The reason for a failure is also written to `output`.
 pub fn run(options: &ImporterOptions, input: impl Read, mut output: impl Write) -> Result<(), ImporterError> {
     let mut input = BufReader::with_capacity(READ_AT_ONCE, input);
     let result = import(options, &mut input, &mut output);

@@ -37,7 +37,6 @@ pub(crate) enum Piece<'a> {
 pub(crate) enum PiecesError {
     #[error(transparent)]
     Malformed(Error),
-    /// The connection ended before the NAR did.
     #[error("the NAR stream ended early")]
     Interrupted,
     /// The callback that receives the parsed parts of the NAR failed.

@@ -22,7 +22,7 @@ pub const VOTERS_MAX: usize = 5;
 pub const CAUGHT_UP_ENTRIES: u64 = 256;
 /// A Raft member that has not responded to the leader for this long counts as unhealthy.
 pub const HEALTHY_WITHIN_MS: u64 = 3_000;
-/// A Raft voter that has not responded for this long is replaced, if a learner (non-voting member) can be promoted.
+/// A Raft voter that has not responded for this long is replaced, if a learner can be promoted.
 pub const REPLACED_AFTER_MS: u64 = 30_000;
 
 /// The Raft group as its leader sees it.
@@ -40,7 +40,7 @@ pub struct Group {
 /// The next membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipStep {
-    /// Add a learner (non-voting member) to the Raft group, or update a member's name or address.
+    /// Add a learner to the Raft group, or update a member's name or address.
     Add { node: NodeId, name: NodeName, address: NodeAddress },
     /// Make exactly these members the Raft voters.
     Voters(BTreeSet<NodeId>),

@@ -87,9 +87,6 @@ pub enum CannotRecover {
 }
 
 /// Plans a recovery in which `survivor` continues without the other nodes.
-///
-/// # Errors
-/// Fails if `survivor` is not a member of a cluster.
 pub fn plan(state: &ClusterState, survivor: NodeId, now: UnixMillis) -> Result<Recovery, CannotRecover> {
     if state.identity.is_none() {
         return Err(CannotRecover::NoCluster);
@@ -163,10 +160,7 @@ impl Recovery {
         std::iter::once(self.command()).chain(lost).chain(removed).chain(self.tokens.commands()).collect()
     }
 
-    /// Adds the operator's confirmation that these nodes are off.
-    ///
-    /// # Errors
-    /// Fails if a name is unknown, or is the survivor's.
+    /// Adds the operator's confirmation that these nodes are off. Fails if a name is unknown, or is the survivor's.
     pub fn with_nodes_off(mut self, state: &ClusterState, names: &[NodeName]) -> Result<Self, CannotRecover> {
         for name in names {
             let (node, _) =

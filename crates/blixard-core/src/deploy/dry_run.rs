@@ -29,9 +29,9 @@ use crate::time::UnixMillis;
 pub struct VmPreview {
     pub vm: VmId,
     pub change: VmChange,
-    /// The generation (deployed version) that the VM should run now, if the VM exists.
+    /// The generation that the VM should run now, if the VM exists.
     pub before: Option<GenerationNumber>,
-    /// The generation (deployed version) that the VM should run after the deployment.
+    /// The generation that the VM should run after the deployment.
     pub after: GenerationNumber,
     pub action: PlannedAction,
     /// The keys of the spec that change. Empty for a new VM.
@@ -71,10 +71,7 @@ pub struct DryRunOptions<'a> {
 /// Predicts the result of deploying `vms` now.
 ///
 /// A VM is unchanged if its runner path and its spec are unchanged. The VMs in `removed` count as deleted, which frees
-/// their capacity.
-///
-/// # Errors
-/// Returns the rejection that the real deployment would get.
+/// their capacity. Fails with the rejection that the real deployment would get.
 pub fn preview<'a>(
     state: &ClusterState,
     flake: impl Into<FlakeIdentity<'a>>,
@@ -215,9 +212,7 @@ pub fn in_other_tenants<'a>(
 }
 
 /// Checks that a flake at a local path may replace these VMs. Another node may have a different flake at the same path.
-///
-/// # Errors
-/// Names the first VM that would be replaced and was deployed from another node.
+/// The error names the first VM that would be replaced and was deployed from another node.
 pub fn check_machine<'a>(
     state: &ClusterState,
     flake: impl Into<FlakeIdentity<'a>>,

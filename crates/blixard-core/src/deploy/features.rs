@@ -5,8 +5,7 @@ use crate::model::command::DeployRollout;
 use crate::model::{ClusterState, Feature, NamedFlake};
 use crate::rules::upgrade::NeedsUpgrade;
 
-/// # Errors
-/// Names the first key of a VM, or output of the flake, that some server does not support.
+/// Fails with the first key of a VM, or output of the flake, that some server does not support.
 pub fn check(
     state: &ClusterState,
     vms: &[ValidatedVm],

@@ -27,9 +27,9 @@ pub enum Stage {
     Checking(NodeId),
     /// The VM runs on this host and is healthy.
     Healthy(NodeId),
-    /// A task (a VM that runs to completion) is running. The deployment does not wait for its result.
+    /// A task is running. The deployment does not wait for its result.
     Runs(NodeId),
-    /// A task (a VM that runs to completion) has finished successfully.
+    /// A task has finished successfully.
     Succeeded,
     /// A task waits for its schedule. A deployment does not start it.
     Scheduled,

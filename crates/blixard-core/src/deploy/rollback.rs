@@ -13,10 +13,8 @@ use crate::model::rejection::Rejection;
 use crate::model::{ClusterState, Deletion, Deployment, DeploymentKind, EventKind, Principal};
 use crate::time::UnixMillis;
 
-/// Returns the record that a rollback would create now. `state` is a copy that is discarded.
-///
-/// # Errors
-/// Returns the rejection that the rollback would get.
+/// Returns the record that a rollback would create now. `state` is a copy that is discarded. Fails with the rejection
+/// that the rollback would get.
 pub fn preview(
     mut state: ClusterState,
     to: Option<u64>,

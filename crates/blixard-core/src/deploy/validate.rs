@@ -100,7 +100,6 @@ fn shown(attribute: &str) -> String {
 /// A problem with the definition of a VM.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ValidationProblem {
-    /// The flake attribute is not a valid VM name.
     #[error(transparent)]
     Name(#[from] NameError),
     #[error("the derivation has no `blixard` attribute, so it is not a Blixard VM")]
@@ -123,30 +122,21 @@ pub enum ValidationProblem {
         key: String,
         /// Size of the spec's largest key, in bytes.
         size: usize,
-        /// Size of the whole spec in bytes.
         whole: usize,
     },
     /// An option of a microvm.nix guest is refused. The text begins with the option's name.
     #[error("{0}")]
     MicrovmOption(String),
-    /// Two flake attributes define the same VM.
     #[error("VM {vm} is already defined by {other}")]
-    SameVm {
-        /// The other flake attribute that defines the same VM.
-        other: String,
-        vm: VmId,
-    },
-    /// The index of a replica makes its name invalid.
+    SameVm { other: String, vm: VmId },
     #[error("blixard.replicas: the name of the last replica is invalid: {0}")]
     ReplicaName(NameError),
-    /// A VM or group has the name of a replica.
     #[error("{vm} is also the name of a replica of {other}")]
     SameAsReplica {
         /// The flake attribute of the group.
         other: String,
         vm: VmId,
     },
-    /// A replica has the name of a VM or group.
     #[error("blixard.replicas: the replica {vm} has the same name as {other}")]
     ReplicaTaken {
         /// The flake attribute that has the replica's name.
@@ -187,10 +177,8 @@ impl ValidationProblem {
     }
 }
 
-/// Validates the VMs of an evaluated flake.
-///
-/// # Errors
-/// Returns all problems of all VMs. For a spec that does not parse, only its first problem is returned.
+/// Validates the VMs of an evaluated flake. Fails with all problems of all VMs, but only the first of a spec that does
+/// not parse.
 pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<ValidatedVm>, Vec<ValidationError>> {
     let mut admitted = Vec::new();
     let mut problems = Vec::new();

@@ -30,10 +30,10 @@ pub struct AssignmentSet {
     pub retained: BTreeMap<VmId, BTreeSet<GenerationNumber>>,
     /// The standby copies: closures that the host keeps for VMs that run elsewhere, so that they can fail over quickly.
     pub copies: BTreeMap<VmId, StandbyCopy>,
-    /// The deleted VMs whose files the host must remove, each with the epoch (placement number) of its last placement.
+    /// The deleted VMs whose files the host must remove, each with the epoch of its last placement.
     pub discarded: BTreeMap<VmId, Epoch>,
-    /// The volumes that the host must delete. Each has the epoch (placement number) in which it was created, which
-    /// distinguishes it from later volumes with the same name.
+    /// The volumes that the host must delete. Each has the epoch in which it was created, which distinguishes it from
+    /// later volumes with the same name.
     pub deleted_volumes: BTreeMap<VmId, BTreeMap<VolumeName, Epoch>>,
     /// The deployment in progress for each VM that has one. The host uses it only as a trace ID.
     pub deployments: BTreeMap<VmId, DeploymentId>,
@@ -81,7 +81,7 @@ pub struct Unreadable {
     pub reason: String,
 }
 
-/// Everything that a host needs to run one generation (deployed version) of a VM.
+/// Everything that a host needs to run one generation of a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunIntent {
     pub generation: GenerationNumber,
@@ -144,8 +144,8 @@ impl RunIntent {
 /// Identifies one instance of a volume. A volume that is created again under the same name is a new instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VolumeInstance {
-    /// The epoch (placement number) for which the volume was created or reserved. It distinguishes this volume from
-    /// others with the same name.
+    /// The epoch for which the volume was created or reserved. It distinguishes this volume from others with the same
+    /// name.
     pub epoch: Epoch,
     /// Whether the volume's disk image was already created. If so, a missing image is an error and is not created
     /// again.

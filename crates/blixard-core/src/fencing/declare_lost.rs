@@ -20,19 +20,16 @@ pub enum Reachability {
 /// A reason not to declare a host lost.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Objection {
-    /// The host still responds, so it is not powered off.
     #[error(
         "the host is still reachable, so its VMs would be killed when its lease expires instead of being shut \
          down"
     )]
     StillReachable,
-    /// No other host accepts the VMs of this host.
     #[error("no other host accepts VMs, so the {vms} VM{s} of this host would not run until it returns", s = if *vms == 1 { "" } else { "s" })]
     OnlyHost {
         /// Number of VMs on the host.
         vms: usize,
     },
-    /// The host's lease has no deadline, so nothing stops its VMs.
     #[error("the host's lease never expires, so its VMs will run twice unless it is powered off")]
     NoLease,
     /// These VMs keep running when their host is cut off from the cluster.

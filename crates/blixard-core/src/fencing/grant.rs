@@ -41,7 +41,7 @@ pub struct Heartbeat {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunningVm {
     pub vm: VmId,
-    /// The epoch (placement number) that the VM was started for.
+    /// The epoch that the VM was started for.
     pub epoch: Epoch,
     pub generation: GenerationNumber,
 }
@@ -179,11 +179,9 @@ impl GrantGate {
         }
     }
 
-    /// Accepts the leader's heartbeat reply (a grant) at `now`, and returns the new lease deadline.
-    ///
-    /// # Errors
-    /// Fails without any change if the grant is not for an outstanding heartbeat of this daemon, is older than the
-    /// current assignments, or has already expired.
+    /// Accepts the leader's heartbeat reply (a grant) at `now`, and returns the new lease deadline. Fails without any
+    /// change if the grant is not for an outstanding heartbeat of this daemon, is older than the current assignments,
+    /// or has already expired.
     pub fn take(&mut self, grant: Grant, now: BootMillis) -> Result<LeaseDeadline, GrantRefusal> {
         let sent_at = self.sent_at.get(&grant.n).filter(|_| grant.n > self.answered);
         let Some(&sent_at) = sent_at else {

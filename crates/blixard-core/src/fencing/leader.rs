@@ -68,7 +68,6 @@ pub enum GrantDenied {
     /// The host is marked as lost, and the command that readmits it (`NodeBack`) is not in the Raft log yet.
     #[error("node {node} is lost and has not rejoined yet")]
     Lost { node: NodeId },
-    /// An operator declared the node lost.
     #[error("node {node} was declared lost")]
     DeclaredLost { node: NodeId },
     /// The cluster was recovered or restored. No lease is renewed until all earlier leases have expired.
@@ -136,10 +135,7 @@ impl LeaderLeases {
 
     /// Decides whether to renew a host's lease in reply to a heartbeat that was received at `received`. `state` must
     /// include the read index of a quorum round that started after that. Returns the lease duration, or `None` for no
-    /// deadline.
-    ///
-    /// # Errors
-    /// Fails if the host may not get a grant now. The caller must then send none.
+    /// deadline. Fails if the host may not get a grant now. The caller must then send none.
     pub fn grant(
         &mut self,
         state: &ClusterState,

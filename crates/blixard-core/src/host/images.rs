@@ -13,15 +13,11 @@ pub enum NoImage {
     /// The leader did not specify which disk image to use for this local volume, of those that have had its name.
     #[error("the leader's assignment does not specify which instance of volume {0} to use")]
     NotGranted(VolumeName),
-    /// The shared volume is not in this host's configuration.
     #[error("this host does not have the shared volume {0}")]
     NotShared(VolumeName),
 }
 
 /// The disk images of the volumes that a VM runs with.
-///
-/// # Errors
-/// Fails if a volume is not available on this host.
 pub fn images(epoch: Epoch, run: &RunIntent, layout: &HostLayout) -> Result<Vec<VolumeImage>, NoImage> {
     let named = run.spec.volumes.iter().filter_map(|volume| Some((volume.volume_name()?, volume)));
     named.map(|(name, volume)| image(name, volume, epoch, run, layout)).collect()

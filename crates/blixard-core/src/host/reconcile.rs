@@ -62,13 +62,13 @@ pub enum Action {
     Probe(Box<RunIntent>),
     /// Delete the files of a VM that is being deleted.
     Discard {
-        /// The last epoch (placement number) of the VM whose files are deleted.
+        /// The last epoch of the VM whose files are deleted.
         epoch: Epoch,
     },
     /// Delete the disk image of one of the VM's volumes.
     DeleteVolume {
         volume: VolumeName,
-        /// The epoch (placement number) in which the volume was created, which identifies this instance of it.
+        /// The epoch in which the volume was created, which identifies this instance of it.
         instance: Epoch,
     },
     /// Report the VM's status to the servers.

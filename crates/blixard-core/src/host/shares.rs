@@ -15,10 +15,8 @@ use crate::ports::units::{FilesUnit, TransientUnit};
 /// The `blixard-lease` subcommand that shares host directories with a guest over virtiofs.
 pub const SERVE: &str = "serve";
 
-/// Adds a VM's shared host directories to the systemd unit that runs the VM.
-///
-/// # Errors
-/// Fails if the host policy forbids one of the shares.
+/// Adds a VM's shared host directories to the systemd unit that runs the VM. Fails if the host policy forbids one of
+/// the shares.
 pub fn with_shares(
     unit: TransientUnit,
     vm: &VmId,

@@ -23,7 +23,7 @@ pub use crate::host::paths::HostLayout;
 pub const ENV_VM: &str = "BLIXARD_VM";
 /// Environment variable: the running generation.
 pub const ENV_GENERATION: &str = "BLIXARD_GENERATION";
-/// Environment variable: the epoch (placement number) that the VM was started for.
+/// Environment variable: the epoch that the VM was started for.
 pub const ENV_EPOCH: &str = "BLIXARD_EPOCH";
 /// Environment variable: the directory for sockets, which is empty at each start.
 pub const ENV_RUNTIME_DIR: &str = "BLIXARD_RUNTIME_DIR";

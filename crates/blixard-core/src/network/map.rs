@@ -81,7 +81,6 @@ pub struct MapChange {
 }
 
 impl NetworkMap {
-    /// Computes the map from the cluster state.
     #[must_use]
     pub fn of(state: &ClusterState) -> Self {
         let nodes = state.nodes.keys().filter_map(|&id| Some((id, MapNode::host(state, id)?)));
@@ -107,7 +106,6 @@ impl NetworkMap {
         }
     }
 
-    /// Applies a change to the map.
     pub fn apply(&mut self, change: &MapChange) {
         if change.whole {
             *self = Self::default();

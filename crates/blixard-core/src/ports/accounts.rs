@@ -14,10 +14,8 @@ pub enum AccountError {
          `passwd:` and `group:` in /etc/nsswitch.conf"
     )]
     NotFound { reason: String },
-    /// Every UID in the range reserved for VMs is in use.
     #[error("no free VM account: each one owns a directory under {vms_dir}")]
     AllTaken { vms_dir: String },
-    /// A file system operation failed.
     #[error("cannot {action} {path} while setting up a VM's account")]
     Disk {
         action: &'static str,

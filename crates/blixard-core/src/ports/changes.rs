@@ -89,10 +89,7 @@ impl Changes {
         }
     }
 
-    /// Waits for a change that this subscriber has not seen yet.
-    ///
-    /// # Errors
-    /// Fails once the notifier is dropped.
+    /// Waits for a change that this subscriber has not seen yet. Fails once the notifier is dropped.
     pub async fn changed(&mut self) -> Result<(), NoMoreChanges> {
         poll_fn(|context| self.poll(context)).await
     }

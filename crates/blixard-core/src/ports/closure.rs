@@ -24,16 +24,12 @@ impl std::fmt::Debug for HeldClosure {
 /// Why a closure fetch failed. No path of the closure is registered in the store in that case.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
-    /// There is no other node to fetch the closure from.
     #[error("no other node has the closure; run `blixard deploy` to rebuild it")]
     NoPeers,
-    /// Every node that the closure was requested from failed or sent invalid data.
     #[error("no peer could serve the closure: {}", list(.0))]
     Peers(Vec<(NodeId, PeerFault)>),
-    /// The Nix store has too little free space for the closure.
     #[error(transparent)]
     InsufficientCapacity(#[from] InsufficientCapacity),
-    /// The fetched closure could not be imported into the Nix store.
     #[error("cannot import the closure into the Nix store: {reason}")]
     Import { reason: String },
 }

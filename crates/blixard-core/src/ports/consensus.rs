@@ -15,8 +15,6 @@ pub type Checkpoint = Box<dyn FnOnce() -> Vec<u8> + Send>;
 /// Implementations must be deterministic: the same entries in the same order give the same state.
 pub trait ReplicatedMachine: Send + Sync + 'static {
     /// Applies the command committed at `position`. Returns the encoded outcome, which only the proposer receives.
-    ///
-    /// # Errors
     /// Fails if the command cannot be decoded, for example because it is from a newer version. The node then stops,
     /// because skipping a command would make replicas diverge.
     fn apply(&self, position: LogPosition, command: &[u8]) -> Result<Vec<u8>, ApplyHalt>;
@@ -24,10 +22,8 @@ pub trait ReplicatedMachine: Send + Sync + 'static {
     /// Captures the replicated state as of the last applied log entry.
     fn checkpoint(&self) -> Checkpoint;
 
-    /// Replaces the state with one that `checkpoint` encoded on any node.
-    ///
-    /// # Errors
-    /// Fails, and keeps the old state, if this version cannot decode the bytes.
+    /// Replaces the state with one that `checkpoint` encoded on any node. Fails, and keeps the old state, if this
+    /// version cannot decode the bytes.
     fn restore(&self, checkpoint: &[u8]) -> Result<(), RestoreError>;
 }
 
@@ -70,7 +66,6 @@ pub trait Consensus: Send + Sync + 'static {
     /// [`linearize`](Self::linearize).
     fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>>;
 
-    /// The current Raft status of this node.
     fn raft_status(&self) -> RaftStatus;
 
     /// This node's current Raft status, followed by each change. The stream ends when the node stops.
@@ -133,7 +128,6 @@ pub enum ProposeError {
          return"
     )]
     NoQuorum,
-    /// The leader rejected the command.
     #[error("the leader rejected the command: {reason}")]
     Refused { reason: String },
     /// The local Raft node has stopped. As with [`Self::OutcomeUnknown`], the log entry may be applied after a restart.
@@ -144,16 +138,13 @@ pub enum ProposeError {
 /// Why a linearizable read cannot be served here now.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LinearizeError {
-    /// This node is not the leader.
     #[error("this node is not the leader{}", leader_suffix(.leader.as_ref()))]
     NotLeader {
         /// The current Raft leader, if this node knows it.
         leader: Option<NodeId>,
     },
-    /// The leader cannot reach a quorum.
     #[error("no quorum: a majority of the servers is unreachable")]
     NoQuorum,
-    /// The local Raft node has stopped.
     #[error("the consensus node has stopped: {reason}")]
     Stopped { reason: String },
 }

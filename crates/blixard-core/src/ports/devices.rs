@@ -8,7 +8,6 @@ use super::BoxFuture;
 /// Why a device cannot be passed to a VM.
 #[derive(Debug, thiserror::Error)]
 pub enum DeviceError {
-    /// The host has no PCI device at this address.
     #[error("this host has no PCI device {device}")]
     NotThere { device: String },
     /// The PCI device is in no IOMMU group. Without an IOMMU, the device could access the host's memory.
@@ -17,28 +16,18 @@ pub enum DeviceError {
          kernel parameter `intel_iommu=on`"
     )]
     NoIommu { device: String },
-    /// Another VM has this PCI device, or another device in the same IOMMU group.
     #[error("PCI device {device} and its IOMMU group are in use by VM {vm}")]
     Taken { device: String, vm: VmId },
-    /// The host uses another device in the same IOMMU group.
     #[error(
         "PCI device {device} shares its IOMMU group with {other}, which the host uses with the driver {driver}: \
          add {other} to the VM's devices too"
     )]
-    InUse {
-        device: String,
-        /// The other PCI device in the same IOMMU group.
-        other: String,
-        /// The host driver that is bound to the other device of the IOMMU group.
-        driver: String,
-    },
+    InUse { device: String, other: String, driver: String },
     /// The kernel driver vfio-pci is not loaded, or did not bind to the PCI device.
     #[error("cannot bind PCI device {device} to vfio-pci: run `modprobe vfio-pci` and check `dmesg`")]
     NotBound { device: String },
-    /// The Unix account that the VM runs as does not exist.
     #[error(transparent)]
     NoAccount(#[from] NoAccount),
-    /// A sysfs or device operation failed.
     #[error("cannot {action} {path} while setting up PCI passthrough")]
     Refused {
         action: &'static str,

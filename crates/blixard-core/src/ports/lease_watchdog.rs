@@ -7,24 +7,17 @@ use super::BoxFuture;
 /// Why the lease watchdog has not confirmed a deadline.
 #[derive(Debug, thiserror::Error)]
 pub enum WatchdogError {
-    /// The lease watchdog's unit is not installed.
     #[error("systemd unit {unit} is not installed on this host")]
     NotInstalled { unit: &'static str },
-    /// The lease watchdog's unit failed to start.
     #[error("cannot start {unit}: {reason}")]
     Start { unit: &'static str, reason: String },
-    /// The lease deadline could not be sent to the lease watchdog.
     #[error("cannot send the deadline to the lease watchdog")]
     Tell {
         #[source]
         cause: std::io::Error,
     },
-    /// The lease deadline was sent, but the lease watchdog did not confirm it.
     #[error("the lease watchdog did not confirm the deadline {until}")]
-    Unheard {
-        /// The lease deadline that was sent to the lease watchdog.
-        until: Until,
-    },
+    Unheard { until: Until },
 }
 
 /// The interface through which a host's daemon sends deadlines to the lease watchdog, the process that kills VMs when

@@ -71,8 +71,8 @@ pub trait Membership: Send + Sync + 'static {
     /// Bootstraps a single-node cluster. Does nothing if the node is already in a cluster.
     fn form(&self) -> BoxFuture<'_, Result<(), MembershipError>>;
 
-    /// Adds a learner (non-voting member) to the Raft group and waits until the change is committed. An existing member
-    /// keeps its role, and gets this name and address.
+    /// Adds a learner to the Raft group and waits until the change is committed. An existing member keeps its role, and
+    /// gets this name and address.
     fn add_learner(
         &self,
         node: NodeId,
@@ -113,16 +113,12 @@ pub enum MembershipError {
     /// Another Raft membership change is in progress. Nothing was changed.
     #[error("another membership change is in progress")]
     InProgress,
-    /// The node is not a member of the Raft group, and must be added first.
     #[error("node {node} is not a member of the Raft group")]
     NotAMember { node: NodeId },
-    /// The node cannot become the Raft leader, because it is not a voter.
     #[error("node {node} is not a voter in the Raft group")]
     NotAVoter { node: NodeId },
-    /// The change would leave the Raft group without a voter.
     #[error("no voter would be left in the Raft group")]
     NoVoters,
-    /// The leader cannot be removed or demoted.
     #[error("node {node} is the leader: transfer the leadership first")]
     Leads { node: NodeId },
     /// The leadership transfer timed out.

@@ -52,7 +52,6 @@ pub type ProgressSink = Arc<dyn Fn(NixProgress) + Send + Sync>;
 /// A Nix command that could not be run or ended in an unexpected way.
 #[derive(Debug, thiserror::Error)]
 pub enum NixCommandError {
-    /// The Nix command could not be started.
     #[error("cannot start {program}")]
     Start {
         program: String,
@@ -66,33 +65,17 @@ pub enum NixCommandError {
         #[source]
         cause: std::io::Error,
     },
-    /// The Nix command failed.
     #[error("{command} failed: {message}")]
     Failed {
-        /// The Nix program and its subcommand, for the error message.
         command: String,
         /// The end of the Nix command's error output.
         message: String,
     },
-    /// The Nix command exceeded a limit and was killed.
     #[error("{command} was stopped: {limit}")]
-    Limit {
-        /// The Nix program and its subcommand, for the error message.
-        command: String,
-        limit: LimitReached,
-    },
+    Limit { command: String, limit: LimitReached },
     /// The Nix command could not be started in the sandbox, or its result is unknown.
     #[error("cannot run {command} in the sandbox: {reason}")]
-    Sandbox {
-        /// The Nix program and its subcommand, for the error message.
-        command: String,
-        reason: String,
-    },
-    /// The Nix command's output could not be parsed.
+    Sandbox { command: String, reason: String },
     #[error("{command} printed something unexpected: {reason}")]
-    Unexpected {
-        /// The Nix program and its subcommand, for the error message.
-        command: String,
-        reason: String,
-    },
+    Unexpected { command: String, reason: String },
 }

@@ -104,7 +104,6 @@ pub enum PeerError {
     /// The connection to the peer broke; what was sent may have arrived.
     #[error("the connection to node {node} broke: {reason}")]
     Broken { node: NodeId, reason: String },
-    /// The peer rejected the request.
     #[error("node {node} rejected the request: {reason}")]
     Refused { node: NodeId, reason: String },
 }
@@ -121,22 +120,14 @@ pub struct SenderGone {
 pub enum PeerRefusal {
     /// The message is for another node, because an address was reassigned.
     #[error("this is node {this}, the message is for node {meant}")]
-    NotThisNode {
-        /// The node that received the message.
-        this: NodeId,
-        /// The node that the Raft message was addressed to.
-        meant: NodeId,
-    },
-    /// This version of Blixard cannot decode the Raft message.
+    NotThisNode { this: NodeId, meant: NodeId },
     #[error("cannot decode the Raft message: {reason}")]
     BadMessage { reason: String },
     /// A snapshot was incomplete or corrupt, or could not be written.
     #[error("cannot install the snapshot: {reason}")]
     Snapshot { reason: String },
-    /// The sender disconnected mid-stream.
     #[error(transparent)]
     SenderGone(#[from] SenderGone),
-    /// The local Raft node has stopped.
     #[error("the consensus node has stopped: {reason}")]
     Stopped { reason: String },
 }

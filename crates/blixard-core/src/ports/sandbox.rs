@@ -94,13 +94,10 @@ impl fmt::Display for LimitReached {
 /// Why a sandboxed program has no result.
 #[derive(Debug, thiserror::Error)]
 pub enum SandboxError {
-    /// The program exceeded a limit and was killed.
     #[error("the sandboxed program was stopped: {0}")]
     Limit(LimitReached),
-    /// The program could not be started in the sandbox.
     #[error("cannot start the sandboxed program: {reason}")]
     Start { reason: String },
-    /// The program's exit status or output is unknown.
     #[error("the result of the sandboxed program is unknown: {reason}")]
     Lost { reason: String },
 }

@@ -37,12 +37,10 @@ impl ContentSource {
         }
     }
 
-    /// The store path of the uploaded source.
     pub fn path(&self) -> &StorePath {
         &self.path
     }
 
-    /// The hash of the source's NAR.
     pub fn nar_hash(&self) -> Sha256Hash {
         self.nar_hash
     }
@@ -51,10 +49,8 @@ impl ContentSource {
 /// Why the upload of a flake source failed. Nothing of it is in the store in that case.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeError {
-    /// The uploaded source tree exceeds the size limit.
     #[error("the source {path} is larger than the limit of {mib} MiB")]
     TooLarge { path: StorePath, mib: u64 },
-    /// Storing the uploaded source would leave less than the required free space.
     #[error(
         "not enough space for the source {path}: it is written to {dir} and to the Nix store, and {mib} \
          MiB must stay free"
@@ -63,19 +59,10 @@ pub enum TakeError {
         path: StorePath,
         /// The directory that holds uploads in progress.
         dir: String,
-        /// The disk space that must stay free, in MiB.
         mib: u64,
     },
-    /// The uploaded content does not match its declared hash.
     #[error("the upload for {path} has the hash {found}, expected {wanted}")]
-    WrongHash {
-        path: StorePath,
-        /// The hash that the client declared for the upload.
-        wanted: Sha256Hash,
-        /// The hash of the received content.
-        found: Sha256Hash,
-    },
-    /// The upload could not be written to the spool directory.
+    WrongHash { path: StorePath, wanted: Sha256Hash, found: Sha256Hash },
     #[error("cannot write the source {path} to {dir}")]
     Spool {
         path: StorePath,

@@ -14,7 +14,6 @@ pub struct Tap {
     pub id: String,
     /// The account that may open the tap interface, in addition to root.
     pub account: Option<Account>,
-    /// Whether the tap interface has multiple queues.
     pub multi_queue: bool,
     /// The bridge to attach the tap interface to, if any.
     pub bridge: Option<String>,
@@ -43,13 +42,10 @@ pub fn add_tap_arguments(name: &str, account: Option<&Account>, multi_queue: boo
 /// Why a network interface could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
-    /// An interface with that name exists, and Blixard did not create it.
     #[error("interface {id} already exists and was not created by Blixard")]
     Foreign { id: String },
-    /// The network interface belongs to another VM.
     #[error("interface {id} belongs to VM {vm}")]
     Taken { id: String, vm: VmId },
-    /// The network bridge does not exist on this host.
     #[error("bridge {bridge} does not exist on this host")]
     NoBridge { bridge: String },
     /// The link of a macvtap does not exist on this host, or belongs to a VM.
@@ -57,10 +53,8 @@ pub enum NetworkError {
         "this host has no interface {link} of its own for the macvtap {id}; correct `macvtap.link`, or pin the VM to a host that has it"
     )]
     NoLink { id: String, link: String },
-    /// An operation on the interface failed.
     #[error("cannot {action} the interface {id}: {reason}")]
     Refused { action: &'static str, id: String, reason: String },
-    /// The host's interfaces could not be listed.
     #[error("cannot list the host's interfaces: {reason}")]
     List { reason: String },
 }

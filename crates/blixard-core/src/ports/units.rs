@@ -76,7 +76,7 @@ pub struct TransientUnit {
     pub before: &'static str,
     /// The systemd unit that serves the VM's virtiofs shares, if the VM has any.
     pub files: Option<FilesUnit>,
-    /// The commands that remove the VM's tap interfaces, from [`super::networks::Networks::removal`]. If there are any,
+    /// The commands that remove the VM's tap interfaces, from [`super::taps::Networks::removal`]. If there are any,
     /// a companion unit runs them once this unit has ended permanently, for any reason.
     pub tap_removals: Vec<Vec<String>>,
     /// The VM's own network namespace, which the same companion unit creates and removes.
@@ -141,9 +141,9 @@ pub enum UnitState {
 pub struct ObservedUnit {
     /// The VM that the systemd unit runs, parsed from the unit's name.
     pub vm: VmId,
-    /// The VM's epoch (placement number), from the unit's environment. `None` if it cannot be read.
+    /// The VM's epoch, from the unit's environment. `None` if it cannot be read.
     pub epoch: Option<Epoch>,
-    /// The VM's generation (deployed version), from the unit's environment. `None` if it cannot be read.
+    /// The VM's generation, from the unit's environment. `None` if it cannot be read.
     pub generation: Option<GenerationNumber>,
     pub state: UnitState,
     /// How often systemd has restarted the VM's unit.
@@ -195,10 +195,7 @@ pub enum ShutdownOutcome {
     /// The guest shut down, and its hypervisor has exited.
     Ended,
     /// The guest did not shut down, and its hypervisor is still running.
-    Runs {
-        /// Why the graceful shutdown failed or timed out.
-        reason: String,
-    },
+    Runs { reason: String },
 }
 
 /// A VM's systemd unit may have changed, so it must be observed again.
@@ -216,13 +213,10 @@ pub const SEALED: &str = ".cred";
 /// Why a unit operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum UnitError {
-    /// The service manager cannot be reached.
     #[error("cannot reach systemd over D-Bus: {reason}")]
     Unreachable { reason: String },
-    /// The service manager rejected the request.
     #[error("systemd refused to {action} {unit}: {reason}")]
     Refused { action: &'static str, unit: String, reason: String },
-    /// The systemd job for the unit did not succeed.
     #[error("the job to {action} {unit} ended with `{result}`")]
     Job {
         action: &'static str,
@@ -230,23 +224,15 @@ pub enum UnitError {
         /// systemd's result: `failed`, `timeout`, `canceled`, `dependency` …
         result: String,
     },
-    /// The Unix account that the VM runs as does not exist.
     #[error(transparent)]
     NoAccount(#[from] NoAccount),
-    /// A credential file does not exist.
     #[error(
         "credential {name} is missing on this host: write it to {file}, or encrypt it to {file}{SEALED} \
          with `systemd-creds encrypt --name={name}`"
     )]
-    NoCredential {
-        name: String,
-        /// The path at which the credential file was expected.
-        file: String,
-    },
-    /// A credential file exists but is unusable.
+    NoCredential { name: String, file: String },
     #[error("cannot load credential {name}: {file} {problem}")]
     Credential { name: String, file: String, problem: String },
-    /// A directory of the unit could not be created.
     #[error("cannot create the directory {path}")]
     Directory {
         path: String,

@@ -50,7 +50,7 @@ pub struct VolumeImage {
 pub enum ImageOrigin {
     /// A persistent disk image on this host. An image left by an earlier volume with the same name is moved aside.
     Local {
-        /// The epoch (placement number) in which the volume was created, which identifies this instance of it.
+        /// The epoch in which the volume was created, which identifies this instance of it.
         instance: Epoch,
         /// Whether the volume's disk image was already created.
         made: Creation,
@@ -71,7 +71,6 @@ pub enum VolumeError {
          an empty volume"
     )]
     Missing { volume: VolumeName, image: String },
-    /// A file that Blixard did not create is in the image's place.
     #[error(
         "{image} exists, but Blixard did not create it for volume {volume}; move it to another directory, and keep it if it holds data"
     )]
@@ -95,14 +94,11 @@ pub enum VolumeError {
          rename {path} to {empty}{IMPORT_SUFFIX}, or remove it"
     )]
     UnmatchedImport {
-        /// The volume name that the disk was imported under.
         imported: VolumeName,
-        /// The VM's local volume that has no disk image, and would start empty.
         empty: VolumeName,
         /// The absolute path of the imported disk image.
         path: String,
     },
-    /// The import would overwrite the volume's existing disk image.
     #[error("volume {volume} already has a disk: {path}")]
     Exists {
         volume: VolumeId,
@@ -114,22 +110,17 @@ pub enum VolumeError {
     NoSpace {
         /// The VM's state directory, which the disk is imported into.
         path: String,
-        /// The disk space that must stay free after an import, in MiB.
         reserve_mib: u64,
     },
     /// The disk image's path escapes the VM's directory, or is not a regular file.
     #[error("{image} is not a regular file inside the VM's directory")]
     NotPlain { image: String },
-    /// A shared volume is not at its configured path.
     #[error("shared volume {volume} does not exist at {path}")]
     NotThere { volume: VolumeName, path: String },
-    /// The Unix user or group that must own the disk image does not exist.
     #[error(transparent)]
     NoAccount(#[from] NoAccount),
-    /// The file system could not be created on a new volume.
     #[error("cannot create a file system on volume {volume}: {reason}")]
     Format { volume: VolumeName, reason: String },
-    /// A file system operation failed.
     #[error("cannot {action} {path} (volume storage)")]
     Disk {
         action: &'static str,
@@ -159,8 +150,8 @@ pub trait Volumes: Send + Sync + 'static {
     /// Deletes the disk images of a VM's ephemeral volumes when its placement on this host ends.
     fn end(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>>;
 
-    /// Deletes the disk image that was created for a local volume in the given epoch (placement number), even if it was
-    /// moved aside. Succeeds if that image does not exist.
+    /// Deletes the disk image that was created for a local volume in the given epoch, even if it was moved aside.
+    /// Succeeds if that image does not exist.
     fn delete(&self, vm: VmId, volume: VolumeName, instance: Epoch)
     -> BoxFuture<'_, Result<(), VolumeError>>;
 

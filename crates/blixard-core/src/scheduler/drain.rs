@@ -38,10 +38,8 @@ pub enum DrainBlocker {
     /// The drain's limit of parallel moves is reached, because these VMs are still moving.
     #[error("the drain is waiting for {} to move and become healthy", list(.0))]
     Others(Vec<VmId>),
-    /// No other host is eligible to run the VM.
     #[error(transparent)]
     NoHost(WaitingOn),
-    /// The destination host does not have the VM's closure yet.
     #[error("the drain is waiting for {host} to fetch the VM's closure{}", last_error.as_ref().map(|why| format!(" (last error: {why})")).unwrap_or_default())]
     Closure {
         host: String,
@@ -51,10 +49,9 @@ pub enum DrainBlocker {
     /// Stopping this replica would exceed its group's `update.maxParallel`.
     #[error("the drain is waiting for other replicas of the VM to be available")]
     Replicas,
-    /// The VM is being stopped.
     #[error("the VM is stopping")]
     Stopping,
-    /// A task (a VM that runs to completion) is not moved, because it would start from the beginning.
+    /// A task is not moved, because it would start from the beginning.
     #[error(
         "tasks are not moved; the task runs on this host until it finishes or the drain's deadline passes"
     )]

@@ -91,7 +91,6 @@ pub(super) struct Subject<'a> {
 }
 
 impl Planner {
-    /// Builds a placement planner from the cluster state.
     #[must_use]
     pub fn of(state: &ClusterState) -> Self {
         let mut planner = Self::default();

@@ -22,7 +22,7 @@ use crate::time::UnixMillis;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Eviction {
     pub vm: VmId,
-    /// The epoch (placement number) of the preempted VM's placement, which ends.
+    /// The epoch of the preempted VM's placement, which ends.
     pub epoch: Epoch,
     /// The host that the preempted VM runs on.
     pub node: NodeId,

@@ -43,7 +43,6 @@ pub struct Points {
 }
 
 impl Points {
-    /// The host's total score for the VM.
     #[must_use]
     pub fn total(self) -> i32 {
         self.by_spec().saturating_add(self.history)

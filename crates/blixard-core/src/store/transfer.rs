@@ -242,9 +242,6 @@ fn mib(bytes: u64) -> u64 {
 }
 
 /// Checks that the missing paths fit into the store.
-///
-/// # Errors
-/// Returns the needed and the free space.
 pub fn check_capacity(paths: u64, missing: u64, store: Space) -> Result<(), InsufficientCapacity> {
     if paths == 0 {
         return Ok(());

@@ -48,10 +48,8 @@ pub(crate) struct SandboxProfile {
 }
 
 impl NixCommand {
-    /// Like [`NixCommand::run`], but in a sandbox.
-    ///
-    /// # Errors
-    /// If the process cannot be started or read, or reaches a limit. The exit status is not checked.
+    /// Like [`NixCommand::run`], but in a sandbox. Fails if the process cannot be started or read, or reaches a limit.
+    /// The exit status is not checked.
     pub(crate) async fn run_sandboxed(
         &self,
         cell: &SandboxProfile,

@@ -40,7 +40,6 @@ pub enum CheckpointError {
     },
     #[error("the file {} is not a checkpoint", path.display())]
     Foreign { path: PathBuf },
-    /// The checkpoint's format version is not supported.
     #[error("the checkpoint {} has format version {found}, this program reads {VERSION}", path.display())]
     Version { path: PathBuf, found: u8 },
     /// The checkpoint file's length does not match its header.

@@ -63,7 +63,6 @@ impl Slot {
 /// A failure of the Raft log's storage engine. After any variant but `Read`, the engine accepts no more writes.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
-    /// A change to the Raft log could not be written to disk.
     #[error("cannot write to the Raft log")]
     Write(#[source] DatabaseError),
     #[error("the storage engine of the Raft log panicked")]

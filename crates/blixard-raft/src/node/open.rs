@@ -36,7 +36,6 @@ const CHECKPOINT_DIRECTORY: &str = "checkpoints";
 pub enum OpenError {
     #[error("the Raft settings are invalid")]
     Options(#[source] Box<dyn Error + Send + Sync>),
-    /// The data directory cannot be created or synced.
     #[error("cannot use the data directory {}", path.display())]
     DataDir {
         path: PathBuf,
@@ -62,10 +61,8 @@ pub enum OpenError {
     /// The log was opened, but its contents are invalid.
     #[error("cannot use the Raft log")]
     Log(#[from] LogOpenError),
-    /// The newest checkpoint is corrupt or unreadable.
     #[error("cannot use the newest checkpoint")]
     Checkpoint(#[from] CheckpointError),
-    /// The state machine cannot decode the checkpoint.
     #[error("the checkpoint is intact, but its state cannot be restored")]
     Restore(#[from] RestoreError),
     /// Log entries that the newest checkpoint does not cover were already removed.

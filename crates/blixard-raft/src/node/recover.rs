@@ -31,7 +31,6 @@ pub enum ForceSingleVoterError {
     Open(#[from] OpenError),
     #[error("cannot use the Raft log")]
     Read(#[from] LogOpenError),
-    /// A Raft log entry cannot be applied to the state machine.
     #[error("cannot recover the state from the Raft log")]
     Apply(#[from] ApplyHalt),
     /// The node was never a member of the Raft group, or was removed.

@@ -11,8 +11,8 @@ use crate::model::{ClusterState, Deletion, Vm};
 /// quickly.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StandbyCopy {
-    /// The VM's epoch (placement number) when this host became its standby host. The host's reports about prefetching
-    /// the VM's closure carry this epoch.
+    /// The VM's epoch when this host became its standby host. The host's reports about prefetching the VM's closure
+    /// carry this epoch.
     pub epoch: Epoch,
     /// The VM generations whose closures the standby host protects from garbage collection.
     pub retained: BTreeSet<GenerationNumber>,

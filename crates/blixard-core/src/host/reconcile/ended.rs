@@ -23,7 +23,7 @@ pub enum Exit {
     Failed,
     /// The host could not run the VM. This does not count against the VM.
     HostFailed,
-    /// A task (a VM that runs to completion) has finished successfully.
+    /// A task has finished successfully.
     Succeeded,
     /// The guest did not shut down on request, and was killed.
     Killed,
@@ -46,7 +46,6 @@ impl Ended {
         Self { epoch, generation: STOPPED_ON_REQUEST, exit: Exit::Failed, reason: reason.to_owned() }
     }
 
-    /// Creates the record of a VM run that failed.
     #[must_use]
     pub fn failed(epoch: Epoch, generation: GenerationNumber, reason: String) -> Self {
         Self { epoch, generation, exit: Exit::Failed, reason }

@@ -47,7 +47,7 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
     if memory.has_inherited_pause() {
         return Health::Unknown(None);
     }
-    // A task (a VM that runs to completion) does not need to stay up to count as healthy.
+    // A task does not need to stay up to count as healthy.
     if run.spec.kind == VmKind::Task {
         return Health::Known(HealthStatus::Healthy, None);
     }

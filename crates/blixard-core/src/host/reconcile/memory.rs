@@ -27,11 +27,11 @@ pub struct VmMemory {
     pub active: Option<ActiveSpell>,
     /// The verdict of the VM's health checks.
     pub checks: Checks,
-    /// The epoch (placement number) in which the VM was killed when the host's lease expired.
+    /// The epoch in which the VM was killed when the host's lease expired.
     pub fenced: Option<Epoch>,
-    /// The VM's last epoch (placement number), once its files have been deleted.
+    /// The VM's last epoch, once its files have been deleted.
     pub discarded: Option<Epoch>,
-    /// The VM's volumes that this daemon has deleted, each with the epoch (placement number) in which it was created.
+    /// The VM's volumes that this daemon has deleted, each with the epoch in which it was created.
     pub deleted: BTreeSet<(VolumeName, Epoch)>,
     /// The VM's epoch and generation whose closure was missing from the Nix store when the host tried to start it.
     pub lacking: Option<(Epoch, GenerationNumber)>,
@@ -141,7 +141,7 @@ impl AsRef<Self> for VmMemory {
     }
 }
 
-/// Which generation of a VM was started, and for which epoch (placement number).
+/// Which generation of a VM was started, and for which epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Started {
     pub epoch: Epoch,

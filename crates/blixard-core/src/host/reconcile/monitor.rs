@@ -96,7 +96,6 @@ impl Monitor {
         Self { ignored_failures: FAILURE_THRESHOLD, ..Self::default() }
     }
 
-    /// The current verdict.
     #[must_use]
     pub fn verdict(&self) -> &Checks {
         &self.verdict

@@ -54,7 +54,6 @@ pub enum Selection {
 /// The flake output that defines a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FlakeOutput {
-    /// The flake output `microvms`.
     Microvms,
     /// The flake output `nixosConfigurations`, for a microvm.nix guest. The VM's spec is derived from its `microvm.*`
     /// options.
@@ -102,31 +101,20 @@ pub struct SourcePosition {
 /// Why the evaluation of a flake failed.
 #[derive(Debug, thiserror::Error)]
 pub enum EvaluateError {
-    /// The flake has no `microvms` output.
     #[error("the flake has no output `microvms`")]
     NoMicrovms {
         /// Some of the flake's guests, as fragments of flake references.
         existing: Vec<String>,
     },
-    /// A requested VM is not defined.
     #[error("the flake has no output `{}.{attribute}`", .output.name())]
-    NoSuchVm {
-        /// The flake output in which the VM was not found.
-        output: FlakeOutput,
-        /// The attribute name of the requested VM.
-        attribute: String,
-        existing: Vec<String>,
-    },
-    /// The flake output `blixard.name` is invalid.
+    NoSuchVm { output: FlakeOutput, attribute: String, existing: Vec<String> },
     #[error("the flake output `blixard.name` is {found}: {}", FlakeNameError)]
     InvalidName {
         /// The quoted value, or its type if it is not a string.
         found: String,
     },
-    /// The flake output `blixard.deployment` is invalid.
     #[error("the flake output `blixard.deployment` is invalid: {problem}")]
     InvalidDeployment { problem: String },
-    /// Nix reported an evaluation error.
     #[error("evaluation failed: {message}")]
     Failed {
         /// Nix's message, without colours or trace.
@@ -145,38 +133,30 @@ pub enum EvaluateError {
         name: String,
         /// The store path of the flake input, computed from its NAR hash.
         path: StorePath,
-        /// Why the flake input could not be fetched.
         reason: String,
     },
     /// The evaluation needed a build (import from derivation), and that build was stopped.
     #[error(transparent)]
     Build(BuildError),
-    /// The evaluation timed out.
     #[error("the evaluation{} was stopped: it took longer than {seconds} s", of(.vm.as_deref()))]
     TimeLimit { seconds: u64, vm: Option<String> },
-    /// The evaluation exceeded its memory limit.
     #[error("the evaluation{} was stopped: it needed more than {mib} MiB of memory", of(.vm.as_deref()))]
     MemoryLimit {
         mib: u64,
         /// The flake attribute of the VM whose evaluation alone exceeds the memory limit, if known.
         vm: Option<String>,
     },
-    /// The evaluation's result or messages exceeded the output limit.
     #[error("the evaluation was stopped: it printed more than {mib} MiB")]
     OutputLimit { mib: u64 },
-    /// The flake's inputs could not be fetched.
     #[error("the flake's inputs could not be fetched: {message}")]
     Fetch {
         /// Nix's message, without colours or trace.
         message: String,
     },
-    /// Fetching the flake's inputs timed out.
     #[error("fetching the flake's inputs was stopped: it took longer than {seconds} s")]
     FetchTimeLimit { seconds: u64 },
-    /// The JSON result of the evaluation has an unexpected structure.
     #[error("cannot parse the evaluation result: {reason}")]
     Malformed { reason: String },
-    /// The Nix command could not be run.
     #[error(transparent)]
     Command(#[from] NixCommandError),
 }

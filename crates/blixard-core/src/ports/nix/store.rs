@@ -9,14 +9,11 @@ use crate::store::gc_roots::RootName;
 /// Why a derivation was not built.
 #[derive(Debug, thiserror::Error)]
 pub enum BuildError {
-    /// The build of a derivation failed.
     #[error("building {drv} failed: {message}")]
     Failed {
         /// The first derivation that failed.
         drv: String,
-        /// The error message that Nix printed.
         message: String,
-        /// The last lines of the failed build's log.
         log_tail: Vec<String>,
     },
     /// A Nix build exceeded its time limit, or printed nothing for too long.
@@ -24,18 +21,13 @@ pub enum BuildError {
     TimeLimit {
         /// The derivation whose build was stopped, if Nix names it.
         drv: Option<String>,
-        /// The error message that Nix printed.
         message: String,
     },
-    /// The build logs exceeded the output limit.
     #[error("the build was stopped: its logs exceed {mib} MiB")]
     OutputLimit { mib: u64 },
     /// The build was stopped, because the disk of the Nix store reached the minimum space that must stay free.
     #[error("the build was stopped: only {mib} MiB is left on the disk of the Nix store")]
-    DiskFull {
-        /// The free space left on the disk of the Nix store, in MiB.
-        mib: u64,
-    },
+    DiskFull { mib: u64 },
     /// A Nix build filled the disk of the store or of the build directory before it could be stopped.
     #[error("building {drv} failed because a disk is full: {said}")]
     NoSpace {
@@ -43,7 +35,6 @@ pub enum BuildError {
         /// The log line that reports the full disk.
         said: String,
     },
-    /// The Nix command could not be run.
     #[error(transparent)]
     Command(#[from] NixCommandError),
 }
@@ -51,17 +42,14 @@ pub enum BuildError {
 /// Why a closure cannot be listed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClosureError {
-    /// The closure's top-level path is not in the Nix store.
     #[error("{path} is not in the store")]
     NotValid { path: StorePath },
-    /// The paths that the Nix database lists do not form a complete closure.
     #[error("the Nix store's records of {root} do not form a closure")]
     Manifest {
         root: StorePath,
         #[source]
         cause: ManifestError,
     },
-    /// The Nix command could not be run.
     #[error(transparent)]
     Command(#[from] NixCommandError),
 }
@@ -75,10 +63,8 @@ pub enum ProgramError {
     /// The program is a symlink to a path outside the Nix store, which other nodes may not have.
     #[error("the program links to a path outside the Nix store")]
     Elsewhere,
-    /// The program's path is not a regular file, but for example a directory.
     #[error("the program is not a regular file")]
     NoFile,
-    /// The file has no execute permission.
     #[error("the program is not executable")]
     NotExecutable,
 }

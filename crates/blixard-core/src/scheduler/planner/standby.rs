@@ -36,7 +36,7 @@ pub struct StandbyPlan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StandbyChange {
     pub vm: VmId,
-    /// The epoch (placement number) of the VM's current placement, or of its last one if it is not placed.
+    /// The epoch of the VM's current placement, or of its last one if it is not placed.
     pub epoch: Epoch,
     /// The host that must prefetch the VM's closure for failover, or `None` to release the current one.
     pub node: Option<NodeId>,

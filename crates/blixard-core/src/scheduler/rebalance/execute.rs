@@ -81,7 +81,7 @@ fn is_moving(state: &ClusterState, id: &VmId) -> bool {
     vm.run.host().is_some() || !pinned()
 }
 
-/// Whether the VM still runs at the epoch (placement number) for which its move was planned.
+/// Whether the VM still runs at the epoch for which its move was planned.
 fn is_due(state: &ClusterState, id: &VmId, of: Epoch) -> bool {
     state.vms.get(id).is_some_and(|vm| match &vm.run {
         Run::Placed { epoch, phase: Phase::Running { .. }, .. } => *epoch == of && vm.should_keep_placement(),

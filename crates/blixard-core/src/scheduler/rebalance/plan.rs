@@ -55,7 +55,7 @@ pub struct RebalancePlan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
     pub vm: VmId,
-    /// The epoch (placement number) of the VM's current placement, which ends.
+    /// The epoch of the VM's current placement, which ends.
     pub epoch: Epoch,
     pub from: NodeId,
     pub to: NodeId,
@@ -65,17 +65,11 @@ pub struct Move {
 /// Why a VM is moved.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MoveReason {
-    /// The VM's host is no longer eligible.
     #[error("the VM's current host is no longer eligible: {0}")]
     Unfit(RefusalReason),
     /// The destination host matches more of the VM's preferences and affinities.
     #[error("the VM's affinity score improves from {here:+} to {there:+}")]
-    Affinity {
-        /// The VM's affinity score on its current host.
-        here: i32,
-        /// The VM's affinity score on the destination host.
-        there: i32,
-    },
+    Affinity { here: i32, there: i32 },
     /// The VM's host uses a larger share of its memory than the destination host.
     #[error(
         "memory use goes from {from} to {from_then} on the VM's current host, and from {to} to {to_then} on \
@@ -112,7 +106,7 @@ struct Rebalancer<'a> {
     state: &'a ClusterState,
     gate: Gate,
     planner: Planner,
-    /// The VMs that the rebalance may move and has not moved yet, each with its host and epoch (placement number).
+    /// The VMs that the rebalance may move and has not moved yet, each with its host and epoch.
     settled: BTreeMap<VmId, (NodeId, Epoch)>,
     moves: Vec<Move>,
 }
@@ -131,7 +125,7 @@ impl<'a> Rebalancer<'a> {
             node.is_some_and(|node| node.eligibility == Eligibility::Open && host::admits(node).is_ok())
         };
         let settled = state.vms.iter().filter_map(|(id, vm)| Some((id.clone(), settled(vm)?)));
-        // Tasks (VMs that run to completion) are not moved, because they would restart from the beginning.
+        // Tasks are not moved, because they would restart from the beginning.
         let is_task = |id: &VmId| state.vms.get(id).is_some_and(|vm| state.is_task(vm));
         let settled = settled.filter(|(id, (node, _))| open(*node) && !is_task(id)).collect();
         let (gate, planner) = (Gate::of(state), Planner::of(state));
@@ -242,7 +236,7 @@ impl<'a> Rebalancer<'a> {
     }
 }
 
-/// The host and epoch (placement number) of a VM, if a rebalance may move the VM.
+/// The host and epoch of a VM, if a rebalance may move the VM.
 fn settled(vm: &Vm) -> Option<(NodeId, Epoch)> {
     let Run::Placed { node, epoch, phase: Phase::Running { generation, health } } = &vm.run else {
         return None;

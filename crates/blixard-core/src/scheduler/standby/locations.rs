@@ -16,28 +16,21 @@ pub struct ClosureLocations {
 /// Why no second node has a VM's closure. If the only copy is lost, the VM cannot start anywhere.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoStandbyReason {
-    /// No reachable node has the VM's closure.
     #[error("no reachable node has the VM's closure; run `blixard deploy` to rebuild it")]
     NoCopy,
-    /// This host is prefetching the VM's closure.
     #[error("host {0} is fetching a copy of the VM's closure")]
     Fetching(String),
-    /// The standby host failed to prefetch the VM's closure.
     #[error("host {host} cannot fetch a copy of the VM's closure: {last_error}")]
     FetchFailed { host: String, last_error: String },
-    /// The VM cannot fail over, because its volumes pin it to one host.
     #[error("the VM's volumes pin it to one host")]
     Volumes,
-    /// The VM is configured to keep running in a network partition, so it does not fail over.
     #[error("`placement.onPartition` keeps the VM on its host, so it needs no standby copy")]
     KeptInPartition,
     /// The VM gets a standby host only once it is healthy.
     #[error("the VM's closure is copied to a standby host once the VM is running")]
     NotYet,
-    /// The cluster has only one node, so no other can keep a copy of the closure.
     #[error("the cluster has no other node to keep a copy of the VM's closure")]
     SingleNode,
-    /// No other host is eligible to run the VM.
     #[error("no other node is eligible to run the VM; see `blixard vm explain {0}`")]
     NoHost(VmId),
 }
