@@ -52,7 +52,7 @@ impl Directory {
 
     /// Whether a peer that presents this node ID and certificate serial is a current member of the cluster.
     #[must_use]
-    pub fn raft_status(&self, node: NodeId, serial: CertificateSerial) -> PeerStatus {
+    pub fn peer_status(&self, node: NodeId, serial: CertificateSerial) -> PeerStatus {
         let certificates = self.nodes.get(&node).map(|node| &node.certificates);
         PeerStatus::of(certificates, node, serial, self.highest_node, self.highest_serial)
     }

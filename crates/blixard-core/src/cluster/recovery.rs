@@ -304,9 +304,9 @@ mod tests {
             cluster.state.nodes.values().all(|node| node.session.is_none()),
             "every daemon must open a new session"
         );
-        let raft_status = |node, serial| cluster.state.peer_status(NodeId(node), CertificateSerial(serial));
-        assert_eq!(raft_status(1, 1), PeerStatus::Member);
-        assert_eq!(raft_status(2, 2), PeerStatus::Replaced);
+        let peer_status = |node, serial| cluster.state.peer_status(NodeId(node), CertificateSerial(serial));
+        assert_eq!(peer_status(1, 1), PeerStatus::Member);
+        assert_eq!(peer_status(2, 2), PeerStatus::Replaced);
         assert!(!cluster.state.nodes[&NodeId(2)].roles.contains(&Role::Server));
         assert!(cluster.state.nodes[&NodeId(1)].roles.contains(&Role::Server));
         assert!(cluster.state.vms.values().all(|vm| vm.run.host().is_none()));
@@ -324,20 +324,20 @@ mod tests {
         cluster.state.registry.highest_serial = CertificateSerial(2);
         // Node 3 has since joined with certificate 3, and node 2 has received certificate 4. This copy of the state
         // knows neither.
-        let raft_status = |cluster: &Cluster, node, serial| {
+        let peer_status = |cluster: &Cluster, node, serial| {
             cluster.state.peer_status(NodeId(node), CertificateSerial(serial))
         };
         assert_eq!(
-            [(2, 4), (3, 3)].map(|(node, of)| raft_status(&cluster, node, of)),
+            [(2, 4), (3, 3)].map(|(node, of)| peer_status(&cluster, node, of)),
             [PeerStatus::Newer; 2]
         );
         cluster.ok(plan(&cluster.state, NodeId(1), NOW).unwrap().command());
-        assert_eq!(raft_status(&cluster, 2, 4), PeerStatus::Replaced);
-        assert_eq!(raft_status(&cluster, 3, 3), PeerStatus::Removed);
+        assert_eq!(peer_status(&cluster, 2, 4), PeerStatus::Replaced);
+        assert_eq!(peer_status(&cluster, 3, 3), PeerStatus::Removed);
         let registry = &cluster.state.registry;
         assert!(registry.highest_node.next() > NodeId(3), "its ID is never reused");
         assert_eq!(
-            raft_status(&cluster, registry.highest_node.0 + 1, registry.highest_serial.0 + 1),
+            peer_status(&cluster, registry.highest_node.0 + 1, registry.highest_serial.0 + 1),
             PeerStatus::Newer
         );
     }

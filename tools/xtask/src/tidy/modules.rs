@@ -6,7 +6,8 @@ use super::source::is_tests_file;
 use super::{Finding, Text};
 
 /// A crate's source directory and its top-level modules, lowest layer first. A module may import only from lower layers.
-const CRATES: [(&str, &[&[&str]]); 2] = [("crates/blixard-core/src/", CORE), ("crates/blixard-cli/src/", CLI)];
+const CRATES: [(&str, &[&[&str]]); 2] =
+    [("crates/blixard-core/src/", CORE), ("crates/blixard-cli/src/", CLI)];
 
 const CORE: &[&[&str]] = &[
     &["time"],

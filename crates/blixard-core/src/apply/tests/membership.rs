@@ -199,22 +199,22 @@ fn presented_certificate_survives_lost_renewals() {
 fn certificate_is_valid_until_replaced_or_removed() {
     let mut cluster = joinable();
     cluster.ok(admit("t", "k", "n5", &[Role::Server]));
-    let raft_status =
+    let peer_status =
         |cluster: &Cluster, serial| cluster.state.peer_status(NodeId(5), CertificateSerial(serial));
     for serial in 2..=3 {
         assert_eq!(certified(&cluster.ok(certify(5))), (5, serial));
     }
     assert_eq!(cluster.state.nodes[&NodeId(5)].certificates.len(), CERTIFICATES_KEPT);
     assert_eq!(
-        [1, 2, 3, 4].map(|serial| raft_status(&cluster, serial)),
+        [1, 2, 3, 4].map(|serial| peer_status(&cluster, serial)),
         [PeerStatus::Replaced, PeerStatus::Member, PeerStatus::Member, PeerStatus::Newer]
     );
     let unknown = cluster.state.peer_status(NodeId(6), CertificateSerial(4));
     assert_eq!(unknown, PeerStatus::Newer, "it joined after this copy of the state");
     cluster.ok(go(5));
-    assert_eq!(raft_status(&cluster, 3), PeerStatus::Member, "it must leave the Raft group first");
+    assert_eq!(peer_status(&cluster, 3), PeerStatus::Member, "it must leave the Raft group first");
     cluster.ok(forget(5));
-    assert_eq!([3, 4].map(|serial| raft_status(&cluster, serial)), [PeerStatus::Removed; 2]);
+    assert_eq!([3, 4].map(|serial| peer_status(&cluster, serial)), [PeerStatus::Removed; 2]);
     assert_eq!(cluster.state.registry.removed.back().unwrap().node, NodeId(5));
 }
 

@@ -273,9 +273,9 @@ impl Oracle {
         let names: BTreeSet<_> = state.nodes.values().map(|node| &node.name).collect();
         assert_eq!(names.len(), state.nodes.len(), "two nodes share a name");
         for (&serial, &node) in &self.serials {
-            let raft_status = state.peer_status(node, serial);
-            assert_ne!(raft_status, PeerStatus::Newer);
-            assert_eq!(raft_status == PeerStatus::Removed, self.gone.contains(&node), "{node} {serial}");
+            let peer_status = state.peer_status(node, serial);
+            assert_ne!(peer_status, PeerStatus::Newer);
+            assert_eq!(peer_status == PeerStatus::Removed, self.gone.contains(&node), "{node} {serial}");
         }
     }
 

@@ -147,7 +147,7 @@ impl NodeDirectoryCache {
 impl PeerGate for NodeDirectoryCache {
     fn admits(&self, peer: &PeerIdentity) -> Result<(), PeerRefusal> {
         let status =
-            |known: &Known| known.directory.as_ref().map(|list| list.raft_status(peer.node, peer.serial));
+            |known: &Known| known.directory.as_ref().map(|list| list.peer_status(peer.node, peer.serial));
         match self.inspect(status) {
             // Accepting a peer without a node list (`None`) is safe: this node does not listen until it has the list,
             // and outbound connections verify the peer's node ID.
@@ -158,7 +158,7 @@ impl PeerGate for NodeDirectoryCache {
     }
 
     fn counts(&self, peer: &PeerIdentity) -> bool {
-        let status = |known: &Known| Some(known.directory.as_ref()?.raft_status(peer.node, peer.serial));
+        let status = |known: &Known| Some(known.directory.as_ref()?.peer_status(peer.node, peer.serial));
         self.inspect(status) == Some(PeerStatus::Member)
     }
 }
