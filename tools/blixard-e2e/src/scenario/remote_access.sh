@@ -211,7 +211,8 @@ imports_volume() {
 
 fails_over() {
   timeout 20 env BLIXARD_TOKEN="$(<admin.token)" blixard status --json >answer
-  if grep "\"node\": \"$server\"" answer; then return 1; fi
+  # Only the top-level key names the server that responded. A problem may name the stopped one.
+  grep '^  "node": ' answer | grep -v "\"$server\""
   echo "$RANDOM" | as admin secret set after-failover
 }
 
