@@ -66,7 +66,7 @@ fn await_top(hosts: &[&Host], pattern: &str) -> anyhow::Result<()> {
 /// `script` provides the terminal, and returns the command's exit code.
 fn live_table_ends_with_interrupt(host: &Host) -> anyhow::Result<()> {
     let shown = host.shell(
-        "{ until grep -qs Ctrl-C /tmp/screen; do sleep 0.2; done; printf '\\003'; } |
+        "{ until grep -qs quit /tmp/screen; do sleep 0.2; done; printf '\\003'; } |
         TERM=xterm script -qefc 'exec blixard top' /tmp/screen",
     )?;
     ensure!(shown.contains("default/web") && shown.ends_with("\u{1b}[J"), "the terminal received {shown:?}");
