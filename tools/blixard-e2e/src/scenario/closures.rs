@@ -177,9 +177,9 @@ impl Lab {
     }
 }
 
-/// Whether this is the final line of a fetch.
+/// Whether this is the final line of a fetch. It may follow an unfinished line of the failed importer.
 fn is_final_line(line: &str) -> bool {
-    line.starts_with("fetched") || line.starts_with("not fetched")
+    line.starts_with("fetched") || line.contains("not fetched: ")
 }
 
 /// Sends a signal to all processes of a unit.
