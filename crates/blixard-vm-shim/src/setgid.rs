@@ -93,7 +93,7 @@ fn install_filters() -> io::Result<()> {
 }
 
 /// Executes a program under the seccomp filters that forbid setuid and setgid files, traced by the parent, which is in
-/// [`run`].
+/// `run`.
 #[expect(clippy::disallowed_methods, reason = "this is the program that starts virtiofsd")]
 pub fn confine(program: &str, arguments: &[&str]) -> io::Result<Infallible> {
     install_filters()?;
