@@ -38,8 +38,9 @@ pub(crate) use cgroup::Cgroup;
 pub(crate) use commands::Orders;
 use record::{HostRecord, Record};
 
-/// Timeout for destroying a test cluster.
-const END_LIMIT: Duration = Duration::from_mins(3);
+/// Timeout for destroying a test cluster. A host may hold a copy of nixpkgs, and a busy disk that discards freed blocks
+/// removes only a few hundred files per second.
+const END_LIMIT: Duration = Duration::from_mins(15);
 /// Name of the cluster that `testhost up` creates.
 const DETACHED: &str = "testhost";
 
