@@ -13,7 +13,7 @@ const SUITE: &str = "trixie";
 /// Selects another Debian release. `sid` has a Nix and a systemd about as new as those of NixOS.
 const SUITE_VARIABLE: &str = "BLIXARD_TESTHOST_SUITE";
 
-const PACKAGES: [&str; 33] = [
+const PACKAGES: [&str; 36] = [
     "systemd",
     "systemd-sysv",
     "dbus",
@@ -33,6 +33,10 @@ const PACKAGES: [&str; 33] = [
     "curl",
     // Formats volumes.
     "e2fsprogs",
+    "xfsprogs",
+    // Snapshots and backups.
+    "qemu-utils",
+    "restic",
     // microvm.nix uses it to shut down QEMU guests.
     "socat",
     // Used to build and run guests.
