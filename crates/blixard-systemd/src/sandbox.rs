@@ -135,7 +135,7 @@ impl SystemdSandbox {
     ) -> Result<SandboxOutput, RunError> {
         let link = self.bus.link_soon().await.map_err(|error| RunError::Bus(error.to_string()))?;
         let name = self.unit_name(program.purpose);
-        let (streams, ends) = streams::pipes()
+        let (streams, ends) = streams::pipes(&program.access)
             .map_err(|cause| SandboxError::Start { reason: format!("cannot create a pipe: {cause}") })?;
         // Ensures that the sandbox unit does not outlive this call.
         let guard = self.janitor.guard(&name);

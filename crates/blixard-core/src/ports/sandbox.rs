@@ -1,12 +1,14 @@
 //! The sandbox for untrusted code, such as the evaluation of a flake.
 //!
-//! A sandboxed program runs outside the daemon, as a dedicated unprivileged user, with no capabilities and no input.
+//! A sandboxed program runs outside the daemon, as a dedicated unprivileged user, with no capabilities.
 //! Its file system is read-only and hides Blixard's data. It is killed with all its children when it reaches a limit,
 //! when it exits, and when the caller stops waiting.
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use super::BoxFuture;
 
@@ -51,7 +53,50 @@ pub struct SandboxedProgram {
     pub groups: Vec<u32>,
     pub network: Network,
     pub limits: Limits,
+    pub access: Access,
 }
+
+/// What a program can use in addition. By default, nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Access {
+    /// With a mount that is writable, the size of a file is not limited.
+    pub mounts: Vec<Mount>,
+    /// The working directory, as the program sees it.
+    pub directory: Option<&'static str>,
+    pub input: Option<Input>,
+    /// Whether standard output is sent to standard error, so that it arrives while the program runs.
+    pub merges_output: bool,
+}
+
+/// A directory of the host that the program sees at another path. The permissions of its files still apply.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Mount {
+    pub from: PathBuf,
+    pub to: &'static str,
+    pub mode: MountMode,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MountMode {
+    Read,
+    Write,
+    /// Writable, and left out if the directory is missing.
+    Optional,
+    /// Like `Optional`, but a missing directory is first created for the sandbox's user, if its parent exists.
+    Create,
+}
+
+/// A file descriptor for standard input.
+#[derive(Debug, Clone)]
+pub struct Input(pub Arc<OwnedFd>);
+
+impl PartialEq for Input {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for Input {}
 
 /// How a sandboxed program ended, if it was not killed for exceeding a resource limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

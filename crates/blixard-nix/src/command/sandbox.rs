@@ -97,6 +97,7 @@ impl NixCommand {
             groups: daemon_group(Path::new(DAEMON_SOCKET_DIR)).into_iter().collect(),
             network: cell.network,
             limits: cell.limits,
+            access: blixard_core::ports::sandbox::Access::default(),
         })
     }
 

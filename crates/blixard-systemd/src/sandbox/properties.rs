@@ -2,7 +2,7 @@
 //!
 //! See systemd.exec(5), systemd.service(5), systemd.kill(5) and systemd.resource-control(5).
 
-use blixard_core::ports::sandbox::{Network, SandboxedProgram};
+use blixard_core::ports::sandbox::{Access, MountMode, Network, SandboxedProgram};
 use zbus::zvariant::{Fd, Value};
 
 use super::memory::MemoryController;
@@ -19,6 +19,11 @@ const STOP_TIMEOUT_MS: u64 = 10_000;
 /// Nice value of sandboxed programs, which have a lower priority than the daemon and the VMs.
 const NICE: i32 = 5;
 
+/// Creates the directory `$1` if it is missing, and gives it to the user `$2` if it is empty.
+const CREATE_SCRIPT: &str = r#"[ -e "$1" ] || mkdir -m 700 "$1" || exit
+for entry in "$1"/* "$1"/.[!.]*; do [ -e "$entry" ] && [ "$entry" != "$1/lost+found" ] && exit 0; done
+chown "$2": "$1""#;
+
 /// Returns all properties of a sandboxed program's unit in a fixed order, including the pipes' write ends.
 pub(super) fn properties(
     unit: &str,
@@ -30,7 +35,10 @@ pub(super) fn properties(
     let mut all = execution(unit, program);
     all.extend(files(program));
     all.extend([
-        ("StandardInput", "null".into()),
+        ends.stdin.map_or_else(
+            || ("StandardInput", "null".into()),
+            |fd| ("StandardInputFileDescriptor", Value::Fd(Fd::from(fd))),
+        ),
         ("StandardOutputFileDescriptor", Value::Fd(Fd::from(ends.stdout))),
         ("StandardErrorFileDescriptor", Value::Fd(Fd::from(ends.stderr))),
     ]);
@@ -40,6 +48,7 @@ pub(super) fn properties(
     all.extend(identity(program, options));
     all.extend(network(program.network));
     all.extend(sandbox(options));
+    all.extend(mounts(&program.access, options));
     all
 }
 
@@ -83,15 +92,35 @@ fn lifecycle(time_ms: u64) -> Vec<Setting> {
 
 fn limits(program: &SandboxedProgram) -> Vec<Setting> {
     let memory_max = program.limits.memory_max;
+    let writes_files = program.access.mounts.iter().any(|mount| mount.mode != MountMode::Read);
     vec![
         ("MemoryMax", memory_max.into()),
         ("MemorySwapMax", 0_u64.into()),
         ("OOMPolicy", "kill".into()),
         ("TasksMax", program.limits.tasks_max.into()),
-        ("LimitFSIZE", memory_max.into()),
+        ("LimitFSIZE", if writes_files { u64::MAX } else { memory_max }.into()),
         ("LimitCORE", 0_u64.into()),
         ("Nice", NICE.into()),
     ]
+}
+
+fn mounts(access: &Access, options: &SandboxOptions) -> Vec<Setting> {
+    /// The flag `MS_REC`.
+    const RECURSIVE: u64 = 1 << 14;
+    let mut settings: Vec<Setting> =
+        access.directory.map(|dir| ("WorkingDirectory", dir.into())).into_iter().collect();
+    for mount in &access.mounts {
+        let (from, is_optional) =
+            (mount.from.display().to_string(), matches!(mount.mode, MountMode::Optional | MountMode::Create));
+        if let (MountMode::Create, Some(user)) = (mount.mode, &options.user) {
+            let argv = ["/bin/sh", "-c", CREATE_SCRIPT, "sh", &from, user].map(str::to_owned).to_vec();
+            let flags = ["privileged", "no-env-expand", "ignore-failure"].map(str::to_owned).to_vec();
+            settings.push(("ExecStartPreEx", vec![("/bin/sh".to_owned(), argv, flags)].into()));
+        }
+        let name = if mount.mode == MountMode::Read { "BindReadOnlyPaths" } else { "BindPaths" };
+        settings.push((name, vec![(from, mount.to.to_owned(), is_optional, RECURSIVE)].into()));
+    }
+    settings
 }
 
 fn identity(program: &SandboxedProgram, options: &SandboxOptions) -> Vec<Setting> {

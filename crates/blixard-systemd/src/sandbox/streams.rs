@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
-use blixard_core::ports::sandbox::{LimitReached, Limits, SandboxError, StderrSink};
+use blixard_core::ports::sandbox::{Access, LimitReached, Limits, SandboxError, StderrSink};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::unix::pipe::Receiver;
 
@@ -17,21 +17,24 @@ pub(super) struct Streams {
     stderr: Receiver,
 }
 
-/// The write ends of a sandboxed program's stdout and stderr pipes.
+/// The program's own ends of its standard streams.
 #[derive(Debug)]
 pub(super) struct Ends {
+    pub(super) stdin: Option<OwnedFd>,
     pub(super) stdout: OwnedFd,
     pub(super) stderr: OwnedFd,
 }
 
-pub(super) fn pipes() -> io::Result<(Streams, Ends)> {
+pub(super) fn pipes(access: &Access) -> io::Result<(Streams, Ends)> {
     let (stdout, stdout_end) = io::pipe()?;
     let (stderr, stderr_end) = io::pipe()?;
     let streams = Streams {
         stdout: Receiver::from_owned_fd(stdout.into())?,
         stderr: Receiver::from_owned_fd(stderr.into())?,
     };
-    Ok((streams, Ends { stdout: stdout_end.into(), stderr: stderr_end.into() }))
+    let stdin = access.input.as_ref().map(|input| input.0.try_clone()).transpose()?;
+    let stdout_end = if access.merges_output { stderr_end.try_clone()? } else { stdout_end };
+    Ok((streams, Ends { stdin, stdout: stdout_end.into(), stderr: stderr_end.into() }))
 }
 
 impl Streams {

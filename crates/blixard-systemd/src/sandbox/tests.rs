@@ -12,6 +12,7 @@ fn program() -> SandboxedProgram {
         files: BTreeMap::new(),
         groups: vec![991],
         network: Network::None,
+        access: blixard_core::ports::sandbox::Access::default(),
         limits: Limits {
             time_ms: 60_000,
             memory_max: 512 << 20,
@@ -62,7 +63,7 @@ fn written(program: &SandboxedProgram, options: &SandboxOptions) -> String {
 }
 
 fn written_with(program: &SandboxedProgram, options: &SandboxOptions, memory: MemoryController) -> String {
-    let (_streams, ends) = streams::pipes().unwrap();
+    let (_streams, ends) = streams::pipes(&program.access).unwrap();
     let settings = properties::properties("blixard-confined-x.service", program, options, memory, ends);
     let lines: Vec<String> = settings
         .iter()

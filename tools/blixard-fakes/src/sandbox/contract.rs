@@ -23,6 +23,7 @@ pub fn shell(script: &str) -> SandboxedProgram {
         files: BTreeMap::new(),
         groups: Vec::new(),
         network: Network::None,
+        access: blixard_core::ports::sandbox::Access::default(),
         limits: Limits {
             time_ms: 120_000,
             memory_max: 256 << 20,
