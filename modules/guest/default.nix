@@ -162,7 +162,7 @@ let
 
   # The rollout settings that differ from their defaults. They stay out of the runner, so changing them restarts nothing.
   isSet = declared: name: value: value != declared.${name}.default;
-  rollout = lib.optionalAttrs (cfg.replicas != null) { inherit (cfg) replicas; } // {
+  rollout = lib.filterAttrs (_: value: value != null) { inherit (cfg) replicas backup; } // {
     update = spec.update // lib.filterAttrs (isSet options.blixard.vm.update) cfg.update;
   };
 

@@ -9,6 +9,7 @@ pub(crate) mod generation;
 pub(crate) mod group;
 pub(crate) mod log;
 pub(crate) mod node;
+pub(crate) mod operation;
 pub(crate) mod problem;
 pub(crate) mod spec;
 pub(crate) mod status;

@@ -7,6 +7,7 @@
 
 mod access;
 mod admission;
+mod data;
 mod deploy;
 mod evaluation;
 mod failover;
@@ -62,6 +63,9 @@ impl ClusterState {
         let (revision, term) = (position.revision(), position.term);
         let context = ApplyContext { revision, term, at: envelope.at, by: envelope.by };
         let outcome = self.change(&envelope.command, context);
+        if outcome.is_ok() {
+            self.settle_operations(context);
+        }
         self.requests.remember(envelope.request, outcome.clone());
         outcome
     }
@@ -105,6 +109,8 @@ impl ClusterState {
             Command::Access(command) => self.change_access(command, context),
             Command::Task(command) => self.change_task(command, context),
             Command::Rollout(command) => self.change_rollout(command, context),
+            Command::Data(command) => self.change_data(command, context),
+            Command::Rehearse(deploy) => self.rehearse(deploy, context),
             Command::AnnounceVersion { node, newest } => self.announce_version(*node, *newest, context),
             // Each server compares the hash of its state outside `apply`, so this command changes nothing here.
             Command::CheckDigest { .. } => Ok(Outcome::Unchanged),

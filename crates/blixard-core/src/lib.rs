@@ -12,6 +12,7 @@
 //! | [`frozen`] | the planners that `apply` runs for released commands |
 //! | [`apply`] | the only function that changes the state |
 //! | [`scheduler`] | placement, preemption, draining, rebalancing and standby copies |
+//! | [`schedule`] | the due times of tasks and backups |
 //! | [`fencing`] | leases, heartbeats, grants and each host's assignments |
 //! | [`network`] | the network map, and each host's routes, rules and DNS names |
 //! | [`store`] | closure transfers, GC roots and the disk reserve of the Nix store |
@@ -34,6 +35,7 @@ pub mod model;
 pub mod network;
 pub mod ports;
 pub mod rules;
+pub mod schedule;
 pub mod scheduler;
 pub mod store;
 pub mod time;

@@ -5,6 +5,7 @@
 
 pub mod access;
 pub mod command;
+pub mod data;
 mod deployment;
 mod device;
 mod evaluation;
@@ -45,6 +46,7 @@ use blixard_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::model::access::Access;
+use crate::model::data::Data;
 use crate::model::version::StateMachineVersion;
 
 pub use deployment::{
@@ -56,7 +58,7 @@ pub use evaluation::{
     CachedVm, EVALUATIONS_KEPT, EVALUATIONS_MAX_BYTES, Evaluation, EvaluationCache, EvaluationKey,
 };
 pub(crate) use event::Subject;
-pub use event::{Compacted, EVENTS_KEPT, Event, EventKind, EventLog};
+pub use event::{Compacted, DataChange, EVENTS_KEPT, Event, EventKind, EventLog};
 pub use failover::{LeaseExtension, Pause};
 pub use feature::Feature;
 pub use fencing::{Deadlines, Eligibility, Fence, Fencing, LeaderStamp, Presence, Quarantine};
@@ -137,6 +139,9 @@ pub struct ClusterState {
     /// Rollout settings and the records of deployments. Set only from state machine version 9.
     #[serde(default, skip_serializing_if = "Rollouts::is_default")]
     pub rollouts: Rollouts,
+    /// Long operations, snapshots and backups. Set only from state machine version 10.
+    #[serde(default, skip_serializing_if = "Data::is_default")]
+    pub data: Data,
     /// The VM specs that generations and cached evaluations refer to, keyed by their hash.
     pub specs: BTreeMap<Sha256Hash, Spec>,
     /// Cached results of recent flake evaluations.
@@ -185,7 +190,7 @@ pub struct Usage {
     /// Memory of guests and hypervisors, in MiB.
     pub memory_mib: u64,
     pub vcpus: u64,
-    /// Disk space of the volumes on the host's own disk, at their full size.
+    /// Disk space of the volumes and snapshots on the host's own disk, at their full size.
     pub disk_mib: u64,
 }
 
@@ -259,7 +264,8 @@ impl ClusterState {
         let vms = self.vms.iter().filter_map(|(id, vm)| Some((vm.run.host()?, self.usage_of(id, vm))));
         let abandoned = self.abandoned.values().flatten().map(|(_, image)| image);
         let images = self.volumes.values().flat_map(BTreeMap::values).chain(abandoned);
-        let images = images.map(|image| (image.node, Usage { disk_mib: image.size_mib, ..Usage::default() }));
+        let images = images.map(|image| (image.node, image.size_mib)).chain(self.data.copies());
+        let images = images.map(|(node, disk_mib)| (node, Usage { disk_mib, ..Usage::default() }));
         let mut hosts: BTreeMap<NodeId, Usage> = BTreeMap::new();
         for (host, usage) in vms.chain(images) {
             hosts.entry(host).and_modify(|sum| *sum = sum.and(usage)).or_insert(usage);
@@ -273,7 +279,7 @@ impl ClusterState {
         let used = placed.map(|(id, vm)| self.usage_of(id, vm)).fold(Usage::default(), Usage::and);
         let volumes = self.volumes.values().flat_map(BTreeMap::values).filter(|volume| volume.node == host);
         let volumes_mib: u64 = volumes.map(|volume| volume.size_mib).sum();
-        used.and(Usage { disk_mib: volumes_mib + self.abandoned_on(host), ..Usage::default() })
+        used.and(Usage { disk_mib: volumes_mib + self.unattached_on(host), ..Usage::default() })
     }
 }
 

@@ -6,8 +6,9 @@
 mod access;
 pub mod admission;
 mod claims;
+pub(crate) mod data;
 mod failover;
-pub(crate) mod groups;
+pub mod groups;
 pub(crate) mod host;
 mod network;
 pub(crate) mod order;

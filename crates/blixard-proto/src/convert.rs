@@ -3,6 +3,7 @@
 pub(crate) mod closure;
 pub(crate) mod cluster;
 pub(crate) mod command;
+pub(crate) mod data;
 pub(crate) mod deploy;
 pub(crate) mod deployment;
 pub(crate) mod diff;

@@ -36,6 +36,10 @@ pub use convert::closure::{ManifestReader, closure_from, fetch_closure, manifest
 pub use convert::cluster::{HostLoad, host_loads, node_state, node_view, node_view_with, role_name};
 pub use convert::command::compress::{UNCOMPRESSED_MAX_BYTES, compress_envelope};
 pub use convert::command::{ENVELOPE_VERSION, decode_envelope, encode_envelope};
+pub use convert::data::{
+    backup_status_view, decode_json, decode_repository, encode_json, encode_repository, operation_view,
+    snapshot_view,
+};
 pub use convert::deploy::{accepted, locked_source, offered_source, planned, planned_vms, stage_reached};
 pub use convert::deployment::deployment_view;
 pub use convert::diff::{closure_diff, spec_changes};

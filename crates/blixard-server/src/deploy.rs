@@ -15,6 +15,7 @@ mod early_build;
 mod error;
 mod evaluate;
 pub(crate) mod prune;
+mod rehearse;
 mod size;
 mod trace;
 

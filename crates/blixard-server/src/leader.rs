@@ -7,6 +7,7 @@
 pub mod digest_check;
 pub mod leases;
 pub mod members;
+mod operations;
 pub mod retention;
 mod schedules;
 mod standbys;
@@ -46,6 +47,7 @@ pub async fn run(server: Server) {
     let mut changes = server.state.changes();
     let (mut planner, mut standby_scan) = (Planner::default(), standbys::StandbyScan::default());
     let mut timetable = schedules::Timetable::default();
+    let mut operation_scan = operations::OperationScan::default();
     let mut advanced_at = Instant::now();
     loop {
         changes.mark_unchanged();
@@ -65,7 +67,8 @@ pub async fn run(server: Server) {
                 advance_rollouts(&server).await
             };
             let scanned = standby_scan.scan(&server, &mut planner).await;
-            pause = replan.into_iter().chain(scanned).chain(next_due).chain(rolled).min();
+            let operations = operation_scan.scan(&server, &mut planner).await;
+            pause = replan.into_iter().chain(scanned).chain(next_due).chain(operations).chain(rolled).min();
         }
         let again = async {
             match pause {

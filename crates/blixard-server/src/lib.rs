@@ -8,7 +8,6 @@
 mod audit;
 pub mod auto_gc;
 pub mod bootstrap;
-mod cron;
 mod deploy;
 mod election;
 mod forward;

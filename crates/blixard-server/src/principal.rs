@@ -6,6 +6,8 @@
 //! API listener ─ token ───────▶ the token's user
 //! ```
 
+use crate::PeerCertificate;
+use blixard_core::model::PeerStatus;
 use blixard_core::model::access::Grants;
 use blixard_core::model::command::{Command, Outcome};
 use blixard_core::model::{Principal, Role};
@@ -46,6 +48,30 @@ impl Server {
             None => Grants { admin: state.access.policy.is_none(), ..Grants::default() },
         });
         Ok(Caller::unaudited(by, grants))
+    }
+
+    /// The calling node. Root on the local socket is this node's own host agent. Call this after a linearizable read,
+    /// because the listener also admits certificates that a lagging state does not know.
+    pub(crate) fn calling_member(&self, extensions: &Extensions) -> Result<NodeId, Status> {
+        let is_member =
+            |node, serial| self.state.read(|state| state.peer_status(node, serial)) == PeerStatus::Member;
+        match (extensions.get::<CallingNode>(), extensions.get::<PeerCertificate>()) {
+            (Some(&CallingNode(node)), Some(&PeerCertificate(serial))) if is_member(node, serial) => Ok(node),
+            (None, None) if extensions.get::<LocalUser>() == Some(&LocalUser(0)) => Ok(self.node),
+            _ => Err(Status::permission_denied("only nodes of this cluster may call this service")),
+        }
+    }
+
+    /// Fails for the Unix accounts of a node that is not a server. They are admins until a policy exists, but a
+    /// compromised host must not be able to obtain the CA key.
+    pub(crate) fn require_trusted_node(&self, caller: &Caller, what: &str) -> Result<(), Status> {
+        let node = caller.principal().and_then(Principal::node);
+        if node.is_none_or(|node| node == self.node || self.is_server(node)) {
+            return Ok(());
+        }
+        let refused =
+            Status::permission_denied(format!("the accounts of a node that is not a server cannot {what}"));
+        Err(blixard_proto::hint::with_hint(refused, "run the command on a server"))
     }
 
     /// Parses the request ID of a call. A call without one gets a new ID, so repeating it repeats its effect.

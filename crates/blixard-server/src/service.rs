@@ -4,6 +4,7 @@ mod access;
 mod bounded;
 mod cluster;
 pub(crate) mod console;
+mod data;
 mod deploy;
 mod deployment;
 pub(crate) mod failover;
@@ -38,13 +39,17 @@ use blixard_proto::v1::host_service_server::HostServiceServer;
 use blixard_proto::v1::join_service_server::JoinServiceServer;
 use blixard_proto::v1::monitoring_service_server::MonitoringServiceServer;
 use blixard_proto::v1::network_service_server::NetworkServiceServer;
+use blixard_proto::v1::operation_peer_service_server::OperationPeerServiceServer;
+use blixard_proto::v1::operation_service_server::OperationServiceServer;
 use blixard_proto::v1::peer_service_server::PeerServiceServer;
 use blixard_proto::v1::placement_service_server::PlacementServiceServer;
 use blixard_proto::v1::secret_peer_service_server::SecretPeerServiceServer;
 use blixard_proto::v1::secret_service_server::SecretServiceServer;
+use blixard_proto::v1::snapshot_service_server::SnapshotServiceServer;
 use blixard_proto::v1::store_service_server::StoreServiceServer;
 use blixard_proto::v1::task_service_server::TaskServiceServer;
 use blixard_proto::v1::vm_service_server::VmServiceServer;
+use blixard_proto::v1::volume_backup_service_server::VolumeBackupServiceServer;
 use blixard_proto::v1::volume_service_server::VolumeServiceServer;
 use blixard_types::NodeAddress;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
@@ -88,6 +93,11 @@ pub struct Services {
     pub join: JoinServiceServer<join::JoinApi>,
     pub monitoring: Bounded<MonitoringServiceServer<monitoring::MonitoringApi>>,
     pub network: Bounded<NetworkServiceServer<network::NetworkApi>>,
+    pub operation: Bounded<OperationServiceServer<data::DataApi>>,
+    /// The gRPC service that hosts call during an operation.
+    pub operation_peer: Bounded<OperationPeerServiceServer<data::peer::OperationPeerApi>>,
+    pub snapshot: Bounded<SnapshotServiceServer<data::DataApi>>,
+    pub volume_backup: Bounded<VolumeBackupServiceServer<data::DataApi>>,
     /// The gRPC service that other nodes call.
     pub peer: Bounded<PeerServiceServer<peer::PeerApi>>,
     pub placement: Bounded<PlacementServiceServer<placement::PlacementApi>>,
@@ -114,6 +124,7 @@ pub type StoreService = Bounded<StoreServiceServer<StoreApi>>;
 #[must_use]
 pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn ConsoleAccess>) -> Services {
     let server = server.clone();
+    let data = data::DataApi { server: server.clone(), hosts: Arc::clone(&consoles), tasks: builds.clone() };
     Services {
         access: access_service(&server, None),
         audit: Bounded(AuditServiceServer::new(AuditApi { server: server.clone() })),
@@ -144,6 +155,12 @@ pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn Conso
             server: server.clone(),
             hosts: Arc::clone(&consoles),
         })),
+        operation: Bounded(OperationServiceServer::new(data.clone())),
+        operation_peer: Bounded(OperationPeerServiceServer::new(data::peer::OperationPeerApi {
+            server: server.clone(),
+        })),
+        snapshot: Bounded(SnapshotServiceServer::new(data.clone())),
+        volume_backup: Bounded(VolumeBackupServiceServer::new(data.clone())),
         peer: Bounded(PeerServiceServer::new(peer::PeerApi { server: server.clone() })),
         placement: Bounded(PlacementServiceServer::new(placement::PlacementApi { server: server.clone() })),
         secret: Bounded(SecretServiceServer::new(secret::SecretApi { server: server.clone() })),
@@ -151,7 +168,7 @@ pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn Conso
             server: server.clone(),
         })),
         task: Bounded(TaskServiceServer::new(task::TaskApi { server: server.clone() })),
-        volume: Bounded(VolumeServiceServer::new(volume::VolumeApi { server: server.clone() })),
+        volume: Bounded(VolumeServiceServer::new(volume::VolumeApi { server: server.clone(), data })),
         vm: Bounded(VmServiceServer::new(vm::VmApi { server, consoles })),
     }
 }

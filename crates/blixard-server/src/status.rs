@@ -1,6 +1,7 @@
 //! Maps domain errors to gRPC statuses, with a hint where the operator can act. Error chains are rendered here.
 
 mod access;
+mod data;
 mod deploy;
 mod membership;
 mod network;
@@ -50,6 +51,7 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         Rejection::Network(rejection) => network::rejection(rejection),
         Rejection::Secret(rejection) => secret::rejection(rejection),
         Rejection::Access(rejection) => access::rejection(rejection),
+        Rejection::Data(rejection) => data::rejection(rejection),
         Rejection::Task(rejection) => task::rejection(rejection),
         Rejection::Rollout(rejection) => rollout::rejection(rejection),
         Rejection::Volume(rejection) => volume::rejection(rejection),

@@ -33,6 +33,10 @@ macro_rules! counter {
 }
 
 counter!(
+    /// The number of a long operation, such as a snapshot or a backup. Numbers start at 1.
+    OperationId
+);
+counter!(
     /// The ID of a node, from 1. It is never reused after the node is removed.
     NodeId
 );

@@ -26,9 +26,10 @@ pub use hash::{HashError, Sha256Hash};
 pub use ids::{
     CertificateSerial, ClusterId, DaemonId, DeploymentId, Epoch, GenerationNumber, IdError, Incarnation,
 };
-pub use ids::{LogPosition, NodeId, RequestId, Revision, UploadId};
+pub use ids::{LogPosition, NodeId, OperationId, RequestId, Revision, UploadId};
 pub use name::{
-    DEFAULT_TENANT, NAME_MAX, NAME_RULE, NameError, NodeName, TenantName, VmId, VmName, VolumeId, VolumeName,
+    DEFAULT_TENANT, NAME_MAX, NAME_RULE, NameError, NodeName, RepositoryName, SnapshotName, TenantName, VmId,
+    VmName, VolumeId, VolumeName,
 };
 pub use nix::{derivation_name, nix_string};
 pub use secret::{HOST_KEY_CREDENTIAL, SECRET_MAX_BYTES, SECRETS_PER_VM_MAX, SecretId, SecretIdError};

@@ -151,6 +151,17 @@ name!(
     "volume name"
 );
 
+name!(
+    /// The name of a snapshot within its VM.
+    SnapshotName,
+    "snapshot name"
+);
+name!(
+    /// The name of a backup repository within its tenant.
+    RepositoryName,
+    "repository name"
+);
+
 /// The tenant of a VM that specifies none.
 pub const DEFAULT_TENANT: &str = "default";
 

@@ -15,6 +15,7 @@ mod network;
 mod parse;
 mod partition;
 mod placement;
+mod protection;
 mod rollout;
 mod schedule;
 mod secret;
@@ -39,6 +40,7 @@ pub use parse::{SpecError, SpecProblem};
 pub use placement::{
     Constraint, ConstraintOperator, LABEL_LAN, LABEL_NODE, LABEL_VM, OnPartition, Placement, Strategy,
 };
+pub use protection::{Backup, Keep, Protection};
 pub use rollout::{OnFailure, Promote, Rollout};
 pub use schedule::Schedule;
 pub use share::{Share, ShareProtocol, is_plain_directory};
@@ -52,6 +54,7 @@ pub const SPEC_SCHEMA: u32 = 1;
 /// The specification of a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent key")]
 pub struct Spec {
     /// The version of the spec's schema. Must be 1.
     #[schemars(range(min = 1, max = 1))]
@@ -144,6 +147,10 @@ pub struct Spec {
     /// When a task runs. Deploying a task with a schedule does not run it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<Schedule>,
+    /// Whether the guest can only answer its host's health checks. The cluster sets this for a rehearsal.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(skip)]
+    pub isolated: bool,
 }
 
 const fn default_stop_timeout() -> u64 {
@@ -311,6 +318,7 @@ impl Spec {
             secrets: Vec::new(),
             host_key: false,
             schedule: None,
+            isolated: false,
         }
     }
 

@@ -34,6 +34,7 @@ macro_rules! labels {
 }
 
 labels! {
+    BackupHealth { Waiting: "waiting", Current: "current", Failed: "failed", Overdue: "overdue" }
     DeploymentKind { Deploy: "deploy", Rollback: "rollback", VmRollback: "vm-rollback" }
     DeploymentStatus {
         Running: "running",
@@ -75,8 +76,27 @@ labels! {
         Draining: "draining",
         Lost: "lost",
     }
+    OperationKind {
+        Snapshot: "snapshot",
+        Export: "export",
+        Backup: "backup",
+        Restore: "restore",
+        Rehearsal: "rehearsal",
+        Verification: "verification",
+    }
+    OperationPhase {
+        Stopping: "stopping",
+        Copying: "copying",
+        Uploading: "uploading",
+        Sending: "sending",
+        Installing: "installing",
+        Booting: "booting",
+        Removing: "removing",
+    }
+    OperationStatus { Running: "running", Succeeded: "succeeded", Failed: "failed", Cancelled: "cancelled" }
     PortProtocol { Tcp: "tcp", Udp: "udp" }
     Role { Server: "server", Host: "host", Builder: "builder" }
+    SnapshotReason { Request: "request", Restore: "restore", Update: "update", Revert: "revert" }
     Stage {
         Waiting: "waiting",
         Placing: "placing",

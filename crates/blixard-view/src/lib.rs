@@ -2,6 +2,7 @@
 //!
 //! Layout and colour depend on the medium, so each program has its own. The functions here are pure.
 
+mod data;
 mod label;
 pub mod sanitize;
 mod summary;
@@ -9,6 +10,7 @@ mod text;
 mod units;
 
 pub use blixard_types::text::count;
+pub use data::{operation_note, operation_progress, operation_status, short_backup_id, snapshot_note};
 pub use label::{HOST_DOWN, Label, node_status, severity, volume_use};
 pub use summary::{caller_roles, flake_of, score_reasons, short_commit};
 pub use text::{cell, excerpt, indent_below, lines, one_line, truncate};

@@ -15,6 +15,7 @@ use super::board::{Board, Report, State};
 use super::outcome::{self, Deployment, Outcome, stage_line};
 use super::unlisted::Unlisted;
 use crate::output::json;
+use crate::resources::operation::OperationProgress;
 use crate::resources::vm::Port;
 use crate::terminal::progress::{Reporter, bar};
 
@@ -55,6 +56,9 @@ pub(crate) struct Progress {
     pub(crate) planned: Option<Planned>,
     /// VMs that were removed from the flake.
     pub(crate) unlisted: Vec<Unlisted>,
+    /// The rehearsals that have ended.
+    pub(crate) rehearsals: Vec<blixard_proto::v1::Operation>,
+    rehearsal: OperationProgress,
     addresses: BTreeMap<String, VmAddress>,
     last_line: String,
     builds: Building,
@@ -168,6 +172,10 @@ impl Progress {
                 }
                 self.unlisted.retain(|earlier| reported.iter().all(|vm| vm.vm != earlier.vm));
                 self.unlisted.extend(reported);
+            }
+            Event::Rehearsal(operation) => {
+                self.rehearsal.show(reporter, &operation);
+                self.rehearsals.extend(operation.ended_at_ms.map(|_| operation));
             }
             Event::Addresses(addresses) => {
                 self.addresses =

@@ -53,6 +53,7 @@ pub(super) struct Script {
     /// How often the cluster was recovered.
     pub(super) recoveries: u64,
     pub(super) volumes: Vec<Volume>,
+    pub(super) export: Vec<Result<blixard_proto::v1::ExportVolumeResponse, Status>>,
     pub(super) forgotten: Vec<ForgottenVolume>,
     /// The response to start, stop and restart.
     pub(super) changed: Option<Result<Vm, Status>>,
@@ -287,6 +288,15 @@ impl VolumeService for Services {
         Ok(Response::new(DeleteVolumeResponse { volume, gone: self.script.gone && !dry_run }))
     }
 
+    type ExportStream = Streamed<blixard_proto::v1::ExportVolumeResponse>;
+
+    async fn export(
+        &self,
+        _: Request<blixard_proto::v1::ExportVolumeRequest>,
+    ) -> Result<Response<Self::ExportStream>, Status> {
+        Ok(Response::new(stream::iter(self.script.export.clone()).boxed()))
+    }
+
     async fn forget(
         &self,
         request: Request<ForgetVolumesRequest>,
@@ -376,6 +386,13 @@ impl DeployService for Services {
 
     async fn plan(&self, _: Request<DeployRequest>) -> Result<Response<Self::PlanStream>, Status> {
         self.record("plan".to_owned());
+        Ok(Response::new(stream::iter(self.script.events.clone()).boxed()))
+    }
+
+    type RehearseStream = Streamed<DeployEvent>;
+
+    async fn rehearse(&self, _: Request<DeployRequest>) -> Result<Response<Self::RehearseStream>, Status> {
+        self.record("rehearse".to_owned());
         Ok(Response::new(stream::iter(self.script.events.clone()).boxed()))
     }
 

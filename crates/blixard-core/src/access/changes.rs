@@ -7,6 +7,7 @@ use blixard_types::text::count;
 
 use crate::model::ClusterState;
 use crate::model::access::{HostResource, Policy, QuotaResource, RateLimit, Tenant, User, UserName};
+use crate::model::data::{BackupPolicy, Repository};
 
 impl Policy {
     /// One line for each tenant, user or node that is added (`+`), changed (`~`) or removed (`-`). The list is empty only if
@@ -27,6 +28,51 @@ impl Policy {
         }
         lines
     }
+}
+
+/// The lines of [`Policy::changes`], and those for the backup repositories.
+pub fn policy_changes(state: &ClusterState, new: &Policy) -> Vec<String> {
+    let access = state.access_policy_after(new);
+    let mut lines =
+        access.map(|access| Policy::changes(state.access.policy.as_ref(), &access)).unwrap_or_default();
+    let facts = |policy: &BackupPolicy| -> BTreeMap<String, Vec<String>> {
+        let mut all: BTreeMap<_, _> =
+            policy.all().map(|(key, _, repository)| (key, repository_facts(repository))).collect();
+        if let Some((own, facts)) = policy.cluster.as_ref().zip(all.get_mut("backup.repository")) {
+            facts.push(format!("schedule {} in {}", own.schedule.cron, own.schedule.time_zone));
+            facts.extend(own.keep.rules().map(|(rule, count)| format!("keeps {count} {rule}")));
+        }
+        all
+    };
+    lines.extend(diff("repository", &facts(&state.data.policy), &facts(&new.backups()), |_, facts| {
+        facts.clone()
+    }));
+    lines
+}
+
+fn repository_facts(Repository { url, secret, login_secret, host_key, region }: &Repository) -> Vec<String> {
+    let optional = [("login in secret", login_secret), ("host key", host_key), ("region", region)];
+    let optional =
+        optional.into_iter().filter_map(|(name, value)| Some(format!("{name} {}", value.as_ref()?)));
+    [url.clone(), format!("password in secret {secret}")].into_iter().chain(optional).collect()
+}
+
+fn backup_warnings(state: &ClusterState, new: &BackupPolicy) -> Vec<String> {
+    let mut missing = BTreeSet::new();
+    for (_, tenant, repository) in new.all() {
+        missing
+            .extend(repository.secrets(&tenant).filter(|secret| !state.secrets.values.contains_key(secret)));
+    }
+    let missing = missing
+        .iter()
+        .map(|secret| format!("backups need the secret {secret}; run `blixard secret set {secret}`"));
+    let orphaned = state.data.protected.iter().filter_map(|(id, own)| {
+        let name = &own.settings.backup.as_ref()?.to;
+        new.repository(id.tenant(), name)
+            .is_none()
+            .then(|| format!("the backups of VM {id} fail without the repository {name}"))
+    });
+    missing.chain(orphaned).collect()
 }
 
 fn diff<K: Ord + Display, V>(
@@ -93,8 +139,11 @@ fn rate(limit: RateLimit) -> String {
 pub fn policy_warnings(state: &ClusterState, new: &Policy) -> Vec<String> {
     let first = "members of the socket's group, and root on hosts that are not servers, lose access unless \
              a user's `logins` names them; root on a server stays an admin";
-    let mut warnings: Vec<String> =
-        state.access.policy.is_none().then(|| first.to_owned()).into_iter().collect();
+    let mut warnings = backup_warnings(state, &new.backups());
+    if state.access_policy_after(new).is_none() {
+        return warnings;
+    }
+    warnings.extend(state.access.policy.is_none().then(|| first.to_owned()));
     warnings.extend(quota_warnings(state, new));
     warnings.extend(allow_warnings(state, new));
     let mut revoked: BTreeMap<UserName, usize> = BTreeMap::new();

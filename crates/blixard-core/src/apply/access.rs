@@ -23,6 +23,7 @@ impl ClusterState {
         match command {
             AccessCommand::ApplyPolicy { policy } => {
                 self.check_admin(context.by)?;
+                self.check_backup_policy(&policy.backups())?;
                 Ok(self.apply_policy(policy, context))
             }
             AccessCommand::CreateToken { hash, user, ttl_ms, note } => {
@@ -47,11 +48,12 @@ impl ClusterState {
     }
 
     fn apply_policy(&mut self, policy: &Policy, context: ApplyContext) -> Outcome {
-        if self.access.policy.as_ref() == Some(policy) {
+        if self.has_policy(policy) {
             return Outcome::Unchanged;
         }
         self.access.tokens.retain(|_, token| policy.keeps(token.user));
-        self.access.policy = Some(policy.clone());
+        self.access.policy = self.access_policy_after(policy);
+        self.set_backup_policy(policy.backups(), context);
         self.note(context, EventKind::PolicyApplied);
         let nodes: Vec<_> = self.nodes.iter().map(|(id, node)| (*id, node.name.clone())).collect();
         for (node, name) in nodes {

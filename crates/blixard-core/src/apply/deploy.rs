@@ -38,6 +38,7 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let mut leaving = self.check_definitions(&deploy.vms)?;
+        self.check_repositories(&deploy.rollout)?;
         let digests = spec_digests(&deploy.vms)?;
         if !leaving.is_empty() {
             let mut then = self.clone();
@@ -49,6 +50,7 @@ impl ClusterState {
             frozen::placement::destinations(&then, &leaving, context.at)?;
         }
         let before = self.starting_points(deploy);
+        self.protect(deploy, context);
         let vms = self.define_all(deploy, &digests, context);
         self.adopt_unnamed(deploy, context);
         self.address_deployed(&vms);
@@ -108,7 +110,7 @@ impl ClusterState {
 
     /// Checks that a builder node has signed the deployment's closures. Until a builder has published its key, there is
     /// nothing to verify against, and an unsigned deployment is accepted.
-    fn check_builder(&self, deploy: &Deploy) -> Result<(), Rejection> {
+    pub(super) fn check_builder(&self, deploy: &Deploy) -> Result<(), Rejection> {
         let builds = |node: &Node| node.roles.contains(&Role::Builder);
         let Some(signature) = &deploy.builder else {
             let keyed = self.nodes.values().any(|node| builds(node) && node.key.is_some());
@@ -214,9 +216,13 @@ impl ClusterState {
         let is_rolled = self.is_rolled(&id);
         let group = Some(self.future_unit(&id)).filter(|unit| **unit != id).cloned();
         let (step, revert_point) = (self.open_step(&id).cloned(), self.revert_point(&id));
+        let with_data = self.data.generation_with_data(&id);
         let flake = self.flake_of(deploy);
         let rollout = VmRollout { group, held: is_rolled, ..VmRollout::default() };
-        let vm = self.vms.entry(id.clone()).or_insert_with(|| Vm { rollout, ..new_vm(deploy, retired) });
+        let vm = self
+            .vms
+            .entry(id.clone())
+            .or_insert_with(|| Vm { rollout, ..new_vm(deploy.source.clone(), retired) });
         let moved = set_flake(vm, flake, context.by);
         let same =
             |generation: &Generation| generation.closure == definition.closure && generation.spec == spec;
@@ -275,7 +281,7 @@ impl ClusterState {
             health_history: HealthHistory::None,
         };
         let waits = is_rolled && !vm.rollout.held;
-        let number = add_generation(vm, generation, [waits.then_some(vm.target), revert_point]);
+        let number = add_generation(vm, generation, [waits.then_some(vm.target), revert_point, with_data]);
         self.specs.entry(spec).or_insert_with(|| definition.spec.clone());
         if !waits {
             self.set_target(&id, number, context);
@@ -297,13 +303,13 @@ impl ClusterState {
 fn add_generation(
     vm: &mut Vm,
     generation: Generation,
-    kept: [Option<GenerationNumber>; 2],
+    kept: [Option<GenerationNumber>; 3],
 ) -> GenerationNumber {
     let number = vm.generations.last_key_value().map_or(GenerationNumber(1), |(last, _)| last.next());
     vm.generations.insert(number, generation);
     // Never prune the running generation, which holds exclusive resources such as MAC addresses, or the last healthy
     // one, which a rollback returns to.
-    let needed = [[vm.run.generation(), vm.last_healthy()], kept].concat();
+    let needed = [&[vm.run.generation(), vm.last_healthy()][..], &kept].concat();
     while vm.generations.len() > GENERATIONS_KEPT
         && let Some(oldest) =
             vm.generations.keys().copied().find(|&generation| !needed.contains(&Some(generation)))
@@ -333,9 +339,9 @@ fn spec_digests(vms: &[VmDefinition]) -> Result<Vec<Sha256Hash>, Rejection> {
     Ok(digests)
 }
 
-fn new_vm(deploy: &Deploy, last_epoch: Epoch) -> Vm {
+pub(super) fn new_vm(source: SourceId, last_epoch: Epoch) -> Vm {
     Vm {
-        source: deploy.source.clone(),
+        source,
         named: None,
         desired: Desired::Running,
         desired_state_requests: 0,

@@ -7,7 +7,7 @@ use super::ApplyContext;
 use super::fence::in_partition;
 use super::task::{count_attempt, resume_schedule};
 use crate::model::command::Outcome;
-use crate::model::rejection::Rejection;
+use crate::model::rejection::{DataRejection, Rejection};
 use crate::model::{
     ClusterState, Deletion, Desired, Eligibility, EventKind, Feature, Files, Phase, Restart, Run, Unplaced,
     Vm,
@@ -36,6 +36,14 @@ impl ClusterState {
         }
         if epoch != vm.last_epoch.next() {
             return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch });
+        }
+        if let Some(open) = self.held_by(id) {
+            return Err(DataRejection::Busy {
+                vm: id.clone(),
+                operation: open.id,
+                kind: open.noun().to_owned(),
+            }
+            .into());
         }
         self.check_capacity(id, vm, node)?;
         self.check_pin(id, vm, node)?;
@@ -230,10 +238,12 @@ impl ClusterState {
     pub(super) fn forget(&mut self, id: &VmId, context: ApplyContext) {
         if let Some(vm) = self.vms.remove(id) {
             self.network.addresses.remove(id);
+            self.data.protected.remove(id);
             self.forget_rollout(id, vm.rollout.group.as_ref().unwrap_or(id));
             self.retired_epoch = self.retired_epoch.max(vm.last_epoch);
             if vm.files == Files::Discard {
                 self.discard_volumes(id, context);
+                self.discard_snapshots(id, |_, _| true, context);
             }
         }
         self.drop_unused_specs();

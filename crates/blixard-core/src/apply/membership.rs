@@ -187,6 +187,7 @@ impl ClusterState {
         }
         self.drop_abandoned(|_, _, image| image.node == id);
         self.leave_files_of(id, context);
+        self.forget_snapshots_on(id, context);
         self.review_fencing(context);
         self.review_version();
         self.registry.removed.push_back(RemovedNode { node: id, name: name.clone(), at: context.at });

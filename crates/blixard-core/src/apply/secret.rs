@@ -36,6 +36,7 @@ impl ClusterState {
                 if let Some(vm) = self.secret_users(id).into_iter().next() {
                     return Err(SecretRejection::InUse { id: id.clone(), vm }.into());
                 }
+                self.check_not_for_backups(id)?;
                 self.secrets.values.remove(id).ok_or_else(|| SecretRejection::Unknown { id: id.clone() })?;
                 self.note_secret(context, EventKind::SecretDeleted { secret: id.clone() });
                 Ok(context.changed())

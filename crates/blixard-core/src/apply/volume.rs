@@ -167,6 +167,17 @@ impl ClusterState {
         taken
     }
 
+    /// Abandons these local volumes of a VM that has no placement.
+    pub(super) fn abandon(&mut self, id: &VmId, names: &[VolumeName], context: ApplyContext) {
+        for (volume, record) in self.take_volumes(id, names) {
+            self.note(
+                context,
+                EventKind::VolumeForgotten { vm: id.clone(), volume: volume.clone(), node: record.node },
+            );
+            self.abandoned.entry(id.clone()).or_default().push((volume, record));
+        }
+    }
+
     /// Removes the abandoned volumes that match `gone`. Returns whether there were any.
     pub(super) fn drop_abandoned(&mut self, gone: impl Fn(&VmId, &VolumeName, &Volume) -> bool) -> bool {
         let mut any = false;

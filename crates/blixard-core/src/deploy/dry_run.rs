@@ -112,7 +112,9 @@ pub fn preview_built<'a>(
     let outcome = after.apply(&Envelope { request, at: now, by: None, command }, position)?;
     let deployed = match outcome {
         Outcome::Deployed { vms, .. } => vms,
-        Outcome::Changed { .. } | Outcome::Unchanged | Outcome::Certified { .. } => Vec::new(),
+        Outcome::Changed { .. } | Outcome::Unchanged | Outcome::Certified { .. } | Outcome::Begun { .. } => {
+            Vec::new()
+        }
     };
     let record = after
         .rollouts

@@ -20,6 +20,10 @@ pub fn check(
     if named.is_some() {
         state.require(Feature::FlakeName)?;
     }
+    if let Some(vm) = rollout.protection.keys().next() {
+        let subject = format!("VM {vm}: `backup` or `update.rollbackData`");
+        state.require(Feature::Operations).map_err(|error| error.about(subject))?;
+    }
     let subject = match rollout.settings.iter().next() {
         Some((vm, settings)) if settings.replicas.is_some() => format!("VM {vm}: `replicas`"),
         Some((vm, _)) => format!("VM {vm}: `update.after` or `update.minHealthyMs`"),

@@ -3,15 +3,24 @@
 use std::collections::BTreeMap;
 
 use blixard_types::VmId;
-use blixard_types::spec::Rollout;
+use blixard_types::spec::{Protection, Rollout};
 
 use crate::deploy::validate::ValidatedVm;
 
 /// The rollout settings that differ from the default, by the name of the VM or group.
 #[must_use]
 pub fn settings(vms: &[ValidatedVm]) -> BTreeMap<VmId, Rollout> {
-    let with_settings = vms.iter().filter(|vm| !vm.rollout.is_default());
-    with_settings.map(|vm| (vm.vm.clone(), vm.rollout.clone())).collect()
+    // A VM that has settings here is updated step by step, which its backups must not cause.
+    let all =
+        vms.iter().map(|vm| (&vm.vm, Rollout { protection: Protection::default(), ..vm.rollout.clone() }));
+    all.filter(|(_, rollout)| !rollout.is_default()).map(|(id, rollout)| (id.clone(), rollout)).collect()
+}
+
+/// The settings for backups and the rollback of data that differ from the default, by the same names.
+#[must_use]
+pub fn protection(vms: &[ValidatedVm]) -> BTreeMap<VmId, Protection> {
+    let protected = vms.iter().filter(|vm| !vm.rollout.protection.is_default());
+    protected.map(|vm| (vm.vm.clone(), vm.rollout.protection.clone())).collect()
 }
 
 /// The number of VMs that [`expand`] returns.

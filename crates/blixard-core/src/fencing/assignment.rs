@@ -3,6 +3,7 @@
 //!
 //! The [`Index`] finds the VMs that may concern a host. The assignments themselves are read from the state.
 
+pub mod data;
 mod index;
 mod standby;
 pub mod trace;
@@ -37,6 +38,7 @@ pub struct AssignmentSet {
     pub deleted_volumes: BTreeMap<VmId, BTreeMap<VolumeName, Epoch>>,
     /// The deployment in progress for each VM that has one. The host uses it only as a trace ID.
     pub deployments: BTreeMap<VmId, DeploymentId>,
+    pub data: Box<data::DataOrders>,
 }
 
 impl AssignmentSet {
@@ -175,6 +177,7 @@ impl Index {
             if !deleted.is_empty() {
                 set.deleted_volumes.insert(id.clone(), deleted);
             }
+            set.data.add(state, id, host);
             let Some(vm) = state.vms.get(id) else { continue };
             if [vm.last_host, vm.came_from].contains(&Some(host)) {
                 set.retained.insert(id.clone(), vm.generations.keys().copied().collect());

@@ -57,19 +57,23 @@ pub fn namespace(
     attachment: Attachment,
     lan: Option<&str>,
 ) -> Result<Option<GuestNamespace>, NoLan> {
-    if !has_tap(spec) {
+    // Without a namespace, QEMU's user-mode network would reach whatever the host does.
+    if !has_tap(spec) && !spec.isolated {
         return Ok(None);
     }
     let name = namespace_name(vm);
-    let mut setup = vec![
-        words(&format!("ip netns add {name}")),
-        words(&format!("ip -n {name} link set lo up")),
-        add_tap(&name, spec),
-        words(&format!("ip -n {name} link set {GUEST_TAP} addrgenmode none up")),
-    ];
+    let mut setup =
+        vec![words(&format!("ip netns add {name}")), words(&format!("ip -n {name} link set lo up"))];
+    if has_tap(spec) {
+        setup.extend([
+            add_tap(&name, spec),
+            words(&format!("ip -n {name} link set {GUEST_TAP} addrgenmode none up")),
+        ]);
+    }
     match attachment {
         Attachment::None => {}
-        Attachment::Cluster { address, range } => setup.extend(routed(&name, address, range)),
+        Attachment::Lan { .. } if spec.isolated => {}
+        Attachment::Cluster { address, range } => setup.extend(routed(&name, address, range, spec.isolated)),
         Attachment::Lan { mac } => setup.extend(on_lan(&name, &mac_text(mac), lan.ok_or(NoLan)?)),
     }
     // The kernel empties a deleted namespace later, so delete the link first: the next start may reuse its name.
@@ -84,11 +88,17 @@ fn add_tap(namespace: &str, spec: &Spec) -> Vec<String> {
         .concat()
 }
 
-fn routed(namespace: &str, address: Ipv4Addr, range: AddressRange) -> Vec<Vec<String>> {
+fn routed(namespace: &str, address: Ipv4Addr, range: AddressRange, is_isolated: bool) -> Vec<Vec<String>> {
     let link = link_name(address);
+    // An isolated guest can answer the connections of its host, but open none.
+    let only = if is_isolated {
+        format!(" ip daddr {} tcp flags & (syn | ack) != syn", range.gateway())
+    } else {
+        String::new()
+    };
     // Forged sources and IPv6 end here, where a flush of the host's rules has no effect.
     let filter = format!(
-        "ip daddr 127.0.0.0/8 drop; ip saddr {address} fwd to outer; arp saddr ip {address} fwd to outer;"
+        "ip daddr 127.0.0.0/8 drop; ip saddr {address}{only} fwd to outer; arp saddr ip {address} fwd to outer;"
     );
     vec![
         words(&format!(

@@ -4,6 +4,7 @@
 //! the encoding.
 
 mod access;
+mod data;
 mod fence;
 mod membership;
 mod network;
@@ -15,7 +16,7 @@ mod volume;
 
 use blixard_types::{
     CertificateSerial, ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, GenerationNumber, NodeId,
-    NodeName, RequestId, Revision, Sha256Hash, Spec, StorePath, VmId,
+    NodeName, OperationId, RequestId, Revision, Sha256Hash, Spec, StorePath, VmId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +30,7 @@ use crate::model::{
 };
 use crate::time::UnixMillis;
 pub use access::AccessCommand;
+pub use data::{DataCommand, DataReport, Download, OperationRequest, PhaseResult, PhaseStatus};
 pub use fence::FenceCommand;
 pub use network::NetworkCommand;
 pub use placement::PlacementCommand;
@@ -147,6 +149,10 @@ pub enum Command {
     Task(TaskCommand),
     /// A command that advances, controls or undoes a deployment.
     Rollout(RolloutCommand),
+    /// A command for an operation, a snapshot or a backup.
+    Data(DataCommand),
+    /// Boots the only VM of this deployment on a copy of its data, and deploys nothing. The outcome is `Begun`.
+    Rehearse(Deploy),
     /// Carries the hash of the replicated state at an earlier log entry. A server whose own hash differs stops.
     CheckDigest {
         /// The earlier log entry after which the servers compare the hashes of their replicated state.
@@ -191,6 +197,11 @@ impl Command {
             | Self::Network(NetworkCommand::AnnounceTunnel { .. } | NetworkCommand::Report { .. })
             | Self::Task(TaskCommand::Fire { .. })
             | Self::Rollout(RolloutCommand::Advance)
+            | Self::Data(
+                DataCommand::Report { .. }
+                | DataCommand::MissBackup { .. }
+                | DataCommand::EndClusterBackup(_),
+            )
             | Self::CheckDigest { .. }
             | Self::AnnounceVersion { .. } => Caller::Cluster,
             Self::InitCluster { .. }
@@ -210,6 +221,8 @@ impl Command {
             | Self::Access(_)
             | Self::Task(TaskCommand::Run { .. } | TaskCommand::Cancel { .. })
             | Self::Rollout(_)
+            | Self::Data(_)
+            | Self::Rehearse(_)
             | Self::Membership(_) => Caller::Caller,
         }
     }
@@ -286,6 +299,8 @@ pub enum Outcome {
         /// The certificate's serial number.
         serial: CertificateSerial,
     },
+    /// A long operation has begun.
+    Begun { revision: Revision, operation: OperationId },
     /// A deployment was accepted.
     Deployed {
         revision: Revision,

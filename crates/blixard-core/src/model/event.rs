@@ -3,12 +3,14 @@
 use std::collections::VecDeque;
 
 use blixard_types::{
-    Epoch, GenerationNumber, Incarnation, NodeId, NodeName, Revision, SecretId, VmId, VolumeName,
+    Epoch, GenerationNumber, Incarnation, NodeId, NodeName, OperationId, Revision, SecretId, SnapshotName,
+    VmId, VolumeName,
 };
 use serde::{Deserialize, Serialize};
 
 use super::{Desired, Eligibility, Phase, Preemption, Roles, RolloutChange, TaskChange};
 use crate::model::access::UserName;
+use crate::model::data::{OperationPhase, OperationResult};
 use crate::model::timings::LeaseTimings;
 use crate::model::{PortConflict, Principal};
 use crate::time::UnixMillis;
@@ -159,6 +161,40 @@ pub enum EventKind {
     Task { vm: VmId, change: TaskChange },
     /// A rollout has queued, withdrawn or updated a VM.
     Rollout { vm: VmId, change: RolloutChange },
+    /// An operation, a snapshot or the backups of a VM have changed.
+    Data { vm: VmId, change: DataChange },
+    /// The cluster's scheduled backup has ended. Only admins may see why it failed.
+    ClusterBackedUp { has_failed: bool },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DataChange {
+    OperationBegun {
+        operation: OperationId,
+        kind: String,
+    },
+    OperationPhase {
+        operation: OperationId,
+        phase: OperationPhase,
+    },
+    OperationEnded {
+        operation: OperationId,
+        kind: String,
+        result: OperationResult,
+    },
+    SnapshotDeletionRequested {
+        name: SnapshotName,
+    },
+    SnapshotDeleted {
+        name: SnapshotName,
+    },
+    /// A deployment changed `backup` or `update.rollbackData`.
+    ProtectionSet,
+    BackupFailed {
+        reason: String,
+    },
+    TrialEnded,
 }
 
 /// What an event is about.
@@ -202,6 +238,7 @@ impl EventKind {
             | Self::Succeeded { vm, .. }
             | Self::Task { vm, .. }
             | Self::Rollout { vm, .. }
+            | Self::Data { vm, .. }
             | Self::HostLost { vm, .. }
             | Self::DeletionRequested { vm }
             | Self::Deleted { vm }
@@ -221,6 +258,7 @@ impl EventKind {
             | Self::SecretSet { .. }
             | Self::SecretDeleted { .. }
             | Self::PolicyApplied
+            | Self::ClusterBackedUp { .. }
             | Self::ApiTokenCreated { .. }
             | Self::ApiTokenRevoked { .. }
             | Self::PreemptionSet { .. } => Subject::Nothing,

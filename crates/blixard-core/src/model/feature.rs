@@ -98,6 +98,8 @@ features! {
         NodePolicy: "`blixard.cluster.nodes`",
         NetworkReport: "a report of a node's network",
         KeyRotation: "rotating a key",
+        Operations: "operations, snapshots and backups of volumes",
+        Isolation: "`isolated`",
     }
 }
 
@@ -105,7 +107,8 @@ features! {
 type UsedBy = fn(&Spec) -> bool;
 
 /// The keys of a spec that older programs cannot decode, newest first.
-const SPEC_KEYS: [(Feature, UsedBy); 6] = [
+const SPEC_KEYS: [(Feature, UsedBy); 7] = [
+    (Feature::Isolation, |spec| spec.isolated),
     (Feature::Schedule, |spec| spec.schedule.is_some()),
     (Feature::Macvtap, Spec::has_macvtap),
     (Feature::SecretKeys, Spec::has_secret_keys),
@@ -172,6 +175,16 @@ impl Command {
                 SecretCommand::AdoptKey { .. } | SecretCommand::Set { .. } | SecretCommand::Delete { .. },
             ) => Feature::Secrets,
             Self::Secret(_) => Feature::KeyRotation,
+            Self::Data(_) | Self::Rehearse(_) => Feature::Operations,
+            Self::CacheEvaluation(cached)
+                if cached.vms.iter().any(|vm| !vm.rollout.protection.is_default()) =>
+            {
+                Feature::Operations
+            }
+            Self::Deploy(deploy) if !deploy.rollout.protection.is_empty() => Feature::Operations,
+            Self::Access(AccessCommand::ApplyPolicy { policy }) if !policy.backups().is_empty() => {
+                Feature::Operations
+            }
             Self::Access(AccessCommand::ApplyPolicy { policy }) if !policy.nodes.is_empty() => {
                 Feature::NodePolicy
             }

@@ -4,9 +4,10 @@
 //! fields are.
 
 use blixard_types::network::AddressRange;
-use blixard_types::{VmId, VolumeName};
+use blixard_types::{OperationId, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
+use crate::model::data::Operation;
 use crate::model::{NoDevice, NoShare, Shortage};
 use crate::time::UnixMillis;
 
@@ -45,6 +46,9 @@ pub enum WaitingOn {
          `blixard cluster network enable --range CIDR`"
     )]
     Address { range: AddressRange },
+    /// An operation reads or replaces the VM's images.
+    #[error("waiting for {kind} {operation}")]
+    Operation { operation: OperationId, kind: String },
     #[error("the VM failed {} and will be retried", blixard_types::text::count(.failures, "time"))]
     Backoff {
         /// How many times in a row the VM has failed.
@@ -144,6 +148,10 @@ pub enum RefusalReason {
 }
 
 impl WaitingOn {
+    pub(crate) fn operation(operation: &Operation) -> Self {
+        Self::Operation { operation: operation.id, kind: operation.noun().to_owned() }
+    }
+
     /// Whether the only reason that the VM is pending is that no host is eligible.
     pub(crate) fn is_for_a_host(&self) -> bool {
         match self {
@@ -151,6 +159,7 @@ impl WaitingOn {
             Self::Preempted { then, .. } => then.is_for_a_host(),
             Self::FreeCapacity { .. }
             | Self::Address { .. }
+            | Self::Operation { .. }
             | Self::Backoff { .. }
             | Self::Operator { .. } => false,
         }

@@ -4,6 +4,7 @@
 //! the servers compare. The messages are not stored, and may change.
 
 mod access;
+mod data;
 mod membership;
 mod network;
 mod rollout;
@@ -18,6 +19,7 @@ use crate::model::pending::{RefusalReason, WaitingOn};
 use crate::model::{Principal, REQUESTS_MAX, Shortage, SourceId};
 
 pub use access::AccessRejection;
+pub use data::DataRejection;
 pub use membership::MembershipRejection;
 pub use network::NetworkRejection;
 pub use rollout::RolloutRejection;
@@ -146,6 +148,8 @@ pub enum Rejection {
     Task(#[from] TaskRejection),
     #[error(transparent)]
     Rollout(#[from] RolloutRejection),
+    #[error(transparent)]
+    Data(#[from] DataRejection),
     #[error("the deployment is not signed by its builder")]
     NotSigned,
     #[error("the deployment is signed by node {node}, which is not a builder with a known key")]
@@ -154,6 +158,24 @@ pub enum Rejection {
     BadSignature { node: NodeId },
     #[error("cannot encode the spec of VM {vm}")]
     SpecEncoding { vm: VmId },
+}
+
+impl Rejection {
+    /// Why a step of an operation was refused. Unlike the message, this text is stored, and must not change.
+    pub(crate) fn stored_summary(&self) -> String {
+        match self {
+            Self::Data(DataRejection::NoSpace { node, wanted_mib, free_mib, .. }) => {
+                format!("it needs {wanted_mib} MiB of disk space, but {node} has {free_mib} MiB left")
+            }
+            Self::Access(AccessRejection::QuotaExceeded { tenant, .. }) => {
+                format!("it exceeds the quota of tenant {tenant}")
+            }
+            Self::Data(DataRejection::OldHost { node }) => {
+                format!("blixardd on {node} must be upgraded first")
+            }
+            _ => "the VM's volumes or generations have changed".to_owned(),
+        }
+    }
 }
 
 fn from_suffix(by: Option<&Principal>) -> String {

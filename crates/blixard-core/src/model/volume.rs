@@ -97,10 +97,24 @@ impl ClusterState {
         self.volumes_of(vm).chain(abandoned.map(|(name, image)| (name, image)))
     }
 
-    /// The total size of the abandoned volumes on a host, in MiB.
-    pub(crate) fn abandoned_on(&self, host: NodeId) -> u64 {
-        let images = self.abandoned.values().flatten().map(|(_, image)| image);
-        images.filter(|image| image.node == host).map(|image| image.size_mib).sum()
+    /// The total size of the abandoned volumes and the snapshots on a host, in MiB.
+    pub(crate) fn unattached_on(&self, host: NodeId) -> u64 {
+        let abandoned = self.abandoned.values().flatten().map(|(_, image)| (image.node, image.size_mib));
+        abandoned
+            .chain(self.data.copies())
+            .filter(|(node, _)| *node == host)
+            .map(|(_, size_mib)| size_mib)
+            .sum()
+    }
+
+    /// The host and the size in MiB of each volume, abandoned volume and snapshot of a VM.
+    pub(crate) fn disk_use_of(&self, vm: &VmId) -> impl Iterator<Item = (NodeId, u64)> {
+        self.images_of(vm).map(|(_, image)| (image.node, image.size_mib)).chain(self.data.copies_of(vm))
+    }
+
+    /// The VMs that have volumes, snapshots or an operation, including deleted ones. Some may be listed twice.
+    pub fn disk_owners(&self) -> impl Iterator<Item = &VmId> {
+        self.volumes.keys().chain(self.abandoned.keys()).chain(self.data.owners())
     }
 
     /// Each local volume of a spec, with its record if it has one.

@@ -56,6 +56,9 @@ pub struct MapVm {
     /// The group of which the VM is a replica. Older hosts ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<VmId>,
+    /// Whether no other VM may connect, because the VM's data may still be reverted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub closed: bool,
 }
 
 /// A port that every host forwards to a VM.
@@ -171,7 +174,15 @@ impl MapVm {
             .flat_map(|spec| spec.ports.values().copied())
             .filter_map(Published::of)
             .collect();
-        Some(Self { address, node, healthy, allow_from, published, group })
+        Some(Self {
+            address,
+            node,
+            healthy,
+            allow_from,
+            published,
+            group,
+            closed: state.data.trials.contains_key(id),
+        })
     }
 }
 

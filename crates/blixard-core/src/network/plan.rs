@@ -64,6 +64,7 @@ pub(super) fn example() -> NetworkMap {
         allow_from: [].into(),
         published: Vec::new(),
         group: None,
+        closed: false,
     };
     let published = vec![Published { protocol: Protocol::Tcp, publish: 8080, port: 80 }];
     let vms = [

@@ -50,7 +50,7 @@ fn set<T: Display + Ord>(name: &str, addresses: impl Iterator<Item = T>) -> Stri
 /// One rule for each tenant that may reach some VM on this host.
 fn tenants(map: &NetworkMap, node: NodeId) -> String {
     let mut reachable: BTreeMap<&TenantName, Vec<_>> = BTreeMap::new();
-    for (id, vm) in map.vms.iter().filter(|(_, vm)| vm.node == Some(node)) {
+    for (id, vm) in map.vms.iter().filter(|(_, vm)| vm.node == Some(node) && !vm.closed) {
         for tenant in vm.allow_from.iter().chain([id.tenant()]) {
             reachable.entry(tenant).or_default().push(vm.address);
         }

@@ -7,11 +7,24 @@ use std::collections::BTreeMap;
 
 use blixard_types::{Spec, TenantName, VmId};
 
-use crate::model::access::{HostResource, QuotaResource, TenantRole};
+use crate::model::access::{HostResource, Policy, QuotaResource, TenantRole};
 use crate::model::rejection::AccessRejection;
 use crate::model::{ClusterState, Principal, StepPhase};
 
 impl ClusterState {
+    /// The access control that results from a policy. One that concerns only backups does not turn it on.
+    pub fn access_policy_after(&self, policy: &Policy) -> Option<Policy> {
+        let access = Policy { backup_repositories: BTreeMap::new(), backup: None, ..policy.clone() };
+        let concerns_backups = access != *policy || !self.data.policy.is_empty();
+        let stays_off = self.access.policy.is_none() && concerns_backups && access == Policy::default();
+        (!stays_off).then_some(access)
+    }
+
+    /// Whether applying the policy would change nothing.
+    pub fn has_policy(&self, policy: &Policy) -> bool {
+        self.access.policy == self.access_policy_after(policy) && self.data.policy == policy.backups()
+    }
+
     /// The server has checked the caller too, but a policy that demotes the caller may have been committed since.
     pub(crate) fn check_admin(&self, by: Option<Principal>) -> Result<(), AccessRejection> {
         by.filter(|by| !self.grants(*by).admin).map_or(Ok(()), |by| Err(AccessRejection::NotAdmin { by }))

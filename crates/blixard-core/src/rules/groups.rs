@@ -12,7 +12,7 @@ use crate::rules::order;
 pub(crate) type Settings = BTreeMap<VmId, Rollout>;
 
 /// The unit of each VM in a deployment.
-pub(crate) fn units_of<'a>(
+pub fn units_of<'a>(
     vms: impl IntoIterator<Item = &'a VmId>,
     settings: &'a Settings,
 ) -> BTreeMap<&'a VmId, &'a VmId> {

@@ -106,7 +106,7 @@ impl ClusterState {
         let used = others.map(then).fold(Usage::default(), Usage::and);
         let others = self.volumes.keys().filter(|&other| other != id);
         let images_mib: u64 = others.map(|other| self.images_then(defined, other, node)).sum();
-        let disk_mib = images_mib + self.abandoned_on(node);
+        let disk_mib = images_mib + self.unattached_on(node);
         let used = used.and(Usage { disk_mib, ..Usage::default() });
         let fits = session.facts.capacity().fits(used, wanted);
         fits.map_err(|shortage| Rejection::InsufficientCapacity { vm: id.clone(), node, shortage })

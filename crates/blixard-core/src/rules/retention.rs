@@ -1,7 +1,7 @@
 //! Which generations can be pruned, so that their closures can be garbage collected.
 //!
-//! The target generation, the running one, the rollback target and both sides of a deployment in progress are never
-//! pruned.
+//! The target generation, the running one, the rollback targets with and without data, and both sides of a deployment
+//! in progress are never pruned.
 
 use blixard_types::{GenerationNumber, VmId};
 
@@ -12,8 +12,14 @@ use crate::model::{ClusterState, Vm};
 pub fn forgettable(state: &ClusterState, keep: usize) -> Vec<(VmId, GenerationNumber)> {
     let of = |(id, vm): (&VmId, &Vm)| {
         let deploying = state.open_step(id).map(|step| step.after);
-        let needed =
-            [Some(vm.target), vm.run.generation(), vm.last_healthy(), state.revert_point(id), deploying];
+        let needed = [
+            Some(vm.target),
+            vm.run.generation(),
+            vm.last_healthy(),
+            state.revert_point(id),
+            deploying,
+            state.data.generation_with_data(id),
+        ];
         let old = vm.generations.keys().copied().rev().skip(keep);
         old.filter(|number| !needed.contains(&Some(*number)))
             .map(|number| (id.clone(), number))

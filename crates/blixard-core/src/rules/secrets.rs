@@ -2,7 +2,8 @@
 
 use blixard_types::{SecretId, Spec, VmId};
 
-use crate::model::rejection::{Rejection, SecretRejection};
+use crate::model::data::BackupPolicy;
+use crate::model::rejection::{DataRejection, Rejection, SecretRejection};
 use crate::model::{ClusterState, Departure, Feature, Role};
 
 impl ClusterState {
@@ -30,10 +31,30 @@ impl ClusterState {
         Ok(())
     }
 
+    /// Checks that no host receives the secrets of the cluster's own repository.
+    pub(crate) fn check_backup_policy(&self, policy: &BackupPolicy) -> Result<(), DataRejection> {
+        let Some((tenant, own)) = policy.own() else { return Ok(()) };
+        let used = own.secrets(&tenant).find_map(|secret| Some((self.secret_users(&secret).pop()?, secret)));
+        used.map_or(Ok(()), |(vm, secret)| Err(DataRejection::ClusterSecret { secret, vm }))
+    }
+
+    /// Without its password, a repository's backups are lost.
+    pub(crate) fn check_not_for_backups(&self, id: &SecretId) -> Result<(), DataRejection> {
+        let is_used = self
+            .data
+            .policy
+            .all()
+            .any(|(_, tenant, repository)| repository.secrets(&tenant).any(|used| used == *id));
+        if is_used { Err(DataRejection::RepositorySecret { secret: id.clone() }) } else { Ok(()) }
+    }
+
     /// Checks that the secrets in a VM's spec exist.
     /// Names the first missing secret.
     pub fn check_secrets(&self, vm: &VmId, spec: &Spec) -> Result<(), Rejection> {
         let mut ids = spec.secrets.iter().filter_map(|name| SecretId::new(vm.tenant().clone(), name).ok());
+        if let Some(secret) = ids.clone().find(|id| self.data.policy.is_own_secret(id)) {
+            return Err(DataRejection::ClusterSecret { secret, vm: vm.clone() }.into());
+        }
         match ids.find(|id| !self.secrets.values.contains_key(id)) {
             Some(id) => Err(SecretRejection::Missing { vm: vm.clone(), id }.into()),
             None => Ok(()),

@@ -130,7 +130,8 @@ impl Planner {
             next = self.pending.range((Bound::Excluded(&key), Bound::Unbounded)).next().cloned();
             let (_, _, id) = key;
             let Some(vm) = state.vms.get(&id) else { continue };
-            let waiting = if let Some(waiting) = backoff(state, vm, now) {
+            let held = state.held_by(&id).map(WaitingOn::operation);
+            let waiting = if let Some(waiting) = held.or_else(|| backoff(state, vm, now)) {
                 Some(waiting)
             } else if let Some((node, new)) = self.choose(state, gate, &id, vm) {
                 self.take(&id, node, new);

@@ -167,6 +167,7 @@ async fn soon<T>(future: impl Future<Output = T>) -> T {
 fn vm(number: u32) -> (VmId, MapVm) {
     let address = Ipv4Addr::from_bits(AddressRange::DEFAULT.gateway().to_bits() + number);
     let entry = MapVm {
+        closed: false,
         address,
         node: Some(NODE),
         healthy: true,

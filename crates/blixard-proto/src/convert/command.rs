@@ -16,6 +16,7 @@ use blixard_types::spec::OnFailure;
 use blixard_types::{ClusterId, DaemonId, DeploymentId, Epoch, NodeId, RequestId, Revision};
 use prost::Message;
 
+use super::data::{decode_json, encode_json};
 use super::fence::{fence_from, fence_to};
 use super::membership::{membership_from, membership_to};
 use super::placement::{placement_from, placement_to};
@@ -155,7 +156,9 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
         Command::Secret(command) => secret_to(command),
         Command::Access(command) => access::access_to(command),
         Command::Task(command) => task_to(command),
-        Command::Rollout(command) => To::Rollout(rollout::command_to(command)?),
+        Command::Rollout(command) => To::Rollout(encode_json("rollout", command)?),
+        Command::Data(command) => To::Data(encode_json("data", command)?),
+        Command::Rehearse(deploy) => To::Rehearse(deploy_to(deploy)?),
         Command::CheckDigest { revision, digest, machine_version } => To::Audit(envelope::Audit {
             revision: revision.0,
             digest: hash_bytes(*digest),
@@ -238,7 +241,9 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
         From::RevokeApiToken(revoke) => access::revoke_token_from(&revoke)?,
         From::RunTask(run) => Command::Task(TaskCommand::Run { vm: vm_id(&run.vm)? }),
         From::CancelTask(cancel) => Command::Task(TaskCommand::Cancel { vm: vm_id(&cancel.vm)? }),
-        From::Rollout(json) => Command::Rollout(rollout::command_from(&json)?),
+        From::Rollout(json) => Command::Rollout(decode_json("rollout", &json)?),
+        From::Data(json) => Command::Data(decode_json("data", &json)?),
+        From::Rehearse(deploy) => Command::Rehearse(deploy_from(deploy)?),
         From::FireTask(fire) => Command::Task(fire_from(&fire)?),
         From::Audit(audit) => Command::CheckDigest {
             revision: Revision(audit.revision),

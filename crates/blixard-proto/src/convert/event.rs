@@ -124,6 +124,12 @@ fn base_view(event: &Event) -> v1::Event {
         EventKind::SecretDeleted { secret } => with(of("secret-deleted"), secret.to_string()),
         EventKind::Task { vm: id, change } => vm(change.event_name(), id),
         EventKind::Rollout { vm: id, change } => vm(change.event_name(), id),
+        EventKind::Data { vm: id, change } => {
+            let (kind, detail) = super::data::change_view(change);
+            with(vm(kind, id), detail)
+        }
+        EventKind::ClusterBackedUp { has_failed: false } => of("cluster-backed-up"),
+        EventKind::ClusterBackedUp { has_failed: true } => of("cluster-backup-failed"),
         EventKind::PolicyApplied => of("policy-applied"),
         EventKind::ApiTokenCreated { user } => with(of("api-token-created"), format!("for {user}")),
         EventKind::ApiTokenRevoked { user } => with(of("api-token-revoked"), format!("of {user}")),

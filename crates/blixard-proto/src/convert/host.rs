@@ -181,6 +181,7 @@ fn set_to(set: &AssignmentSet) -> Result<v1::AssignmentSet, ConvertError> {
         deleted_volumes: set.deleted_volumes.iter().flat_map(deleted).collect(),
         copies: set.copies.iter().map(copy_to).collect(),
         deployments: set.deployments.iter().map(deployment).collect(),
+        data: super::data::orders_to(&set.data)?,
     })
 }
 
@@ -256,6 +257,7 @@ fn set_from(set: v1::AssignmentSet) -> Result<AssignmentSet, ConvertError> {
     };
     Ok(AssignmentSet {
         deployments: set.deployments.iter().filter_map(deployment).collect(),
+        data: Box::new(super::data::orders_from(&set.data)),
         deleted_volumes,
         copies: set.copies.into_iter().map(copy_from).collect::<Result<_, _>>()?,
         assignments: set

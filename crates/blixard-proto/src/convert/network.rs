@@ -198,6 +198,7 @@ fn vm_to(id: &VmId, vm: &MapVm, tenants: &BTreeMap<&TenantName, u32>) -> wire::V
         allow_from: vm.allow_from.iter().filter_map(|tenant| tenants.get(tenant).copied()).collect(),
         published: published.collect(),
         group: vm.group.as_ref().map(ToString::to_string).unwrap_or_default(),
+        closed: vm.closed,
     }
 }
 
@@ -220,6 +221,7 @@ fn vm_from(vm: &wire::Vm, tenants: &[TenantName]) -> Result<MapVm, ConvertError>
         allow_from: vm.allow_from.iter().map(tenant).collect::<Result<_, _>>()?,
         published: vm.published.iter().map(published).collect::<Result<_, _>>()?,
         group: (!vm.group.is_empty()).then(|| vm_id(&vm.group)).transpose()?,
+        closed: vm.closed,
     })
 }
 
@@ -270,6 +272,7 @@ mod tests {
             allow_from: allow_from.iter().map(|tenant| tenant.parse().unwrap()).collect(),
             published: vec![published(Protocol::Tcp), published(Protocol::Udp)],
             group: None,
+            closed: true,
         }
     }
 

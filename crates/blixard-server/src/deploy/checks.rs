@@ -11,7 +11,7 @@ use blixard_core::model::rejection::{Rejection, SecretRejection};
 use blixard_types::{SecretId, Spec, VmId};
 
 use super::{DeployError, Evaluated, Flake, Progress, Resolved, prune, size};
-use crate::cron::DueTimes;
+use blixard_core::schedule::cron::DueTimes;
 
 impl Resolved {
     pub(super) fn announce_affected(&self, flake: &Flake) {
@@ -33,11 +33,17 @@ impl Resolved {
     pub(super) async fn check_vms(&self, flake: &Flake, vms: &[ValidatedVm]) -> Result<(), DeployError> {
         let store = &self.server.state;
         store.read(|state| features::check(state, vms, flake.named.as_ref(), &flake.rollout))?;
-        for ValidatedVm { vm, spec, .. } in vms {
-            let checked =
-                spec.schedule.as_ref().map(|schedule| DueTimes::check(schedule, self.server.clock.wall()));
-            checked.transpose().map_err(|error| DeployError::Schedule(vm.clone(), error))?;
+        let of_tasks = vms.iter().filter_map(|task| Some((&task.vm, task.spec.schedule.as_ref()?)));
+        let of_backups = flake
+            .rollout
+            .protection
+            .iter()
+            .filter_map(|(vm, own)| Some((vm, own.backup.as_ref()?.schedule.as_ref()?)));
+        for (vm, schedule) in of_tasks.chain(of_backups) {
+            DueTimes::check(schedule, self.server.clock.wall())
+                .map_err(|error| DeployError::Schedule(vm.clone(), error))?;
         }
+        self.check_current(|state| Ok(state.check_repositories(&flake.rollout)?)).await?;
         let specs = specs(vms);
         self.check_current(|state| state.check_order(&specs, &flake.rollout.settings)).await?;
         if vms.iter().any(|vm| vm.spec.has_secret_keys()) {

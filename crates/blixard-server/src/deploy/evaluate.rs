@@ -56,7 +56,12 @@ impl Resolved {
         };
         let Validated { vms, missing, configurations, name, on_failure } = found;
         let commit = source.rev.clone().or_else(|| source.git.as_ref()?.dirty_rev.clone());
-        let rollout = DeployRollout { settings: replicas::settings(&vms), on_failure, commit };
+        let rollout = DeployRollout {
+            settings: replicas::settings(&vms),
+            on_failure,
+            commit,
+            protection: replicas::protection(&vms),
+        };
         // This comes before the expansion, which a small flake could otherwise use to allocate millions of VMs.
         size::check_count(replicas::count(&vms))?;
         let mut vms = replicas::expand(vms);

@@ -2,11 +2,11 @@
 
 mod tokens;
 
-use blixard_core::access::changes::policy_warnings;
+use blixard_core::access::changes::{policy_changes, policy_warnings};
 use blixard_core::model::access::Policy;
 use blixard_core::model::command::{AccessCommand, Command, SecretCommand};
-use blixard_core::model::{ClusterState, Feature, Principal};
-use blixard_proto::hint::with_hint;
+use blixard_core::model::{ClusterState, Feature};
+use blixard_core::schedule::cron::DueTimes;
 use blixard_proto::v1::access_service_server::AccessService;
 use blixard_proto::v1::{
     ApiToken, ApplyPolicyRequest, ApplyPolicyResponse, CreateApiTokenRequest, CreateApiTokenResponse,
@@ -25,20 +25,6 @@ pub struct AccessApi {
     pub(super) server: Server,
     /// The address of this server's TLS listener.
     pub(super) listen: Option<NodeAddress>,
-}
-
-impl AccessApi {
-    /// Fails for the Unix accounts of a node that is not a server. They are admins until a policy exists, but a
-    /// compromised host must not be able to make itself a user who can fetch the CA key.
-    fn require_trusted_node(&self, caller: &Caller, what: &str) -> Result<(), Status> {
-        let node = caller.principal().and_then(Principal::node);
-        if node.is_none_or(|node| node == self.server.node || self.server.is_server(node)) {
-            return Ok(());
-        }
-        let refused =
-            Status::permission_denied(format!("the accounts of a node that is not a server cannot {what}"));
-        Err(with_hint(refused, "run the command on a server"))
-    }
 }
 
 #[tonic::async_trait]
@@ -64,19 +50,25 @@ impl AccessService for AccessApi {
             caller.only_reads();
         }
         caller.acts_on("policy");
-        self.require_trusted_node(&caller, "apply a policy")?;
+        self.server.require_trusted_node(&caller, "apply a policy")?;
         let id = server.request_id(&request.request_id)?;
         let policy =
             Policy::parse(&request.policy).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if let Some(own) = &policy.backup {
+            let checked = DueTimes::check(&own.schedule, server.clock.wall());
+            checked.map_err(|error| Status::invalid_argument(format!("blixard.cluster.backup.{error}")))?;
+        }
         server.linearize().await?;
         let (is_current, response) = server.state.read(|state| {
             status::require(state, Feature::AccessControl)?;
             if !policy.nodes.is_empty() {
                 status::require(state, Feature::NodePolicy)?;
             }
-            let current = state.access.policy.as_ref();
-            let (changes, warnings) = (Policy::changes(current, &policy), policy_warnings(state, &policy));
-            Ok::<_, Status>((current == Some(&policy), ApplyPolicyResponse { changes, warnings }))
+            if !policy.backups().is_empty() {
+                status::require(state, Feature::Operations)?;
+            }
+            let (changes, warnings) = (policy_changes(state, &policy), policy_warnings(state, &policy));
+            Ok::<_, Status>((state.has_policy(&policy), ApplyPolicyResponse { changes, warnings }))
         })?;
         caller.describe("cluster apply", &response.changes.join(", "));
         if !request.dry_run && !is_current {

@@ -1,6 +1,7 @@
-//! Access to the console, guest, network and monitoring services of a node.
+//! Access to the console, guest, network, monitoring and data services of a node.
 
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
+use blixard_proto::v1::host_data_service_client::HostDataServiceClient;
 use blixard_proto::v1::host_guest_service_client::HostGuestServiceClient;
 use blixard_proto::v1::host_monitoring_service_client::HostMonitoringServiceClient;
 use blixard_proto::v1::host_network_service_client::HostNetworkServiceClient;
@@ -22,6 +23,11 @@ pub trait ConsoleAccess: Send + Sync + 'static {
     /// Returns a client for the network checks of `node`. By default there is none.
     fn network_of(&self, _node: NodeId) -> BoxFuture<'_, Result<HostNetworkServiceClient<Channel>, Status>> {
         Box::pin(std::future::ready(Err(Status::unimplemented("network checks are not available"))))
+    }
+
+    /// Returns a client for the backups and exports of `node`. By default there is none.
+    fn data_of(&self, _node: NodeId) -> BoxFuture<'_, Result<HostDataServiceClient<Channel>, Status>> {
+        Box::pin(std::future::ready(Err(Status::unimplemented("backups and exports are not available"))))
     }
 
     /// Returns a client for the measurements of `node`. By default there is none.

@@ -5,6 +5,7 @@ mod events;
 mod follow;
 mod forward;
 mod preview;
+mod rehearse;
 mod unresponsive_hosts;
 
 use std::sync::Arc;
@@ -48,6 +49,8 @@ enum Effect {
     DryRun,
     /// A dry run that also builds the VMs and compares their closures.
     Plan,
+    /// Builds the VMs, and boots the changed ones on copies of their data.
+    Rehearse,
 }
 
 #[derive(Clone)]
@@ -72,6 +75,16 @@ impl DeployService for DeployApi {
     async fn plan(&self, request: Request<DeployRequest>) -> Result<Response<Self::PlanStream>, Status> {
         let (request, caller) = self.server.called(request)?;
         self.start(request, caller, Effect::Plan).await
+    }
+
+    type RehearseStream = ResponseStream<DeployEvent>;
+
+    async fn rehearse(
+        &self,
+        request: Request<DeployRequest>,
+    ) -> Result<Response<Self::RehearseStream>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        self.start(DeployRequest { prune: false, ..request }, caller, Effect::Rehearse).await
     }
 
     type ApplyPlanStream = ResponseStream<DeployEvent>;
@@ -159,7 +172,7 @@ impl DeployApi {
 }
 
 async fn run(call: Arc<Call>, builds: BuildsInFlight, order: Order, effect: Effect) -> Result<(), Status> {
-    if order.is_preview {
+    if matches!(effect, Effect::DryRun | Effect::Plan) {
         call.caller.only_reads();
     }
     let failed = |error| status::deploy(&error, &call.caller);
@@ -167,6 +180,7 @@ async fn run(call: Arc<Call>, builds: BuildsInFlight, order: Order, effect: Effe
     let deployed = match effect {
         Effect::DryRun => return call.dry_run(&resolved).await,
         Effect::Plan => return call.plan(&resolved).await,
+        Effect::Rehearse => return call.rehearse(&resolved, &builds).await,
         Effect::Real => resolved.deploy(None).await,
         Effect::ApplyPlan(id) => resolved.deploy(Some(&id)).await,
     };
@@ -197,6 +211,6 @@ fn order(server: &Server, request: DeployRequest, effect: &Effect, caller: &Call
         take_over: if request.take_over { TakeOver::Allow } else { TakeOver::Refuse },
         prune: request.prune,
         show_trace: request.show_trace,
-        is_preview: matches!(effect, Effect::DryRun | Effect::Plan),
+        is_preview: matches!(effect, Effect::DryRun | Effect::Plan | Effect::Rehearse),
     })
 }

@@ -65,6 +65,9 @@ impl SecretService for SecretApi {
         }
         // This server may not have applied a rotation yet.
         server.linearize().await?;
+        if server.state.read(|state| state.data.policy.is_own_secret(&id)) {
+            server.require_trusted_node(&caller, "set the secrets of the cluster's own backups")?;
+        }
         let changed =
             self.store(request_id, caller.principal(), &id, &request.value).await? != Outcome::Unchanged;
         Ok(Response::new(server.state.read(|state| {

@@ -17,8 +17,8 @@ use blixard_proto::{task_run_view, vm_id};
 use blixard_types::VmId;
 use tonic::{Request, Response, Status};
 
-use crate::cron::DueTimes;
 use crate::{Caller, Server, status};
+use blixard_core::schedule::cron::DueTimes;
 
 #[derive(Clone)]
 pub struct TaskApi {

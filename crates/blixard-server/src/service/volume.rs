@@ -1,4 +1,4 @@
-//! `VolumeService`: list, delete, forget.
+//! `VolumeService`: list, delete, forget, export.
 
 use std::collections::BTreeSet;
 
@@ -8,19 +8,21 @@ use blixard_core::model::command::{Command, VolumeCommand};
 use blixard_core::model::rejection::Rejection;
 use blixard_proto::v1::volume_service_server::VolumeService;
 use blixard_proto::v1::{
-    DeleteVolumeRequest, DeleteVolumeResponse, ForgetVolumesRequest, ForgetVolumesResponse, ForgottenVolume,
-    ListVolumesRequest, ListVolumesResponse,
+    DeleteVolumeRequest, DeleteVolumeResponse, ExportVolumeRequest, ExportVolumeResponse,
+    ForgetVolumesRequest, ForgetVolumesResponse, ForgottenVolume, ListVolumesRequest, ListVolumesResponse,
 };
 use blixard_proto::{vm_id, volume_id, volume_view};
 use blixard_types::{Epoch, NodeId, TenantName, VmId, VolumeId, VolumeName};
 use tonic::{Request, Response, Status};
 
-use super::parse_optional;
+use super::data::DataApi;
+use super::{ResponseStream, parse_optional};
 use crate::{Server, status};
 
 #[derive(Clone)]
 pub struct VolumeApi {
     pub(super) server: Server,
+    pub(super) data: DataApi,
 }
 
 fn forgotten(state: &ClusterState, vm: &VmId, name: VolumeName, node: NodeId) -> ForgottenVolume {
@@ -87,6 +89,15 @@ impl VolumeService for VolumeApi {
         self.server.wait(request.wait_ms, gone).await?;
         let gone = self.server.state.read(gone);
         Ok(Response::new(DeleteVolumeResponse { volume: Some(volume), gone }))
+    }
+
+    type ExportStream = ResponseStream<ExportVolumeResponse>;
+
+    async fn export(
+        &self,
+        request: Request<ExportVolumeRequest>,
+    ) -> Result<Response<Self::ExportStream>, Status> {
+        self.data.export(request).await.map(Response::new)
     }
 
     async fn forget(

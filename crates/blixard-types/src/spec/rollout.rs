@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::parse::extend_schema;
+use super::Protection;
 use crate::VmId;
 
 /// How many replicas of a VM run, and how a deployment replaces them. The serde form is the stored one.
@@ -27,6 +28,9 @@ pub struct Rollout {
     pub min_healthy_ms: Option<u64>,
     /// The VMs, groups and tasks of the same tenant that are deployed first.
     pub after: Vec<VmId>,
+    /// The settings for backups and the rollback of data.
+    #[serde(skip_serializing_if = "Protection::is_default")]
+    pub protection: Protection,
 }
 
 impl Default for Rollout {
@@ -38,6 +42,7 @@ impl Default for Rollout {
             promote: Promote::Auto,
             min_healthy_ms: None,
             after: Vec::new(),
+            protection: Protection::default(),
         }
     }
 }

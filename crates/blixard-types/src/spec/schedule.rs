@@ -11,7 +11,7 @@ use super::{Spec, SpecError, VmKind};
 
 const TEXT_MAX: usize = 255;
 
-/// The times at which a task runs.
+/// The times at which a task runs or a backup is made.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Schedule {
@@ -26,20 +26,34 @@ fn default_time_zone() -> String {
     "UTC".to_owned()
 }
 
-impl Spec {
-    pub(super) fn check_schedule(&self) -> Result<(), SpecError> {
-        let Some(Schedule { cron, time_zone }) = &self.schedule else { return Ok(()) };
-        if self.kind != VmKind::Task {
-            let rule = "only a task can have a schedule; set `kind` to `task`";
-            return rule_broken("schedule".to_owned(), cron, rule);
-        }
-        for (key, text) in [("schedule.cron", cron), ("schedule.timeZone", time_zone)] {
+impl Schedule {
+    /// Every day at 03:00 UTC.
+    #[must_use]
+    pub fn nightly() -> Self {
+        Self { cron: "0 3 * * *".to_owned(), time_zone: default_time_zone() }
+    }
+
+    /// Checks the length and the characters of the texts. `key` names the schedule in the error.
+    pub fn check(&self, key: &str) -> Result<(), SpecError> {
+        for (name, text) in [("cron", &self.cron), ("timeZone", &self.time_zone)] {
             let is_printable = text.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
             if !is_printable || !(1..=TEXT_MAX).contains(&text.len()) {
-                return rule_broken(key.to_owned(), text, "expected 1 to 255 printable ASCII characters");
+                let rule = "expected 1 to 255 printable ASCII characters";
+                return rule_broken(format!("{key}.{name}"), text, rule);
             }
         }
         Ok(())
+    }
+}
+
+impl Spec {
+    pub(super) fn check_schedule(&self) -> Result<(), SpecError> {
+        let Some(schedule) = &self.schedule else { return Ok(()) };
+        if self.kind != VmKind::Task {
+            let rule = "only a task can have a schedule; set `kind` to `task`";
+            return rule_broken("schedule".to_owned(), &schedule.cron, rule);
+        }
+        schedule.check("schedule")
     }
 }
 

@@ -15,7 +15,7 @@ const CORE: &[&[&str]] = &[
     &["rules"],
     &["frozen"],
     // One layer, so that `apply` runs no current planner, and no planner changes the state.
-    &["apply", "scheduler", "fencing", "network", "store", "access"],
+    &["apply", "schedule", "scheduler", "fencing", "network", "store", "access"],
     &["ports"],
     &["host", "cluster"],
     &["deploy"],
@@ -34,6 +34,7 @@ const CLI: &[&[&str]] = &[
     &["session"],
     &["resources"],
     &["rollout"],
+    &["operation"],
     &["commands"],
     &["usage"],
     &["run"],

@@ -95,11 +95,13 @@ impl ClusterState {
         let rule = self.partition_rule(&spec, self.vms.get(id).and_then(|vm| vm.run.host()));
         let Some(vm) = self.vms.get_mut(id) else { return };
         set_partition_rule(vm, rule);
+        let before = vm.target;
         (vm.target, vm.preparing, vm.rollback) = (number, None, None);
         // Failures of other generations do not count against this one.
         vm.reset_failures();
         self.rollouts.withdrawn.remove(id);
         self.grow_volumes(id, &spec);
+        self.begin_trial(id, before, number);
         self.track_generation(id, schedule.as_ref(), context);
     }
 

@@ -114,7 +114,7 @@ impl ClusterState {
         Err(RolloutRejection::NoDeployment)
     }
 
-    pub(super) fn undo_generation(
+    pub(in crate::apply) fn undo_generation(
         &mut self,
         name: &VmId,
         generation: Option<GenerationNumber>,

@@ -81,7 +81,7 @@ impl Index {
 
     fn rebuild(&mut self, state: &ClusterState) {
         *self = Self { seen: state.applied.revision(), ..Self::default() };
-        for id in state.vms.keys().chain(state.volumes.keys()).chain(state.abandoned.keys()) {
+        for id in state.vms.keys().chain(state.disk_owners()) {
             self.reindex(state, id, &mut BTreeSet::new());
         }
     }
@@ -100,7 +100,8 @@ impl Index {
 
 impl Known {
     fn of(state: &ClusterState, id: &VmId) -> Self {
-        let hosts = state.images_of(id).map(|(_, image)| image.node).collect();
+        let working = state.data.operations.get(id).and_then(|operation| operation.node);
+        let hosts = state.disk_use_of(id).map(|(node, _)| node).chain(working).collect();
         let mut known = Self { hosts, ..Self::default() };
         if let Some(vm) = state.vms.get(id) {
             known.hosts.extend([vm.run.host(), vm.last_host, vm.came_from].into_iter().flatten());

@@ -42,7 +42,7 @@ impl Planner<'_> {
                     vm.rollback.as_ref().map_or(Cause::Unstable, |rollback| reported(&rollback.reason));
                 Some(Verdict::Failed(cause))
             }
-            Some(vm) if self.state.is_task(vm) => self.judge_task(vm, step, needed.contains(id)),
+            Some(vm) if self.state.is_task(vm) => self.judge_task(id, vm, step, needed.contains(id)),
             Some(vm) => self.judge_service(id, vm, step),
         };
         self.plan.actions.extend(verdict.map(|verdict| match verdict {
@@ -52,13 +52,13 @@ impl Planner<'_> {
     }
 
     /// A deployment waits for the result of a task only if other VMs are updated after it.
-    fn judge_task(&mut self, vm: &Vm, step: &Step, is_needed: bool) -> Option<Verdict> {
+    fn judge_task(&mut self, id: &VmId, vm: &Vm, step: &Step, is_needed: bool) -> Option<Verdict> {
         match self.state.run_result(vm) {
             _ if self.state.active_schedule(vm).is_some() => DONE,
             Some(RunResult::Failed { reason, .. }) => Some(Verdict::Failed(Cause::Reported(reason))),
             Some(RunResult::Succeeded | RunResult::Cancelled) => DONE,
             None if !is_needed && self.state.runs_healthy(vm) => DONE,
-            None => self.judge_progress(vm, step),
+            None => self.judge_progress(id, vm, step),
         }
     }
 
@@ -90,7 +90,7 @@ impl Planner<'_> {
                 let since = vm.started.map_or(self.now, |started| started.max(self.now));
                 Some(Verdict::Phase(StepPhase::Healthy { since, epoch: vm.last_epoch }))
             }
-            _ => self.judge_progress(vm, step),
+            _ => self.judge_progress(id, vm, step),
         }
     }
 
@@ -110,11 +110,12 @@ impl Planner<'_> {
     }
 
     /// Fails a VM that cannot begin to start. A VM that starts has its own health deadline.
-    fn judge_progress(&mut self, vm: &Vm, step: &Step) -> Option<Verdict> {
+    fn judge_progress(&mut self, id: &VmId, vm: &Vm, step: &Step) -> Option<Verdict> {
         let StepPhase::Started { at, stuck } = step.phase else { return None };
         let is_excused = self.state.is_offline(vm) || self.state.fencing.quarantine == Quarantine::Waiting;
         let cause = match &vm.run {
-            _ if is_excused => None,
+            // No released log has an operation.
+            _ if is_excused || self.state.held_by(id).is_some() => None,
             // A failed task waits for its next attempt.
             Run::Unplaced { why: Unplaced::Failed { host_failed: false, .. } } if vm.tries() > 0 => None,
             Run::Unplaced { why: Unplaced::Failed { reason, .. } } if vm.tries() > 0 => {

@@ -9,11 +9,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{Allow, NodePolicy, Quota, TenantRole, UserName, number};
+use crate::model::data::{BackupPolicy, CLUSTER_TENANT, ClusterBackup, Repositories};
 
 /// Maximum size of a policy's canonical JSON. It fits a few thousand users, and one Raft log entry.
 pub const POLICY_MAX_BYTES: usize = 512 << 10;
 
-/// The tenants, users, nodes and rate limit of a cluster.
+/// The tenants, users, nodes, rate limit and backup repositories of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default, expecting = "an attribute set")]
 pub struct Policy {
@@ -25,6 +26,12 @@ pub struct Policy {
     pub nodes: BTreeMap<NodeName, NodePolicy>,
     /// The rate limit of each user that has none of its own.
     pub rate_limit: RateLimit,
+    /// Each tenant's repositories, which need no declared tenant. Like `backup`, they require state machine version 10,
+    /// and are stored apart from the rest.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub backup_repositories: Repositories,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<ClusterBackup>,
 }
 
 /// The limits of a declared tenant. They apply to every deployer, including admins.
@@ -113,6 +120,10 @@ impl Policy {
         serde_json::to_string(self).unwrap_or_default()
     }
 
+    pub fn backups(&self) -> BackupPolicy {
+        BackupPolicy { repositories: self.backup_repositories.clone(), cluster: self.backup.clone() }
+    }
+
     /// Whether a user exists under this policy.
     pub(crate) fn keeps(&self, user: UserName) -> bool {
         user == UserName::ADMIN || self.users.contains_key(&user)
@@ -135,6 +146,13 @@ impl Policy {
                 let problem = format!("tenant {tenant} is not declared; add `tenants.{tenant} = {{ }};`");
                 return Err(PolicyError::at(&format!("users.{name}.roles.{tenant}"), problem));
             }
+        }
+        self.backups().validate().map_err(|(key, problem)| PolicyError::at(&key, problem))?;
+        let mut used = self.tenants.keys().chain(self.backup_repositories.keys());
+        if self.backup.is_some() && used.any(|name| name.as_str() == CLUSTER_TENANT) {
+            let problem =
+                format!("its secrets are in the tenant {CLUSTER_TENANT}, which the policy must not name");
+            return Err(PolicyError::at("backup", problem));
         }
         self.validate_nodes()?;
         self.validate_logins()

@@ -37,7 +37,7 @@ pub struct TenantUse {
     pub vms: u64,
     pub vcpus: u64,
     pub memory_mib: u64,
-    /// Local and ephemeral volumes at their full size, including kept and abandoned ones.
+    /// Snapshots and local and ephemeral volumes at their full size, including kept and abandoned ones.
     pub disk_mib: u64,
 }
 
@@ -148,10 +148,9 @@ impl ClusterState {
         for (id, spec) in others.chain(new) {
             uses.entry(id.tenant().clone()).or_default().add_vm(self, id, spec);
         }
-        let owners = self.volumes.keys().chain(self.abandoned.keys());
-        let owners: BTreeSet<&VmId> = owners.filter(|id| selected(id.tenant())).collect();
+        let owners: BTreeSet<&VmId> = self.disk_owners().filter(|id| selected(id.tenant())).collect();
         for id in owners {
-            let size_mib: u64 = self.images_of(id).map(|(_, image)| image.size_mib).sum();
+            let size_mib: u64 = self.disk_use_of(id).map(|(_, size_mib)| size_mib).sum();
             uses.entry(id.tenant().clone()).or_default().disk_mib += size_mib;
         }
         uses

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::spec::{OnFailure, Rollout};
+use blixard_types::spec::{OnFailure, Protection, Rollout};
 use blixard_types::{GenerationNumber, VmId};
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +16,9 @@ pub struct DeployRollout {
     pub on_failure: OnFailure,
     /// The Git revision of the flake, for the record. Servers before version 9 ignore it.
     pub commit: Option<String>,
+    /// The settings for backups and the rollback of data, by the same names. Needs state machine version 10.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub protection: BTreeMap<VmId, Protection>,
 }
 
 /// A command that advances, controls or undoes a deployment.

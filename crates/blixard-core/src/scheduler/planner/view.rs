@@ -46,7 +46,7 @@ impl Planner {
         for &id in state.nodes.keys() {
             self.refresh_node(state, id);
         }
-        for id in state.volumes.keys().chain(state.abandoned.keys()) {
+        for id in state.disk_owners() {
             self.count_volumes(state, id);
         }
         for (id, vm) in &state.vms {
@@ -136,12 +136,12 @@ impl Planner {
     }
 }
 
-/// The disk usage of a VM's volumes per host, including abandoned ones. The VM may have been deleted.
+/// The disk usage of a VM's volumes and snapshots per host, including abandoned ones. The VM may have been deleted.
 fn volume_usage(state: &ClusterState, id: &VmId) -> BTreeMap<NodeId, Usage> {
     let mut taken = BTreeMap::<NodeId, Usage>::new();
-    for (_, volume) in state.images_of(id) {
-        let on = taken.entry(volume.node).or_default();
-        *on = on.and(Usage { disk_mib: volume.size_mib, ..Usage::default() });
+    for (node, disk_mib) in state.disk_use_of(id) {
+        let on = taken.entry(node).or_default();
+        *on = on.and(Usage { disk_mib, ..Usage::default() });
     }
     taken
 }

@@ -277,7 +277,16 @@ fn commands() -> Vec<Command> {
         RolloutCommand::RollbackVm { vm: "web".parse().unwrap(), generation: None },
     ];
     all.extend(rollouts.map(Command::Rollout));
+    all.extend(data_commands(&all));
     all
+}
+
+fn data_commands(others: &[Command]) -> Vec<Command> {
+    let rehearse = |command: &Command| {
+        if let Command::Deploy(deploy) = command { Some(Command::Rehearse(deploy.clone())) } else { None }
+    };
+    let failed = blixard_core::model::command::DataCommand::EndClusterBackup(Err("full".to_owned()));
+    others.iter().filter_map(rehearse).chain([Command::Data(failed)]).collect()
 }
 
 fn envelope(command: Command) -> Envelope {
@@ -307,6 +316,8 @@ fn kind(command: &Command) -> usize {
         Command::Access(_) => 900,
         Command::Task(_) => 1000,
         Command::Rollout(_) => 1100,
+        Command::Data(_) => 1200,
+        Command::Rehearse(_) => 1201,
         Command::Fence(_) => 18,
         Command::MoveVm { .. } => 19,
         Command::Volume(_) => 240,
@@ -332,7 +343,7 @@ fn kind(command: &Command) -> usize {
 fn every_command_round_trips() {
     let commands = commands();
     let kinds: std::collections::BTreeSet<_> = commands.iter().map(kind).collect();
-    assert_eq!(kinds.len(), 36);
+    assert_eq!(kinds.len(), 38);
     for command in commands {
         let envelope = envelope(command);
         let bytes = encode_envelope(&envelope).unwrap();

@@ -5,6 +5,8 @@ use blixard_core::model::{HealthStatus, HostPolicy, SharedStorage};
 use blixard_types::{ClosureRef, Sha256Hash, Spec};
 use prost::Message;
 
+use blixard_core::fencing::assignment::data::DataOrders;
+
 use super::*;
 
 /// Encodes a message to bytes and decodes it again.
@@ -67,6 +69,14 @@ fn copy(of: Option<Assignment>) -> StandbyCopy {
     StandbyCopy { epoch: Epoch(8), retained: [6, 7].map(GenerationNumber).into(), lacks }
 }
 
+#[test]
+fn unreadable_data_orders_do_not_fail_the_grant() {
+    let encoded = v1::AssignmentSet { data: r#"{"moves": {}}"#.to_owned(), ..set_to(&set()).unwrap() };
+    let decoded = set_from(encoded).unwrap();
+    assert!(decoded.data.is_unreadable);
+    assert_eq!(decoded.assignments, set().assignments);
+}
+
 fn set() -> AssignmentSet {
     let stop = Assignment { epoch: Epoch(0), intent: Intent::Stop };
     let generations = |numbers: &[u64]| numbers.iter().copied().map(GenerationNumber).collect();
@@ -77,6 +87,7 @@ fn set() -> AssignmentSet {
         discarded: BTreeMap::from([(vm("gone"), Epoch(4))]),
         deleted_volumes: [(vm("old"), [("data".parse().unwrap(), Epoch(3))].into())].into(),
         deployments: [(vm("web"), DeploymentId([7; 16]))].into(),
+        data: Box::new(DataOrders { backed_up: [vm("db")].into(), ..DataOrders::default() }),
     }
 }
 

@@ -43,7 +43,7 @@ impl AccessApi {
         let CreateApiTokenRequest { user, ttl_ms, note, addresses } = request;
         let user = user.parse::<UserName>().map_err(|error| Status::invalid_argument(error.to_string()))?;
         caller.acts_on(format_args!("user {user}"));
-        self.require_trusted_node(caller, "create an API token")?;
+        self.server.require_trusted_node(caller, "create an API token")?;
         if note.len() > NOTE_PROPOSED_MAX {
             return Err(Status::invalid_argument("the note is too long"));
         }

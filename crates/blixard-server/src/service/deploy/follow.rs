@@ -175,6 +175,11 @@ fn fail_on_timeout(
     };
     let since = *unplaced_since.entry(vm.clone()).or_insert(now);
     match waiting {
+        // An operation takes as long as its data needs.
+        Some(blixard_core::model::pending::WaitingOn::Operation { .. }) => {
+            unplaced_since.remove(vm);
+            Stage::Placing(waiting)
+        }
         Some(waiting) if now.since(since) >= wait_limit => Stage::Failed(waiting.to_string()),
         waiting => Stage::Placing(waiting),
     }

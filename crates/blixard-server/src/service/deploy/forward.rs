@@ -54,6 +54,7 @@ impl DeployApi {
         let events = match effect {
             Effect::Real | Effect::DryRun => client.deploy(on_behalf_of(by, request)).await,
             Effect::Plan => client.plan(on_behalf_of(by, request)).await,
+            Effect::Rehearse => client.rehearse(on_behalf_of(by, request)).await,
             Effect::ApplyPlan(plan_id) => {
                 client.apply_plan(on_behalf_of(by, ApplyPlanRequest { deploy: Some(request), plan_id })).await
             }

@@ -4,11 +4,14 @@ use std::cell::LazyCell;
 use std::cmp::Reverse;
 
 use blixard_core::frozen::rollout;
+use blixard_core::model::data::OperationPhase;
 use blixard_core::model::{Deployment, FlakeIdentity, Node};
 use blixard_core::network::map::NetworkMap;
+use blixard_proto::backup_status_view;
 use blixard_proto::v1::problem::Subject;
 use blixard_proto::v1::{
-    ClusterHealth, ClusterHealthRequest, DeploymentRecord, DeploymentStatus, Problem, Severity, VmStatus,
+    BackupHealth, ClusterHealth, ClusterHealthRequest, DeploymentRecord, DeploymentStatus, Problem, Severity,
+    VmStatus,
 };
 use blixard_types::NodeId;
 
@@ -57,6 +60,7 @@ fn problems(view: &ClusterView<'_>, vms: &[VmRow<'_>], max: usize) -> (Vec<Probl
     problems.extend(view.state.nodes.iter().filter_map(|(id, node)| node_problem(view, *id, node)));
     problems.extend(port_problems(view));
     problems.extend(deployment_problems(view));
+    problems.extend(backup_problems(view).chain(operation_problems(view)));
     let mut affected: Vec<_> = vms.iter().filter_map(|row| Some((row.problem?, row))).collect();
     let total = problems.len() + affected.len();
     affected.sort_by_key(|(severity, _)| Reverse(*severity));
@@ -133,6 +137,34 @@ fn vm_problem(view: &ClusterView<'_>, severity: Severity, row: &VmRow<'_>) -> Pr
     };
     let (subject, command) = (Subject::Vm(row.id.to_string()), format!("vm {command} {}", row.id));
     problem(severity, Some(subject), with_reason(summary, &view.reason(row)), &command)
+}
+
+/// The backups that have failed or are overdue. Only admins see the cluster's own.
+fn backup_problems(view: &ClusterView<'_>) -> impl Iterator<Item = Problem> {
+    let vms = view.state.data.protected.keys().filter(|vm| view.caller.sees(vm.tenant())).map(Some);
+    view.caller.grants().admin.then_some(None).into_iter().chain(vms).filter_map(|vm| {
+        let status = backup_status_view(view.state, vm, view.now)?;
+        let summary = match (status.health(), vm) {
+            (BackupHealth::Failed, Some(_)) => "has a failed backup",
+            (BackupHealth::Overdue, Some(_)) => "has an overdue backup",
+            (BackupHealth::Failed, None) => "the cluster's own backup has failed",
+            (BackupHealth::Overdue, None) => "the cluster's own backup is overdue",
+            _ => return None,
+        };
+        let command = vm.map_or_else(|| "backup list".to_owned(), |vm| format!("backup create {vm}"));
+        let subject = vm.map(|vm| Subject::Vm(vm.to_string()));
+        Some(problem(Severity::Warning, subject, with_reason(summary, &status.reason), &command))
+    })
+}
+
+/// The committed operations whose host cannot finish them.
+fn operation_problems(view: &ClusterView<'_>) -> impl Iterator<Item = Problem> {
+    let open = view.state.data.operations.values().filter(|open| view.caller.sees(open.vm.tenant()));
+    open.filter(|open| open.phase == OperationPhase::Installing).filter_map(|open| {
+        let summary = format!("cannot finish {} {}: {}", open.noun(), open.id, open.error.as_ref()?);
+        let severity = if open.is_restore() { Severity::Critical } else { Severity::Warning };
+        Some(problem(severity, Some(Subject::Vm(open.vm.to_string())), summary, "operation list"))
+    })
 }
 
 /// The deployments that wait for an operator or are being reverted, and each flake's latest one if it has failed.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use blixard_core::model::rejection::SecretRejection;
-use blixard_core::model::{ClusterState, KeyPurpose, PeerStatus};
+use blixard_core::model::{ClusterState, KeyPurpose};
 use blixard_pki::ClusterKey;
 use blixard_proto::v1::secret_peer_service_server::SecretPeerService;
 use blixard_proto::v1::{
@@ -12,11 +12,11 @@ use blixard_proto::v1::{
 };
 use blixard_proto::vm_id;
 use blixard_types::{GenerationNumber, HOST_KEY_CREDENTIAL, NodeId, SecretId, VmId};
-use tonic::{Extensions, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::keyring::Encrypted;
 use crate::status::internal;
-use crate::{CallingNode, LocalUser, PeerCertificate, Server, status};
+use crate::{Server, status};
 
 #[derive(Clone)]
 pub struct SecretPeerApi {
@@ -31,19 +31,6 @@ pub(super) struct Release {
 }
 
 impl SecretPeerApi {
-    /// The calling node. Root on the local socket is this node's own host agent. Call this after a linearizable read,
-    /// because the listener also admits certificates that a lagging state does not know.
-    pub(super) fn caller(&self, extensions: &Extensions) -> Result<NodeId, Status> {
-        let is_member = |node, serial| {
-            self.server.state.read(|state| state.peer_status(node, serial)) == PeerStatus::Member
-        };
-        match (extensions.get::<CallingNode>(), extensions.get::<PeerCertificate>()) {
-            (Some(&CallingNode(node)), Some(&PeerCertificate(serial))) if is_member(node, serial) => Ok(node),
-            (None, None) if extensions.get::<LocalUser>() == Some(&LocalUser(0)) => Ok(self.server.node),
-            _ => Err(Status::permission_denied("only nodes of this cluster may call this service")),
-        }
-    }
-
     /// Checks that `node` is another server.
     pub(super) fn require_server(&self, node: NodeId) -> Result<NodeId, Status> {
         if node != self.server.node && self.server.is_server(node) {
@@ -61,7 +48,7 @@ impl SecretPeerService for SecretPeerApi {
     ) -> Result<Response<FetchSecretsResponse>, Status> {
         // A stale state could still show the VM on its previous host.
         self.server.linearize().await?;
-        let node = self.caller(request.extensions())?;
+        let node = self.server.calling_member(request.extensions())?;
         let (vm, generation) =
             (vm_id(&request.get_ref().vm)?, GenerationNumber(request.get_ref().generation));
         let Release { ciphertexts, host_key } =
@@ -84,7 +71,7 @@ impl SecretPeerService for SecretPeerApi {
         request: Request<GetClusterKeyRequest>,
     ) -> Result<Response<GetClusterKeyResponse>, Status> {
         self.server.linearize().await?;
-        let node = self.require_server(self.caller(request.extensions())?)?;
+        let node = self.require_server(self.server.calling_member(request.extensions())?)?;
         let wanted = &request.get_ref().fingerprint;
         let fingerprint = self.server.state.read(|state| {
             let mut keys = state.secrets.keys_in_use().into_iter();
@@ -101,7 +88,7 @@ impl SecretPeerService for SecretPeerApi {
         request: Request<PutClusterKeyRequest>,
     ) -> Result<Response<PutClusterKeyResponse>, Status> {
         self.server.linearize().await?;
-        self.require_server(self.caller(request.extensions())?)?;
+        self.require_server(self.server.calling_member(request.extensions())?)?;
         let key = ClusterKey::from_hex(&request.get_ref().key);
         let key = key.map_err(|error| Status::invalid_argument(error.to_string()))?;
         // A key that has already lost the race is not needed. Its proposal has no effect.

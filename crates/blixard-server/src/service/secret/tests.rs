@@ -76,11 +76,11 @@ async fn users_cannot_call_peer_service() {
     let (bench, _) = placed();
     let api = SecretPeerApi { server: bench.server.clone() };
     let mut extensions = Extensions::default();
-    assert_eq!(api.caller(&extensions).unwrap_err().code(), Code::PermissionDenied);
+    assert_eq!(api.server.calling_member(&extensions).unwrap_err().code(), Code::PermissionDenied);
     extensions.insert(LocalUser(1000));
-    assert_eq!(api.caller(&extensions).unwrap_err().code(), Code::PermissionDenied);
+    assert_eq!(api.server.calling_member(&extensions).unwrap_err().code(), Code::PermissionDenied);
     extensions.insert(LocalUser(0));
-    assert_eq!(api.caller(&extensions).unwrap(), HERE);
+    assert_eq!(api.server.calling_member(&extensions).unwrap(), HERE);
 }
 
 #[tokio::test(start_paused = true)]

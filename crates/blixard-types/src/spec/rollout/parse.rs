@@ -8,7 +8,9 @@ use serde_json::{Map, Value, json};
 
 use super::{Promote, Rollout};
 use crate::spec::parse::{check_schema, duplicate, range, rule_broken};
-use crate::spec::{Claim, Identity, Spec, SpecError, SpecProblem, VmKind, VolumeKind, units};
+use crate::spec::{
+    Backup, Claim, Identity, Protection, Spec, SpecError, SpecProblem, VmKind, VolumeKind, units,
+};
 use crate::{NameError, TenantName, VmId};
 
 const REPLICAS_MAX: u64 = 1000;
@@ -23,6 +25,8 @@ struct Written {
     #[schemars(range(min = 1, max = 1000))]
     replicas: Option<u32>,
     update: WrittenUpdate,
+    /// Backs up the VM's local volumes with restic. Changing it restarts nothing.
+    backup: Option<Backup>,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -30,6 +34,9 @@ struct Written {
 struct WrittenUpdate {
     /// Belongs to the spec. It is listed here so that the error for an unknown key names every key.
     rollback: bool,
+    /// Takes a snapshot before a new generation starts, and restores it if that generation never becomes healthy. The
+    /// VM is stopped while the snapshot is taken.
+    rollback_data: bool,
     /// How many replicas may be unavailable at once. Updates, drains and rebalancing share this limit.
     #[schemars(range(min = 1, max = 1000))]
     max_parallel: u32,
@@ -52,7 +59,15 @@ struct WrittenUpdate {
 impl Default for WrittenUpdate {
     fn default() -> Self {
         let Rollout { max_parallel, canary, promote, min_healthy_ms, .. } = Rollout::default();
-        Self { rollback: true, max_parallel, canary, promote, min_healthy_ms, after: Vec::new() }
+        Self {
+            rollback: true,
+            rollback_data: false,
+            max_parallel,
+            canary,
+            promote,
+            min_healthy_ms,
+            after: Vec::new(),
+        }
     }
 }
 
@@ -63,17 +78,21 @@ impl Rollout {
     /// Returns the first problem and its key.
     pub fn parse_with_spec(json: &Value) -> Result<(Spec, Self), SpecError> {
         check_schema(json)?;
-        let Written { replicas, update } = serde_path_to_error::deserialize(json).map_err(|error| {
-            let key = error.path().to_string();
-            SpecError { key, problem: SpecProblem::Shape(error.into_inner().to_string()) }
-        })?;
-        let WrittenUpdate { rollback, max_parallel, canary, promote, min_healthy_ms, after } = update;
+        let Written { replicas, update, backup } =
+            serde_path_to_error::deserialize(json).map_err(|error| {
+                let key = error.path().to_string();
+                SpecError { key, problem: SpecProblem::Shape(error.into_inner().to_string()) }
+            })?;
+        let WrittenUpdate { rollback, rollback_data, max_parallel, canary, promote, min_healthy_ms, after } =
+            update;
         let mut keys = json.as_object().cloned().unwrap_or_default();
         keys.remove("replicas");
+        keys.remove("backup");
         keys.insert("update".to_owned(), json!({ "rollback": rollback }));
         let spec = Spec::from_json(&Value::Object(keys))?;
         let after = parse_after(&spec.tenant, &after)?;
-        let rollout = Self { replicas, max_parallel, canary, promote, min_healthy_ms, after };
+        let protection = Protection { backup, rollback_data };
+        let rollout = Self { replicas, max_parallel, canary, promote, min_healthy_ms, after, protection };
         rollout.validate(&spec)?;
         Ok((spec, rollout))
     }
@@ -85,7 +104,7 @@ impl Rollout {
     pub fn to_json_with_spec(&self, spec: &Spec) -> Result<Value, serde_json::Error> {
         let mut json = serde_json::to_value(spec)?;
         if let Some(keys) = json.as_object_mut().filter(|_| !self.is_default()) {
-            let update = json!({
+            let mut update = json!({
                 "rollback": spec.update.rollback,
                 "maxParallel": self.max_parallel,
                 "canary": self.canary,
@@ -93,6 +112,10 @@ impl Rollout {
                 "minHealthyMs": self.min_healthy_ms,
                 "after": self.after,
             });
+            if let Some(update) = update.as_object_mut().filter(|_| !self.protection.is_default()) {
+                update.insert("rollbackData".to_owned(), json!(self.protection.rollback_data));
+                keys.insert("backup".to_owned(), json!(self.protection.backup));
+            }
             keys.insert("update".to_owned(), update);
             keys.insert("replicas".to_owned(), json!(self.replicas));
         }
@@ -123,7 +146,7 @@ impl Rollout {
             let rule = "a task has no health; VMs that come after it wait until it has succeeded";
             return rule_broken("update.minHealthyMs".to_owned(), &self.min_healthy(), rule);
         }
-        Ok(())
+        self.protection.validate(spec, self.replicas.is_some())
     }
 }
 
@@ -167,12 +190,12 @@ fn parse_after(tenant: &TenantName, names: &[String]) -> Result<Vec<VmId>, SpecE
 pub(in crate::spec) fn extend_schema(root: &mut Value) {
     let written = schemars::schema_for!(Written).to_value();
     let additions = [
-        ("/properties", "/properties", &["replicas"][..]),
-        ("/$defs", "/$defs", &["Promote"][..]),
+        ("/properties", "/properties", &["backup", "replicas"][..]),
+        ("/$defs", "/$defs", &["Backup", "Keep", "Promote", "RepositoryName"][..]),
         (
             "/$defs/WrittenUpdate/properties",
             "/$defs/Update/properties",
-            &["after", "canary", "maxParallel", "minHealthyMs", "promote"][..],
+            &["after", "canary", "maxParallel", "minHealthyMs", "promote", "rollbackData"][..],
         ),
     ];
     for (from, to, keys) in additions {

@@ -31,7 +31,15 @@ fn every_setting() -> Value {
 fn settings_are_parsed_with_units_and_tenant() {
     let after = ["shop/db", "shop/migrate"].map(|name| name.parse().unwrap()).to_vec();
     let (replicas, promote, min_healthy_ms) = (Some(3), Promote::Manual, Some(30_000));
-    let expected = Rollout { replicas, max_parallel: 2, canary: 1, promote, min_healthy_ms, after };
+    let expected = Rollout {
+        replicas,
+        max_parallel: 2,
+        canary: 1,
+        promote,
+        min_healthy_ms,
+        after,
+        ..Rollout::default()
+    };
     assert_eq!(parse(&every_setting()).unwrap().1, expected);
 }
 
@@ -97,7 +105,7 @@ fn invalid_setting_names_its_key() {
 #[test]
 fn unknown_key_error_lists_the_settings() {
     let error = refused(&json!({ "update": { "maxParalel": 2 } }));
-    assert!(error.contains("`maxParalel`, expected one of `rollback`, `maxParallel`,"), "{error}");
+    assert!(error.contains("`maxParalel`, expected one of `rollback`, `rollbackData`,"), "{error}");
 }
 
 #[test]

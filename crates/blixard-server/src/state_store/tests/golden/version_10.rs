@@ -74,3 +74,71 @@ fn version_10_log_matches_golden_digests() {
     let digests = made_of(log.concat());
     insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-Nh+QJhKybem352b6OQ1sR4e9phPxZ5HWoOAeoG3bUWM=");
 }
+
+/// A snapshot, its restore, a failed and a successful backup, a cancelled export, and a deletion.
+#[test]
+fn version_10_operations_match_golden_digests() {
+    use blixard_core::model::command::{DataCommand, DataReport, OperationRequest, PhaseResult, PhaseStatus};
+    use blixard_core::model::data::OperationPhase::{Copying, Installing, Uploading};
+    use blixard_types::OperationId;
+
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V10 };
+    let (vm, name) = (|| "db".parse().unwrap(), || "first".parse().unwrap());
+    let begin = |request| Command::Data(DataCommand::Begin { vm: vm(), request });
+    let phase = |operation, phase, status| {
+        let report = DataReport::Phase { operation: OperationId(operation), phase, status };
+        Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1), report })
+    };
+    let done = |operation, reached| phase(operation, reached, PhaseStatus::Done(PhaseResult::default()));
+    let facts = Box::new(NodeFacts { machine_version: StateMachineVersion::V10, ..facts() });
+    let policy =
+        Policy::parse(r#"{"backupRepositories": {"default": {"local": {"url": "/srv", "secret": "key"}}}}"#)
+            .unwrap();
+    let data = Volume {
+        name: "data".to_owned(),
+        image: "data.img".to_owned(),
+        size_mib: 100,
+        kind: VolumeKind::Local,
+        fs_type: None,
+        label: None,
+    };
+    let backup =
+        || begin(OperationRequest::Backup { repository: "local".parse().unwrap(), initializes: false });
+    let log = vec![
+        announce(1),
+        announce(2),
+        Command::OpenSession { node: NodeId(1), daemon: daemon(1), boot: "boot".to_owned(), facts },
+        Command::Access(AccessCommand::ApplyPolicy { policy: Box::new(policy) }),
+        deploy("db", "db-1", |spec| spec.volumes = vec![data]),
+        place("db", 1, 1),
+        report(
+            1,
+            1,
+            "db",
+            1,
+            VmReport::Running { generation: GenerationNumber(1), health: HealthStatus::Healthy },
+        ),
+        begin(OperationRequest::Snapshot { name: Some(name()) }),
+        done(1, Copying),
+        done(1, Installing),
+        begin(OperationRequest::RestoreSnapshot { name: name(), generation: None }),
+        done(2, Copying),
+        report(1, 2, "db", 1, VmReport::Stopped),
+        done(2, Installing),
+        backup(),
+        phase(3, Copying, PhaseStatus::Failed("full".to_owned())),
+        backup(),
+        done(4, Copying),
+        done(4, Uploading),
+        begin(OperationRequest::Export { volume: "data".parse().unwrap(), snapshot: Some(name()) }),
+        Command::Data(DataCommand::Cancel { operation: OperationId(5), failure: None }),
+        Command::Data(DataCommand::DeleteSnapshot { vm: vm(), name: name() }),
+    ];
+    let (setup, count) = ([members(), log[..2].to_vec(), keys_and_network()].concat(), log.len() - 2);
+    let digests = made_of([setup, log[2..].to_vec()].concat());
+    let is_accepted = |line: &str| {
+        ["Changed", "Begun", "Deployed", "Unchanged"].iter().any(|outcome| line.contains(outcome))
+    };
+    assert!(digests.lines().rev().take(count).all(is_accepted), "{digests}");
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-wQoU+vmrF/Rraxv20ccKpmLRQSrbVSHUzRtoAlhofS4=");
+}

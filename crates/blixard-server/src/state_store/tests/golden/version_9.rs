@@ -15,6 +15,7 @@ pub(super) fn flake(runner: &str, replicas: u32) -> Command {
     let mut all = definitions.reduce(|all, one| Deploy { vms: [all.vms, one.vms].concat(), ..one }).unwrap();
     let (replicas, after) = (Some(replicas), vec!["store".parse().unwrap()]);
     let settings = Rollout {
+        protection: blixard_types::spec::Protection::default(),
         replicas,
         max_parallel: 1,
         canary: 1,
@@ -23,7 +24,12 @@ pub(super) fn flake(runner: &str, replicas: u32) -> Command {
         after,
     };
     let settings = [("app".parse().unwrap(), settings)].into();
-    all.rollout = DeployRollout { settings, on_failure: OnFailure::RevertAll, commit: Some("a".repeat(40)) };
+    all.rollout = DeployRollout {
+        protection: [].into(),
+        settings,
+        on_failure: OnFailure::RevertAll,
+        commit: Some("a".repeat(40)),
+    };
     Command::Deploy(all)
 }
 

@@ -1,6 +1,6 @@
 //! Computes the due times of schedules, with the time zone data that is built into this program.
 
-use blixard_core::time::UnixMillis;
+use crate::time::UnixMillis;
 use blixard_types::spec::Schedule;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use croner::{Cron, CronError};
@@ -9,7 +9,7 @@ use jiff::{Timestamp, ZonedDateTime};
 
 /// Why a schedule is invalid.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ScheduleError {
+pub enum ScheduleError {
     #[error("schedule.cron: {0:?} is not a valid cron expression")]
     Cron(String, #[source] CronError),
     #[error("schedule.cron: {0:?} matches no date")]
@@ -20,13 +20,13 @@ pub(crate) enum ScheduleError {
 
 /// A parsed schedule.
 #[derive(Debug)]
-pub(crate) struct DueTimes {
+pub struct DueTimes {
     cron: Cron,
     zone: TimeZone,
 }
 
 impl DueTimes {
-    pub(crate) fn parse(Schedule { cron, time_zone }: &Schedule) -> Result<Self, ScheduleError> {
+    pub fn parse(Schedule { cron, time_zone }: &Schedule) -> Result<Self, ScheduleError> {
         // With `NoWildcard`, lists and ranges of hours also run once on the days of daylight saving changes.
         let parser = CronParser::builder()
             .seconds(Seconds::Disallowed)
@@ -39,18 +39,18 @@ impl DueTimes {
     }
 
     /// Checks that a schedule is valid and has a due time after `now`.
-    pub(crate) fn check(schedule: &Schedule, now: UnixMillis) -> Result<(), ScheduleError> {
+    pub fn check(schedule: &Schedule, now: UnixMillis) -> Result<(), ScheduleError> {
         let next = Self::parse(schedule)?.after(now);
         next.map(drop).ok_or_else(|| ScheduleError::Never(schedule.cron.clone()))
     }
 
     /// The first due time after `time`.
-    pub(crate) fn after(&self, time: UnixMillis) -> Option<UnixMillis> {
+    pub fn after(&self, time: UnixMillis) -> Option<UnixMillis> {
         unix_millis(&self.cron.find_next_occurrence(&self.zoned(time)?, false).ok()?)
     }
 
     /// The latest due time up to `now`, given that `first` has passed. This collapses missed due times into one.
-    pub(crate) fn latest(&self, first: UnixMillis, now: UnixMillis) -> UnixMillis {
+    pub fn latest(&self, first: UnixMillis, now: UnixMillis) -> UnixMillis {
         let latest = self.zoned(now).and_then(|now| self.cron.find_previous_occurrence(&now, true).ok());
         latest.as_ref().and_then(unix_millis).filter(|latest| (first..=now).contains(latest)).unwrap_or(first)
     }

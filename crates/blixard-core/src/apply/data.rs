@@ -1,0 +1,122 @@
+//! Applies the commands for operations, snapshots and backups.
+//!
+//! Many other commands can start, advance or end an operation, for example by stopping its VM. None of them knows that:
+//! [`ClusterState::settle_operations`] derives the consequences from the state after every accepted command.
+
+mod backup;
+mod install;
+mod operation;
+mod rehearsal;
+mod snapshot;
+mod trial;
+
+use blixard_types::{DaemonId, NodeId, OperationId, VmId};
+
+use super::ApplyContext;
+use crate::model::command::{DataCommand, DataReport, OperationRequest, Outcome};
+use crate::model::data::OperationResult;
+use crate::model::rejection::{DataRejection as Refused, Rejection};
+use crate::model::{ClusterState, Feature};
+
+/// Maximum length of a reason from a host, in bytes.
+const REASON_MAX_BYTES: usize = 2000;
+
+fn cut(reason: &str) -> String {
+    reason.get(..reason.floor_char_boundary(REASON_MAX_BYTES)).unwrap_or_default().to_owned()
+}
+
+impl ClusterState {
+    pub(super) fn change_data(
+        &mut self,
+        command: &DataCommand,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        if !self.has(Feature::Operations) {
+            return Err(Refused::Unsupported.into());
+        }
+        match command {
+            DataCommand::Begin { vm, request: OperationRequest::Verify(download) } => {
+                return self.begin_verification(vm, download, context);
+            }
+            DataCommand::Begin { vm, request } => {
+                let operation = self.plan_operation(vm, request)?;
+                self.check_rollback_with_data(&operation, context)?;
+                return Ok(self.begin_operation(operation, context));
+            }
+            DataCommand::Cancel { operation, failure } => {
+                self.cancel(*operation, failure.as_deref(), context)?;
+            }
+            DataCommand::DeleteSnapshot { vm, name } => return self.delete_snapshot(vm, name, context),
+            DataCommand::Report { node, daemon, report } => {
+                self.report_data(*node, *daemon, report, context)?;
+            }
+            DataCommand::MissBackup { vm, reason } => self.record_backup(Some(vm), Err(cut(reason)), context),
+            DataCommand::EndClusterBackup(result) => {
+                self.record_backup(None, result.as_ref().copied().map_err(|reason| cut(reason)), context);
+            }
+        }
+        Ok(context.changed())
+    }
+
+    fn cancel(
+        &mut self,
+        id: OperationId,
+        failure: Option<&str>,
+        context: ApplyContext,
+    ) -> Result<(), Refused> {
+        let operation = self.data.operation(id).ok_or(Refused::UnknownOperation { operation: id })?;
+        if operation.end.is_some() {
+            return Err(Refused::Ended { operation: id });
+        }
+        if operation.is_committed() {
+            return Err(Refused::Committed { operation: id });
+        }
+        let result = match failure {
+            Some(reason) => OperationResult::Failed(cut(reason)),
+            None => OperationResult::Cancelled("a user cancelled it".to_owned()),
+        };
+        let (vm, is_backup) = (operation.vm.clone(), self.is_tracked_backup(operation));
+        if is_backup {
+            // Otherwise the schedule would repeat it at once.
+            self.record_backup(Some(&vm), Err(format!("operation {id} was cancelled")), context);
+        }
+        self.end_operation(&vm, result, context);
+        Ok(())
+    }
+
+    fn report_data(
+        &mut self,
+        node: NodeId,
+        daemon: DaemonId,
+        report: &DataReport,
+        context: ApplyContext,
+    ) -> Result<(), Rejection> {
+        let host = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
+        if host.session.as_ref().is_none_or(|session| session.daemon != daemon) {
+            return Err(Rejection::StaleSession { node });
+        }
+        match report {
+            DataReport::SnapshotGone { vm, snapshot } => Ok(self.snapshot_gone(vm, snapshot, node, context)?),
+            DataReport::Phase { operation, phase, status } => {
+                let mut open = self.data.operations.values();
+                let found =
+                    open.find(|open| (open.id, open.phase, open.node) == (*operation, *phase, Some(node)));
+                let vm = found.ok_or(Refused::Outdated)?.vm.clone();
+                Ok(self.report_phase(&vm, status, context)?)
+            }
+        }
+    }
+
+    /// Takes every step of an operation or a trial that needs no host. They are the cluster's own decisions.
+    pub(super) fn settle_operations(&mut self, context: ApplyContext) {
+        let context = ApplyContext { by: None, ..context };
+        let vms: Vec<VmId> = self.data.trials.keys().chain(self.data.operations.keys()).cloned().collect();
+        for id in &vms {
+            // Each step advances a trial or an operation, and both have few stages.
+            while self.settle_trial(id, context) || self.settle_operation(id, context) {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

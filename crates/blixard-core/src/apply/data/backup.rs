@@ -1,0 +1,90 @@
+//! Stores the settings for backups, and the result of the latest one.
+
+use blixard_types::VmId;
+use blixard_types::spec::Protection;
+
+use super::ApplyContext;
+use crate::model::command::Deploy;
+use crate::model::data::{BackupFailure, BackupPolicy, BackupStatus, Operation, OperationKind, Protected};
+use crate::model::{ClusterState, DataChange, EventKind};
+use crate::rules::groups::units_of;
+use crate::time::UnixMillis;
+
+impl ClusterState {
+    /// Stores the settings of a deployment's VMs. This precedes their new generations, so that the deployment which
+    /// sets `update.rollbackData` already has a trial.
+    pub(in crate::apply) fn protect(&mut self, deploy: &Deploy, context: ApplyContext) {
+        if deploy.rollout.protection.is_empty() && self.data.protected.is_empty() {
+            return;
+        }
+        for (id, unit) in
+            units_of(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout.settings)
+        {
+            let settings = deploy.rollout.protection.get(unit);
+            let before = self.data.protected.get(id);
+            if settings == before.map(|before| &before.settings) {
+                continue;
+            }
+            let repository = |settings: &Protection| settings.backup.as_ref().map(|backup| backup.to.clone());
+            let same = before.filter(|before| Some(repository(&before.settings)) == settings.map(repository));
+            let backups = BackupStatus {
+                since: context.at,
+                ..same.map(|same| same.backups.clone()).unwrap_or_default()
+            };
+            match settings {
+                Some(settings) => {
+                    self.data.protected.insert(id.clone(), Protected { settings: settings.clone(), backups })
+                }
+                None => self.data.protected.remove(id),
+            };
+            self.note(context, EventKind::Data { vm: id.clone(), change: DataChange::ProtectionSet });
+        }
+    }
+
+    pub(in crate::apply) fn set_backup_policy(&mut self, policy: BackupPolicy, context: ApplyContext) {
+        let url = |policy: &BackupPolicy| policy.cluster.as_ref().map(|own| own.repository.url.clone());
+        if url(&policy) != url(&self.data.policy) {
+            self.data.cluster_backup = BackupStatus::default();
+        }
+        if policy.cluster.is_some() && policy.cluster != self.data.policy.cluster {
+            self.data.cluster_backup.since = context.at;
+        }
+        self.data.policy = policy;
+    }
+
+    /// Whether the operation is a backup to the repository that its VM names.
+    pub(super) fn is_tracked_backup(&self, operation: &Operation) -> bool {
+        let OperationKind::Backup { repository, .. } = &operation.kind else { return false };
+        let settings = self.data.protected.get(&operation.vm).and_then(|own| own.settings.backup.as_ref());
+        settings.is_some_and(|backup| backup.to == *repository)
+    }
+
+    /// Records the time of a backup's data or its failure, for a VM or else for the cluster.
+    pub(super) fn record_backup(
+        &mut self,
+        vm: Option<&VmId>,
+        result: Result<UnixMillis, String>,
+        context: ApplyContext,
+    ) {
+        let status = match vm {
+            Some(id) => self.data.protected.get_mut(id).map(|own| &mut own.backups),
+            None => Some(&mut self.data.cluster_backup),
+        };
+        let Some(status) = status else { return };
+        status.last = result.as_ref().ok().copied().or(status.last);
+        status.failure = result.err().map(|reason| BackupFailure { at: context.at, reason });
+        let failure = status.failure.as_ref().map(|failure| failure.reason.clone());
+        match (vm, failure) {
+            (None, failure) => {
+                self.note(context, EventKind::ClusterBackedUp { has_failed: failure.is_some() });
+            }
+            (Some(vm), Some(reason)) => {
+                self.note(
+                    context,
+                    EventKind::Data { vm: vm.clone(), change: DataChange::BackupFailed { reason } },
+                );
+            }
+            (Some(_), None) => {}
+        }
+    }
+}

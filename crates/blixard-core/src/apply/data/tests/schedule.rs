@@ -1,0 +1,105 @@
+//! Repositories, and scheduled backups.
+
+use super::*;
+use crate::model::access::Policy;
+use crate::schedule::backups::{BackupHealth, health_of, plan};
+use crate::time::UnixMillis;
+
+const HOURLY: &str = r#"{"backup":{"to":"offsite","schedule":{"cron":"0 * * * *"}}}"#;
+
+fn minute(number: u64) -> UnixMillis {
+    UnixMillis(number * 60_000)
+}
+
+fn protected() -> Cluster {
+    let mut cluster = cluster();
+    cluster.add_repository();
+    let before = cluster.vm("db").clone();
+    cluster.deploy_protected("one", HOURLY);
+    assert_eq!(*cluster.vm("db"), before);
+    cluster
+}
+
+impl Cluster {
+    /// Applies the commands that are due at this minute, and returns their number.
+    fn tick(&mut self, number: u64) -> usize {
+        self.at = minute(number);
+        plan(&self.state, self.at).into_iter().map(|command| self.ok(Command::Data(command))).count()
+    }
+
+    fn health(&self, number: u64) -> BackupHealth {
+        health_of(&self.state, &vm("db"), minute(number)).unwrap()
+    }
+}
+
+#[test]
+fn upload_continues_when_its_vm_stops() {
+    let mut cluster = protected();
+    assert_eq!((cluster.tick(59), cluster.tick(60), cluster.tick(61)), (0, 1, 0));
+    cluster.finish(OperationPhase::Copying);
+    cluster.ok(desired("db", Desired::Stopped));
+    cluster.finish(OperationPhase::Uploading);
+    assert_eq!((cluster.tick(119), cluster.health(119)), (0, BackupHealth::Current));
+    assert_eq!(cluster.health(181), BackupHealth::Overdue);
+    assert!(cluster.orders(1).backed_up.contains(&vm("db")));
+}
+
+#[test]
+fn failed_backup_is_shown_and_retried_later() {
+    let mut cluster = protected();
+    cluster.tick(60);
+    cluster.ok(cluster.phase_report(PhaseStatus::Failed("full".to_owned())));
+    assert_eq!((cluster.tick(74), cluster.health(74), cluster.tick(75)), (0, BackupHealth::Failed, 1));
+    cluster.finish(OperationPhase::Copying);
+    cluster.finish(OperationPhase::Uploading);
+    assert_eq!(cluster.health(76), BackupHealth::Current);
+    cluster.ok(lost(1));
+    assert_eq!((cluster.tick(120), cluster.health(120)), (1, BackupHealth::Failed));
+}
+
+#[test]
+fn repositories_alone_do_not_turn_access_control_on() {
+    let mut cluster = protected();
+    assert!(cluster.state.access.policy.is_none());
+    cluster.refuses(
+        Command::Secret(SecretCommand::Delete { id: "restic".parse().unwrap() }),
+        "opens a backup repository",
+    );
+    let request = OperationRequest::Backup { repository: "offsite".parse().unwrap(), initializes: false };
+    cluster.refuses(
+        Command::Data(DataCommand::Begin { vm: vm("shop/db"), request }),
+        "tenant shop has no backup repository",
+    );
+    cluster.ok(policy(r#"{"users":{"ci":{}}}"#));
+    cluster.add_repository();
+    assert!(cluster.state.access.policy.is_some());
+}
+
+#[test]
+fn no_vm_receives_the_password_of_the_clusters_backups() {
+    let mut cluster = protected();
+    cluster.ok(policy(r#"{"backup":{"repository":{"url":"/srv/own","secret":"own"}}}"#));
+    let thief = Spec { secrets: vec!["own".to_owned()], tenant: "cluster".parse().unwrap(), ..spec(64) };
+    cluster.refuses(deploy(vec![definition("cluster/thief", "one", thief)]), "the cluster's own backups");
+}
+
+#[test]
+fn invalid_repositories_name_their_key() {
+    let own = r#""backup":{"repository":{"url":"/srv/b","secret":"own"}}"#;
+    let shop = |keys: &str| format!(r#""backupRepositories":{{"shop":{{"a":{{"secret":"s",{keys}}}}}}}"#);
+    for (json, key) in [
+        (shop(r#""url":"rclone:x""#), "shop.a.url"),
+        (shop(r#""url":"/srv/../etc""#), "shop.a.url"),
+        (shop(r#""url":"s3:https://id:key@h/b","loginSecret":"l""#), "shop.a.url"),
+        (shop(r#""url":"sftp:me@-oProxyCommand=x:/b","loginSecret":"l""#), "shop.a.url"),
+        (shop(r#""url":"s3:https://h/b""#), "shop.a.loginSecret"),
+        (shop(r#""url":"s3:https://h/b","loginSecret":"other/l""#), "shop.a.loginSecret"),
+        (shop(r#""url":"sftp:me@h:/b","loginSecret":"l""#), "shop.a.hostKey"),
+        (format!("{own},{}", shop(r#""url":"/srv/b/""#)), "backup.repository.url"),
+        (format!("{own},{}", shop(r#""url":"/srv/b/shop""#)), "shop.a.url"),
+        (format!(r#"{own},"tenants":{{"cluster":{{}}}}"#), "cluster.backup"),
+    ] {
+        let error = Policy::parse(&format!("{{{json}}}")).unwrap_err();
+        assert!(error.key.ends_with(key), "{json}: {error}");
+    }
+}

@@ -1,0 +1,161 @@
+//! `update.rollbackData`: a snapshot before a new generation starts, and its restore if that is never healthy.
+
+use blixard_types::{GenerationNumber, SnapshotName, VmId};
+
+use super::ApplyContext;
+use crate::model::data::{
+    Operation, OperationKind, OperationPhase, OperationResult, SnapshotReason, Source, Trial, TrialStage,
+};
+use crate::model::rejection::Rejection;
+use crate::model::{ClusterState, DataChange, Deletion, Desired, EventKind, HealthHistory, Rollback};
+
+impl ClusterState {
+    /// Called when the VM's target changes from `from` to `to`. A trial that is already in progress continues, because
+    /// its snapshot has the last data that a healthy generation wrote.
+    pub(in crate::apply) fn begin_trial(&mut self, id: &VmId, from: GenerationNumber, to: GenerationNumber) {
+        let is_wanted = self.data.protected.get(id).is_some_and(|own| own.settings.rollback_data);
+        if is_wanted && to > from && self.was_healthy(id, from) && !self.was_healthy(id, to) {
+            self.data.trials.entry(id.clone()).or_insert(Trial { from, stage: TrialStage::Capturing });
+        }
+    }
+
+    fn was_healthy(&self, id: &VmId, number: GenerationNumber) -> bool {
+        let generation = self.vms.get(id).and_then(|vm| vm.generations.get(&number));
+        generation.is_some_and(|generation| generation.health_history == HealthHistory::EverHealthy)
+    }
+
+    /// Takes one step of the VM's trial. Returns whether there was one.
+    pub(super) fn settle_trial(&mut self, id: &VmId, context: ApplyContext) -> bool {
+        let Some(trial) = self.data.trials.get(id).cloned() else { return false };
+        let target = self.vms.get(id).filter(|vm| vm.deletion == Deletion::Keep).map(|vm| vm.target);
+        let node = self.created_images(id, |_| true).ok().map(|(node, _)| node);
+        let has_snapshot = |name| self.data.snapshot(id, name).is_some_and(|found| Some(found.node) == node);
+        let Some(target) = target.filter(|_| node.is_some() && trial.snapshot().is_none_or(has_snapshot))
+        else {
+            return self.set_trial(id, None, context);
+        };
+        let is_back = target <= trial.from;
+        match &trial.stage {
+            TrialStage::Capturing if is_back => self.set_trial(id, None, context),
+            TrialStage::Testing(name) if is_back => self.set_trial(
+                id,
+                Some(Trial { stage: TrialStage::Reverting(name.clone()), ..trial }),
+                context,
+            ),
+            TrialStage::Testing(_) => self.was_healthy(id, target) && self.set_trial(id, None, context),
+            TrialStage::Capturing | TrialStage::Reverting(_) => self.run_trial_operation(id, &trial, context),
+        }
+    }
+
+    /// Always returns true.
+    fn set_trial(&mut self, id: &VmId, trial: Option<Trial>, context: ApplyContext) -> bool {
+        if let Some(trial) = trial {
+            self.data.trials.insert(id.clone(), trial);
+        } else if self.data.trials.remove(id).is_some() {
+            self.note(context, EventKind::Data { vm: id.clone(), change: DataChange::TrialEnded });
+        }
+        true
+    }
+
+    fn run_trial_operation(&mut self, id: &VmId, trial: &Trial, context: ApplyContext) -> bool {
+        match self.data.operations.get(id) {
+            Some(open) if open.is_trial || open.is_committed() => {
+                // The host must not switch the generation within the current placement.
+                self.stop_for_operation(id, context);
+                return false;
+            }
+            Some(_) => {
+                self.end_operation(
+                    id,
+                    OperationResult::Cancelled("a deployment changed the VM".to_owned()),
+                    context,
+                );
+            }
+            None => match trial
+                .snapshot()
+                .map_or_else(|| self.plan_trial_snapshot(id, trial), |name| self.plan_revert(id, name))
+            {
+                Ok(operation) => {
+                    drop(self.begin_operation(Operation { is_trial: true, ..operation }, context));
+                }
+                Err(rejection) => self.fail_trial(id, &rejection.stored_summary(), context),
+            },
+        }
+        true
+    }
+
+    fn plan_trial_snapshot(&self, id: &VmId, trial: &Trial) -> Result<Operation, Rejection> {
+        let (node, volumes) = self.created_images(id, |_| true)?;
+        self.check_host_version(node)?;
+        let kind = OperationKind::Snapshot { name: self.free_snapshot_name(id, "before-update")? };
+        let (phase, generation) = (OperationPhase::Stopping, Some(trial.from));
+        let operation = Operation {
+            phase,
+            node: Some(node),
+            volumes,
+            generation,
+            ..self.new_operation(id, kind, Source::Stopped)
+        };
+        let earlier = self
+            .data
+            .snapshots_of(id)
+            .filter(|(_, old)| old.reason == SnapshotReason::Update && !old.deleting);
+        self.check_space(&operation, operation.size_mib(), earlier.map(|(_, old)| old.size_mib()).sum())?;
+        Ok(operation)
+    }
+
+    /// No limit refuses a revert.
+    fn plan_revert(&self, id: &VmId, name: &SnapshotName) -> Result<Operation, Rejection> {
+        let snapshot = self.known_snapshot(id, name)?;
+        let volumes = self.restored_images(id, snapshot.node, &snapshot.volumes)?;
+        let (kind, source) = (
+            OperationKind::Restore { kept: None, generation: None },
+            Source::Snapshot { name: name.clone() },
+        );
+        Ok(Operation { node: Some(snapshot.node), volumes, ..self.new_operation(id, kind, source) })
+    }
+
+    pub(super) fn end_trial_operation(
+        &mut self,
+        operation: &Operation,
+        result: &OperationResult,
+        context: ApplyContext,
+    ) {
+        let id = &operation.vm;
+        let Some(trial) = self.data.trials.get(id).cloned() else { return };
+        if let Some(reason) = result.reason() {
+            return self.fail_trial(id, reason, context);
+        }
+        let (reason, name) = match (&operation.kind, trial.snapshot()) {
+            (OperationKind::Snapshot { name }, _) => (SnapshotReason::Update, name.clone()),
+            (_, Some(name)) => (SnapshotReason::Revert, name.clone()),
+            (_, None) => return,
+        };
+        self.discard_snapshots(id, |_, old| old.reason == reason && old.operation != operation.id, context);
+        // After a revert, a later deployment may already have set another new generation.
+        let goes_on = self.vms.get(id).is_some_and(|vm| vm.target > trial.from);
+        self.set_trial(id, goes_on.then_some(Trial { stage: TrialStage::Testing(name), ..trial }), context);
+    }
+
+    /// Without a snapshot, the new generation must not start. Without the restore, the old one must not.
+    fn fail_trial(&mut self, id: &VmId, reason: &str, context: ApplyContext) {
+        let Some(trial) = self.data.trials.get(id).cloned() else { return };
+        self.set_trial(id, None, context);
+        let Some(from) = self.vms.get(id).map(|vm| vm.target) else { return };
+        if let Some(name) = trial.snapshot() {
+            drop(self.set_desired(id, Desired::Stopped, context));
+            if let Some(rollback) = self.vms.get_mut(id).and_then(|vm| vm.rollback.as_mut()) {
+                let failed = format!("the VM is stopped, because snapshot {name} was not restored: {reason}");
+                rollback.reason = format!("{failed}; {}", rollback.reason);
+            }
+            return;
+        }
+        self.set_target(id, trial.from, context);
+        let reason =
+            format!("it was not started, because the snapshot for `update.rollbackData` failed: {reason}");
+        if let Some(vm) = self.vms.get_mut(id) {
+            vm.rollback = Some(Rollback { from, reason: reason.clone() });
+        }
+        self.note(context, EventKind::Rollback { vm: id.clone(), from, to: trial.from, reason });
+    }
+}

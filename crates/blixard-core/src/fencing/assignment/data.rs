@@ -1,0 +1,153 @@
+//! The part of a grant that concerns operations, snapshots and backups. It is sent as JSON.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use blixard_types::spec::Keep;
+use blixard_types::{ClusterId, NodeId, OperationId, SnapshotName, VmId, VolumeName};
+use serde::{Deserialize, Serialize};
+
+use crate::model::ClusterState;
+use crate::model::data::{Images, Operation, OperationKind, OperationPhase, SnapshotKey, Source};
+use crate::time::UnixMillis;
+
+/// What a host must do with the copies of volumes. It removes the working files of everything that is not listed, but
+/// a snapshot only on request.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct DataOrders {
+    pub operations: BTreeMap<VmId, OperationOrder>,
+    pub deleted_snapshots: BTreeSet<(VmId, SnapshotKey)>,
+    /// The VMs whose last backup the host keeps, so that the next one is a delta.
+    pub backed_up: BTreeSet<VmId>,
+    /// Set if the host could not decode the orders. It then leaves everything as it is.
+    #[serde(skip)]
+    pub is_unreadable: bool,
+}
+
+/// The current phase of an operation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct OperationOrder {
+    pub key: WorkKey,
+    pub phase: OperationPhase,
+    pub volumes: Images,
+    /// `None` in a phase in which the host only keeps the work directory.
+    pub step: Option<Step>,
+}
+
+/// Names an operation's work directory. A recovered cluster may repeat a number, but not its time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkKey {
+    pub operation: OperationId,
+    pub started: UnixMillis,
+}
+
+impl fmt::Display for WorkKey {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}.{}", self.operation, self.started.0)
+    }
+}
+
+/// The work of one phase. The first three fill the work directory, and the others use it. Each can be repeated.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum Step {
+    /// Copies the VM's own images. Its hypervisor has those in `attached` open.
+    Capture {
+        attached: BTreeSet<VolumeName>,
+    },
+    CopySnapshot(SnapshotKey),
+    /// Restores the backup with this ID.
+    Download(String),
+    /// Turns the copies into a snapshot.
+    Keep(SnapshotKey),
+    /// Turns the copies into the images of a VM that does not run.
+    Install {
+        vm: VmId,
+        kept: Option<Kept>,
+    },
+    Upload(Upload),
+    /// Streams the only image, from the work directory or else from a snapshot.
+    Send(Option<SnapshotKey>),
+}
+
+/// The snapshot that receives the images that a restore replaces.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Kept {
+    pub snapshot: SnapshotKey,
+    pub volumes: BTreeSet<VolumeName>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Upload {
+    /// Only backups with this cluster's tag are subject to `keep`.
+    pub cluster: ClusterId,
+    pub taken: UnixMillis,
+    pub keep: Keep,
+    /// Whether the repository may be created although this host has used it before.
+    pub initializes: bool,
+}
+
+impl DataOrders {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Adds what `host` must do for one VM.
+    pub(super) fn add(&mut self, state: &ClusterState, id: &VmId, host: NodeId) {
+        let deleted =
+            state.data.snapshots_of(id).filter(|(_, snapshot)| snapshot.deleting && snapshot.node == host);
+        self.deleted_snapshots.extend(deleted.map(|(name, snapshot)| (id.clone(), snapshot.key(name))));
+        let has_backups = state.data.protected.get(id).is_some_and(|own| own.settings.backup.is_some());
+        if has_backups && state.volumes_of(id).any(|(_, volume)| volume.node == host) {
+            self.backed_up.insert(id.clone());
+        }
+        if let Some(operation) = state.data.operations.get(id).filter(|open| open.node == Some(host)) {
+            let key = WorkKey { operation: operation.id, started: operation.started };
+            let (phase, volumes) = (operation.phase, operation.volumes.clone());
+            self.operations
+                .insert(id.clone(), OperationOrder { key, phase, volumes, step: step(state, operation) });
+        }
+    }
+}
+
+/// The step must not change within a phase, because the host would start it again.
+fn step(state: &ClusterState, operation: &Operation) -> Option<Step> {
+    let id = &operation.vm;
+    let snapshot = |name: &SnapshotName| state.data.snapshots.get(id)?.get(name);
+    let key = |name: &SnapshotName| Some(snapshot(name)?.key(name));
+    Some(match (operation.phase, &operation.kind, &operation.source) {
+        (OperationPhase::Copying, _, Source::Running { .. } | Source::Stopped) => Step::Capture {
+            attached: operation.volumes.keys().filter(|name| state.uses(id, name)).cloned().collect(),
+        },
+        (OperationPhase::Copying, _, Source::Snapshot { name }) => Step::CopySnapshot(key(name)?),
+        (OperationPhase::Copying, _, Source::Backup(backup)) => Step::Download(backup.id.clone()),
+        (OperationPhase::Sending, _, Source::Snapshot { name }) => Step::Send(Some(key(name)?)),
+        (OperationPhase::Sending, ..) => Step::Send(None),
+        (OperationPhase::Uploading, OperationKind::Backup { repository, initializes, .. }, _) => {
+            let settings = state.data.protected.get(id).and_then(|own| own.settings.backup.as_ref());
+            Step::Upload(Upload {
+                cluster: state.identity?.cluster,
+                taken: operation.copied?,
+                keep: settings
+                    .filter(|backup| backup.to == *repository)
+                    .map(|backup| backup.keep)
+                    .unwrap_or_default(),
+                initializes: *initializes,
+            })
+        }
+        (OperationPhase::Installing, OperationKind::Snapshot { name }, _) => Step::Keep(key(name)?),
+        (OperationPhase::Installing, OperationKind::Restore { kept, .. }, _) => {
+            let kept = kept.as_ref().and_then(|name| {
+                Some(Kept {
+                    snapshot: key(name)?,
+                    volumes: snapshot(name)?.volumes.keys().cloned().collect(),
+                })
+            });
+            Step::Install { vm: id.clone(), kept }
+        }
+        (OperationPhase::Installing, ..) => Step::Install { vm: operation.clone_vm()?.clone(), kept: None },
+        _ => return None,
+    })
+}

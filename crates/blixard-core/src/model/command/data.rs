@@ -1,0 +1,105 @@
+//! The commands for long operations, snapshots and backups. They need state machine version 10.
+
+use blixard_types::{
+    DaemonId, GenerationNumber, NodeId, OperationId, RepositoryName, SnapshotName, VmId, VolumeName,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::model::data::{Images, OperationPhase, Progress, SnapshotKey, StoredBackup, Uploaded};
+use crate::time::UnixMillis;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum DataCommand {
+    /// The outcome is `Begun`.
+    Begin {
+        vm: VmId,
+        request: OperationRequest,
+    },
+    /// Ends an operation that is not committed. With a reason, it counts as failed.
+    Cancel {
+        operation: OperationId,
+        failure: Option<String>,
+    },
+    DeleteSnapshot {
+        vm: VmId,
+        name: SnapshotName,
+    },
+    Report {
+        node: NodeId,
+        daemon: DaemonId,
+        report: DataReport,
+    },
+    /// Records that a VM's scheduled backup could not begin.
+    MissBackup {
+        vm: VmId,
+        reason: String,
+    },
+    /// Records the time of the cluster's scheduled backup, or why it has failed.
+    EndClusterBackup(Result<UnixMillis, String>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum OperationRequest {
+    Snapshot {
+        name: Option<SnapshotName>,
+    },
+    Export {
+        volume: VolumeName,
+        snapshot: Option<SnapshotName>,
+    },
+    Backup {
+        repository: RepositoryName,
+        initializes: bool,
+    },
+    RestoreSnapshot {
+        name: SnapshotName,
+        /// Also return the VM to this generation.
+        generation: Option<GenerationNumber>,
+    },
+    RestoreBackup(Download),
+    Verify(Download),
+}
+
+/// A backup, its volumes according to the repository, and the host that downloads it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Download {
+    pub backup: StoredBackup,
+    pub volumes: Images,
+    pub node: NodeId,
+}
+
+/// A host's report about an operation or a snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum DataReport {
+    /// It is rejected unless the operation is still in this phase.
+    Phase {
+        operation: OperationId,
+        phase: OperationPhase,
+        status: PhaseStatus,
+    },
+    SnapshotGone {
+        vm: VmId,
+        snapshot: SnapshotKey,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum PhaseStatus {
+    Running(Progress),
+    Done(PhaseResult),
+    Failed(String),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct PhaseResult {
+    /// The volumes that had no image for a restore to keep.
+    pub missing: Vec<VolumeName>,
+    pub uploaded: Option<Uploaded>,
+    pub warning: Option<String>,
+}

@@ -1,0 +1,63 @@
+//! What the cluster records about backups. The list of backups is in their repository.
+
+use blixard_types::spec::Protection;
+use blixard_types::{RepositoryName, VmId};
+use serde::{Deserialize, Serialize};
+
+use crate::time::UnixMillis;
+
+/// A VM's settings for its data, from its latest deployment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Protected {
+    pub settings: Protection,
+    pub backups: BackupStatus,
+}
+
+/// The results of the backups to one repository.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct BackupStatus {
+    /// When the repository or the schedule was set. Earlier due times do not count.
+    pub since: UnixMillis,
+    /// The time of the data in the newest backup.
+    pub last: Option<UnixMillis>,
+    /// The latest failure, unless a backup has succeeded since.
+    pub failure: Option<BackupFailure>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct BackupFailure {
+    pub at: UnixMillis,
+    pub reason: String,
+}
+
+/// One backup in a repository.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct StoredBackup {
+    pub repository: RepositoryName,
+    /// The ID of restic's snapshot, in hexadecimal digits.
+    pub id: String,
+    /// The time of its data.
+    pub taken: UnixMillis,
+    /// The VM of which it was made.
+    pub vm: VmId,
+}
+
+impl StoredBackup {
+    /// Whether the text is a whole ID, or a prefix that is as long as the short IDs of restic.
+    pub fn is_id(text: &str) -> bool {
+        (8..=64).contains(&text.len()) && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    }
+}
+
+/// The result of an upload.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Uploaded {
+    pub id: String,
+    /// How much the repository has grown.
+    pub added_bytes: u64,
+}

@@ -1,0 +1,231 @@
+//! The record of a long operation on a VM's volumes.
+//!
+//! ```text
+//! snapshot   (stopping) ─▶ copying ─────────────▶ INSTALLING
+//! export                   (copying) ─▶ sending
+//! backup                   copying ─▶ uploading
+//! restore                  copying ─▶ stopping ─▶ INSTALLING
+//! rehearsal                copying ─────────────▶ INSTALLING ─▶ booting ─▶ REMOVING
+//! ```
+//! The phases in capitals are committed: they cannot be cancelled, and are repeated until they succeed. The host
+//! executes the phase that its grant names, so an operation survives a new leader and a new daemon.
+
+use std::collections::BTreeMap;
+
+use blixard_types::{
+    Epoch, GenerationNumber, NodeId, OperationId, RepositoryName, SnapshotName, VmId, VolumeName,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{StoredBackup, Uploaded};
+use crate::model::Principal;
+use crate::time::UnixMillis;
+
+/// The images of several volumes of one VM.
+pub type Images = BTreeMap<VolumeName, Image>;
+
+/// A volume's image, or a copy of it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Image {
+    /// The path of the volume's image, relative to its VM's state directory.
+    pub image: String,
+    pub size_mib: u64,
+    /// The instance of the volume that is read or replaced. It means nothing in a snapshot or a backup.
+    pub instance: Epoch,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Operation {
+    pub id: OperationId,
+    pub vm: VmId,
+    pub kind: OperationKind,
+    pub source: Source,
+    pub phase: OperationPhase,
+    /// The host that does the work. The rehearsal of a VM without volumes has none.
+    pub node: Option<NodeId>,
+    pub volumes: Images,
+    /// The VM's target generation at the beginning, if the VM existed.
+    pub generation: Option<GenerationNumber>,
+    /// Whether the operation belongs to the VM's [trial](super::Trial).
+    pub is_trial: bool,
+    pub by: Option<Principal>,
+    pub started: UnixMillis,
+    /// When the copy was complete.
+    pub copied: Option<UnixMillis>,
+    /// The progress of the current phase.
+    pub progress: Progress,
+    /// Why a committed phase is being repeated, or why the rehearsed VM has failed.
+    pub error: Option<String>,
+    /// A limit of the result that the user should know.
+    pub warning: Option<String>,
+    pub end: Option<OperationEnd>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
+pub enum OperationKind {
+    Snapshot {
+        name: SnapshotName,
+    },
+    Export,
+    Backup {
+        repository: RepositoryName,
+        /// Whether the repository may be created although this host has used it before.
+        initializes: bool,
+        uploaded: Option<Uploaded>,
+    },
+    Restore {
+        /// The snapshot that keeps the replaced images. Set at the commit, if any are replaced.
+        kept: Option<SnapshotName>,
+        /// The generation that the VM returns to at the commit.
+        generation: Option<GenerationNumber>,
+    },
+    /// Boots a temporary VM on the copy.
+    Rehearsal {
+        /// `None` if a backup is only restored, because its VM cannot be booted in isolation.
+        clone: Option<VmId>,
+    },
+}
+
+/// Where an operation's data comes from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum Source {
+    /// The volumes of a VM that keeps running in this placement.
+    Running {
+        epoch: Epoch,
+    },
+    /// The volumes of a VM that is not placed until they are copied.
+    Stopped,
+    Snapshot {
+        name: SnapshotName,
+    },
+    Backup(StoredBackup),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OperationPhase {
+    /// Waits for the end of the VM's placement.
+    Stopping,
+    /// Copies the source to a work directory on the host.
+    Copying,
+    Uploading,
+    /// Streams the image to a client.
+    Sending,
+    /// Renames the copies to their final places.
+    Installing,
+    /// Waits for the health of the temporary VM.
+    Booting,
+    /// Waits for the deletion of the temporary VM.
+    Removing,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Progress {
+    pub done_bytes: u64,
+    /// 0 while unknown.
+    pub total_bytes: u64,
+    pub bytes_per_second: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct OperationEnd {
+    pub at: UnixMillis,
+    pub result: OperationResult,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OperationResult {
+    Succeeded,
+    Failed(String),
+    Cancelled(String),
+}
+
+impl OperationResult {
+    pub fn reason(&self) -> Option<&str> {
+        match self {
+            Self::Succeeded => None,
+            Self::Failed(reason) | Self::Cancelled(reason) => Some(reason),
+        }
+    }
+
+    /// The form for events, which viewers may read.
+    pub(crate) fn without_console(&self) -> Self {
+        match self {
+            Self::Failed(reason) => Self::Failed(crate::model::exit::without_console(reason)),
+            other => other.clone(),
+        }
+    }
+}
+
+impl Operation {
+    /// The kind as a noun, for messages.
+    pub const fn noun(&self) -> &'static str {
+        match (&self.kind, &self.source) {
+            (OperationKind::Snapshot { .. }, _) => "snapshot",
+            (OperationKind::Export, _) => "export",
+            (OperationKind::Backup { .. }, _) => "backup",
+            (OperationKind::Restore { .. }, _) => "restore",
+            (OperationKind::Rehearsal { .. }, Source::Backup(_)) => "verification",
+            (OperationKind::Rehearsal { .. }, _) => "rehearsal",
+        }
+    }
+
+    pub const fn is_committed(&self) -> bool {
+        matches!(self.phase, OperationPhase::Installing | OperationPhase::Removing)
+    }
+
+    pub const fn is_restore(&self) -> bool {
+        matches!(self.kind, OperationKind::Restore { .. })
+    }
+
+    pub fn size_mib(&self) -> u64 {
+        self.volumes.values().map(|image| image.size_mib).sum()
+    }
+
+    /// The temporary VM of a rehearsal.
+    pub const fn clone_vm(&self) -> Option<&VmId> {
+        match &self.kind {
+            OperationKind::Rehearsal { clone } => clone.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// The repository that the current phase uses.
+    pub const fn repository_in_use(&self) -> Option<&RepositoryName> {
+        match (self.phase, &self.kind, &self.source) {
+            (OperationPhase::Uploading, OperationKind::Backup { repository, .. }, _) => Some(repository),
+            (OperationPhase::Copying, _, Source::Backup(backup)) => Some(&backup.repository),
+            _ => None,
+        }
+    }
+
+    /// Whether the operation still has to read the VM's own images.
+    pub const fn reads_volumes(&self) -> bool {
+        matches!(self.source, Source::Running { .. } | Source::Stopped)
+            && matches!(self.phase, OperationPhase::Stopping | OperationPhase::Copying)
+    }
+
+    /// Whether `vm` must not be placed now.
+    pub(super) fn holds(&self, vm: &VmId) -> bool {
+        if self.clone_vm() == Some(vm) {
+            return self.phase != OperationPhase::Booting;
+        }
+        // A VM that is deployed during the restore of its volumes must not start with empty ones.
+        let replaces =
+            self.is_restore() && (self.phase != OperationPhase::Copying || self.generation.is_none());
+        self.vm == *vm && (replaces || self.source == Source::Stopped && self.reads_volumes())
+    }
+
+    /// The host and the size in MiB of a copy that will be kept, but has no record of its own yet.
+    pub(super) fn reservation(&self) -> Option<(NodeId, u64)> {
+        let is_kept = matches!(self.kind, OperationKind::Snapshot { .. } | OperationKind::Restore { .. });
+        Some((self.node.filter(|_| is_kept && !self.is_committed())?, self.size_mib()))
+    }
+}

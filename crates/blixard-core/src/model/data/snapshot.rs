@@ -1,0 +1,99 @@
+//! Snapshots, and the trial of a generation that can be reverted to one.
+
+use std::fmt;
+
+use blixard_types::{GenerationNumber, NodeId, OperationId, SnapshotName};
+use serde::{Deserialize, Serialize};
+
+use super::Images;
+use crate::model::Principal;
+use crate::time::UnixMillis;
+
+/// Maximum number of snapshots of one VM. The automatic ones of a trial may exceed it.
+pub const SNAPSHOTS_MAX: usize = 64;
+
+/// Copies of a VM's local volumes from one instant, on their host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Snapshot {
+    pub node: NodeId,
+    pub volumes: Images,
+    /// The generation that wrote the data, if the VM existed.
+    pub generation: Option<GenerationNumber>,
+    pub taken: UnixMillis,
+    pub operation: OperationId,
+    pub by: Option<Principal>,
+    pub reason: SnapshotReason,
+    /// Whether the host must delete the images, and report that.
+    pub deleting: bool,
+}
+
+/// Why a snapshot was taken. A VM keeps only its newest snapshot of each of the last two kinds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SnapshotReason {
+    Request,
+    /// It has the images that a restore replaced.
+    Restore,
+    /// It has the images from before the trial of a new generation.
+    Update,
+    /// It has the images of a generation that failed its trial.
+    Revert,
+}
+
+/// Names a snapshot's directory. The time keeps a reused name apart from files that a recovered cluster does not know.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SnapshotKey {
+    pub name: SnapshotName,
+    pub taken: UnixMillis,
+}
+
+impl fmt::Display for SnapshotKey {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}.{}", self.name, self.taken.0)
+    }
+}
+
+impl Snapshot {
+    pub fn size_mib(&self) -> u64 {
+        self.volumes.values().map(|image| image.size_mib).sum()
+    }
+
+    pub fn key(&self, name: &SnapshotName) -> SnapshotKey {
+        SnapshotKey { name: name.clone(), taken: self.taken }
+    }
+}
+
+/// An update of a VM with `update.rollbackData`. It lasts until a new generation is healthy, or the data is reverted.
+/// Meanwhile other VMs cannot connect to this one, so that a revert discards no client's write.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Trial {
+    /// The last generation that was healthy with the data.
+    pub from: GenerationNumber,
+    pub stage: TrialStage,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TrialStage {
+    /// The old generation stops, and the snapshot is taken.
+    Capturing,
+    /// The new generation may run.
+    Testing(SnapshotName),
+    /// The VM's target is the old generation again, which waits for the restore.
+    Reverting(SnapshotName),
+}
+
+impl Trial {
+    pub(crate) const fn holds_vm(&self) -> bool {
+        !matches!(self.stage, TrialStage::Testing(_))
+    }
+
+    pub(crate) const fn snapshot(&self) -> Option<&SnapshotName> {
+        match &self.stage {
+            TrialStage::Capturing => None,
+            TrialStage::Testing(name) | TrialStage::Reverting(name) => Some(name),
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Why a command for an operation, a snapshot or a backup is rejected.
+
+use blixard_types::{
+    GenerationNumber, NodeName, OperationId, RepositoryName, SecretId, SnapshotName, TenantName, VmId,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::model::data::SNAPSHOTS_MAX;
+use crate::model::pending::RefusalReason;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", tag = "data")]
+pub enum DataRejection {
+    #[error("snapshots and backups need state machine version 10")]
+    Unsupported,
+    #[error("VM {vm} already has an operation in progress: {kind} {operation}")]
+    Busy { vm: VmId, operation: OperationId, kind: String },
+    #[error("VM {vm} has no local volume with data")]
+    NoVolumes { vm: VmId },
+    #[error("VM {vm} is starting or stopping")]
+    Changing { vm: VmId },
+    #[error(
+        "cannot copy the volumes of VM {vm} while it runs: {hypervisor} does not support that, only QEMU does"
+    )]
+    NotLive { vm: VmId, hypervisor: String },
+    #[error("the volumes of VM {vm} are on several hosts")]
+    Apart { vm: VmId },
+    #[error("cannot use {node} for the volumes of VM {vm}: {reason}")]
+    Host { vm: VmId, node: NodeName, reason: Box<RefusalReason> },
+    #[error("the version of Blixard on {node} has no snapshots or backups")]
+    OldHost { node: NodeName },
+    #[error("VM {vm} may still be running on the lost host {node}")]
+    MayRun { vm: VmId, node: NodeName },
+    #[error("{node} has {free_mib} MiB of disk space left, but the copy of VM {vm} needs {wanted_mib} MiB")]
+    NoSpace { vm: VmId, node: NodeName, wanted_mib: u64, free_mib: u64 },
+    #[error("VM {vm} has no snapshot {name}")]
+    UnknownSnapshot { vm: VmId, name: SnapshotName },
+    #[error("VM {vm} already has a snapshot {name}")]
+    SnapshotExists { vm: VmId, name: SnapshotName },
+    #[error("VM {vm} has {SNAPSHOTS_MAX} snapshots, which is the limit")]
+    TooManySnapshots { vm: VmId },
+    #[error("snapshot {name} of VM {vm} is in use by an operation or an update")]
+    SnapshotInUse { vm: VmId, name: SnapshotName },
+    #[error("VM {vm} has no snapshot from {}", .generation.map_or_else(|| "an earlier generation".to_owned(), |number| format!("generation {number}")))]
+    NoSnapshotOf { vm: VmId, generation: Option<GenerationNumber> },
+    #[error("{vm} is a group or a replica, and replicas cannot roll back their data")]
+    Replica { vm: VmId },
+    #[error("VM {vm} has none of the local volumes that would be restored: {volumes}")]
+    OtherVolumes { vm: VmId, volumes: String },
+    #[error("the backup's list of volumes is invalid")]
+    InvalidBackup,
+    #[error("tenant {tenant} has no backup repository {name}")]
+    UnknownRepository { tenant: TenantName, name: RepositoryName },
+    #[error("the secret {secret} of the backup repository is not set")]
+    NoSecret { secret: SecretId },
+    #[error("the secret {secret} opens a backup repository")]
+    RepositorySecret { secret: SecretId },
+    #[error("the secret {secret} opens the cluster's own backups, so VM {vm} cannot use it")]
+    ClusterSecret { secret: SecretId, vm: VmId },
+    #[error("VM {vm} cannot boot in isolation, because it has {resource}")]
+    NotIsolable { vm: VmId, resource: String },
+    #[error("the name {vm} is needed for the rehearsal, but is in use")]
+    CloneExists { vm: VmId },
+    #[error("operation {operation} does not exist")]
+    UnknownOperation { operation: OperationId },
+    #[error("operation {operation} has already ended")]
+    Ended { operation: OperationId },
+    #[error("operation {operation} is committed, and can no longer be cancelled")]
+    Committed { operation: OperationId },
+    #[error("the report about an operation or a snapshot is outdated")]
+    Outdated,
+}

@@ -1,0 +1,159 @@
+//! The copies of volumes: work directories and snapshots on a host, and backups in repositories.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use blixard_types::{VmId, VolumeName};
+use serde::{Deserialize, Serialize};
+
+use super::BoxFuture;
+use super::hypervisor::HypervisorError;
+use super::volumes::VolumeError;
+use crate::fencing::assignment::data::{OperationOrder, WorkKey};
+use crate::model::command::PhaseResult;
+use crate::model::data::{Images, Repository, SnapshotKey};
+use crate::time::UnixMillis;
+
+/// Receives the bytes that are done, and their total. It must not block.
+pub type ProgressSink = Arc<dyn Fn(u64, u64) + Send + Sync>;
+
+/// A repository, and the values of its secrets.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepositoryAccess {
+    pub repository: Repository,
+    pub password: Vec<u8>,
+    /// Empty for a directory.
+    pub login: Vec<u8>,
+}
+
+impl fmt::Debug for RepositoryAccess {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("RepositoryAccess").field("repository", &self.repository).finish_non_exhaustive()
+    }
+}
+
+/// One phase of an operation.
+#[derive(Clone)]
+pub struct Job {
+    pub vm: VmId,
+    pub order: OperationOrder,
+    /// Set for a download and an upload.
+    pub repository: Option<RepositoryAccess>,
+    pub progress: ProgressSink,
+}
+
+/// A backup as its repository lists it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedBackup {
+    pub id: String,
+    pub taken: UnixMillis,
+    /// How much it added to the repository.
+    pub added_bytes: u64,
+}
+
+/// A range of an image that is not a hole.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Extent {
+    pub offset: u64,
+    pub data: Vec<u8>,
+}
+
+/// Reads an image from start to end.
+pub trait ImageReader: Send {
+    /// The size in bytes, holes included.
+    fn size(&self) -> u64;
+
+    /// `None` at the end.
+    fn next(&mut self) -> BoxFuture<'_, Result<Option<Extent>, CopyError>>;
+}
+
+/// Why a copy, a backup or a restore has failed. Each message ends with its remedy, because it is shown as a reason.
+#[derive(Debug, thiserror::Error)]
+pub enum CopyError {
+    #[error(
+        "the disk of {path} is too full: the copy must leave {reserve_mib} MiB free; free some space or delete a snapshot"
+    )]
+    NoSpace { path: String, reserve_mib: u64 },
+    #[error("the image of volume {volume} is missing from {path}")]
+    Missing { volume: VolumeName, path: String },
+    #[error(
+        "the VM's hypervisor has no QMP socket, so its volumes cannot be copied while it runs; stop the VM first"
+    )]
+    NoSocket,
+    #[error("cannot copy the volumes of the running guest: {reason}; try again")]
+    Mirror { reason: String },
+    #[error("{program} is not installed on this node; install {package}, and restart blixardd")]
+    NotInstalled { program: &'static str, package: &'static str },
+    #[error("{program} failed: {reason}")]
+    Program { program: &'static str, reason: String },
+    #[error(
+        "the password in the secret {secret} does not open the repository {url}; set the right one with `blixard secret set`"
+    )]
+    WrongPassword { url: String, secret: String },
+    #[error("the secret {secret} must have the form ACCESS_KEY_ID:SECRET_ACCESS_KEY")]
+    InvalidLogin { secret: String },
+    #[error(
+        "{url} has no repository; check that its storage is mounted, or create a new one with `blixard backup create --init`"
+    )]
+    NoRepository { url: String },
+    #[error("the repository {url} is full; free some space there, or keep fewer backups")]
+    RepositoryFull { url: String },
+    #[error("another program has locked the repository {url}; wait for it, or run `restic unlock`")]
+    Locked { url: String },
+    #[error("the backup has format version {version}, which is newer than this host's; upgrade blixardd")]
+    NewerBackup { version: u32 },
+    #[error("cannot use the repository {url}: {reason}")]
+    Repository { url: String, reason: String },
+    #[error("the backup is damaged: {reason}; choose another with `blixard backup list`")]
+    Damaged { reason: String },
+    #[error(transparent)]
+    Volume(#[from] VolumeError),
+}
+
+impl From<HypervisorError> for CopyError {
+    fn from(error: HypervisorError) -> Self {
+        match error {
+            HypervisorError::NoSocket => Self::NoSocket,
+            HypervisorError::Failed { reason } => Self::Mirror { reason },
+        }
+    }
+}
+
+/// Makes and removes the copies of this host's volumes. The calls for one VM's work directory must not overlap.
+pub trait Copies: Send + Sync + 'static {
+    /// Executes any step but `Send`. Dropping the future cancels it, and it can be repeated after any interruption.
+    fn run(&self, job: Job) -> BoxFuture<'_, Result<PhaseResult, CopyError>>;
+
+    /// Opens the image of the step `Send`.
+    fn open(&self, job: Job) -> BoxFuture<'_, Result<Box<dyn ImageReader>, CopyError>>;
+
+    /// Removes a VM's work directories except `kept`, with their mirrors. Also removes the files of its last backup,
+    /// unless `keeps_backup`.
+    fn tidy(
+        &self,
+        vm: VmId,
+        kept: Option<WorkKey>,
+        keeps_backup: bool,
+    ) -> BoxFuture<'_, Result<(), CopyError>>;
+
+    /// Succeeds if the snapshot does not exist.
+    fn delete_snapshot(&self, vm: VmId, snapshot: SnapshotKey) -> BoxFuture<'_, Result<(), CopyError>>;
+
+    /// The VMs that have any files here.
+    fn vms(&self) -> BoxFuture<'_, BTreeSet<VmId>>;
+
+    /// A VM's backups, oldest first. Empty if the repository does not exist yet.
+    fn list_backups(
+        &self,
+        repository: RepositoryAccess,
+        vm: VmId,
+    ) -> BoxFuture<'_, Result<Vec<ListedBackup>, CopyError>>;
+
+    /// The volumes in a backup.
+    fn read_backup(
+        &self,
+        repository: RepositoryAccess,
+        id: String,
+    ) -> BoxFuture<'_, Result<Images, CopyError>>;
+}

@@ -1,0 +1,57 @@
+//! Copies the disks of a running guest through its hypervisor.
+//!
+//! A mirror that has lost its target keeps no write, although the guest continues. So a copy counts only once
+//! [`Mirrors::seal`] has succeeded.
+
+use std::os::fd::OwnedFd;
+
+use super::BoxFuture;
+use super::hypervisor::{HypervisorError, RunningGuest};
+
+/// Where the hypervisor writes the copy of one disk.
+#[derive(Debug)]
+pub struct MirrorTarget {
+    /// The path of the disk's image, relative to the VM's directory.
+    pub image: String,
+    /// A connection to an NBD server that exports the copy.
+    pub socket: OwnedFd,
+    pub scope: MirrorScope,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MirrorScope {
+    Everything,
+    /// Only the guest's writes from now on. The caller clones the existing data.
+    NewWrites,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct MirrorProgress {
+    pub done_bytes: u64,
+    pub total_bytes: u64,
+    /// Whether every mirror has caught up, so that a seal takes no noticeable time.
+    pub is_ready: bool,
+}
+
+/// A guest has at most one set of mirrors. Every call returns within a few seconds.
+pub trait Mirrors: Send + Sync + 'static {
+    /// Starts one mirror for each target, after removing those of an earlier attempt.
+    fn start(
+        &self,
+        guest: RunningGuest,
+        targets: Vec<MirrorTarget>,
+    ) -> BoxFuture<'_, Result<(), HypervisorError>>;
+
+    /// Fails unless `count` mirrors are running.
+    fn progress(
+        &self,
+        guest: RunningGuest,
+        count: usize,
+    ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>>;
+
+    /// Ends `count` mirrors at one instant. The guest may be paused for that, and is resumed even if the daemon dies.
+    fn seal(&self, guest: RunningGuest, count: usize) -> BoxFuture<'_, Result<(), HypervisorError>>;
+
+    /// Removes the guest's mirrors, if it has any.
+    fn remove(&self, guest: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>>;
+}

@@ -1,0 +1,159 @@
+//! Plans a rehearsal: a temporary VM that runs a generation on a copy of real data, and reaches nothing.
+
+use blixard_types::spec::{Check, Identity, InterfaceKind, Placement, VolumeKind};
+use blixard_types::{NodeId, Spec, VmId};
+
+use crate::model::command::{Download, VmDefinition};
+use crate::model::data::{Operation, OperationKind, OperationPhase, Source};
+use crate::model::rejection::{DataRejection as Refused, Rejection};
+use crate::model::{ClusterState, Usage};
+use crate::rules::host::{self, HostRequirement};
+
+/// An operation, and the definition of its temporary VM.
+pub(crate) struct Rehearsal {
+    pub(crate) operation: Operation,
+    pub(crate) clone: Option<VmDefinition>,
+}
+
+impl ClusterState {
+    /// Checks that the rehearsal of a new generation could begin now.
+    pub fn check_rehearsal(&self, definition: &VmDefinition) -> Result<(), Rejection> {
+        self.plan_rehearsal(definition).map(drop)
+    }
+
+    /// Rehearses a new generation on the VM's current data.
+    pub(crate) fn plan_rehearsal(&self, definition: &VmDefinition) -> Result<Rehearsal, Rejection> {
+        let id = &definition.vm;
+        self.check_idle(id)?;
+        self.check_volumes(std::slice::from_ref(definition))?;
+        let kind = OperationKind::Rehearsal { clone: None };
+        let is_used = |name: &blixard_types::VolumeName| {
+            definition.spec.volumes_of(VolumeKind::Local).any(|(used, _)| used == *name)
+        };
+        let operation = match self.plan_capture(id, kind.clone(), is_used) {
+            Err(Rejection::UnknownVm { .. } | Rejection::Data(Refused::NoVolumes { .. })) => {
+                Operation { phase: OperationPhase::Booting, ..self.new_operation(id, kind, Source::Stopped) }
+            }
+            planned => planned?,
+        };
+        self.with_clone(operation, definition)
+    }
+
+    /// Restores a backup, and boots the VM's current generation on it if that is possible.
+    pub(crate) fn plan_verification(&self, id: &VmId, download: &Download) -> Result<Rehearsal, Rejection> {
+        self.check_download(id, download)?;
+        self.data_host(id, download.node)?;
+        let (kind, source) =
+            (OperationKind::Rehearsal { clone: None }, Source::Backup(download.backup.clone()));
+        let (node, volumes) = (Some(download.node), download.volumes.clone());
+        let operation = Operation { node, volumes, ..self.new_operation(id, kind, source) };
+        let definition = self.vms.get(id).and_then(|vm| {
+            let (generation, spec) = (vm.target_generation()?.clone(), self.target_spec(vm)?.clone());
+            let (drv, system, closure) = (generation.drv, generation.system, generation.closure);
+            Some(VmDefinition { vm: id.clone(), drv, system, closure, spec })
+        });
+        let obstacle = match &definition {
+            None => format!("VM {id} is not deployed"),
+            Some(definition) => match isolate(id, &definition.spec) {
+                Ok(_) => {
+                    let volumes = self.restored_images(id, download.node, &download.volumes)?;
+                    return self.with_clone(Operation { volumes, ..operation }, definition);
+                }
+                Err(resource) => format!("VM {id} has {resource}"),
+            },
+        };
+        let warning = Some(format!("the backup was restored, but not booted: {obstacle}"));
+        Ok(Rehearsal { operation: Operation { warning, ..operation }, clone: None })
+    }
+
+    fn with_clone(
+        &self,
+        mut operation: Operation,
+        definition: &VmDefinition,
+    ) -> Result<Rehearsal, Rejection> {
+        let id = &definition.vm;
+        let spec = isolate(id, &definition.spec)
+            .map_err(|resource| Refused::NotIsolable { vm: id.clone(), resource: resource.to_owned() })?;
+        let clone: VmId = format!("{}/rehearsal-{}", id.tenant(), operation.id)
+            .parse()
+            .map_err(|_| Refused::CloneExists { vm: id.clone() })?;
+        if self.vms.contains_key(&clone) || self.images_of(&clone).next().is_some() {
+            return Err(Refused::CloneExists { vm: clone }.into());
+        }
+        if spec.health.checks.len() < definition.spec.health.checks.len() {
+            operation.warning =
+                Some("checks that name an address were not run; name a port instead".to_owned());
+        }
+        for (name, wanted) in spec.volumes_of(VolumeKind::Local) {
+            if let Some(image) = operation.volumes.get_mut(&name) {
+                image.size_mib = image.size_mib.max(wanted.size_mib);
+            }
+        }
+        let clone = VmDefinition { vm: clone, spec, ..definition.clone() };
+        if let Some(node) = operation.node {
+            self.check_clone_fits(&operation, &clone, node)?;
+        }
+        operation.kind = OperationKind::Rehearsal { clone: Some(clone.vm.clone()) };
+        Ok(Rehearsal { operation, clone: Some(clone) })
+    }
+
+    /// The temporary VM can run only beside its copy, so a lack of capacity is reported before the copy is made.
+    fn check_clone_fits(
+        &self,
+        operation: &Operation,
+        clone: &VmDefinition,
+        node: NodeId,
+    ) -> Result<(), Rejection> {
+        let host = self.data_host(&operation.vm, node)?;
+        let fits = host::admits(host)
+            .and_then(|()| host::meets(host, &HostRequirement::of(&clone.system, &clone.spec)));
+        let (vm, name) = (operation.vm.clone(), host.name.clone());
+        fits.map_err(|reason| Refused::Host { vm, node: name, reason: Box::new(reason) })?;
+        let needs = self
+            .needs(&clone.vm, &clone.spec)
+            .at_least(Usage { disk_mib: operation.size_mib(), ..Usage::default() });
+        let capacity = host.session.as_ref().map(|session| session.facts.capacity());
+        let fits = capacity.map_or(Ok(()), |capacity| capacity.fits(self.usage(node), needs));
+        fits.map_err(|shortage| Rejection::InsufficientCapacity { vm: clone.vm.clone(), node, shortage })
+    }
+}
+
+/// The spec of the temporary VM, or the resource that prevents one. The runner is the same, so a resource on its command
+/// line cannot be left out.
+fn isolate(id: &VmId, spec: &Spec) -> Result<Spec, &'static str> {
+    let obstacles = [
+        (
+            spec.interfaces.iter().any(|interface| interface.kind != InterfaceKind::User),
+            "its own tap interface",
+        ),
+        (spec.volumes_of(VolumeKind::Shared).next().is_some(), "a shared volume"),
+        (!spec.devices.is_empty(), "a PCI device"),
+        (spec.vsock_cid.is_some(), "a `vsockCid`"),
+    ];
+    if let Some((_, resource)) = obstacles.into_iter().find(|(is_used, _)| *is_used) {
+        return Err(resource);
+    }
+    let mut spec = spec.clone();
+    spec.isolated = true;
+    spec.schedule = None;
+    spec.labels.clear();
+    spec.placement = Placement { constraints: spec.placement.constraints, ..Placement::default() };
+    // Such a check would reach the real VM.
+    spec.health.checks.retain(|check| match check {
+        Check::Tcp { address } | Check::Http { address, .. } => address.starts_with(':'),
+        Check::Command { .. } => true,
+    });
+    for port in spec.ports.values_mut() {
+        port.publish = None;
+    }
+    for share in &mut spec.shares {
+        share.read_only = true;
+    }
+    if let Some(identity) = &mut spec.identity {
+        *identity = Identity {
+            host_name: Some(identity.host_name_of(id)),
+            machine_id: Some(identity.machine_id_of(id)),
+        };
+    }
+    Ok(spec)
+}

@@ -1,0 +1,164 @@
+//! Plans the restore of a snapshot or a backup.
+
+use blixard_types::spec::{Volume as SpecVolume, VolumeKind};
+use blixard_types::{GenerationNumber, NodeId, SnapshotName, Spec, VmId, VolumeId};
+
+use crate::model::command::Download;
+use crate::model::data::{Image, Images, Operation, OperationKind, SnapshotReason, Source, StoredBackup};
+use crate::model::rejection::{DataRejection as Refused, Rejection, VolumeRejection};
+use crate::model::{ClusterState, Creation, VolumeDisposition};
+use crate::rules::host;
+
+impl ClusterState {
+    /// The newest snapshot of a generation that the VM still has: of `wanted`, or else of any earlier one.
+    pub fn snapshot_for_rollback(
+        &self,
+        id: &VmId,
+        wanted: Option<GenerationNumber>,
+    ) -> Result<(SnapshotName, GenerationNumber), Rejection> {
+        if !self.replicas_of(self.unit_of(id)).is_empty() {
+            return Err(Refused::Replica { vm: id.clone() }.into());
+        }
+        let vm = self.existing_vm(id)?;
+        let candidates = self.data.snapshots_of(id).filter_map(|(name, snapshot)| {
+            let number = snapshot
+                .generation
+                .filter(|&number| wanted.map_or(number < vm.target, |wanted| number == wanted))?;
+            // A VM that was deleted and deployed again counts its generations from 1.
+            let is_own = vm.generations.get(&number)?.at <= snapshot.taken;
+            let is_usable = is_own && !snapshot.deleting && snapshot.reason != SnapshotReason::Revert;
+            is_usable.then_some((snapshot.operation, name, number))
+        });
+        let (_, name, number) =
+            candidates.max().ok_or_else(|| Refused::NoSnapshotOf { vm: id.clone(), generation: wanted })?;
+        Ok((name.clone(), number))
+    }
+
+    pub(super) fn plan_snapshot_restore(
+        &self,
+        id: &VmId,
+        name: &SnapshotName,
+        generation: Option<GenerationNumber>,
+    ) -> Result<Operation, Rejection> {
+        let snapshot = self.known_snapshot(id, name)?;
+        let kind = OperationKind::Restore { kept: None, generation };
+        let operation = self.new_operation(id, kind, Source::Snapshot { name: name.clone() });
+        self.plan_restore(operation, snapshot.node, &snapshot.volumes)
+    }
+
+    pub(super) fn plan_backup_restore(&self, id: &VmId, download: &Download) -> Result<Operation, Rejection> {
+        self.check_download(id, download)?;
+        let kind = OperationKind::Restore { kept: None, generation: None };
+        let operation = self.new_operation(id, kind, Source::Backup(download.backup.clone()));
+        self.plan_restore(operation, download.node, &download.volumes)
+    }
+
+    /// Anyone who has a repository's password can write its contents, so they get the checks of a spec.
+    pub(super) fn check_download(&self, id: &VmId, download: &Download) -> Result<(), Refused> {
+        self.usable_repository(id.tenant(), &download.backup.repository)?;
+        let volumes = download.volumes.iter().map(|(name, Image { image, size_mib, .. })| SpecVolume {
+            name: name.to_string(),
+            image: image.clone(),
+            size_mib: *size_mib,
+            kind: VolumeKind::Local,
+            fs_type: None,
+            label: None,
+        });
+        let spec = Spec { volumes: volumes.collect(), ..Spec::minimal(1, 128) };
+        let is_valid =
+            StoredBackup::is_id(&download.backup.id) && !spec.volumes.is_empty() && spec.validate().is_ok();
+        if is_valid { Ok(()) } else { Err(Refused::InvalidBackup) }
+    }
+
+    fn plan_restore(
+        &self,
+        operation: Operation,
+        node: NodeId,
+        stored: &Images,
+    ) -> Result<Operation, Rejection> {
+        let id = &operation.vm;
+        let host = self.data_host(id, node)?;
+        let vm = self.vms.get(id);
+        if let Some(lost) = vm.and_then(|vm| self.nodes.get(&self.may_run_on_lost_host(vm)?)) {
+            return Err(Refused::MayRun { vm: id.clone(), node: lost.name.clone() }.into());
+        }
+        if self.volumes_of(id).all(|(_, volume)| volume.node != node) {
+            let fits =
+                host::admits(host).and_then(|()| vm.map_or(Ok(()), |vm| host::meets_target(self, vm, host)));
+            fits.map_err(|reason| Refused::Host {
+                vm: id.clone(),
+                node: host.name.clone(),
+                reason: Box::new(reason),
+            })?;
+        }
+        let volumes = self.restored_images(id, node, stored)?;
+        let operation = Operation { node: Some(node), volumes, ..operation };
+        let replaced: u64 = self.replaced_images(&operation).values().map(|image| image.size_mib).sum();
+        if replaced > 0 {
+            self.check_snapshot_count(&operation.vm)?;
+        }
+        // The replaced images may exceed the limits once. Otherwise a full quota would prevent every restore.
+        self.check_space(&operation, operation.size_mib().saturating_sub(replaced), 0)?;
+        Ok(operation)
+    }
+
+    /// The volumes that a VM has after a restore on `node`. An existing volume keeps its file name and its size.
+    pub(crate) fn restored_images(
+        &self,
+        id: &VmId,
+        node: NodeId,
+        stored: &Images,
+    ) -> Result<Images, Rejection> {
+        let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
+        if spec.is_some_and(|spec| {
+            spec.volumes_of(VolumeKind::Local).all(|(name, _)| !stored.contains_key(&name))
+        }) {
+            let volumes = stored.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            return Err(Refused::OtherVolumes { vm: id.clone(), volumes }.into());
+        }
+        let mut images = stored.clone();
+        for (name, restored) in &mut images {
+            let named = |name: &blixard_types::VolumeName| VolumeId { vm: id.clone(), name: name.clone() };
+            let wanted = spec.into_iter().flat_map(|spec| &spec.volumes);
+            if let Some(wanted) = wanted.clone().find(|volume| volume.name == name.as_str()) {
+                if wanted.kind != VolumeKind::Local {
+                    return Err(VolumeRejection::IsLocal { id: named(name) }.into());
+                }
+                (restored.image, restored.size_mib) =
+                    (wanted.image.clone(), restored.size_mib.max(wanted.size_mib));
+            }
+            if let Some((_, record)) = self.volumes_of(id).find(|(known, _)| *known == name) {
+                if record.disposition == VolumeDisposition::Delete && record.node == node {
+                    return Err(VolumeRejection::Going { id: named(name) }.into());
+                }
+                let size_mib = restored.size_mib.max(record.size_mib);
+                *restored = Image { image: record.image.clone(), size_mib, instance: record.instance };
+            }
+            let recorded = self.volumes_of(id).map(|(other, record)| (other.clone(), &record.image));
+            let mut others =
+                wanted.filter_map(|volume| Some((volume.volume_name()?, &volume.image))).chain(recorded);
+            if let Some((owner, image)) =
+                others.find(|(other, image)| other != name && **image == restored.image)
+            {
+                return Err(VolumeRejection::ImageTaken { image: image.clone(), owner: named(&owner) }.into());
+            }
+        }
+        Ok(images)
+    }
+
+    /// The images that a restore replaces, and keeps as a snapshot.
+    pub fn replaced_images(&self, operation: &Operation) -> Images {
+        let replaced = self.volumes_of(&operation.vm).filter(|(name, volume)| {
+            Some(volume.node) == operation.node
+                && volume.made == Creation::Created
+                && operation.volumes.contains_key(*name)
+        });
+        let images = replaced.map(|(name, volume)| {
+            (
+                name.clone(),
+                Image { image: volume.image.clone(), size_mib: volume.size_mib, instance: volume.instance },
+            )
+        });
+        images.collect()
+    }
+}

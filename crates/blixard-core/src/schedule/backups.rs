@@ -1,0 +1,129 @@
+//! Which scheduled backups are due, and which are overdue.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blixard_types::spec::Schedule;
+use blixard_types::{NodeId, VmId};
+
+use super::cron::DueTimes;
+use crate::model::ClusterState;
+use crate::model::command::{DataCommand, OperationRequest};
+use crate::model::data::{BackupStatus, OperationKind};
+use crate::model::rejection::{DataRejection, Rejection};
+use crate::time::UnixMillis;
+
+/// Delay before a failed backup is repeated, unless the schedule has an earlier due time.
+const RETRY_MS: u64 = 15 * 60_000;
+/// How late a backup may be before it is a problem.
+const GRACE_MS: u64 = 3_600_000;
+/// A scheduled backup waits while its host has this many operations.
+const OPERATIONS_PER_HOST: usize = 2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackupHealth {
+    /// No backup has been due yet.
+    Waiting,
+    Current,
+    /// The latest attempt has failed.
+    Failed,
+    Overdue,
+}
+
+/// The first due time that no backup covers.
+pub fn next_due(schedule: &Schedule, status: &BackupStatus) -> Option<UnixMillis> {
+    DueTimes::parse(schedule).ok()?.after(status.last.unwrap_or_default().max(status.since))
+}
+
+fn has_due_time(schedule: &Schedule, after: UnixMillis, until: UnixMillis) -> bool {
+    DueTimes::parse(schedule).ok().and_then(|times| times.after(after)).is_some_and(|due| due <= until)
+}
+
+pub fn is_due(schedule: &Schedule, status: &BackupStatus, now: UnixMillis) -> bool {
+    next_due(schedule, status).is_some_and(|due| due <= now)
+        && status.failure.as_ref().is_none_or(|failure| {
+            now.since(failure.at) >= RETRY_MS || has_due_time(schedule, failure.at, now)
+        })
+}
+
+/// A backup that is in progress may take until the next due time.
+pub fn health(
+    schedule: Option<&Schedule>,
+    status: &BackupStatus,
+    is_running: bool,
+    now: UnixMillis,
+) -> BackupHealth {
+    let is_late = |schedule| {
+        next_due(schedule, status)
+            .is_some_and(|due| now.since(due) > GRACE_MS && (!is_running || has_due_time(schedule, due, now)))
+    };
+    match status {
+        BackupStatus { failure: Some(_), .. } => BackupHealth::Failed,
+        _ if schedule.is_some_and(is_late) => BackupHealth::Overdue,
+        BackupStatus { last: Some(_), .. } => BackupHealth::Current,
+        _ => BackupHealth::Waiting,
+    }
+}
+
+/// `None` if the VM has no backups.
+pub fn health_of(state: &ClusterState, id: &VmId, now: UnixMillis) -> Option<BackupHealth> {
+    let own = state.data.protected.get(id)?;
+    let schedule = own.settings.backup.as_ref()?.schedule.as_ref().filter(|_| state.volumes.contains_key(id));
+    let is_running =
+        state.data.operations.get(id).is_some_and(|open| matches!(open.kind, OperationKind::Backup { .. }));
+    Some(health(schedule, &own.backups, is_running, now))
+}
+
+/// `None` if the policy schedules no backup of the cluster.
+pub fn cluster_health(state: &ClusterState, now: UnixMillis) -> Option<BackupHealth> {
+    let own = state.data.policy.cluster.as_ref()?;
+    Some(health(Some(&own.schedule), &state.data.cluster_backup, false, now))
+}
+
+/// The commands that begin the due backups of VMs, or record why they cannot begin. The longest wait comes first.
+pub fn plan(state: &ClusterState, now: UnixMillis) -> Vec<DataCommand> {
+    let mut busy: BTreeMap<Option<NodeId>, usize> = BTreeMap::new();
+    for operation in state.data.operations.values() {
+        *busy.entry(operation.node).or_default() += 1;
+    }
+    // The first backup creates its repository, and two hosts that did so at once would damage it.
+    let succeeded = state.data.protected.iter().filter(|(_, own)| own.backups.last.is_some());
+    let used: BTreeSet<_> =
+        succeeded.filter_map(|(id, own)| Some((id.tenant(), &own.settings.backup.as_ref()?.to))).collect();
+    let in_use = state.data.operations.values().filter_map(|open| match &open.kind {
+        OperationKind::Backup { repository, .. } => Some((open.vm.tenant().clone(), repository.clone())),
+        _ => None,
+    });
+    let mut in_use: BTreeSet<_> = in_use.collect();
+    let due = state.data.protected.iter().filter_map(|(id, own)| {
+        let backup = own.settings.backup.as_ref()?;
+        let attempted = own.backups.failure.as_ref().map(|failure| failure.at).or(own.backups.last);
+        is_due(backup.schedule.as_ref()?, &own.backups, now).then_some((attempted, id, &backup.to))
+    });
+    let mut due: Vec<_> = due.collect();
+    due.sort();
+    let command = |(_, id, repository): (_, &VmId, &blixard_types::RepositoryName)| {
+        let request = OperationRequest::Backup { repository: repository.clone(), initializes: false };
+        match state.plan_operation(id, &request) {
+            Ok(operation) => {
+                let count = busy.entry(operation.node).or_default();
+                let may_begin = *count < OPERATIONS_PER_HOST
+                    && (used.contains(&(id.tenant(), repository))
+                        || in_use.insert((id.tenant().clone(), repository.clone())));
+                *count += usize::from(may_begin);
+                may_begin.then(|| DataCommand::Begin { vm: id.clone(), request })
+            }
+            // `NotLive` concerns only a task here, which ends by itself.
+            Err(
+                Rejection::BeingDeleted { .. }
+                | Rejection::Data(
+                    DataRejection::Busy { .. }
+                    | DataRejection::Changing { .. }
+                    | DataRejection::NoVolumes { .. }
+                    | DataRejection::NotLive { .. },
+                ),
+            ) => None,
+            Err(rejection) => Some(DataCommand::MissBackup { vm: id.clone(), reason: rejection.to_string() }),
+        }
+    };
+    due.into_iter().filter_map(command).collect()
+}

@@ -1,0 +1,215 @@
+//! Converts operations, snapshots and backups to their client API form, and encodes their records between nodes.
+
+use blixard_core::fencing::assignment::data::DataOrders;
+use blixard_core::model::data::{
+    BackupStatus, Operation, OperationKind, OperationPhase, OperationResult, Snapshot, SnapshotReason, Source,
+};
+use blixard_core::model::{ClusterState, DataChange};
+use blixard_core::ports::copies::RepositoryAccess;
+use blixard_core::schedule::backups::{self, BackupHealth};
+use blixard_core::time::UnixMillis;
+use blixard_types::spec::Schedule;
+use blixard_types::{SnapshotName, VmId};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::ConvertError;
+use crate::v1;
+
+/// Encodes a record for a field that holds JSON.
+pub fn encode_json(field: &'static str, value: &impl Serialize) -> Result<String, ConvertError> {
+    serde_json::to_string(value).map_err(|error| ConvertError::of(field, &error))
+}
+
+/// Decodes a field that holds JSON.
+pub fn decode_json<T: DeserializeOwned>(field: &'static str, json: &str) -> Result<T, ConvertError> {
+    serde_json::from_str(json).map_err(|error| ConvertError::of(field, &error))
+}
+
+pub(super) fn orders_to(orders: &DataOrders) -> Result<String, ConvertError> {
+    if orders.is_empty() { Ok(String::new()) } else { encode_json("data", orders) }
+}
+
+/// Never fails, because rejecting a grant would cost the host its lease.
+pub(super) fn orders_from(json: &str) -> DataOrders {
+    if json.is_empty() {
+        return DataOrders::default();
+    }
+    decode_json("data", json).unwrap_or_else(|_| DataOrders { is_unreadable: true, ..DataOrders::default() })
+}
+
+/// Encodes a repository and its secrets for a host.
+pub fn encode_repository(access: RepositoryAccess) -> Result<v1::OpenRepository, ConvertError> {
+    let repository = encode_json("repository", &access.repository)?;
+    Ok(v1::OpenRepository { repository, password: access.password.into(), login: access.login.into() })
+}
+
+/// Decodes a repository and its secrets.
+pub fn decode_repository(open: Option<v1::OpenRepository>) -> Result<RepositoryAccess, ConvertError> {
+    let open = open.ok_or_else(|| ConvertError::missing("repository"))?;
+    let repository = decode_json("repository", &open.repository)?;
+    Ok(RepositoryAccess { repository, password: open.password.into(), login: open.login.into() })
+}
+
+/// Converts an operation to its client API form.
+#[must_use]
+pub fn operation_view(state: &ClusterState, operation: &Operation) -> v1::Operation {
+    let result = operation.end.as_ref().map(|end| &end.result);
+    let status = match result {
+        None => v1::OperationStatus::Running,
+        Some(OperationResult::Succeeded) => v1::OperationStatus::Succeeded,
+        Some(OperationResult::Failed(_)) => v1::OperationStatus::Failed,
+        Some(OperationResult::Cancelled(_)) => v1::OperationStatus::Cancelled,
+    };
+    let mut view = v1::Operation {
+        id: operation.id.0,
+        vm: operation.vm.to_string(),
+        status: status.into(),
+        phase: phase_view(operation.phase).0.into(),
+        committed: operation.is_committed(),
+        node: operation.node.map(|node| state.name_of(node)).unwrap_or_default(),
+        by: operation.by.map(|by| by.named(state)).unwrap_or_default(),
+        started_at_ms: operation.started.0,
+        ended_at_ms: operation.end.as_ref().map(|end| end.at.0),
+        done_bytes: operation.progress.done_bytes,
+        total_bytes: operation.progress.total_bytes,
+        bytes_per_second: operation.progress.bytes_per_second,
+        reason: result
+            .map_or(operation.error.as_deref(), OperationResult::reason)
+            .unwrap_or_default()
+            .to_owned(),
+        warning: operation.warning.clone().unwrap_or_default(),
+        volumes: operation.volumes.keys().map(ToString::to_string).collect(),
+        temporary_vm: operation.clone_vm().map(ToString::to_string).unwrap_or_default(),
+        ..v1::Operation::default()
+    };
+    match &operation.source {
+        Source::Snapshot { name } => view.snapshot = name.to_string(),
+        Source::Backup(backup) => {
+            (view.repository, view.backup) = (backup.repository.to_string(), backup.id.clone());
+        }
+        Source::Running { .. } | Source::Stopped => {}
+    }
+    let kind = match &operation.kind {
+        OperationKind::Snapshot { name } => {
+            view.snapshot = name.to_string();
+            v1::OperationKind::Snapshot
+        }
+        OperationKind::Export => v1::OperationKind::Export,
+        OperationKind::Backup { repository, uploaded, .. } => {
+            view.repository = repository.to_string();
+            view.backup = uploaded.as_ref().map(|uploaded| uploaded.id.clone()).unwrap_or_default();
+            view.added_bytes = uploaded.as_ref().map(|uploaded| uploaded.added_bytes);
+            v1::OperationKind::Backup
+        }
+        OperationKind::Restore { kept, .. } => {
+            view.kept_snapshot = kept.as_ref().map(ToString::to_string).unwrap_or_default();
+            v1::OperationKind::Restore
+        }
+        OperationKind::Rehearsal { .. } if view.backup.is_empty() => v1::OperationKind::Rehearsal,
+        OperationKind::Rehearsal { .. } => v1::OperationKind::Verification,
+    };
+    v1::Operation { kind: kind.into(), ..view }
+}
+
+const fn phase_view(phase: OperationPhase) -> (v1::OperationPhase, &'static str) {
+    match phase {
+        OperationPhase::Stopping => (v1::OperationPhase::Stopping, "stopping"),
+        OperationPhase::Copying => (v1::OperationPhase::Copying, "copying"),
+        OperationPhase::Uploading => (v1::OperationPhase::Uploading, "uploading"),
+        OperationPhase::Sending => (v1::OperationPhase::Sending, "sending"),
+        OperationPhase::Installing => (v1::OperationPhase::Installing, "installing"),
+        OperationPhase::Booting => (v1::OperationPhase::Booting, "booting"),
+        OperationPhase::Removing => (v1::OperationPhase::Removing, "removing"),
+    }
+}
+
+/// Converts a snapshot to its client API form.
+#[must_use]
+pub fn snapshot_view(
+    state: &ClusterState,
+    vm: &VmId,
+    name: &SnapshotName,
+    snapshot: &Snapshot,
+) -> v1::Snapshot {
+    let reason = match snapshot.reason {
+        SnapshotReason::Request => v1::SnapshotReason::Request,
+        SnapshotReason::Restore => v1::SnapshotReason::Restore,
+        SnapshotReason::Update => v1::SnapshotReason::Update,
+        SnapshotReason::Revert => v1::SnapshotReason::Revert,
+    };
+    v1::Snapshot {
+        vm: vm.to_string(),
+        name: name.to_string(),
+        node: state.name_of(snapshot.node),
+        taken_at_ms: snapshot.taken.0,
+        generation: snapshot.generation.map(|generation| generation.0),
+        volumes: snapshot.volumes.keys().map(ToString::to_string).collect(),
+        size_mib: snapshot.size_mib(),
+        reason: reason.into(),
+        by: snapshot.by.map(|by| by.named(state)).unwrap_or_default(),
+        deleting: snapshot.deleting,
+    }
+}
+
+/// The status of a VM's backups, or without `vm` of the cluster's own. `None` if there are none.
+#[must_use]
+pub fn backup_status_view(
+    state: &ClusterState,
+    vm: Option<&VmId>,
+    now: UnixMillis,
+) -> Option<v1::BackupStatus> {
+    let Some(vm) = vm else {
+        let own = state.data.policy.cluster.as_ref()?;
+        let view = status_view(
+            Some(&own.schedule),
+            &state.data.cluster_backup,
+            backups::cluster_health(state, now)?,
+        );
+        return Some(v1::BackupStatus { repository: own.repository.url.clone(), ..view });
+    };
+    let own = state.data.protected.get(vm)?;
+    let backup = own.settings.backup.as_ref()?;
+    let view = status_view(backup.schedule.as_ref(), &own.backups, backups::health_of(state, vm, now)?);
+    Some(v1::BackupStatus { vm: vm.to_string(), repository: backup.to.to_string(), ..view })
+}
+
+fn status_view(schedule: Option<&Schedule>, status: &BackupStatus, health: BackupHealth) -> v1::BackupStatus {
+    let health = match health {
+        BackupHealth::Waiting => v1::BackupHealth::Waiting,
+        BackupHealth::Current => v1::BackupHealth::Current,
+        BackupHealth::Failed => v1::BackupHealth::Failed,
+        BackupHealth::Overdue => v1::BackupHealth::Overdue,
+    };
+    v1::BackupStatus {
+        cron: schedule.map(|schedule| schedule.cron.clone()).unwrap_or_default(),
+        time_zone: schedule.map(|schedule| schedule.time_zone.clone()).unwrap_or_default(),
+        health: health.into(),
+        last_at_ms: status.last.map(|at| at.0),
+        next_at_ms: schedule.and_then(|schedule| backups::next_due(schedule, status)).map(|at| at.0),
+        reason: status.failure.as_ref().map(|failure| failure.reason.clone()).unwrap_or_default(),
+        ..v1::BackupStatus::default()
+    }
+}
+
+/// The kind and the detail of an event.
+pub(super) fn change_view(change: &DataChange) -> (&'static str, String) {
+    match change {
+        DataChange::OperationBegun { operation, kind } => ("operation-begun", format!("{kind} {operation}")),
+        DataChange::OperationPhase { operation, phase } => {
+            ("operation-phase-reached", format!("operation {operation}: {}", phase_view(*phase).1))
+        }
+        DataChange::OperationEnded { operation, kind, result } => match result {
+            OperationResult::Succeeded => ("operation-succeeded", format!("{kind} {operation}")),
+            OperationResult::Failed(reason) => ("operation-failed", format!("{kind} {operation}: {reason}")),
+            OperationResult::Cancelled(reason) => {
+                ("operation-cancelled", format!("{kind} {operation}: {reason}"))
+            }
+        },
+        DataChange::SnapshotDeletionRequested { name } => ("snapshot-deletion-requested", name.to_string()),
+        DataChange::SnapshotDeleted { name } => ("snapshot-deleted", name.to_string()),
+        DataChange::ProtectionSet => ("protection-set", String::new()),
+        DataChange::BackupFailed { reason } => ("backup-failed", reason.clone()),
+        DataChange::TrialEnded => ("trial-ended", String::new()),
+    }
+}

@@ -1,0 +1,58 @@
+//! The last stage of a rehearsal, in place of the commit: proposes one temporary VM at a time.
+
+use std::collections::BTreeSet;
+
+use blixard_core::model::command::{Command, Deploy, DeployRollout, Outcome, VmDefinition};
+use blixard_core::model::signature::{BuilderSignature, statement};
+use blixard_core::model::{ClusterState, Feature};
+use blixard_core::rules::groups::units_of;
+use blixard_types::DeploymentId;
+
+use super::{Built, DeployError, Resolved};
+
+fn is_changed(state: &ClusterState, new: &VmDefinition) -> bool {
+    state.vms.get(&new.vm).is_none_or(|vm| {
+        state.target_spec(vm) != Some(&new.spec)
+            || vm.target_generation().is_none_or(|old| old.closure != new.closure)
+    })
+}
+
+impl Resolved {
+    /// The VMs that a deployment would add or change, with one replica of each group. Fails unless each of them can be
+    /// rehearsed now, so that the user need not wait for the others first.
+    pub(crate) async fn rehearsed_vms<'a>(
+        &self,
+        built: &'a Built,
+    ) -> Result<Vec<&'a VmDefinition>, DeployError> {
+        self.server.consensus.linearize().await?;
+        let units = units_of(built.vms.iter().map(|new| &new.vm), &built.flake.rollout.settings);
+        self.server.state.read(|state| {
+            state.require(Feature::Operations)?;
+            let mut seen = BTreeSet::new();
+            let changed =
+                built.vms.iter().filter(|new| is_changed(state, new) && seen.insert(units.get(&new.vm)));
+            changed.map(|new| Ok(state.check_rehearsal(new).map(|()| new)?)).collect()
+        })
+    }
+
+    pub(crate) async fn rehearse(
+        &self,
+        deployment: DeploymentId,
+        built: &Built,
+        new: &VmDefinition,
+    ) -> Result<Outcome, DeployError> {
+        let vms = vec![new.clone()];
+        let signature = self.builder.signer.sign(&statement(deployment, &vms));
+        let command = Command::Rehearse(Deploy {
+            deployment,
+            source: built.flake.location.clone(),
+            named: None,
+            take_over: self.order.take_over,
+            vms,
+            builder: Some(BuilderSignature { node: self.server.node, signature }),
+            base_revision: None,
+            rollout: DeployRollout::default(),
+        });
+        Ok(self.server.proposer().by(self.order.by).submit(command).await?)
+    }
+}

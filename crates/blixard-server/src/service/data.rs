@@ -1,0 +1,214 @@
+//! `OperationService`, and what the services for snapshots, backups and exports share.
+
+mod backup;
+mod export;
+pub(super) mod peer;
+mod snapshot;
+
+use std::sync::Arc;
+
+use blixard_core::model::ClusterState;
+use blixard_core::model::access::TenantRole;
+use blixard_core::model::command::{Command, DataCommand, OperationRequest, Outcome};
+use blixard_core::model::data::{Operation, OperationKind, Source};
+use blixard_core::model::rejection::{DataRejection, Rejection};
+use blixard_proto::operation_view;
+use blixard_proto::v1::operation_service_server::OperationService;
+use blixard_proto::v1::{
+    self, CancelOperationRequest, GetOperationRequest, ListOperationsRequest, ListOperationsResponse,
+};
+use blixard_types::{OperationId, VmId};
+use tonic::{Request, Response, Status};
+
+use super::console::ConsoleAccess;
+use super::parse_optional;
+use crate::roots::BuildsInFlight;
+use crate::{Caller, Server, status};
+
+/// How often a stream reports an operation's progress, in milliseconds.
+const PROGRESS_INTERVAL_MS: u64 = 500;
+
+#[derive(Clone)]
+pub struct DataApi {
+    pub(super) server: Server,
+    pub(super) hosts: Arc<dyn ConsoleAccess>,
+    /// Runs the tasks that outlive a call.
+    pub(super) tasks: BuildsInFlight,
+}
+
+fn refused(rejection: impl Into<Rejection>) -> Status {
+    status::rejection(&rejection.into())
+}
+
+fn view(state: &ClusterState, caller: &Caller, operation: &Operation) -> v1::Operation {
+    let view = operation_view(state, operation);
+    v1::Operation { reason: caller.redact_reason(state, operation.vm.tenant(), &view.reason), ..view }
+}
+
+/// The error does not reveal the tenant of another user's operation.
+fn find<'a>(state: &'a ClusterState, caller: &Caller, id: OperationId) -> Result<&'a Operation, Status> {
+    let found =
+        state.data.operation(id).ok_or_else(|| refused(DataRejection::UnknownOperation { operation: id }))?;
+    if caller.sees(found.vm.tenant()) {
+        Ok(found)
+    } else {
+        Err(Status::permission_denied(format!("operation {id} belongs to another tenant")))
+    }
+}
+
+impl Server {
+    fn operation(&self, caller: &Caller, id: OperationId) -> Result<v1::Operation, Status> {
+        self.state.read(|state| Ok(view(state, caller, find(state, caller, id)?)))
+    }
+
+    /// The operation of a `Begun` outcome. A reused request ID returns the outcome of another call.
+    pub(super) fn begun(
+        &self,
+        caller: &Caller,
+        vm: &VmId,
+        outcome: &Outcome,
+    ) -> Result<v1::Operation, Status> {
+        caller.committed();
+        let operation = match outcome {
+            Outcome::Begun { operation, .. } => self.operation(caller, *operation).ok(),
+            _ => None,
+        };
+        let own = operation.filter(|operation| operation.vm == vm.to_string());
+        own.ok_or_else(|| Status::invalid_argument("the request ID was already used by another call"))
+    }
+
+    async fn begin(
+        &self,
+        caller: &Caller,
+        id: &[u8],
+        vm: &VmId,
+        request: OperationRequest,
+    ) -> Result<v1::Operation, Status> {
+        let command = Command::Data(DataCommand::Begin { vm: vm.clone(), request });
+        let outcome = self.ask_for(self.request_id(id)?, caller.principal(), command).await?;
+        self.begun(caller, vm, &outcome)
+    }
+
+    /// Returns an operation once it has ended or `arrived` is true of it, or else when its progress is due.
+    pub(super) async fn next_progress(
+        &self,
+        caller: &Caller,
+        id: OperationId,
+        arrived: impl Fn(&Operation) -> bool,
+    ) -> Result<v1::Operation, Status> {
+        let is_over = |state: &ClusterState| {
+            state.data.operation(id).is_none_or(|found| found.end.is_some() || arrived(found))
+        };
+        self.wait(PROGRESS_INTERVAL_MS, is_over).await?;
+        self.operation(caller, id)
+    }
+
+    /// Describes a restore, and begins it unless this is a dry run.
+    async fn restore(
+        &self,
+        caller: &Caller,
+        id: &[u8],
+        vm: &VmId,
+        request: OperationRequest,
+        is_dry_run: bool,
+    ) -> Result<v1::Restore, Status> {
+        let now = self.clock.wall();
+        let planned = self.state.read(|state| {
+            let operation = state.plan_operation(vm, &request)?;
+            let taken = match &operation.source {
+                Source::Snapshot { name } => state.known_snapshot(vm, name)?.taken,
+                Source::Backup(backup) => backup.taken,
+                Source::Running { .. } | Source::Stopped => now,
+            };
+            let elsewhere = state
+                .volumes_of(vm)
+                .map(|(_, volume)| volume.node)
+                .find(|node| Some(*node) != operation.node);
+            Ok::<_, Rejection>(v1::Restore {
+                taken_at_ms: taken.0,
+                age_ms: now.since(taken),
+                replaced_volumes: state.replaced_images(&operation).keys().map(ToString::to_string).collect(),
+                abandoned_on: elsewhere.map(|node| state.name_of(node)).unwrap_or_default(),
+                deployed: state.vms.contains_key(vm),
+                restarts: state.vms.get(vm).is_some_and(|vm| vm.run.host().is_some()),
+                generation: match operation.kind {
+                    OperationKind::Restore { generation, .. } => generation.map(|number| number.0),
+                    _ => None,
+                },
+                operation: Some(v1::Operation { id: 0, ..operation_view(state, &operation) }),
+            })
+        });
+        if is_dry_run {
+            return planned.map_err(refused);
+        }
+        // `apply` decides, so that a repeated request gets the operation that it has begun.
+        let operation = Some(self.begin(caller, id, vm, request).await?);
+        Ok(v1::Restore { operation, ..planned.unwrap_or_default() })
+    }
+}
+
+/// Cancels an operation that is useless without its caller, when the call is dropped.
+pub(super) struct CancelOnDrop {
+    pub(super) server: Server,
+    pub(super) tasks: BuildsInFlight,
+    pub(super) operation: OperationId,
+}
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        let (server, operation) = (self.server.clone(), self.operation);
+        if server.state.read(|state| state.data.operation(operation).is_some_and(|open| open.end.is_none())) {
+            let command = Command::Data(DataCommand::Cancel { operation, failure: None });
+            // It is rejected if the operation is about to end anyway.
+            drop(self.tasks.run_detached(async move { drop(server.proposer().submit(command).await) }));
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl OperationService for DataApi {
+    async fn list(
+        &self,
+        request: Request<ListOperationsRequest>,
+    ) -> Result<Response<ListOperationsResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        let vm = parse_optional::<VmId>(&request.vm)?;
+        self.server.linearize_unless(request.stale).await?;
+        let operations = self.server.state.read(|state| {
+            let is_listed = |found: &&Operation| {
+                caller.sees(found.vm.tenant()) && vm.as_ref().is_none_or(|vm| *vm == found.vm)
+            };
+            state.data.all_operations().filter(is_listed).map(|found| view(state, &caller, found)).collect()
+        });
+        Ok(Response::new(ListOperationsResponse { operations }))
+    }
+
+    async fn get(&self, request: Request<GetOperationRequest>) -> Result<Response<v1::Operation>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        let id = OperationId(request.id);
+        self.server.linearize().await?;
+        self.server.operation(&caller, id)?;
+        self.server
+            .wait(request.wait_ms, |state| state.data.operation(id).is_none_or(|found| found.end.is_some()))
+            .await?;
+        self.server.operation(&caller, id).map(Response::new)
+    }
+
+    async fn cancel(
+        &self,
+        request: Request<CancelOperationRequest>,
+    ) -> Result<Response<v1::Operation>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        let (server, operation) = (&self.server, OperationId(request.id));
+        server.linearize().await?;
+        let (vm, is_trial) = server
+            .state
+            .read(|state| find(state, &caller, operation).map(|found| (found.vm.clone(), found.is_trial)))?;
+        caller.describe("operation cancel", &format!("operation {operation}"));
+        // Cancelling a step of an update reverts the update.
+        caller.require_on(&vm, if is_trial { TenantRole::Deployer } else { TenantRole::Operator })?;
+        let command = Command::Data(DataCommand::Cancel { operation, failure: None });
+        server.ask_for(server.request_id(&request.request_id)?, caller.principal(), command).await?;
+        server.operation(&caller, operation).map(Response::new)
+    }
+}

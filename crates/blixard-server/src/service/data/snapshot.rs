@@ -1,0 +1,103 @@
+//! `SnapshotService`: create, list, delete, restore.
+
+use blixard_core::model::ClusterState;
+use blixard_core::model::access::TenantRole;
+use blixard_core::model::command::{Command, DataCommand, OperationRequest};
+use blixard_proto::v1::restore_snapshot_request::Source;
+use blixard_proto::v1::snapshot_service_server::SnapshotService;
+use blixard_proto::v1::{
+    CreateSnapshotRequest, DeleteSnapshotRequest, DeleteSnapshotResponse, ListSnapshotsRequest,
+    ListSnapshotsResponse, Operation, Restore, RestoreSnapshotRequest,
+};
+use blixard_proto::{snapshot_view, vm_id};
+use blixard_types::{GenerationNumber, SnapshotName, VmId};
+use tonic::{Request, Response, Status};
+
+use super::{DataApi, refused};
+use crate::service::parse_optional;
+
+fn snapshot_name(text: &str) -> Result<SnapshotName, Status> {
+    parse_optional(text)?.ok_or_else(|| Status::invalid_argument("the name of a snapshot is required"))
+}
+
+#[tonic::async_trait]
+impl SnapshotService for DataApi {
+    async fn create(&self, request: Request<CreateSnapshotRequest>) -> Result<Response<Operation>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        let (vm, name) = (vm_id(&request.vm)?, parse_optional(&request.name)?);
+        caller.describe("snapshot create", &request.name);
+        caller.require_on(&vm, TenantRole::Operator)?;
+        self.server
+            .begin(&caller, &request.request_id, &vm, OperationRequest::Snapshot { name })
+            .await
+            .map(Response::new)
+    }
+
+    async fn list(
+        &self,
+        request: Request<ListSnapshotsRequest>,
+    ) -> Result<Response<ListSnapshotsResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        let only = parse_optional::<VmId>(&request.vm)?;
+        if let Some(vm) = &only {
+            caller.require_on(vm, TenantRole::Viewer)?;
+        }
+        self.server.linearize_unless(request.stale).await?;
+        let snapshots = self.server.state.read(|state| {
+            let is_listed =
+                |vm: &VmId| caller.sees(vm.tenant()) && only.as_ref().is_none_or(|only| only == vm);
+            let vms = state.data.snapshots.iter().filter(|(vm, _)| is_listed(vm));
+            let mut all: Vec<_> =
+                vms.flat_map(|(vm, all)| all.iter().map(move |(name, found)| (vm, name, found))).collect();
+            all.sort_by_key(|(vm, _, found)| (*vm, found.operation));
+            all.into_iter().map(|(vm, name, found)| snapshot_view(state, vm, name, found)).collect()
+        });
+        Ok(Response::new(ListSnapshotsResponse { snapshots }))
+    }
+
+    async fn delete(
+        &self,
+        request: Request<DeleteSnapshotRequest>,
+    ) -> Result<Response<DeleteSnapshotResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        let (server, vm, name) = (&self.server, vm_id(&request.vm)?, snapshot_name(&request.name)?);
+        caller.describe("snapshot delete", name.as_str());
+        caller.require_on(&vm, TenantRole::Deployer)?;
+        let command = Command::Data(DataCommand::DeleteSnapshot { vm: vm.clone(), name: name.clone() });
+        server.ask_for(server.request_id(&request.request_id)?, caller.principal(), command).await?;
+        caller.committed();
+        let host = |state: &ClusterState| {
+            let found = state.data.snapshots.get(&vm)?.get(&name).filter(|found| found.deleting)?;
+            Some(state.name_of(found.node))
+        };
+        server.wait(request.wait_ms, |state| host(state).is_none()).await?;
+        let node = server.state.read(host);
+        Ok(Response::new(DeleteSnapshotResponse { gone: node.is_none(), node: node.unwrap_or_default() }))
+    }
+
+    async fn restore(&self, request: Request<RestoreSnapshotRequest>) -> Result<Response<Restore>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        let (server, vm) = (&self.server, vm_id(&request.vm)?);
+        let source = request.source.unwrap_or(Source::Snapshot(String::new()));
+        if request.dry_run {
+            caller.only_reads();
+        }
+        match &source {
+            Source::Snapshot(name) => caller.describe("snapshot restore", snapshot_name(name)?.as_str()),
+            Source::Rollback(_) => caller.describe("vm rollback", "with data"),
+        }
+        caller.require_on(&vm, TenantRole::Deployer)?;
+        server.linearize().await?;
+        let (name, generation) = match source {
+            Source::Snapshot(name) => (snapshot_name(&name)?, None),
+            Source::Rollback(rollback) => {
+                let found = server.state.read(|state| {
+                    state.snapshot_for_rollback(&vm, rollback.generation.map(GenerationNumber))
+                });
+                found.map(|(name, generation)| (name, Some(generation))).map_err(refused)?
+            }
+        };
+        let restore = OperationRequest::RestoreSnapshot { name, generation };
+        server.restore(&caller, &request.request_id, &vm, restore, request.dry_run).await.map(Response::new)
+    }
+}

@@ -1,0 +1,59 @@
+//! Statuses and hints for rejected commands about operations, snapshots and backups.
+
+use blixard_core::model::rejection::DataRejection as Refused;
+use blixard_proto::hint::with_hint;
+use tonic::{Code, Status};
+
+pub(super) fn rejection(rejection: &Refused) -> Status {
+    let code = match rejection {
+        Refused::UnknownSnapshot { .. } | Refused::UnknownOperation { .. } => Code::NotFound,
+        Refused::SnapshotExists { .. } => Code::AlreadyExists,
+        Refused::NoSpace { .. } | Refused::TooManySnapshots { .. } => Code::ResourceExhausted,
+
+        _ => Code::FailedPrecondition,
+    };
+    let status = Status::new(code, rejection.to_string());
+    match hint(rejection) {
+        Some(hint) => with_hint(status, &hint),
+        None => status,
+    }
+}
+
+fn hint(rejection: &Refused) -> Option<String> {
+    Some(match rejection {
+        Refused::Unsupported => "upgrade blixardd on every server".to_owned(),
+        Refused::Busy { operation, .. } => {
+            format!("wait for it with `blixard operation wait {operation}`, or end it with `blixard operation cancel {operation}`")
+        }
+        Refused::NoVolumes { .. } => "a volume of the kind `local` has data once its VM has started".to_owned(),
+        Refused::Changing { vm } => format!("try again when `blixard vm show {vm}` shows that it runs or has stopped"),
+        Refused::NotLive { vm, .. } => format!("stop it first with `blixard vm stop {vm}`"),
+        Refused::Apart { .. } => "run `blixard volume list`, and delete the volume that is left over".to_owned(),
+        Refused::Host { node, .. } => format!("run `blixard node show {node}`; a backup can be restored on another host with `--node`"),
+        Refused::OldHost { node } => format!("upgrade blixardd on {node}"),
+        Refused::MayRun { node, .. } => {
+            format!("wait for {node} to return, or make sure that it is powered off and run `blixard node lost {node} --confirm`")
+        }
+        Refused::NoSpace { .. } | Refused::TooManySnapshots { .. } => {
+            "run `blixard snapshot list`, and free some space with `blixard snapshot delete`".to_owned()
+        }
+        Refused::UnknownSnapshot { vm, .. } => format!("run `blixard snapshot list {vm}` to see its snapshots"),
+        Refused::SnapshotExists { .. } => "choose another name, or leave the name out".to_owned(),
+        Refused::SnapshotInUse { .. } => "try again when `blixard operation list` and `blixard deployment list` show that it has ended".to_owned(),
+        Refused::NoSnapshotOf { .. } => "set `update.rollbackData` to get a snapshot before each update; without `--with-data`, only the code is rolled back".to_owned(),
+        Refused::Replica { .. } => "roll back only the code, without `--with-data`".to_owned(),
+        Refused::OtherVolumes { .. } => "give the VM's volumes these names, or restore under another name with `--as`".to_owned(),
+        Refused::InvalidBackup => "choose another backup with `blixard backup list`".to_owned(),
+        Refused::UnknownRepository { tenant, name } => {
+            format!("an admin declares it as `blixard.cluster.backupRepositories.{tenant}.{name}`, and runs `blixard cluster apply`")
+        }
+        Refused::NoSecret { secret } => format!("run `blixard secret set {secret}`, and keep a copy outside the cluster"),
+        Refused::RepositorySecret { .. } => "remove the repository from `blixard.cluster` first, and keep a copy of the secret".to_owned(),
+        Refused::ClusterSecret { .. } => "give the VM and the cluster's repository different secrets".to_owned(),
+        Refused::NotIsolable { .. } => "name the other VMs to rehearse only those".to_owned(),
+        Refused::CloneExists { .. } => "delete that VM and its volumes, or give it another name".to_owned(),
+        Refused::UnknownOperation { .. } => "run `blixard operation list` to see the operations".to_owned(),
+        Refused::Committed { operation } => format!("wait for it with `blixard operation wait {operation}`"),
+        Refused::Ended { .. } | Refused::Outdated => return None,
+    })
+}

@@ -1,0 +1,157 @@
+//! Backups and the rollback of data.
+//!
+//! A flake writes these settings inside a VM's spec, as `backup` and `update.rollbackData`. Like the other
+//! [rollout settings](super::Rollout), they are not part of [`Spec`], so changing them restarts nothing.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::parse::{range, rule_broken};
+use super::{Hypervisor, Schedule, Spec, SpecError, VmKind, VolumeKind};
+use crate::RepositoryName;
+
+const KEEP_MAX: u64 = 10_000;
+
+/// How the data on a VM's local volumes is protected.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct Protection {
+    /// Where and when the volumes are backed up.
+    pub backup: Option<Backup>,
+    /// Whether a generation that never becomes healthy is reverted together with the volumes.
+    pub rollback_data: bool,
+}
+
+/// The backups of a VM's local volumes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Backup {
+    /// The name of one of the tenant's repositories in `blixard.cluster.backupRepositories`.
+    pub to: RepositoryName,
+    /// When a backup is made. With `null`, only `blixard backup create` makes one.
+    #[serde(default = "nightly")]
+    pub schedule: Option<Schedule>,
+    /// Which backups are kept. Without any number, all of them are.
+    #[serde(default)]
+    pub keep: Keep,
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "it is the default of an optional field")]
+fn nightly() -> Option<Schedule> {
+    Some(Schedule::nightly())
+}
+
+/// A retention policy. A backup is kept if any rule selects it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct Keep {
+    /// Keeps this many of the newest backups.
+    #[schemars(range(max = 10_000))]
+    pub last: u32,
+    /// Keeps the newest backup of each of this many hours that have one.
+    #[schemars(range(max = 10_000))]
+    pub hourly: u32,
+    /// Keeps the newest backup of each of this many days that have one.
+    #[schemars(range(max = 10_000))]
+    pub daily: u32,
+    /// Keeps the newest backup of each of this many weeks that have one.
+    #[schemars(range(max = 10_000))]
+    pub weekly: u32,
+    /// Keeps the newest backup of each of this many months that have one.
+    #[schemars(range(max = 10_000))]
+    pub monthly: u32,
+    /// Keeps the newest backup of each of this many years that have one.
+    #[schemars(range(max = 10_000))]
+    pub yearly: u32,
+}
+
+impl Keep {
+    /// The name and the number of each rule that is set. Without any, every backup is kept.
+    pub fn rules(self) -> impl Iterator<Item = (&'static str, u32)> {
+        let Self { last, hourly, daily, weekly, monthly, yearly } = self;
+        let names = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
+        names.into_iter().zip([last, hourly, daily, weekly, monthly, yearly]).filter(|(_, count)| *count > 0)
+    }
+}
+
+impl Protection {
+    /// Whether the flake uses none of these settings for the VM.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(super) fn validate(&self, spec: &Spec, has_replicas: bool) -> Result<(), SpecError> {
+        const NEEDS_VOLUME: &str = "this needs a volume of the kind `local`";
+        let has_volume = spec.volumes_of(VolumeKind::Local).next().is_some();
+        if let Some(Backup { to, schedule, keep }) = &self.backup {
+            if !has_volume {
+                return rule_broken("backup.to".to_owned(), to, NEEDS_VOLUME);
+            }
+            for (name, count) in keep.rules() {
+                range(&format!("backup.keep.{name}"), count.into(), 0..=KEEP_MAX)?;
+            }
+            if let Some(schedule) = schedule {
+                schedule.check("backup.schedule")?;
+                if spec.kind == VmKind::Service && spec.hypervisor != Hypervisor::Qemu {
+                    let rule = "only a QEMU guest can be backed up while it runs; use QEMU, or set \
+                                `backup.schedule` to null";
+                    return rule_broken("backup.schedule".to_owned(), &schedule.cron, rule);
+                }
+            }
+        }
+        let rule = match spec.kind {
+            _ if !self.rollback_data => return Ok(()),
+            _ if !has_volume => NEEDS_VOLUME,
+            _ if has_replicas => "replicas cannot roll back their data, because their peers remember it",
+            VmKind::Task => "a task has no health, and is never rolled back",
+            VmKind::Service => return Ok(()),
+        };
+        rule_broken("update.rollbackData".to_owned(), &true, rule)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use crate::spec::Rollout;
+
+    fn written(keys: &Value) -> Value {
+        let mut json = json!({
+            "schema": 1,
+            "resources": { "vcpus": 1, "memoryMib": 64 },
+            "volumes": [{ "name": "data", "image": "data.img", "sizeMib": 8 }],
+        });
+        json.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
+        json
+    }
+
+    #[test]
+    fn settings_stay_out_of_the_spec() {
+        let keys = json!({ "backup": { "to": "offsite" }, "update": { "rollbackData": true } });
+        let (spec, rollout) = Rollout::parse_with_spec(&written(&keys)).unwrap();
+        assert_eq!(spec, Rollout::parse_with_spec(&written(&json!({}))).unwrap().0);
+        assert!(rollout.protection.rollback_data);
+        assert_eq!(rollout.protection.backup.clone().unwrap().schedule.unwrap().cron, "0 3 * * *");
+        let again = Rollout::parse_with_spec(&rollout.to_json_with_spec(&spec).unwrap()).unwrap();
+        assert_eq!(again, (spec, rollout));
+    }
+
+    #[test]
+    fn unsuitable_settings_name_their_key() {
+        let rollback = json!({ "rollbackData": true });
+        for (keys, key) in [
+            (json!({ "backup": { "to": "a" }, "volumes": [] }), "backup.to"),
+            (json!({ "backup": { "to": "A b" } }), "backup.to"),
+            (json!({ "backup": { "to": "a", "keep": { "daily": 10_001 } } }), "backup.keep.daily"),
+            (json!({ "backup": { "to": "a", "schedule": { "cron": "\n" } } }), "backup.schedule.cron"),
+            (json!({ "backup": { "to": "a" }, "hypervisor": "firecracker" }), "backup.schedule"),
+            (json!({ "update": rollback, "replicas": 2 }), "update.rollbackData"),
+            (json!({ "update": rollback, "kind": "task" }), "update.rollbackData"),
+            (json!({ "update": rollback, "volumes": [] }), "update.rollbackData"),
+        ] {
+            assert_eq!(Rollout::parse_with_spec(&written(&keys)).unwrap_err().key, key, "{keys}");
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Describes operations, snapshots and backups.
+
+use blixard_proto::split_console;
+use blixard_proto::v1::{Operation, OperationStatus, Snapshot, SnapshotReason};
+
+use crate::{Label as _, size};
+
+/// The prefix of a backup's ID that restic shows too.
+pub fn short_backup_id(id: &str) -> &str {
+    id.get(..8).unwrap_or(id)
+}
+
+/// The phase of an operation in progress, or the result of one that has ended.
+pub fn operation_status(operation: &Operation) -> &'static str {
+    match operation.status() {
+        OperationStatus::Running => operation.phase().label(),
+        status => status.label(),
+    }
+}
+
+/// The bytes and the rate of the current phase, if it reports any.
+pub fn operation_progress(operation: &Operation) -> Option<String> {
+    let Operation { done_bytes, total_bytes, bytes_per_second, .. } = *operation;
+    let has_figures = operation.ended_at_ms.is_none() && total_bytes > 0;
+    has_figures
+        .then(|| format!("{} of {}, {}/s", size(done_bytes), size(total_bytes), size(bytes_per_second)))
+}
+
+/// What a list says about an operation: its problem, or else its progress, or else its snapshot or backup.
+pub fn operation_note(operation: &Operation) -> String {
+    let problem =
+        [split_console(&operation.reason).0, &operation.warning].into_iter().find(|text| !text.is_empty());
+    let subject = || format!("{}{}", operation.snapshot, short_backup_id(&operation.backup));
+    problem.map(str::to_owned).or_else(|| operation_progress(operation)).unwrap_or_else(subject)
+}
+
+/// Why a snapshot exists, unless a user asked for it.
+pub fn snapshot_note(snapshot: &Snapshot) -> &'static str {
+    match snapshot.reason() {
+        _ if snapshot.deleting => "being deleted",
+        SnapshotReason::Restore => "replaced by a restore",
+        SnapshotReason::Update => "from before an update",
+        SnapshotReason::Revert => "from an update that failed",
+        SnapshotReason::Request | SnapshotReason::Unspecified => "",
+    }
+}
