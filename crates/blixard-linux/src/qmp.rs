@@ -3,20 +3,27 @@
 //! A QMP socket serves one client at a time, and `microvm-shutdown` needs it too, so each call has its own connection.
 //! The peer is the tenant's code: messages are bounded in size, number and time, and their text is never passed on.
 
+mod mirror;
 mod socket;
 #[cfg(test)]
 mod tests;
 
-use std::io;
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::hypervisor::{Hypervisor, HypervisorError, Pause, RunningGuest};
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, Shutdown};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Take};
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Interest, Take};
 use tokio::net::UnixStream;
+
+pub use mirror::QmpMirrors;
 
 /// The time for one call, including the wait for another client to disconnect.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -24,7 +31,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const RECEIVED_MAX: u64 = 256 * 1024;
 
 /// The QEMU processes of this machine's VMs.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Qmp {
     /// The directory that contains `proc` and `sys`.
     root: PathBuf,
@@ -40,15 +47,16 @@ impl Qmp {
     async fn call<T>(
         &self,
         guest: RunningGuest,
+        limit: Duration,
         work: impl AsyncFnOnce(&mut Session) -> io::Result<T>,
     ) -> Result<T, HypervisorError> {
         let call = async {
             let Some(stream) = socket::connect(self.root.clone(), guest).await? else { return Ok(None) };
-            let mut session = Session(BufReader::new(stream.take(RECEIVED_MAX)));
+            let mut session = Session { reader: BufReader::new(stream.take(RECEIVED_MAX)), last_id: 0 };
             session.execute::<IgnoredAny>("qmp_capabilities").await?;
             work(&mut session).await.map(Some)
         };
-        let result = tokio::time::timeout(TIMEOUT, call).await.unwrap_or_else(|late| Err(late.into()));
+        let result = tokio::time::timeout(limit, call).await.unwrap_or_else(|late| Err(late.into()));
         let result = result.map_err(|error| HypervisorError::Failed { reason: error.to_string() })?;
         result.ok_or(HypervisorError::NoSocket)
     }
@@ -56,22 +64,42 @@ impl Qmp {
 
 impl Hypervisor for Qmp {
     fn pause_of(&self, guest: RunningGuest) -> BoxFuture<'_, Result<Option<Pause>, HypervisorError>> {
-        Box::pin(self.call(guest, Session::pause))
+        Box::pin(self.call(guest, TIMEOUT, Session::pause))
     }
 
     fn resume(&self, guest: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>> {
-        Box::pin(self.call(guest, Session::resume))
+        Box::pin(self.call(guest, TIMEOUT, Session::resume))
     }
 }
 
-struct Session(BufReader<Take<UnixStream>>);
+struct Session {
+    reader: BufReader<Take<UnixStream>>,
+    /// Tells a response from those to a command that has timed out, or that another process has sent.
+    last_id: u64,
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+#[derive(Deserialize)]
+struct Status {
+    status: String,
+}
 
 impl Session {
+    fn stream(&self) -> &UnixStream {
+        self.reader.get_ref().get_ref()
+    }
+
+    /// Another process may have the connection too, and QEMU accepts no client until it ends.
+    fn close(&self) {
+        let _ = rustix::net::shutdown(self.stream(), Shutdown::Both);
+    }
+
     async fn pause(&mut self) -> io::Result<Option<Pause>> {
-        #[derive(Deserialize)]
-        struct Status {
-            status: String,
-        }
         #[derive(Deserialize)]
         struct Disk {
             #[serde(rename = "io-status")]
@@ -95,28 +123,59 @@ impl Session {
         self.execute::<IgnoredAny>("cont").await.map(drop)
     }
 
-    /// Sends a command without arguments, and returns its result. The greeting and events are skipped.
     async fn execute<T: DeserializeOwned>(&mut self, command: &'static str) -> io::Result<T> {
+        self.request(command, json!({}), None).await
+    }
+
+    async fn order(&mut self, command: &'static str, arguments: Value) -> io::Result<()> {
+        self.request::<IgnoredAny>(command, arguments, None).await.map(drop)
+    }
+
+    async fn send(&mut self, mut bytes: &[u8], file: Option<BorrowedFd<'_>>) -> io::Result<()> {
+        if let Some(file) = file {
+            let stream = self.stream();
+            let sent = stream.async_io(Interest::WRITABLE, || {
+                let (mut space, files) = ([MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))], [file]);
+                let mut control = SendAncillaryBuffer::new(&mut space);
+                control.push(SendAncillaryMessage::ScmRights(&files));
+                Ok(rustix::net::sendmsg(stream, &[IoSlice::new(bytes)], &mut control, SendFlags::NOSIGNAL)?)
+            });
+            bytes = bytes.get(sent.await?..).unwrap_or_default();
+        }
+        self.reader.get_mut().get_mut().write_all(bytes).await
+    }
+
+    /// Sends a command, and returns its result. The greeting and events are skipped.
+    async fn request<T: DeserializeOwned>(
+        &mut self,
+        command: &'static str,
+        arguments: Value,
+        file: Option<BorrowedFd<'_>>,
+    ) -> io::Result<T> {
         #[derive(Deserialize)]
-        struct Message<T> {
+        struct Message {
+            id: Option<u64>,
             #[serde(rename = "return")]
-            result: Option<T>,
+            result: Option<Value>,
             error: Option<IgnoredAny>,
         }
-        let request = format!("{{\"execute\":\"{command}\"}}\n");
-        self.0.get_mut().get_mut().write_all(request.as_bytes()).await?;
+        self.last_id += 1;
+        let request = json!({ "execute": command, "arguments": arguments, "id": self.last_id });
+        self.send(format!("{request}\n").as_bytes(), file).await?;
+        // The parser's error would quote the peer. The end of the input is an invalid message too.
+        let invalid = |_| io::Error::other(format!("the response to `{command}` is invalid or too long"));
         loop {
             let mut line = Vec::new();
-            self.0.read_until(b'\n', &mut line).await?;
-            // The parser's error would quote the peer. The end of the input is an invalid message too.
-            let message: Message<T> = serde_json::from_slice(&line).map_err(|_| {
-                io::Error::other(format!("the response to `{command}` is invalid or too long"))
-            })?;
+            self.reader.read_until(b'\n', &mut line).await?;
+            let message: Message = serde_json::from_slice(&line).map_err(invalid)?;
+            if message.id.is_some_and(|id| id != self.last_id) {
+                continue;
+            }
             if message.error.is_some() {
                 return Err(io::Error::other(format!("QEMU refused `{command}`")));
             }
             if let Some(result) = message.result {
-                return Ok(result);
+                return serde_json::from_value(result).map_err(invalid);
             }
         }
     }

@@ -30,7 +30,9 @@ impl Machine {
                 while stream.write_all(format!("{response}\r\n").as_bytes()).await.is_ok()
                     && stream.read_line(&mut line).await.is_ok_and(|length| length > 0)
                 {
-                    response = respond(std::mem::take(&mut line).split('"').nth(3).unwrap());
+                    let request: serde_json::Value =
+                        serde_json::from_str(&std::mem::take(&mut line)).unwrap();
+                    response = respond(request["execute"].as_str().unwrap());
                 }
             }
         });
@@ -123,4 +125,49 @@ async fn foreign_socket_receives_nothing() {
         assert!(error.contains(expected), "{error}");
     }
     assert!(!received.load(Relaxed));
+}
+
+/// Seals two mirrors whose jobs end with `end`, and returns the result and the commands that change something.
+async fn seal(end: &'static str, resumes_early: bool) -> (Result<(), HypervisorError>, String) {
+    let commands = Arc::new(std::sync::Mutex::new(Vec::<String>::new()));
+    let seen = Arc::clone(&commands);
+    let machine = Machine::serving(move |command| {
+        let mut seen = seen.lock().unwrap();
+        let has = |name: &str| seen.iter().any(|earlier| earlier == name);
+        let status = if has("block-job-cancel") { end } else { r#""status": "ready""# };
+        let job =
+            |number| format!(r#"{{"device": "blixard-copy-{number}", "offset": 1, "len": 1, {status}}}"#);
+        match command {
+            "query-status" if has("stop") && !resumes_early => {
+                r#"{"return": {"status": "paused"}}"#.to_owned()
+            }
+            "query-status" => r#"{"return": {"status": "running"}}"#.to_owned(),
+            "query-block-jobs" => format!(r#"{{"return": [{}, {}]}}"#, job(0), job(1)),
+            "query-named-block-nodes" => r#"{"return": [{"node-name": "own"}]}"#.to_owned(),
+            _ => {
+                seen.push(command.to_owned());
+                // The response to the guard's command must not be taken for this one's.
+                format!("{{\"error\": {{}}, \"id\": 0}}\r\n{DONE}")
+            }
+        }
+    });
+    let mirrors = QmpMirrors::new(machine.qmp.clone(), Arc::new(blixard_fakes::sandbox::ChildProcesses));
+    let result = blixard_core::ports::mirror::Mirrors::seal(&mirrors, machine.guest.clone(), 2).await;
+    (result, commands.lock().unwrap()[1..].join(" "))
+}
+
+#[tokio::test]
+async fn seal_ends_the_mirrors_in_one_pause() {
+    let commands = "stop block-job-cancel block-job-cancel cont job-dismiss job-dismiss";
+    assert_eq!(seal(r#""status": "concluded""#, false).await, (Ok(()), commands.to_owned()));
+}
+
+#[tokio::test]
+async fn seal_that_fails_still_resumes_the_guest() {
+    for (end, resumes_early) in
+        [(r#""status": "concluded", "error": "No space left""#, false), (r#""status": "concluded""#, true)]
+    {
+        let (result, commands) = seal(end, resumes_early).await;
+        assert!(result.is_err() && commands.ends_with(" cont"), "{result:?} after {commands}");
+    }
 }
