@@ -12,7 +12,7 @@ use std::path::Path;
 use blixard_core::ports::volumes::{VolumeError, VolumeImage};
 use blixard_types::VmId;
 use blixard_types::spec::OwnNumber;
-use rustix::fd::{AsFd as _, OwnedFd};
+use rustix::fd::{AsFd, OwnedFd};
 use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Gid, IFlags, Mode, OFlags, RenameFlags, Uid, fchmod, fchown, fstat, fsync,
     ftruncate, ioctl_getflags, ioctl_setflags, linkat, mkdirat, openat, readlinkat, renameat_with, statat,
@@ -147,16 +147,40 @@ impl VmDir {
         }
     }
 
+    /// Opens a disk image, if it exists.
+    pub(crate) fn open(&self, image: &str) -> Result<Option<File>, VolumeError> {
+        let (Some(dir), name) = self.place(image)? else { return Ok(None) };
+        let file = match openat(&dir, name, IMAGE, Mode::empty()) {
+            Err(Errno::NOENT) => return Ok(None),
+            file => file.map_err(self.refused("open", image))?,
+        };
+        let found = fstat(&file).map_err(self.refused("inspect", image))?;
+        if FileType::from_raw_mode(found.st_mode) != FileType::RegularFile || found.st_nlink != 1 {
+            return Err(VolumeError::NotPlain { image: self.path_of(image) });
+        }
+        Ok(Some(file.into()))
+    }
+
+    /// Renames a disk image to a path outside this directory. Fails if that path is taken.
+    pub(crate) fn move_out(&self, image: &str, to: &Path) -> Result<(), VolumeError> {
+        let (dir, name) = self.make_place(image, None)?;
+        let moved = renameat_with(&dir, name, CWD, to, RenameFlags::NOREPLACE);
+        moved.and_then(|()| fsync(&dir)).map_err(self.refused("move", image))
+    }
+
+    /// Renames a file from outside this directory to a disk image. Fails if that exists.
+    pub(crate) fn move_in(&self, from: &Path, image: &str) -> Result<(), VolumeError> {
+        let (dir, name) = self.make_place(image, None)?;
+        let moved = renameat_with(CWD, from, &dir, name, RenameFlags::NOREPLACE);
+        moved.and_then(|()| fsync(&dir)).map_err(self.refused("create", image))?;
+        self.sync_parents(image)
+    }
+
     /// Sets the owner of an existing disk image, and grows the image to the requested size. Never shrinks it.
     pub(crate) fn adopt(&self, wanted: &VolumeImage, owner: Option<Owner>) -> Result<(), VolumeError> {
         let image = wanted.image.as_str();
-        let not_plain = || VolumeError::NotPlain { image: self.path_of(image) };
-        let (Some(dir), name) = self.place(image)? else { return Err(not_plain()) };
-        let file = openat(&dir, name, IMAGE, Mode::empty()).map_err(self.refused("open", image))?;
-        let found = fstat(&file).map_err(self.refused("inspect", image))?;
-        if FileType::from_raw_mode(found.st_mode) != FileType::RegularFile || found.st_nlink != 1 {
-            return Err(not_plain());
-        }
+        let file = self.open(image)?.ok_or_else(|| VolumeError::NotPlain { image: self.path_of(image) })?;
+        let (found, file) = (fstat(&file).map_err(self.refused("inspect", image))?, OwnedFd::from(file));
         set_owner(&file, owner).map_err(self.refused("change the owner of", image))?;
         if u64::try_from(found.st_size).unwrap_or_default() < wanted.size_mib << 20 {
             ftruncate(&file, wanted.size_mib << 20).map_err(self.refused("grow", image))?;
@@ -253,8 +277,11 @@ impl VmDir {
         let source = format!("/proc/self/fd/{}", file.as_raw_fd());
         let linked = linkat(CWD, source, &self.dir, name, AtFlags::SYMLINK_FOLLOW);
         linked.and_then(|()| fsync(&self.dir)).map_err(self.refused("create", name))?;
-        // Sync the parent directories too, because the VM's directory, its tenant's directory and the directory of all
-        // VMs may be new.
+        self.sync_parents(name)
+    }
+
+    /// The VM's directory, its tenant's directory and the directory of all VMs may be new.
+    fn sync_parents(&self, name: &str) -> Result<(), VolumeError> {
         for above in Path::new(&self.path).ancestors().skip(1).take(3) {
             let synced =
                 openat(CWD, above, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).and_then(fsync);
@@ -366,7 +393,7 @@ fn set_owner(file: &OwnedFd, owner: Option<Owner>) -> Result<(), Errno> {
 
 /// Disables copy-on-write, as microvm.nix does, because it fragments images on btrfs. Other file systems do not need
 /// it.
-fn disable_copy_on_write(file: &OwnedFd) {
+pub(crate) fn disable_copy_on_write(file: &impl AsFd) {
     let set =
         ioctl_getflags(file.as_fd()).and_then(|flags| ioctl_setflags(file.as_fd(), flags | IFlags::NOCOW));
     if let Err(error) = set {

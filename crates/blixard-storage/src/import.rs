@@ -21,8 +21,8 @@ use crate::image::VmDir;
 use crate::register::{Entry, Kind, Register};
 use crate::{DiskVolumes, Work};
 
-/// Disk space that a volume import leaves free for the Raft log and for running VMs.
-const RESERVE_MIB: u64 = 256;
+/// Disk space that an import or a copy leaves free for the Raft log and for running VMs.
+pub(crate) const RESERVE_MIB: u64 = 256;
 
 fn import_name(volume: &VolumeName) -> String {
     format!("{volume}{IMPORT_SUFFIX}")
@@ -59,7 +59,7 @@ fn check_vacant(state_dir: &Path, vm_dir: &VmDir, import: &Import) -> Result<(),
 }
 
 /// Renames the file, if it exists, to the first free `<volume>.replaced-<n>`.
-fn keep_replaced(vm_dir: &VmDir, volume: &VolumeName, file: &str) -> Result<(), VolumeError> {
+pub(crate) fn keep_replaced(vm_dir: &VmDir, volume: &VolumeName, file: &str) -> Result<(), VolumeError> {
     if !vm_dir.is_there(file)? {
         return Ok(());
     }
@@ -69,7 +69,7 @@ fn keep_replaced(vm_dir: &VmDir, volume: &VolumeName, file: &str) -> Result<(), 
         number += 1;
     }
     vm_dir.rename(file, &name(number), None)?;
-    tracing::warn!(kept = vm_dir.path_of(&name(number)), "an imported disk replaces a file, which is kept");
+    tracing::warn!(kept = vm_dir.path_of(&name(number)), "a new image replaces a file, which is kept");
     Ok(())
 }
 

@@ -1,4 +1,5 @@
-//! Volume images on the host's disk, and the register that records which images Blixard created.
+//! Volume images on the host's disk, the register that records which images Blixard created, and their snapshots and
+//! backups.
 //!
 //! Images are created, grown, set aside and removed atomically, also across a power cut.
 //!
@@ -12,10 +13,14 @@
 //! The entry is written before the image is created, so an image without an entry is foreign. An entry without an image
 //! is an interrupted creation, unless the cluster has recorded the volume as created.
 
+mod copies;
+mod disk;
 mod format;
 mod image;
 mod import;
+mod program;
 mod register;
+mod restic;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -29,9 +34,12 @@ use blixard_types::spec::{Account, OwnNumber};
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName, chain};
 use tokio::sync::Mutex;
 
+pub use copies::DiskCopies;
 use format::Formatter;
 use image::{Owner, VmDir};
+pub use program::Programs;
 use register::{Entry, Kind, Register};
+pub use restic::Restic;
 
 /// Manages the VM volumes below a state directory. Operations are serialized per VM, also across clones, so a hung
 /// operation does not block other VMs.

@@ -1,0 +1,258 @@
+//! Snapshots, the working files of operations, and the files of each VM's last backup.
+//!
+//! ```text
+//! <state>/copies/<tenant>/<vm>/work/<operation>.<time>/<volume>.img    the copy that an operation makes
+//! <state>/copies/<tenant>/<vm>/snapshots/<name>.<time>/<volume>.img
+//! <state>/copies/<tenant>/<vm>/backup/                                 the last backup; see `chain`
+//! ```
+//! Only root can enter `copies`. Everything in it is readable, for the confined programs that get one directory mounted.
+
+mod capture;
+mod chain;
+mod download;
+mod file;
+mod install;
+mod qemu;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use blixard_core::fencing::assignment::data::{Step, Upload, WorkKey};
+use blixard_core::model::command::PhaseResult;
+use blixard_core::model::data::{Images, SnapshotKey};
+use blixard_core::ports::BoxFuture;
+use blixard_core::ports::copies::{Copies, CopyError, ImageReader, Job, ListedBackup, RepositoryAccess};
+use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
+use blixard_core::ports::mirror::Mirrors;
+use blixard_types::{VmId, VolumeName};
+
+use crate::DiskVolumes;
+use crate::disk::{blocking, failed, make_dir, names, remove, sync};
+use crate::program::Programs;
+use crate::restic::Restic;
+
+/// The copies of the volumes below one state directory.
+#[derive(Clone)]
+pub struct DiskCopies {
+    volumes: DiskVolumes,
+    mirrors: Arc<dyn Mirrors>,
+    /// Runs `qemu-nbd` and `qemu-img`, which read data that a tenant controls.
+    programs: Programs,
+    restic: Restic,
+}
+
+/// The file of a volume in a work directory or a snapshot.
+fn image_in(dir: &Path, volume: &VolumeName) -> PathBuf {
+    dir.join(format!("{volume}.img"))
+}
+
+impl DiskCopies {
+    /// Creates the manager without any I/O. `programs` must run as another user than `restic`.
+    #[must_use]
+    pub fn new(volumes: DiskVolumes, mirrors: Arc<dyn Mirrors>, programs: Programs, restic: Restic) -> Self {
+        Self { volumes, mirrors, programs, restic }
+    }
+
+    /// The directories that hold the snapshots of the VMs below a state directory.
+    #[must_use]
+    pub fn snapshot_dirs(state_dir: &Path) -> Vec<PathBuf> {
+        vms_in(&state_dir.join("copies")).map(|(_, dir)| dir.join("snapshots")).collect()
+    }
+
+    fn root(&self) -> PathBuf {
+        self.volumes.state_dir.join("copies")
+    }
+
+    fn dir_of(&self, vm: &VmId) -> PathBuf {
+        self.root().join(vm.tenant().as_str()).join(vm.name().as_str())
+    }
+
+    fn work_dir(&self, job: &Job) -> PathBuf {
+        self.dir_of(&job.vm).join("work").join(job.order.key.to_string())
+    }
+
+    fn snapshot_dir(&self, vm: &VmId, snapshot: &SnapshotKey) -> PathBuf {
+        self.dir_of(vm).join("snapshots").join(snapshot.to_string())
+    }
+
+    fn guest(&self, vm: &VmId) -> RunningGuest {
+        let directory = self.volumes.state_dir.join("vms").join(vm.to_string());
+        RunningGuest { vm: vm.clone(), directory: directory.display().to_string() }
+    }
+
+    /// Creates an empty work directory. A repeated phase trusts none of the earlier attempt's files.
+    async fn fresh_work_dir(&self, job: &Job) -> Result<PathBuf, CopyError> {
+        let (root, dir) = (self.root(), self.work_dir(job));
+        blocking(move || remove(&dir).and_then(|()| make_dir(&root, &dir)).map(|()| dir)).await
+    }
+
+    async fn copy_snapshot(&self, job: &Job, snapshot: &SnapshotKey) -> Result<(), CopyError> {
+        let (from, work) = (self.snapshot_dir(&job.vm, snapshot), self.fresh_work_dir(job).await?);
+        let volumes: Vec<_> = job.order.volumes.keys().cloned().collect();
+        let open = move || {
+            volumes
+                .iter()
+                .map(|name| file::Pair::new(file::open(&from, name)?, &image_in(&work, name)))
+                .collect()
+        };
+        file::copy_all(blocking(open).await?, Arc::clone(&job.progress)).await
+    }
+
+    async fn keep(&self, job: &Job, snapshot: &SnapshotKey) -> Result<(), CopyError> {
+        let (root, work, kept) = (self.root(), self.work_dir(job), self.snapshot_dir(&job.vm, snapshot));
+        let snapshots = self.dir_of(&job.vm).join("snapshots");
+        blocking(move || {
+            make_dir(&root, &snapshots)?;
+            if !kept.exists() {
+                fs::rename(&work, &kept).map_err(failed("rename", &work))?;
+            }
+            sync(&snapshots)
+        })
+        .await
+    }
+
+    async fn upload(&self, job: &Job, upload: &Upload) -> Result<PhaseResult, CopyError> {
+        let (repository, dir) = (repository_of(job)?, self.dir_of(&job.vm).join("backup"));
+        self.extend_chain(job, &dir).await?;
+        self.restic.back_up(repository, &job.vm.to_string(), &dir, upload, &job.progress).await
+    }
+
+    async fn run_step(&self, job: Job) -> Result<PhaseResult, CopyError> {
+        match &job.order.step {
+            Some(Step::Capture { attached }) => self.capture(&job, attached).await?,
+            Some(Step::CopySnapshot(snapshot)) => self.copy_snapshot(&job, snapshot).await?,
+            Some(Step::Download(id)) => self.download(&job, id).await?,
+            Some(Step::Keep(snapshot)) => {
+                return self.keep(&job, snapshot).await.map(|()| PhaseResult::default());
+            }
+            Some(Step::Install { vm, kept }) => return self.install(&job, vm, kept.as_ref()).await,
+            Some(Step::Upload(upload)) => return self.upload(&job, upload).await,
+            Some(Step::Send(_)) | None => return Ok(PhaseResult::default()),
+        }
+        let work = self.work_dir(&job);
+        blocking(move || file::finish(&work)).await.map(|()| PhaseResult::default())
+    }
+
+    async fn remove_unused(
+        &self,
+        vm: &VmId,
+        kept: Option<WorkKey>,
+        keeps_backup: bool,
+    ) -> Result<(), CopyError> {
+        let (dir, kept) = (self.dir_of(vm), kept.map(|key| key.to_string()));
+        let (work, marker) = (dir.join("work"), dir.join(capture::MARKER));
+        let has_mirrors = tokio::fs::try_exists(&marker).await.unwrap_or(true);
+        let unused = dir.clone();
+        // The files go first, because the disk may be full.
+        blocking(move || {
+            let mut others = names(&work)?.into_iter().filter(|name| Some(name) != kept.as_ref());
+            others.try_for_each(|name| remove(&work.join(name)))?;
+            if keeps_backup { Ok(()) } else { remove(&unused.join("backup")) }
+        })
+        .await?;
+        if has_mirrors {
+            match self.mirrors.remove(self.guest(vm)).await {
+                Ok(()) | Err(HypervisorError::NoSocket) => blocking(move || remove(&marker)).await?,
+                // The next copy removes them, and a broken mirror does no harm until then.
+                Err(error) => tracing::warn!(%vm, %error, "cannot remove the mirrors of a cancelled copy"),
+            }
+        }
+        blocking(move || {
+            // Each fails unless the directory is empty.
+            drop(
+                fs::remove_dir(dir.join("work"))
+                    .and(fs::remove_dir(dir.join("snapshots")))
+                    .and(fs::remove_dir(&dir)),
+            );
+            Ok(())
+        })
+        .await
+    }
+}
+
+fn repository_of(job: &Job) -> Result<&RepositoryAccess, CopyError> {
+    let missing =
+        || CopyError::Program { program: "restic", reason: "the operation has no repository".to_owned() };
+    job.repository.as_ref().ok_or_else(missing)
+}
+
+fn vms_in(root: &Path) -> impl Iterator<Item = (VmId, PathBuf)> {
+    names(root).unwrap_or_default().into_iter().flat_map(move |tenant| {
+        let vms = names(&root.join(&tenant)).unwrap_or_default().into_iter();
+        vms.filter_map(move |vm| Some((format!("{tenant}/{vm}").parse().ok()?, root.join(&tenant).join(vm))))
+    })
+}
+
+impl Copies for DiskCopies {
+    fn run(&self, job: Job) -> BoxFuture<'_, Result<PhaseResult, CopyError>> {
+        Box::pin(async {
+            self.run_step(job).await.map_err(|error| match error {
+                CopyError::Volume(blixard_core::ports::volumes::VolumeError::Disk { cause, .. })
+                    if matches!(cause.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
+                {
+                    file::no_space(&self.root())
+                }
+                other => other,
+            })
+        })
+    }
+
+    fn open(&self, job: Job) -> BoxFuture<'_, Result<Box<dyn ImageReader>, CopyError>> {
+        let dir = match &job.order.step {
+            Some(Step::Send(Some(snapshot))) => self.snapshot_dir(&job.vm, snapshot),
+            _ => self.work_dir(&job),
+        };
+        Box::pin(blocking(move || {
+            let volume = job
+                .order
+                .volumes
+                .keys()
+                .next()
+                .ok_or_else(|| failed("read", &dir)(ErrorKind::NotFound.into()))?;
+            Ok(Box::new(file::Reader::new(file::open(&dir, volume)?, image_in(&dir, volume))?)
+                as Box<dyn ImageReader>)
+        }))
+    }
+
+    fn tidy(
+        &self,
+        vm: VmId,
+        kept: Option<WorkKey>,
+        keeps_backup: bool,
+    ) -> BoxFuture<'_, Result<(), CopyError>> {
+        Box::pin(async move { self.remove_unused(&vm, kept, keeps_backup).await })
+    }
+
+    fn delete_snapshot(&self, vm: VmId, snapshot: SnapshotKey) -> BoxFuture<'_, Result<(), CopyError>> {
+        let dir = self.snapshot_dir(&vm, &snapshot);
+        Box::pin(blocking(move || remove(&dir)))
+    }
+
+    fn vms(&self) -> BoxFuture<'_, BTreeSet<VmId>> {
+        let root = self.root();
+        Box::pin(async {
+            blocking(move || Ok(vms_in(&root).map(|(vm, _)| vm).collect())).await.unwrap_or_default()
+        })
+    }
+
+    fn list_backups(
+        &self,
+        repository: RepositoryAccess,
+        vm: VmId,
+    ) -> BoxFuture<'_, Result<Vec<ListedBackup>, CopyError>> {
+        Box::pin(async move { self.restic.list(&repository, &vm.to_string()).await })
+    }
+
+    fn read_backup(
+        &self,
+        repository: RepositoryAccess,
+        id: String,
+    ) -> BoxFuture<'_, Result<Images, CopyError>> {
+        Box::pin(async move { Ok(self.manifest_of(&repository, &id).await?.images()) })
+    }
+}

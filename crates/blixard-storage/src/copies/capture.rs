@@ -1,0 +1,148 @@
+//! Copies a VM's own images from one instant.
+//!
+//! A running guest's hypervisor mirrors each disk to a confined `qemu-nbd`. With reflinks it mirrors only the new
+//! writes, while the daemon clones the rest. A mirror writes its source first, so either order gives the same data.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
+use blixard_core::ports::mirror::{MirrorScope, MirrorTarget};
+use blixard_types::VolumeName;
+use futures_util::future::try_join_all;
+use tokio::time::Instant;
+
+use super::file::{self, Pair};
+use super::{DiskCopies, image_in, qemu};
+use crate::disk::{blocking, failed, remove};
+use crate::image::VmDir;
+use crate::register::{Kind, Register};
+
+/// A file in a VM's directory of copies that exists while its hypervisor may have mirrors.
+pub(super) const MARKER: &str = "mirrors";
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
+/// A hung target would also hang the guest's writes.
+const STALL_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// The path of an image in its VM's directory, and its copy.
+type Disk = (String, Arc<Pair>);
+
+const CANNOT_CLONE: &str = "clone";
+
+impl DiskCopies {
+    pub(super) async fn capture(&self, job: &Job, attached: &BTreeSet<VolumeName>) -> Result<(), CopyError> {
+        match self.capture_once(job, attached, true).await {
+            // ZFS refuses to clone blocks that it has not written yet.
+            Err(CopyError::Volume(blixard_core::ports::volumes::VolumeError::Disk {
+                action: CANNOT_CLONE,
+                ..
+            })) => self.capture_once(job, attached, false).await,
+            result => result,
+        }
+    }
+
+    async fn capture_once(
+        &self,
+        job: &Job,
+        attached: &BTreeSet<VolumeName>,
+        may_clone: bool,
+    ) -> Result<(), CopyError> {
+        let work = self.fresh_work_dir(job).await?;
+        let (vm, volumes, dir, attached) =
+            (job.vm.clone(), job.order.volumes.clone(), work.clone(), attached.clone());
+        let state_dir = self.volumes.state_dir.clone();
+        let (live, idle, clones) = blocking(move || {
+            let (vm_dir, register) = (VmDir::make(&state_dir, &vm)?, Register::read(&state_dir, &vm)?);
+            let (mut live, mut idle, mut allocated, mut clones) = (Vec::new(), Vec::new(), 0, may_clone);
+            for (name, image) in volumes {
+                let is_own = register
+                    .get(&name)
+                    .is_some_and(|entry| entry.kind == Kind::Local && entry.instance == image.instance);
+                let missing =
+                    || CopyError::Missing { volume: name.clone(), path: vm_dir.path_of(&image.image) };
+                let source = vm_dir.open(&image.image)?.filter(|_| is_own).ok_or_else(missing)?;
+                let pair = Pair::new(source, &image_in(&dir, &name))?;
+                allocated += pair.allocated;
+                clones = clones && pair.can_clone();
+                if attached.contains(&name) {
+                    live.push((image.image, Arc::new(pair)));
+                } else {
+                    idle.push(pair);
+                }
+            }
+            file::check_space(&dir, if clones { 0 } else { allocated })?;
+            Ok((live, idle, clones))
+        })
+        .await?;
+        file::copy_all(idle, Arc::clone(&job.progress)).await?;
+        if live.is_empty() {
+            return Ok(());
+        }
+        let marker = self.dir_of(&job.vm).join(MARKER);
+        tokio::fs::write(&marker, "").await.map_err(failed("create", &marker))?;
+        let scope = if clones { MirrorScope::NewWrites } else { MirrorScope::Everything };
+        file::within_space(&work, self.mirror(job, &work, &live, scope)).await?;
+        blocking(move || remove(&marker)).await
+    }
+
+    async fn mirror(
+        &self,
+        job: &Job,
+        work: &Path,
+        disks: &[Disk],
+        scope: MirrorScope,
+    ) -> Result<(), CopyError> {
+        let (mut servers, mut connections) = (Vec::new(), Vec::new());
+        for (_, pair) in disks {
+            let (server, connection) = qemu::serve(&self.programs, work, &pair.path)?;
+            servers.push(server);
+            connections.push(connection);
+        }
+        let mirrored = async {
+            let sockets = try_join_all(connections).await?;
+            let targets = disks.iter().zip(sockets).map(|((image, _), socket)| MirrorTarget {
+                image: image.clone(),
+                socket,
+                scope,
+            });
+            let guest = self.guest(&job.vm);
+            self.mirrors.start(guest.clone(), targets.collect()).await?;
+            let mut progress = Arc::clone(&job.progress);
+            if scope == MirrorScope::NewWrites {
+                let pairs: Vec<_> = disks.iter().map(|(_, pair)| Arc::clone(pair)).collect();
+                file::in_steps(&pairs, &progress, |pair, offset| {
+                    pair.clone_from(offset).map_err(failed(CANNOT_CLONE, &pair.path))
+                })
+                .await?;
+                progress = Arc::new(|_, _| ());
+            }
+            self.catch_up(job, disks.len(), &progress).await?;
+            Ok(self.mirrors.seal(guest, disks.len()).await?)
+        };
+        // Each server exits when the hypervisor disconnects, after it has written everything.
+        tokio::try_join!(try_join_all(servers), mirrored).map(drop)
+    }
+
+    async fn catch_up(&self, job: &Job, count: usize, report: &ProgressSink) -> Result<(), CopyError> {
+        let (mut delay, mut done_bytes, mut moved) = (POLL_INTERVAL, 0, Instant::now());
+        loop {
+            let progress = self.mirrors.progress(self.guest(&job.vm), count).await?;
+            report(progress.done_bytes, progress.total_bytes);
+            if progress.is_ready {
+                return Ok(());
+            }
+            if progress.done_bytes != done_bytes {
+                (done_bytes, moved) = (progress.done_bytes, Instant::now());
+            } else if moved.elapsed() > STALL_TIMEOUT {
+                return Err(CopyError::Mirror {
+                    reason: format!("it has made no progress for {} s", STALL_TIMEOUT.as_secs()),
+                });
+            }
+            tokio::time::sleep(delay).await;
+            delay = (delay * 2).min(POLL_INTERVAL_MAX);
+        }
+    }
+}

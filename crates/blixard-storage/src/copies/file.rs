@@ -1,0 +1,262 @@
+//! Copies and reads sparse images, with reflinks where the file system has them.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, ErrorKind};
+use std::num::NonZeroU64;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use blixard_core::ports::BoxFuture;
+use blixard_core::ports::copies::{CopyError, Extent, ImageReader, ProgressSink};
+use blixard_types::VolumeName;
+use reflink_copy::ReflinkBlockBuilder;
+use rustix::fs::{Advice, SeekFrom};
+use rustix::io::Errno;
+
+use super::image_in;
+use crate::disk::{blocking, failed, names, set_mode, sync};
+use crate::image::disable_copy_on_write;
+use crate::import::RESERVE_MIB;
+
+/// A clone locks its source, and takes time for each extent. So a guest's writes wait for at most this much.
+const CLONE_BYTES: u64 = 4 << 20;
+/// A multiple of every file system's block size.
+const CHUNK_BYTES: u64 = 1 << 20;
+const BLOCK_BYTES: usize = 4096;
+/// A copy is synced after this much, so that a guest's own sync never waits behind much of it.
+const SYNC_BYTES: u64 = 32 << 20;
+const SPACE_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) fn no_space(dir: &Path) -> CopyError {
+    CopyError::NoSpace { path: dir.display().to_string(), reserve_mib: RESERVE_MIB }
+}
+
+/// Fails unless `bytes` more leave the reserve free.
+pub(super) fn check_space(dir: &Path, bytes: u64) -> Result<(), CopyError> {
+    let space = rustix::fs::statvfs(dir).map_err(|cause| failed("inspect", dir)(cause.into()))?;
+    let free = space.f_bavail.saturating_mul(space.f_frsize);
+    if free.saturating_sub(bytes) < RESERVE_MIB << 20 { Err(no_space(dir)) } else { Ok(()) }
+}
+
+/// Cancels another program's work before it fills the disk, which would pause the guests.
+pub(super) async fn within_space<T>(
+    dir: &Path,
+    work: impl Future<Output = Result<T, CopyError>>,
+) -> Result<T, CopyError> {
+    let watch = async {
+        loop {
+            let dir = dir.to_owned();
+            blocking(move || check_space(&dir, 0)).await?;
+            tokio::time::sleep(SPACE_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        full = watch => full,
+        done = work => done.or_else(|error| check_space(dir, 0).and(Err(error))),
+    }
+}
+
+/// Opens a volume's file in a work directory or a snapshot.
+pub(super) fn open(dir: &Path, volume: &VolumeName) -> Result<File, CopyError> {
+    let path = image_in(dir, volume);
+    File::open(&path).map_err(|cause| match cause.kind() {
+        ErrorKind::NotFound => CopyError::Missing { volume: volume.clone(), path: dir.display().to_string() },
+        _ => failed("open", &path)(cause),
+    })
+}
+
+/// Creates a sparse file that a confined program can write.
+pub(super) fn create(path: &Path, size: u64) -> Result<File, CopyError> {
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create_new(true)
+        .open(path)
+        .map_err(failed("create", path))?;
+    disable_copy_on_write(&file);
+    file.set_len(size).map_err(failed("create", path))?;
+    set_mode(path, 0o666).map(|()| file)
+}
+
+/// Makes the files of a work directory durable, and writable only for the daemon.
+pub(super) fn finish(dir: &Path) -> Result<(), CopyError> {
+    for path in names(dir)?.into_iter().map(|name| dir.join(name)) {
+        set_mode(&path, 0o644).and_then(|()| sync(&path))?;
+    }
+    sync(dir)
+}
+
+/// The first range from `offset` that may have data. It begins at a whole chunk, and has at most `max` bytes.
+fn next_data(file: &File, offset: u64, size: u64, max: u64) -> io::Result<Option<Range<u64>>> {
+    let start = match rustix::fs::seek(file, SeekFrom::Data(offset)) {
+        Err(Errno::NXIO) => return Ok(None),
+        found => found? / CHUNK_BYTES * CHUNK_BYTES,
+    };
+    Ok(Some(start.max(offset)..size.min(start + max)).filter(|range| !range.is_empty()))
+}
+
+fn read(file: &File, range: &Range<u64>) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
+    file.read_exact_at(&mut bytes, range.start).map(|()| bytes)
+}
+
+/// The runs of blocks that are not zero.
+fn runs(bytes: &[u8]) -> Vec<Range<usize>> {
+    let mut runs: Vec<Range<usize>> = Vec::new();
+    for (index, block) in
+        bytes.chunks(BLOCK_BYTES).enumerate().filter(|(_, block)| ![0; BLOCK_BYTES].starts_with(block))
+    {
+        let start = index * BLOCK_BYTES;
+        match runs.last_mut() {
+            Some(run) if run.end == start => run.end += block.len(),
+            _ => runs.push(start..start + block.len()),
+        }
+    }
+    runs
+}
+
+/// An image, and its copy of the same size.
+#[derive(Debug)]
+pub(super) struct Pair {
+    source: File,
+    target: File,
+    pub(super) path: PathBuf,
+    pub(super) size: u64,
+    /// The disk space that the image uses.
+    pub(super) allocated: u64,
+}
+
+impl Pair {
+    /// Creates the empty copy.
+    pub(super) fn new(source: File, path: &Path) -> Result<Self, CopyError> {
+        let size = source.metadata().map_err(failed("inspect the source of", path))?.len();
+        Self::of(source, create(path, size)?, path)
+    }
+
+    pub(super) fn of(source: File, target: File, path: &Path) -> Result<Self, CopyError> {
+        let found = source.metadata().map_err(failed("inspect the source of", path))?;
+        let size = target.metadata().map_err(failed("inspect", path))?.len();
+        Ok(Self { source, target, path: path.to_owned(), size, allocated: found.blocks() * 512 })
+    }
+
+    fn clone_range(&self, range: &Range<u64>) -> io::Result<()> {
+        let Some(length) = NonZeroU64::new(range.end - range.start) else { return Ok(()) };
+        ReflinkBlockBuilder::new(&self.source, &self.target, length)
+            .from_offset(range.start)
+            .to_offset(range.start)
+            .reflink_block()
+    }
+
+    /// Whether the file system has reflinks. It clones the beginning, and removes it again.
+    pub(super) fn can_clone(&self) -> bool {
+        let cloned = self.clone_range(&(0..self.size.min(CHUNK_BYTES)));
+        cloned.and_then(|()| self.target.set_len(0)).and_then(|()| self.target.set_len(self.size)).is_ok()
+    }
+
+    /// Clones the next range with data. Returns where to continue.
+    pub(super) fn clone_from(&self, offset: u64) -> io::Result<u64> {
+        let Some(range) = next_data(&self.source, offset, self.size, CLONE_BYTES)? else {
+            return Ok(self.size);
+        };
+        self.clone_range(&range).map(|()| range.end)
+    }
+
+    /// Clones or copies the next part of an image that nothing writes to. Returns where to continue.
+    pub(super) fn copy_from(&self, mut offset: u64) -> Result<u64, CopyError> {
+        if let Ok(end) = self.clone_from(offset) {
+            return Ok(end);
+        }
+        check_space(&self.path, SYNC_BYTES)?;
+        let mut copy = || {
+            for _ in 0..SYNC_BYTES / CHUNK_BYTES {
+                let Some(range) = next_data(&self.source, offset, self.size, CHUNK_BYTES)? else {
+                    return Ok(self.size);
+                };
+                let bytes = read(&self.source, &range)?;
+                for run in runs(&bytes) {
+                    self.target.write_all_at(
+                        bytes.get(run.clone()).unwrap_or_default(),
+                        range.start + run.start as u64,
+                    )?;
+                }
+                offset = range.end;
+            }
+            self.target.sync_data()?;
+            rustix::fs::fadvise(&self.target, 0, None, Advice::DontNeed)?;
+            Ok(offset)
+        };
+        copy().map_err(failed("write", &self.path))
+    }
+}
+
+/// Calls `step` until it has passed the end of each image. Dropping the future stops after the current step.
+pub(super) async fn in_steps(
+    pairs: &[Arc<Pair>],
+    progress: &ProgressSink,
+    step: fn(&Pair, u64) -> Result<u64, CopyError>,
+) -> Result<(), CopyError> {
+    let (mut done, total) = (0, pairs.iter().map(|pair| pair.size).sum());
+    for pair in pairs {
+        let mut offset = 0;
+        while offset < pair.size {
+            let own = Arc::clone(pair);
+            offset = blocking(move || step(&own, offset)).await?;
+            progress(done + offset, total);
+        }
+        done += pair.size;
+    }
+    Ok(())
+}
+
+pub(super) async fn copy_all(pairs: Vec<Pair>, progress: ProgressSink) -> Result<(), CopyError> {
+    in_steps(&pairs.into_iter().map(Arc::new).collect::<Vec<_>>(), &progress, Pair::copy_from).await
+}
+
+/// Reads an image for an export.
+pub(super) struct Reader {
+    file: Arc<File>,
+    path: PathBuf,
+    size: u64,
+    offset: u64,
+    /// The rest of the current chunk, in descending order.
+    pending: Vec<Extent>,
+}
+
+impl Reader {
+    pub(super) fn new(file: File, path: PathBuf) -> Result<Self, CopyError> {
+        let size = file.metadata().map_err(failed("inspect", &path))?.len();
+        Ok(Self { file: Arc::new(file), path, size, offset: 0, pending: Vec::new() })
+    }
+}
+
+impl ImageReader for Reader {
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn next(&mut self) -> BoxFuture<'_, Result<Option<Extent>, CopyError>> {
+        Box::pin(async {
+            while self.pending.is_empty() && self.offset < self.size {
+                let (file, offset, size, unreadable) =
+                    (Arc::clone(&self.file), self.offset, self.size, failed("read", &self.path));
+                (self.offset, self.pending) = blocking(move || {
+                    let Some(range) = next_data(&file, offset, size, CHUNK_BYTES).map_err(&unreadable)?
+                    else {
+                        return Ok((size, Vec::new()));
+                    };
+                    let bytes = read(&file, &range).map_err(&unreadable)?;
+                    let extent = |run: Range<usize>| Extent {
+                        offset: range.start + run.start as u64,
+                        data: bytes.get(run).unwrap_or_default().to_vec(),
+                    };
+                    Ok((range.end, runs(&bytes).into_iter().rev().map(extent).collect()))
+                })
+                .await?;
+            }
+            Ok(self.pending.pop())
+        })
+    }
+}

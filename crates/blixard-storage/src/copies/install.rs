@@ -1,0 +1,147 @@
+//! Makes the copies in a work directory the images of a VM that does not run. After a crash, a repetition continues where
+//! it stopped. No image is ever removed.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use blixard_core::fencing::assignment::data::Kept;
+use blixard_core::model::Creation;
+use blixard_core::model::command::PhaseResult;
+use blixard_core::model::data::Images;
+use blixard_core::ports::copies::{CopyError, Job};
+use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
+use blixard_types::VmId;
+
+use super::file::{self, Pair};
+use super::{DiskCopies, image_in};
+use crate::Work;
+use crate::disk::{failed, make_dir, remove, set_mode, sync};
+use crate::format::Formatter;
+use crate::image::VmDir;
+use crate::import::keep_replaced;
+use crate::register::{Entry, Register};
+
+/// A file in the work directory. Once it exists, a copy that is missing has been installed.
+const BEGUN: &str = "installing";
+
+struct Installation {
+    work: Work,
+    copies: PathBuf,
+    /// The directory of the snapshot that keeps the replaced images.
+    kept: Option<(PathBuf, Kept)>,
+}
+
+fn is_other_file_system(error: &VolumeError) -> bool {
+    matches!(error, VolumeError::Disk { cause, .. } if cause.kind() == ErrorKind::CrossesDevices)
+}
+
+fn copy(source: File, target: &File, path: &Path) -> Result<(), CopyError> {
+    let pair = Pair::of(source, target.try_clone().map_err(failed("open", path))?, path)?;
+    let mut offset = 0;
+    while offset < pair.size {
+        offset = pair.copy_from(offset)?;
+    }
+    target.sync_all().map_err(failed("sync", path))
+}
+
+impl Installation {
+    fn run(&mut self, volumes: &Images) -> Result<PhaseResult, CopyError> {
+        let marker = self.copies.join(BEGUN);
+        if !marker.exists() {
+            volumes.keys().try_for_each(|name| file::open(&self.copies, name).map(drop))?;
+            fs::write(&marker, "").map_err(failed("create", &marker)).and_then(|()| sync(&self.copies))?;
+        }
+        let images = volumes.iter().map(|(name, image)| VolumeImage {
+            name: name.clone(),
+            image: image.image.clone(),
+            size_mib: image.size_mib,
+            origin: ImageOrigin::Local { instance: image.instance, made: Creation::Created },
+            fs_type: None,
+            label: None,
+        });
+        let images: Vec<_> = images.collect();
+        self.work.clear_conflicts(&images)?;
+        for wanted in &images {
+            if image_in(&self.copies, &wanted.name).exists() {
+                self.make_room(wanted)?;
+                self.place(wanted)?;
+            }
+        }
+        let Some((dir, kept)) = &self.kept else { return Ok(PhaseResult::default()) };
+        file::finish(dir)?;
+        let missing = kept.volumes.iter().filter(|name| !image_in(dir, name).exists()).cloned().collect();
+        Ok(PhaseResult { missing, ..PhaseResult::default() })
+    }
+
+    fn make_room(&self, wanted: &VolumeImage) -> Result<(), CopyError> {
+        let vm_dir = &self.work.vm_dir;
+        vm_dir.remove_link(&wanted.image)?;
+        let Some(old) = vm_dir.open(&wanted.image)? else { return Ok(()) };
+        let kept = self.kept.as_ref().filter(|(_, kept)| kept.volumes.contains(&wanted.name));
+        let Some((dir, path)) =
+            kept.map(|(dir, _)| (dir, image_in(dir, &wanted.name))).filter(|(_, path)| !path.exists())
+        else {
+            return Ok(keep_replaced(vm_dir, &wanted.name, &wanted.image)?);
+        };
+        // The VM's account may be given to another VM.
+        let owner = fs::metadata(dir).map_err(failed("inspect", dir))?;
+        std::os::unix::fs::fchown(&old, Some(owner.uid()), Some(owner.gid()))
+            .map_err(failed("change the owner of", &path))?;
+        match vm_dir.move_out(&wanted.image, &path) {
+            Err(error) if is_other_file_system(&error) => {
+                let (new, size) =
+                    (self.copies.join("kept"), old.metadata().map_err(failed("inspect", &path))?.len());
+                remove(&new)?;
+                copy(old, &file::create(&new, size)?, &new)?;
+                fs::rename(&new, &path).map_err(failed("rename", &new)).and_then(|()| sync(dir))?;
+                Ok(vm_dir.remove(&wanted.image)?)
+            }
+            moved => moved.map_err(CopyError::from).and_then(|()| sync(dir)),
+        }
+    }
+
+    fn place(&mut self, wanted: &VolumeImage) -> Result<(), CopyError> {
+        let (Work { vm_dir, register, .. }, path) = (&mut self.work, image_in(&self.copies, &wanted.name));
+        if let Some(entry) = Entry::of(wanted) {
+            register.add(&wanted.name, entry)?;
+        }
+        set_mode(&path, 0o600)?;
+        match vm_dir.move_in(&path, &wanted.image) {
+            Err(error) if is_other_file_system(&error) => {
+                let source = file::open(&self.copies, &wanted.name)?;
+                let target =
+                    vm_dir.create_unnamed(source.metadata().map_err(failed("inspect", &path))?.len())?;
+                copy(source, &target, Path::new(&vm_dir.path_of("")))?;
+                let new = format!(".{}.new", wanted.name);
+                vm_dir.remove(&new).and_then(|()| vm_dir.give_name(&target, &new))?;
+                vm_dir.rename(&new, &wanted.image, None)?;
+                remove(&path)?;
+            }
+            moved => moved?,
+        }
+        vm_dir.adopt(wanted, None)?;
+        sync(&self.copies)
+    }
+}
+
+impl DiskCopies {
+    pub(super) async fn install(
+        &self,
+        job: &Job,
+        vm: &VmId,
+        kept: Option<&Kept>,
+    ) -> Result<PhaseResult, CopyError> {
+        let (root, copies, volumes, id) =
+            (self.root(), self.work_dir(job), job.order.volumes.clone(), vm.clone());
+        let kept = kept.map(|kept| (self.snapshot_dir(vm, &kept.snapshot), kept.clone()));
+        let installed = self.volumes.with_vm_lock(vm, move |state_dir| {
+            let (vm_dir, register) = (VmDir::make(state_dir, &id)?, Register::read(state_dir, &id)?);
+            let work = Work { vm: id, vm_dir, register, owner: None, formatter: Formatter::default() };
+            let made = kept.as_ref().map_or(Ok(()), |(dir, _)| make_dir(&root, dir));
+            Ok(made.and_then(|()| Installation { work, copies, kept }.run(&volumes)))
+        });
+        installed.await?
+    }
+}

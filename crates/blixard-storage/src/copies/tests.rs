@@ -1,0 +1,249 @@
+//! The copies of a stopped VM, on a real file system. The scenarios run QEMU and restic.
+
+use std::os::unix::fs::FileExt as _;
+
+use blixard_core::fencing::assignment::data::{Kept, OperationOrder};
+use blixard_core::model::Creation;
+use blixard_core::model::data::{Image, OperationPhase};
+use blixard_core::ports::mirror::{MirrorProgress, MirrorTarget};
+use blixard_core::ports::volumes::{ImageOrigin, VolumeImage, Volumes as _};
+use blixard_core::time::UnixMillis;
+use blixard_fakes::sandbox::ChildProcesses;
+use blixard_types::{Epoch, OperationId};
+
+use super::chain::Manifest;
+use super::*;
+
+const VOLUMES: [&str; 2] = ["data", "log"];
+
+struct NoHypervisor;
+
+impl Mirrors for NoHypervisor {
+    fn start(&self, guest: RunningGuest, _: Vec<MirrorTarget>) -> BoxFuture<'_, Result<(), HypervisorError>> {
+        self.remove(guest)
+    }
+
+    fn progress(&self, _: RunningGuest, _: usize) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>> {
+        Box::pin(async { Err(HypervisorError::NoSocket) })
+    }
+
+    fn seal(&self, guest: RunningGuest, _: usize) -> BoxFuture<'_, Result<(), HypervisorError>> {
+        self.remove(guest)
+    }
+
+    fn remove(&self, _: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>> {
+        Box::pin(async { Err(HypervisorError::NoSocket) })
+    }
+}
+
+struct Disk {
+    dir: tempfile::TempDir,
+    copies: DiskCopies,
+}
+
+fn vm() -> VmId {
+    "shop/db".parse().unwrap()
+}
+
+fn key(name: &str) -> SnapshotKey {
+    SnapshotKey { name: name.parse().unwrap(), taken: UnixMillis(1) }
+}
+
+fn job(operation: u64, size_mib: u64, step: Step) -> Job {
+    let image = |name: &str| {
+        (name.parse().unwrap(), Image { image: format!("disks/{name}.img"), size_mib, instance: Epoch(1) })
+    };
+    let key = WorkKey { operation: OperationId(operation), started: UnixMillis(1) };
+    let order = OperationOrder {
+        key,
+        phase: OperationPhase::Copying,
+        volumes: VOLUMES.map(image).into(),
+        step: Some(step),
+    };
+    Job { vm: vm(), order, repository: None, progress: Arc::new(|_, _| ()) }
+}
+
+fn capture() -> Step {
+    Step::Capture { attached: BTreeSet::new() }
+}
+
+fn install() -> Job {
+    let kept = Kept { snapshot: key("kept"), volumes: VOLUMES.map(|name| name.parse().unwrap()).into() };
+    job(2, 8, Step::Install { vm: vm(), kept: Some(kept) })
+}
+
+fn text_of(path: &Path) -> String {
+    let mut bytes = [0; 3];
+    fs::File::open(path).unwrap().read_exact_at(&mut bytes, 3 << 20).unwrap();
+    String::from_utf8(bytes.into()).unwrap()
+}
+
+impl Disk {
+    /// The snapshot `one` has `old`, and the volumes have `new`.
+    async fn with_snapshot() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let programs = Programs::new(Arc::new(ChildProcesses), String::new());
+        let restic = Restic::new(programs.clone(), dir.path(), dir.path().join("secrets"));
+        let disk = Self {
+            copies: DiskCopies::new(DiskVolumes::new(dir.path()), Arc::new(NoHypervisor), programs, restic),
+            dir,
+        };
+        disk.start(Creation::Reserved).await;
+        disk.write("old");
+        disk.copies.run(job(1, 4, capture())).await.unwrap();
+        disk.copies.run(job(1, 4, Step::Keep(key("one")))).await.unwrap();
+        disk.write("new");
+        disk
+    }
+
+    async fn start(&self, made: Creation) {
+        let image = |name: &str| VolumeImage {
+            name: name.parse().unwrap(),
+            image: format!("disks/{name}.img"),
+            size_mib: 4,
+            origin: ImageOrigin::Local { instance: Epoch(1), made },
+            fs_type: None,
+            label: None,
+        };
+        self.copies.volumes.prepare(vm(), None, VOLUMES.map(image).into()).await.unwrap();
+    }
+
+    fn images(&self) -> [PathBuf; 2] {
+        VOLUMES.map(|name| self.dir.path().join(format!("vms/shop/db/disks/{name}.img")))
+    }
+
+    fn snapshot(&self, name: &str) -> [PathBuf; 2] {
+        VOLUMES.map(|volume| self.copies.snapshot_dir(&vm(), &key(name)).join(format!("{volume}.img")))
+    }
+
+    fn write(&self, text: &str) {
+        for path in self.images() {
+            fs::OpenOptions::new()
+                .write(true)
+                .open(path)
+                .unwrap()
+                .write_all_at(text.as_bytes(), 3 << 20)
+                .unwrap();
+        }
+    }
+
+    async fn copy_snapshot(&self) -> PathBuf {
+        self.copies.run(job(2, 8, Step::CopySnapshot(key("one")))).await.unwrap();
+        self.copies.work_dir(&install())
+    }
+}
+
+fn texts(paths: &[PathBuf; 2]) -> [String; 2] {
+    [text_of(&paths[0]), text_of(&paths[1])]
+}
+
+#[tokio::test]
+async fn restore_keeps_the_replaced_images_and_their_size() {
+    let disk = Disk::with_snapshot().await;
+    disk.copy_snapshot().await;
+    for _ in 0..2 {
+        assert_eq!(disk.copies.run(install()).await.unwrap(), PhaseResult::default());
+        assert_eq!(
+            (texts(&disk.images()), texts(&disk.snapshot("kept"))),
+            (["old"; 2].map(String::from), ["new"; 2].map(String::from))
+        );
+    }
+    assert_eq!(fs::metadata(&disk.images()[0]).unwrap().len(), 8 << 20);
+    disk.start(Creation::Created).await;
+    disk.write("3rd");
+    assert_eq!(texts(&disk.snapshot("one")), ["old"; 2]);
+}
+
+#[tokio::test]
+async fn restore_continues_after_a_crash_at_each_rename() {
+    for renames in 0..=4 {
+        let disk = Disk::with_snapshot().await;
+        let (work, images, kept) = (disk.copy_snapshot().await, disk.images(), disk.snapshot("kept"));
+        fs::write(work.join("installing"), "").unwrap();
+        fs::create_dir_all(kept[0].parent().unwrap()).unwrap();
+        let steps = (0..2).flat_map(|at| {
+            [(images[at].clone(), &kept[at]), (work.join(format!("{}.img", VOLUMES[at])), &images[at])]
+        });
+        steps.take(renames).for_each(|(from, to)| fs::rename(from, to).unwrap());
+        disk.copies.run(install()).await.unwrap();
+        assert_eq!([texts(&images), texts(&kept)], [["old"; 2], ["new"; 2]], "after {renames} renames");
+    }
+}
+
+#[tokio::test]
+async fn restore_without_all_of_its_copies_replaces_nothing() {
+    let disk = Disk::with_snapshot().await;
+    fs::remove_file(disk.copy_snapshot().await.join("log.img")).unwrap();
+    assert!(matches!(disk.copies.run(install()).await, Err(CopyError::Missing { .. })));
+    assert_eq!(texts(&disk.images()), ["new"; 2]);
+}
+
+#[tokio::test]
+async fn restore_recreates_a_lost_image() {
+    let disk = Disk::with_snapshot().await;
+    disk.copy_snapshot().await;
+    fs::remove_file(&disk.images()[1]).unwrap();
+    assert_eq!(disk.copies.run(install()).await.unwrap().missing, ["log".parse().unwrap()]);
+    assert_eq!(texts(&disk.images()), ["old"; 2]);
+}
+
+#[tokio::test]
+async fn capture_follows_no_link_that_a_runner_has_planted() {
+    let disk = Disk::with_snapshot().await;
+    let ([image, _], [other, _]) = (disk.images(), disk.snapshot("one"));
+    for link in [std::os::unix::fs::symlink::<&Path, &Path>, fs::hard_link] {
+        fs::remove_file(&image).unwrap();
+        link(&other, &image).unwrap();
+        let error = disk.copies.run(job(3, 4, capture())).await.unwrap_err();
+        assert!(error.to_string().contains("is not a regular file"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn export_has_only_the_blocks_with_data() {
+    let disk = Disk::with_snapshot().await;
+    let mut image = disk.copies.open(job(3, 4, Step::Send(Some(key("one"))))).await.unwrap();
+    let extent = image.next().await.unwrap().unwrap();
+    assert_eq!(
+        (image.size(), extent.offset, extent.data.len(), &extent.data[..3]),
+        (4 << 20, 3 << 20, 4096, &b"old"[..])
+    );
+    assert_eq!(image.next().await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn tidy_removes_other_work_but_no_snapshot() {
+    let disk = Disk::with_snapshot().await;
+    let work = disk.copy_snapshot().await;
+    disk.copies.tidy(vm(), Some(install().order.key), false).await.unwrap();
+    assert!(work.exists());
+    disk.copies.tidy(vm(), None, false).await.unwrap();
+    assert!(!work.exists() && disk.snapshot("one")[0].exists());
+    disk.copies.delete_snapshot(vm(), key("one")).await.unwrap();
+    disk.copies.tidy(vm(), None, false).await.unwrap();
+    assert_eq!(disk.copies.vms().await, BTreeSet::new());
+}
+
+#[tokio::test]
+async fn missing_program_names_its_package() {
+    let disk = Disk::with_snapshot().await;
+    let attached = ["data".parse().unwrap()].into();
+    let error = disk.copies.run(job(3, 4, Step::Capture { attached })).await.unwrap_err();
+    assert!(error.to_string().contains("install qemu-utils"), "{error}");
+}
+
+/// A manifest of format version 1, which every later release must read.
+const MANIFEST: &str = r#"{"version": 1, "operation": "7.1", "volumes": {"data": {"image": "data.img", "sizeBytes": 1048577,
+    "files": [{"name": "data.0.img", "sizeBytes": 1048577}, {"name": "data.1.qcow2", "sizeBytes": 20480}]}}}"#;
+
+#[test]
+fn manifest_names_only_its_own_files() {
+    let images = Manifest::parse(MANIFEST.as_bytes()).unwrap().images();
+    assert_eq!(
+        images.into_values().collect::<Vec<_>>(),
+        [Image { image: "data.img".to_owned(), size_mib: 2, instance: Epoch(0) }]
+    );
+    let parse = |from, to| Manifest::parse(MANIFEST.replace(from, to).as_bytes()).unwrap_err();
+    assert!(matches!(parse("data.1.qcow2", "../../etc/shadow"), CopyError::Damaged { .. }));
+    assert!(matches!(parse(r#""version": 1"#, r#""version": 2"#), CopyError::NewerBackup { version: 2 }));
+}

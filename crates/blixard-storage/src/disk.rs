@@ -1,0 +1,61 @@
+//! File operations in the directories that only the daemon writes to.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use blixard_core::ports::copies::CopyError;
+use blixard_core::ports::volumes::VolumeError;
+
+pub(crate) fn failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> CopyError + use<> {
+    let path = path.display().to_string();
+    move |cause| VolumeError::Disk { action, path: path.clone(), cause }.into()
+}
+
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, CopyError> + Send + 'static,
+) -> Result<T, CopyError> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.unwrap_or_else(|panic| Err(failed("update", Path::new("the copies"))(io::Error::other(panic))))
+}
+
+pub(crate) fn set_mode(path: &Path, mode: u32) -> Result<(), CopyError> {
+    fs::set_permissions(path, Permissions::from_mode(mode)).map_err(failed("change the mode of", path))
+}
+
+pub(crate) fn sync(path: &Path) -> Result<(), CopyError> {
+    File::open(path).and_then(|file| file.sync_all()).map_err(failed("sync", path))
+}
+
+/// Durably creates `root`, which only its owner can enter, and the readable directories from there to `dir`.
+pub(crate) fn make_dir(root: &Path, dir: &Path) -> Result<(), CopyError> {
+    let missing: Vec<&Path> =
+        dir.ancestors().take_while(|above| above.starts_with(root) && !above.is_dir()).collect();
+    for dir in missing.into_iter().rev() {
+        fs::create_dir_all(dir).map_err(failed("create", dir))?;
+        set_mode(dir, if dir == root { 0o700 } else { 0o755 })?;
+        dir.parent().map_or(Ok(()), sync)?;
+    }
+    Ok(())
+}
+
+/// Removes a file or a directory, if it exists.
+pub(crate) fn remove(path: &Path) -> Result<(), CopyError> {
+    let removed = fs::symlink_metadata(path)
+        .and_then(|found| if found.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) });
+    match removed {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(failed("remove", path)(error)),
+        _ => Ok(()),
+    }
+}
+
+/// The names in a directory. A missing one has none.
+pub(crate) fn names(dir: &Path) -> Result<Vec<String>, CopyError> {
+    let listed = fs::read_dir(dir)
+        .and_then(|all| all.map(|one| Ok(one?.file_name().to_string_lossy().into_owned())).collect());
+    match listed {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        listed => listed.map_err(failed("list", dir)),
+    }
+}

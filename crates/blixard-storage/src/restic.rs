@@ -1,0 +1,208 @@
+//! Runs restic in a sandbox. Its secrets reach it as files, never as arguments or variables.
+//!
+//! ```text
+//! <state>/repositories/<hash of the URL>/cache     restic's cache
+//! <state>/repositories/<hash of the URL>/used      exists once a backup has succeeded
+//! <state>/repositories/<hash of the URL>/pruned    has the time of the last prune
+//! ```
+
+mod output;
+mod session;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::{Duration, UNIX_EPOCH};
+
+use blixard_core::fencing::assignment::data::Upload;
+use blixard_core::model::command::PhaseResult;
+use blixard_core::model::data::Uploaded;
+use blixard_core::ports::copies::{CopyError, ListedBackup, ProgressSink, RepositoryAccess};
+use blixard_core::ports::sandbox::{Mount, MountMode};
+use blixard_core::time::UnixMillis;
+use blixard_types::chain;
+use serde::Deserialize;
+use tokio::sync::{Mutex, Semaphore};
+
+use crate::disk::{failed, names};
+use crate::program::Programs;
+use output::Summary;
+use session::{Call, FILES, Session};
+
+/// Pruning reads the whole index and locks the repository, so it is rarer than a backup.
+const PRUNE_INTERVAL_MS: u64 = 23 * 3_600_000;
+/// Each call derives a key with scrypt, and any viewer can cause one.
+const QUERIES_AT_ONCE: usize = 2;
+
+/// The restic repositories that this node uses. Clones share their locks.
+#[derive(Debug, Clone)]
+pub struct Restic {
+    programs: Programs,
+    state_dir: PathBuf,
+    /// A directory in memory for the secrets of the running calls.
+    secrets_dir: PathBuf,
+    sessions: Arc<AtomicU64>,
+    /// Two simultaneous `restic init` would leave a repository with two master keys.
+    creating: Arc<Mutex<()>>,
+    queries: Arc<Semaphore>,
+}
+
+impl Restic {
+    /// Removes the secrets that an earlier daemon has left in `secrets_dir`.
+    #[must_use]
+    pub fn new(programs: Programs, state_dir: &Path, secrets_dir: PathBuf) -> Self {
+        drop(fs::remove_dir_all(&secrets_dir));
+        let (state_dir, queries) =
+            (state_dir.join("repositories"), Arc::new(Semaphore::new(QUERIES_AT_ONCE)));
+        Self { programs, state_dir, secrets_dir, sessions: Arc::default(), creating: Arc::default(), queries }
+    }
+
+    /// Backs up one file that must not touch the disk. `host` is restic's name for a series of backups.
+    pub async fn back_up_secret(
+        &self,
+        repository: &RepositoryAccess,
+        host: &str,
+        (name, bytes): (&str, &[u8]),
+        upload: &Upload,
+    ) -> Result<PhaseResult, CopyError> {
+        let session = Session::open(self, repository)?;
+        let progress: ProgressSink = Arc::new(|_, _| ());
+        self.back_up(repository, host, &session.directory_with(name, bytes)?, upload, &progress).await
+    }
+
+    /// Backs up the files in a directory, creates the repository if it is new, and applies the retention policy.
+    pub(crate) async fn back_up(
+        &self,
+        repository: &RepositoryAccess,
+        host: &str,
+        dir: &Path,
+        upload: &Upload,
+        progress: &ProgressSink,
+    ) -> Result<PhaseResult, CopyError> {
+        let session = Session::open(self, repository)?;
+        let (tag, used) = (format!("cluster:{}", upload.cluster), session.dir.join("used"));
+        let time =
+            humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(upload.taken.0)).to_string();
+        let time = time.replace('T', " ").replace('Z', "");
+        let arguments = ["backup", ".", "--json", "--host", host, "--tag", &tag, "--time", &time];
+        let files = Mount { from: dir.to_owned(), to: FILES, mode: MountMode::Read };
+        let call = Call { files: Some(files), progress: Some(progress), ..Call::of(&arguments) };
+        let summary = match session.run_locked(&call, "2h").await {
+            // A repository that has vanished is more likely unmounted than new.
+            Err(CopyError::NoRepository { .. }) if upload.initializes || !used.exists() => {
+                self.create(&session).await?;
+                session.run_locked(&call, "2h").await?
+            }
+            result => result?,
+        };
+        let uploaded = uploaded(summary, dir)?;
+        fs::write(&used, "").map_err(failed("write", &used))?;
+        let warning = forget(&session, host, &tag, upload).await.err();
+        let warning = warning.map(|error| format!("older backups were not removed: {}", chain(&error)));
+        Ok(PhaseResult { uploaded: Some(uploaded), warning, ..PhaseResult::default() })
+    }
+
+    async fn create(&self, session: &Session<'_>) -> Result<(), CopyError> {
+        let _alone = self.creating.lock().await;
+        let Err(error) = session.run(&Call { creates: true, ..Call::of(&["init"]) }).await else {
+            return Ok(());
+        };
+        // Another backup may have created it meanwhile.
+        session.run(&Call::query(&["cat", "config", "--no-lock"])).await.map(drop).map_err(|_| error)
+    }
+
+    /// The backups of one series, oldest first.
+    pub(crate) async fn list(
+        &self,
+        repository: &RepositoryAccess,
+        host: &str,
+    ) -> Result<Vec<ListedBackup>, CopyError> {
+        #[derive(Deserialize)]
+        struct Listed {
+            id: String,
+            time: jiff::Timestamp,
+            #[serde(default)]
+            summary: Summary,
+        }
+        let session = Session::open(self, repository)?;
+        let _turn = self.queries.acquire().await;
+        let output =
+            match session.run(&Call::query(&["snapshots", "--json", "--no-lock", "--host", host])).await {
+                Err(CopyError::NoRepository { .. }) if !session.dir.join("used").exists() => {
+                    return Ok(Vec::new());
+                }
+                output => output?.stdout,
+            };
+        let mut listed: Vec<Listed> = serde_json::from_slice(&output)
+            .map_err(|_| session::RESTIC.failed("its list of snapshots is invalid"))?;
+        listed.sort_by_key(|backup| (backup.time, backup.summary.backup_start));
+        let backup = |Listed { id, time, summary }| ListedBackup {
+            id,
+            taken: UnixMillis(time.as_millisecond().try_into().unwrap_or_default()),
+            added_bytes: summary.data_added_packed,
+        };
+        Ok(listed.into_iter().map(backup).collect())
+    }
+
+    /// Reads a small file of a backup.
+    pub(crate) async fn read(
+        &self,
+        repository: &RepositoryAccess,
+        id: &str,
+        name: &str,
+    ) -> Result<Vec<u8>, CopyError> {
+        let (session, path) = (Session::open(self, repository)?, format!("/{name}"));
+        let _turn = self.queries.acquire().await;
+        Ok(session
+            .run(&Call { reads_backup: true, ..Call::query(&["dump", "--no-lock", "--", id, &path]) })
+            .await?
+            .stdout)
+    }
+
+    /// Restores a backup into a directory that everyone can write. It takes no lock, which a full repository would refuse.
+    pub(crate) async fn restore(
+        &self,
+        repository: &RepositoryAccess,
+        id: &str,
+        dir: &Path,
+        progress: &ProgressSink,
+    ) -> Result<(), CopyError> {
+        let arguments = ["restore", "--json", "--no-lock", "--sparse", "--target", FILES, "--", id];
+        let files = Some(Mount { from: dir.to_owned(), to: FILES, mode: MountMode::Write });
+        let call = Call { files, progress: Some(progress), reads_backup: true, ..Call::of(&arguments) };
+        Session::open(self, repository)?.run(&call).await.map(drop)
+    }
+}
+
+/// restic can succeed without having read every file, so its totals are compared with the directory.
+fn uploaded(summary: Summary, dir: &Path) -> Result<Uploaded, CopyError> {
+    let sizes: Vec<u64> =
+        names(dir)?.iter().map(|name| fs::metadata(dir.join(name)).map_or(0, |found| found.len())).collect();
+    if (summary.total_files_processed, summary.total_bytes_processed)
+        != (sizes.len() as u64, sizes.iter().sum())
+    {
+        return Err(session::RESTIC.failed("it has not stored every file; try again"));
+    }
+    Ok(Uploaded { id: summary.snapshot_id, added_bytes: summary.data_added_packed })
+}
+
+async fn forget(session: &Session<'_>, host: &str, tag: &str, upload: &Upload) -> Result<(), CopyError> {
+    let rules: Vec<String> =
+        upload.keep.rules().map(|(rule, count)| format!("--keep-{rule}={count}")).collect();
+    if rules.is_empty() {
+        return Ok(());
+    }
+    let marker = session.dir.join("pruned");
+    let pruned = fs::read_to_string(&marker).ok().and_then(|text| text.parse().ok());
+    let prunes = pruned.is_none_or(|at| upload.taken.0.abs_diff(at) >= PRUNE_INTERVAL_MS);
+    let mut arguments = vec!["forget", "--quiet", "--host", host, "--tag", tag, "--group-by", "host"];
+    arguments.extend(rules.iter().map(String::as_str));
+    session.run_locked(&Call::of(&arguments), "5m").await?;
+    if prunes {
+        // The marker comes first, so that the other VMs of this host do not queue for the same work.
+        fs::write(&marker, upload.taken.0.to_string()).map_err(failed("write", &marker))?;
+        session.run_locked(&Call::of(&["prune", "--quiet"]), "5m").await?;
+    }
+    Ok(())
+}

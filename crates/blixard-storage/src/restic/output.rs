@@ -1,0 +1,189 @@
+//! Reads restic's progress, its summary and its errors.
+
+use blixard_core::model::data::{Backend, Repository};
+use blixard_core::ports::copies::{CopyError, ProgressSink};
+use serde::Deserialize;
+
+use super::session::DIRECTORY;
+
+/// The exit statuses of restic 0.17.1 and later.
+const NO_REPOSITORY: i32 = 10;
+const LOCKED: i32 = 11;
+const WRONG_PASSWORD: i32 = 12;
+
+/// How many lines with errors are kept. The first ones have the cause.
+const ERRORS_MAX: usize = 16;
+const REASON_MAX: usize = 400;
+
+const FULL: [&str; 5] =
+    ["no space left", "quota exceeded", "insufficient storage", "storage full", "no writable volumes"];
+const DAMAGED: [&str; 8] = [
+    "ciphertext verification failed",
+    "not found",
+    "does not exist",
+    "no such file",
+    "invalid data",
+    "too short",
+    "unexpected eof",
+    "wrong data returned",
+];
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Summary {
+    pub(super) snapshot_id: String,
+    pub(super) data_added_packed: u64,
+    pub(super) total_files_processed: u64,
+    pub(super) total_bytes_processed: u64,
+    pub(super) backup_start: Option<jiff::Timestamp>,
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "message_type", rename_all = "snake_case")]
+enum Message {
+    Status {
+        #[serde(default, alias = "bytes_restored")]
+        bytes_done: u64,
+        #[serde(default)]
+        total_bytes: u64,
+    },
+    Summary(Summary),
+    Error {
+        error: Text,
+    },
+    ExitError(Text),
+}
+
+#[derive(Deserialize)]
+struct Text {
+    #[serde(default)]
+    message: String,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Output {
+    pub(super) summary: Summary,
+    /// The seconds that restic waits before its latest retry.
+    pub(super) retry_delay: f64,
+    errors: Vec<String>,
+}
+
+impl Output {
+    pub(super) fn read(&mut self, line: &str, progress: Option<&ProgressSink>) {
+        let text = match serde_json::from_str(line) {
+            Ok(Message::Status { bytes_done, total_bytes }) => {
+                return progress.into_iter().for_each(|report| report(bytes_done, total_bytes));
+            }
+            Ok(Message::Summary(summary)) => return self.summary = summary,
+            Ok(Message::Error { error: text } | Message::ExitError(text)) => text.message,
+            Err(_) => line.to_owned(),
+        };
+        let retry = text.split_once("retrying after ").and_then(|(_, rest)| rest.split_once(": "));
+        if let Some((delay, _)) = retry {
+            let seconds = delay.strip_suffix('s').and_then(|seconds| seconds.parse().ok());
+            self.retry_delay = seconds.unwrap_or(if delay.ends_with("ms") { 0.0 } else { f64::MAX });
+            // The cause of an earlier retry may have passed.
+
+            self.errors.clear();
+        }
+        if self.errors.len() < ERRORS_MAX && !text.is_empty() {
+            self.errors.push(retry.map_or(text.as_str(), |(_, cause)| cause).to_owned());
+        }
+    }
+
+    /// restic retries without a bucket too, although `restic init` would create it.
+    pub(super) fn lacks_bucket(&self) -> bool {
+        self.errors.iter().any(|text| text.contains("bucket does not exist"))
+    }
+
+    /// Explains an exit status other than 0.
+    pub(super) fn error(&self, status: i32, repository: &Repository, reads_backup: bool) -> CopyError {
+        let url = repository.url.clone();
+        let find = |phrases: &[&str]| {
+            self.errors.iter().find(|text| phrases.iter().any(|phrase| text.to_lowercase().contains(phrase)))
+        };
+        let reason = |text: Option<&String>| {
+            let text = text.map_or_else(
+                || format!("restic exited with status {status}"),
+                |text| text.replace(DIRECTORY, &url),
+            );
+            // restic names the repository once for each level of its error.
+            let line = text.lines().next().unwrap_or_default();
+            let line = line.rsplit_once(&format!("repository at {url}: ")).map_or(line, |(_, cause)| cause);
+            let line = line.trim_start_matches("Fatal: ").trim_start_matches("subprocess ");
+            line.trim_end_matches('.')
+                .chars()
+                .filter(|letter| !letter.is_control())
+                .take(REASON_MAX)
+                .collect::<String>()
+        };
+        let remedy = match repository.backend() {
+            Backend::Directory => {
+                "its parent must exist, and the directory must be missing, empty or belong to the user blixard-backup"
+            }
+            Backend::Sftp => "check the server, `hostKey` and the key in `loginSecret`",
+            Backend::S3 => "check the server, the bucket and the keys in `loginSecret`",
+        };
+        match status {
+            NO_REPOSITORY => CopyError::NoRepository { url },
+            _ if self.lacks_bucket() => CopyError::NoRepository { url },
+            LOCKED => CopyError::Locked { url },
+            WRONG_PASSWORD => CopyError::WrongPassword { url, secret: repository.secret.clone() },
+            _ if find(&FULL).is_some() => CopyError::RepositoryFull { url },
+            _ if reads_backup && find(&DAMAGED).is_some() => {
+                CopyError::Damaged { reason: reason(find(&DAMAGED)) }
+            }
+            _ => {
+                let cause = find(&["host key verification", "permission denied", "fatal: "])
+                    .filter(|_| repository.backend() != Backend::Sftp);
+                CopyError::Repository {
+                    reason: format!("{}; {remedy}", reason(cause.or(self.errors.first()))),
+                    url,
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn output(lines: &[&str]) -> Output {
+        let mut output = Output::default();
+        for line in lines {
+            output.read(line, None);
+        }
+        output
+    }
+
+    fn error(lines: &[&str], reads_backup: bool) -> String {
+        let repository = serde_json::from_str(r#"{"url": "/srv/backups", "secret": "restic"}"#).unwrap();
+        output(lines).error(1, &repository, reads_backup).to_string()
+    }
+
+    #[test]
+    fn retry_delay_has_any_unit() {
+        for (delay, seconds) in [("552.3ms", 0.0), ("16.5s", 16.5), ("1m4.2s", f64::MAX)] {
+            let line = format!("Stat(<config/>) returned error, retrying after {delay}: connection refused");
+            assert_eq!(output(&[&line]).retry_delay.to_bits(), seconds.to_bits());
+        }
+    }
+
+    #[test]
+    fn error_has_the_real_path_and_no_control_characters() {
+        let line = format!(
+            r#"{{"message_type":"exit_error","code":1,"message":"Fatal: open {DIRECTORY}/keys: \u001b[2Jpermission denied\nmore"}}"#
+        );
+        assert!(
+            error(&[&line], false).contains(": open /srv/backups/keys: [2Jpermission denied; its parent")
+        );
+    }
+
+    #[test]
+    fn missing_data_is_damage_only_in_a_backup() {
+        let line = "Load(<data/1f>, 5, 0) failed: no such file or directory";
+        assert!(error(&[line], true).starts_with("the backup is damaged"));
+        assert!(error(&[line], false).starts_with("cannot use the repository"));
+    }
+}
