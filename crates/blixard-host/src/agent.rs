@@ -78,6 +78,7 @@ pub async fn run(host: Host, stops: RestartLeaseRequests) -> Result<(), AgentErr
     let mut link = JoinSet::new();
     let lost = Arc::new(Notify::new());
     link.spawn(server_stream::run(host.clone(), sender, Arc::clone(&lost)));
+    link.spawn(crate::operations::run(host.clone()));
     let mut agent = Agent::new(host, lost);
     for vm in &state_dirs {
         agent.slot(vm).files.state_dir = true;

@@ -131,6 +131,7 @@ pub(crate) fn host(dir: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host
         journal: Arc::new(FakeJournal::new()),
         probe: Arc::new(Stub),
         guests: Guests::default(),
+        operations: crate::Operations::default(),
         network: crate::network::ClusterNetwork::default(),
         clock: Arc::new(Stub),
         offload: Offload::Inline,

@@ -19,6 +19,7 @@ mod fixture;
 pub mod guest;
 pub mod import;
 pub mod network;
+mod operations;
 pub mod probe;
 mod resource;
 mod server_stream;
@@ -42,6 +43,7 @@ use blixard_core::ports::volumes::Volumes;
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_proto::Hello;
 use blixard_proto::v1::host_service_client::HostServiceClient;
+use blixard_proto::v1::operation_peer_service_client::OperationPeerServiceClient;
 use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_types::spec::Account;
 use tonic::transport::Channel;
@@ -49,6 +51,7 @@ use tonic::transport::Channel;
 pub use agent::{AgentError, RestartLease, RestartLeaseRequests, run};
 use files::Files;
 pub use files::Offload;
+pub use operations::Operations;
 
 /// The dependencies of a host agent.
 #[derive(Clone)]
@@ -70,6 +73,8 @@ pub struct Host {
     pub networks: Arc<dyn Networks>,
     pub devices: Arc<dyn Devices>,
     pub volumes: Arc<dyn Volumes>,
+    /// The snapshots, backups and other copies of volumes.
+    pub operations: Operations,
     /// Measures the disk capacity. `None` if the capacity is fixed.
     pub gauge: Option<Arc<dyn DiskGauge>>,
     pub store: Arc<dyn NixStore>,
@@ -104,6 +109,11 @@ pub trait ServerAccess: Send + Sync + 'static {
     /// Connects to any server, to fetch the secrets of a VM.
     fn secrets(&self) -> BoxFuture<'_, Result<SecretPeerServiceClient<Channel>, AccessError>> {
         Box::pin(std::future::ready(Err(AccessError { reason: "no server offers secrets".to_owned() })))
+    }
+
+    /// Connects to any server, to report about an operation.
+    fn operations(&self) -> BoxFuture<'_, Result<OperationPeerServiceClient<Channel>, tonic::Status>> {
+        Box::pin(std::future::ready(Err(tonic::Status::unimplemented("no server offers operations"))))
     }
 
     /// Waits until the leader changes. The connection to a leader that lost power does not close by itself.

@@ -54,6 +54,15 @@ impl UserRecords {
         self.record(BLOCK_NAME, OwnNumber::BLOCK, Path::new("/"), "Blixard VM accounts")
     }
 
+    /// The account that runs restic. Its UID is the same on every node, and no VM has it.
+    pub const BACKUP_USER: &str = "blixard-backup";
+
+    /// Adds the record of [`Self::BACKUP_USER`].
+    pub fn add_backup_account(&self) -> Result<(), AccountError> {
+        let uid = OwnNumber::BLOCK + u32::from(OwnNumber::COUNT) + 1;
+        self.record(Self::BACKUP_USER, uid, Path::new("/"), "Blixard backups")
+    }
+
     /// Runs `work` on a blocking thread while holding the lock that serialises UID allocation.
     async fn run<T: Send + 'static>(
         &self,

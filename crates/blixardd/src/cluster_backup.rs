@@ -5,6 +5,7 @@ mod format;
 mod install;
 mod last;
 mod restore;
+pub(crate) mod schedule;
 mod service;
 
 pub(crate) use install::{CLUSTER_FILES, move_durably};

@@ -6,6 +6,7 @@
 
 mod agent;
 mod api;
+mod copies;
 mod host;
 mod leftovers;
 mod live_join;

@@ -91,13 +91,16 @@ impl DiskGauge for FileSystem {
     }
 }
 
-/// The disk capacity for volumes in MiB: the free space plus the space that volumes already use, minus a reserve.
+/// The disk capacity for volumes in MiB: the free space plus the space that volumes and snapshots already use, minus a reserve.
 fn disk_mib(state_dir: &Path) -> Option<u64> {
     let existing = state_dir.ancestors().find(|dir| dir.exists())?;
     let fs = rustix::fs::statvfs(existing).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(fs.f_frsize);
     let space = Space { whole: bytes(fs.f_blocks), free: bytes(fs.f_bavail) };
-    let has = space.free.saturating_add(used(&state_dir.join("vms"), DEPTH_MAX));
+    let dirs =
+        blixard_storage::DiskCopies::snapshot_dirs(state_dir).into_iter().chain([state_dir.join("vms")]);
+    // With reflinks, the blocks of a snapshot are counted twice.
+    let has = dirs.fold(space.free, |sum, dir| sum.saturating_add(used(&dir, DEPTH_MAX))).min(space.whole);
     Some(has.saturating_sub(space.reserve_beside_volumes()) >> 20)
 }
 

@@ -59,6 +59,7 @@ pub(crate) fn compose(shared: &Shared, server: &Server, machine: &SimMachine) ->
         journal: Arc::new(FakeJournal::new()),
         probe: Arc::new(Probe { machine: machine.clone(), rng: shared.rng.fork() }),
         guests: Guests::default(),
+        operations: blixard_host::Operations::default(),
         network: blixard_host::network::ClusterNetwork::default(),
         clock: machine.clock(),
         offload: Offload::Inline,

@@ -126,6 +126,9 @@ impl Agent {
         self.heartbeat_at = self.heartbeat_at.min(tokio::time::Instant::now() + self.lease.heartbeat_every());
         self.feed();
         self.traces.on_grant(self.gate.assignments());
+        if let Some(set) = self.gate.assignments() {
+            self.host.operations.assign(&set.data);
+        }
         for slot in self.slots.values_mut().filter(|slot| slot.awaits_grant) {
             slot.awaits_grant = false;
             slot.memory.work = Work::Idle;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use blixard_core::model::ClusterState;
 use blixard_core::ports::consensus::ReplicatedMachine as _;
+use blixard_core::time::UnixMillis;
 use blixard_pki::{Authority, ClusterKey};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::backup_service_server::BackupService;
@@ -26,12 +27,12 @@ pub(crate) struct BackupApi {
     pub(crate) last_backup: LastBackup,
 }
 
-#[tonic::async_trait]
-impl BackupService for BackupApi {
-    type CreateBackupStream = Chunks;
-
-    async fn create_backup(&self, request: Request<CreateBackupRequest>) -> Result<Response<Chunks>, Status> {
-        check_root(request.extensions())?;
+impl BackupApi {
+    /// Returns the time, the summary and the file of a new backup.
+    pub(super) async fn make(
+        &self,
+        recipients: Vec<String>,
+    ) -> Result<(UnixMillis, BackupSummary, Vec<u8>), Status> {
         let server = &self.server;
         server.consensus.linearize().await.map_err(|error| {
             let status = Status::unavailable(format!("cannot create a consistent backup: {error}"));
@@ -39,17 +40,28 @@ impl BackupService for BackupApi {
         })?;
         let (state_store, authority, created) =
             (Arc::clone(&server.state), server.keyring.authority(), server.clock.wall());
-        let recipients = request.into_inner().recipients;
         let mut keys = Vec::new();
         for fingerprint in server.state.read(|state| state.secrets.keys_in_use()) {
             keys.push(ClusterKey::clone(&*server.key(fingerprint).await?));
         }
-        let last_backup = self.last_backup.clone();
-        let work = move || {
-            create(&state_store, authority.as_deref(), &keys, created, &recipients)
-                .inspect(|_| last_backup.record(state_store.read(|state| state.identity), created))
-        };
+        let work = move || create(&state_store, authority.as_deref(), &keys, created, &recipients);
         let (summary, file) = tokio::task::spawn_blocking(work).await.map_err(|error| internal(&error))??;
+        Ok((created, summary, file))
+    }
+}
+
+#[tonic::async_trait]
+impl BackupService for BackupApi {
+    type CreateBackupStream = Chunks;
+
+    async fn create_backup(&self, request: Request<CreateBackupRequest>) -> Result<Response<Chunks>, Status> {
+        check_root(request.extensions())?;
+        let (created, summary, file) = self.make(request.into_inner().recipients).await?;
+        let (identity, last_backup) =
+            (self.server.state.read(|state| state.identity), self.last_backup.clone());
+        tokio::task::spawn_blocking(move || last_backup.record(identity, created))
+            .await
+            .map_err(|error| internal(&error))?;
         tracing::info!(revision = summary.revision, "created a backup");
         let mut summary = Some(summary);
         let message =
@@ -75,7 +87,7 @@ pub(super) fn create(
     state_store: &StateStore,
     authority: Option<&Authority>,
     keys: &[ClusterKey],
-    created: blixard_core::time::UnixMillis,
+    created: UnixMillis,
     recipients: &[String],
 ) -> Result<(BackupSummary, Vec<u8>), Status> {
     let state = state_store.checkpoint()();

@@ -16,7 +16,7 @@ use blixard_linux::tap::IpNetworks;
 use blixard_network::{LinuxNetwork, NetworkSettings};
 use blixard_nix::NixCli;
 use blixard_proto::Hello;
-use blixard_storage::DiskVolumes;
+use blixard_storage::{DiskVolumes, Restic};
 use blixard_systemd::{Journalctl, Logind, Systemd, SystemdWatchdog, UserRecords};
 use blixard_transport::mesh::Mesh;
 use blixard_types::lease_watchdog::EPOCHS_DIR;
@@ -41,11 +41,13 @@ pub(super) struct AgentDeps {
     pub(super) clock: Arc<dyn Clock>,
     /// Lets the node's closure server relay what this host is fetching.
     pub(super) downloads: Downloads,
+    pub(super) restic: Restic,
 }
 
 pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> {
     let closures = fetcher(config, &deps)?;
-    let AgentDeps { node, servers, systemd, nix, clock, .. } = deps;
+    let AgentDeps { node, servers, systemd, nix, clock, restic, .. } = deps;
+    let volumes = DiskVolumes::new(&config.host.state_dir);
     let daemon = DaemonId(KernelEntropy.id());
     let facts = facts::facts(config);
     let layout = layout(config, &facts)?;
@@ -60,10 +62,11 @@ pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> 
         watchdog: Arc::new(SystemdWatchdog::new(&systemd)),
         hypervisor: Arc::new(Qmp::default()),
         sleep_inhibitor: Arc::new(Logind::new(&systemd)),
+        operations: super::copies::operations(config, &systemd, volumes.clone(), restic),
         units: systemd,
         networks: Arc::new(IpNetworks::new(&config.host.ip_command)),
         devices: Arc::new(VfioDevices::default()),
-        volumes: Arc::new(DiskVolumes::new(&config.host.state_dir)),
+        volumes: Arc::new(volumes),
         gauge: facts::gauge(config),
         store: nix,
         closures,

@@ -53,6 +53,9 @@ impl Apis {
             .add_service(services.guest)
             .add_service(services.network)
             .add_service(services.volume)
+            .add_service(services.operation)
+            .add_service(services.snapshot)
+            .add_service(services.volume_backup)
             .add_service(services.placement)
             .add_service(services.deploy)
             .add_service(services.deployment)
@@ -65,13 +68,14 @@ impl Apis {
             .add_service(stores)
     }
 
+    pub(super) fn backups(&self, server: &Server) -> BackupApi {
+        BackupApi { server: server.clone(), last_backup: self.last_backup.clone() }
+    }
+
     /// Also the services for users that act on this node itself, which other nodes do not forward.
     pub(super) fn for_direct_users(&self, server: &Server, local_api: Arc<LocalApi>) -> Routes {
         self.for_users()
-            .add_service(BackupServiceServer::new(BackupApi {
-                server: server.clone(),
-                last_backup: self.last_backup.clone(),
-            }))
+            .add_service(BackupServiceServer::new(self.backups(server)))
             .add_service(LocalServiceServer::from_arc(local_api))
             .add_service(import::service(self.agent.clone()))
     }
@@ -86,9 +90,12 @@ pub(super) async fn local(
 ) -> Result<(), RunError> {
     let host: InterceptedService<HostServiceServer<_>, _> =
         InterceptedService::new(services.host, admit_root as fn(_) -> _);
-    let (guests, network) = agent.map(|host| (host.guests, host.network)).unwrap_or_default();
+    let (guests, network, operations) =
+        agent.map(|host| (host.guests, host.network, host.operations)).unwrap_or_default();
     let routes = for_users
         .add_service(host)
+        .add_service(services.operation_peer)
+        .add_service(InterceptedService::new(operations.service(), admit_root))
         .add_service(services.secret_peer)
         .add_service(InterceptedService::new(guest::service(guests), admit_root))
         .add_service(InterceptedService::new(network.service(), admit_root))
@@ -114,7 +121,8 @@ pub(super) async fn cluster(
     let (incoming, accept) = cluster::listen(&server.keyring, peers, &tls, listen, async {}).await?;
     let for_users = apis.for_users();
     let Apis { gate, services, agent, state_dir, usage, .. } = apis;
-    let (guests, network) = agent.map(|host| (host.guests, host.network)).unwrap_or_default();
+    let (guests, network, operations) =
+        agent.map(|host| (host.guests, host.network, host.operations)).unwrap_or_default();
     let consoles = console::service(Arc::new(Journalctl::new("journalctl")), &state_dir);
     let servers_only = servers_only(Arc::clone(&server.state));
     let routes = for_users
@@ -122,6 +130,8 @@ pub(super) async fn cluster(
         .add_service(services.peer)
         .add_service(services.secret_peer)
         .add_service(services.audit_peer)
+        .add_service(services.operation_peer)
+        .add_service(InterceptedService::new(operations.service(), servers_only.clone()))
         .add_service(closures.block_service())
         .add_service(closures.service())
         .add_service(InterceptedService::new(blixard_peer::service(Arc::new(raft)), servers_only.clone()))

@@ -16,11 +16,14 @@ use blixard_proto::v1::guest_service_server::GuestServiceServer;
 use blixard_proto::v1::local_service_server::LocalServiceServer;
 use blixard_proto::v1::monitoring_service_server::MonitoringServiceServer;
 use blixard_proto::v1::network_service_server::NetworkServiceServer;
+use blixard_proto::v1::operation_service_server::OperationServiceServer;
 use blixard_proto::v1::placement_service_server::PlacementServiceServer;
 use blixard_proto::v1::secret_service_server::SecretServiceServer;
+use blixard_proto::v1::snapshot_service_server::SnapshotServiceServer;
 use blixard_proto::v1::store_service_server::StoreServiceServer;
 use blixard_proto::v1::task_service_server::TaskServiceServer;
 use blixard_proto::v1::vm_service_server::VmServiceServer;
+use blixard_proto::v1::volume_backup_service_server::VolumeBackupServiceServer;
 use blixard_proto::v1::volume_service_server::VolumeServiceServer;
 use blixard_server::{CallingNode, Keyring, StoreApi, auto_gc, host_store_service};
 use blixard_systemd::{Journalctl, Systemd};
@@ -115,7 +118,9 @@ async fn serve(config: &Config, member: NodeFile, shutdown: &Shutdown) -> Result
     }
     parts.spawn(background(auto_gc::run(nix.clone(), nix.clone(), config.storage.gc_below_bytes())));
     let (access, downloads) = (Arc::new(servers.clone()), services.closures.downloads());
-    let host = agent(config, AgentDeps { node, servers: access, mesh, systemd, nix, clock, downloads })?;
+    let restic = super::copies::restic(config, &systemd);
+    let host =
+        agent(config, AgentDeps { node, servers: access, mesh, systemd, nix, clock, downloads, restic })?;
     let (host, nodes) = (metrics.add_host(host), node_directory.clone());
     parts.spawn(background(metrics.run(node, Arc::new(move || nodes.directory()))));
     let address = config.cluster.listen.clone();
@@ -146,6 +151,9 @@ async fn local(
         .add_service(Forwarded::<GuestServiceServer<()>>::to(servers))
         .add_service(Forwarded::<NetworkServiceServer<()>>::to(servers))
         .add_service(Forwarded::<VolumeServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<OperationServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<SnapshotServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<VolumeBackupServiceServer<()>>::to(servers))
         .add_service(Forwarded::<PlacementServiceServer<()>>::to(servers))
         .add_service(Forwarded::<DeployServiceServer<()>>::to(servers))
         .add_service(Forwarded::<DeploymentServiceServer<()>>::to(servers))
@@ -199,6 +207,7 @@ async fn peers(
         .add_service(services.store)
         .add_service(InterceptedService::new(services.usage, servers_only.clone()))
         .add_service(InterceptedService::new(host.network.service(), servers_only.clone()))
+        .add_service(InterceptedService::new(host.operations.service(), servers_only.clone()))
         .add_service(InterceptedService::new(guest::service(host.guests), servers_only.clone()))
         .add_service(InterceptedService::new(consoles, servers_only))
         .serve_with_incoming(incoming.members);

@@ -10,7 +10,7 @@ use blixard_systemd::{SandboxOptions, Systemd, SystemdSandbox};
 use crate::config::Config;
 
 pub(super) fn nix(config: &Config, systemd: &Systemd) -> Arc<NixCli> {
-    let sandbox: Arc<dyn Sandbox> = Arc::new(sandbox(config, systemd));
+    let sandbox: Arc<dyn Sandbox> = Arc::new(sandbox(config, systemd, config.evaluation.user.clone()));
     let nix = NixCli::new(options(config), &sandbox);
     nix.sweep_uploads();
     Arc::new(nix)
@@ -30,13 +30,13 @@ fn options(config: &Config) -> NixCliOptions {
     }
 }
 
-/// Creates the sandbox for flake evaluations, which hides all directories of the daemon and the VMs.
-fn sandbox(config: &Config, systemd: &Systemd) -> SystemdSandbox {
+/// Creates a sandbox that hides all directories of the daemon and the VMs. Without `user`, each unit has its own.
+pub(super) fn sandbox(config: &Config, systemd: &Systemd, user: Option<String>) -> SystemdSandbox {
     let socket_dir = config.api.socket.parent().map(ToOwned::to_owned);
     let mut hidden =
         vec![config.storage.data_dir.clone(), config.host.state_dir.clone(), config.host.runtime_dir.clone()];
     hidden.push(config.host.credentials_dir.clone());
     // If the daemon's API socket is directly in /run, hide only the socket instead of its whole directory.
     hidden.push(socket_dir.filter(|dir| dir != Path::new("/run")).unwrap_or(config.api.socket.clone()));
-    SystemdSandbox::new(systemd, SandboxOptions { user: config.evaluation.user.clone(), hidden })
+    SystemdSandbox::new(systemd, SandboxOptions { user, hidden })
 }

@@ -27,7 +27,7 @@ use super::nix::nix;
 use super::shutdown::Shutdown;
 use super::{Next, RunError, api, background, log, member, remote_api, standard_services, web};
 use crate::binary_cache::BinaryCache;
-use crate::cluster_backup::LastBackup;
+use crate::cluster_backup::{self, LastBackup};
 use crate::config::Config;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, node_name};
 use crate::net::cluster;
@@ -106,10 +106,23 @@ async fn serve(
     let mut metrics = NodeMetrics::new(config, &name, &server.keyring, &systemd);
     let serve = config.transfer.serve();
     let closures = ClosureServer::new(nix.clone(), Arc::clone(&server.clock), serve, cluster::caller);
+    let restic = super::copies::restic(config, &systemd);
     let host = config.node.roles.contains(&Role::Host).then(|| {
         let (mesh, clock) = (access.mesh.clone(), Arc::clone(&server.clock));
         let (servers, nix) = (Arc::new(access), nix.clone());
-        agent(config, AgentDeps { node, servers, mesh, systemd, nix, clock, downloads: closures.downloads() })
+        agent(
+            config,
+            AgentDeps {
+                node,
+                servers,
+                mesh,
+                systemd,
+                nix,
+                clock,
+                downloads: closures.downloads(),
+                restic: restic.clone(),
+            },
+        )
     });
     let host = host.transpose()?.map(|host| metrics.add_host(host));
     let apis = api::Apis {
@@ -122,6 +135,7 @@ async fn serve(
         usage: metrics.usage_service(),
         last_backup: LastBackup::below(&config.storage.data_dir),
     };
+    parts.spawn(background(cluster_backup::schedule::run(apis.backups(&server), restic)));
     let state_store = Arc::clone(&server.state);
     parts.spawn(background(metrics.run(node, Arc::new(move || state_store.read(Directory::of)))));
     let for_users = apis.for_direct_users(&server, local_api);

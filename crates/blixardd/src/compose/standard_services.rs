@@ -16,7 +16,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_reflection::server::{Builder, Error};
 
 /// The services that reflection lists. The others are for nodes.
-const LISTED: [&str; 15] = [
+const LISTED: [&str; 18] = [
     health_server::SERVICE_NAME,
     v1::access_service_server::SERVICE_NAME,
     v1::audit_service_server::SERVICE_NAME,
@@ -26,11 +26,14 @@ const LISTED: [&str; 15] = [
     v1::guest_service_server::SERVICE_NAME,
     v1::monitoring_service_server::SERVICE_NAME,
     v1::network_service_server::SERVICE_NAME,
+    v1::operation_service_server::SERVICE_NAME,
     v1::placement_service_server::SERVICE_NAME,
     v1::secret_service_server::SERVICE_NAME,
+    v1::snapshot_service_server::SERVICE_NAME,
     v1::store_service_server::SERVICE_NAME,
     v1::task_service_server::SERVICE_NAME,
     v1::vm_service_server::SERVICE_NAME,
+    v1::volume_backup_service_server::SERVICE_NAME,
     v1::volume_service_server::SERVICE_NAME,
 ];
 

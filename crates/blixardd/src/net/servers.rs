@@ -18,6 +18,7 @@ use blixard_host::{AccessError, ServerAccess};
 use blixard_pki::SigningRequest;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::host_service_client::HostServiceClient;
+use blixard_proto::v1::operation_peer_service_client::OperationPeerServiceClient;
 use blixard_proto::v1::peer_service_client::PeerServiceClient;
 use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_proto::v1::{AnnounceRequest, DirectoryRequest, DirectoryResponse, LeaderRequest, RenewRequest};
@@ -271,6 +272,13 @@ fn reason(status: &Status) -> String {
 }
 
 impl ServerAccess for Servers {
+    fn operations(&self) -> BoxFuture<'_, Result<OperationPeerServiceClient<Channel>, Status>> {
+        Box::pin(async {
+            let server = self.any().await.map_err(|error| Status::unavailable(error.to_string()))?;
+            Ok(OperationPeerServiceClient::new(self.mesh.channel_to(server)))
+        })
+    }
+
     fn secrets(&self) -> BoxFuture<'_, Result<SecretPeerServiceClient<Channel>, AccessError>> {
         Box::pin(async {
             let server = self.any().await.map_err(|error| AccessError { reason: error.to_string() })?;

@@ -11,10 +11,12 @@ use blixard_core::ports::consensus::SharedConsensus;
 use blixard_host::{AccessError, ServerAccess};
 use blixard_proto::http2::SESSION_WINDOW_BYTES;
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
+use blixard_proto::v1::host_data_service_client::HostDataServiceClient;
 use blixard_proto::v1::host_guest_service_client::HostGuestServiceClient;
 use blixard_proto::v1::host_monitoring_service_client::HostMonitoringServiceClient;
 use blixard_proto::v1::host_network_service_client::HostNetworkServiceClient;
 use blixard_proto::v1::host_service_client::HostServiceClient;
+use blixard_proto::v1::operation_peer_service_client::OperationPeerServiceClient;
 use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_server::{ConsoleAccess, PeerChannels, leader_other_than, succession};
 use blixard_transport::mesh::Mesh;
@@ -66,6 +68,10 @@ impl ClusterAccess {
 }
 
 impl ServerAccess for ClusterAccess {
+    fn operations(&self) -> BoxFuture<'_, Result<OperationPeerServiceClient<Channel>, Status>> {
+        Box::pin(self.channel(self.node, Mesh::channel_to).map_ok(OperationPeerServiceClient::new))
+    }
+
     fn secrets(&self) -> BoxFuture<'_, Result<SecretPeerServiceClient<Channel>, AccessError>> {
         Box::pin(self.local_channel().map_ok(SecretPeerServiceClient::new))
     }
@@ -93,6 +99,10 @@ impl ServerAccess for ClusterAccess {
 impl ConsoleAccess for ClusterAccess {
     fn of(&self, node: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
         Box::pin(self.channel(node, Mesh::dial_bulk).map_ok(ConsoleServiceClient::new))
+    }
+
+    fn data_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostDataServiceClient<Channel>, Status>> {
+        Box::pin(self.channel(node, Mesh::dial_bulk).map_ok(HostDataServiceClient::new))
     }
 
     fn guests_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostGuestServiceClient<Channel>, Status>> {

@@ -1,0 +1,195 @@
+//! Executes the operations and the deletions of snapshots that the leader assigns to this host.
+//!
+//! The orders of the latest grant are the only input. A task whose order changes is cancelled, and each step can be
+//! repeated, so nothing here has to survive the daemon.
+
+mod export;
+mod phase;
+mod service;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use blixard_core::fencing::assignment::data::{DataOrders, OperationOrder};
+use blixard_core::model::command::DataReport;
+use blixard_core::model::data::{OperationPhase, SnapshotKey};
+use blixard_core::ports::copies::Copies;
+use blixard_proto::encode_json;
+use blixard_proto::v1::OperationReport;
+use blixard_types::{VmId, chain};
+use tokio::sync::{Mutex, watch};
+use tokio::task::{AbortHandle, JoinSet};
+use tonic::Status;
+
+use crate::Host;
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The delay before work that has failed is repeated.
+const REPEAT_DELAY: Duration = Duration::from_secs(5);
+/// Longer than a server waits for a quorum.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A host's copies of volumes, and its latest orders for them. The default has no copies, and ignores every order.
+#[derive(Clone, Default)]
+pub struct Operations {
+    copies: Option<Arc<dyn Copies>>,
+    /// `None` until the first grant.
+    orders: watch::Sender<Option<DataOrders>>,
+    exports: export::Exports,
+}
+
+impl Operations {
+    #[must_use]
+    pub fn new(copies: Arc<dyn Copies>) -> Self {
+        Self { copies: Some(copies), ..Self::default() }
+    }
+
+    pub(crate) fn assign(&self, orders: &DataOrders) {
+        if !orders.is_unreadable && self.orders.borrow().as_ref() != Some(orders) {
+            self.orders.send_replace(Some(orders.clone()));
+        }
+    }
+}
+
+/// What the tasks of one host share.
+#[derive(Clone)]
+struct Worker {
+    host: Host,
+    copies: Arc<dyn Copies>,
+}
+
+/// The orders for a VM's working files.
+#[derive(Clone, Default, PartialEq, Eq)]
+struct Wanted {
+    operation: Option<OperationOrder>,
+    keeps_backup: bool,
+}
+
+struct VmTask {
+    wanted: Wanted,
+    handle: AbortHandle,
+    /// Held while the task runs, so that the next one begins after the cancellation.
+    turn: Arc<Mutex<()>>,
+}
+
+/// Runs until dropped.
+pub(crate) async fn run(host: Host) {
+    let Some(copies) = host.operations.copies.clone() else { return };
+    let mut changes = host.operations.orders.subscribe();
+    let mut unknown = copies.vms().await;
+    let mut runner = Runner {
+        worker: Worker { host, copies },
+        tasks: JoinSet::new(),
+        vms: BTreeMap::new(),
+        deletions: BTreeMap::new(),
+    };
+    loop {
+        let orders = changes.borrow_and_update().clone();
+        if let Some(orders) = orders {
+            runner.follow(&orders, std::mem::take(&mut unknown));
+        }
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+struct Runner {
+    worker: Worker,
+    tasks: JoinSet<()>,
+    vms: BTreeMap<VmId, VmTask>,
+    deletions: BTreeMap<(VmId, SnapshotKey), AbortHandle>,
+}
+
+impl Runner {
+    /// `vms` may have files from an earlier daemon.
+    fn follow(&mut self, orders: &DataOrders, mut vms: BTreeSet<VmId>) {
+        while self.tasks.try_join_next().is_some() {}
+        self.vms.retain(|_, task| task.wanted != Wanted::default() || !task.handle.is_finished());
+        vms.extend(self.vms.keys().chain(orders.operations.keys()).chain(&orders.backed_up).cloned());
+        self.deletions.retain(|key, handle| {
+            let is_wanted = orders.deleted_snapshots.contains(key);
+            if !is_wanted {
+                handle.abort();
+                vms.insert(key.0.clone());
+            }
+            is_wanted
+        });
+        for vm in vms {
+            let operation = orders.operations.get(&vm).cloned();
+            self.start(
+                vm.clone(),
+                Wanted { keeps_backup: operation.is_some() || orders.backed_up.contains(&vm), operation },
+            );
+        }
+        // An operation may be about to create the snapshot's directory.
+        let is_free = |vm: &VmId| {
+            orders.operations.get(vm).is_none_or(|order| order.phase != OperationPhase::Installing)
+        };
+        for key in orders.deleted_snapshots.iter().filter(|(vm, _)| is_free(vm)) {
+            let (worker, (vm, snapshot)) = (self.worker.clone(), key.clone());
+            self.deletions
+                .entry(key.clone())
+                .or_insert_with(|| self.tasks.spawn(worker.delete_snapshot(vm, snapshot)));
+        }
+    }
+
+    fn start(&mut self, vm: VmId, wanted: Wanted) {
+        let before = self.vms.get(&vm);
+        if before.is_some_and(|task| task.wanted == wanted) {
+            return;
+        }
+        let turn =
+            before.inspect(|task| task.handle.abort()).map(|task| Arc::clone(&task.turn)).unwrap_or_default();
+        let (worker, id, Wanted { operation, keeps_backup }, own) =
+            (self.worker.clone(), vm.clone(), wanted.clone(), Arc::clone(&turn));
+        let handle = self.tasks.spawn(async move {
+            let _turn = own.lock().await;
+            if let Err(error) =
+                worker.copies.tidy(id.clone(), operation.as_ref().map(|order| order.key), keeps_backup).await
+            {
+                tracing::warn!(vm = %id, error = chain(&error), "cannot remove the files of an operation");
+            }
+            if let Some(order) = operation.filter(|order| order.step.is_some()) {
+                worker.run_phase(id, order).await;
+            }
+        });
+        self.vms.insert(vm, VmTask { wanted, handle, turn });
+    }
+}
+
+impl Worker {
+    async fn delete_snapshot(self, vm: VmId, snapshot: SnapshotKey) {
+        while let Err(error) = self.copies.delete_snapshot(vm.clone(), snapshot.clone()).await {
+            tracing::warn!(%vm, %snapshot, error = chain(&error), "cannot delete a snapshot yet");
+            tokio::time::sleep(REPEAT_DELAY).await;
+        }
+        tracing::info!(%vm, %snapshot, "deleted a snapshot");
+        self.report(&DataReport::SnapshotGone { vm, snapshot }).await;
+    }
+
+    /// Repeats a report until a server has answered it.
+    async fn report(&self, report: &DataReport) {
+        while let Err(status) = self.try_report(report).await {
+            tracing::debug!(error = status.message(), "cannot report about an operation yet");
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn try_report(&self, report: &DataReport) -> Result<(), Status> {
+        let request = OperationReport {
+            daemon_id: self.host.hello.daemon.0.to_vec().into(),
+            report: encode_json("report", report)?,
+        };
+        in_time(async { self.host.servers.operations().await?.report(request).await.map(drop) }).await
+    }
+}
+
+async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    tokio::time::timeout(CALL_TIMEOUT, call)
+        .await
+        .unwrap_or_else(|_| Err(Status::unavailable("no server responds")))
+}

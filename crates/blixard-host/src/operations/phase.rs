@@ -1,0 +1,115 @@
+//! Executes one phase of an operation, and reports its progress and its result.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use blixard_core::fencing::assignment::data::{OperationOrder, Step};
+use blixard_core::model::command::{DataReport, PhaseResult, PhaseStatus};
+use blixard_core::model::data::{OperationPhase, Progress};
+use blixard_core::ports::copies::{Job, RepositoryAccess};
+use blixard_proto::decode_repository;
+use blixard_proto::hint::hint_of;
+use blixard_proto::v1::OperationRepositoryRequest;
+use blixard_types::{OperationId, VmId, chain};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tonic::Code;
+
+use super::{REPEAT_DELAY, RETRY_DELAY, Worker, in_time};
+
+/// Each report is an entry of the Raft log, so they become rarer in a long phase.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+impl Worker {
+    pub(super) async fn run_phase(&self, vm: VmId, order: OperationOrder) {
+        let (operation, phase) = (order.key.operation, order.phase);
+        let report = |status| DataReport::Phase { operation, phase, status };
+        loop {
+            let (sender, progress) = watch::channel((0, 0));
+            let sink = Arc::new(move |done, total| sender.send_modify(|progress| *progress = (done, total)));
+            let job = Job { vm: vm.clone(), order: order.clone(), repository: None, progress: sink };
+            let result = tokio::select! {
+                biased;
+                result = self.execute(job) => result,
+                never = self.report_progress(progress, report) => match never {},
+            };
+            match result {
+                Ok(result) => {
+                    tracing::info!(%vm, %operation, ?phase, "finished a phase of an operation");
+                    return self.report(&report(PhaseStatus::Done(result))).await;
+                }
+                Err(reason) => {
+                    tracing::warn!(%vm, %operation, ?phase, reason, "a phase of an operation has failed");
+                    self.report(&report(PhaseStatus::Failed(reason))).await;
+                }
+            }
+            if phase != OperationPhase::Installing {
+                return;
+            }
+            tokio::time::sleep(REPEAT_DELAY).await;
+        }
+    }
+
+    async fn execute(&self, mut job: Job) -> Result<PhaseResult, String> {
+        match &job.order.step {
+            Some(Step::Send(_)) => return self.send(job).await.map(|()| PhaseResult::default()),
+            Some(Step::Download(_) | Step::Upload(_)) => {
+                job.repository = Some(self.repository(job.order.key.operation).await?);
+            }
+            // A host that was lost may still run a VM that the cluster counts as stopped.
+            Some(Step::Install { vm, .. }) => {
+                let units =
+                    self.host.units.observe_vms([vm.clone()].into()).await.map_err(|error| chain(&error))?;
+                if units.iter().any(|unit| unit.main_pid.is_some()) {
+                    return Err(format!("VM {vm} has not stopped yet"));
+                }
+            }
+            _ => {}
+        }
+        self.copies.run(job).await.map_err(|error| chain(&error))
+    }
+
+    async fn repository(&self, operation: OperationId) -> Result<RepositoryAccess, String> {
+        loop {
+            let request = OperationRepositoryRequest { operation: operation.0 };
+            match in_time(async { self.host.servers.operations().await?.repository(request).await }).await {
+                Ok(open) => {
+                    return decode_repository(Some(open.into_inner())).map_err(|error| error.to_string());
+                }
+                Err(status)
+                    if status.code() == Code::Unavailable || std::error::Error::source(&status).is_some() =>
+                {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                Err(status) => {
+                    let hint = hint_of(&status).map(|hint| format!("; {hint}")).unwrap_or_default();
+                    return Err(format!("{}{hint}", status.message()));
+                }
+            }
+        }
+    }
+
+    async fn report_progress(
+        &self,
+        progress: watch::Receiver<(u64, u64)>,
+        report: impl Fn(PhaseStatus) -> DataReport,
+    ) -> Infallible {
+        let (started, mut last) = (Instant::now(), Progress::default());
+        loop {
+            let measured = Instant::now();
+            let before = progress.borrow().0;
+            tokio::time::sleep((started.elapsed() / 60).clamp(PROGRESS_INTERVAL, PROGRESS_INTERVAL_MAX))
+                .await;
+            let (done_bytes, total_bytes) = *progress.borrow();
+            let rate =
+                u128::from(done_bytes.saturating_sub(before)) * 1000 / measured.elapsed().as_millis().max(1);
+            let now =
+                Progress { done_bytes, total_bytes, bytes_per_second: rate.try_into().unwrap_or(u64::MAX) };
+            if now != last && self.try_report(&report(PhaseStatus::Running(now))).await.is_ok() {
+                last = now;
+            }
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! `HostDataService`: reads repositories and exported images for a server.
+
+use blixard_core::model::data::StoredBackup;
+use blixard_core::ports::copies::{Copies, CopyError, ListedBackup};
+use blixard_proto::v1::host_data_service_server::{HostDataService, HostDataServiceServer};
+use blixard_proto::v1::{
+    ExportVolumeResponse, HostBackupRequest, HostBackupResponse, HostBackupsRequest,
+    ListVolumeBackupsResponse, ReadExportRequest, VolumeBackup,
+};
+use blixard_proto::{decode_repository, encode_json, vm_id};
+use blixard_types::{OperationId, chain};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+use super::Operations;
+
+impl Operations {
+    /// Creates the gRPC service, which only servers may call.
+    #[must_use]
+    pub fn service(&self) -> HostDataServiceServer<Self> {
+        HostDataServiceServer::new(self.clone())
+    }
+
+    fn copies(&self) -> Result<&dyn Copies, Status> {
+        self.copies.as_deref().ok_or_else(|| Status::failed_precondition("this node is not a host"))
+    }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
+fn status(error: CopyError) -> Status {
+    Status::failed_precondition(chain(&error))
+}
+
+#[tonic::async_trait]
+impl HostDataService for Operations {
+    async fn list_backups(
+        &self,
+        request: Request<HostBackupsRequest>,
+    ) -> Result<Response<ListVolumeBackupsResponse>, Status> {
+        let HostBackupsRequest { repository, vm } = request.into_inner();
+        let listed =
+            self.copies()?.list_backups(decode_repository(repository)?, vm_id(&vm)?).await.map_err(status)?;
+        let backup =
+            |ListedBackup { id, taken, added_bytes }| VolumeBackup { id, taken_at_ms: taken.0, added_bytes };
+        Ok(Response::new(ListVolumeBackupsResponse {
+            backups: listed.into_iter().map(backup).collect(),
+            ..Default::default()
+        }))
+    }
+
+    async fn read_backup(
+        &self,
+        request: Request<HostBackupRequest>,
+    ) -> Result<Response<HostBackupResponse>, Status> {
+        let HostBackupRequest { repository, id } = request.into_inner();
+        if !StoredBackup::is_id(&id) {
+            return Err(Status::invalid_argument("id is not the ID of a backup"));
+        }
+        let volumes = self.copies()?.read_backup(decode_repository(repository)?, id).await.map_err(status)?;
+        Ok(Response::new(HostBackupResponse { volumes: encode_json("volumes", &volumes)? }))
+    }
+
+    type ReadStream = ReceiverStream<Result<ExportVolumeResponse, Status>>;
+
+    async fn read(&self, request: Request<ReadExportRequest>) -> Result<Response<Self::ReadStream>, Status> {
+        Ok(Response::new(self.exports.read(OperationId(request.get_ref().operation)).await?.into()))
+    }
+}

@@ -1,0 +1,220 @@
+//! The runner between scripted copies and a server that records its reports.
+
+use blixard_core::fencing::assignment::data::{Step, WorkKey};
+use blixard_core::model::command::{PhaseResult, PhaseStatus};
+use blixard_core::model::data::Images;
+use blixard_core::ports::BoxFuture;
+use blixard_core::ports::copies::{CopyError, ImageReader, Job, ListedBackup, RepositoryAccess};
+use blixard_core::time::UnixMillis;
+use blixard_proto::v1::host_service_client::HostServiceClient;
+use blixard_proto::v1::operation_peer_service_client::OperationPeerServiceClient;
+use blixard_proto::v1::operation_peer_service_server::{OperationPeerService, OperationPeerServiceServer};
+use blixard_proto::v1::{OpenRepository, OperationReportResponse, OperationRepositoryRequest};
+use blixard_types::OperationId;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::oneshot;
+use tokio_stream::wrappers::TcpListenerStream;
+use tonic::transport::{Channel, Endpoint, Server};
+use tonic::{Request, Response};
+
+use super::*;
+use crate::{AccessError, ServerAccess, fixture};
+
+#[derive(Debug)]
+enum Seen {
+    Tidy(Option<WorkKey>),
+    /// The test decides the result.
+    Run(oneshot::Sender<Result<PhaseResult, CopyError>>),
+    Delete,
+    Report(DataReport),
+}
+
+#[derive(Clone)]
+struct Recorder(UnboundedSender<Seen>);
+
+impl Copies for Recorder {
+    fn run(&self, _: Job) -> BoxFuture<'_, Result<PhaseResult, CopyError>> {
+        let (sender, result) = oneshot::channel();
+        self.0.send(Seen::Run(sender)).unwrap();
+        Box::pin(async { result.await.unwrap() })
+    }
+
+    fn open(&self, _: Job) -> BoxFuture<'_, Result<Box<dyn ImageReader>, CopyError>> {
+        unreachable!()
+    }
+
+    fn tidy(&self, _: VmId, kept: Option<WorkKey>, _: bool) -> BoxFuture<'_, Result<(), CopyError>> {
+        self.0.send(Seen::Tidy(kept)).unwrap();
+        Box::pin(async { Ok(()) })
+    }
+
+    fn delete_snapshot(&self, _: VmId, _: SnapshotKey) -> BoxFuture<'_, Result<(), CopyError>> {
+        self.0.send(Seen::Delete).unwrap();
+        Box::pin(async { Ok(()) })
+    }
+
+    fn vms(&self) -> BoxFuture<'_, BTreeSet<VmId>> {
+        Box::pin(async { [vm()].into() })
+    }
+
+    fn list_backups(
+        &self,
+        _: RepositoryAccess,
+        _: VmId,
+    ) -> BoxFuture<'_, Result<Vec<ListedBackup>, CopyError>> {
+        unreachable!()
+    }
+
+    fn read_backup(&self, _: RepositoryAccess, _: String) -> BoxFuture<'_, Result<Images, CopyError>> {
+        unreachable!()
+    }
+}
+
+#[tonic::async_trait]
+impl OperationPeerService for Recorder {
+    async fn report(
+        &self,
+        request: Request<OperationReport>,
+    ) -> Result<Response<OperationReportResponse>, Status> {
+        self.0.send(Seen::Report(blixard_proto::decode_json("report", &request.get_ref().report)?)).unwrap();
+        Ok(Response::new(OperationReportResponse { applied: true }))
+    }
+
+    async fn repository(
+        &self,
+        _: Request<OperationRepositoryRequest>,
+    ) -> Result<Response<OpenRepository>, Status> {
+        Err(Status::failed_precondition("the secret is not set"))
+    }
+}
+
+struct Servers(Channel);
+
+impl ServerAccess for Servers {
+    fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
+        unreachable!()
+    }
+
+    fn operations(&self) -> BoxFuture<'_, Result<OperationPeerServiceClient<Channel>, Status>> {
+        Box::pin(async { Ok(OperationPeerServiceClient::new(self.0.clone())) })
+    }
+}
+
+const KEY: WorkKey = WorkKey { operation: OperationId(7), started: UnixMillis(1) };
+
+fn vm() -> VmId {
+    "db".parse().unwrap()
+}
+
+fn snapshot() -> SnapshotKey {
+    SnapshotKey { name: "one".parse().unwrap(), taken: UnixMillis(1) }
+}
+
+fn orders(phase: OperationPhase, step: Step) -> DataOrders {
+    DataOrders {
+        operations: [(vm(), OperationOrder { key: KEY, phase, volumes: Images::new(), step: Some(step) })]
+            .into(),
+        ..DataOrders::default()
+    }
+}
+
+struct Running {
+    operations: Operations,
+    seen: UnboundedReceiver<Seen>,
+    _tasks: JoinSet<()>,
+}
+
+impl Running {
+    async fn with(orders: &DataOrders) -> Self {
+        let ((sender, seen), mut tasks) = (unbounded_channel(), JoinSet::new());
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let channel = Endpoint::from_shared(format!("http://{}", listener.local_addr().unwrap()))
+            .unwrap()
+            .connect_lazy();
+        let server = Server::builder().add_service(OperationPeerServiceServer::new(Recorder(sender.clone())));
+        tasks.spawn(async { server.serve_with_incoming(TcpListenerStream::new(listener)).await.unwrap() });
+        let operations = Operations::new(Arc::new(Recorder(sender)));
+        operations.assign(orders);
+        let host = fixture::idle_host(std::path::Path::new("/nonexistent"));
+        tasks.spawn(run(Host {
+            operations: operations.clone(),
+            servers: Arc::new(Servers(channel)),
+            ..host
+        }));
+        Self { operations, seen, _tasks: tasks }
+    }
+
+    async fn next(&mut self) -> Seen {
+        tokio::time::timeout(Duration::from_mins(1), self.seen.recv()).await.unwrap().unwrap()
+    }
+
+    async fn job(&mut self) -> oneshot::Sender<Result<PhaseResult, CopyError>> {
+        loop {
+            match self.next().await {
+                Seen::Tidy(kept) => assert_eq!(kept, Some(KEY)),
+                Seen::Run(result) => return result,
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+
+    async fn status(&mut self) -> PhaseStatus {
+        loop {
+            match self.next().await {
+                Seen::Tidy(_) => {}
+                Seen::Report(DataReport::Phase { status, .. }) => return status,
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn withdrawn_operation_is_cancelled_before_its_files_are_removed() {
+    let mut host = Running::with(&orders(OperationPhase::Copying, Step::CopySnapshot(snapshot()))).await;
+    let result = host.job().await;
+    host.operations.assign(&DataOrders::default());
+    assert!(matches!(host.next().await, Seen::Tidy(None)));
+    assert!(result.is_closed());
+}
+
+#[tokio::test]
+async fn other_and_unreadable_orders_leave_an_operation_running() {
+    let mut wanted = orders(OperationPhase::Copying, Step::CopySnapshot(snapshot()));
+    let mut host = Running::with(&wanted).await;
+    let result = host.job().await;
+    wanted.deleted_snapshots.insert((vm(), snapshot()));
+    host.operations.assign(&wanted);
+    assert!(matches!(
+        [host.next().await, host.next().await],
+        [Seen::Delete, Seen::Report(DataReport::SnapshotGone { .. })]
+    ));
+    host.operations.assign(&DataOrders { is_unreadable: true, ..DataOrders::default() });
+    result.send(Ok(PhaseResult::default())).unwrap();
+    assert_eq!(host.status().await, PhaseStatus::Done(PhaseResult::default()));
+}
+
+#[tokio::test]
+async fn committed_phase_is_repeated_and_precedes_the_deletion_of_its_snapshot() {
+    let deleted_snapshots = [(vm(), snapshot())].into();
+    let mut host = Running::with(&DataOrders {
+        deleted_snapshots,
+        ..orders(OperationPhase::Installing, Step::Keep(snapshot()))
+    })
+    .await;
+    host.job().await.send(Err(CopyError::NoSocket)).unwrap();
+    assert!(matches!(host.status().await, PhaseStatus::Failed(_)));
+    host.job().await.send(Ok(PhaseResult::default())).unwrap();
+    assert!(matches!(host.status().await, PhaseStatus::Done(_)));
+}
+
+#[tokio::test]
+async fn refused_secret_fails_the_download() {
+    let mut host = Running::with(&orders(OperationPhase::Copying, Step::Download("0".repeat(64)))).await;
+    assert_eq!(host.status().await, PhaseStatus::Failed("the secret is not set".to_owned()));
+}
+
+#[tokio::test]
+async fn files_of_an_earlier_daemon_are_removed() {
+    assert!(matches!(Running::with(&DataOrders::default()).await.next().await, Seen::Tidy(None)));
+}

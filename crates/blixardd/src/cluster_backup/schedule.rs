@@ -1,0 +1,89 @@
+//! The leader backs up the cluster's state and keys to the repository in `blixard.cluster.backup`.
+
+use std::time::Duration;
+
+use blixard_core::fencing::assignment::data::Upload;
+use blixard_core::model::ClusterState;
+use blixard_core::model::command::{Command, DataCommand};
+use blixard_core::schedule::backups::is_due;
+use blixard_core::time::UnixMillis;
+use blixard_proto::hint::hint_of;
+use blixard_server::Server;
+use blixard_storage::Restic;
+use blixard_types::chain;
+use tonic::Status;
+
+use super::BackupApi;
+
+/// restic's name for the series of backups. A VM's has a slash.
+const HOST: &str = "cluster";
+const FILE: &str = "blixard.backup";
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Runs until the server stops.
+pub(crate) async fn run(api: BackupApi, restic: Restic) {
+    let server = &api.server;
+    let mut changes = server.state.changes();
+    loop {
+        while server.state.read(|state| state.data.policy.cluster.is_none()) {
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+        let due = |state: &ClusterState| {
+            state
+                .data
+                .policy
+                .cluster
+                .as_ref()
+                .is_some_and(|own| is_due(&own.schedule, &state.data.cluster_backup, server.clock.wall()))
+        };
+        if server.consensus.raft_status().leads() && server.state.read(due) {
+            let result = back_up(&api, &restic).await;
+            if let Err(reason) = &result {
+                tracing::warn!(reason, "the cluster's scheduled backup has failed");
+            }
+            record(server, result).await;
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
+fn reason(status: Status) -> String {
+    hint_of(&status)
+        .map_or_else(|| status.message().to_owned(), |hint| format!("{}; {hint}", status.message()))
+}
+
+async fn back_up(api: &BackupApi, restic: &Restic) -> Result<UnixMillis, String> {
+    let server = &api.server;
+    let (taken, _, file) = api.make(Vec::new()).await.map_err(reason)?;
+    let found = server.state.read(|state| {
+        let ((tenant, repository), keep) =
+            (state.data.policy.own()?, state.data.policy.cluster.as_ref()?.keep);
+        // A changed declaration may create the repository again.
+        let upload = Upload {
+            cluster: state.identity?.cluster,
+            taken,
+            keep,
+            initializes: state.data.cluster_backup.last.is_none(),
+        };
+        Some((tenant, repository.clone(), upload))
+    });
+    let (tenant, repository, upload) = found.ok_or("the policy no longer has `backup`")?;
+    let repository = server.open_repository(&tenant, repository).await.map_err(reason)?;
+    let result = restic
+        .back_up_secret(&repository, HOST, (FILE, &file), &upload)
+        .await
+        .map_err(|error| chain(&error))?;
+    api.last_backup.record(server.state.read(|state| state.identity), taken);
+    tracing::info!(warning = result.warning, "backed up the cluster");
+    Ok(taken)
+}
+
+async fn record(server: &Server, result: Result<UnixMillis, String>) {
+    let (proposer, command) = (server.proposer(), Command::Data(DataCommand::EndClusterBackup(result)));
+    if let Err(failure) = proposer.propose(proposer.fresh_request(), command).await {
+        tracing::warn!(%failure, "cannot record the result of the cluster's backup");
+    }
+}

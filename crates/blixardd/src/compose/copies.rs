@@ -1,0 +1,39 @@
+//! Assembles the components for snapshots and backups.
+
+use std::sync::Arc;
+
+use blixard_host::Operations;
+use blixard_linux::qmp::{Qmp, QmpMirrors};
+use blixard_storage::{DiskCopies, DiskVolumes, Programs, Restic};
+use blixard_systemd::{Systemd, SystemdSandbox, UserRecords};
+use blixard_types::chain;
+
+use super::nix::sandbox;
+use crate::config::Config;
+
+/// In memory, beside the secrets of VMs.
+const SECRETS_DIR: &str = "/run/blixard/repositories";
+
+fn programs(sandbox: Arc<SystemdSandbox>) -> Programs {
+    Programs::new(sandbox, std::env::var("PATH").unwrap_or_default())
+}
+
+/// restic has a fixed account, because the files of a repository in a directory outlive its units.
+pub(super) fn restic(config: &Config, systemd: &Systemd) -> Restic {
+    if let Err(error) = UserRecords::new(&config.host.state_dir).add_backup_account() {
+        tracing::warn!(error = chain(&error), "this node cannot make backups");
+    }
+    let sandbox = Arc::new(sandbox(config, systemd, Some(UserRecords::BACKUP_USER.to_owned())));
+    Restic::new(programs(sandbox), &config.host.state_dir, SECRETS_DIR.into())
+}
+
+pub(super) fn operations(
+    config: &Config,
+    systemd: &Systemd,
+    volumes: DiskVolumes,
+    restic: Restic,
+) -> Operations {
+    let sandbox = Arc::new(sandbox(config, systemd, None));
+    let mirrors = Arc::new(QmpMirrors::new(Qmp::default(), sandbox.clone()));
+    Operations::new(Arc::new(DiskCopies::new(volumes, mirrors, programs(sandbox), restic)))
+}
