@@ -3,6 +3,7 @@
 //! Commands do not import from each other. Code that they share belongs in a lower module, such as `resources`.
 
 mod audit;
+mod backup;
 mod cluster;
 mod context;
 mod deploy;
@@ -12,11 +13,13 @@ mod events;
 mod gc;
 mod network;
 mod node;
+mod operation;
 mod packaging;
 mod proxy;
 mod rebalance;
 mod rollback;
 mod secret;
+mod snapshot;
 mod status;
 mod task;
 mod tenant;
@@ -42,6 +45,7 @@ use crate::session::Session;
 use crate::terminal::progress::Reporter;
 use crate::terminal::screen::Screen;
 use audit::AuditArgs;
+use backup::BackupCommand;
 use cluster::ClusterCommand;
 use context::ContextCommand;
 use deploy::DeployArgs;
@@ -51,10 +55,12 @@ use events::{EventFilter, EventsArgs};
 use gc::GcArgs;
 use network::NetworkCommand;
 use node::NodeCommand;
+use operation::OperationCommand;
 use packaging::Shell;
 use rebalance::RebalanceArgs;
 use rollback::RollbackArgs;
 use secret::SecretCommand;
+use snapshot::SnapshotCommand;
 use task::TaskCommand;
 use tenant::TenantCommand;
 use token::ApiTokenCommand;
@@ -113,7 +119,7 @@ pub(crate) enum Command {
     /// Undo the latest deployment, or return to an earlier one.
     ///
     /// Returns the VMs to their earlier generations, replica by replica. It needs neither the flake nor a builder. Run it
-    /// again to undo the deployment before. It does not add or delete VMs, and does not restore the data in volumes.
+    /// again to undo the deployment before. It does not add or delete VMs. Only `vm rollback --with-data` restores data.
     /// On a terminal, it asks first if the deployment did not come from the flake in this directory.
     #[command(
         after_help = "Examples:\n  blixard rollback --dry-run\n  blixard rollback\n  blixard rollback --to 7"
@@ -131,9 +137,20 @@ pub(crate) enum Command {
     /// Run, list, wait for and cancel tasks.
     #[command(subcommand)]
     Task(TaskCommand),
-    /// List, import, delete and abandon volumes.
+    /// List, import, export, delete and abandon volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),
+    /// Create, list, delete and restore snapshots of a VM's volumes.
+    #[command(subcommand)]
+    Snapshot(SnapshotCommand),
+    /// Create, list, verify and restore backups of a VM's volumes.
+    ///
+    /// `blixard cluster backup` backs up the cluster's own state.
+    #[command(subcommand)]
+    Backup(BackupCommand),
+    /// List, follow and cancel long operations, such as snapshots and backups.
+    #[command(subcommand)]
+    Operation(OperationCommand),
     /// Set, list and delete the secrets of VMs.
     #[command(subcommand)]
     Secret(SecretCommand),
@@ -338,6 +355,9 @@ async fn dispatch(session: &mut Session<'_>, command: Command) -> Result {
         Command::Logs(args) => vm::run(session, VmCommand::Logs(args)).await,
         Command::Task(command) => task::run(session, command).await,
         Command::Volume(command) => volume::run(session, command).await,
+        Command::Snapshot(command) => snapshot::run(session, command).await,
+        Command::Backup(command) => backup::run(session, command).await,
+        Command::Operation(command) => operation::run(session, command).await,
         Command::Secret(command) => secret::run(session, command).await,
         Command::Node(command) => node::run(session, command).await,
         Command::Cluster(command) => cluster::run(session, command).await,

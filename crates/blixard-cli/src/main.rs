@@ -14,6 +14,7 @@ mod environment;
 mod error;
 mod flake;
 mod machine;
+mod operation;
 mod output;
 mod resources;
 mod rollout;

@@ -69,9 +69,9 @@ impl Out<'_> {
     /// Colours a status text, such as that of a VM or node, according to its first word.
     pub(crate) fn status(&self, text: &str) -> String {
         let colour = match text.split([' ', ',', ':']).next().unwrap_or_default() {
-            "healthy" | "ready" | "succeeded" | "created" | "ok" => AnsiColor::Green,
+            "healthy" | "ready" | "succeeded" | "created" | "ok" | "current" => AnsiColor::Green,
             "failed" | "critical" | "unhealthy" | "paused" | "lost" | "unreachable" | "reverted"
-            | "aborted" => AnsiColor::Red,
+            | "aborted" | "overdue" => AnsiColor::Red,
             "pending" | "fetching" | "starting" | "stopping" | "deleting" | "joining" | "cordoned"
             | "draining" | "drained" | "leaving" | "abandoned" | "warning" | "reverting"
             | "awaiting-promotion" => AnsiColor::Yellow,

@@ -7,6 +7,7 @@
 //! the deployment continues in the background.
 
 pub(super) mod plan;
+mod rehearsal;
 mod selection;
 mod upload;
 
@@ -35,6 +36,7 @@ Examples:
   blixard deploy                        all VMs of the flake in this directory
   blixard deploy .#web .#api            only the VMs `web` and `api`
   blixard deploy --dry-run              preview the changes
+  blixard deploy --rehearse             try the changes on a copy of the data
   blixard deploy --prune                also delete VMs removed from the flake
   blixard deploy github:owner/infra -L  a remote flake, with build logs";
 
@@ -61,6 +63,9 @@ pub(crate) struct DeployArgs {
     /// Apply exactly this plan of `blixard plan`, and fail if it is stale.
     #[arg(long, value_name = "ID", value_parser = plan::plan_id, conflicts_with_all = ["dry_run", "plan_only"])]
     pub(crate) plan: Option<String>,
+    /// Boot each changed VM on a copy of its data, without a network, and report its health. Nothing is deployed.
+    #[arg(long, conflicts_with_all = ["dry_run", "plan_only", "plan", "no_wait", "prune"])]
+    pub(crate) rehearse: bool,
     /// Return once the deployment is committed, without waiting for the VMs to become healthy.
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) no_wait: bool,
@@ -138,6 +143,11 @@ pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result {
     locked.nix.forget();
     if let Some(planned) = progress.planned {
         return plan::write(session, planned, progress.unlisted);
+    }
+    if args.rehearse {
+        let kind = if is_late { ErrorKind::Unfinished } else { ErrorKind::Interrupted };
+        good.ok_or_else(|| Failure::new(kind, "the rehearsal was cancelled before its end"))?;
+        return rehearsal::conclude(session, &progress.rehearsals);
     }
     if is_late {
         return wait::timed_out(session, deadline, progress, args.dry_run || args.plan_only).await;

@@ -86,7 +86,9 @@ pub(crate) enum VmCommand {
     /// Return a VM or a group to an earlier generation.
     ///
     /// It needs neither the flake nor a builder. The next deployment of the flake replaces the generation again.
-    #[command(after_help = "Examples:\n  blixard vm rollback web\n  blixard vm rollback shop/web 3")]
+    #[command(
+        after_help = "Examples:\n  blixard vm rollback web\n  blixard vm rollback shop/web 3\n  blixard vm rollback shop/db --with-data --confirm"
+    )]
     Rollback(VmRollbackArgs),
     /// Print a VM's public SSH host key, also before its first deployment.
     ///

@@ -1,5 +1,6 @@
 //! `blixard volume`.
 
+mod export;
 mod import;
 
 use std::io::{self, Write as _};
@@ -42,6 +43,14 @@ pub(crate) enum VolumeCommand {
         after_help = "Examples:\n  blixard volume import web:var.img /var/lib/microvms/web/var.img\n  blixard volume import shop/db:data backup.img --replace"
     )]
     Import(ImportVolumeArgs),
+    /// Write a consistent raw image of a volume to a file, or to standard output.
+    ///
+    /// It works from any node or context. A QEMU guest keeps running, and other guests must be stopped. The file is
+    /// sparse, and `volume import` reads it back.
+    #[command(
+        after_help = "Examples:\n  blixard volume export shop/db:data db.img\n  blixard volume export shop/db:data - | zstd > db.img.zst"
+    )]
+    Export(export::ExportVolumeArgs),
     /// Delete a volume and its data, and wait until its host has removed it.
     ///
     /// Fails while a VM that should run uses the volume. Afterwards, the VM can be scheduled on any host, with a new
@@ -118,6 +127,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: VolumeCommand) -> Re
     match command {
         VolumeCommand::List { tenant, stale } => list(session, tenant, stale.stale).await,
         VolumeCommand::Import(args) => import::run(session, &args).await,
+        VolumeCommand::Export(args) => export::run(session, &args).await,
         VolumeCommand::Delete(args) => delete(session, &args).await,
         VolumeCommand::Forget(args) => forget(session, &args).await,
     }

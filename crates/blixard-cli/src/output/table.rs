@@ -15,7 +15,8 @@ const NARROW_GAP: usize = 2;
 const FIRST_WIDTH_MIN: usize = 16;
 const WIDTH_MIN: usize = 8;
 /// The headings of the columns with names, which may be shortened. A figure, a time or an address would become useless.
-const NAME_COLUMNS: [&str; 21] = [
+const NAME_COLUMNS: [&str; 22] = [
+    "REPOSITORY",
     "NAME",
     "VM",
     "VOLUME",

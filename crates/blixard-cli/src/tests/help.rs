@@ -25,7 +25,10 @@ async fn help_lists_commands_and_exit_codes() {
       ps           List VMs. Same as `vm list` [alias: ls]
       logs         Print a guest's console or journal. Same as `vm logs`
       task         Run, list, wait for and cancel tasks
-      volume       List, import, delete and abandon volumes
+      volume       List, import, export, delete and abandon volumes
+      snapshot     Create, list, delete and restore snapshots of a VM's volumes
+      backup       Create, list, verify and restore backups of a VM's volumes
+      operation    List, follow and cancel long operations, such as snapshots and backups
       secret       Set, list and delete the secrets of VMs
       node         Inspect, cordon, drain and remove nodes
       cluster      Set up the cluster and inspect its servers
@@ -139,6 +142,10 @@ async fn commands_have_examples_in_help() {
           --plan <ID>
               Apply exactly this plan of `blixard plan`, and fail if it is stale
 
+          --rehearse
+              Boot each changed VM on a copy of its data, without a network, and report its health.
+              Nothing is deployed
+
           --no-wait
               Return once the deployment is committed, without waiting for the VMs to become healthy
 
@@ -190,6 +197,7 @@ async fn commands_have_examples_in_help() {
       blixard deploy                        all VMs of the flake in this directory
       blixard deploy .#web .#api            only the VMs `web` and `api`
       blixard deploy --dry-run              preview the changes
+      blixard deploy --rehearse             try the changes on a copy of the data
       blixard deploy --prune                also delete VMs removed from the flake
       blixard deploy github:owner/infra -L  a remote flake, with build logs
     --- exit 0

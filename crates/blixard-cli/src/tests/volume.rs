@@ -232,3 +232,28 @@ async fn forget_names_host_of_each_volume() {
     forget shop/db "", dry run false, id of 16 bytes
     "#);
 }
+
+#[tokio::test]
+async fn export_writes_a_file_only_once_it_is_complete() {
+    use blixard_proto::v1::ExportVolumeResponse;
+    use blixard_proto::v1::export_volume_response::{End, Extent, Header, Part};
+    let parts = [
+        Part::Header(Header { size_bytes: 6 }),
+        Part::Extent(Extent { offset: 2, data: "ab".into() }),
+        Part::End(End {}),
+    ];
+    for (count, expected) in [(2, None), (3, Some(b"\0\0ab\0\0".to_vec()))] {
+        let export =
+            parts[..count].iter().map(|part| Ok(ExportVolumeResponse { part: Some(part.clone()) })).collect();
+        let (daemon, dir) =
+            (Daemon::start(Script { export, ..Script::default() }), tempfile::tempdir().unwrap());
+        let file = dir.path().join("data.img");
+        let printed = daemon.blixard(&format!("volume export db:data {}", file.display())).await.to_string();
+        assert_eq!(
+            (std::fs::read(&file).ok(), printed.contains("exit 0")),
+            (expected.clone(), expected.is_some()),
+            "{printed}"
+        );
+        assert_eq!(dir.path().read_dir().unwrap().count(), usize::from(expected.is_some()));
+    }
+}

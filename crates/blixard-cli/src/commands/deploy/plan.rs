@@ -120,6 +120,7 @@ pub(super) async fn start(
     let response = match args.plan.clone() {
         Some(plan_id) => client.apply_plan(ApplyPlanRequest { deploy: Some(request), plan_id }).await,
         None if args.plan_only => client.plan(request).await,
+        None if args.rehearse => client.rehearse(request).await,
         None => client.deploy(request).await,
     };
     Ok(response?.into_inner())

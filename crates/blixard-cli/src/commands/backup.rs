@@ -1,0 +1,272 @@
+//! `blixard backup`: the backups of VMs' volumes.
+
+use std::io;
+use std::time::Duration;
+
+use blixard_core::model::Feature;
+use blixard_proto::v1::{
+    self, BackupSource, BackupStatusRequest, CreateVolumeBackupRequest, RestoreBackupRequest,
+    VerifyBackupRequest,
+};
+use blixard_types::{NodeName, RepositoryName, VmId};
+use blixard_view::{Label as _, one_line, short_backup_id, size, utc};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::compatibility::Requires as _;
+use crate::error::Result;
+use crate::operation::restore::{self, RestoreArgs};
+use crate::operation::{self, OperationWait};
+use crate::output::json::some;
+use crate::output::table::Table;
+use crate::output::{Out, or_nothing};
+use crate::session::{Session, call, request_id, waiting_call};
+
+/// How long a host may take to read a repository's list, and then a backup's.
+const REPOSITORY_WAIT: Duration = Duration::from_mins(4);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum BackupCommand {
+    /// Back up all local volumes of a VM to a restic repository.
+    ///
+    /// A QEMU guest keeps running. Other guests must be stopped. The repository is created at its first use.
+    #[command(after_help = "Example:\n  blixard backup create shop/db")]
+    Create {
+        /// VM name: `tenant/name`, or `name` in the tenant `default`.
+        #[arg(value_name = "VM")]
+        vm: VmId,
+        /// The repository. Defaults to the VM's `backup.to`, or else to its tenant's only one.
+        #[arg(long, value_name = "NAME")]
+        repository: Option<RepositoryName>,
+        /// Create the repository again if it has vanished.
+        #[arg(long)]
+        init: bool,
+        #[command(flatten)]
+        wait: OperationWait,
+    },
+    /// List a VM's backups, or without a VM the latest result of each.
+    #[command(
+        visible_alias = "ls",
+        after_help = "Examples:\n  blixard backup list\n  blixard backup list shop/db"
+    )]
+    List {
+        /// VM name. The VM need not exist any more.
+        #[arg(value_name = "VM")]
+        vm: Option<VmId>,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Restore a backup for a temporary VM without a network, and check that it becomes healthy.
+    ///
+    /// The VM itself and its data are not touched. The temporary VM is removed afterwards.
+    #[command(after_help = "Example:\n  blixard backup verify shop/db")]
+    Verify {
+        #[command(flatten)]
+        backup: BackupArg,
+        #[command(flatten)]
+        wait: OperationWait,
+    },
+    /// Replace or create a VM's volumes with those of a backup.
+    ///
+    /// The VM runs until the download is complete, and then restarts. Replaced data is kept as a snapshot. A VM that is
+    /// not deployed gets the data when it is.
+    #[command(
+        after_help = "Examples:\n  blixard backup restore shop/db\n  blixard backup restore shop/db 4f2a9c1e --node beta --confirm\n  blixard backup restore shop/db --as shop/db-copy --confirm"
+    )]
+    Restore {
+        #[command(flatten)]
+        backup: BackupArg,
+        /// Give the volumes to this VM of the same tenant instead.
+        #[arg(long = "as", value_name = "VM")]
+        to_vm: Option<String>,
+        #[command(flatten)]
+        restore: RestoreArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Place {
+    /// The repository. Defaults to the VM's `backup.to`, or else to its tenant's only one.
+    #[arg(long, value_name = "NAME", requires = "vm")]
+    repository: Option<RepositoryName>,
+    /// The host that reads the repository and gets the volumes. Defaults to the host of the VM's volumes.
+    #[arg(long, value_name = "NODE", requires = "vm")]
+    node: Option<NodeName>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BackupArg {
+    /// The VM that was backed up. It need not exist any more.
+    #[arg(value_name = "VM")]
+    vm: VmId,
+    /// An ID from `blixard backup list VM`. Defaults to the newest backup.
+    #[arg(value_name = "ID", value_parser = backup_id)]
+    id: Option<String>,
+    #[command(flatten)]
+    place: Place,
+}
+
+fn backup_id(text: &str) -> Result<String, &'static str> {
+    let is_id = (8..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_id
+        .then(|| text.to_ascii_lowercase())
+        .ok_or("expected 8 to 64 hexadecimal digits; `blixard backup list VM` shows the IDs")
+}
+
+fn text(name: Option<&impl ToString>) -> String {
+    name.map(ToString::to_string).unwrap_or_default()
+}
+
+impl Place {
+    fn of(&self, vm: &VmId) -> BackupSource {
+        BackupSource {
+            vm: vm.to_string(),
+            repository: text(self.repository.as_ref()),
+            node: text(self.node.as_ref()),
+        }
+    }
+}
+
+pub(super) async fn run(session: &mut Session<'_>, command: BackupCommand) -> Result {
+    let mut client = session.volume_backups();
+    match command {
+        BackupCommand::Create { vm, repository, init, wait } => {
+            let request = CreateVolumeBackupRequest {
+                request_id: request_id()?,
+                vm: vm.to_string(),
+                repository: text(repository.as_ref()),
+                init,
+            };
+            let begun = client.create(call(request)).await.requires(Feature::Operations)?;
+            operation::finish(session, begun, wait).await
+        }
+        BackupCommand::List { vm: None, .. } => statuses(session).await,
+        BackupCommand::List { vm: Some(vm), place } => list(session, &vm, &place).await,
+        BackupCommand::Verify { backup: BackupArg { vm, id, place }, wait } => {
+            let request = VerifyBackupRequest {
+                request_id: request_id()?,
+                source: Some(place.of(&vm)),
+                id: id.unwrap_or_default(),
+            };
+            let begun =
+                client.verify(waiting_call(request, REPOSITORY_WAIT)).await.requires(Feature::Operations)?;
+            operation::finish(session, begun, wait).await
+        }
+        BackupCommand::Restore { backup: BackupArg { vm, id, place }, to_vm, restore } => {
+            session.announce_target();
+            // A name without a tenant can only mean the backup's tenant.
+            let to_vm = to_vm.map(|name| {
+                if name.contains('/') { name } else { format!("{}/{name}", vm.tenant()) }.parse::<VmId>()
+            });
+            let to_vm =
+                to_vm.transpose().map_err(crate::error::Failure::usage)?.unwrap_or_else(|| vm.clone());
+            let (source, id, dry_run) = (Some(place.of(&vm)), id.unwrap_or_default(), restore.is_preview());
+            let request = RestoreBackupRequest {
+                request_id: request_id()?,
+                source,
+                id,
+                to_vm: to_vm.to_string(),
+                dry_run,
+            };
+            let begun =
+                client.restore(waiting_call(request, REPOSITORY_WAIT)).await.requires(Feature::Operations)?;
+            restore::conclude(session, &to_vm, begun, restore).await
+        }
+    }
+}
+
+async fn list(session: &mut Session<'_>, vm: &VmId, place: &Place) -> Result {
+    let listed = session
+        .volume_backups()
+        .list(waiting_call(place.of(vm), REPOSITORY_WAIT))
+        .await
+        .requires(Feature::Operations)?;
+    let v1::ListVolumeBackupsResponse { backups, repository, node } = listed;
+    let all = backups.iter().map(|backup| json!({ "id": backup.id, "takenAtMs": backup.taken_at_ms, "addedBytes": backup.added_bytes }));
+    let json =
+        json!({ "vm": vm, "repository": repository, "node": node, "backups": all.collect::<Vec<_>>() });
+    let none = format!("{node} finds no backups of {vm} in the repository {repository}");
+    session.print_list(&json, backups.iter().map(|backup| &backup.id), &none, |out| {
+        let mut table = Table::new(["ID", "TAKEN", "AGE", "ADDED"]);
+        for backup in &backups {
+            let id = if out.wide { &backup.id } else { short_backup_id(&backup.id) };
+            table.row([
+                id.to_owned(),
+                utc(backup.taken_at_ms),
+                out.age(backup.taken_at_ms),
+                size(backup.added_bytes),
+            ]);
+        }
+        table.write(out)
+    })
+}
+
+/// The settings and the latest result of a VM's backups, or of the cluster's, in the JSON output.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Status {
+    vm: Option<String>,
+    repository: String,
+    cron: Option<String>,
+    time_zone: Option<String>,
+    /// `waiting`, `current`, `failed` or `overdue`.
+    health: &'static str,
+    last_at_ms: Option<u64>,
+    next_at_ms: Option<u64>,
+    reason: Option<String>,
+}
+
+impl From<v1::BackupStatus> for Status {
+    fn from(status: v1::BackupStatus) -> Self {
+        let health = status.health().label();
+        let v1::BackupStatus { vm, repository, cron, time_zone, last_at_ms, next_at_ms, reason, .. } = status;
+        Self {
+            vm: some(vm),
+            repository,
+            cron: some(cron),
+            time_zone: some(time_zone),
+            health,
+            last_at_ms,
+            next_at_ms,
+            reason: some(reason),
+        }
+    }
+}
+
+async fn statuses(session: &mut Session<'_>) -> Result {
+    let response = session
+        .volume_backups()
+        .status(call(BackupStatusRequest::default()))
+        .await
+        .requires(Feature::Operations)?;
+    let (vms, cluster): (Vec<_>, _) =
+        (response.vms.into_iter().map(Status::from).collect(), response.cluster.map(Status::from));
+    let rows: Vec<_> = cluster.iter().chain(&vms).collect();
+    let names = rows.iter().map(|status| status.vm.as_deref().unwrap_or(CLUSTER));
+    let none = "no VM sets `blixard.vm.backup`";
+    session
+        .print_list(&json!({ "vms": vms, "cluster": cluster }), names, none, |out| write_statuses(out, &rows))
+}
+
+/// Stands for the cluster's own backup in a list of VMs.
+const CLUSTER: &str = "(cluster)";
+
+fn write_statuses(out: &mut Out<'_>, statuses: &[&Status]) -> io::Result<()> {
+    let mut table = Table::new(["VM", "REPOSITORY", "SCHEDULE", "STATUS", "LAST", "NEXT", "REASON"]);
+    for status in statuses {
+        table.row([
+            status.vm.as_deref().unwrap_or(CLUSTER).to_owned(),
+            one_line(&status.repository),
+            or_nothing(status.cron.as_deref().map(one_line)),
+            status.health.to_owned(),
+            or_nothing(status.last_at_ms.map(|at| out.time(at))),
+            or_nothing(status.next_at_ms.map(utc)),
+            one_line(status.reason.as_deref().unwrap_or_default()),
+        ]);
+    }
+    if !out.wide {
+        table.hide(&["SCHEDULE"]);
+    }
+    table.write(out)
+}

@@ -1,0 +1,195 @@
+//! `blixard snapshot`.
+
+use std::io;
+use std::time::Duration;
+
+use blixard_core::model::Feature;
+use blixard_proto::v1::restore_snapshot_request::Source;
+use blixard_proto::v1::{
+    self, CreateSnapshotRequest, DeleteSnapshotRequest, ListSnapshotsRequest, RestoreSnapshotRequest,
+};
+use blixard_types::{SnapshotName, VmId};
+use blixard_view::{Label as _, mebibytes, snapshot_note};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::args::StaleArg;
+use crate::compatibility::Requires as _;
+use crate::error::{Failure, Result};
+use crate::operation::restore::{self, RestoreArgs};
+use crate::operation::{self, OperationWait};
+use crate::output::json::some;
+use crate::output::table::Table;
+use crate::output::{Out, list, or_nothing};
+use crate::session::{Session, call, millis, request_id, waiting_call};
+
+/// How long `snapshot delete` waits for the host.
+const DELETE_WAIT: Duration = Duration::from_mins(1);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum SnapshotCommand {
+    /// Copy all local volumes of a VM at one instant, on their host.
+    ///
+    /// A QEMU guest keeps running. Other guests must be stopped. The snapshot has every write that the guest has synced,
+    /// and counts against the host's disk and the tenant's quota.
+    #[command(
+        after_help = "Examples:\n  blixard snapshot create shop/db\n  blixard snapshot create shop/db before-import"
+    )]
+    Create {
+        /// VM name: `tenant/name`, or `name` in the tenant `default`.
+        #[arg(value_name = "VM")]
+        vm: VmId,
+        /// The snapshot's name. Defaults to `manual-N`.
+        #[arg(value_name = "NAME")]
+        name: Option<SnapshotName>,
+        #[command(flatten)]
+        wait: OperationWait,
+    },
+    /// List snapshots, including those of deleted VMs.
+    #[command(visible_alias = "ls", after_help = "Example:\n  blixard snapshot list shop/db")]
+    List {
+        /// Only list the snapshots of this VM.
+        #[arg(value_name = "VM")]
+        vm: Option<VmId>,
+        #[command(flatten)]
+        stale: StaleArg,
+    },
+    /// Delete a snapshot, and wait until its host has removed it.
+    #[command(visible_alias = "rm", after_help = "Example:\n  blixard snapshot delete shop/db before-import")]
+    Delete {
+        #[command(flatten)]
+        snapshot: SnapshotArg,
+        /// Return immediately.
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Replace a VM's volumes with copies of a snapshot.
+    ///
+    /// The VM runs until the copies are complete, and then restarts. The replaced data is kept as another snapshot, and
+    /// the volumes keep their current size.
+    #[command(
+        after_help = "Examples:\n  blixard snapshot restore shop/db before-import\n  blixard snapshot restore shop/db before-import --confirm"
+    )]
+    Restore {
+        #[command(flatten)]
+        snapshot: SnapshotArg,
+        #[command(flatten)]
+        restore: RestoreArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SnapshotArg {
+    /// VM name: `tenant/name`, or `name` in the tenant `default`.
+    #[arg(value_name = "VM")]
+    vm: VmId,
+    /// The snapshot's name.
+    #[arg(value_name = "NAME")]
+    name: SnapshotName,
+}
+
+pub(super) async fn run(session: &mut Session<'_>, command: SnapshotCommand) -> Result {
+    let mut client = session.snapshots();
+    match command {
+        SnapshotCommand::Create { vm, name, wait } => {
+            let name = name.map(|name| name.to_string()).unwrap_or_default();
+            let request = CreateSnapshotRequest { request_id: request_id()?, vm: vm.to_string(), name };
+            let begun = client.create(call(request)).await.requires(Feature::Operations)?;
+            operation::finish(session, begun, wait).await
+        }
+        SnapshotCommand::List { vm, stale } => {
+            let request = ListSnapshotsRequest {
+                vm: vm.map(|vm| vm.to_string()).unwrap_or_default(),
+                stale: stale.stale,
+            };
+            let snapshots = client.list(call(request)).await.requires(Feature::Operations)?.snapshots;
+            let all: Vec<_> = snapshots.iter().cloned().map(Snapshot::from).collect();
+            let names = snapshots.iter().map(|snapshot| &snapshot.name);
+            session.print_list(&json!({ "snapshots": all }), names, "no snapshots", |out| {
+                write_table(out, &snapshots)
+            })
+        }
+        SnapshotCommand::Delete { snapshot, no_wait } => delete(session, &snapshot, no_wait).await,
+        SnapshotCommand::Restore { snapshot: SnapshotArg { vm, name }, restore } => {
+            session.announce_target();
+            let (source, dry_run) = (Some(Source::Snapshot(name.to_string())), restore.is_preview());
+            let request =
+                RestoreSnapshotRequest { request_id: request_id()?, vm: vm.to_string(), source, dry_run };
+            let begun = client.restore(call(request)).await.requires(Feature::Operations)?;
+            restore::conclude(session, &vm, begun, restore).await
+        }
+    }
+}
+
+async fn delete(session: &mut Session<'_>, SnapshotArg { vm, name }: &SnapshotArg, no_wait: bool) -> Result {
+    let wait = if no_wait { Duration::ZERO } else { DELETE_WAIT };
+    let request = DeleteSnapshotRequest {
+        request_id: request_id()?,
+        vm: vm.to_string(),
+        name: name.to_string(),
+        wait_ms: millis(wait),
+    };
+    let response =
+        session.snapshots().delete(waiting_call(request, wait)).await.requires(Feature::Operations)?;
+    if !response.gone && !no_wait {
+        let failure = Failure::unfinished(format!(
+            "snapshot {name} of {vm} has not been removed yet by {}",
+            response.node
+        ));
+        return Err(
+            failure.hint("the deletion continues in the background; check it with `blixard snapshot list`")
+        );
+    }
+    let verb = if response.gone { "deleted" } else { "deleting" };
+    session.print_line(
+        &json!({ "vm": vm, "name": name, "gone": response.gone }),
+        format_args!("{vm}: {verb} snapshot {name}"),
+    )
+}
+
+/// A snapshot in the JSON output.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Snapshot {
+    vm: String,
+    name: String,
+    node: String,
+    taken_at_ms: u64,
+    generation: Option<u64>,
+    volumes: Vec<String>,
+    size_mib: u64,
+    /// `request`, `restore`, `update` or `revert`.
+    reason: &'static str,
+    by: Option<String>,
+    deleting: bool,
+}
+
+impl From<v1::Snapshot> for Snapshot {
+    fn from(snapshot: v1::Snapshot) -> Self {
+        let reason = snapshot.reason().label();
+        let v1::Snapshot { vm, name, node, taken_at_ms, generation, volumes, size_mib, by, deleting, .. } =
+            snapshot;
+        Self { vm, name, node, taken_at_ms, generation, volumes, size_mib, reason, by: some(by), deleting }
+    }
+}
+
+fn write_table(out: &mut Out<'_>, snapshots: &[v1::Snapshot]) -> io::Result<()> {
+    let mut table = Table::new(["VM", "SNAPSHOT", "TAKEN", "GENERATION", "SIZE", "NODE", "VOLUMES", "NOTE"]);
+    for snapshot in snapshots {
+        table.row([
+            snapshot.vm.clone(),
+            snapshot.name.clone(),
+            out.time(snapshot.taken_at_ms),
+            or_nothing(snapshot.generation),
+            mebibytes(snapshot.size_mib),
+            snapshot.node.clone(),
+            list(&snapshot.volumes, ","),
+            snapshot_note(snapshot).to_owned(),
+        ]);
+    }
+    if !out.wide {
+        table.hide(&["VOLUMES"]);
+    }
+    table.write(out)
+}

@@ -1,0 +1,177 @@
+//! What the commands that restore data share: the preview of what is lost, and the wait for the VM.
+
+use std::io::{self, Write as _};
+use std::time::Duration;
+
+use blixard_proto::v1::{self, VmStatus};
+use blixard_types::VmId;
+use blixard_view::{Label as _, age, one_line, short_backup_id, utc};
+use clap::Args;
+use serde::Serialize;
+
+use super::{OperationWait, check, follow, summary};
+use crate::error::{ErrorKind, Failure, Result};
+use crate::output::json::some;
+use crate::output::{Out, list};
+use crate::resources::operation::Operation;
+use crate::resources::vm;
+use crate::rollout::wait::Deadline;
+use crate::session::{Session, unconfirmed};
+
+/// How long a restored VM may take to become healthy, unless `--timeout` is given.
+const START_TIMEOUT: Duration = Duration::from_mins(10);
+
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct RestoreArgs {
+    /// Show what would be restored and lost, without changing anything.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Confirm the restore. Otherwise only a preview is shown.
+    #[arg(short = 'y', long, visible_alias = "yes")]
+    pub(crate) confirm: bool,
+    #[command(flatten)]
+    pub(crate) wait: OperationWait,
+}
+
+impl RestoreArgs {
+    pub(crate) const fn is_preview(self) -> bool {
+        self.dry_run || !self.confirm
+    }
+}
+
+/// The JSON output of a restore.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Restored {
+    /// In a preview, its `id` is 0.
+    operation: Operation,
+    taken_at_ms: u64,
+    age_ms: u64,
+    replaced_volumes: Vec<String>,
+    abandoned_on: Option<String>,
+    restarts: bool,
+    generation: Option<u64>,
+    dry_run: bool,
+}
+
+fn preview(restore: &v1::Restore, operation: &v1::Operation) -> Vec<String> {
+    let v1::Operation { vm, node, snapshot, backup, volumes, .. } = operation;
+    let source = if backup.is_empty() {
+        format!("snapshot {snapshot}")
+    } else {
+        format!("backup {}", short_backup_id(backup))
+    };
+    let mut lines = vec![format!(
+        "{vm}: restore {source} from {} on {node} (volumes: {})",
+        utc(restore.taken_at_ms),
+        list(volumes, ", ")
+    )];
+    lines.extend(restore.generation.map(|number| format!("  the VM returns to generation {number}")));
+    if !restore.replaced_volumes.is_empty() {
+        lines.push(format!(
+            "  the writes of the last {} are undone; the replaced data is kept as a snapshot",
+            age(restore.age_ms)
+        ));
+    }
+    if !restore.abandoned_on.is_empty() {
+        lines.push(format!(
+            "  the writes of the last {} are undone; the volumes on {} are abandoned",
+            age(restore.age_ms),
+            restore.abandoned_on
+        ));
+    }
+    if restore.restarts {
+        lines.push("  the VM restarts once the data is copied".to_owned());
+    } else if !restore.deployed {
+        lines.push("  the VM is not deployed; it uses the data once `blixard deploy` starts it".to_owned());
+    }
+    lines
+        .iter()
+        .map(|line| {
+            format!("{}{}", if line.starts_with(' ') { "  " } else { "" }, one_line(line.trim_start()))
+        })
+        .collect()
+}
+
+/// Prints a preview, or follows the restore that the daemon has begun.
+pub(crate) async fn conclude(
+    session: &mut Session<'_>,
+    vm: &VmId,
+    restore: v1::Restore,
+    args: RestoreArgs,
+) -> Result {
+    let mut operation = restore.operation.clone().unwrap_or_default();
+    let (mut lines, waits) = (preview(&restore, &operation), !args.is_preview() && !args.wait.no_wait);
+    let deadline = Deadline::after(args.wait.timeout);
+    if !args.is_preview() {
+        lines.drain(..).for_each(|line| session.reporter.line(line));
+        if waits {
+            operation = follow(session, operation, deadline).await?;
+        }
+        lines.extend(check(&operation).is_ok().then(|| summary(&operation)));
+    }
+    let checked = check(&operation);
+    let v1::Restore {
+        taken_at_ms,
+        age_ms,
+        replaced_volumes,
+        abandoned_on,
+        restarts,
+        generation,
+        deployed,
+        ..
+    } = restore;
+    let (operation, abandoned_on, dry_run) = (operation.into(), some(abandoned_on), args.is_preview());
+    let json = Restored {
+        operation,
+        taken_at_ms,
+        age_ms,
+        replaced_volumes,
+        abandoned_on,
+        restarts,
+        generation,
+        dry_run,
+    };
+    let write =
+        |out: &mut Out<'_>| -> io::Result<()> { lines.iter().try_for_each(|line| writeln!(out, "{line}")) };
+    checked.and(session.print(&json, write))?;
+    if dry_run && !args.dry_run {
+        return Err(unconfirmed());
+    }
+    if waits && deployed {
+        await_start(
+            session,
+            vm,
+            if args.wait.timeout.is_some() { deadline } else { Deadline::after(Some(START_TIMEOUT)) },
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+async fn await_start(session: &mut Session<'_>, id: &VmId, deadline: Deadline) -> Result {
+    let hint = format!("the data is restored; see `blixard vm show {id}` and `blixard logs {id}`");
+    loop {
+        let found = match vm::get(session, id, false).await {
+            Err(failure) if failure.kind == ErrorKind::Unreachable => v1::Vm::default(),
+            found => found?,
+        };
+        let text = format!("{id}: {}", found.status().label());
+        match found.status() {
+            VmStatus::Healthy | VmStatus::Stopped | VmStatus::Succeeded | VmStatus::Deleting => {
+                session.reporter.status_line("");
+                session.reporter.line(text);
+                return Ok(());
+            }
+            VmStatus::Failed | VmStatus::Unhealthy => {
+                return Err(Failure::unfinished(format!("{text}: {}", found.reason)).hint(hint));
+            }
+            _ => session.reporter.status_line(&text),
+        }
+        tokio::select! {
+            () = tokio::time::sleep(session.poll_interval) => {}
+            () = session.interrupt.as_mut() => return Err(Failure::new(ErrorKind::Interrupted, format!("stopped waiting for {id}")).hint(hint)),
+            () = deadline.reached() => return Err(Failure::unfinished(format!("{id} is not healthy yet")).hint(hint)),
+        }
+    }
+}
