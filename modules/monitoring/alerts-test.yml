@@ -283,7 +283,29 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: The cluster has had no backup for two days.
-              description: Run `blixard cluster backup` regularly.
+              description: Set `blixard.cluster.backup`, or run `blixard cluster backup` regularly.
+
+  - interval: 1m
+    input_series:
+      - { series: 'blixard_cluster_backup_status{status="overdue"}', values: '1+0x30' }
+      - { series: 'blixard_vm_backup_status{tenant="shop",vm="db",status="failed"}', values: '1+0x30' }
+      - { series: 'blixard_vm_backup_status{tenant="shop",vm="wiki",status="current"}', values: '1+0x30' }
+    alert_rule_test:
+      - { alertname: BlixardVmBackupFailing, eval_time: 19m, exp_alerts: [] }
+      - alertname: BlixardVmBackupFailing
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: { severity: warning, tenant: shop, vm: db, status: failed }
+            exp_annotations:
+              summary: The backup of shop/db has the status failed.
+              description: Run `blixard backup list`.
+      - alertname: BlixardClusterBackupFailing
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: { severity: warning, status: overdue }
+            exp_annotations:
+              summary: The scheduled backup of the cluster has the status overdue.
+              description: Run `blixard backup list`.
 
   # Every server is dead, and a host is still scraped.
   - interval: 1m

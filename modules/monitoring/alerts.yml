@@ -156,4 +156,21 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The cluster has had no backup for two days.
-          description: Run `blixard cluster backup` regularly.
+          description: Set `blixard.cluster.backup`, or run `blixard cluster backup` regularly.
+
+      - alert: BlixardClusterBackupFailing
+        expr: max by (job, status) (blixard_cluster_backup_status{status=~"failed|overdue"}) == 1
+        for: 20m
+        labels: { severity: warning }
+        annotations:
+          summary: The scheduled backup of the cluster has the status {{ $labels.status }}.
+          description: Run `blixard backup list`.
+
+      # A failed backup is repeated after 15 minutes.
+      - alert: BlixardVmBackupFailing
+        expr: max by (job, tenant, vm, status) (blixard_vm_backup_status{status=~"failed|overdue"}) == 1
+        for: 20m
+        labels: { severity: warning }
+        annotations:
+          summary: The backup of {{ $labels.tenant }}/{{ $labels.vm }} has the status {{ $labels.status }}.
+          description: Run `blixard backup list`.

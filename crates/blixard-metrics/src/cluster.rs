@@ -6,8 +6,11 @@ mod tests;
 use std::collections::BTreeSet;
 
 use blixard_core::model::access::QuotaResource;
+use blixard_core::model::data::Snapshot;
 use blixard_core::model::{ClusterState, Departure, DeploymentResult, Eligibility, Presence, Role};
 use blixard_core::ports::members::Progress;
+use blixard_core::schedule::backups;
+use blixard_core::time::UnixMillis;
 use blixard_proto::v1::VmStatus;
 use blixard_proto::vm_status;
 use blixard_types::NodeId;
@@ -18,7 +21,12 @@ use crate::samples::vm_labels;
 const MIB: u64 = 1 << 20;
 
 /// `down` has the nodes that are lost or do not respond. `replication` is empty unless this server leads.
-pub fn samples(state: &ClusterState, down: &BTreeSet<NodeId>, replication: &[Progress]) -> Samples {
+pub fn samples(
+    state: &ClusterState,
+    down: &BTreeSet<NodeId>,
+    replication: &[Progress],
+    now: UnixMillis,
+) -> Samples {
     let mut out = Samples::default();
     out.gauge("failover_paused", "Whether failover is paused.").add(&[], state.pause.is_some());
     for progress in replication {
@@ -29,6 +37,7 @@ pub fn samples(state: &ClusterState, down: &BTreeSet<NodeId>, replication: &[Pro
     vms(&mut out, state, down);
     deployments(&mut out, state);
     quotas(&mut out, state);
+    data(&mut out, state, now);
     out
 }
 
@@ -100,6 +109,30 @@ fn deployments(out: &mut Samples, state: &ClusterState) {
         )
         .add(&[("status", status)], ends.map(|end| end.at).max());
     }
+}
+
+fn data(out: &mut Samples, state: &ClusterState, now: UnixMillis) {
+    let label = |health| format!("{health:?}").to_ascii_lowercase();
+    if let Some(health) = backups::cluster_health(state, now) {
+        out.gauge("cluster_backup_status", "The status of the cluster's scheduled backup.")
+            .add(&[("status", &label(health))], 1);
+    }
+    for (id, own) in &state.data.protected {
+        let (Some(health), labels @ [tenant, name]) = (backups::health_of(state, id, now), vm_labels(id))
+        else {
+            continue;
+        };
+        out.gauge("vm_backup_status", "The status of the VM's backups.")
+            .add(&[tenant, name, ("status", &label(health))], 1);
+        out.gauge("vm_backup_last_timestamp_seconds", "The time of the data in the VM's newest backup.")
+            .add(&labels, own.backups.last);
+    }
+    for (id, snapshots) in &state.data.snapshots {
+        let size_mib: u64 = snapshots.values().map(Snapshot::size_mib).sum();
+        out.gauge("vm_snapshot_bytes", "The full size of the VM's snapshots.")
+            .add(&vm_labels(id), size_mib.saturating_mul(MIB));
+    }
+    out.gauge("operations", "Long operations in progress.").add(&[], state.data.operations.len() as u64);
 }
 
 fn quotas(out: &mut Samples, state: &ClusterState) {

@@ -4,6 +4,7 @@ use blixard_core::model::access::Policy;
 use blixard_core::model::command::{
     AccessCommand, Command, Deploy, DeployRollout, Envelope, TakeOver, VmDefinition,
 };
+use blixard_core::model::data::{BackupFailure, BackupStatus, Protected};
 use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{DeploymentEnd, Desired, HealthStatus, Phase, Run};
 use blixard_core::time::UnixMillis;
@@ -59,14 +60,14 @@ fn state() -> ClusterState {
 }
 
 fn scrape(state: &ClusterState) -> Scraped {
-    Scraped::of(samples(state, &BTreeSet::new(), &[]))
+    Scraped::of(samples(state, &BTreeSet::new(), &[], UnixMillis(6000)))
 }
 
 #[test]
 fn vm_on_silent_host_is_not_healthy() {
     let series = ["node_up{node=alpha}", "vm_healthy{tenant=shop,vm=web}", "node_lost{node=alpha}"];
     for (down, expected) in [([].into(), [1.0, 1.0, 0.0]), ([HOST].into(), [0.0; 3])] {
-        let scraped = Scraped::of(samples(&state(), &down, &[]));
+        let scraped = Scraped::of(samples(&state(), &down, &[], UnixMillis(6000)));
         assert_eq!(series.map(|one| scraped.get(one)), expected.map(Some));
     }
 }
@@ -103,4 +104,17 @@ fn deployment_moves_from_running_to_its_result() {
     let end = DeploymentEnd { at: UnixMillis(8000), result: DeploymentResult::Reverted };
     state.rollouts.deployments.get_mut(&1).unwrap().end = Some(end);
     assert_eq!(series.map(|one| scrape(&state).get(one)), [Some(0.0), Some(1.0), None, Some(8.0)]);
+}
+
+#[test]
+fn backup_status_follows_the_latest_attempt() {
+    let mut state = state();
+    let settings = serde_json::from_str(r#"{"backup": {"to": "offsite"}}"#).unwrap();
+    let backups = BackupStatus { last: Some(UnixMillis(5000)), ..BackupStatus::default() };
+    state.data.protected.insert(web(), Protected { settings, backups });
+    assert_eq!(scrape(&state).get("vm_backup_status{tenant=shop,vm=web,status=current}"), Some(1.0));
+    let failure = Some(BackupFailure { at: UnixMillis(5500), reason: "full".to_owned() });
+    state.data.protected.get_mut(&web()).unwrap().backups.failure = failure;
+    assert_eq!(scrape(&state).get("vm_backup_status{tenant=shop,vm=web,status=failed}"), Some(1.0));
+    assert_eq!(scrape(&state).get("vm_backup_last_timestamp_seconds{tenant=shop,vm=web}"), Some(5.0));
 }

@@ -61,8 +61,9 @@ impl Source for ClusterSource {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         Box::pin(async {
             let (down, state_store) = (self.1.find(&self.0).await, Arc::clone(&self.0.state));
-            let replication = self.0.membership.progress().unwrap_or_default();
-            blocking(move || state_store.read(|state| cluster::samples(state, &down, &replication))).await
+            let (replication, now) = (self.0.membership.progress().unwrap_or_default(), self.0.clock.wall());
+            blocking(move || state_store.read(|state| cluster::samples(state, &down, &replication, now)))
+                .await
         })
     }
 }
