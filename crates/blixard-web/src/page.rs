@@ -2,6 +2,7 @@
 
 mod activity;
 mod confirm;
+mod data;
 mod deployment;
 mod node;
 mod overview;
@@ -100,6 +101,7 @@ pub(crate) fn routes() -> Router {
         .route("/nodes", get(node::list))
         .route("/nodes/{name}", get(node::show))
         .route("/volumes", get(volume::list))
+        .route("/backups", get(data::show))
         .route("/tasks", get(task::list))
         .route("/events", get(activity::events))
         .route("/audit", get(activity::audit))

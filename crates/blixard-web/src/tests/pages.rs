@@ -50,6 +50,16 @@ fn fill_with(api: &FakeApi, text: &str) {
         "VolumeService/List",
         &message!(ListVolumesResponse { volumes: [message!(Volume { image: text })] }),
     );
+    let vms = [message!(BackupStatus { vm: "a/b", repository: text, reason: text })];
+    api.returns("VolumeBackupService/Status", &message!(BackupStatusResponse { vms }));
+    api.returns(
+        "OperationService/List",
+        &ListOperationsResponse { operations: vec![message!(Operation { reason: text })] },
+    );
+    api.returns(
+        "SnapshotService/List",
+        &ListSnapshotsResponse { snapshots: vec![message!(Snapshot { name: text })] },
+    );
     let task = message!(TaskInfo { vm: "a/b", cron: text, runs: [message!(TaskRun { reason: text })] });
     api.returns("TaskService/List", &ListTasksResponse { tasks: vec![task] });
     let record =
@@ -71,6 +81,7 @@ async fn untrusted_text_stays_text_on_every_page() {
         "deployments",
         "deployments/1",
         "volumes",
+        "backups",
         "tasks",
         "events",
         "audit",

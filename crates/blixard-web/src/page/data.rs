@@ -1,0 +1,105 @@
+//! The status of backups, the recent operations, and the snapshots.
+
+use blixard_proto::v1::{
+    BackupStatus, BackupStatusRequest, ListOperationsRequest, ListSnapshotsRequest, Operation,
+    OperationStatus, Snapshot,
+};
+use blixard_view::{Label as _, mebibytes, operation_note, operation_status, snapshot_note};
+use maud::{Markup, html};
+
+use super::{Context, Page, PageResult};
+use crate::view::format::{message, time};
+use crate::view::status::{self, BUSY, badge};
+use crate::view::widget::{self, cells, node_link, optional, vm_link};
+
+/// How many of the newest operations are listed.
+const OPERATIONS_SHOWN: usize = 20;
+
+pub(super) async fn show(visit: Context) -> PageResult {
+    let api = visit.api();
+    let backups = api.volume_backups().status(BackupStatusRequest { stale: true }).await?.into_inner();
+    let operations = api
+        .operations()
+        .list(ListOperationsRequest { stale: true, ..Default::default() })
+        .await?
+        .into_inner()
+        .operations;
+    let snapshots = api
+        .snapshots()
+        .list(ListSnapshotsRequest { stale: true, ..Default::default() })
+        .await?
+        .into_inner()
+        .snapshots;
+    let backups: Vec<_> = backups.cluster.into_iter().chain(backups.vms).collect();
+
+    let listing = &visit.listing;
+    let (backups, backup_count) =
+        listing.select(&backups, |backup| format!("{} {}", backup.vm, backup.health().label()));
+    let (snapshots, snapshot_count) =
+        listing.select(&snapshots, |snapshot| format!("{} {}", snapshot.vm, snapshot.name));
+    let (operations, operation_count) =
+        listing.select(&operations, |operation| format!("{} {}", operation.vm, operation_status(operation)));
+    let tables = html! {
+        @if !backups.is_empty() { h2 { "Backups" } (backup_table(&backups)) }
+        @if !operations.is_empty() { h2 { "Operations" } (operation_table(&operations)) }
+        @if !snapshots.is_empty() { h2 { "Snapshots" } (snapshot_table(&snapshots)) }
+    };
+    let total = backup_count.max(snapshot_count).max(operation_count.min(OPERATIONS_SHOWN as u64));
+    let empty = widget::empty(
+        "No backups or snapshots",
+        "Set `blixard.vm.backup` in your flake, or run `blixard snapshot create`.",
+    );
+    let content = html! {
+        (widget::heading("Backups and snapshots", "blixard backup list"))
+        (listing.search_box("Search by VM, snapshot or status"))
+        (listing.results(total, &tables, &empty))
+    };
+    Ok(Page::new("Backups and snapshots", content))
+}
+
+fn backup_table(backups: &[&BackupStatus]) -> Markup {
+    let rows = backups.iter().map(|backup| {
+        let name = if backup.vm.is_empty() {
+            html! { "The cluster" }
+        } else {
+            vm_link(&backup.vm)
+        };
+        let (last, next) = (optional(backup.last_at_ms.map(time)), optional(backup.next_at_ms.map(time)));
+        cells![name, status::of(backup.health()), backup.repository, last, next, message(&backup.reason)]
+    });
+    widget::table(["VM", "Status", "Repository", "Last", "Next", "Reason"], rows)
+}
+
+fn operation_table(operations: &[&Operation]) -> Markup {
+    let rows = operations.iter().take(OPERATIONS_SHOWN).map(|operation| {
+        let status = match operation.status() {
+            OperationStatus::Running => badge(BUSY, operation_status(operation)),
+            ended => status::of(ended),
+        };
+        let kind = format!("{} {}", operation.kind().label(), operation.id);
+        cells![
+            vm_link(&operation.vm),
+            status,
+            kind,
+            time(operation.started_at_ms),
+            message(&operation_note(operation))
+        ]
+    });
+    widget::table(["VM", "Status", "Operation", "Started", "Note"], rows)
+}
+
+fn snapshot_table(snapshots: &[&Snapshot]) -> Markup {
+    let rows = snapshots.iter().map(|snapshot| {
+        let (vm, size) = (vm_link(&snapshot.vm), mebibytes(snapshot.size_mib));
+        cells![
+            vm,
+            snapshot.name,
+            time(snapshot.taken_at_ms),
+            optional(snapshot.generation),
+            size,
+            node_link(&snapshot.node),
+            snapshot_note(snapshot)
+        ]
+    });
+    widget::table(["VM", "Snapshot", "Taken", "Generation", "Size", "Node", "Note"], rows)
+}
