@@ -1,5 +1,9 @@
 # PostgreSQL on a local volume. The VM always runs on the host that has the volume, or waits for it. Set
-# `services.postgresql.authentication` to allow remote logins.
+# `services.postgresql.authentication` to allow remote logins. For hourly backups, add:
+#
+#   blixard.vm.backup.to = "offsite";
+#   blixard.vm.backup.schedule.cron = "0 * * * *";
+#   blixard.vm.backup.keep = { hourly = 24; daily = 14; };
 {
   config,
   lib,

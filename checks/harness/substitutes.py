@@ -51,6 +51,8 @@ PROGRAMS = {
     "nftables-*": ["nftables"],
     "patch-*": ["patch"],
     "procps-*": ["procps"],
+
+    "restic-*": ["restic"],
     "socat-*": ["socat"],
     "sudo-*": ["sudo"],
     "time-*": ["time"],
@@ -253,6 +255,7 @@ RECIPES: dict[str, Recipe] = {
     "nixos-init-*": fixed(lambda: own("resolve-in-root.sh", "env-generator.sh") | stubs("find-etc")),
     "switch-to-configuration-*": fixed(lambda: {"bin/switch-to-configuration": script("echo not built >&2; exit 1")}),
     "json2x-*": fixed(lambda: own("json2x.py")),
+    "qemu-utils-*": fixed(lambda: programs("qemu-utils")),
     "qemu-*": fixed(lambda: own("qemu-system-x86_64.sh") | {"libexec/qemu": Path("/usr/bin/qemu-system-x86_64")}),
     "bash-[0-9]*": fixed(lambda: binaries(bash="/usr/bin/bash") | {"bin/sh": Link("bash")}),
     "bash-interactive-*": fixed(lambda: binaries(bash="/usr/bin/bash") | {"bin/sh": Link("bash")}),

@@ -116,6 +116,10 @@ in
         pkgs.xfsprogs
         pkgs.btrfs-progs
         pkgs.dosfstools
+        # Snapshots and backups. restic reaches an SFTP server through ssh.
+        pkgs.qemu-utils
+        pkgs.restic
+        pkgs.openssh
         config.systemd.package
       ];
       # Restart indefinitely: the listen address may appear at any time after boot.

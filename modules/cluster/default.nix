@@ -22,7 +22,14 @@ let
     ) (lib.filter (tenant: !cluster.tenants ? ${tenant}) (lib.attrNames user.roles));
   problems = lib.concatLists (lib.mapAttrsToList problemsOf cluster.users);
 
-  # Older servers refuse the key `nodes`.
-  policy = if cluster.nodes == { } then removeAttrs cluster [ "nodes" ] else cluster;
+  # Older servers refuse these keys.
+  isUnused = key: cluster.${key} == { } || cluster.${key} == null;
+  policy = removeAttrs cluster (
+    lib.filter isUnused [
+      "nodes"
+      "backupRepositories"
+      "backup"
+    ]
+  );
 in
 if problems == [ ] then policy else throw (lib.concatLines problems)

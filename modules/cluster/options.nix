@@ -49,7 +49,7 @@ let
       vms = limit types.ints.unsigned 20 "Maximum number of VMs, including stopped ones.";
       vcpus = limit types.ints.unsigned 32 "Maximum number of vCPUs of all VMs.";
       memoryMib = limit size "64GiB" "Maximum memory of all guests, plus each VM's `overheadMib` above 256 MiB.";
-      diskMib = limit size "500GiB" "Maximum size of all local and ephemeral volumes, including kept ones.";
+      diskMib = limit size "500GiB" "Maximum size of all local and ephemeral volumes, including kept ones, and of all snapshots.";
     };
     allow = {
       ports = list (types.ints.between 1 65535) [ 443 ] "The ports that VMs may publish, with TCP or UDP.";
@@ -104,6 +104,8 @@ let
   };
 in
 {
+  imports = [ ./backups.nix ];
+
   options.blixard.cluster = {
     tenants = mkOption {
       type = types.attrsOf (types.submodule tenant);

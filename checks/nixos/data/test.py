@@ -1,0 +1,42 @@
+def use(version):
+    machine.succeed(f"mkdir -p /root/infra && cp -fL /etc/{version}/flake.nix /root/infra/")
+    machine.succeed("nix flake lock /root/infra")
+
+
+def in_guest(script):
+    machine.wait_until_succeeds("blixard vm exec db -- test -d /srv/second/lost+found", timeout=600)
+    return machine.succeed(f"blixard vm exec db -- sh -c '{script}'").split()
+
+
+def write(text):
+    in_guest(f"echo {text} | tee /srv/first/note /srv/second/note && sync")
+
+
+machine.wait_for_unit("blixardd.service")
+use("one")
+machine.succeed("mkdir -p /srv && blixard cluster apply /root/infra", timeout=1200)
+machine.succeed("echo first | blixard secret set restic && echo second | blixard secret set cluster/restic")
+machine.succeed("blixard deploy /root/infra", timeout=1200)
+
+with subtest("a snapshot of the running guest has its synced writes"):
+    write("in-the-snapshot")
+    machine.succeed("blixard snapshot create db first")
+    write("in-the-backup")
+    machine.succeed("blixard volume export db:second --snapshot first /root/db.img")
+    machine.succeed("grep -q in-the-snapshot /root/db.img && ! grep -q in-the-backup /root/db.img")
+
+with subtest("a backup boots"):
+    machine.succeed("blixard backup create db && blixard backup create db")
+    machine.succeed("blixard backup verify db | grep healthy", timeout=900)
+    machine.wait_until_succeeds("blixard backup list | grep '(cluster).*current'", timeout=180)
+
+with subtest("a rehearsal deploys nothing"):
+    use("two")
+    machine.succeed("blixard deploy --rehearse /root/infra | grep healthy", timeout=1200)
+    assert in_guest("cat /etc/version") == ["one"]
+
+with subtest("code and data are rolled back together"):
+    machine.succeed("blixard deploy /root/infra", timeout=1200)
+    write("after-the-update")
+    machine.succeed("blixard vm rollback db --with-data --confirm", timeout=900)
+    assert in_guest("cat /srv/*/note /etc/version") == ["in-the-backup", "in-the-backup", "one"]
