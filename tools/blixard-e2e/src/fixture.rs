@@ -25,6 +25,8 @@ pub enum Fixture {
     Volumes,
     /// A real guest, `writer`, that keeps writing to its volume, and has a QMP socket.
     FullDisk,
+    /// A real guest that appends numbered records to two volumes. [`crate::ledger`] writes its settings.
+    Ledger,
     /// A real guest, `clerk`, that reads the store and writes to `/srv/work`, and `thief`, which requests `/etc`.
     Shares,
     /// A real guest that prints the hashes of its credentials.
@@ -64,6 +66,7 @@ impl Fixture {
             Self::Lifecycle => "lifecycle",
             Self::Volumes => "volumes",
             Self::FullDisk => "full-disk",
+            Self::Ledger => "ledger",
             Self::Shares => "shares",
             Self::Credentials => "credentials",
             Self::Tasks => "tasks",
@@ -103,7 +106,7 @@ pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
             copy_guest_nix(host, &there)?;
             module(host, &there, "qemu_fw_cfg")?;
         }
-        Fixture::Network => {
+        Fixture::Network | Fixture::Ledger => {
             copy_guest_nix(host, &there)?;
             for name in ["failover", "net_failover", "virtio_net", "virtio_blk"] {
                 module(host, &there, name)?;

@@ -12,6 +12,7 @@ mod cluster_health;
 mod cluster_network;
 mod daemon_restart_adopts;
 mod dashboard;
+mod data;
 mod every_rpc;
 pub mod failover;
 mod flake_app_deploys;
@@ -181,6 +182,7 @@ pub fn all() -> impl Iterator<Item = Scenario> {
         installation::SCENARIOS,
         cluster::SCENARIOS,
         failover::SCENARIOS,
+        data::SCENARIOS,
     ];
     groups.into_iter().flatten().copied()
 }

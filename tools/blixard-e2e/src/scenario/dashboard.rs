@@ -208,6 +208,7 @@ impl Test<'_> {
         self.browser.open("tasks")?;
         self.act("run/ops/backup", "blixard task run ops/backup")?;
         self.browser.await_text("td", "succeeded")?;
+        self.server.shell("blixard vm stop shop/db; blixard snapshot create shop/db before-import; blixard vm start shop/db")?;
         for (page, expected) in [
             ("vms", "ops/wiki"),
             ("vms/shop/api", " cores"),
@@ -216,6 +217,7 @@ impl Test<'_> {
             ("deployments", "#3 rollback"),
             ("nodes", "leader"),
             ("volumes", "shop/db:data"),
+            ("backups", "before-import"),
             ("tasks", "0 3 29 2 *"),
             ("events", "ops/backup"),
             ("audit", "deployment promote"),

@@ -29,6 +29,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.copy_in(&binaries.writers, "/usr/local/bin/blixard-bench", 0o755)?;
     let flake = runners::write(host, &[CHECKOUT, REPORT])?;
     host.run_ok(&["blixard", "deploy", flake])?;
+    host.shell("blixard vm stop shop/checkout; blixard snapshot create shop/checkout first; blixard vm start shop/checkout")?;
     host.shell("printf old | blixard secret set shop/payment-key")?;
 
     host.run_ok(&["nix", "store", "add", "--name", "source", flake])?;

@@ -20,6 +20,8 @@ pub enum Tier {
 pub enum Area {
     /// Membership, consensus, backups and recovery.
     Cluster,
+    /// Snapshots, backups of volumes, and rollbacks and rehearsals with data.
+    Data,
     /// Flakes, plans, rollouts and rollbacks.
     Deploy,
     /// Leases, fencing and dead hosts.
@@ -165,6 +167,6 @@ mod tests {
     fn unknown_area_error_lists_available_ones() {
         assert_eq!("nix".parse(), Ok(Area::Nix));
         let error = "nics".parse::<Area>().unwrap_err();
-        assert!(error.starts_with("unknown area; available: cluster, deploy, "), "{error}");
+        assert!(error.starts_with("unknown area; available: cluster, data, "), "{error}");
     }
 }

@@ -1,0 +1,78 @@
+//! Snapshots, backups, and what is built on them. A real guest keeps writing to two volumes in each scenario.
+
+mod backups;
+mod data_rollback;
+mod disaster_recovery;
+mod rehearsal;
+mod servers;
+mod snapshots;
+
+use anyhow::{Context as _, ensure};
+use serde_json::Value;
+
+use super::Scenario;
+use crate::host::Host;
+use crate::ledger::{self, Ledger};
+
+pub(super) const SCENARIOS: &[Scenario] = &[
+    snapshots::SCENARIO,
+    snapshots::WITH_REFLINKS,
+    backups::SCENARIO,
+    data_rollback::SCENARIO,
+    rehearsal::SCENARIO,
+    disaster_recovery::SCENARIO,
+];
+
+fn deploy(host: &Host, settings: &Value) -> anyhow::Result<String> {
+    host.run_ok(&["blixard", "deploy", ledger::write(host, settings)?])
+}
+
+/// Runs `blixard` with these arguments, which must fail with this exit code and these words.
+fn expect_failure(host: &Host, arguments: &str, code: i32, words: &str) -> anyhow::Result<()> {
+    let printed = host.shell(&format!("blixard {arguments} 2>&1 && echo 'exit 0' || echo \"exit $?\""))?;
+    ensure!(
+        printed.contains(words) && printed.ends_with(&format!("exit {code}\n")),
+        "`blixard {arguments}` printed:\n{printed}"
+    );
+    Ok(())
+}
+
+fn json(host: &Host, arguments: &str) -> anyhow::Result<Value> {
+    Ok(serde_json::from_str(&host.shell(&format!("blixard {arguments} --json"))?)?)
+}
+
+/// Begins an operation, and runs `disturb` on the VM's host as soon as `sign` succeeds there. Returns its ID.
+fn disturb(ledger: Ledger<'_>, command: &str, sign: &str, disturb: &str) -> anyhow::Result<u64> {
+    let script = format!("timeout 60 sh -c 'until {sign}; do sleep 0.005; done' >/dev/null 2>&1; {disturb}");
+    let (begun, disturbed) = std::thread::scope(|scope| {
+        let watcher = scope.spawn(|| ledger.host.shell(&script));
+        (json(ledger.client, &format!("{command} --no-wait")), watcher.join())
+    });
+    let begun = begun?;
+    disturbed.ok().context("the watcher has panicked")??;
+    begun
+        .pointer("/operation/id")
+        .or(begun.get("id"))
+        .and_then(Value::as_u64)
+        .with_context(|| format!("no ID in {begun}"))
+}
+
+/// A condition for [`disturb`]: the copy has some of its data.
+fn is_copying(ledger: Ledger<'_>) -> String {
+    format!("[ \"$(du -sm {}/work | cut -f1)\" -ge 8 ]", ledger.copies())
+}
+
+const KILL_DAEMON: &str = "systemctl kill --signal=KILL --kill-whom=main blixardd";
+
+/// Waits for an operation, also while the daemon restarts.
+fn await_operation(host: &Host, id: u64) -> anyhow::Result<()> {
+    host.await_success("blixard operation list")?;
+    host.shell(&format!("blixard operation wait {id}")).map(drop)
+}
+
+/// Waits until no operation has left a file or a program behind.
+fn await_tidy(ledger: Ledger<'_>) -> anyhow::Result<()> {
+    let copies = ledger.copies();
+    let units = "systemctl list-units --plain --no-legend 'blixard-confined-*'";
+    ledger.host.await_success(&format!("! {{ ls -d {copies}/work {copies}/mirrors /run/blixard/repositories/*; {units}; }} 2>/dev/null | grep .")).map(drop)
+}
