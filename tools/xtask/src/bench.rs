@@ -3,6 +3,7 @@
 //! Each benchmark is a file under `bench/` with an entry in [`ALL`].
 
 mod api;
+mod backup;
 mod closure;
 mod deploy_overhead;
 mod evaluation;
@@ -57,6 +58,7 @@ const ALL: &[Bench] = &[
     api::BENCH,
     rollout::BENCH,
     observability::BENCH,
+    backup::BENCH,
 ];
 
 /// Runs a benchmark, and exits with a failure if it misses a required value.
