@@ -1,6 +1,6 @@
 //! Refuses a deployment before its VMs are built. `apply` repeats the checks that a race could defeat.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::deploy::{dry_run, features, older_commit};
@@ -8,10 +8,12 @@ use blixard_core::model::ClusterState;
 use blixard_core::model::access::{Grants, TenantRole};
 use blixard_core::model::command::TakeOver;
 use blixard_core::model::rejection::{Rejection, SecretRejection};
+use blixard_core::rules::groups::units_of;
+use blixard_core::schedule::cron::DueTimes;
+use blixard_types::spec::{Backup, Protection};
 use blixard_types::{SecretId, Spec, VmId};
 
 use super::{DeployError, Evaluated, Flake, Progress, Resolved, prune, size};
-use blixard_core::schedule::cron::DueTimes;
 
 impl Resolved {
     pub(super) fn announce_affected(&self, flake: &Flake) {
@@ -75,6 +77,13 @@ impl Resolved {
         self.server.state.read(|state| dry_run::check_machine(state, flake.identity(), self.order.by, vms))
     }
 
+    /// Names the changed settings for backups and the rollback of data. They add no generation, so nothing else shows them.
+    pub(super) async fn announce_protection(&self, flake: &Flake) {
+        for change in self.server.state.read(|state| protection_changes(state, flake)) {
+            self.observer.progress(Progress::Message(change)).await;
+        }
+    }
+
     /// Warns before a deployment replaces or prunes VMs that come from a newer commit.
     pub(super) async fn warn_of_older_commit(&self, flake: &Flake) {
         let Some(named) = &flake.named else { return };
@@ -88,6 +97,39 @@ impl Resolved {
             self.observer.progress(Progress::Message(warning)).await;
         }
     }
+}
+
+pub(crate) fn protection_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {
+    let (none, mut changes) = (Protection::default(), BTreeSet::new());
+    for (id, unit) in units_of(&flake.vms, &flake.rollout.settings) {
+        let old = state.data.protected.get(id).map_or(&none, |own| &own.settings);
+        let new = flake.rollout.protection.get(unit).unwrap_or(&none);
+        if old.backup != new.backup {
+            changes.insert(new.backup.as_ref().map_or_else(
+                || format!("warning: {unit} is no longer backed up"),
+                |backup| format!("{unit}: {}", describe(backup)),
+            ));
+        }
+        if old.rollback_data != new.rollback_data {
+            changes.insert(format!(
+                "{unit}: `update.rollbackData` is {}",
+                if new.rollback_data { "on" } else { "off" }
+            ));
+        }
+    }
+    changes.into_iter().collect()
+}
+
+fn describe(Backup { to, schedule, keep }: &Backup) -> String {
+    let when = schedule.as_ref().map_or_else(
+        || "on request".to_owned(),
+        |schedule| format!("at `{}` in {}", schedule.cron, schedule.time_zone),
+    );
+    let rules: Vec<_> = keep.rules().map(|(rule, count)| format!("{rule} {count}")).collect();
+    format!(
+        "backed up to {to} {when}; keeps {}",
+        if rules.is_empty() { "all".to_owned() } else { rules.join(", ") }
+    )
 }
 
 pub(super) fn specs(vms: &[ValidatedVm]) -> BTreeMap<&VmId, &Spec> {

@@ -8,11 +8,11 @@ use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, NixCommandError, ProgramError, RootError, group_vm_errors,
 };
 use blixard_core::rules::upgrade::NeedsUpgrade;
+use blixard_core::schedule::cron::ScheduleError;
 use blixard_types::{Sha256Hash, StorePath, VmId};
 
 use super::size::VMS_MAX;
 use crate::ProposeFailure;
-use blixard_core::schedule::cron::ScheduleError;
 
 /// The failure of a stage. The deployment may be in the log only after `Propose`, `Root` or `Internal`.
 #[derive(Debug, thiserror::Error)]

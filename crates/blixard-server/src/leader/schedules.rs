@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, TaskCommand};
+use blixard_core::schedule::cron::DueTimes;
 use blixard_core::time::UnixMillis;
 use blixard_types::VmId;
 use blixard_types::spec::Schedule;
 use futures_util::future::join_all;
 
 use crate::Server;
-use blixard_core::schedule::cron::DueTimes;
 
 /// The longest sleep before a due time. Timers do not follow a wall clock that is set or a machine that is suspended.
 const SLEEP_MAX_MS: u64 = 10_000;

@@ -13,7 +13,7 @@ use tonic::Status;
 use super::diff::{ClosurePair, compare_closures};
 use super::events::{Call, emit, emit_messages, emit_unlisted, unlisted_view, volume_warnings};
 use crate::deploy::prune::{self, Unlisted};
-use crate::deploy::{Evaluated, Resolved};
+use crate::deploy::{Evaluated, Resolved, protection_changes};
 use crate::status;
 
 /// What a preview reports.
@@ -34,7 +34,8 @@ impl Call {
         let now = self.server.clock.wall();
         let preview = self.server.state.read(|state| {
             let unlisted = resolved.preview_unlisted(state, &flake);
-            let warnings = volume_warnings(state, vms.iter().map(|vm| (&vm.vm, &vm.spec)));
+            let mut warnings = volume_warnings(state, vms.iter().map(|vm| (&vm.vm, &vm.spec)));
+            warnings.extend(protection_changes(state, &flake));
             let removed = &prune::removed(&unlisted);
             let options =
                 DryRunOptions { take_over: resolved.order.take_over, removed, rollout: &flake.rollout };
