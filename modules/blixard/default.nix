@@ -120,6 +120,7 @@ in
         pkgs.qemu-utils
         pkgs.restic
         pkgs.openssh
+        pkgs.util-linux
         config.systemd.package
       ];
       # Restart indefinitely: the listen address may appear at any time after boot.

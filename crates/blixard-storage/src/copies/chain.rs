@@ -183,25 +183,13 @@ impl DiskCopies {
         let size_bytes = size_of(&copy)?;
         if let Some(previous) = index.checked_sub(1) {
             file::create(&path, 0)?;
-            // The empty delta reads like the new copy. Moving it onto the chain makes it store what differs.
-            let (copy, below) = (format!("{}/{volume}.img", qemu::INPUT), part_name(volume, previous));
-            let create =
-                ["create", "-q", "-f", "qcow2", "-o", "cluster_size=4096", "-b", &copy, "-F", "raw", &name];
-            qemu::img(&self.programs, work, dir, &create, |_| ()).await?;
-            let rebase = [
-                "rebase",
-                "-p",
-                "-t",
-                "unsafe",
-                "-f",
-                "qcow2",
-                "-b",
-                &below,
-                "-F",
-                format_of(previous),
-                &name,
-            ];
-            file::within_space(dir, qemu::img(&self.programs, work, dir, &rebase, progress)).await?;
+            let delta = qemu::Delta {
+                copy: &copy,
+                below: &part_name(volume, previous),
+                format: format_of(previous),
+                path: &path,
+            };
+            file::within_space(dir, qemu::delta(&self.programs, delta, progress)).await?;
         } else {
             fs::hard_link(&copy, &path).map_err(failed("create", &path))?;
         }

@@ -65,11 +65,10 @@ impl DiskCopies {
             let chain =
                 chain.ok_or_else(|| damaged(format!("it has no volume {name} of the listed size")))?;
             check(chain, &restored)?;
-            file::create(&image_in(&work, name), chain.size_bytes)?;
-            let (source, target) = (description(chain), format!("{name}.img"));
-            let convert = ["convert", "-p", "-n", "--target-is-zero", "-O", "raw", &source, &target];
+            let (source, target) = (description(chain), image_in(&work, name));
+            file::create(&target, chain.size_bytes)?;
             let progress = |share: u64| (job.progress)(done + chain.size_bytes / 10_000 * share, total);
-            file::within_space(&work, qemu::img(&self.programs, &restored, &work, &convert, progress))
+            file::within_space(&work, qemu::convert(&self.programs, &restored, &source, &target, progress))
                 .await?;
             done += chain.size_bytes;
             let used: Vec<_> = chain.files.iter().map(|part| restored.join(&part.name)).collect();

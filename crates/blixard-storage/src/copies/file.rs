@@ -4,6 +4,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::num::NonZeroU64;
 use std::ops::Range;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Extent, ImageReader, ProgressSink};
 use blixard_types::VolumeName;
 use reflink_copy::ReflinkBlockBuilder;
-use rustix::fs::{Advice, SeekFrom};
+use rustix::fs::{Advice, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 
 use super::image_in;
@@ -24,7 +25,8 @@ use crate::import::RESERVE_MIB;
 /// A clone locks its source, and takes time for each extent. So a guest's writes wait for at most this much.
 const CLONE_BYTES: u64 = 4 << 20;
 /// A multiple of every file system's block size.
-const CHUNK_BYTES: u64 = 1 << 20;
+const CHUNK: usize = 1 << 20;
+const CHUNK_BYTES: u64 = CHUNK as u64;
 const BLOCK_BYTES: usize = 4096;
 /// A copy is synced after this much, so that a guest's own sync never waits behind much of it.
 const SYNC_BYTES: u64 = 32 << 20;
@@ -79,6 +81,23 @@ pub(super) fn create(path: &Path, size: u64) -> Result<File, CopyError> {
     disable_copy_on_write(&file);
     file.set_len(size).map_err(failed("create", path))?;
     set_mode(path, 0o666).map(|()| file)
+}
+
+/// `None` if the file system has no direct I/O.
+fn open_direct(path: &Path) -> Option<File> {
+    rustix::fs::open(path, OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())
+        .ok()
+        .map(File::from)
+}
+
+fn reopen_direct(file: &File) -> Option<File> {
+    open_direct(Path::new(&format!("/proc/self/fd/{}", file.as_raw_fd())))
+}
+
+/// QEMU's cache mode for the file system of an image. Going through the page cache would delay the guests' synced writes,
+/// and cost more CPU time.
+pub(super) fn cache_mode(image: &Path) -> &'static str {
+    if open_direct(image).is_some() { "none" } else { "writeback" }
 }
 
 /// Makes the files of a work directory durable, and writable only for the daemon.
@@ -165,30 +184,42 @@ impl Pair {
     }
 
     /// Clones or copies the next part of an image that nothing writes to. Returns where to continue.
-    pub(super) fn copy_from(&self, mut offset: u64) -> Result<u64, CopyError> {
+    pub(super) fn copy_from(&self, offset: u64) -> Result<u64, CopyError> {
         if let Ok(end) = self.clone_from(offset) {
             return Ok(end);
         }
         check_space(&self.path, SYNC_BYTES)?;
-        let mut copy = || {
-            for _ in 0..SYNC_BYTES / CHUNK_BYTES {
-                let Some(range) = next_data(&self.source, offset, self.size, CHUNK_BYTES)? else {
-                    return Ok(self.size);
-                };
-                let bytes = read(&self.source, &range)?;
-                for run in runs(&bytes) {
-                    self.target.write_all_at(
-                        bytes.get(run.clone()).unwrap_or_default(),
-                        range.start + run.start as u64,
-                    )?;
-                }
-                offset = range.end;
+        self.copy_chunks(offset).map_err(failed("write", &self.path))
+    }
+
+    fn copy_chunks(&self, mut offset: u64) -> io::Result<u64> {
+        // Whole chunks bypass the page cache, which costs more CPU time than the copy itself.
+        let (direct_source, direct_target) = (reopen_direct(&self.source), reopen_direct(&self.target));
+        let mut memory = vec![0; CHUNK + BLOCK_BYTES];
+        let aligned = memory.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+        for _ in 0..SYNC_BYTES / CHUNK_BYTES {
+            let Some(range) = next_data(&self.source, offset, self.size, CHUNK_BYTES)? else {
+                return Ok(self.size);
+            };
+            let length = usize::try_from(range.end - range.start).map_err(io::Error::other)?;
+            let bytes = memory.get_mut(aligned..aligned + length).unwrap_or_default();
+            direct_source
+                .as_ref()
+                .filter(|_| length == CHUNK)
+                .unwrap_or(&self.source)
+                .read_exact_at(bytes, range.start)?;
+            for run in runs(bytes) {
+                let target = direct_target.as_ref().filter(|_| run.len() == CHUNK).unwrap_or(&self.target);
+                target.write_all_at(
+                    bytes.get(run.clone()).unwrap_or_default(),
+                    range.start + run.start as u64,
+                )?;
             }
-            self.target.sync_data()?;
-            rustix::fs::fadvise(&self.target, 0, None, Advice::DontNeed)?;
-            Ok(offset)
-        };
-        copy().map_err(failed("write", &self.path))
+            offset = range.end;
+        }
+        self.target.sync_data()?;
+        rustix::fs::fadvise(&self.target, 0, None, Advice::DontNeed)?;
+        Ok(offset)
     }
 }
 

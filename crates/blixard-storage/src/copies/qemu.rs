@@ -1,18 +1,17 @@
 //! Runs `qemu-nbd` and `qemu-img`. Each command names every format, because a guest can make its raw disk look like any
 //! other. The daemon creates the files that they write, so they cannot add or replace one.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::Arc;
 
 use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::sandbox::{Access, Input, Mount, MountMode, SandboxedProgram};
-use rustix::fs::OFlags;
 
+use super::file::cache_mode;
 use crate::disk::failed;
 use crate::program::{Program, Programs};
 
@@ -26,6 +25,12 @@ const OUTPUT: &str = "/run/blixard-data/output";
 
 /// Passes standard input as the listening socket, in the form of systemd's socket activation.
 const ACTIVATE: &str = r#"exec 3<&0 </dev/null; LISTEN_FDS=1 LISTEN_PID=$$ exec "$@""#;
+
+/// The empty delta reads like the new copy. Moving it onto the chain makes it store what differs. The threads of
+/// `qemu-img` take turns on one buffer, which costs up to ten times the CPU time if they run on different cores.
+const DELTA: &str = r#"taskset -pc "$6" $$ >/dev/null 2>&1
+"$0" create -q -f qcow2 -o cluster_size=4096 -b "$2" -F raw "$1" &&
+exec "$0" rebase -p -T "$5" -t unsafe -f qcow2 -b "$3" -F "$4" "$1""#;
 
 type Pending<'a, T> = blixard_core::ports::BoxFuture<'a, Result<T, CopyError>>;
 
@@ -53,21 +58,80 @@ fn access(output: &Path) -> Access {
     Access { mounts, directory: Some(OUTPUT), input: None, merges_output: true }
 }
 
-/// Runs `qemu-img`. `progress` gets hundredths of a percent.
-pub(super) async fn img(
+/// Runs a command that reads the directory `input`, and writes to a file in `output`.
+async fn run_img(
     programs: &Programs,
     input: &Path,
     output: &Path,
-    arguments: &[&str],
+    argv: &[&str],
     progress: impl Fn(u64) + Send,
 ) -> Result<(), CopyError> {
-    let argv = [programs.find(IMG)?]
-        .into_iter()
-        .chain(arguments.iter().map(|&argument| argument.to_owned()))
-        .collect();
     let mut access = access(output);
     access.mounts.push(Mount { from: input.to_owned(), to: INPUT, mode: MountMode::Read });
+    let argv = argv.iter().map(|&argument| argument.to_owned()).collect();
     run(programs, IMG, programs.command("image", argv, access), progress).await
+}
+
+/// The directory of a file, and its name.
+fn split(path: &Path) -> (&Path, String) {
+    (path.parent().unwrap_or(path), path.file_name().unwrap_or_default().display().to_string())
+}
+
+/// Writes the image that `source` describes in `input` to an empty raw file. `progress` gets hundredths of a percent.
+pub(super) async fn convert(
+    programs: &Programs,
+    input: &Path,
+    source: &str,
+    target: &Path,
+    progress: impl Fn(u64) + Send,
+) -> Result<(), CopyError> {
+    let ((output, name), cache) = (split(target), cache_mode(target));
+    let argv = [
+        &programs.find(IMG)?,
+        "convert",
+        "-p",
+        "-T",
+        cache,
+        "-t",
+        cache,
+        "-n",
+        "--target-is-zero",
+        "-O",
+        "raw",
+        source,
+        &name,
+    ];
+    run_img(programs, input, output, &argv, progress).await
+}
+
+/// A qcow2 file at `path` that stores how a raw copy differs from the file `below` in the same directory.
+pub(super) struct Delta<'a> {
+    pub(super) copy: &'a Path,
+    pub(super) below: &'a str,
+    pub(super) format: &'a str,
+    pub(super) path: &'a Path,
+}
+
+pub(super) async fn delta(
+    programs: &Programs,
+    delta: Delta<'_>,
+    progress: impl Fn(u64) + Send,
+) -> Result<(), CopyError> {
+    let ((input, copy), (output, name)) = (split(delta.copy), split(delta.path));
+    let (copy, cpu) = (format!("{INPUT}/{copy}"), rustix::thread::sched_getcpu().to_string());
+    let argv = [
+        "/bin/sh",
+        "-c",
+        DELTA,
+        &programs.find(IMG)?,
+        &name,
+        &copy,
+        delta.below,
+        delta.format,
+        cache_mode(delta.copy),
+        &cpu,
+    ];
+    run_img(programs, input, output, &argv, progress).await
 }
 
 /// A listening socket without a name, and a connection to it.
@@ -89,12 +153,8 @@ pub(super) fn serve<'a>(
 ) -> Result<(Pending<'a, ()>, Pending<'a, OwnedFd>), CopyError> {
     let unusable = failed("create a socket in", dir);
     let (listener, connection) = connected_listener(dir).map_err(&unusable)?;
-    // A copy through the page cache would delay the guest's synced writes.
-    let is_direct =
-        OpenOptions::new().read(true).custom_flags(OFlags::DIRECT.bits().cast_signed()).open(image).is_ok();
-    let cache = if is_direct { "--cache=none" } else { "--cache=writeback" };
-    let (program, file) =
-        (programs.find(NBD)?, format!("./{}", image.file_name().unwrap_or_default().display()));
+    let cache = &format!("--cache={}", cache_mode(image));
+    let (program, file) = (programs.find(NBD)?, split(image).1);
     let argv = [
         "/bin/sh",
         "-c",
