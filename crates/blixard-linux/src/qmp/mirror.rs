@@ -23,6 +23,8 @@ use super::{Qmp, Session, Status};
 const PREFIX: &str = "blixard-copy-";
 /// A larger buffer copies faster, but starves the guest.
 const BUFFER_BYTES: u64 = 1 << 20;
+/// A guest counts as busy if it has used a disk within this time.
+const BUSY_IDLE_MAX: Duration = Duration::from_millis(100);
 /// Longer than the longest pause.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -204,7 +206,34 @@ impl Session {
             )
             .await?;
         }
+        // A copy takes most of the disk's time. So while the guest uses a disk, each call pauses or resumes it in turn.
+        let rests =
+            !is_near_end && jobs.iter().all(|job| job.status != "paused") && self.is_guest_busy().await?;
+        for job in &jobs {
+            match job.status.as_str() {
+                "running" if rests => drop(self.order("job-pause", json!({ "id": job.device })).await),
+                // A job may have become ready just before it was paused. QEMU itself also pauses jobs for a moment.
+                "paused" | "standby" => drop(self.order("job-resume", json!({ "id": job.device })).await),
+                _ => {}
+            }
+        }
         Ok(progress)
+    }
+
+    async fn is_guest_busy(&mut self) -> io::Result<bool> {
+        #[derive(Deserialize)]
+        struct Device {
+            stats: Statistics,
+        }
+        #[derive(Deserialize)]
+        struct Statistics {
+            idle_time_ns: Option<u64>,
+        }
+        let devices: Vec<Device> = self.execute("query-blockstats").await?;
+        Ok(devices
+            .iter()
+            .filter_map(|device| device.stats.idle_time_ns)
+            .any(|idle| Duration::from_nanos(idle) < BUSY_IDLE_MAX))
     }
 
     async fn seal(&mut self, count: usize, sandbox: Arc<dyn Sandbox>) -> io::Result<()> {
