@@ -27,7 +27,15 @@ const TOKEN_FILE: &str = "/etc/blixard/metrics-token";
 const TOKEN: &str = "token-of-the-scenario";
 /// The VM `busy` uses a whole core while this file exists on its host.
 const LOAD_FILE: &str = "/usr/local/lib/load";
-const POLICY: &str = "{ outputs = _: { blixard.cluster.tenants.shop.quota.vms = 5; }; }";
+/// The dashboard and the alerts also use the metrics of quotas and of scheduled backups.
+const POLICY: &str = r#"{ outputs = _: { blixard.cluster = {
+    tenants.shop.quota.vms = 5;
+    users.worker = { admin = true; logins = [ "root@n3" ]; };
+    backupRepositories.default.local = { url = "/srv/volumes"; secret = "restic"; };
+    backup = { repository = { url = "/srv/cluster"; secret = "restic"; }; schedule.cron = "0 0 29 2 *"; };
+}; }; }"#;
+const BACKED_UP: &str = r#"volumes = [ { name = "data"; image = "data.img"; sizeMib = 1; } ];
+    backup = { to = "local"; schedule.cron = "0 0 29 2 *"; };"#;
 
 struct Nodes<'a> {
     /// Has every role, and runs Prometheus and the OTLP receiver.
@@ -59,6 +67,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     }
     builder.await_success(&format!("blixard node list | grep -w {} | grep -w ready", worker.name()))?;
     tap_guest::install(worker)?;
+    builder.write("/root/policy/flake.nix", POLICY, 0o644)?;
+    builder.shell("echo password | blixard secret set restic; blixard cluster apply /root/policy")?;
     let prometheus = Prometheus::start(builder, &programs)?;
 
     traces::deployment_is_one_trace(&nodes)?;
@@ -68,9 +78,6 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     traces::update_and_failures_are_traced(&nodes)?;
     traces::broken_collector_delays_nothing(&nodes)?;
 
-    // The dashboard also has a panel for quotas.
-    builder.write("/root/policy/flake.nix", POLICY, 0o644)?;
-    builder.shell("blixard cluster apply /root/policy")?;
     backup_time_survives_restart(builder)?;
     killed_host_fires_alert(&nodes, &prometheus)?;
     prometheus.check_shipped_queries()?;
@@ -103,10 +110,8 @@ impl Nodes<'_> {
             format!("while :; do [ -e {LOAD_FILE} ] || sleep 1; done"),
         );
         let web = Runner { name: "web", build: "", script: &serve, spec: &spec };
-        runners::write(
-            self.builder,
-            &[web, Runner { name: "busy", build: "", script: &spin, spec: &on(self.builder) }],
-        )
+        let busy = Runner { name: "busy", build: "", script: &spin, spec: &(on(self.builder) + BACKED_UP) };
+        runners::write(self.builder, &[web, busy])
     }
 }
 
