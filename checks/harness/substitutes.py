@@ -40,16 +40,20 @@ PROGRAMS = {
     "gnused-*": ["sed"],
     "gnutar-*": ["tar"],
     "gzip-*": ["gzip"],
+    "haproxy-*": ["haproxy"],
     "hostname-debian-*": ["hostname"],
     "iproute2-*": ["iproute2"],
     "iputils-*": ["iputils-ping"],
     "jq-*": ["jq"],
     "kmod-[0-9]*": ["kmod"],
+    "lego-*": ["lego"],
     "less-*": ["less"],
     "libcap-*": ["libcap2-bin"],
     "libxslt-*": ["xsltproc"],
     "nftables-*": ["nftables"],
+    "openssl-[0-9]*": ["openssl"],
     "patch-*": ["patch"],
+    "pebble-*": ["pebble"],
     "procps-*": ["procps"],
 
     "restic-*": ["restic"],
@@ -203,6 +207,16 @@ def logrotate() -> Files:
     return {"bin/logrotate": wrapper, "sbin": Link("bin"), "libexec/logrotate": Path("/usr/sbin/logrotate")}
 
 
+def keepalived() -> Files:
+    # Debian's build reads its compiled-in options from this file.
+    setup = 'mkdir -p /etc/keepalived\ncp "${0%/*}/../libexec/keepalived.config-opts" /etc/keepalived/'
+    return {
+        "bin/keepalived": script(f'{setup}\nexec "${{0%/*}}/../libexec/keepalived" "$@"'),
+        "libexec/keepalived": Path("/usr/sbin/keepalived"),
+        "libexec/keepalived.config-opts": Path("/etc/keepalived/keepalived.config-opts"),
+    }
+
+
 def openssh() -> Files:
     others = {"etc/ssh/moduli": Path("/etc/ssh/moduli"), "libexec/sftp-server": Path("/usr/lib/openssh/sftp-server")}
     # Debian's sshd needs this directory, where that of nixpkgs uses /var/empty. A Nix build cannot create it.
@@ -247,6 +261,7 @@ RECIPES: dict[str, Recipe] = {
     "postgresql-[0-9]*": fixed(postgresql),
     "util-linux-*": util_linux,
     "erofs-utils-*": fixed(erofs_utils),
+    "keepalived-[0-9]*": fixed(keepalived),
     "logrotate-*": fixed(logrotate),
     "iptables-*": fixed(iptables),
     "nginx-[0-9]*": fixed(nginx),

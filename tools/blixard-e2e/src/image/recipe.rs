@@ -13,7 +13,7 @@ const SUITE: &str = "trixie";
 /// Selects another Debian release. `sid` has a Nix and a systemd about as new as those of NixOS.
 const SUITE_VARIABLE: &str = "BLIXARD_TESTHOST_SUITE";
 
-const PACKAGES: [&str; 36] = [
+const PACKAGES: [&str; 40] = [
     "systemd",
     "systemd-sysv",
     "dbus",
@@ -37,6 +37,11 @@ const PACKAGES: [&str; 36] = [
     // Snapshots and backups.
     "qemu-utils",
     "restic",
+    // The ingress, and a certificate authority for its tests.
+    "haproxy",
+    "lego",
+    "keepalived",
+    "pebble",
     // microvm.nix uses it to shut down QEMU guests.
     "socat",
     // Used to build and run guests.
@@ -107,7 +112,7 @@ const HOOKS: [&str; 4] =
 
 /// Debian enables the services that it installs. A scenario that needs one of these starts it.
 const DISABLE_SERVICES: &str = r#"cd "$1"
-for name in ssh iperf3 nftables; do
+for name in ssh iperf3 nftables haproxy keepalived; do
   rm -f etc/systemd/system/*.wants/$name.service etc/systemd/system/*.wants/$name.socket
 done"#;
 
