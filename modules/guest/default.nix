@@ -77,10 +77,16 @@ let
   # Selects the spec's keys from a set of options.
   only = names: set: lib.getAttrs names set;
 
-  # A TCP or HTTP check has either an address or a port.
-  withoutUnusedTarget = lib.filterAttrs (
-    key: value: value != null || (key != "address" && key != "port")
-  );
+  # A TCP or HTTP check has either an address or a port, and rarely a host.
+  withoutNull = lib.filterAttrs (_: value: value != null);
+
+  # The keys of a port that stay out of the runner, with their defaults.
+  route = {
+    domains = [ ];
+    allowClients = [ ];
+    preferLocal = false;
+  };
+  portsWith = keep: lib.mapAttrs (_: lib.filterAttrs (key: value: route ? ${key} -> keep key value)) cfg.ports;
 
   # agent.nix appends this device with `apply`. It does not make the host wait for a readiness notification.
   hasOnlyAgentVsock =
@@ -90,7 +96,8 @@ let
   network = {
     inherit (cfg.network) mode allowFrom;
     multiQueue = cfg.network.mode != "none" && (plain.tapMultiQueue or false);
-  };
+  }
+  // lib.optionalAttrs (cfg.network.egress != "all") { inherit (cfg.network) egress allowTo; };
 
   memoryMib = import ./hypervisor-memory.nix {
     inherit (config) microvm;
@@ -111,7 +118,7 @@ let
       else
         cfg.placement;
     # Unused keys are omitted, so that they change no runner and older builders accept the spec.
-    health = removeAttrs (cfg.health // { checks = map withoutUnusedTarget cfg.health.checks; }) (
+    health = removeAttrs (cfg.health // { checks = map withoutNull cfg.health.checks; }) (
       lib.optional (cfg.health.units == [ ]) "units"
       ++ lib.optional (cfg.health.restartAfterMs == null) "restartAfterMs"
     );
@@ -142,7 +149,7 @@ let
   // lib.optionalAttrs cfg.agent.enable { agent = import ./agent-channel.nix { inherit config lib; }; }
   // lib.optionalAttrs cfg.identity.enable { inherit identity; }
   // lib.optionalAttrs (cfg.network.mode != null) { inherit network; }
-  // lib.optionalAttrs (cfg.ports != { }) { inherit (cfg) ports; }
+  // lib.optionalAttrs (cfg.ports != { }) { ports = portsWith (_: _: false); }
   // lib.optionalAttrs (cfg.secrets != [ ]) { inherit (cfg) secrets; }
   // lib.optionalAttrs cfg.hostKey { inherit (cfg) hostKey; }
   // lib.optionalAttrs (cfg.schedule != null) { inherit (cfg) schedule; }
@@ -162,9 +169,12 @@ let
 
   # The rollout settings that differ from their defaults. They stay out of the runner, so changing them restarts nothing.
   isSet = declared: name: value: value != declared.${name}.default;
-  rollout = lib.filterAttrs (_: value: value != null) { inherit (cfg) replicas backup; } // {
-    update = spec.update // lib.filterAttrs (isSet options.blixard.vm.update) cfg.update;
-  };
+  rollout =
+    withoutNull { inherit (cfg) replicas backup; }
+    // lib.optionalAttrs (cfg.ports != { }) { ports = portsWith (key: value: value != route.${key}); }
+    // {
+      update = spec.update // lib.filterAttrs (isSet options.blixard.vm.update) cfg.update;
+    };
 
   runner =
     pkgs.runCommand "microvm-${config.networking.hostName}"

@@ -83,7 +83,7 @@ in
 {
   options = {
     blixard.vm.network = {
-      inherit (generated) allowFrom;
+      inherit (generated) allowFrom allowTo egress;
       mode = lib.mkOption {
         type = lib.types.nullOr generated.mode.type;
         default = if !definesInterfaces && cfg.identity.enable then "cluster" else null;
@@ -109,6 +109,12 @@ in
         )
         (check (cfg.network.allowFrom != [ ] -> isCluster)
           "blixard.vm.network.allowFrom: tenants are isolated only on the cluster network; set blixard.vm.network.mode = \"cluster\", or remove allowFrom."
+        )
+        (check (cfg.network.egress != "all" -> isCluster)
+          "blixard.vm.network.egress: only the cluster network has outbound limits; set blixard.vm.network.mode = \"cluster\", or remove egress."
+        )
+        (check (cfg.network.allowTo != [ ] -> cfg.network.egress != "all")
+          "blixard.vm.network.allowTo: the VM may already reach every machine; set blixard.vm.network.egress to \"internet\" or \"none\"."
         )
         (check (checkedPorts != [ ] -> isCluster)
           "blixard.vm.health.checks: a check with `port` needs the cluster network; set blixard.vm.network.mode = \"cluster\", or use `address`."

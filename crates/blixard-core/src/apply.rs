@@ -12,6 +12,7 @@ mod deploy;
 mod evaluation;
 mod failover;
 mod fence;
+mod ingress;
 mod key_rotation;
 mod lifecycle;
 mod membership;
@@ -110,6 +111,7 @@ impl ClusterState {
             Command::Task(command) => self.change_task(command, context),
             Command::Rollout(command) => self.change_rollout(command, context),
             Command::Data(command) => self.change_data(command, context),
+            Command::Ingress(command) => self.change_ingress(command, context),
             Command::Rehearse(deploy) => self.rehearse(deploy, context),
             Command::AnnounceVersion { node, newest } => self.announce_version(*node, *newest, context),
             // Each server compares the hash of its state outside `apply`, so this command changes nothing here.

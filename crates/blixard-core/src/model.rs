@@ -15,6 +15,7 @@ mod failover;
 mod feature;
 mod fencing;
 mod flake_name;
+pub mod ingress;
 mod network;
 mod node;
 pub mod pending;
@@ -47,6 +48,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::access::Access;
 use crate::model::data::Data;
+use crate::model::ingress::Ingress;
 use crate::model::version::StateMachineVersion;
 
 pub use deployment::{
@@ -63,7 +65,9 @@ pub use failover::{LeaseExtension, Pause};
 pub use feature::Feature;
 pub use fencing::{Deadlines, Eligibility, Fence, Fencing, LeaderStamp, Presence, Quarantine};
 pub use flake_name::{FlakeCommit, FlakeIdentity, FlakeName, FlakeNameError, FlakeScope, NamedFlake};
-pub use network::{ClusterNetwork, NodeReport, PortConflict, REPORT_ENTRIES_MAX, Tunnel};
+pub use network::{
+    ClusterNetwork, NodeReport, PROXY_PORTS, PortConflict, ProxyReport, REPORT_ENTRIES_MAX, Tunnel,
+};
 pub use node::{
     CPU_OVERCOMMIT, Capacity, DAEMONS_REMEMBERED, Departure, HostPolicy, Node, NodeFacts, Resource, Role,
     Roles, Session, Shortage,
@@ -142,6 +146,9 @@ pub struct ClusterState {
     /// Long operations, snapshots and backups. Set only from state machine version 10.
     #[serde(default, skip_serializing_if = "Data::is_default")]
     pub data: Data,
+    /// Domains and certificates. Set only from state machine version 10.
+    #[serde(default, skip_serializing_if = "Ingress::is_default")]
+    pub ingress: Ingress,
     /// The VM specs that generations and cached evaluations refer to, keyed by their hash.
     pub specs: BTreeMap<Sha256Hash, Spec>,
     /// Cached results of recent flake evaluations.

@@ -1,5 +1,6 @@
 //! The cluster network: the map that servers derive from the state, and the configuration that a host derives from it.
 
+pub mod haproxy;
 pub mod map;
 pub mod names;
 pub mod peers;
@@ -7,3 +8,4 @@ pub mod plan;
 pub mod ports;
 pub mod report;
 pub mod rules;
+pub mod sites;

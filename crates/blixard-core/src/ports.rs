@@ -15,6 +15,7 @@ pub mod devices;
 pub mod health;
 pub mod host_network;
 pub mod hypervisor;
+pub mod ingress;
 pub mod journal;
 pub mod lease_watchdog;
 pub mod members;

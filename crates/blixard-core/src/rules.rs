@@ -10,6 +10,7 @@ pub(crate) mod data;
 mod failover;
 pub mod groups;
 pub(crate) mod host;
+mod ingress;
 mod network;
 pub(crate) mod order;
 pub(crate) mod pinning;

@@ -3,20 +3,25 @@
 //! The map has its own stream and task, so that neither its size nor a slow `nft` delays a lease. Without a leader, the
 //! last map stays in force.
 
+mod ingress;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::fencing::assignment::Attachment;
-use blixard_core::network::map::NetworkMap;
+use blixard_core::model::NodeReport;
+use blixard_core::network::map::{NetworkMap, OutboundLimit};
 use blixard_core::network::report::ReportBudget;
 use blixard_core::ports::host_network::{HostNetwork, HostNetworkError};
+use blixard_core::ports::ingress::Proxy;
 use blixard_proto::v1::host_network_service_server::{HostNetworkService, HostNetworkServiceServer};
 use blixard_proto::v1::{
     AnnounceTunnelRequest, InspectNetworkRequest, InspectNetworkResponse, PeerProbe, WatchNetworkRequest,
 };
 use blixard_proto::{decode_map_change, encode_network_report};
 use blixard_types::network::GUEST_MTU;
-use blixard_types::{NodeId, VmId};
+use blixard_types::{NodeId, Spec, VmId};
+use futures_util::future::OptionFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
@@ -51,13 +56,22 @@ struct Shared {
     lan: Option<String>,
     kernel: Arc<dyn HostNetwork>,
     applied: watch::Sender<Applied>,
+    /// Set on an ingress host.
+    proxy: Option<Arc<dyn Proxy>>,
+    serving: watch::Sender<Option<ingress::Serving>>,
 }
 
 impl ClusterNetwork {
     /// `lan` is the interface for guests on the LAN.
     #[must_use]
-    pub fn new(node: NodeId, lan: Option<String>, kernel: Arc<dyn HostNetwork>) -> Self {
-        Self(Some(Arc::new(Shared { node, lan, kernel, applied: watch::Sender::default() })))
+    pub fn new(
+        node: NodeId,
+        lan: Option<String>,
+        kernel: Arc<dyn HostNetwork>,
+        proxy: Option<Arc<dyn Proxy>>,
+    ) -> Self {
+        let (applied, serving) = Default::default();
+        Self(Some(Arc::new(Shared { node, lan, kernel, applied, proxy, serving })))
     }
 
     /// Follows the leader's map and applies it. Never returns, unless this is the default value.
@@ -67,6 +81,7 @@ impl ClusterNetwork {
         let servers = servers.as_ref();
         tokio::join!(
             follow(servers, &wanted),
+            OptionFuture::from(shared.proxy.as_deref().map(|proxy| shared.serve(proxy, servers))),
             shared.apply(wanted.subscribe()),
             shared.announce(servers),
             shared.report(servers)
@@ -82,17 +97,26 @@ impl ClusterNetwork {
         self.0.as_ref()?.lan.as_deref()
     }
 
-    /// Waits until the host's rules cover a VM, so that its guest never runs without isolation.
+    /// The `Host` header for an HTTP check of a guest's port, if the port has a domain.
+    pub(crate) fn host_name(&self, vm: &VmId, port: u16) -> Option<String> {
+        self.0.as_ref()?.applied.borrow().map.host_name(vm, port).map(ToString::to_string)
+    }
+
+    /// Waits until the host's rules cover a VM, so that its guest never runs without isolation or its outbound limit.
     pub(crate) async fn await_rules(
         &self,
         vm: &VmId,
+        spec: &Spec,
         attachment: Attachment,
     ) -> Result<(), HostNetworkError> {
         let (Some(shared), Attachment::Cluster { address, .. }) = (&self.0, attachment) else {
             return Ok(());
         };
+        let limit = OutboundLimit::of(spec);
         let covers = |applied: &Applied| {
-            applied.map.vms.get(vm).is_some_and(|vm| vm.address == address && vm.node == Some(shared.node))
+            let own =
+                applied.map.vms.get(vm).filter(|vm| vm.address == address && vm.node == Some(shared.node));
+            own.is_some_and(|vm| limit.as_ref().is_none_or(|limit| vm.limits.contains(limit)))
         };
         let mut applied = shared.applied.subscribe();
         match timeout(READY_TIMEOUT, applied.wait_for(covers)).await {
@@ -140,13 +164,18 @@ impl Shared {
         }
     }
 
-    /// Sends the host's addresses and port conflicts to the leader whenever the map has others.
+    /// Sends the host's addresses, port conflicts and proxy to the leader whenever the map has others.
     async fn report(&self, servers: &dyn ServerAccess) {
         let (mut applied, mut budget, start) =
             (self.applied.subscribe(), ReportBudget::default(), Instant::now());
-        while applied.changed().await.is_ok() {
-            let Some(report) = self.kernel.report().await else { continue };
-            if applied.borrow_and_update().map.nodes.get(&self.node).is_none_or(|own| own.report == report) {
+        let mut serving = self.serving.subscribe();
+        // The proxy follows each map, so its state is known only after that.
+        while if self.proxy.is_some() { serving.changed().await } else { applied.changed().await }.is_ok() {
+            let known = applied.borrow_and_update().map.nodes.get(&self.node).map(|own| own.report.clone());
+            let Some(known) = known else { continue };
+            let proxy = serving.borrow_and_update().as_ref().map(|serving| serving.report.clone());
+            let report = NodeReport { proxy, ..self.kernel.report().await.unwrap_or_else(|| known.clone()) };
+            if report == known {
                 continue;
             }
             let request =
@@ -209,6 +238,8 @@ impl HostNetworkService for ClusterNetwork {
         let shared = self.0.as_ref().ok_or_else(|| Status::failed_precondition("this node is not a host"))?;
         let Applied { map, error } = shared.applied.borrow().clone();
         let found = shared.kernel.inspect(&map, request.get_ref().probe).await;
+        let serving = shared.serving.borrow().clone();
+        let of_proxy = serving.as_ref().and_then(|serving| serving.report.problem.clone());
         let peers = found.peers.into_iter().map(|peer| PeerProbe {
             node: peer.node.to_string(),
             round_trip_us: *peer.outcome.as_ref().unwrap_or(&0),
@@ -217,7 +248,8 @@ impl HostNetworkService for ClusterNetwork {
         });
         Ok(Response::new(InspectNetworkResponse {
             routes: found.routes,
-            problems: error.map(|error| error.0).into_iter().chain(found.problems).collect(),
+            problems: error.map(|error| error.0).into_iter().chain(found.problems).chain(of_proxy).collect(),
+            proxy_revision: serving.filter(|own| own.report.ports.contains(&80)).map(|own| own.revision.0),
             peers: peers.collect(),
             active: map.active_range().is_some(),
         }))

@@ -24,7 +24,10 @@ impl HealthProbe for NetworkProbe {
         Box::pin(async move {
             let asked = match &check {
                 Check::Tcp { address } => format!("tcp {address}"),
-                Check::Http { address, path } => format!("http GET http://{address}{path}"),
+                Check::Http { address, path, host: None } => format!("http GET http://{address}{path}"),
+                Check::Http { address, path, host: Some(host) } => {
+                    format!("http GET http://{address}{path} as {host}")
+                }
                 Check::Command { .. } => "command".to_owned(),
             };
             let failed = |reason: String| CheckFailure { check: asked.clone(), reason };
@@ -39,8 +42,8 @@ impl HealthProbe for NetworkProbe {
 async fn ask(check: &Check) -> Result<(), String> {
     match check {
         Check::Tcp { address } => connect(address).await.map(drop),
-        Check::Http { address, path } => {
-            let status = get(address, path).await?;
+        Check::Http { address, path, host } => {
+            let status = get(address, path, host.as_ref().unwrap_or(address)).await?;
             if (200..400).contains(&status) { Ok(()) } else { Err(format!("status {status}")) }
         }
         Check::Command { .. } => Err("only the guest agent runs commands".to_owned()),
@@ -52,9 +55,9 @@ async fn connect(address: &str) -> Result<TcpStream, String> {
 }
 
 /// Returns the status of a GET request. HTTP/1.0 suffices, because only the status line is read.
-async fn get(address: &str, path: &str) -> Result<u16, String> {
+async fn get(address: &str, path: &str, host: &str) -> Result<u16, String> {
     let mut stream = connect(address).await?;
-    let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\nUser-Agent: blixard\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.0\r\nHost: {host}\r\nUser-Agent: blixard\r\n\r\n");
     stream.write_all(request.as_bytes()).await.map_err(|error| error.to_string())?;
     let mut answer = Vec::new();
     let mut limited = stream.take(STATUS_LINE_MAX as u64);
@@ -88,7 +91,7 @@ mod tests {
             let _ = stream.read(&mut [0; 1024]).await.unwrap();
             stream.write_all(answer).await.unwrap();
         };
-        let check = Check::Http { address, path: "/healthz".into() };
+        let check = Check::Http { address, path: "/healthz".into(), host: None };
         let (asked, ()) = tokio::join!(NetworkProbe.check(check), serve);
         asked.map_err(|failure| failure.reason)
     }

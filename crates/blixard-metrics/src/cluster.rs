@@ -7,12 +7,13 @@ use std::collections::BTreeSet;
 
 use blixard_core::model::access::QuotaResource;
 use blixard_core::model::data::Snapshot;
+use blixard_core::model::ingress::Site;
 use blixard_core::model::{ClusterState, Departure, DeploymentResult, Eligibility, Presence, Role};
 use blixard_core::ports::members::Progress;
 use blixard_core::schedule::backups;
 use blixard_core::time::UnixMillis;
 use blixard_proto::v1::VmStatus;
-use blixard_proto::vm_status;
+use blixard_proto::{certificate_problem, vm_status};
 use blixard_types::NodeId;
 
 use crate::Samples;
@@ -38,6 +39,7 @@ pub fn samples(
     deployments(&mut out, state);
     quotas(&mut out, state);
     data(&mut out, state, now);
+    domains(&mut out, state, now);
     out
 }
 
@@ -133,6 +135,20 @@ fn data(out: &mut Samples, state: &ClusterState, now: UnixMillis) {
             .add(&vm_labels(id), size_mib.saturating_mul(MIB));
     }
     out.gauge("operations", "Long operations in progress.").add(&[], state.data.operations.len() as u64);
+}
+
+fn domains(out: &mut Samples, state: &ClusterState, now: UnixMillis) {
+    for Site { domain, unit, .. } in state.ingress.sites() {
+        let [tenant, vm] = vm_labels(unit);
+        let labels = &[tenant, vm, ("domain", domain.as_str())];
+        out.gauge("ingress_certificate_expiry_timestamp_seconds", "When the domain's certificate expires.")
+            .add(labels, state.ingress.served(domain).map(|(_, issued)| issued.not_after));
+        out.gauge(
+            "ingress_certificate_failing",
+            "Whether the domain's certificate is missing, or is not being renewed.",
+        )
+        .add(labels, certificate_problem(state, domain, now).is_some());
+    }
 }
 
 fn quotas(out: &mut Samples, state: &ClusterState) {

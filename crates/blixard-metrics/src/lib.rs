@@ -10,6 +10,7 @@
 mod api;
 pub mod cluster;
 mod endpoint;
+mod ingress;
 mod lease;
 pub mod node;
 mod samples;
@@ -25,6 +26,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use api::ApiMetrics;
 pub use endpoint::{Endpoint, Sources};
+pub use ingress::ProxySource;
 pub use lease::MeteredWatchdog;
 pub use prometheus_client::registry::Registry;
 pub use samples::{Samples, Source};

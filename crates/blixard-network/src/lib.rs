@@ -1,4 +1,5 @@
 //! A host's part of the cluster network: the nftables table, the WireGuard tunnel and the DNS server for guests.
+//! It also runs the programs of the ingress, HAProxy and lego.
 //!
 //! Out of scope: deciding the rules, which `blixard_core::network` does, and each VM's own links, which a systemd unit
 //! of the VM creates. See docs/design/network.md.
@@ -10,13 +11,17 @@ mod firewall;
 mod host;
 mod inspect;
 mod interfaces;
+mod lego;
 mod listeners;
 mod netlink;
+mod proxy;
 mod routes;
 mod tunnel;
 
 pub use host::{LinuxNetwork, NetworkSettings};
 pub use interfaces::own_addresses;
+pub use lego::Lego;
+pub use proxy::HaProxy;
 
 /// The current network map as JSON. The DNS server reads it, and so does a daemon that restarts without a quorum.
 const MAP_FILE: &str = "/run/blixard/network.json";

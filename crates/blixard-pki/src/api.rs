@@ -8,6 +8,8 @@
 
 mod certificates;
 
+pub(crate) use certificates::P256Key;
+
 use std::str::FromStr;
 use std::sync::Arc;
 use std::{fmt, io};

@@ -19,6 +19,7 @@ mod name;
 mod peer;
 mod tls;
 mod token;
+mod web;
 
 #[cfg(test)]
 mod tests;
@@ -35,3 +36,4 @@ pub use tls::{
     connected_peer, is_certificate_revoked, joining_client,
 };
 pub use token::{JoinToken, JoinTokenError, KeyPin, TokenSecret};
+pub use web::{WebCertificate, WebCertificateError, WebKey};

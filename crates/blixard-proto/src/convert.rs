@@ -12,6 +12,7 @@ pub(crate) mod event;
 mod facts;
 pub(crate) mod fence;
 pub(crate) mod host;
+pub(crate) mod ingress;
 pub(crate) mod membership;
 pub(crate) mod network;
 pub(crate) mod outcome;

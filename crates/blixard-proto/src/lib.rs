@@ -50,6 +50,7 @@ pub use convert::host::{
     Hello, HostReport, SESSION_TAKEN, decode_grant, decode_heartbeat, decode_hello, decode_host_report,
     encode_grant, encode_heartbeat, encode_hello, encode_host_report,
 };
+pub use convert::ingress::{certificate_problem, domain_view, ingress_problems};
 pub use convert::membership::roles_to;
 pub use convert::network::{
     address_range, address_view, decode_map_change, decode_network_report, encode_map_change,

@@ -61,6 +61,7 @@ pub(crate) async fn introduce(
     let Some(known) = known else { return Ok(None) };
     let is_allowed = server.state.read(|state| {
         state.access.policy.as_ref().is_none_or(|policy| policy.allows_rename(&known.name, &wanted.name))
+            && (known.name == wanted.name || !state.reserves(&wanted.name))
     });
     let reserved =
         || MembershipRejection::RenameReserved { from: known.name.clone(), to: wanted.name.clone() };

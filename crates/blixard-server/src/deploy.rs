@@ -31,7 +31,7 @@ use blixard_core::store::gc_roots::upload_root;
 use blixard_types::{DeploymentId, RequestId, UploadId, VmId};
 
 pub(crate) use self::build::Built;
-pub(crate) use self::checks::protection_changes;
+pub(crate) use self::checks::setting_changes;
 pub(crate) use self::commit::Committed;
 pub(crate) use self::error::DeployError;
 pub(crate) use self::evaluate::Evaluated;

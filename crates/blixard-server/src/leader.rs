@@ -4,6 +4,7 @@
 //! The planner's cache is derived from the state, so a new leader continues where the previous one stopped. Rejected
 //! placements and VMs that wait for capacity are planned again when the state changes.
 
+pub mod certificates;
 pub mod digest_check;
 pub mod leases;
 pub mod members;

@@ -52,7 +52,7 @@ pub use service::failover::{pause_before_shutdown, resume_after_restart};
 pub use service::network::report::report_addresses;
 pub use service::{
     Bounded, CallingNode, DownNodes, PeerCertificate, Services, StoreApi, StoreService, access_service,
-    host_store_service, services, store_service,
+    host_store_service, network_service, services, store_service,
 };
 
 /// The components of a server.

@@ -118,6 +118,16 @@ pub fn access_service(
     Bounded(AccessServiceServer::new(access::AccessApi { server: server.clone(), listen }))
 }
 
+/// Creates the service for the cluster network and the ingress. It reports if `acme` is not installed.
+#[must_use]
+pub fn network_service(
+    server: &Server,
+    hosts: Arc<dyn ConsoleAccess>,
+    acme: Option<Arc<dyn blixard_core::ports::ingress::AcmeClient>>,
+) -> Bounded<NetworkServiceServer<network::NetworkApi>> {
+    Bounded(NetworkServiceServer::new(network::NetworkApi { server: server.clone(), hosts, acme }))
+}
+
 /// The service for a node's Nix store.
 pub type StoreService = Bounded<StoreServiceServer<StoreApi>>;
 
@@ -151,10 +161,7 @@ pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn Conso
             server.clone(),
             Arc::clone(&consoles),
         ))),
-        network: Bounded(NetworkServiceServer::new(network::NetworkApi {
-            server: server.clone(),
-            hosts: Arc::clone(&consoles),
-        })),
+        network: network_service(&server, Arc::clone(&consoles), None),
         operation: Bounded(OperationServiceServer::new(data.clone())),
         operation_peer: Bounded(OperationPeerServiceServer::new(data::peer::OperationPeerApi {
             server: server.clone(),

@@ -3,6 +3,7 @@
 mod access;
 mod data;
 mod deploy;
+mod ingress;
 mod membership;
 mod network;
 mod nix;
@@ -52,6 +53,7 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         Rejection::Secret(rejection) => secret::rejection(rejection),
         Rejection::Access(rejection) => access::rejection(rejection),
         Rejection::Data(rejection) => data::rejection(rejection),
+        Rejection::Ingress(rejection) => ingress::rejection(rejection),
         Rejection::Task(rejection) => task::rejection(rejection),
         Rejection::Rollout(rejection) => rollout::rejection(rejection),
         Rejection::Volume(rejection) => volume::rejection(rejection),

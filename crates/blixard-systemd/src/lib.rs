@@ -32,4 +32,5 @@ pub use lease_watchdog::SystemdWatchdog;
 pub use logind::Logind;
 pub use manager::Systemd;
 pub use sandbox::{SandboxOptions, SystemdSandbox};
+pub use settings::PATH as UNIT_PATH;
 pub use start::run_unit_settings;

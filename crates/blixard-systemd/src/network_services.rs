@@ -1,5 +1,6 @@
 //! Implements [`NetworkServices`] with transient units.
 
+use blixard_core::network::haproxy::{FILES_DIR, SOCKET_DIR};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{NetworkService, NetworkServices, ServiceKind};
 use blixard_core::ports::units::{UnitError, UnitState};
@@ -13,6 +14,9 @@ const ACTION: &str = "start";
 /// The variable in which a service records its description.
 const ENV_DESCRIPTION: &str = "BLIXARD_SERVICE";
 const MEMORY_MAX: u64 = 256 << 20;
+const NET_BIND_SERVICE: u64 = 1 << 10;
+/// The proxy accepts half as many connections.
+const PROXY_FILES_MAX: u64 = 65_536;
 
 impl NetworkServices for Systemd {
     fn ensure(&self, service: NetworkService) -> BoxFuture<'_, Result<(), UnitError>> {
@@ -63,6 +67,32 @@ fn settings(service: &NetworkService) -> Vec<Setting> {
             ("CapabilityBoundingSet", 0_u64.into()),
             ("PrivateDevices", true.into()),
             ("MemoryMax", MEMORY_MAX.into()),
+            ("RestrictAddressFamilies", (true, vec!["AF_INET", "AF_INET6", "AF_UNIX"]).into()),
+        ])),
+        ServiceKind::Proxy { files } => all.extend(restart.into_iter().chain([
+            ("DynamicUser", true.into()),
+            ("CapabilityBoundingSet", NET_BIND_SERVICE.into()),
+            ("AmbientCapabilities", NET_BIND_SERVICE.into()),
+            ("BindReadOnlyPaths", vec![(files, FILES_DIR, false, 0_u64)].into()),
+            ("RuntimeDirectory", vec![SOCKET_DIR.trim_start_matches("/run/")].into()),
+            ("RuntimeDirectoryMode", 0o700_u32.into()),
+            ("InaccessiblePaths", vec!["-/run/dbus", "-/nix/var/nix/daemon-socket"].into()),
+            ("LimitNOFILE", PROXY_FILES_MAX.into()),
+            ("LimitNOFILESoft", PROXY_FILES_MAX.into()),
+            ("LimitCORE", 0_u64.into()),
+            // Without the daemon, nothing would start the unit again after it has reached the limit.
+            ("StartLimitIntervalUSec", 0_u64.into()),
+            ("RestartSteps", 8_u32.into()),
+            ("RestartMaxDelayUSec", 5_000_000_u64.into()),
+            ("PrivateDevices", true.into()),
+            ("ProtectProc", "invisible".into()),
+            ("ProtectKernelTunables", true.into()),
+            ("ProtectKernelModules", true.into()),
+            ("ProtectControlGroups", true.into()),
+            ("RestrictNamespaces", 0_u64.into()),
+            ("LockPersonality", true.into()),
+            ("SystemCallFilter", (true, vec!["@system-service"]).into()),
+            ("SystemCallErrorNumber", 1_i32.into()),
             ("RestrictAddressFamilies", (true, vec!["AF_INET", "AF_INET6", "AF_UNIX"]).into()),
         ])),
         ServiceKind::Tunnel => all.extend(restart.into_iter().chain([

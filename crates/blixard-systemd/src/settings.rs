@@ -33,7 +33,7 @@ const EPERM: i32 = 1;
 /// The `PATH` of VM units. It lets the VMs' start scripts find `rm`, `mv`, `cat` and `sleep`, which systemd's default
 /// `PATH` lacks on NixOS. The daemon's own `PATH` is unsuitable, because its store paths may be garbage-collected while
 /// a VM runs.
-pub(crate) const PATH: &str = "/run/current-system/sw/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+pub const PATH: &str = "/run/current-system/sw/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 const ROOT: &str = "root";
 

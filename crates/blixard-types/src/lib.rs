@@ -7,6 +7,7 @@
 mod address;
 mod chain;
 mod closure;
+mod domain;
 mod hash;
 mod ids;
 pub mod lease_watchdog;
@@ -16,12 +17,14 @@ mod nix;
 mod secret;
 pub mod spec;
 mod store_path;
+mod subnet;
 pub mod text;
 pub mod unit;
 
 pub use address::{AddressError, NodeAddress};
 pub use chain::chain;
 pub use closure::{ClosureRef, Manifest, ManifestError, PathRecord};
+pub use domain::{Domain, DomainError};
 pub use hash::{HashError, Sha256Hash};
 pub use ids::{
     CertificateSerial, ClusterId, DaemonId, DeploymentId, Epoch, GenerationNumber, IdError, Incarnation,
@@ -35,6 +38,7 @@ pub use nix::{derivation_name, nix_string};
 pub use secret::{HOST_KEY_CREDENTIAL, SECRET_MAX_BYTES, SECRETS_PER_VM_MAX, SecretId, SecretIdError};
 pub use spec::{Spec, SpecError};
 pub use store_path::{STORE_DIR, StorePath, StorePathError};
+pub use subnet::{Subnet, SubnetError};
 
 /// Aliases that keep the names from earlier releases for the items of [`lease_watchdog`].
 #[doc(hidden)]

@@ -17,6 +17,7 @@ mod partition;
 mod placement;
 mod protection;
 mod rollout;
+mod routing;
 mod schedule;
 mod secret;
 mod share;
@@ -35,13 +36,14 @@ pub use device::{
 };
 pub use health::{Check, Health};
 pub use identity::{ENV_IDENTITY, IDENTITY_DISK, Identity};
-pub use network::{Network, NetworkMode, Port, Protocol};
+pub use network::{Egress, Network, NetworkMode, Port, Protocol};
 pub use parse::{SpecError, SpecProblem};
 pub use placement::{
     Constraint, ConstraintOperator, LABEL_LAN, LABEL_NODE, LABEL_VM, OnPartition, Placement, Strategy,
 };
 pub use protection::{Backup, Keep, Protection};
 pub use rollout::{OnFailure, Promote, Rollout};
+pub use routing::{DOMAINS_MAX, Route, Routes, SUBNETS_MAX};
 pub use schedule::Schedule;
 pub use share::{Share, ShareProtocol, is_plain_directory};
 pub use units::Unit;

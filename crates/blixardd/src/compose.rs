@@ -8,6 +8,7 @@ mod agent;
 mod api;
 mod copies;
 mod host;
+mod ingress;
 mod leftovers;
 mod live_join;
 mod log;

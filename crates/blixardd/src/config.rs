@@ -48,6 +48,7 @@ pub(crate) struct Config {
     pub(crate) transfer: Transfer,
     pub(crate) cache: Cache,
     pub(crate) network: network::Network,
+    pub(crate) ingress: network::Ingress,
     pub(crate) metrics: metrics::Metrics,
     pub(crate) tracing: traces::Tracing,
     pub(crate) web: web::Web,
@@ -300,6 +301,12 @@ impl Config {
         self.transfer.check()?;
         self.cache.check()?;
         self.network.check()?;
+        let is_host = self.node.roles.contains(&Role::Host);
+        ensure(
+            is_host || !self.ingress.enable,
+            "ingress.enable",
+            "needs the role `host`, which has the cluster network",
+        )?;
         self.cluster.check()?;
         self.fencing.check()?;
         ensure_absolute("host.lease_command", host.lease_command.as_deref())?;

@@ -20,8 +20,53 @@ pub(super) enum Network {
     PortClosed,
 }
 
+fn domain() -> v1::IngressDomain {
+    v1::IngressDomain {
+        domain: "a.test".to_owned(),
+        url: "https://a.test".to_owned(),
+        vm: "shop/web".to_owned(),
+        replicas: 2,
+        healthy_replicas: 1,
+        source: v1::CertificateSource::Http01.into(),
+        expires_at_ms: 1_800_000_000_000,
+        ..v1::IngressDomain::default()
+    }
+}
+
 #[tonic::async_trait]
 impl NetworkService for Network {
+    async fn list_domains(
+        &self,
+        _: Request<v1::ListDomainsRequest>,
+    ) -> Result<Response<v1::ListDomainsResponse>, Status> {
+        if matches!(self, Self::Off) {
+            return Ok(Response::new(v1::ListDomainsResponse::default()));
+        }
+        let failed = v1::IngressDomain {
+            domain: "b.test".to_owned(),
+            url: "https://b.test".to_owned(),
+            expires_at_ms: 0,
+            error: "refused \u{1b}[2J".to_owned(),
+            allow_clients: vec!["10.0.0.0/8".to_owned()],
+            ..domain()
+        };
+        let problems = vec!["n2: HAProxy is not installed: install it".to_owned()];
+        Ok(Response::new(v1::ListDomainsResponse {
+            domains: vec![domain(), failed],
+            hosts: vec!["n2".to_owned()],
+            problems,
+        }))
+    }
+
+    async fn renew_certificate(
+        &self,
+        _: Request<v1::RenewCertificateRequest>,
+    ) -> Result<Response<v1::RenewCertificateResponse>, Status> {
+        let error = if matches!(self, Self::PortClosed) { "refused" } else { "" }.to_owned();
+        let domain = Some(v1::IngressDomain { error, ..domain() });
+        Ok(Response::new(v1::RenewCertificateResponse { ended: !matches!(self, Self::Off), domain }))
+    }
+
     async fn enable(
         &self,
         request: Request<v1::EnableNetworkRequest>,
@@ -133,6 +178,7 @@ fn with_addresses() -> Daemon {
         publish,
         protocol: protocol.into(),
         conflicts: Vec::new(),
+        urls: Vec::new(),
     };
     let web = v1::Vm {
         address: "10.213.100.200".to_owned(),
@@ -177,4 +223,31 @@ async fn vm_show_has_address_name_and_ports() {
     let vm = daemon.blixard("vm show shop/web --json").await.json();
     assert_eq!((&vm["address"], &vm["dnsName"]), (&json!("10.213.100.200"), &json!("web.shop.internal")));
     assert_eq!(vm["ports"][1], json!({ "name": "http", "port": 80, "publish": 8080, "protocol": "tcp" }));
+}
+
+#[tokio::test]
+async fn ingress_list_shows_errors_whole() {
+    insta::assert_snapshot!(daemon(Network::Working).blixard("ingress list").await, @"
+    URL              VM         HEALTHY   CLIENTS   CERTIFICATE   EXPIRES
+    https://a.test   shop/web   1/2       all       http-01       2027-01-15T08:00:00Z
+    https://b.test   shop/web   1/2       listed    http-01       -
+
+    b.test: refused
+    --- stderr
+    warning: n2: HAProxy is not installed: install it
+    --- exit 0
+    ");
+    let json = daemon(Network::Working).blixard("ingress list --json").await.json();
+    assert_eq!(
+        (&json["domains"][0]["certificate"], &json["domains"][1]["expiresAtMs"]),
+        (&json!("http-01"), &json!(null))
+    );
+}
+
+#[tokio::test]
+async fn renew_fails_unless_the_order_has_succeeded() {
+    for (network, code) in [(Network::Working, 0), (Network::PortClosed, 8), (Network::Off, 8)] {
+        assert_eq!(daemon(network).blixard("ingress renew a.test").await.code, code);
+    }
+    assert_eq!(daemon(Network::Working).blixard("ingress renew https://a.test").await.code, 2);
 }

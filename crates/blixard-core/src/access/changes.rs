@@ -3,11 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
+use blixard_types::Sha256Hash;
 use blixard_types::text::count;
 
 use crate::model::ClusterState;
-use crate::model::access::{HostResource, Policy, QuotaResource, RateLimit, Tenant, User, UserName};
+use crate::model::access::{
+    HostResource, Policy, QuotaResource, RateLimit, Tenant, TenantRole, User, UserName,
+};
 use crate::model::data::{BackupPolicy, Repository};
+use crate::model::ingress::IngressPolicy;
 
 impl Policy {
     /// One line for each tenant, user or node that is added (`+`), changed (`~`) or removed (`-`). The list is empty only if
@@ -30,7 +34,7 @@ impl Policy {
     }
 }
 
-/// The lines of [`Policy::changes`], and those for the backup repositories.
+/// The lines of [`Policy::changes`], and those for the backup repositories and the ingress.
 pub fn policy_changes(state: &ClusterState, new: &Policy) -> Vec<String> {
     let access = state.access_policy_after(new);
     let mut lines =
@@ -47,7 +51,69 @@ pub fn policy_changes(state: &ClusterState, new: &Policy) -> Vec<String> {
     lines.extend(diff("repository", &facts(&state.data.policy), &facts(&new.backups()), |_, facts| {
         facts.clone()
     }));
+    let (old, new) = (ingress_facts(&state.ingress.policy), ingress_facts(&new.ingress));
+    lines.extend(diff("ingress", &old, &new, |_, facts| facts.clone()));
     lines
+}
+
+fn ingress_facts(policy: &IngressPolicy) -> BTreeMap<String, Vec<String>> {
+    let acme = policy.acme.as_ref().map(|acme| {
+        let trusted = acme
+            .ca_certificate
+            .as_ref()
+            .map(|pem| format!("trusts {:.19}", Sha256Hash::of(pem.as_bytes()).to_string()));
+        (
+            "ACME account".to_owned(),
+            [acme.email.clone(), acme.server.clone()].into_iter().chain(trusted).collect(),
+        )
+    });
+    let certificates = policy.certificates.iter().map(|(name, own)| {
+        let facts = [
+            own.secret.as_ref().map(|secret| format!("in secret {secret}")),
+            own.dns_provider.as_ref().map(|provider| format!("DNS provider {provider}")),
+            own.environment_secret.as_ref().map(|secret| format!("variables in secret {secret}")),
+            own.dns_resolver.as_ref().map(|resolver| format!("resolver {resolver}")),
+            own.skip_propagation_check.then(|| "no propagation check".to_owned()),
+        ];
+        (format!("certificate {name}"), facts.into_iter().flatten().collect())
+    });
+    let nodes = policy
+        .nodes
+        .as_ref()
+        .map(|names| ("nodes".to_owned(), names.iter().map(ToString::to_string).collect()));
+    let proxies: Vec<_> = policy.trusted_proxies.iter().map(ToString::to_string).collect();
+    let proxies = (!proxies.is_empty()).then(|| ("trusted proxies".to_owned(), proxies));
+    acme.into_iter().chain(certificates).chain(nodes).chain(proxies).collect()
+}
+
+fn ingress_warnings(state: &ClusterState, new: &Policy) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, secret) in new.ingress.secrets() {
+        if !state.secrets.values.contains_key(secret) {
+            warnings.push(format!(
+                "the certificate for {name} needs the secret {secret}; run `blixard secret set {secret}`"
+            ));
+        }
+        if new.users.values().any(|user| user.roles.get(secret.tenant()) == Some(&TenantRole::Deployer)) {
+            warnings.push(format!(
+                "the deployers of tenant {} can read and replace the secret {secret}",
+                secret.tenant()
+            ));
+        }
+    }
+    let unknown = new.ingress.nodes.iter().flatten().filter(|name| state.node_by_name(name).is_none());
+    warnings.extend(unknown.map(|name| format!("`ingress.nodes` names the unknown node {name}")));
+    let loses = |domain| state.ingress.served(domain).is_some() && new.ingress.source_of(domain).is_none();
+    for site in state.ingress.sites() {
+        let (unit, resource) = (site.unit, HostResource::Domain(site.domain.clone()));
+        if new.tenants.get(unit.tenant()).is_some_and(|tenant| !tenant.allow.permits(&resource)) {
+            warnings.push(format!("VM {unit} keeps {resource}, which the policy does not allow"));
+        }
+        warnings.extend(
+            loses(site.domain).then(|| format!("{resource} loses its certificate, and has only plain HTTP")),
+        );
+    }
+    warnings
 }
 
 fn repository_facts(Repository { url, secret, login_secret, host_key, region }: &Repository) -> Vec<String> {
@@ -110,6 +176,9 @@ fn tenant_facts(Tenant { quota, allow }: &Tenant) -> Vec<String> {
         list("accounts", &allow.accounts),
         list("shared volumes", &allow.shared_volumes),
         allow.preemption.then(|| "preemption".to_owned()),
+        list("domains", &allow.domains),
+        (!allow.egress.is_all()).then(|| format!("only egress \"{}\"", allow.egress)),
+        list("networks", &allow.networks),
     ];
     let allowed = allowed.into_iter().flatten().map(|what| format!("allows {what}"));
     QuotaResource::ALL.into_iter().filter_map(limit).chain(allowed).collect()
@@ -140,6 +209,7 @@ pub fn policy_warnings(state: &ClusterState, new: &Policy) -> Vec<String> {
     let first = "members of the socket's group, and root on hosts that are not servers, lose access unless \
              a user's `logins` names them; root on a server stays an admin";
     let mut warnings = backup_warnings(state, &new.backups());
+    warnings.extend(ingress_warnings(state, new));
     if state.access_policy_after(new).is_none() {
         return warnings;
     }

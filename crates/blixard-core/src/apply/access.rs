@@ -54,6 +54,7 @@ impl ClusterState {
         self.access.tokens.retain(|_, token| policy.keeps(token.user));
         self.access.policy = self.access_policy_after(policy);
         self.set_backup_policy(policy.backups(), context);
+        self.set_ingress_policy(&policy.ingress, context);
         self.note(context, EventKind::PolicyApplied);
         let nodes: Vec<_> = self.nodes.iter().map(|(id, node)| (*id, node.name.clone())).collect();
         for (node, name) in nodes {

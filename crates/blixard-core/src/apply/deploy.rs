@@ -39,6 +39,7 @@ impl ClusterState {
     ) -> Result<Outcome, Rejection> {
         let mut leaving = self.check_definitions(&deploy.vms)?;
         self.check_repositories(&deploy.rollout)?;
+        self.check_routes(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout)?;
         let digests = spec_digests(&deploy.vms)?;
         if !leaving.is_empty() {
             let mut then = self.clone();
@@ -52,6 +53,7 @@ impl ClusterState {
         let before = self.starting_points(deploy);
         self.protect(deploy, context);
         let vms = self.define_all(deploy, &digests, context);
+        self.set_routes(deploy, context);
         self.adopt_unnamed(deploy, context);
         self.address_deployed(&vms);
         leaving.retain(|id| !self.is_rolled(id));
@@ -71,6 +73,7 @@ impl ClusterState {
         self.check_pinned_growth(&defined)?;
         self.check_claims(&defined)?;
         self.check_network(vms)?;
+        self.check_proxy_ports(&defined)?;
         vms.iter().try_for_each(|definition| self.check_secrets(&definition.vm, &definition.spec))?;
         Ok(self.leaving(vms, &defined))
     }

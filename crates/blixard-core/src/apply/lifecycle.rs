@@ -239,6 +239,7 @@ impl ClusterState {
         if let Some(vm) = self.vms.remove(id) {
             self.network.addresses.remove(id);
             self.data.protected.remove(id);
+            self.forget_routes(vm.rollout.group.as_ref().unwrap_or(id), context);
             self.forget_rollout(id, vm.rollout.group.as_ref().unwrap_or(id));
             self.retired_epoch = self.retired_epoch.max(vm.last_epoch);
             if vm.files == Files::Discard {

@@ -37,6 +37,7 @@ impl ClusterState {
                     return Err(SecretRejection::InUse { id: id.clone(), vm }.into());
                 }
                 self.check_not_for_backups(id)?;
+                self.check_not_for_certificates(id)?;
                 self.secrets.values.remove(id).ok_or_else(|| SecretRejection::Unknown { id: id.clone() })?;
                 self.note_secret(context, EventKind::SecretDeleted { secret: id.clone() });
                 Ok(context.changed())
@@ -75,6 +76,7 @@ impl ClusterState {
             by: context.by,
         };
         self.secrets.values.insert(id.clone(), secret);
+        self.retry_certificates(id);
         self.note_secret(context, EventKind::SecretSet { secret: id.clone(), version });
         for vm in self.restarted_by_secret(id) {
             // Only stopped and deleted VMs reject a restart, and the list has neither.

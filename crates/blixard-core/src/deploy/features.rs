@@ -24,6 +24,10 @@ pub fn check(
         let subject = format!("VM {vm}: `backup` or `update.rollbackData`");
         state.require(Feature::Operations).map_err(|error| error.about(subject))?;
     }
+    if let Some(vm) = rollout.routes.keys().next() {
+        let subject = format!("VM {vm}: `domains` or `preferLocal`");
+        state.require(Feature::Ingress).map_err(|error| error.about(subject))?;
+    }
     let subject = match rollout.settings.iter().next() {
         Some((vm, settings)) if settings.replicas.is_some() => format!("VM {vm}: `replicas`"),
         Some((vm, _)) => format!("VM {vm}: `update.after` or `update.minHealthyMs`"),

@@ -39,7 +39,16 @@ pub fn plan_id(
     });
     let pruned = removed.iter().map(|id| (id.to_string(), json!([current(id)])));
     let vms: BTreeMap<_, _> = deployed.chain(pruned).collect();
-    let plan = if !rollout.protection.is_empty() {
+    let plan = if !rollout.routes.is_empty() {
+        json!([
+            "blixard-plan-v1",
+            vms,
+            rollout.settings,
+            rollout.on_failure,
+            rollout.protection,
+            rollout.routes
+        ])
+    } else if !rollout.protection.is_empty() {
         json!(["blixard-plan-v1", vms, rollout.settings, rollout.on_failure, rollout.protection])
     } else if rollout.settings.is_empty() && rollout.on_failure == OnFailure::default() {
         json!(["blixard-plan-v1", vms])

@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 
 use blixard_types::VmId;
-use blixard_types::spec::{Protection, Rollout};
+use blixard_types::spec::{Protection, Rollout, Routes};
 
 use crate::deploy::validate::ValidatedVm;
 
 /// The rollout settings that differ from the default, by the name of the VM or group.
 #[must_use]
 pub fn settings(vms: &[ValidatedVm]) -> BTreeMap<VmId, Rollout> {
-    // A VM that has settings here is updated step by step, which its backups must not cause.
-    let all =
-        vms.iter().map(|vm| (&vm.vm, Rollout { protection: Protection::default(), ..vm.rollout.clone() }));
+    // A VM that has settings here is updated step by step, which its backups and domains must not cause.
+    let own =
+        |all: &Rollout| Rollout { protection: Protection::default(), routes: Routes::new(), ..all.clone() };
+    let all = vms.iter().map(|vm| (&vm.vm, own(&vm.rollout)));
     all.filter(|(_, rollout)| !rollout.is_default()).map(|(id, rollout)| (id.clone(), rollout)).collect()
 }
 
@@ -21,6 +22,13 @@ pub fn settings(vms: &[ValidatedVm]) -> BTreeMap<VmId, Rollout> {
 pub fn protection(vms: &[ValidatedVm]) -> BTreeMap<VmId, Protection> {
     let protected = vms.iter().filter(|vm| !vm.rollout.protection.is_default());
     protected.map(|vm| (vm.vm.clone(), vm.rollout.protection.clone())).collect()
+}
+
+/// The settings of the ports that have any, by the same names.
+#[must_use]
+pub fn routes(vms: &[ValidatedVm]) -> BTreeMap<VmId, Routes> {
+    let routed = vms.iter().filter(|vm| !vm.rollout.routes.is_empty());
+    routed.map(|vm| (vm.vm.clone(), vm.rollout.routes.clone())).collect()
 }
 
 /// The number of VMs that [`expand`] returns.
@@ -33,7 +41,9 @@ pub fn count(vms: &[ValidatedVm]) -> usize {
 #[must_use]
 pub fn expand(vms: Vec<ValidatedVm>) -> Vec<ValidatedVm> {
     let mut expanded = Vec::with_capacity(count(&vms));
-    for validated in vms {
+    for mut validated in vms {
+        // They can be long, and belong to the group.
+        validated.rollout.routes.clear();
         match validated.rollout.replicas {
             None => expanded.push(validated),
             Some(replicas) => {

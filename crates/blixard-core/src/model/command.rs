@@ -6,6 +6,7 @@
 mod access;
 mod data;
 mod fence;
+mod ingress;
 mod membership;
 mod network;
 mod placement;
@@ -32,6 +33,7 @@ use crate::time::UnixMillis;
 pub use access::AccessCommand;
 pub use data::{DataCommand, DataReport, Download, OperationRequest, PhaseResult, PhaseStatus};
 pub use fence::FenceCommand;
+pub use ingress::IngressCommand;
 pub use network::NetworkCommand;
 pub use placement::PlacementCommand;
 pub use rollout::{Control, DeployRollout, RolloutCommand};
@@ -151,6 +153,8 @@ pub enum Command {
     Rollout(RolloutCommand),
     /// A command for an operation, a snapshot or a backup.
     Data(DataCommand),
+    /// A command that obtains or renews a certificate.
+    Ingress(IngressCommand),
     /// Boots the only VM of this deployment on a copy of its data, and deploys nothing. The outcome is `Begun`.
     Rehearse(Deploy),
     /// Carries the hash of the replicated state at an earlier log entry. A server whose own hash differs stops.
@@ -202,6 +206,7 @@ impl Command {
                 | DataCommand::MissBackup { .. }
                 | DataCommand::EndClusterBackup(_),
             )
+            | Self::Ingress(IngressCommand::Begin { .. } | IngressCommand::End { .. })
             | Self::CheckDigest { .. }
             | Self::AnnounceVersion { .. } => Caller::Cluster,
             Self::InitCluster { .. }
@@ -222,6 +227,7 @@ impl Command {
             | Self::Task(TaskCommand::Run { .. } | TaskCommand::Cancel { .. })
             | Self::Rollout(_)
             | Self::Data(_)
+            | Self::Ingress(IngressCommand::Renew { .. })
             | Self::Rehearse(_)
             | Self::Membership(_) => Caller::Caller,
         }

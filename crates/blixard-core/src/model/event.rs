@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{Desired, Eligibility, Phase, Preemption, Roles, RolloutChange, TaskChange};
 use crate::model::access::UserName;
 use crate::model::data::{OperationPhase, OperationResult};
+use crate::model::ingress::IngressChange;
 use crate::model::timings::LeaseTimings;
 use crate::model::{PortConflict, Principal};
 use crate::time::UnixMillis;
@@ -165,6 +166,8 @@ pub enum EventKind {
     Data { vm: VmId, change: DataChange },
     /// The cluster's scheduled backup has ended. Only admins may see why it failed.
     ClusterBackedUp { has_failed: bool },
+    /// The domains or the certificates of a VM, or of its group, have changed.
+    Ingress { vm: VmId, change: IngressChange },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -239,6 +242,7 @@ impl EventKind {
             | Self::Task { vm, .. }
             | Self::Rollout { vm, .. }
             | Self::Data { vm, .. }
+            | Self::Ingress { vm, .. }
             | Self::HostLost { vm, .. }
             | Self::DeletionRequested { vm }
             | Self::Deleted { vm }

@@ -4,7 +4,7 @@
 //! released feature never changes. Versions 1 and 9 were released, and 2 to 8 occur only in logs of test clusters.
 
 use blixard_types::Spec;
-use blixard_types::spec::OnPartition;
+use blixard_types::spec::{Check, OnPartition};
 
 use super::ClusterState;
 use super::command::{AccessCommand, AdmitNode, Command, NetworkCommand, SecretCommand};
@@ -100,6 +100,9 @@ features! {
         KeyRotation: "rotating a key",
         Operations: "operations, snapshots and backups of volumes",
         Isolation: "`isolated`",
+        Ingress: "the ingress",
+        Egress: "`network.egress`",
+        CheckHost: "`host` in a health check",
     }
 }
 
@@ -107,7 +110,9 @@ features! {
 type UsedBy = fn(&Spec) -> bool;
 
 /// The keys of a spec that older programs cannot decode, newest first.
-const SPEC_KEYS: [(Feature, UsedBy); 7] = [
+const SPEC_KEYS: [(Feature, UsedBy); 9] = [
+    (Feature::Egress, |spec| !spec.egress().is_all()),
+    (Feature::CheckHost, |spec| spec.health.checks.iter().any(Check::has_host)),
     (Feature::Isolation, |spec| spec.isolated),
     (Feature::Schedule, |spec| spec.schedule.is_some()),
     (Feature::Macvtap, Spec::has_macvtap),
@@ -176,6 +181,14 @@ impl Command {
             ) => Feature::Secrets,
             Self::Secret(_) => Feature::KeyRotation,
             Self::Data(_) | Self::Rehearse(_) => Feature::Operations,
+            Self::Ingress(_) => Feature::Ingress,
+            Self::CacheEvaluation(cached) if cached.vms.iter().any(|vm| !vm.rollout.routes.is_empty()) => {
+                Feature::Ingress
+            }
+            Self::Deploy(deploy) if !deploy.rollout.routes.is_empty() => Feature::Ingress,
+            Self::Access(AccessCommand::ApplyPolicy { policy }) if policy.has_ingress_keys() => {
+                Feature::Ingress
+            }
             Self::CacheEvaluation(cached)
                 if cached.vms.iter().any(|vm| !vm.rollout.protection.is_default()) =>
             {

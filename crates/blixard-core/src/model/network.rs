@@ -118,6 +118,19 @@ impl fmt::Display for PortConflict {
 /// The most addresses, and the most conflicts, in a report.
 pub const REPORT_ENTRIES_MAX: usize = 256;
 
+/// The TCP ports of the ingress, for HTTP and HTTPS.
+pub const PROXY_PORTS: [u16; 2] = [80, 443];
+
+/// The state of an ingress host's proxy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct ProxyReport {
+    /// The ports on which it listens.
+    pub ports: BTreeSet<u16>,
+    /// What does not work, with its fix.
+    pub problem: Option<String>,
+}
+
 /// The part of a node's network that the cluster records.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -126,6 +139,9 @@ pub struct NodeReport {
     pub addresses: BTreeSet<Ipv4Addr>,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub conflicts: BTreeSet<PortConflict>,
+    /// Set if the host has the ingress enabled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<ProxyReport>,
 }
 
 impl NodeReport {
@@ -145,11 +161,17 @@ impl NodeReport {
         Self {
             addresses: addresses.into_iter().filter(is_needed).take(REPORT_ENTRIES_MAX).collect(),
             conflicts: closing.into_iter().chain(others).take(REPORT_ENTRIES_MAX).collect(),
+            proxy: None,
         }
     }
 
     #[must_use]
     pub fn is_within_limits(&self) -> bool {
+        let is_valid = |proxy: &ProxyReport| {
+            proxy.ports.iter().all(|port| PROXY_PORTS.contains(port))
+                && proxy.problem.as_ref().is_none_or(|problem| problem.len() <= super::REASON_MAX_BYTES)
+        };
         self.addresses.len().max(self.conflicts.len()) <= REPORT_ENTRIES_MAX
+            && self.proxy.as_ref().is_none_or(is_valid)
     }
 }

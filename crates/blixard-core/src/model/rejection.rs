@@ -5,6 +5,7 @@
 
 mod access;
 mod data;
+mod ingress;
 mod membership;
 mod network;
 mod rollout;
@@ -20,6 +21,7 @@ use crate::model::{Principal, REQUESTS_MAX, Shortage, SourceId};
 
 pub use access::AccessRejection;
 pub use data::DataRejection;
+pub use ingress::IngressRejection;
 pub use membership::MembershipRejection;
 pub use network::NetworkRejection;
 pub use rollout::RolloutRejection;
@@ -150,6 +152,8 @@ pub enum Rejection {
     Rollout(#[from] RolloutRejection),
     #[error(transparent)]
     Data(#[from] DataRejection),
+    #[error(transparent)]
+    Ingress(#[from] IngressRejection),
     #[error("the deployment is not signed by its builder")]
     NotSigned,
     #[error("the deployment is signed by node {node}, which is not a builder with a known key")]

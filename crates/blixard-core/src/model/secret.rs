@@ -67,7 +67,7 @@ impl Secrets {
         }
     }
 
-    /// The fingerprints of all keys that a server or a backup needs.
+    /// The part of [`ClusterState::keys_in_use`] that does not depend on certificates.
     #[must_use]
     pub fn keys_in_use(&self) -> BTreeSet<Sha256Hash> {
         let earlier = self.values.values().map(|secret| secret.earlier_key);

@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use blixard_types::network::AddressRange;
-use blixard_types::spec::{Port, Protocol};
-use blixard_types::{NodeAddress, NodeId, NodeName, Revision, Spec, TenantName, VmId};
+use blixard_types::spec::{Egress, Protocol};
+use blixard_types::{Domain, NodeAddress, NodeId, NodeName, Revision, Spec, Subnet, TenantName, VmId};
 use serde::{Deserialize, Serialize};
 
+use super::sites::{MapProxy, MapSite, served_ports, sites_of};
 use crate::model::{
     ClusterState, Deletion, EventKind, HealthStatus, Identity, Node, NodeReport, Phase, Presence, Role, Run,
     Subject, Tunnel,
@@ -27,6 +28,11 @@ pub struct NetworkMap {
     pub servers: BTreeMap<NodeId, MapNode>,
     /// The VMs that have an address.
     pub vms: BTreeMap<VmId, MapVm>,
+    /// The domains. Older hosts ignore them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sites: BTreeMap<Domain, MapSite>,
+    #[serde(default, skip_serializing_if = "MapProxy::is_default")]
+    pub proxy: MapProxy,
 }
 
 /// A node in the network map.
@@ -59,6 +65,29 @@ pub struct MapVm {
     /// Whether no other VM may connect, because the VM's data may still be reverted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closed: bool,
+    /// The guest's ports that have domains, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub served: BTreeMap<String, u16>,
+    /// The outbound limits of the running and the target generation. Both apply, so that the next one never starts
+    /// without its own.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub limits: BTreeSet<OutboundLimit>,
+}
+
+/// The machines outside the cluster network that a VM may reach.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct OutboundLimit {
+    pub egress: Egress,
+    pub allow_to: BTreeSet<Subnet>,
+}
+
+impl OutboundLimit {
+    #[must_use]
+    pub fn of(spec: &Spec) -> Option<Self> {
+        let network = spec.network.as_ref().filter(|network| !network.egress.is_all())?;
+        Some(Self { egress: network.egress, allow_to: network.allow_to.clone() })
+    }
 }
 
 /// A port that every host forwards to a VM.
@@ -69,6 +98,9 @@ pub struct Published {
     pub publish: u16,
     /// The port in the guest.
     pub port: u16,
+    /// Whether a host uses only its own replicas while one is healthy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub prefer_local: bool,
 }
 
 /// A change of the network map. An entry that is `None` is removed.
@@ -81,6 +113,9 @@ pub struct MapChange {
     pub nodes: BTreeMap<NodeId, Option<MapNode>>,
     pub servers: BTreeMap<NodeId, Option<MapNode>>,
     pub vms: BTreeMap<VmId, Option<MapVm>>,
+    pub sites: BTreeMap<Domain, Option<MapSite>>,
+    /// The settings after the change, even if they are the same as before.
+    pub proxy: MapProxy,
 }
 
 impl NetworkMap {
@@ -94,6 +129,8 @@ impl NetworkMap {
             nodes: nodes.collect(),
             servers: servers.collect(),
             vms: vms.collect(),
+            sites: sites_of(state),
+            proxy: MapProxy::of(state),
         }
     }
 
@@ -106,6 +143,8 @@ impl NetworkMap {
             nodes: self.nodes.iter().map(|(&id, node)| (id, Some(node.clone()))).collect(),
             servers: self.servers.iter().map(|(&id, node)| (id, Some(node.clone()))).collect(),
             vms: self.vms.iter().map(|(id, vm)| (id.clone(), Some(vm.clone()))).collect(),
+            sites: self.sites.iter().map(|(domain, site)| (domain.clone(), Some(site.clone()))).collect(),
+            proxy: self.proxy.clone(),
         }
     }
 
@@ -117,6 +156,8 @@ impl NetworkMap {
         update(&mut self.nodes, &change.nodes);
         update(&mut self.servers, &change.servers);
         update(&mut self.vms, &change.vms);
+        update(&mut self.sites, &change.sites);
+        self.proxy.clone_from(&change.proxy);
     }
 }
 
@@ -169,26 +210,25 @@ impl MapVm {
         let spec = running.or_else(|| state.target_spec(vm)).filter(|_| has_claims);
         let network = spec.and_then(|spec| spec.network.as_ref());
         let allow_from = network.map(|network| network.allow_from.clone()).unwrap_or_default();
-        let published = spec
-            .into_iter()
-            .flat_map(|spec| spec.ports.values().copied())
-            .filter_map(Published::of)
-            .collect();
+        let unit = group.as_ref().unwrap_or(id);
+        let routes = state.ingress.routes.get(unit);
+        let published = spec.into_iter().flat_map(|spec| &spec.ports).filter_map(|(name, port)| {
+            let prefer_local =
+                routes.and_then(|routes| routes.get(name)).is_some_and(|route| route.prefer_local);
+            Some(Published { protocol: port.protocol, publish: port.publish?, port: port.port, prefer_local })
+        });
+        let served = spec.map(|spec| served_ports(state, unit, spec)).unwrap_or_default();
         Some(Self {
             address,
             node,
             healthy,
             allow_from,
-            published,
+            published: published.collect(),
             group,
             closed: state.data.trials.contains_key(id),
+            served,
+            limits: running.into_iter().chain(state.target_spec(vm)).filter_map(OutboundLimit::of).collect(),
         })
-    }
-}
-
-impl Published {
-    fn of(port: Port) -> Option<Self> {
-        Some(Self { protocol: port.protocol, publish: port.publish?, port: port.port })
     }
 }
 
@@ -206,6 +246,7 @@ pub struct MapTracker {
 struct Outdated {
     nodes: BTreeSet<NodeId>,
     vms: BTreeSet<VmId>,
+    has_sites: bool,
 }
 
 impl MapTracker {
@@ -220,7 +261,14 @@ impl MapTracker {
         let outdated = self.named_by_events(state).unwrap_or_else(|| Outdated {
             nodes: self.map.all_nodes().map(|(id, _)| id).chain(state.nodes.keys()).copied().collect(),
             vms: self.map.vms.keys().chain(state.network.addresses.keys()).cloned().collect(),
+            has_sites: true,
         });
+        let mut sites = BTreeMap::new();
+        if outdated.has_sites {
+            let current = sites_of(state);
+            let domains = self.map.sites.keys().chain(current.keys()).cloned().collect();
+            sites = changed(&self.map.sites, domains, |domain| current.get(domain).cloned());
+        }
         (self.identity, self.seen) = (state.identity, state.applied.revision());
         let change = MapChange {
             whole: false,
@@ -228,11 +276,15 @@ impl MapTracker {
             nodes: changed(&self.map.nodes, outdated.nodes.clone(), |&id| MapNode::host(state, id)),
             servers: changed(&self.map.servers, outdated.nodes, |&id| MapNode::server(state, id)),
             vms: changed(&self.map.vms, outdated.vms, |id| MapVm::of(state, id)),
+            sites,
+            proxy: MapProxy::of(state),
         };
         if change.range == self.map.range
             && change.nodes.is_empty()
             && change.servers.is_empty()
             && change.vms.is_empty()
+            && change.sites.is_empty()
+            && change.proxy == self.map.proxy
         {
             return None;
         }
@@ -243,7 +295,7 @@ impl MapTracker {
     /// The entries that may have changed since the last update, or `None` if all of them must be compared.
     fn named_by_events(&self, state: &ClusterState) -> Option<Outdated> {
         let is_same_log = self.identity == state.identity && self.seen <= state.applied.revision();
-        if !is_same_log || state.network.range_revision > self.seen {
+        if !is_same_log || state.network.range_revision.max(state.ingress.revision) > self.seen {
             return None;
         }
         let mut outdated = Outdated::default();

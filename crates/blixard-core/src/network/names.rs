@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 
 use blixard_types::VmId;
 use blixard_types::network::AddressRange;
+use blixard_types::spec::Egress;
 
 use super::map::{MapVm, NetworkMap};
 
@@ -26,6 +27,15 @@ impl NetworkMap {
     /// Resolves `NAME`, `NAME.TENANT.internal` or the reverse name of an address, given as lower-case labels.
     #[must_use]
     pub fn resolve(&self, caller: &VmId, labels: &[&str]) -> Resolved {
+        // A query for a foreign name carries data out of the cluster.
+        let is_closed = |vm: &MapVm| vm.limits.iter().any(|limit| limit.egress == Egress::None);
+        match self.resolve_own(caller, labels) {
+            Resolved::Forward if self.vms.get(caller).is_some_and(is_closed) => Resolved::NoSuchName,
+            resolved => resolved,
+        }
+    }
+
+    fn resolve_own(&self, caller: &VmId, labels: &[&str]) -> Resolved {
         let own = caller.tenant();
         let (name, tenant, unknown) = match labels {
             [octets @ .., "in-addr", "arpa"] => return self.resolve_reverse(caller, octets),

@@ -65,8 +65,10 @@ pub(super) fn example() -> NetworkMap {
         published: Vec::new(),
         group: None,
         closed: false,
+        served: BTreeMap::new(),
+        limits: [].into(),
     };
-    let published = vec![Published { protocol: Protocol::Tcp, publish: 8080, port: 80 }];
+    let published = vec![Published { protocol: Protocol::Tcp, publish: 8080, port: 80, prefer_local: false }];
     let vms = [
         ("shop/web", MapVm { published, ..vm(2, 1) }),
         ("shop/db", MapVm { allow_from: ["ops".parse().unwrap()].into(), ..vm(3, 2) }),
@@ -75,8 +77,8 @@ pub(super) fn example() -> NetworkMap {
     NetworkMap {
         range: Some(AddressRange::DEFAULT),
         nodes: [(NodeId(1), node(1)), (NodeId(2), node(2))].into(),
-        servers: BTreeMap::new(),
         vms: vms.map(|(id, vm)| (id.parse().unwrap(), vm)).into(),
+        ..NetworkMap::default()
     }
 }
 

@@ -81,6 +81,12 @@ impl PortTable {
                 entries.entry((port.protocol, port.publish)).or_default().backends.extend(backend);
             }
         }
+        for port in map.vms.values().flat_map(|vm| &vm.published).filter(|port| port.prefer_local) {
+            let entry = entries.get_mut(&(port.protocol, port.publish));
+            if let Some(entry) = entry.filter(|entry| entry.backends.iter().any(|backend| backend.is_local)) {
+                entry.backends.retain(|backend| backend.is_local);
+            }
+        }
         for conflict in conflicts.iter().filter(|conflict| conflict.privileged) {
             if let Some(entry) = entries.get_mut(&(conflict.protocol, conflict.port)) {
                 entry.reserved.insert(conflict.address);

@@ -1,15 +1,15 @@
-//! The nftables table of a host: isolation, outbound NAT and published ports.
+//! The nftables table of a host: isolation, outbound limits and NAT, published ports, and the guests' way to the ingress.
 //!
 //! The host of the destination enforces isolation between tenants. It can trust a source address, because the sender's
 //! namespace and WireGuard both check it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use blixard_types::network::{AddressRange, DNS_PORT};
-use blixard_types::spec::Protocol;
-use blixard_types::{NodeId, TenantName};
+use blixard_types::spec::{Egress, Protocol};
+use blixard_types::{NodeId, Subnet, TenantName};
 
 use super::map::NetworkMap;
 use super::plan::{LINK_PREFIX, TUNNEL_LINK, Underlay};
@@ -26,15 +26,72 @@ pub const PROBE_PORT: u16 = 9;
 pub fn table(map: &NetworkMap, node: NodeId, underlay: &Underlay, ports: &PortTable) -> String {
     let range = ports.range;
     let nodes = map.nodes.values().filter_map(|node| Some(node.tunnel.as_ref()?.address));
-    let endpoints = underlay.values().filter_map(|address| match address {
-        IpAddr::V4(address) => Some(*address),
-        IpAddr::V6(_) => None,
-    });
+    let endpoints = underlay.values().filter_map(ipv4);
     let reported = map.all_nodes().flat_map(|(_, node)| &node.report.addresses).copied();
     let hosts = endpoints.chain(reported).filter(|address| !range.contains(*address));
-    let parts =
-        [set("nodes", nodes), set("hosts", hosts), tenants(map, node), port_chains(ports), chains(range)];
+    let parts = [
+        set("nodes", nodes),
+        set("hosts", hosts),
+        tenants(map, node),
+        limits(map, node),
+        proxies(map, node, underlay, range),
+        port_chains(ports),
+        chains(range),
+    ];
     format!("{REMOVE}table ip blixard {{\n{}}}\n", parts.concat())
+}
+
+const fn ipv4(address: &IpAddr) -> Option<Ipv4Addr> {
+    match address {
+        IpAddr::V4(address) => Some(*address),
+        IpAddr::V6(_) => None,
+    }
+}
+
+fn list<T: Display>(values: impl IntoIterator<Item = T>) -> String {
+    values.into_iter().map(|value| value.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+/// The rules for the new connections of this host's VMs that leave the cluster network.
+fn limits(map: &NetworkMap, node: NodeId) -> String {
+    let mut rules = String::new();
+    for vm in map.vms.values().filter(|vm| vm.node == Some(node)) {
+        for limit in &vm.limits {
+            // A set must not have overlapping ranges.
+            let is_widest =
+                |own: &&Subnet| !limit.allow_to.iter().any(|other| other != *own && other.contains(**own));
+            let allowed = list(limit.allow_to.iter().filter(|own| own.is_ipv4()).filter(is_widest));
+            let except = if allowed.is_empty() { allowed } else { format!(" ip daddr != {{ {allowed} }}") };
+            let only = match limit.egress {
+                Egress::Internet => format!(" ip daddr {{ {} }}", list(Egress::PRIVATE)),
+                Egress::None | Egress::All => String::new(),
+            };
+            rules += &format!("ip saddr {}{only}{except} reject\n", vm.address);
+        }
+    }
+    format!("chain limits {{\n{rules}}}\n")
+}
+
+/// A guest that connects to an ingress host reaches the proxy of its own host, or else that one through the tunnel. The
+/// proxy thus sees the guest's address, and no guest passes `allowClients` as its host.
+fn proxies(map: &NetworkMap, node: NodeId, underlay: &Underlay, range: AddressRange) -> String {
+    let ports_of = |id: &NodeId| Some(&map.nodes.get(id)?.report.proxy.as_ref()?.ports);
+    let (own, mut redirects) = (ports_of(&node).cloned().unwrap_or_default(), String::new());
+    for (id, host) in map.nodes.iter().filter(|(id, _)| **id != node && map.proxy.hosts.contains(id)) {
+        // A host can report any address, and would then receive the guests' requests for it.
+        let reported = host.report.addresses.iter().copied().filter(|_| map.proxy.key_holders.contains(id));
+        let addresses: BTreeSet<_> = reported.chain(underlay.get(id).and_then(ipv4)).collect();
+        for port in ports_of(id).into_iter().flatten().filter(|_| !addresses.is_empty()) {
+            let remote = host.tunnel.as_ref().map(|tunnel| tunnel.address);
+            if let Some(target) = own.contains(port).then(|| range.gateway()).or(remote) {
+                redirects +=
+                    &format!("ip daddr {{ {} }} tcp dport {port} dnat to {target}\n", list(&addresses));
+            }
+        }
+    }
+    let accepted =
+        if own.is_empty() { String::new() } else { format!("tcp dport {{ {} }} accept\n", list(&own)) };
+    format!("chain other_proxies {{\n{redirects}}}\nchain own_proxy {{\n{accepted}}}\n")
 }
 
 fn set<T: Display + Ord>(name: &str, addresses: impl Iterator<Item = T>) -> String {
@@ -112,6 +169,7 @@ iifname {guest} ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport 53 dnat 
 iifname != {guest} jump host_listeners
 fib daddr type local jump published
 iifname {guest} ip daddr @hosts jump published
+iifname {guest} ip daddr @hosts jump other_proxies
 }}
 chain redirect_own {{
 type nat hook output priority -100;
@@ -120,7 +178,7 @@ fib daddr type local jump published
 }}
 chain translate_source {{
 type nat hook postrouting priority 100;
-oifname {tunnel} ct status dnat masquerade
+oifname {tunnel} ip daddr != @nodes ct status dnat masquerade
 oifname {guest} ct status dnat ip saddr {{ 127.0.0.0/8, {range} }} masquerade
 ip saddr {range} ip daddr != {range} goto outbound
 }}
@@ -133,11 +191,13 @@ ct state related accept
 ct state established ct direction reply accept
 ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport {DNS_PORT} accept
 ip daddr {gateway} icmp type echo-request accept
+jump own_proxy
 reject
 }}
 chain tunnel_to_host {{
 ct state established,related accept
 ip saddr @nodes icmp type echo-request accept
+jump own_proxy
 reject
 }}
 chain to_host {{
@@ -164,6 +224,7 @@ chain from_guest {{
 ip daddr {{ 169.254.0.0/16, 224.0.0.0/4 }} reject
 ip daddr @hosts reject
 ct status dnat ip daddr != {range} reject
+ip daddr != {range} jump limits
 }}
 chain through_host {{
 type filter hook forward priority -10;

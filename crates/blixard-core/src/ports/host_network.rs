@@ -55,6 +55,8 @@ pub enum ServiceKind {
     Unprivileged,
     /// Runs indefinitely, and may configure links.
     Tunnel,
+    /// Like `Unprivileged`, but may listen on any port. It sees this directory at [`crate::network::haproxy::FILES_DIR`].
+    Proxy { files: &'static str },
     /// Runs once, and may change the kernel's network settings.
     Settings,
 }

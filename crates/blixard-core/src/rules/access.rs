@@ -5,24 +5,35 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{Spec, TenantName, VmId};
+use blixard_types::{NodeName, Spec, TenantName, VmId};
 
 use crate::model::access::{HostResource, Policy, QuotaResource, TenantRole};
+use crate::model::ingress::IngressPolicy;
 use crate::model::rejection::AccessRejection;
 use crate::model::{ClusterState, Principal, StepPhase};
 
 impl ClusterState {
-    /// The access control that results from a policy. One that concerns only backups does not turn it on.
+    /// The access control that results from a policy. One that concerns only backups and the ingress does not turn it on.
     pub fn access_policy_after(&self, policy: &Policy) -> Option<Policy> {
-        let access = Policy { backup_repositories: BTreeMap::new(), backup: None, ..policy.clone() };
-        let concerns_backups = access != *policy || !self.data.policy.is_empty();
-        let stays_off = self.access.policy.is_none() && concerns_backups && access == Policy::default();
+        let ingress = IngressPolicy::default();
+        let access = Policy { backup_repositories: BTreeMap::new(), backup: None, ingress, ..policy.clone() };
+        let concerns_others =
+            access != *policy || !self.data.policy.is_empty() || !self.ingress.policy.is_empty();
+        let stays_off = self.access.policy.is_none() && concerns_others && access == Policy::default();
         (!stays_off).then_some(access)
     }
 
     /// Whether applying the policy would change nothing.
     pub fn has_policy(&self, policy: &Policy) -> bool {
-        self.access.policy == self.access_policy_after(policy) && self.data.policy == policy.backups()
+        self.access.policy == self.access_policy_after(policy)
+            && self.data.policy == policy.backups()
+            && self.ingress.policy == policy.ingress
+    }
+
+    /// Whether a node needs an admin's approval to take this name, because rights come with it.
+    pub fn reserves(&self, name: &NodeName) -> bool {
+        self.access.policy.as_ref().is_some_and(|policy| policy.reserves(name))
+            || self.ingress.policy.nodes.as_ref().is_some_and(|names| names.contains(name))
     }
 
     /// The server has checked the caller too, but a policy that demotes the caller may have been committed since.

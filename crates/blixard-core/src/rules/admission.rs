@@ -58,8 +58,7 @@ impl ClusterState {
 
     /// A token for one name is an admin's approval of that name.
     fn check_token_name(&self, token: &Token, admit: &AdmitNode) -> Result<(), Refused> {
-        let is_reserved = self.has(Feature::NamedJoinToken)
-            && self.access.policy.as_ref().is_some_and(|policy| policy.reserves(&admit.name));
+        let is_reserved = self.has(Feature::NamedJoinToken) && self.reserves(&admit.name);
         let name = admit.name.clone();
         match &token.name {
             Some(allowed) if *allowed != name => Err(Refused::TokenName { name, allowed: allowed.clone() }),

@@ -110,7 +110,7 @@ impl Calls {
 
 impl Follower {
     fn start(kernel: FakeHostNetwork, servers: Servers) -> Self {
-        let network = ClusterNetwork::new(NODE, None, Arc::new(kernel.clone()));
+        let network = ClusterNetwork::new(NODE, None, Arc::new(kernel.clone()), None);
         let (servers, mut tasks) = (Arc::new(servers), JoinSet::new());
         let access: Arc<Servers> = Arc::clone(&servers);
         tasks.spawn(network.clone().run(access));
@@ -151,7 +151,13 @@ impl Follower {
 
     async fn await_rules(&self, number: u32) -> Result<(), HostNetworkError> {
         let (id, MapVm { address, .. }) = vm(number);
-        self.network.await_rules(&id, Attachment::Cluster { address, range: AddressRange::DEFAULT }).await
+        self.network
+            .await_rules(
+                &id,
+                &Spec::minimal(1, 64),
+                Attachment::Cluster { address, range: AddressRange::DEFAULT },
+            )
+            .await
     }
 
     async fn problems(&self) -> Vec<String> {
@@ -168,6 +174,8 @@ fn vm(number: u32) -> (VmId, MapVm) {
     let address = Ipv4Addr::from_bits(AddressRange::DEFAULT.gateway().to_bits() + number);
     let entry = MapVm {
         closed: false,
+        served: [].into(),
+        limits: [].into(),
         address,
         node: Some(NODE),
         healthy: true,
@@ -194,8 +202,8 @@ fn map(hosts: u64, vms: impl IntoIterator<Item = u32>) -> NetworkMap {
     NetworkMap {
         range: Some(AddressRange::DEFAULT),
         nodes: (1..=hosts).map(node).collect(),
-        servers: [].into(),
         vms: vms.into_iter().map(vm).collect(),
+        ..NetworkMap::default()
     }
 }
 
@@ -242,7 +250,7 @@ async fn leader_change_replaces_silent_stream() {
 async fn map_larger_than_tonic_default_arrives() {
     let (follower, mut calls) = Follower::with_leader().await;
     let mut large = map(1, 1..=2000);
-    let port = Published { protocol: Protocol::Udp, publish: 60_000, port: 60_000 };
+    let port = Published { protocol: Protocol::Udp, publish: 60_000, port: 60_000, prefer_local: false };
     for entry in large.vms.values_mut() {
         entry.published = vec![port; 220];
     }
@@ -264,6 +272,27 @@ async fn vm_does_not_start_before_map_covers_it() {
     let follower = Follower::without_leader(&map(1, [1]), None).await;
     let error = follower.await_rules(2).await.unwrap_err();
     assert_eq!(error.0, "the leader has not sent a network map with this VM");
+}
+
+#[tokio::test(start_paused = true)]
+async fn vm_does_not_start_before_its_outbound_limit_applies() {
+    use blixard_types::spec::{Egress, Network};
+
+    let spec = Spec {
+        network: Some(Network { egress: Egress::None, ..Network::default() }),
+        ..Spec::minimal(1, 64)
+    };
+    let (id, MapVm { address, .. }) = vm(1);
+    for limit in [None, OutboundLimit::of(&spec)] {
+        let mut map = map(1, [1]);
+        map.vms.get_mut(&id).unwrap().limits.extend(limit.clone());
+        let follower = Follower::without_leader(&map, None).await;
+        let started = follower
+            .network
+            .await_rules(&id, &spec, Attachment::Cluster { address, range: AddressRange::DEFAULT })
+            .await;
+        assert_eq!(started.is_ok(), limit.is_some());
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -310,7 +339,7 @@ async fn only_outdated_report_is_sent() {
         kernel.apply(&stored).await.unwrap();
         kernel.set_report(report.clone());
         let access: Arc<Counting> = Arc::clone(&servers);
-        let following = ClusterNetwork::new(NODE, None, Arc::new(kernel)).run(access);
+        let following = ClusterNetwork::new(NODE, None, Arc::new(kernel), None).run(access);
         timeout(Duration::from_secs(30), following).await.unwrap_err();
         assert_eq!(*servers.0.borrow() > 1, is_sent);
     }
@@ -327,7 +356,7 @@ async fn only_missing_or_outdated_tunnel_is_announced() {
         let (kernel, servers) = (FakeHostNetwork::default(), Arc::new(Counting::default()));
         kernel.apply(&stored).await.unwrap();
         let access: Arc<Counting> = Arc::clone(&servers);
-        let following = ClusterNetwork::new(NODE, None, Arc::new(kernel)).run(access);
+        let following = ClusterNetwork::new(NODE, None, Arc::new(kernel), None).run(access);
         timeout(Duration::from_secs(30), following).await.unwrap_err();
         // The stream of the map makes one attempt. The others are announcements, each retried after its timeout.
         let announcements = *servers.0.borrow() - 1;

@@ -1,5 +1,6 @@
 //! One round of a VM's health checks: a query to its guest agent, and then the checks over the network.
 
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use blixard_core::fencing::assignment::Attachment;
@@ -21,6 +22,8 @@ pub(crate) struct CheckSet {
     units: Vec<String>,
     commands: Vec<Vec<String>>,
     network: Vec<Check>,
+    /// The VM's address in the cluster network.
+    address: Option<Ipv4Addr>,
     /// The guest's failed units, as last seen since the checks passed. A unit in a restart loop is not seen in every
     /// round.
     failed_units: Option<String>,
@@ -37,13 +40,13 @@ impl CheckSet {
             }
         }
         let system = health.checks.is_empty() && health.units.is_empty();
-        Self { system, units: health.units.clone(), commands, network, failed_units: None }
+        Self { system, units: health.units.clone(), commands, network, address: None, failed_units: None }
     }
 
     /// Gives the checks that name only a port the VM's own address.
     pub(crate) fn at(mut self, attachment: Attachment) -> Self {
         if let Attachment::Cluster { address, .. } = attachment {
-            self.network = self.network.iter().map(|check| check.at(address)).collect();
+            self.address = Some(address);
         }
         self
     }
@@ -69,8 +72,11 @@ impl CheckSet {
                 return self.explain(host, vm, reason).await;
             }
         }
-        for check in &self.network {
-            if let Err(failure) = host.probe.check(check.clone()).await {
+        for mut check in self.network.clone() {
+            // The domains can change while the VM runs.
+            check.default_host(|port| host.network.host_name(vm, port));
+            let check = self.address.map(|address| check.at(address)).unwrap_or(check);
+            if let Err(failure) = host.probe.check(check).await {
                 return self.explain(host, vm, failure.to_string()).await;
             }
         }

@@ -27,7 +27,7 @@ pub(crate) async fn prepare(
     host.networks.prepare(vm.clone(), taps).await?;
     unit.namespace =
         attach::namespace(vm, &run.spec, run.network, host.network.lan()).map_err(HostFailure::of_policy)?;
-    Ok(host.network.await_rules(vm, run.network).await?)
+    Ok(host.network.await_rules(vm, &run.spec, run.network).await?)
 }
 
 /// Removes the VM's taps.

@@ -19,8 +19,8 @@ use crate::cluster_key::mac;
 /// The PKCS #8 encoding of an Ed25519 key, up to its seed (RFC 8410, section 7).
 const PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 /// The encoding of a P-256 key (RFC 5915, section 3), up to its scalar, and from there to its uncompressed point.
-const SEC1_PREFIX: [u8; 7] = [0x30, 0x6b, 2, 1, 1, 4, 0x20];
-const SEC1_INFIX: [u8; 5] = [0xa1, 0x44, 3, 0x42, 0];
+const SEC1_PREFIX: [u8; 7] = [0x30, 0x77, 2, 1, 1, 4, 32];
+const SEC1_INFIX: [u8; 17] = [0xa0, 10, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7, 0xa1, 0x44, 3, 0x42, 0];
 
 #[derive(Debug)]
 pub(super) struct Certificates {
@@ -70,20 +70,20 @@ fn self_signed(
 }
 
 /// A key that signs deterministically (RFC 6979).
-struct P256Key {
+pub(crate) struct P256Key {
     key: p256::ecdsa::SigningKey,
     point: Vec<u8>,
 }
 
 impl P256Key {
     /// One in 2^32 candidates is not a valid scalar.
-    fn derive(seed: &[u8; 32]) -> Option<Self> {
+    pub(crate) fn derive(seed: &[u8; 32]) -> Option<Self> {
         let mut candidates = (0..=u8::MAX).map(|count| mac(seed, &[b"p-256".as_slice(), &[count]].concat()));
         let key = candidates.find_map(|scalar| p256::ecdsa::SigningKey::from_slice(&scalar).ok())?;
         Some(Self { point: key.verifying_key().to_sec1_point(false).as_bytes().to_vec(), key })
     }
 
-    fn private(&self) -> PrivateKeyDer<'static> {
+    pub(crate) fn private(&self) -> PrivateKeyDer<'static> {
         let parts: [&[u8]; 4] = [&SEC1_PREFIX, &self.key.to_bytes(), &SEC1_INFIX, &self.point];
         PrivateSec1KeyDer::from(parts.concat()).into()
     }

@@ -158,6 +158,7 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
         Command::Task(command) => task_to(command),
         Command::Rollout(command) => To::Rollout(encode_json("rollout", command)?),
         Command::Data(command) => To::Data(encode_json("data", command)?),
+        Command::Ingress(command) => To::Ingress(encode_json("ingress", command)?),
         Command::Rehearse(deploy) => To::Rehearse(deploy_to(deploy)?),
         Command::CheckDigest { revision, digest, machine_version } => To::Audit(envelope::Audit {
             revision: revision.0,
@@ -243,6 +244,7 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
         From::CancelTask(cancel) => Command::Task(TaskCommand::Cancel { vm: vm_id(&cancel.vm)? }),
         From::Rollout(json) => Command::Rollout(decode_json("rollout", &json)?),
         From::Data(json) => Command::Data(decode_json("data", &json)?),
+        From::Ingress(json) => Command::Ingress(decode_json("ingress", &json)?),
         From::Rehearse(deploy) => Command::Rehearse(deploy_from(deploy)?),
         From::FireTask(fire) => Command::Task(fire_from(&fire)?),
         From::Audit(audit) => Command::CheckDigest {

@@ -124,6 +124,10 @@ fn base_view(event: &Event) -> v1::Event {
         EventKind::SecretDeleted { secret } => with(of("secret-deleted"), secret.to_string()),
         EventKind::Task { vm: id, change } => vm(change.event_name(), id),
         EventKind::Rollout { vm: id, change } => vm(change.event_name(), id),
+        EventKind::Ingress { vm: id, change } => {
+            let (kind, detail) = super::ingress::change_view(change);
+            with(vm(kind, id), detail)
+        }
         EventKind::Data { vm: id, change } => {
             let (kind, detail) = super::data::change_view(change);
             with(vm(kind, id), detail)

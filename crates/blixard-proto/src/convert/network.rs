@@ -7,12 +7,25 @@ use blixard_core::network::map::{MapChange, MapNode, MapVm, Published};
 use blixard_types::network::AddressRange;
 use blixard_types::spec::Protocol;
 use blixard_types::{NodeId, Spec, TenantName, VmId};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
+use super::data::decode_json;
 use super::{ConvertError, node_address, node_name, vm_id};
 use crate::v1::{self, network_map_change as wire, network_report};
 
 /// How many hosts the text of a port conflict names.
 const HOSTS_NAMED: usize = 5;
+
+/// The JSON of a value, or no text for the default.
+fn json_to<T: Serialize + Default + PartialEq>(value: &T) -> String {
+    // Serialisation cannot fail, because all map keys are strings.
+    if *value == T::default() { String::new() } else { serde_json::to_string(value).unwrap_or_default() }
+}
+
+fn json_from<T: DeserializeOwned + Default>(field: &'static str, json: &str) -> Result<T, ConvertError> {
+    if json.is_empty() { Ok(T::default()) } else { decode_json(field, json) }
+}
 
 /// Encodes a change of the network map.
 #[must_use]
@@ -23,6 +36,8 @@ pub fn encode_map_change(change: &MapChange) -> v1::NetworkMapChange {
         whole: change.whole,
         range: change.range.map(|range| range.to_string()).unwrap_or_default(),
         tenants: tenants.iter().map(ToString::to_string).collect(),
+        sites: json_to(&change.sites),
+        proxy: json_to(&change.proxy),
         ..v1::NetworkMapChange::default()
     };
     let indices: BTreeMap<&TenantName, u32> = tenants.into_iter().zip(0..).collect();
@@ -53,6 +68,7 @@ pub fn decode_map_change(message: v1::NetworkMapChange) -> Result<MapChange, Con
     let tenants: Vec<TenantName> = message.tenants.iter().map(tenant).collect::<Result<_, _>>()?;
     let mut change =
         MapChange { whole: message.whole, range: address_range(&message.range)?, ..MapChange::default() };
+    (change.sites, change.proxy) = (json_from("sites", &message.sites)?, json_from("proxy", &message.proxy)?);
     change.nodes.extend(message.removed_nodes.into_iter().map(|id| (NodeId(id), None)));
     for node in message.nodes {
         change.nodes.insert(NodeId(node.node), Some(node_from(node)?));
@@ -81,7 +97,7 @@ pub fn encode_network_report(report: &NodeReport) -> v1::NetworkReport {
         privileged: conflict.privileged,
     });
     let addresses = report.addresses.iter().map(|address| address.to_bits()).collect();
-    v1::NetworkReport { addresses, conflicts: conflicts.collect() }
+    v1::NetworkReport { addresses, conflicts: conflicts.collect(), proxy: json_to(&report.proxy) }
 }
 
 /// Decodes a node's addresses and port conflicts.
@@ -93,6 +109,7 @@ pub fn decode_network_report(message: v1::NetworkReport) -> Result<NodeReport, C
     Ok(NodeReport {
         addresses: message.addresses.into_iter().map(Into::into).collect(),
         conflicts: message.conflicts.into_iter().map(conflict).collect::<Result<_, ConvertError>>()?,
+        proxy: json_from("proxy", &message.proxy)?,
     })
 }
 
@@ -113,7 +130,7 @@ pub fn port_number(number: u32) -> Result<u16, ConvertError> {
 #[must_use]
 pub fn address_view(state: &ClusterState, id: &VmId) -> Option<v1::VmAddress> {
     let (address, spec) = (state.address_in_use(id)?, state.target_spec(state.vms.get(id)?)?);
-    let ports = port_views(spec)
+    let ports = port_views(state, id, spec)
         .into_iter()
         .map(|port| v1::VmPort { conflicts: conflict_views(state, &port), ..port });
     Some(v1::VmAddress {
@@ -147,13 +164,17 @@ pub(super) fn dns_name(id: &VmId) -> String {
     format!("{}.{}.internal", id.name(), id.tenant())
 }
 
-pub(super) fn port_views(spec: &Spec) -> Vec<v1::VmPort> {
+pub(super) fn port_views(state: &ClusterState, id: &VmId, spec: &Spec) -> Vec<v1::VmPort> {
+    let routes = state.ingress.routes.get(state.unit_of(id));
+    let domains =
+        |name| routes.and_then(|routes| routes.get(name)).into_iter().flat_map(|route| &route.domains);
     let ports = spec.ports.iter().map(|(name, port)| v1::VmPort {
         name: name.clone(),
         port: port.port.into(),
         publish: port.publish.map(u32::from),
         protocol: protocol_to(port.protocol).into(),
         conflicts: Vec::new(),
+        urls: domains(name).map(|domain| state.ingress.url_of(domain)).collect(),
     });
     ports.collect()
 }
@@ -189,6 +210,7 @@ fn vm_to(id: &VmId, vm: &MapVm, tenants: &BTreeMap<&TenantName, u32>) -> wire::V
         protocol: protocol_to(published.protocol).into(),
         publish: published.publish.into(),
         port: published.port.into(),
+        prefer_local: published.prefer_local,
     });
     wire::Vm {
         vm: id.to_string(),
@@ -199,6 +221,8 @@ fn vm_to(id: &VmId, vm: &MapVm, tenants: &BTreeMap<&TenantName, u32>) -> wire::V
         published: published.collect(),
         group: vm.group.as_ref().map(ToString::to_string).unwrap_or_default(),
         closed: vm.closed,
+        served: vm.served.iter().map(|(name, port)| (name.clone(), (*port).into())).collect(),
+        limits: json_to(&vm.limits),
     }
 }
 
@@ -212,6 +236,7 @@ fn vm_from(vm: &wire::Vm, tenants: &[TenantName]) -> Result<MapVm, ConvertError>
             protocol: protocol_from(published.protocol)?,
             publish: port_number(published.publish)?,
             port: port_number(published.port)?,
+            prefer_local: published.prefer_local,
         })
     };
     Ok(MapVm {
@@ -222,6 +247,12 @@ fn vm_from(vm: &wire::Vm, tenants: &[TenantName]) -> Result<MapVm, ConvertError>
         published: vm.published.iter().map(published).collect::<Result<_, _>>()?,
         group: (!vm.group.is_empty()).then(|| vm_id(&vm.group)).transpose()?,
         closed: vm.closed,
+        served: vm
+            .served
+            .iter()
+            .map(|(name, port)| Ok((name.clone(), port_number(*port)?)))
+            .collect::<Result<_, ConvertError>>()?,
+        limits: json_from("limits", &vm.limits)?,
     })
 }
 
@@ -246,7 +277,11 @@ fn protocol_from(number: i32) -> Result<Protocol, ConvertError> {
 pub(super) fn example_report() -> NodeReport {
     let address = [192, 0, 2, 1].into();
     let conflict = PortConflict { protocol: Protocol::Udp, port: 53, address, uid: 991, privileged: true };
-    NodeReport { addresses: [address].into(), conflicts: [conflict].into() }
+    NodeReport {
+        addresses: [address].into(),
+        conflicts: [conflict].into(),
+        proxy: Some(blixard_core::model::ProxyReport::default()),
+    }
 }
 
 #[cfg(test)]
@@ -264,7 +299,7 @@ mod tests {
     }
 
     fn vm(allow_from: &[&str]) -> MapVm {
-        let published = |protocol| Published { protocol, publish: 8080, port: 80 };
+        let published = |protocol| Published { protocol, publish: 8080, port: 80, prefer_local: true };
         MapVm {
             address: Ipv4Addr::new(10, 213, 0, 2),
             node: Some(NodeId(u64::MAX)),
@@ -273,14 +308,28 @@ mod tests {
             published: vec![published(Protocol::Tcp), published(Protocol::Udp)],
             group: None,
             closed: true,
+            served: [("http".to_owned(), 80)].into(),
+            limits: [].into(),
         }
     }
 
     fn change() -> MapChange {
+        use blixard_core::network::map::OutboundLimit;
+        use blixard_core::network::sites::MapProxy;
+        use blixard_types::spec::Egress;
+
         let bare = MapNode { endpoint: None, tunnel: None, ..node() };
         let vms = [
             ("shop/web", Some(vm(&["ops", "blog"]))),
-            ("shop/db", Some(MapVm { node: None, healthy: false, ..vm(&["ops"]) })),
+            (
+                "shop/db",
+                Some(MapVm {
+                    node: None,
+                    healthy: false,
+                    limits: [OutboundLimit { egress: Egress::None, allow_to: [].into() }].into(),
+                    ..vm(&["ops"])
+                }),
+            ),
             ("shop/app-0", Some(MapVm { group: Some("shop/app".parse().unwrap()), ..vm(&[]) })),
             ("shop/old", None),
         ];
@@ -290,6 +339,8 @@ mod tests {
             nodes: [(NodeId(1), Some(node())), (NodeId(2), Some(bare)), (NodeId(3), None)].into(),
             servers: [(NodeId(3), Some(node())), (NodeId(4), None)].into(),
             vms: vms.into_iter().map(|(id, vm)| (id.parse().unwrap(), vm)).collect(),
+            sites: [("a.test".parse().unwrap(), None)].into(),
+            proxy: MapProxy { hosts: [NodeId(1)].into(), ..MapProxy::default() },
         }
     }
 
@@ -320,6 +371,8 @@ mod tests {
         let vm = MapVm { group: Some(id(0)), ..vm(&tenants.iter().map(String::as_str).collect::<Vec<_>>()) };
         let whole = MapChange {
             whole: true,
+            sites: [].into(),
+            proxy: change().proxy,
             range: Some(AddressRange::DEFAULT),
             nodes: (0..1000).map(|number| (NodeId(number), Some(node()))).collect(),
             servers: BTreeMap::new(),

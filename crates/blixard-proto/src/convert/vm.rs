@@ -93,7 +93,7 @@ pub fn vm_view_at(
         exit_status: vm.exit_status(),
         address: address.as_ref().map(ToString::to_string).unwrap_or_default(),
         dns_name: address.map(|_| dns_name(id)).unwrap_or_default(),
-        ports: state.target_spec(vm).map(port_views).unwrap_or_default(),
+        ports: state.target_spec(vm).map(|spec| port_views(state, id, spec)).unwrap_or_default(),
     })
 }
 

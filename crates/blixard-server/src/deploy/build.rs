@@ -45,7 +45,7 @@ impl Resolved {
             let Evaluated { flake, vms, missing, cache_entry } = evaluated;
             if is_first_attempt {
                 self.warn_of_older_commit(&flake).await;
-                self.announce_protection(&flake).await;
+                self.announce_settings(&flake).await;
             }
             let stage = Stage::begin(&self.order, "build");
             let building = async {

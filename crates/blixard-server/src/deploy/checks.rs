@@ -10,8 +10,8 @@ use blixard_core::model::command::TakeOver;
 use blixard_core::model::rejection::{Rejection, SecretRejection};
 use blixard_core::rules::groups::units_of;
 use blixard_core::schedule::cron::DueTimes;
-use blixard_types::spec::{Backup, Protection};
-use blixard_types::{SecretId, Spec, VmId};
+use blixard_types::spec::{Backup, Protection, Route};
+use blixard_types::{Domain, SecretId, Spec, VmId};
 
 use super::{DeployError, Evaluated, Flake, Progress, Resolved, prune, size};
 
@@ -46,6 +46,7 @@ impl Resolved {
                 .map_err(|error| DeployError::Schedule(vm.clone(), error))?;
         }
         self.check_current(|state| Ok(state.check_repositories(&flake.rollout)?)).await?;
+        self.check_current(|state| state.check_routes(&flake.vms, &flake.rollout)).await?;
         let specs = specs(vms);
         self.check_current(|state| state.check_order(&specs, &flake.rollout.settings)).await?;
         if vms.iter().any(|vm| vm.spec.has_secret_keys()) {
@@ -77,9 +78,9 @@ impl Resolved {
         self.server.state.read(|state| dry_run::check_machine(state, flake.identity(), self.order.by, vms))
     }
 
-    /// Names the changed settings for backups and the rollback of data. They add no generation, so nothing else shows them.
-    pub(super) async fn announce_protection(&self, flake: &Flake) {
-        for change in self.server.state.read(|state| protection_changes(state, flake)) {
+    /// Names the changed settings for backups and ports. They add no generation, so nothing else shows them.
+    pub(super) async fn announce_settings(&self, flake: &Flake) {
+        for change in self.server.state.read(|state| setting_changes(state, flake)) {
             self.observer.progress(Progress::Message(change)).await;
         }
     }
@@ -99,7 +100,39 @@ impl Resolved {
     }
 }
 
-pub(crate) fn protection_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {
+pub(crate) fn setting_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {
+    let mut changes = protection_changes(state, flake);
+    for unit in units_of(&flake.vms, &flake.rollout.settings).into_values().collect::<BTreeSet<_>>() {
+        let [old, new] = [&state.ingress.routes, &flake.rollout.routes]
+            .map(|all| all.get(unit).cloned().unwrap_or_default());
+        for name in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
+            let [old, new] = [&old, &new].map(|routes| routes.get(name).cloned().unwrap_or_default());
+            changes.extend(route_changes(&old, &new).map(|change| format!("{unit}: port {name} {change}")));
+        }
+    }
+    changes
+}
+
+fn route_changes(old: &Route, new: &Route) -> impl Iterator<Item = String> {
+    let only = |own: &Route, other: &Route, verb: &str| {
+        let names: Vec<_> =
+            own.domains.iter().filter(|name| !other.domains.contains(name)).map(Domain::as_str).collect();
+        (!names.is_empty()).then(|| format!("{verb} {}", names.join(", ")))
+    };
+    let clients: Vec<_> = new.allow_clients.iter().map(ToString::to_string).collect();
+    let clients =
+        if clients.is_empty() { "all clients".to_owned() } else { format!("only {}", clients.join(", ")) };
+    let changes = [
+        only(new, old, "serves"),
+        only(old, new, "no longer serves"),
+        (old.allow_clients != new.allow_clients && !new.domains.is_empty())
+            .then(|| format!("admits {clients}")),
+        (old.prefer_local != new.prefer_local).then(|| format!("has `preferLocal = {}`", new.prefer_local)),
+    ];
+    changes.into_iter().flatten()
+}
+
+fn protection_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {
     let (none, mut changes) = (Protection::default(), BTreeSet::new());
     for (id, unit) in units_of(&flake.vms, &flake.rollout.settings) {
         let old = state.data.protected.get(id).map_or(&none, |own| &own.settings);

@@ -61,6 +61,7 @@ impl Resolved {
             on_failure,
             commit,
             protection: replicas::protection(&vms),
+            routes: replicas::routes(&vms),
         };
         // This comes before the expansion, which a small flake could otherwise use to allocate millions of VMs.
         size::check_count(replicas::count(&vms))?;

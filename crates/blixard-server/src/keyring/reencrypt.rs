@@ -74,9 +74,9 @@ pub async fn follow_cluster_key(server: Server) {
 
 /// Returns whether nothing is left to do.
 async fn step(server: &Server) -> Result<bool, Status> {
-    let (keys, waiting): (_, Vec<_>) = server.state.read(|state| {
-        (state.secrets.keys_in_use(), state.secrets.awaiting_reencryption().cloned().collect())
-    });
+    let (keys, waiting): (_, Vec<_>) = server
+        .state
+        .read(|state| (state.keys_in_use(), state.secrets.awaiting_reencryption().cloned().collect()));
     for key in keys {
         server.key(key).await?;
     }

@@ -64,6 +64,9 @@ impl AccessService for AccessApi {
             if !policy.nodes.is_empty() {
                 status::require(state, Feature::NodePolicy)?;
             }
+            if policy.has_ingress_keys() {
+                status::require(state, Feature::Ingress)?;
+            }
             if !policy.backups().is_empty() {
                 status::require(state, Feature::Operations)?;
             }

@@ -1,6 +1,7 @@
 //! `DeployService`: runs the deployment pipeline, a preview or a comparison within the call.
 
 mod diff;
+mod domains;
 mod events;
 mod follow;
 mod forward;

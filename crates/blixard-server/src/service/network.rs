@@ -1,6 +1,7 @@
-//! `NetworkService`: enables the cluster network, reports its status, and collects the hosts' checks.
+//! `NetworkService`: enables the cluster network, reports its status and its domains, and collects the hosts' checks.
 
 pub(super) mod feed;
+mod ingress;
 pub(crate) mod report;
 
 use std::collections::BTreeMap;
@@ -10,12 +11,14 @@ use std::time::Duration;
 use blixard_core::model::command::{Command, NetworkCommand, Outcome};
 use blixard_core::model::{Feature, Role};
 use blixard_core::network::map::NetworkMap;
+use blixard_core::ports::ingress::AcmeClient;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::network_service_server::NetworkService;
 use blixard_proto::v1::{
     AnnounceTunnelRequest, CheckNetworkRequest, CheckNetworkResponse, EnableNetworkRequest,
-    EnableNetworkResponse, HostNetworkCheck, InspectNetworkRequest, InspectNetworkResponse, NetworkHost,
-    NetworkStatusRequest, NetworkStatusResponse,
+    EnableNetworkResponse, HostNetworkCheck, InspectNetworkRequest, InspectNetworkResponse,
+    ListDomainsRequest, ListDomainsResponse, NetworkHost, NetworkStatusRequest, NetworkStatusResponse,
+    RenewCertificateRequest, RenewCertificateResponse,
 };
 use blixard_proto::{address_range, decode_network_report, port_number};
 use blixard_types::NodeId;
@@ -40,6 +43,7 @@ const KEY_LENGTH: usize = 44;
 pub struct NetworkApi {
     pub(super) server: Server,
     pub(super) hosts: Arc<dyn ConsoleAccess>,
+    pub(super) acme: Option<Arc<dyn AcmeClient>>,
 }
 
 /// One host's response to `Inspect`.
@@ -121,6 +125,23 @@ impl NetworkService for NetworkApi {
             *problem = self.server.state.read(|state| caller.redact(state, problem));
         }
         Ok(Response::new(CheckNetworkResponse { range: range.to_string(), hosts }))
+    }
+
+    async fn list_domains(
+        &self,
+        request: Request<ListDomainsRequest>,
+    ) -> Result<Response<ListDomainsResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        self.server.linearize_unless(request.stale).await?;
+        Ok(Response::new(self.domains(&caller)))
+    }
+
+    async fn renew_certificate(
+        &self,
+        request: Request<RenewCertificateRequest>,
+    ) -> Result<Response<RenewCertificateResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        self.renew(request, &caller).await.map(Response::new)
     }
 }
 

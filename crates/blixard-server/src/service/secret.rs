@@ -68,6 +68,7 @@ impl SecretService for SecretApi {
         if server.state.read(|state| state.data.policy.is_own_secret(&id)) {
             server.require_trusted_node(&caller, "set the secrets of the cluster's own backups")?;
         }
+        server.check_certificate_secret(&id, &request.value)?;
         let changed =
             self.store(request_id, caller.principal(), &id, &request.value).await? != Outcome::Unchanged;
         Ok(Response::new(server.state.read(|state| {

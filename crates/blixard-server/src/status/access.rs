@@ -18,6 +18,10 @@ pub(super) fn rejection(rejection: &AccessRejection) -> Status {
             resource.key()
         )),
         AccessRejection::NotAllowed { vm, resource } => precondition(&match (vm.tenant(), resource.key()) {
+            (tenant, Some("egress")) => format!(
+                "narrow `blixard.vm.network.egress`, which needs the cluster network, or ask an admin to raise \
+                 `blixard.cluster.tenants.{tenant}.allow.egress`"
+            ),
             (tenant, Some(key)) => {
                 format!("ask an admin to set `blixard.cluster.tenants.{tenant}.allow.{key}`")
             }

@@ -63,6 +63,9 @@ pub enum Check {
         address: String,
         /// The request path, starting with `/`.
         path: String,
+        /// The `Host` header, if the check sets one.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        host: Option<String>,
     },
     /// Passes if a command in the guest exits with status 0 within 5 s. Needs the guest agent.
     Command {
@@ -72,6 +75,19 @@ pub enum Check {
 }
 
 impl Check {
+    /// Whether this is an HTTP check that sets its `Host` header.
+    #[must_use]
+    pub const fn has_host(&self) -> bool {
+        matches!(self, Self::Http { host: Some(_), .. })
+    }
+
+    /// Gives an HTTP check without a `Host` header the one that `name_of` returns for its port.
+    pub fn default_host(&mut self, name_of: impl FnOnce(u16) -> Option<String>) {
+        if let Self::Http { address, host: host @ None, .. } = self {
+            *host = address.strip_prefix(':').and_then(|port| name_of(port.parse().ok()?));
+        }
+    }
+
     /// The port of a check that has no IP address, and so applies to the VM's address in the cluster network.
     #[must_use]
     pub fn own_port(&self) -> Option<u16> {
@@ -114,6 +130,8 @@ enum WrittenCheck {
         port: Option<PortNumber>,
         /// The request path, starting with `/`.
         path: String,
+        /// The `Host` header. By default it is the port's first domain that is no wildcard, or else the address.
+        host: Option<String>,
     },
     /// Passes if a command in the guest exits with status 0 within 5 s. Needs the guest agent.
     Command {
@@ -133,8 +151,13 @@ impl TryFrom<WrittenCheck> for Check {
         };
         Ok(match written {
             WrittenCheck::Tcp { address, port } => Self::Tcp { address: target(address, port)? },
-            WrittenCheck::Http { address, port, path } => {
-                Self::Http { address: target(address, port)?, path }
+            WrittenCheck::Http { address, port, path, host } => {
+                // An international name is sent in ASCII. Validation refuses any other text that is not ASCII.
+                let ascii = |host: String| match host.parse::<crate::Domain>() {
+                    Ok(domain) if !host.is_ascii() => domain.into(),
+                    _ => host,
+                };
+                Self::Http { address: target(address, port)?, path, host: host.map(ascii) }
             }
             WrittenCheck::Command { argv } => Self::Command { argv },
         })

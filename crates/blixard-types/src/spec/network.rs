@@ -8,8 +8,8 @@ use serde::de::{Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::parse::{duplicate, is_file_name, range, rule_broken};
-use super::{Check, InterfaceKind, Spec, SpecError};
-use crate::TenantName;
+use super::{Check, InterfaceKind, SUBNETS_MAX, Spec, SpecError};
+use crate::{Subnet, TenantName};
 
 /// The network that Blixard gives a VM.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -24,6 +24,67 @@ pub struct Network {
     /// Whether the VM's runner opens its tap with multiple queues.
     #[serde(default)]
     pub multi_queue: bool,
+    /// The machines outside the cluster network to which the VM may connect.
+    #[serde(default, skip_serializing_if = "Egress::is_all")]
+    #[schemars(extend("default" = "all"))]
+    pub egress: Egress,
+    /// IPv4 addresses and ranges that the VM may reach although `egress` excludes them, such as `192.168.1.10`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub allow_to: BTreeSet<Subnet>,
+}
+
+/// The machines outside the cluster network to which a VM may connect. A larger value allows more.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Egress {
+    /// No machine. The VM also cannot resolve names outside the cluster.
+    None,
+    /// Machines with public addresses.
+    Internet,
+    /// Every machine that the host reaches.
+    #[default]
+    All,
+}
+
+impl Egress {
+    /// The IPv4 ranges that `internet` excludes: those for private, shared, local and special use (RFC 6890).
+    pub const PRIVATE: [&str; 10] = [
+        "0.0.0.0/8",
+        "10.0.0.0/8",
+        "100.64.0.0/10",
+        "127.0.0.0/8",
+        "169.254.0.0/16",
+        "172.16.0.0/12",
+        "192.0.0.0/24",
+        "192.168.0.0/16",
+        "198.18.0.0/15",
+        "224.0.0.0/3",
+    ];
+
+    /// Whether there is no limit.
+    #[must_use]
+    pub fn is_all(&self) -> bool {
+        *self == Self::All
+    }
+
+    /// Whether a VM may reach every address of the range.
+    #[must_use]
+    pub fn covers(self, subnet: Subnet) -> bool {
+        let mut private = Self::PRIVATE.iter().filter_map(|text| text.parse::<Subnet>().ok());
+        self.is_all()
+            || self == Self::Internet
+                && !private.any(|range| range.contains(subnet) || subnet.contains(range))
+    }
+}
+
+impl fmt::Display for Egress {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Self::None => "none",
+            Self::Internet => "internet",
+            Self::All => "all",
+        })
+    }
 }
 
 /// The network that a VM is connected to.
@@ -125,6 +186,12 @@ impl Spec {
         self.network_mode() == Some(NetworkMode::Cluster)
     }
 
+    /// The VM's outbound limit. Only the cluster network has one.
+    #[must_use]
+    pub fn egress(&self) -> Egress {
+        self.network.as_ref().map_or(Egress::All, |network| network.egress)
+    }
+
     /// Whether the spec has a key that was added together with the cluster network, and that older nodes reject.
     #[must_use]
     pub fn has_network_keys(&self) -> bool {
@@ -154,6 +221,20 @@ impl Spec {
         let Some(network) = &self.network else { return Ok(()) };
         if let Some(tenant) = network.allow_from.first().filter(|_| !self.uses_cluster_network()) {
             return rule_broken("network.allowFrom".to_owned(), tenant, NEEDS_CLUSTER);
+        }
+        if !network.egress.is_all() && !self.uses_cluster_network() {
+            return rule_broken("network.egress".to_owned(), &network.egress, NEEDS_CLUSTER);
+        }
+        range("network.allowTo", network.allow_to.len() as u64, 0..=SUBNETS_MAX as u64)?;
+        if let Some(subnet) =
+            network.allow_to.iter().find(|subnet| network.egress.is_all() || !subnet.is_ipv4())
+        {
+            let rule = if subnet.is_ipv4() {
+                "this needs `network.egress = \"internet\"` or `\"none\"`"
+            } else {
+                "guests have no IPv6"
+            };
+            return rule_broken("network.allowTo".to_owned(), subnet, rule);
         }
         let mode = match network.mode {
             NetworkMode::Cluster => "cluster",

@@ -132,6 +132,13 @@ impl Spec {
                 let rule = "expected a path that begins with `/` and has no spaces or control characters";
                 return rule_broken(format!("health.checks[{at}].path"), path, rule);
             }
+            let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:[]".contains(&byte);
+            if let Check::Http { host: Some(host), .. } = check
+                && !((1..=260).contains(&host.len()) && host.bytes().all(is_plain))
+            {
+                let rule = "expected a host name such as wiki.example.org, with an optional port";
+                return rule_broken(format!("health.checks[{at}].host"), host, rule);
+            }
         }
         Ok(())
     }

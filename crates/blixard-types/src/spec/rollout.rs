@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::parse::extend_schema;
-use super::Protection;
+use super::{Protection, Routes};
 use crate::VmId;
 
 /// How many replicas of a VM run, and how a deployment replaces them. The serde form is the stored one.
@@ -31,6 +31,9 @@ pub struct Rollout {
     /// The settings for backups and the rollback of data.
     #[serde(skip_serializing_if = "Protection::is_default")]
     pub protection: Protection,
+    /// The domains and other settings of the ports.
+    #[serde(skip_serializing_if = "Routes::is_empty")]
+    pub routes: Routes,
 }
 
 impl Default for Rollout {
@@ -43,6 +46,7 @@ impl Default for Rollout {
             min_healthy_ms: None,
             after: Vec::new(),
             protection: Protection::default(),
+            routes: Routes::new(),
         }
     }
 }

@@ -33,7 +33,7 @@ fn canonical_json_round_trips() {
     let mut spec = Spec::minimal(2, 256);
     spec.health.checks = vec![
         Check::Tcp { address: "10.0.0.2:80".into() },
-        Check::Http { address: "[::1]:80".into(), path: "/".into() },
+        Check::Http { address: "[::1]:80".into(), path: "/".into(), host: None },
     ];
     spec.labels.insert("tier".into(), "web".into());
     spec.vsock_cid = Some(3);

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use blixard_core::cluster::recovery::{self, CannotRecover, Recovery};
 use blixard_core::model::command::{Command, Envelope, MembershipCommand};
-use blixard_core::model::{Departure, Role};
+use blixard_core::model::{ClusterState, Departure, Role};
 use blixard_core::ports::Entropy as _;
 use blixard_core::ports::consensus::ReplicatedMachine as _;
 use blixard_core::time::UnixMillis;
@@ -159,7 +159,7 @@ fn load(options: &RestoreOptions<'_>) -> Result<Loaded, Cause> {
     let cluster = header.cluster_key.iter().chain(&header.other_keys).map(|key| ClusterKey::from_hex(key));
     let cluster = cluster.collect::<Result<Vec<_>, _>>()?;
     let fingerprints: BTreeSet<_> = cluster.iter().map(ClusterKey::fingerprint).collect();
-    if fingerprints != state_store.read(|state| state.secrets.keys_in_use()) {
+    if fingerprints != state_store.read(ClusterState::keys_in_use) {
         return Err("the file's cluster key does not belong to its cluster".into());
     }
     Ok(Loaded { state_store, keys: Keys { authority, cluster }, created: header.created })

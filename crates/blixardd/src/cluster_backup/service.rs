@@ -41,7 +41,7 @@ impl BackupApi {
         let (state_store, authority, created) =
             (Arc::clone(&server.state), server.keyring.authority(), server.clock.wall());
         let mut keys = Vec::new();
-        for fingerprint in server.state.read(|state| state.secrets.keys_in_use()) {
+        for fingerprint in server.state.read(ClusterState::keys_in_use) {
             keys.push(ClusterKey::clone(&*server.key(fingerprint).await?));
         }
         let work = move || create(&state_store, authority.as_deref(), &keys, created, &recipients);
@@ -101,7 +101,7 @@ pub(super) fn create(
     }
     let authority = copy.read(|state| stored_authority(state, authority))?;
     let mut header = Header { created, authority, cluster_key: None, other_keys: Vec::new() };
-    let (in_use, current) = copy.read(|state| (state.secrets.keys_in_use(), state.secrets.key));
+    let (in_use, current) = copy.read(|state| (state.keys_in_use(), state.secrets.key));
     for fingerprint in in_use {
         let Some(key) = keys.iter().find(|key| key.fingerprint() == fingerprint) else {
             let status = Status::unavailable("this server does not have the cluster key yet");

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use blixard_closure::{Downloads, Fetcher};
 use blixard_core::host::unit::HostLayout;
 use blixard_core::model::NodeFacts;
+use blixard_core::ports::ingress::Proxy;
 use blixard_core::ports::{Clock, Entropy as _};
 use blixard_host::guest::Guests;
 use blixard_host::network::ClusterNetwork;
@@ -42,16 +43,17 @@ pub(super) struct AgentDeps {
     /// Lets the node's closure server relay what this host is fetching.
     pub(super) downloads: Downloads,
     pub(super) restic: Restic,
+    pub(super) proxy: Option<Arc<dyn Proxy>>,
 }
 
 pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> {
     let closures = fetcher(config, &deps)?;
-    let AgentDeps { node, servers, systemd, nix, clock, restic, .. } = deps;
+    let AgentDeps { node, servers, systemd, nix, clock, restic, proxy, .. } = deps;
     let volumes = DiskVolumes::new(&config.host.state_dir);
     let daemon = DaemonId(KernelEntropy.id());
     let facts = facts::facts(config);
     let layout = layout(config, &facts)?;
-    let network = network(config, node, systemd.clone())?;
+    let network = network(config, node, systemd.clone(), proxy)?;
     Ok(Host {
         hello: Hello { node, daemon, boot: facts::boot_id()?, facts },
         name: node_name(config.node.name.clone())?.to_string(),
@@ -79,7 +81,12 @@ pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> 
     })
 }
 
-fn network(config: &Config, node: NodeId, systemd: Arc<Systemd>) -> std::io::Result<ClusterNetwork> {
+fn network(
+    config: &Config,
+    node: NodeId,
+    systemd: Arc<Systemd>,
+    proxy: Option<Arc<dyn Proxy>>,
+) -> std::io::Result<ClusterNetwork> {
     let settings = NetworkSettings {
         node,
         port: config.network.port,
@@ -87,7 +94,12 @@ fn network(config: &Config, node: NodeId, systemd: Arc<Systemd>) -> std::io::Res
         peers: config.cluster.peers.clone(),
         program: std::env::current_exe()?,
     };
-    Ok(ClusterNetwork::new(node, config.network.lan.clone(), Arc::new(LinuxNetwork::new(settings, systemd))))
+    Ok(ClusterNetwork::new(
+        node,
+        config.network.lan.clone(),
+        Arc::new(LinuxNetwork::new(settings, systemd)),
+        proxy,
+    ))
 }
 
 /// The paths and devices that this host uses for VMs.

@@ -119,8 +119,11 @@ async fn serve(config: &Config, member: NodeFile, shutdown: &Shutdown) -> Result
     parts.spawn(background(auto_gc::run(nix.clone(), nix.clone(), config.storage.gc_below_bytes())));
     let (access, downloads) = (Arc::new(servers.clone()), services.closures.downloads());
     let restic = super::copies::restic(config, &systemd);
-    let host =
-        agent(config, AgentDeps { node, servers: access, mesh, systemd, nix, clock, downloads, restic })?;
+    let proxy = metrics.add_proxy(super::ingress::proxy(config, &systemd).await);
+    let host = agent(
+        config,
+        AgentDeps { node, servers: access, mesh, systemd, nix, clock, downloads, restic, proxy },
+    )?;
     let (host, nodes) = (metrics.add_host(host), node_directory.clone());
     parts.spawn(background(metrics.run(node, Arc::new(move || nodes.directory()))));
     let address = config.cluster.listen.clone();

@@ -4,11 +4,13 @@ mod sources;
 
 use std::sync::Arc;
 
+use blixard_core::ports::ingress::Proxy;
 use blixard_host::Host;
 use blixard_linux::meter::KernelMeter;
 use blixard_metrics::node::FileSystems;
 use blixard_metrics::{
-    ApiMetrics, ListNodes, MeteredFetcher, MeteredUnits, MeteredWatchdog, Sources, Targets, UsageMonitor,
+    ApiMetrics, ListNodes, MeteredFetcher, MeteredUnits, MeteredWatchdog, ProxySource, Sources, Targets,
+    UsageMonitor,
 };
 use blixard_proto::v1::host_monitoring_service_server::HostMonitoringServiceServer;
 use blixard_server::{Gate, Keyring, Server};
@@ -63,6 +65,11 @@ impl<'a> NodeMetrics<'a> {
         let closures = Arc::new(MeteredFetcher::register(host.closures, &mut self.sources.registry));
         self.sources.local.push(watchdog.clone());
         Host { units: self.units.clone(), watchdog, closures, ..host }
+    }
+
+    /// Adds the metrics of the proxy, if there is one, and returns it.
+    pub(super) fn add_proxy(&mut self, proxy: Option<Arc<dyn Proxy>>) -> Option<Arc<dyn Proxy>> {
+        proxy.inspect(|proxy| self.sources.local.push(Arc::new(ProxySource(Arc::clone(proxy)))))
     }
 
     /// Adds a server's metrics, and returns the gate that counts its calls.

@@ -97,9 +97,11 @@ async fn serve(
     let access =
         ClusterAccess { node, socket: config.api.socket.clone(), log: Arc::clone(&server.log), mesh };
     let builds = BuildsInFlight::default();
+    let (hosts, acme) = (Arc::new(access.clone()), super::ingress::acme_client(config, &systemd));
     let made = Services {
+        network: blixard_server::network_service(&server, hosts.clone(), Some(Arc::clone(&acme))),
         access: access_service(&server, config.token_address()),
-        ..services(&server, builds.clone(), Arc::new(access.clone()))
+        ..services(&server, builds.clone(), hosts.clone())
     };
     let mut parts: JoinSet<Result<(), RunError>> = JoinSet::new();
     let (listener, socket_access) = listen(&config.api.socket, &config.api.group)?;
@@ -107,22 +109,11 @@ async fn serve(
     let serve = config.transfer.serve();
     let closures = ClosureServer::new(nix.clone(), Arc::clone(&server.clock), serve, cluster::caller);
     let restic = super::copies::restic(config, &systemd);
+    let proxy = metrics.add_proxy(super::ingress::proxy(config, &systemd).await);
     let host = config.node.roles.contains(&Role::Host).then(|| {
-        let (mesh, clock) = (access.mesh.clone(), Arc::clone(&server.clock));
-        let (servers, nix) = (Arc::new(access), nix.clone());
-        agent(
-            config,
-            AgentDeps {
-                node,
-                servers,
-                mesh,
-                systemd,
-                nix,
-                clock,
-                downloads: closures.downloads(),
-                restic: restic.clone(),
-            },
-        )
+        let (mesh, clock, downloads) = (access.mesh, Arc::clone(&server.clock), closures.downloads());
+        let (servers, nix, restic) = (hosts.clone(), nix.clone(), restic.clone());
+        agent(config, AgentDeps { node, servers, mesh, systemd, nix, clock, downloads, restic, proxy })
     });
     let host = host.transpose()?.map(|host| metrics.add_host(host));
     let apis = api::Apis {
@@ -171,6 +162,7 @@ async fn serve(
         config.fencing.timings(),
     )));
     spawn_duties(&mut parts, &server);
+    parts.spawn(background(leader::certificates::run(server.clone(), hosts, acme)));
     parts.spawn(background(leader::retention::run(server.clone(), config.storage.keep_generations)));
     parts.spawn(background(auto_gc::run(nix.clone(), nix.clone(), config.storage.gc_below_bytes())));
     parts.spawn(background(bootstrap::announce(server.clone(), name, roles)));

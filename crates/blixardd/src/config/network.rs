@@ -1,4 +1,4 @@
-//! `[network]`: this host's part of the cluster network.
+//! `[network]` and `[ingress]`: this host's part of the cluster network.
 
 use blixard_types::network::TUNNEL_PORT;
 use serde::Deserialize;
@@ -12,6 +12,13 @@ pub(crate) struct Network {
     pub(crate) port: u16,
     /// The interface for guests with `network.mode = "lan"`.
     pub(crate) lan: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Ingress {
+    /// Whether this host serves the VMs' domains on ports 80 and 443.
+    pub(crate) enable: bool,
 }
 
 impl Default for Network {

@@ -1,5 +1,6 @@
 //! Tests of address allocation, published ports and the network map.
 
+mod ingress;
 mod reports;
 
 use std::net::Ipv4Addr;

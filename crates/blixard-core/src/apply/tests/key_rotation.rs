@@ -97,9 +97,9 @@ fn key_stays_in_use_until_its_secrets_are_reencrypted() {
     for command in [rotate(2), reencrypt("under 2", 2), rotate(3), rotate(4)] {
         cluster.ok(command);
     }
-    assert_eq!(cluster.state.secrets.keys_in_use(), [1, 2, 4].map(key).into());
+    assert_eq!(cluster.state.keys_in_use(), [1, 2, 4].map(key).into());
     cluster.ok(reencrypt("under 4", 4));
-    assert_eq!(cluster.state.secrets.keys_in_use(), [1, 4].map(key).into());
+    assert_eq!(cluster.state.keys_in_use(), [1, 4].map(key).into());
     assert_eq!(keys(&cluster), [4, 1, 1]);
 }
 

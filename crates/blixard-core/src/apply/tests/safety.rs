@@ -202,7 +202,9 @@ impl Oracle {
                 }
             }
             Command::Deploy(_) => self.deployed(outcome, after),
-            Command::Data(_) | Command::Rehearse(_) => unreachable!("no such command is generated"),
+            Command::Data(_) | Command::Rehearse(_) | Command::Ingress(_) => {
+                unreachable!("no such command is generated")
+            }
             Command::Membership(command) => self.joined(command, outcome),
             Command::Place { vm, node, epoch } => {
                 assert_eq!(self.open.get(vm), None, "{vm} is placed already");

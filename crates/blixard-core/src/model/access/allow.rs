@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use blixard_types::spec::{
-    InterfaceKind, LABEL_VM, NetworkMode, VolumeKind, is_pci_address, is_plain_directory,
+    Egress, InterfaceKind, LABEL_VM, NetworkMode, VolumeKind, is_pci_address, is_plain_directory,
 };
-use blixard_types::{Spec, TenantName, VmId, VolumeName};
+use blixard_types::{Domain, Spec, Subnet, TenantName, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::{PolicyError, number};
@@ -31,6 +31,15 @@ pub struct Allow {
     pub shared_volumes: BTreeSet<VolumeName>,
     /// Whether VMs may set `placement.preempts`, which can stop the VMs of any tenant.
     pub preemption: bool,
+    /// The domains that VMs may have. A wildcard allows every name below it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub domains: BTreeSet<Domain>,
+    /// The widest `network.egress`. Unlike the other keys, it allows everything by default.
+    #[serde(skip_serializing_if = "Egress::is_all")]
+    pub egress: Egress,
+    /// The ranges beyond `egress` that `network.allowTo` may name.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub networks: BTreeSet<Subnet>,
 }
 
 /// Something outside its tenant that a VM's spec uses.
@@ -49,6 +58,11 @@ pub enum HostResource {
     Preemption,
     /// An affinity rule that names a VM of this other tenant. No policy allows it.
     AffinityTo(TenantName),
+    /// Not part of a spec, so [`HostResource::of`] never lists it.
+    Domain(Domain),
+    /// Each narrower value is listed too, so that a VM that exceeds the policy can approach it.
+    Egress(Egress),
+    Network(Subnet),
 }
 
 impl HostResource {
@@ -74,6 +88,13 @@ impl HostResource {
         used.extend(accounts.cloned().map(Self::Account));
         used.extend(spec.volumes_of(VolumeKind::Shared).map(|(name, _)| Self::SharedVolume(name)));
         used.extend(spec.placement.preempts.then_some(Self::Preemption));
+        used.extend(
+            [Egress::Internet, Egress::All]
+                .into_iter()
+                .filter(|egress| *egress <= spec.egress())
+                .map(Self::Egress),
+        );
+        used.extend(spec.network.iter().flat_map(|network| &network.allow_to).copied().map(Self::Network));
         let rules = [&spec.placement.affinity, &spec.placement.anti_affinity];
         let peers = rules.into_iter().filter_map(|rule| rule.get(LABEL_VM)?.parse::<VmId>().ok());
         let foreign = peers.filter(|peer| peer.tenant() != vm.tenant());
@@ -92,6 +113,9 @@ impl HostResource {
             Self::Account(_) => "accounts",
             Self::SharedVolume(_) => "sharedVolumes",
             Self::Preemption => "preemption",
+            Self::Domain(_) => "domains",
+            Self::Egress(_) => "egress",
+            Self::Network(_) => "networks",
             Self::AffinityTo(_) => return None,
         })
     }
@@ -109,6 +133,10 @@ impl fmt::Display for HostResource {
             Self::Account(name) => write!(out, "the host account {name}"),
             Self::SharedVolume(name) => write!(out, "the shared volume {name}"),
             Self::Preemption => out.write_str("`placement.preempts`"),
+            Self::Domain(domain) => write!(out, "the domain {domain}"),
+            Self::Egress(Egress::All) => out.write_str("outbound connections to private networks"),
+            Self::Egress(_) => out.write_str("outbound connections to the Internet"),
+            Self::Network(subnet) => write!(out, "outbound connections to {subnet}"),
             Self::AffinityTo(tenant) => write!(out, "an affinity rule that names a VM of tenant {tenant}"),
         }
     }
@@ -128,6 +156,11 @@ impl Allow {
             HostResource::SharedVolume(name) => self.shared_volumes.contains(name),
             HostResource::Preemption => self.preemption,
             HostResource::AffinityTo(_) => false,
+            HostResource::Domain(domain) => self.domains.iter().any(|allowed| allowed.contains(domain)),
+            HostResource::Egress(egress) => *egress <= self.egress,
+            HostResource::Network(subnet) => {
+                self.egress.covers(*subnet) || self.networks.iter().any(|allowed| allowed.contains(*subnet))
+            }
         }
     }
 

@@ -10,11 +10,12 @@ use serde_json::Value;
 
 use super::{Allow, NodePolicy, Quota, TenantRole, UserName, number};
 use crate::model::data::{BackupPolicy, CLUSTER_TENANT, ClusterBackup, Repositories};
+use crate::model::ingress::IngressPolicy;
 
 /// Maximum size of a policy's canonical JSON. It fits a few thousand users, and one Raft log entry.
 pub const POLICY_MAX_BYTES: usize = 512 << 10;
 
-/// The tenants, users, nodes, rate limit and backup repositories of a cluster.
+/// The tenants, users, nodes, rate limit, backup repositories and certificates of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default, expecting = "an attribute set")]
 pub struct Policy {
@@ -26,12 +27,14 @@ pub struct Policy {
     pub nodes: BTreeMap<NodeName, NodePolicy>,
     /// The rate limit of each user that has none of its own.
     pub rate_limit: RateLimit,
-    /// Each tenant's repositories, which need no declared tenant. Like `backup`, they require state machine version 10,
-    /// and are stored apart from the rest.
+    /// Each tenant's repositories, which need no declared tenant. Like `backup` and `ingress`, they require state machine
+    /// version 10, and are stored apart from the rest.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub backup_repositories: Repositories,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<ClusterBackup>,
+    #[serde(skip_serializing_if = "IngressPolicy::is_empty")]
+    pub ingress: IngressPolicy,
 }
 
 /// The limits of a declared tenant. They apply to every deployer, including admins.
@@ -124,6 +127,13 @@ impl Policy {
         BackupPolicy { repositories: self.backup_repositories.clone(), cluster: self.backup.clone() }
     }
 
+    /// Whether the policy has a key for the ingress or for outbound limits, which older servers cannot read.
+    pub fn has_ingress_keys(&self) -> bool {
+        let has_keys =
+            |allow: &Allow| !(allow.domains.is_empty() && allow.egress.is_all() && allow.networks.is_empty());
+        !self.ingress.is_empty() || self.tenants.values().any(|tenant| has_keys(&tenant.allow))
+    }
+
     /// Whether a user exists under this policy.
     pub(crate) fn keeps(&self, user: UserName) -> bool {
         user == UserName::ADMIN || self.users.contains_key(&user)
@@ -154,6 +164,9 @@ impl Policy {
                 format!("its secrets are in the tenant {CLUSTER_TENANT}, which the policy must not name");
             return Err(PolicyError::at("backup", problem));
         }
+        self.ingress
+            .validate()
+            .map_err(|(key, problem)| PolicyError::at(&format!("ingress.{key}"), problem))?;
         self.validate_nodes()?;
         self.validate_logins()
     }

@@ -54,7 +54,7 @@ fn error_names_key_and_problem() {
     let errors = invalid.map(|json| Policy::parse(json).unwrap_err().to_string());
     insta::assert_snapshot!(errors.join("\n"), @r#"
     blixard.cluster: expected an attribute set
-    blixard.cluster.user: unknown field `user`, expected one of `tenants`, `users`, `nodes`, `rateLimit`, `backupRepositories`, `backup`
+    blixard.cluster.user: unknown field `user`, expected one of `tenants`, `users`, `nodes`, `rateLimit`, `backupRepositories`, `backup`, `ingress`
     blixard.cluster.tenants.Shop: the tenant name "Shop" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
     blixard.cluster.tenants.shop: invalid type: boolean `true`, expected an attribute set
     blixard.cluster.tenants.shop.quota.vms: expected a whole number, 0 or more, got -1

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::spec::{OnFailure, Protection, Rollout};
+use blixard_types::spec::{OnFailure, Protection, Rollout, Routes};
 use blixard_types::{GenerationNumber, VmId};
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,9 @@ pub struct DeployRollout {
     /// The settings for backups and the rollback of data, by the same names. Needs state machine version 10.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub protection: BTreeMap<VmId, Protection>,
+    /// The domains and other settings of the ports, by the same names. Needs state machine version 10.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub routes: BTreeMap<VmId, Routes>,
 }
 
 /// A command that advances, controls or undoes a deployment.

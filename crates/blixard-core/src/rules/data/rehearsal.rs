@@ -72,8 +72,14 @@ impl ClusterState {
         definition: &VmDefinition,
     ) -> Result<Rehearsal, Rejection> {
         let id = &definition.vm;
-        let spec = isolate(id, &definition.spec)
+        let mut spec = isolate(id, &definition.spec)
             .map_err(|resource| Refused::NotIsolable { vm: id.clone(), resource: resource.to_owned() })?;
+        // The temporary VM has no domains, but its application may expect one.
+        if let Some(routes) = self.ingress.routes.get(self.unit_of(id)) {
+            for check in &mut spec.health.checks {
+                check.default_host(|port| Self::host_name_of(routes, &definition.spec, port));
+            }
+        }
         let clone: VmId = format!("{}/rehearsal-{}", id.tenant(), operation.id)
             .parse()
             .map_err(|_| Refused::CloneExists { vm: id.clone() })?;

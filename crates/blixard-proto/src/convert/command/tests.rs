@@ -41,8 +41,11 @@ fn rich_spec() -> Spec {
     spec.notify = true;
     spec.placement.on_partition = OnPartition::Keep;
     spec.placement.priority = -7;
-    spec.health.checks =
-        vec![Check::Http { address: "[fd00::2]:80".to_owned(), path: "/healthz?a=\"b\"".to_owned() }];
+    spec.health.checks = vec![Check::Http {
+        address: "[fd00::2]:80".to_owned(),
+        path: "/healthz?a=\"b\"".to_owned(),
+        host: None,
+    }];
     spec.labels.insert("ä/\u{0}".to_owned(), "\u{1f980}".to_owned());
     spec
 }
@@ -277,16 +280,16 @@ fn commands() -> Vec<Command> {
         RolloutCommand::RollbackVm { vm: "web".parse().unwrap(), generation: None },
     ];
     all.extend(rollouts.map(Command::Rollout));
-    all.extend(data_commands(&all));
+    all.extend(version_10_commands(&all));
     all
 }
 
-fn data_commands(others: &[Command]) -> Vec<Command> {
-    let rehearse = |command: &Command| {
-        if let Command::Deploy(deploy) = command { Some(Command::Rehearse(deploy.clone())) } else { None }
-    };
+fn version_10_commands(others: &[Command]) -> Vec<Command> {
+    let deploys =
+        others.iter().filter_map(|one| if let Command::Deploy(own) = one { Some(own) } else { None });
     let failed = blixard_core::model::command::DataCommand::EndClusterBackup(Err("full".to_owned()));
-    others.iter().filter_map(rehearse).chain([Command::Data(failed)]).collect()
+    let renew = blixard_core::model::command::IngressCommand::Renew { domain: "a.test".parse().unwrap() };
+    deploys.cloned().map(Command::Rehearse).chain([Command::Data(failed), Command::Ingress(renew)]).collect()
 }
 
 fn envelope(command: Command) -> Envelope {
@@ -318,6 +321,7 @@ fn kind(command: &Command) -> usize {
         Command::Rollout(_) => 1100,
         Command::Data(_) => 1200,
         Command::Rehearse(_) => 1201,
+        Command::Ingress(_) => 1300,
         Command::Fence(_) => 18,
         Command::MoveVm { .. } => 19,
         Command::Volume(_) => 240,
@@ -343,7 +347,7 @@ fn kind(command: &Command) -> usize {
 fn every_command_round_trips() {
     let commands = commands();
     let kinds: std::collections::BTreeSet<_> = commands.iter().map(kind).collect();
-    assert_eq!(kinds.len(), 38);
+    assert_eq!(kinds.len(), 39);
     for command in commands {
         let envelope = envelope(command);
         let bytes = encode_envelope(&envelope).unwrap();

@@ -85,6 +85,9 @@ async fn until_final(
         if final_since.is_some_and(|since| !is_due || now.boot.since(since) >= RESULT_TIMEOUT_MS) {
             let good = stages.iter().all(|(_, stage, _)| stage.is_good());
             emit_unlisted(events, server.state.read(|state| kept_after_failure(state, vms))).await;
+            if good {
+                super::domains::report(server, vms, events).await;
+            }
             emit_addresses(server, vms, events).await;
             emit(events, Event::Finished(Finished { good })).await;
             return Ok(());

@@ -13,7 +13,7 @@ use tonic::Status;
 use super::diff::{ClosurePair, compare_closures};
 use super::events::{Call, emit, emit_messages, emit_unlisted, unlisted_view, volume_warnings};
 use crate::deploy::prune::{self, Unlisted};
-use crate::deploy::{Evaluated, Resolved, protection_changes};
+use crate::deploy::{Evaluated, Resolved, setting_changes};
 use crate::status;
 
 /// What a preview reports.
@@ -35,7 +35,7 @@ impl Call {
         let preview = self.server.state.read(|state| {
             let unlisted = resolved.preview_unlisted(state, &flake);
             let mut warnings = volume_warnings(state, vms.iter().map(|vm| (&vm.vm, &vm.spec)));
-            warnings.extend(protection_changes(state, &flake));
+            warnings.extend(setting_changes(state, &flake));
             let removed = &prune::removed(&unlisted);
             let options =
                 DryRunOptions { take_over: resolved.order.take_over, removed, rollout: &flake.rollout };

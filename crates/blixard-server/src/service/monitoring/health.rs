@@ -7,12 +7,12 @@ use blixard_core::frozen::rollout;
 use blixard_core::model::data::OperationPhase;
 use blixard_core::model::{Deployment, FlakeIdentity, Node};
 use blixard_core::network::map::NetworkMap;
-use blixard_proto::backup_status_view;
 use blixard_proto::v1::problem::Subject;
 use blixard_proto::v1::{
     BackupHealth, ClusterHealth, ClusterHealthRequest, DeploymentRecord, DeploymentStatus, Problem, Severity,
     VmStatus,
 };
+use blixard_proto::{backup_status_view, certificate_problem, ingress_problems};
 use blixard_types::NodeId;
 
 use super::view::{Allocations, ClusterView, VmRow, is_lost};
@@ -59,6 +59,7 @@ fn problems(view: &ClusterView<'_>, vms: &[VmRow<'_>], max: usize) -> (Vec<Probl
     let mut problems: Vec<_> = quorum_problem(view).into_iter().chain(failover_problem(view)).collect();
     problems.extend(view.state.nodes.iter().filter_map(|(id, node)| node_problem(view, *id, node)));
     problems.extend(port_problems(view));
+    problems.extend(domain_problems(view));
     problems.extend(deployment_problems(view));
     problems.extend(backup_problems(view).chain(operation_problems(view)));
     let mut affected: Vec<_> = vms.iter().filter_map(|row| Some((row.problem?, row))).collect();
@@ -126,6 +127,15 @@ fn port_problems(view: &ClusterView<'_>) -> Vec<Problem> {
         }
     }
     problems
+}
+
+fn domain_problems(view: &ClusterView<'_>) -> impl Iterator<Item = Problem> {
+    let sites = view.state.ingress.sites().filter(|site| view.caller.sees(site.unit.tenant()));
+    let of_sites = sites.filter_map(|site| {
+        Some(format!("{}: {}", site.domain, certificate_problem(view.state, site.domain, view.now)?))
+    });
+    let all = ingress_problems(view.state).into_iter().chain(of_sites);
+    all.map(|summary| problem(Severity::Warning, None, summary, "ingress list"))
 }
 
 fn vm_problem(view: &ClusterView<'_>, severity: Severity, row: &VmRow<'_>) -> Problem {

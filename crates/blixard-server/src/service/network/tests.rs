@@ -130,7 +130,7 @@ impl ConsoleAccess for OldHosts {
 }
 
 fn api(bench: &Bench) -> NetworkApi {
-    NetworkApi { server: bench.server.clone(), hosts: Arc::new(OldHosts) }
+    NetworkApi { server: bench.server.clone(), hosts: Arc::new(OldHosts), acme: None }
 }
 
 #[tokio::test(start_paused = true)]

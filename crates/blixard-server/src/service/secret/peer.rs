@@ -1,4 +1,4 @@
-//! `SecretPeerService`: sends a VM's secrets to its host, and the cluster key to servers.
+//! `SecretPeerService`: sends a VM's secrets to its host, certificates to the ingress hosts, and the cluster key to servers.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,8 @@ use blixard_core::model::{ClusterState, KeyPurpose};
 use blixard_pki::ClusterKey;
 use blixard_proto::v1::secret_peer_service_server::SecretPeerService;
 use blixard_proto::v1::{
-    FetchSecretsRequest, FetchSecretsResponse, GetClusterKeyRequest, GetClusterKeyResponse,
-    PutClusterKeyRequest, PutClusterKeyResponse,
+    FetchCertificatesRequest, FetchCertificatesResponse, FetchSecretsRequest, FetchSecretsResponse,
+    GetClusterKeyRequest, GetClusterKeyResponse, PutClusterKeyRequest, PutClusterKeyResponse,
 };
 use blixard_proto::vm_id;
 use blixard_types::{GenerationNumber, HOST_KEY_CREDENTIAL, NodeId, SecretId, VmId};
@@ -66,6 +66,16 @@ impl SecretPeerService for SecretPeerApi {
         Ok(Response::new(FetchSecretsResponse { credentials }))
     }
 
+    async fn fetch_certificates(
+        &self,
+        request: Request<FetchCertificatesRequest>,
+    ) -> Result<Response<FetchCertificatesResponse>, Status> {
+        self.server.linearize().await?;
+        let node = self.server.calling_member(request.extensions())?;
+        let bundles = self.server.certificates_for(node, &request.get_ref().names).await?;
+        Ok(Response::new(FetchCertificatesResponse { bundles }))
+    }
+
     async fn get_key(
         &self,
         request: Request<GetClusterKeyRequest>,
@@ -74,7 +84,7 @@ impl SecretPeerService for SecretPeerApi {
         let node = self.require_server(self.server.calling_member(request.extensions())?)?;
         let wanted = &request.get_ref().fingerprint;
         let fingerprint = self.server.state.read(|state| {
-            let mut keys = state.secrets.keys_in_use().into_iter();
+            let mut keys = state.keys_in_use().into_iter();
             if wanted.is_empty() { state.secrets.key } else { keys.find(|key| key.0[..] == wanted[..]) }
         });
         let key = fingerprint.and_then(|fingerprint| self.server.stored_key(fingerprint));

@@ -1,17 +1,19 @@
 //! Reads the rollout settings from a spec's JSON as a flake writes it, and validates them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
 
 use super::{Promote, Rollout};
 use crate::spec::parse::{check_schema, duplicate, range, rule_broken};
 use crate::spec::{
-    Backup, Claim, Identity, Protection, Spec, SpecError, SpecProblem, VmKind, VolumeKind, units,
+    Backup, Claim, Identity, Protection, Route, Routes, Spec, SpecError, SpecProblem, VmKind, VolumeKind,
+    routing, units,
 };
-use crate::{NameError, TenantName, VmId};
+use crate::{Domain, NameError, Subnet, TenantName, VmId};
 
 const REPLICAS_MAX: u64 = 1000;
 const MIN_HEALTHY_MAX_MS: u64 = 86_400_000;
@@ -27,6 +29,20 @@ struct Written {
     update: WrittenUpdate,
     /// Backs up the VM's local volumes with restic. Changing it restarts nothing.
     backup: Option<Backup>,
+    #[schemars(with = "Routes")]
+    ports: BTreeMap<String, WrittenPort>,
+}
+
+/// The first three keys belong to the spec. They are listed here so that the error for an unknown key names every key.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default, expecting = "struct Port")]
+struct WrittenPort {
+    port: IgnoredAny,
+    publish: IgnoredAny,
+    protocol: IgnoredAny,
+    domains: Vec<Domain>,
+    allow_clients: BTreeSet<Subnet>,
+    prefer_local: bool,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -78,7 +94,7 @@ impl Rollout {
     /// Returns the first problem and its key.
     pub fn parse_with_spec(json: &Value) -> Result<(Spec, Self), SpecError> {
         check_schema(json)?;
-        let Written { replicas, update, backup } =
+        let Written { replicas, update, backup, ports } =
             serde_path_to_error::deserialize(json).map_err(|error| {
                 let key = error.path().to_string();
                 SpecError { key, problem: SpecProblem::Shape(error.into_inner().to_string()) }
@@ -88,11 +104,24 @@ impl Rollout {
         let mut keys = json.as_object().cloned().unwrap_or_default();
         keys.remove("replicas");
         keys.remove("backup");
+        let written =
+            keys.get_mut("ports").and_then(Value::as_object_mut).into_iter().flat_map(Map::values_mut);
+        for port in written.filter_map(Value::as_object_mut) {
+            port.retain(|key, _| !Route::KEYS.contains(&key.as_str()));
+        }
+        let route = |WrittenPort { domains, allow_clients, prefer_local, .. }| Route {
+            domains,
+            allow_clients,
+            prefer_local,
+        };
+        let routes = ports.into_iter().map(|(name, port)| (name, route(port)));
+        let routes = routes.filter(|(_, route)| *route != Route::default()).collect();
         keys.insert("update".to_owned(), json!({ "rollback": rollback }));
         let spec = Spec::from_json(&Value::Object(keys))?;
         let after = parse_after(&spec.tenant, &after)?;
         let protection = Protection { backup, rollback_data };
-        let rollout = Self { replicas, max_parallel, canary, promote, min_healthy_ms, after, protection };
+        let rollout =
+            Self { replicas, max_parallel, canary, promote, min_healthy_ms, after, protection, routes };
         rollout.validate(&spec)?;
         Ok((spec, rollout))
     }
@@ -118,6 +147,12 @@ impl Rollout {
             }
             keys.insert("update".to_owned(), update);
             keys.insert("replicas".to_owned(), json!(self.replicas));
+        }
+        for (name, route) in &self.routes {
+            let port = json.get_mut("ports").and_then(|ports| ports.get_mut(name)?.as_object_mut());
+            if let (Some(port), Value::Object(keys)) = (port, serde_json::to_value(route)?) {
+                port.extend(keys);
+            }
         }
         Ok(json)
     }
@@ -146,6 +181,7 @@ impl Rollout {
             let rule = "a task has no health; VMs that come after it wait until it has succeeded";
             return rule_broken("update.minHealthyMs".to_owned(), &self.min_healthy(), rule);
         }
+        routing::validate(&self.routes, spec)?;
         self.protection.validate(spec, self.replicas.is_some())
     }
 }
@@ -191,6 +227,7 @@ pub(in crate::spec) fn extend_schema(root: &mut Value) {
     let written = schemars::schema_for!(Written).to_value();
     let additions = [
         ("/properties", "/properties", &["backup", "replicas"][..]),
+        ("/$defs/Route/properties", "/$defs/Port/properties", &Route::KEYS[..]),
         ("/$defs", "/$defs", &["Backup", "Keep", "Promote", "RepositoryName"][..]),
         (
             "/$defs/WrittenUpdate/properties",

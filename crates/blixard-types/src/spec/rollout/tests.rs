@@ -137,3 +137,47 @@ fn replica_name_has_its_index_and_must_fit() {
     assert_eq!(replica("shop/web").unwrap(), "shop/web-10");
     assert!(replica(&"a".repeat(60)).is_ok() && replica(&"a".repeat(61)).is_err());
 }
+
+#[test]
+fn routes_stay_out_of_the_spec() {
+    let keys = |port: Value| json!({ "identity": {}, "network": {}, "ports": { "http": port } });
+    let (plain, none) = parse(&keys(json!({ "port": 80, "domains": [], "preferLocal": false }))).unwrap();
+    let (spec, rollout) =
+        parse(&keys(json!({ "port": 80, "domains": ["B.test", "a.test"], "allowClients": ["::1"] })))
+            .unwrap();
+    assert!(spec == plain && none.is_default());
+    assert_eq!(rollout.routes["http"].host_name().unwrap().as_str(), "b.test");
+    assert_eq!(
+        Rollout::parse_with_spec(&rollout.to_json_with_spec(&spec).unwrap()).unwrap(),
+        (spec, rollout)
+    );
+    let errors = [
+        json!({ "port": 80, "domains": ["a.test", "A.test"] }),
+        json!({ "port": 80, "domains": ["https://a.test"] }),
+        json!({ "port": 80, "domains": ["a.test"], "protocol": "udp" }),
+        json!({ "port": 80, "allowClients": ["::1"] }),
+        json!({ "port": 80, "domains": ["a.test"], "allowClients": ["::1"], "publish": 81 }),
+        json!({ "port": 80, "preferLocal": true }),
+        json!({ "port": 80, "domain": "a.test" }),
+    ];
+    let limits = [
+        json!({ "network": { "mode": "lan", "egress": "none" } }),
+        json!({ "network": { "allowTo": ["10.0.0.1"] } }),
+        json!({ "network": { "egress": "none", "allowTo": ["::1"] } }),
+        json!({ "health": { "checks": [{ "kind": "http", "address": "10.0.0.1:80", "path": "/", "host": "a\r\nb" }] } }),
+    ];
+    let errors: Vec<_> = errors.map(keys).iter().chain(&limits).map(refused).collect();
+    insta::assert_snapshot!(errors.join("\n"), @r#"
+    ports.http.domains: "a.test" is used twice
+    ports.http.domains[0]: "https://a.test" is not a valid domain: write only the name, without a scheme, a port or a path
+    ports.http.domains: "a.test" is not allowed: a domain needs a TCP port
+    ports.http.allowClients: "::1/128" is not allowed: this needs `domains`
+    ports.http.allowClients: "::1/128" is not allowed: every client can reach a published port; remove `publish`
+    ports.http.preferLocal: "true" is not allowed: this needs `publish`
+    ports.http.domain: unknown field `domain`, expected one of `port`, `publish`, `protocol`, `domains`, `allowClients`, `preferLocal`
+    network.egress: "none" is not allowed: this needs `network.mode = "cluster"`
+    network.allowTo: "10.0.0.1/32" is not allowed: this needs `network.egress = "internet"` or `"none"`
+    network.allowTo: "::1/128" is not allowed: guests have no IPv6
+    health.checks[0].host: "a\r\nb" is not allowed: expected a host name such as wiki.example.org, with an optional port
+    "#);
+}

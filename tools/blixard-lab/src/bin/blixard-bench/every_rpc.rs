@@ -91,7 +91,7 @@ impl Caller {
             _ if case.level == Level::NoToken => None,
             _ if self.anywhere == Level::NoToken => Some(Refusal::Error(&[Code::Unauthenticated])),
             _ if self.anywhere < case.level => Some(DENIED),
-            Scope::Missing => None,
+            Scope::Missing | Scope::Unknown => None,
             Scope::Object => (self.in_shop < case.level).then_some(DENIED),
             Scope::Token => (self.in_shop != Level::Admin && self.name != "shop-viewer")
                 .then_some(Refusal::Error(&[Code::PermissionDenied, Code::NotFound])),

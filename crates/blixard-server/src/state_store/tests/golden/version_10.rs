@@ -142,3 +142,44 @@ fn version_10_operations_match_golden_digests() {
     assert!(digests.lines().rev().take(count).all(is_accepted), "{digests}");
     insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-wQoU+vmrF/Rraxv20ccKpmLRQSrbVSHUzRtoAlhofS4=");
 }
+
+/// A domain, a failed and a successful order, and a requested renewal.
+#[test]
+fn version_10_ingress_matches_golden_digests() {
+    use blixard_core::model::command::IngressCommand;
+    use blixard_core::model::ingress::{Issued, OrderFailure, Origin};
+    use blixard_core::time::UnixMillis;
+    use blixard_types::spec::Rollout;
+
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V10 };
+    let (name, key) = (|| "a.test".parse().unwrap(), Sha256Hash([2; 32]));
+    let policy =
+        Policy::parse(r#"{"ingress": {"acme": {"email": "a@b.test", "acceptTerms": true}}}"#).unwrap();
+    let json = serde_json::json!({
+        "schema": 1, "resources": { "vcpus": 1, "memoryMib": 64 }, "identity": {}, "network": { "egress": "none" },
+        "ports": { "http": { "port": 80, "domains": ["a.test"] } },
+    });
+    let (own, rollout) = Rollout::parse_with_spec(&json).unwrap();
+    let Command::Deploy(mut web) = deploy("web", "web-1", |spec| *spec = own) else { unreachable!() };
+    web.rollout.routes.insert("web".parse().unwrap(), rollout.routes);
+    let origin =
+        Origin::Acme { server: "https://ca.test".to_owned(), chain: "chain".to_owned(), key, nonce: key };
+    let issued = Issued { id: key, not_before: UnixMillis(0), not_after: UnixMillis(9), origin };
+    let failure = OrderFailure { reason: "refused".to_owned(), has_reached_authority: true };
+    let begin = |attempt| IngressCommand::Begin { name: name(), attempt, thumbprint: Some(key) };
+    let end = |attempt, result| IngressCommand::End { name: name(), attempt, result };
+    let orders = [
+        begin(1),
+        end(1, Err(failure)),
+        IngressCommand::Renew { domain: name() },
+        begin(2),
+        end(2, Ok(issued)),
+    ];
+    let enable = NetworkCommand::Enable { range: "10.9.0.0/16".parse().unwrap() };
+    let apply = AccessCommand::ApplyPolicy { policy: Box::new(policy) };
+    let log = [Command::Network(enable), Command::Access(apply), Command::Deploy(web)];
+    let setup = [members(), vec![announce(1), announce(2)], keys_and_network()].concat();
+    let digests = made_of([setup, log.to_vec(), orders.map(Command::Ingress).to_vec()].concat());
+    assert!(digests.lines().rev().take(5).all(|line| line.contains("Changed")), "{digests}");
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-ZaH7UJilFZqHAbiNuvz5GIVHKm7wWpmkUdBgWuHJT80=");
+}

@@ -16,6 +16,7 @@ pub(super) fn flake(runner: &str, replicas: u32) -> Command {
     let (replicas, after) = (Some(replicas), vec!["store".parse().unwrap()]);
     let settings = Rollout {
         protection: blixard_types::spec::Protection::default(),
+        routes: [].into(),
         replicas,
         max_parallel: 1,
         canary: 1,
@@ -26,6 +27,7 @@ pub(super) fn flake(runner: &str, replicas: u32) -> Command {
     let settings = [("app".parse().unwrap(), settings)].into();
     all.rollout = DeployRollout {
         protection: [].into(),
+        routes: [].into(),
         settings,
         on_failure: OnFailure::RevertAll,
         commit: Some("a".repeat(40)),

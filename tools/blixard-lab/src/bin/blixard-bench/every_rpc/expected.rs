@@ -38,6 +38,8 @@ pub(super) enum Scope {
     Object,
     /// The request names a token of a member of `shop`. It is unknown to other users.
     Token,
+    /// The request names an object of no tenant, so a role in any tenant is enough to learn that it does not exist.
+    Unknown,
     /// The method does not exist.
     Missing,
 }
@@ -136,6 +138,14 @@ fn reads() -> Vec<Case> {
         ),
         case("NetworkService/Status", Viewer, Cluster, &()),
         case("NetworkService/Check", Viewer, Cluster, &()),
+        case("NetworkService/ListDomains", Viewer, Cluster, &()),
+        case(
+            "NetworkService/RenewCertificate",
+            Level::Deployer,
+            Scope::Unknown,
+            &v1::RenewCertificateRequest { domain: "a.test".to_owned(), ..Default::default() },
+        )
+        .failing(Code::NotFound),
         case("VmService/List", Viewer, List, &()),
         case("VmService/List", Viewer, FilteredList, &v1::ListVmsRequest { tenant: tenant(), stale: true }),
         case("VolumeService/List", Viewer, List, &()),
@@ -376,7 +386,7 @@ fn daemon() -> Vec<Case> {
             &["Propose", "ReadIndex", "Renew", "Authority", "Leader", "Directory", "Announce", "Rotation"],
         ),
         ("RaftService", &["Append", "Heartbeat", "Vote", "PreVote", "TransferLeadership", "InstallSnapshot"]),
-        ("SecretPeerService", &["Fetch", "GetKey", "PutKey"]),
+        ("SecretPeerService", &["Fetch", "FetchCertificates", "GetKey", "PutKey"]),
         ("StoreService", &["CollectStore", "CollectOwnStore"]),
     ];
     let methods = services

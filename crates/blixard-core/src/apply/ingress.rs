@@ -1,0 +1,180 @@
+//! Applies the routes of a deployment, the ingress's policy, and the commands for certificates.
+
+use std::collections::BTreeSet;
+
+use blixard_types::spec::DOMAINS_MAX;
+use blixard_types::{Domain, SecretId, Sha256Hash, VmId};
+
+use super::ApplyContext;
+use crate::model::command::{Deploy, IngressCommand, Outcome};
+use crate::model::ingress::{
+    CHAIN_MAX_BYTES, IngressChange, IngressPolicy, Issued, OrderFailure, Origin, Source,
+};
+use crate::model::rejection::{IngressRejection as Refused, Rejection};
+use crate::model::{ClusterState, EventKind, Feature};
+
+impl ClusterState {
+    pub(super) fn change_ingress(
+        &mut self,
+        command: &IngressCommand,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        if !self.has(Feature::Ingress) {
+            return Err(Refused::Unsupported.into());
+        }
+        match command {
+            IngressCommand::Begin { name, attempt, thumbprint } => {
+                self.begin_order(name, *attempt, *thumbprint, context)?;
+            }
+            IngressCommand::End { name, attempt, result } => {
+                self.end_order(name, *attempt, result, context)?;
+            }
+            IngressCommand::Renew { domain } => self.request_renewal(domain, context)?,
+        }
+        Ok(context.changed())
+    }
+
+    fn begin_order(
+        &mut self,
+        name: &Domain,
+        attempt: u64,
+        thumbprint: Option<Sha256Hash>,
+        context: ApplyContext,
+    ) -> Result<(), Refused> {
+        let last = self.ingress.certificates.get(name).map_or(0, |record| record.attempt);
+        let due = self.ingress.wanted().get(name).and_then(|source| self.certificate_due(name, *source));
+        if attempt != last + 1 || due.is_none_or(|due| context.at < due) {
+            return Err(Refused::Outdated { name: name.clone() });
+        }
+        self.drop_unused_certificates(context);
+        self.ingress.certificates.entry(name.clone()).or_default().begin(context.at);
+        if thumbprint.is_some() && thumbprint != self.ingress.thumbprint {
+            (self.ingress.thumbprint, self.ingress.revision) = (thumbprint, context.revision);
+        }
+        Ok(())
+    }
+
+    fn end_order(
+        &mut self,
+        name: &Domain,
+        attempt: u64,
+        result: &Result<Issued, OrderFailure>,
+        context: ApplyContext,
+    ) -> Result<(), Refused> {
+        // After a rotation, the key of a finished order may no longer be kept.
+        let is_usable = match result.as_ref().map(|issued| &issued.origin) {
+            Ok(Origin::Acme { chain, key, .. }) => {
+                chain.len() <= CHAIN_MAX_BYTES && Some(*key) == self.secrets.key
+            }
+            Ok(Origin::Secret { .. }) | Err(_) => true,
+        };
+        let record = self.ingress.certificates.get_mut(name);
+        let record = record.filter(|record| record.attempt == attempt && is_usable);
+        let record = record.ok_or_else(|| Refused::Outdated { name: name.clone() })?;
+        record.ended = attempt;
+        let change = match result {
+            Ok(issued) => {
+                record.succeed(issued.clone(), context.at);
+                self.ingress.revision = context.revision;
+                Some(IngressChange::CertificateIssued { name: name.clone() })
+            }
+            Err(failure) => {
+                // Repeated failures would push other events out.
+                let is_first = record.error.is_none();
+                record.fail(failure, context.at);
+                let reason = record.error.clone().filter(|_| is_first);
+                reason.map(|reason| IngressChange::CertificateFailed { name: name.clone(), reason })
+            }
+        };
+        let uses = |domain| self.ingress.policy.source_of(domain).is_some_and(|(used, _)| used == name);
+        let unit = self.ingress.sites().find(|site| uses(site.domain)).map(|site| site.unit.clone());
+        if let Some((unit, change)) = unit.zip(change) {
+            self.note_ingress(&unit, change, context);
+        }
+        Ok(())
+    }
+
+    fn request_renewal(&mut self, domain: &Domain, context: ApplyContext) -> Result<(), Rejection> {
+        let site = self.ingress.sites().find(|site| site.domain == domain);
+        let site = site.ok_or_else(|| Refused::UnknownDomain { domain: domain.clone() })?;
+        let Some((name, Source::Http(_) | Source::Dns(..))) = self.ingress.policy.source_of(domain) else {
+            return Err(Refused::NotOrdered { domain: domain.clone() }.into());
+        };
+        // A declared certificate may serve other tenants too.
+        if name == domain {
+            self.check_deployer([site.unit], context.by)?;
+        } else {
+            self.check_admin(context.by)?;
+        }
+        let name = name.clone();
+        let record = self.ingress.certificates.entry(name.clone()).or_default();
+        if context.at < record.earliest_request() {
+            let minutes = record.earliest_request().since(context.at).div_ceil(60_000);
+            return Err(Refused::RateLimited { name, minutes }.into());
+        }
+        record.is_requested = true;
+        record.retry();
+        Ok(())
+    }
+
+    /// A domain that returns must not cost another order, so a certificate stays until it expires, while there is room.
+    fn drop_unused_certificates(&mut self, context: ApplyContext) {
+        let ingress = &mut self.ingress;
+        let served = ingress.sites().filter_map(|site| Some(ingress.served(site.domain)?.0));
+        let used: BTreeSet<Domain> = served.chain(ingress.wanted().into_keys()).cloned().collect();
+        let mut room = DOMAINS_MAX;
+        ingress.certificates.retain(|name, record| {
+            let end = record.issued.as_ref().map_or(record.earliest_attempt(), |issued| issued.not_after);
+            used.contains(name)
+                || context.at < end && room.checked_sub(1).inspect(|left| room = *left).is_some()
+        });
+    }
+
+    /// Stores the routes of a deployment whose VMs exist.
+    pub(super) fn set_routes(&mut self, deploy: &Deploy, context: ApplyContext) {
+        let after = self.routes_after(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout);
+        let before = std::mem::replace(&mut self.ingress.routes, after);
+        let units: BTreeSet<&VmId> = before.keys().chain(deploy.rollout.routes.keys()).collect();
+        for unit in units {
+            if before.get(unit) != self.ingress.routes.get(unit) {
+                self.ingress.revision = context.revision;
+                self.note_ingress(unit, IngressChange::RoutesSet, context);
+            }
+        }
+    }
+
+    /// Removes the routes of a unit whose last VM has just been removed.
+    pub(super) fn forget_routes(&mut self, unit: &VmId, context: ApplyContext) {
+        if self.ingress.routes.contains_key(unit) && self.vms_of_unit(unit).next().is_none() {
+            self.ingress.routes.remove(unit);
+            self.ingress.revision = context.revision;
+        }
+    }
+
+    pub(super) fn set_ingress_policy(&mut self, policy: &IngressPolicy, context: ApplyContext) {
+        let ingress = &mut self.ingress;
+        if ingress.policy == *policy {
+            return;
+        }
+        for (name, record) in &mut ingress.certificates {
+            if ingress.policy.source_of(name) != policy.source_of(name) {
+                record.retry();
+            }
+        }
+        (ingress.policy, ingress.revision) = (policy.clone(), context.revision);
+    }
+
+    /// Retries the certificates that depend on a secret that has just changed.
+    pub(super) fn retry_certificates(&mut self, secret: &SecretId) {
+        for (name, _) in self.ingress.policy.secrets().filter(|(_, used)| *used == secret) {
+            if let Some(record) = self.ingress.certificates.get_mut(name) {
+                record.retry();
+            }
+        }
+    }
+
+    fn note_ingress(&mut self, unit: &VmId, change: IngressChange, context: ApplyContext) {
+        let vm = self.vms_of_unit(unit).next().map_or(unit, |(id, _)| id).clone();
+        self.note(context, EventKind::Ingress { vm, change });
+    }
+}

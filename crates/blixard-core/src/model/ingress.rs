@@ -1,0 +1,134 @@
+//! The domains of VMs, and their certificates. Set only from state machine version 10.
+
+mod certificate;
+mod policy;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blixard_types::spec::{Route, Routes};
+use blixard_types::{Domain, NodeId, Revision, Sha256Hash, VmId};
+use serde::{Deserialize, Serialize};
+
+pub use self::certificate::{CHAIN_MAX_BYTES, Certificate, Issued, OrderFailure, Origin};
+pub use self::policy::{Acme, CertificatePolicy, IngressPolicy, Source};
+use super::{ClusterState, Deletion, Presence, ProxyReport, Role, Vm};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct Ingress {
+    pub policy: IngressPolicy,
+    /// The settings of the ports, by the name of the VM or group. No domain occurs twice.
+    pub routes: BTreeMap<VmId, Routes>,
+    /// By the name for which they are issued. One that no domain uses stays until it expires.
+    pub certificates: BTreeMap<Domain, Certificate>,
+    /// The thumbprint of the ACME account's key (RFC 7638), with which any proxy can answer an HTTP challenge.
+    pub thumbprint: Option<Sha256Hash>,
+    /// The revision that last changed what the proxies serve.
+    pub revision: Revision,
+}
+
+/// A domain, and where it leads.
+#[derive(Debug, Clone, Copy)]
+pub struct Site<'a> {
+    pub domain: &'a Domain,
+    /// The VM or group.
+    pub unit: &'a VmId,
+    /// The name of the port.
+    pub port: &'a str,
+    pub route: &'a Route,
+}
+
+/// The domains of these routes.
+pub fn sites(routes: &BTreeMap<VmId, Routes>) -> impl Iterator<Item = Site<'_>> {
+    let ports =
+        routes.iter().flat_map(|(unit, routes)| routes.iter().map(move |(port, route)| (unit, port, route)));
+    ports.flat_map(|(unit, port, route)| {
+        route.domains.iter().map(move |domain| Site { domain, unit, port, route })
+    })
+}
+
+impl Ingress {
+    pub(super) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub fn sites(&self) -> impl Iterator<Item = Site<'_>> {
+        sites(&self.routes)
+    }
+
+    /// The names of the certificates that some domain needs, and where each comes from.
+    pub fn wanted(&self) -> BTreeMap<&Domain, Source<'_>> {
+        self.sites().filter_map(|site| self.policy.source_of(site.domain)).collect()
+    }
+
+    /// The record of a domain's certificate, with the certificate's name.
+    pub fn certificate_of(&self, domain: &Domain) -> Option<(&Domain, &Certificate)> {
+        self.certificates.get_key_value(self.policy.source_of(domain)?.0)
+    }
+
+    /// The certificate that the proxies present for a domain. After a change of the policy, the previous one serves until
+    /// the next is issued.
+    pub fn served(&self, domain: &Domain) -> Option<(&Domain, &Issued)> {
+        let issued = |name: &Domain| {
+            let (name, record) = self.certificates.get_key_value(name)?;
+            Some((name, record.issued.as_ref()?))
+        };
+        let (wanted, _) = self.policy.source_of(domain)?;
+        issued(wanted).or_else(|| issued(domain)).or_else(|| issued(&domain.wildcard()))
+    }
+
+    /// The address of a domain, with `https` if it has or will get a certificate.
+    pub fn url_of(&self, domain: &Domain) -> String {
+        format!("{}://{domain}", if self.policy.source_of(domain).is_some() { "https" } else { "http" })
+    }
+}
+
+/// What happened to a VM's domains.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum IngressChange {
+    RoutesSet,
+    CertificateIssued { name: Domain },
+    CertificateFailed { name: Domain, reason: String },
+}
+
+impl ClusterState {
+    /// Every VM of a unit, also those that are being replaced or deleted.
+    pub fn vms_of_unit<'a>(&'a self, unit: &'a VmId) -> impl Iterator<Item = (&'a VmId, &'a Vm)> {
+        let has_prefix =
+            |id: &VmId| id.tenant() == unit.tenant() && id.name().as_str().starts_with(unit.name().as_str());
+        let candidates = self.vms.range(unit..).take_while(move |(id, _)| has_prefix(id));
+        candidates.filter(move |(id, vm)| vm.rollout.group.as_ref().unwrap_or(id) == unit)
+    }
+
+    /// Whether a unit keeps its domains from other VMs. A deleted one does not.
+    pub(crate) fn holds_domains(&self, unit: &VmId) -> bool {
+        self.vms_of_unit(unit).any(|(_, vm)| vm.deletion == Deletion::Keep)
+    }
+
+    /// The hosts that have the ingress enabled and are not lost.
+    pub fn ingress_hosts(&self) -> impl Iterator<Item = (NodeId, &ProxyReport)> {
+        let is_present =
+            |id: &NodeId| self.nodes.get(id).is_some_and(|node| node.presence == Presence::Present);
+        let reports = self.network.reports.iter().filter(move |(id, _)| is_present(id));
+        reports.filter_map(|(id, report)| Some((*id, report.proxy.as_ref()?)))
+    }
+
+    /// Whether a node may have the private keys of the certificates.
+    pub fn may_terminate_tls(&self, id: NodeId) -> bool {
+        self.nodes.get(&id).is_some_and(|node| match &self.ingress.policy.nodes {
+            Some(names) => names.contains(&node.name),
+            None => node.roles.contains(&Role::Server),
+        })
+    }
+
+    /// The fingerprints of all keys that a server or a backup needs.
+    pub fn keys_in_use(&self) -> BTreeSet<Sha256Hash> {
+        let issued = self.ingress.certificates.values().filter_map(|record| record.issued.as_ref());
+        let derived = issued.filter_map(|issued| match issued.origin {
+            Origin::Acme { key, .. } => Some(key),
+            Origin::Secret { .. } => None,
+        });
+        self.secrets.keys_in_use().into_iter().chain(derived).collect()
+    }
+}

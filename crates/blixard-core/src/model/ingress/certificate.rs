@@ -1,0 +1,132 @@
+//! The record of a certificate, and when the next one may be ordered.
+//!
+//! Let's Encrypt allows 5 failures for a name in an hour, and 5 certificates for it in a week. The limits here stay one
+//! below those.
+
+use blixard_types::{SecretId, Sha256Hash};
+use serde::{Deserialize, Serialize};
+
+use crate::time::UnixMillis;
+
+/// The largest chain that is stored.
+pub const CHAIN_MAX_BYTES: usize = 16 << 10;
+
+const MINUTE_MS: u64 = 60_000;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+const WEEK_MS: u64 = 7 * 24 * HOUR_MS;
+/// How many attempts count against an hour, and how many certificates against a week.
+const RECENT: usize = 4;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct Certificate {
+    pub issued: Option<Issued>,
+    /// Why the last attempt failed.
+    pub error: Option<String>,
+    /// The number of attempts so far.
+    pub attempt: u64,
+    /// The last attempt that has ended.
+    pub ended: u64,
+    /// The consecutive attempts that have not succeeded, including one in progress.
+    pub failures: u32,
+    /// No attempt begins before this time. It is committed before an order, so a leader's death cannot shorten it.
+    pub next_attempt: UnixMillis,
+    /// Whether a user has asked for a renewal.
+    pub is_requested: bool,
+    /// When the latest attempts began that the authority may count as failures.
+    pub attempts: Vec<UnixMillis>,
+    /// When the latest certificates were issued.
+    pub issuances: Vec<UnixMillis>,
+}
+
+/// A certificate that the proxies can present.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Issued {
+    /// The hash of the chain.
+    pub id: Sha256Hash,
+    pub not_before: UnixMillis,
+    pub not_after: UnixMillis,
+    pub origin: Origin,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub enum Origin {
+    /// The private key is not stored. A server derives it from the cluster key `key`, the name and `nonce`.
+    Acme { server: String, chain: String, key: Sha256Hash, nonce: Sha256Hash },
+    /// This version of the secret has the chain and the key.
+    Secret { id: SecretId, version: u64 },
+}
+
+/// Why an attempt has failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct OrderFailure {
+    pub reason: String,
+    /// Whether the attempt may count against the authority's rate limits.
+    pub has_reached_authority: bool,
+}
+
+impl Issued {
+    /// Two thirds of the lifetime.
+    pub fn renewal_time(&self) -> UnixMillis {
+        UnixMillis(self.not_before.0.saturating_add(self.not_after.since(self.not_before) / 3 * 2))
+    }
+}
+
+fn push_recent(times: &mut Vec<UnixMillis>, at: UnixMillis) {
+    times.push(at);
+    times.drain(..times.len().saturating_sub(RECENT));
+}
+
+/// When the oldest of the recent events leaves a window, if they fill it.
+fn window_end(times: &[UnixMillis], window_ms: u64) -> UnixMillis {
+    let oldest = times.first().filter(|_| times.len() >= RECENT);
+    oldest.map_or(UnixMillis(0), |oldest| UnixMillis(oldest.0.saturating_add(window_ms)))
+}
+
+impl Certificate {
+    /// The first moment at which an attempt may begin.
+    pub fn earliest_attempt(&self) -> UnixMillis {
+        self.next_attempt.max(window_end(&self.attempts, HOUR_MS))
+    }
+
+    /// The first moment at which a user may ask for a renewal.
+    pub fn earliest_request(&self) -> UnixMillis {
+        window_end(&self.attempts, HOUR_MS).max(window_end(&self.issuances, WEEK_MS))
+    }
+
+    /// Counts an attempt as failed until it ends. The pauses are 1, 4, 16 and 64 minutes, and so on up to a day.
+    pub(crate) fn begin(&mut self, at: UnixMillis) {
+        push_recent(&mut self.attempts, at);
+        let counted = u32::try_from(self.attempts.len()).unwrap_or_default();
+        let exponent = if self.attempts.len() < RECENT { counted - 1 } else { self.failures.min(6) };
+        self.next_attempt = UnixMillis(at.0.saturating_add((MINUTE_MS << (2 * exponent)).min(24 * HOUR_MS)));
+        (self.attempt, self.failures) = (self.attempt + 1, self.failures.saturating_add(1));
+    }
+
+    pub(crate) fn succeed(&mut self, issued: Issued, at: UnixMillis) {
+        if matches!(issued.origin, Origin::Acme { .. }) {
+            push_recent(&mut self.issuances, at);
+        }
+        self.attempts.clear();
+        (self.issued, self.error, self.failures, self.is_requested) = (Some(issued), None, 0, false);
+        self.next_attempt = UnixMillis(at.0.saturating_add(MINUTE_MS));
+    }
+
+    /// An attempt that the authority has not seen is repeated sooner: after 5 seconds, and up to 15 minutes.
+    pub(crate) fn fail(&mut self, failure: &OrderFailure, at: UnixMillis) {
+        self.error = Some(crate::model::cut_reason(&failure.reason).to_owned());
+        if !failure.has_reached_authority {
+            self.attempts.pop();
+            let pause = (2500_u64 << self.failures.min(10)).min(15 * MINUTE_MS);
+            self.next_attempt = UnixMillis(at.0.saturating_add(pause));
+        }
+    }
+
+    /// Ends the pause, because the cause of a failure may be gone. The hourly limit still applies.
+    pub(crate) fn retry(&mut self) {
+        self.next_attempt = UnixMillis(0);
+    }
+}

@@ -1,0 +1,60 @@
+//! The programs of the ingress: the proxy on a host, and the ACME client on the leader.
+
+use std::collections::BTreeMap;
+
+use blixard_types::{Domain, Sha256Hash, VmId};
+
+use super::BoxFuture;
+use crate::model::ProxyReport;
+use crate::model::ingress::{Acme, CertificatePolicy, OrderFailure};
+use crate::network::map::NetworkMap;
+
+/// A certificate's ID, and its chain and private key in PEM.
+pub type Bundle = (Sha256Hash, String);
+
+/// The responses for one port of a VM or group since the proxy's last reload.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Responses {
+    pub unit: VmId,
+    pub port: String,
+    /// By status, from 1xx to 5xx.
+    pub classes: [u64; 5],
+}
+
+/// A proxy that keeps serving while the daemon is down.
+pub trait Proxy: Send + Sync + 'static {
+    /// The names of the map's certificates that the host has not received yet.
+    fn lacks<'a>(&'a self, map: &'a NetworkMap) -> BoxFuture<'a, Vec<Domain>>;
+
+    /// Stores `received`, and makes the proxy match `map`. It runs only while some VM has an address.
+    fn apply<'a>(
+        &'a self,
+        map: &'a NetworkMap,
+        received: BTreeMap<Domain, Bundle>,
+    ) -> BoxFuture<'a, ProxyReport>;
+
+    /// `None` if the proxy does not respond.
+    fn responses(&self) -> BoxFuture<'_, Option<Vec<Responses>>>;
+}
+
+/// An order for one certificate.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Order {
+    pub name: Domain,
+    pub acme: Acme,
+    /// The private key of the account, in PEM.
+    pub account_key: String,
+    /// The signing request, in PEM.
+    pub request: String,
+    /// For a DNS challenge, its settings and the value of its `environmentSecret`.
+    pub dns: Option<(CertificatePolicy, Vec<u8>)>,
+}
+
+/// Obtains certificates from an authority.
+pub trait AcmeClient: Send + Sync + 'static {
+    /// Fails, with the fix, if the client is not installed.
+    fn check(&self) -> Result<(), String>;
+
+    /// Returns the chain in PEM. Dropping the future ends the order.
+    fn order(&self, order: Order) -> BoxFuture<'_, Result<String, OrderFailure>>;
+}

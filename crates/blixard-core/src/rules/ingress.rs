@@ -1,0 +1,137 @@
+//! Who may have a domain, and when a certificate is due.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blixard_types::spec::{DOMAINS_MAX, Protocol, Routes};
+use blixard_types::{Domain, SecretId, Spec, VmId};
+
+use crate::model::access::HostResource;
+use crate::model::command::DeployRollout;
+use crate::model::ingress::{Certificate, Origin, Site, Source, sites};
+use crate::model::rejection::{AccessRejection, IngressRejection as Refused, Rejection};
+use crate::model::{ClusterState, Feature, PROXY_PORTS};
+use crate::rules::groups::units_of;
+use crate::time::UnixMillis;
+
+impl ClusterState {
+    /// The routes of all units after a deployment of `vms`.
+    pub fn routes_after<'a>(
+        &self,
+        vms: impl IntoIterator<Item = &'a VmId>,
+        rollout: &'a DeployRollout,
+    ) -> BTreeMap<VmId, Routes> {
+        if self.ingress.routes.is_empty() && rollout.routes.is_empty() {
+            return BTreeMap::new();
+        }
+        let units = units_of(vms, &rollout.settings);
+        let deployed: BTreeSet<&VmId> = units.into_iter().flat_map(<[_; 2]>::from).collect();
+        let kept = self
+            .ingress
+            .routes
+            .iter()
+            .filter(|(unit, _)| !deployed.contains(unit) && self.holds_domains(unit));
+        let new = rollout.routes.iter().filter(|(unit, _)| deployed.contains(unit));
+        kept.chain(new).map(|(unit, routes)| (unit.clone(), routes.clone())).collect()
+    }
+
+    /// Checks the domains that a deployment adds.
+    pub fn check_routes<'a>(
+        &self,
+        vms: impl IntoIterator<Item = &'a VmId>,
+        rollout: &'a DeployRollout,
+    ) -> Result<(), Rejection> {
+        if rollout.routes.is_empty() {
+            return Ok(());
+        }
+        if !self.has(Feature::Ingress) {
+            return Err(Refused::Unsupported.into());
+        }
+        let after = self.routes_after(vms, rollout);
+        let wanted = sites(&after).count();
+        if wanted > DOMAINS_MAX {
+            return Err(Refused::TooMany { wanted }.into());
+        }
+        let held: BTreeSet<_> = self.ingress.sites().map(|site| (site.domain, site.unit)).collect();
+        let (old, new): (Vec<Site<'_>>, Vec<_>) =
+            sites(&after).partition(|site| held.contains(&(site.domain, site.unit)));
+        let mut owners: BTreeMap<&Domain, &VmId> = old.iter().map(|site| (site.domain, site.unit)).collect();
+        // The tenants of the names that each wildcard matches.
+        let mut below: BTreeSet<_> =
+            old.iter().map(|site| (site.domain.wildcard(), site.unit.tenant())).collect();
+        for Site { domain, unit, .. } in new {
+            let (vm, tenant) = (unit.clone(), unit.tenant());
+            if self.network.range.is_none() {
+                return Err(Refused::NeedsNetwork { vm }.into());
+            }
+            let resource = HostResource::Domain(domain.clone());
+            let limits = self.access.policy.as_ref().and_then(|policy| policy.tenants.get(tenant));
+            if limits.is_some_and(|limits| !limits.allow.permits(&resource)) {
+                return Err(AccessRejection::NotAllowed { vm, resource }.into());
+            }
+            // A name wins over a wildcard, so it would take the requests of another tenant.
+            let wildcard = domain.wildcard();
+            let is_foreign = owners.get(&wildcard).is_some_and(|owner| owner.tenant() != tenant)
+                || below.iter().any(|(name, other)| name == domain && *other != tenant);
+            let owner = owners.insert(domain, unit);
+            if is_foreign || owner.is_some() {
+                let owner = owner.filter(|owner| owner.tenant() == tenant).cloned().map(Box::new);
+                return Err(Refused::Claimed { vm, domain: domain.clone(), owner }.into());
+            }
+            below.insert((wildcard, tenant));
+        }
+        Ok(())
+    }
+
+    /// Checks that no VM takes a port from the ingress. A VM that has the port already keeps it, and so does its group.
+    pub(crate) fn check_proxy_ports(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Refused> {
+        if self.network.reports.values().all(|report| report.proxy.is_none()) {
+            return Ok(());
+        }
+        let publishes = |spec: &Spec, port: u16| {
+            spec.ports.values().any(|own| own.protocol == Protocol::Tcp && own.publish == Some(port))
+        };
+        for port in PROXY_PORTS {
+            let Some((&vm, _)) = defined.iter().find(|(_, spec)| publishes(spec, port)) else { continue };
+            if !self.vms.values().filter_map(|vm| self.target_spec(vm)).any(|spec| publishes(spec, port)) {
+                return Err(Refused::PortInUse { vm: vm.clone(), port });
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn check_not_for_certificates(&self, secret: &SecretId) -> Result<(), Refused> {
+        let user = self.ingress.policy.secrets().find(|(_, used)| *used == secret);
+        user.map_or(Ok(()), |(name, _)| {
+            Err(Refused::SecretInUse { secret: secret.clone(), name: name.clone() })
+        })
+    }
+
+    /// When the next attempt to obtain a certificate is due. `None` while a supplied one is current.
+    pub fn certificate_due(&self, name: &Domain, source: Source<'_>) -> Option<UnixMillis> {
+        let unknown = Certificate::default();
+        let record = self.ingress.certificates.get(name).unwrap_or(&unknown);
+        let issued = record.issued.as_ref().filter(|_| !record.is_requested);
+        let wanted = match (source, issued.map(|issued| (issued, &issued.origin))) {
+            (Source::Secret(secret), Some((_, Origin::Secret { id, version })))
+                if id == secret && self.secrets.values.get(id).is_some_and(|now| now.version == *version) =>
+            {
+                return None;
+            }
+            // A rotation of the cluster key also replaces the keys that were derived from it.
+            (Source::Http(acme) | Source::Dns(acme, _), Some((issued, Origin::Acme { server, key, .. })))
+                if *server == acme.server && Some(*key) == self.secrets.key =>
+            {
+                issued.renewal_time()
+            }
+            _ => UnixMillis(0),
+        };
+        Some(wanted.max(record.earliest_attempt()))
+    }
+
+    /// The `Host` header for the HTTP checks of a guest's port.
+    pub fn host_name_of(routes: &Routes, spec: &Spec, port: u16) -> Option<String> {
+        let on_port =
+            routes.iter().filter(|(name, _)| spec.ports.get(*name).is_some_and(|own| own.port == port));
+        on_port.filter_map(|(_, route)| route.host_name()).map(ToString::to_string).next()
+    }
+}

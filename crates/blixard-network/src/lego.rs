@@ -1,0 +1,165 @@
+//! Implements [`AcmeClient`] with lego in a sandbox.
+//!
+//! Each order starts in an empty directory. lego gets a signing request, and so never sees a certificate's key.
+
+mod text;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use blixard_core::model::ingress::{CHAIN_MAX_BYTES, OrderFailure};
+use blixard_core::ports::BoxFuture;
+use blixard_core::ports::ingress::{AcmeClient, Order};
+use blixard_core::ports::sandbox::{Access, Limits, Network, ProgramEnd, Sandbox, SandboxedProgram};
+
+use crate::command::find;
+use crate::host::write_file;
+
+/// In memory, and only for root.
+const SECRETS_DIR: &str = "/run/blixard/acme";
+
+/// lego 5 takes its options after the command, and keeps the account's key one directory higher. The provider's variables
+/// come from a file, because every user can read the environment of a unit.
+const SCRIPT: &str = r#"lego=$1 account=/tmp/lego/accounts/$2/$3 key=$3.key chain=/tmp/lego/certificates/$4.crt skip=$5
+shift 5
+mkdir -p "$account/keys" /tmp/webroot
+cp "$ACCOUNT_KEY" "$account/$key"
+cp "$ACCOUNT_KEY" "$account/keys/$key"
+set -- --path /tmp/lego --csr "$REQUEST" "$@"
+case $("$lego" --version) in
+*"version "[5-9]* | *"version v"[5-9]*) set -- run "$@" ${skip:+--dns.propagation.disable-ans} ;;
+*) set -- "$@" ${skip:+--dns.disable-cp} run ;;
+esac
+(
+  while IFS= read -r line; do export "$line"; done <"$VARIABLES"
+  exec "$lego" "$@" >&2
+)
+cat "$chain""#;
+
+const LIMITS: Limits = Limits {
+    time_ms: 2 * 60_000,
+    memory_max: 1 << 30,
+    tasks_max: 256,
+    stdout_max: CHAIN_MAX_BYTES as u64,
+    stderr_max: 1 << 20,
+};
+/// Some providers need many minutes to publish a record.
+const DNS_TIME_MS: u64 = 30 * 60_000;
+
+pub struct Lego {
+    sandbox: Arc<dyn Sandbox>,
+    /// The directories with lego and the usual tools, in the form of `PATH`.
+    path: String,
+}
+
+/// A directory that is deleted with this value.
+struct Scratch(PathBuf);
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+fn before_contact(reason: String) -> OrderFailure {
+    OrderFailure { reason, has_reached_authority: false }
+}
+
+impl Lego {
+    /// Deletes the secrets of any order that an earlier daemon left unfinished.
+    #[must_use]
+    pub fn new(sandbox: Arc<dyn Sandbox>, path: String) -> Self {
+        drop(Scratch(SECRETS_DIR.into()));
+        Self { sandbox, path }
+    }
+
+    fn program(&self) -> Result<String, String> {
+        find(&self.path, "lego")
+            .ok_or_else(|| "lego is not installed: install the package lego on every server".to_owned())
+    }
+
+    fn command(&self, order: &Order, variables: &str, dir: &Path) -> Result<SandboxedProgram, String> {
+        let trusted = order.acme.ca_certificate.as_deref().map(|pem| ("LEGO_CA_CERTIFICATES", pem));
+        let given = [
+            ("ACCOUNT_KEY", order.account_key.as_str()),
+            ("REQUEST", &order.request),
+            ("VARIABLES", variables),
+        ];
+        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+        made.map_err(|cause| format!("cannot create {}: {cause}", dir.display()))?;
+        let mut files = BTreeMap::new();
+        for (name, text) in given.into_iter().chain(trusted) {
+            write_file(&dir.join(name), text.as_bytes(), 0o600).map_err(|error| error.0)?;
+            files.insert(name.to_owned(), dir.join(name));
+        }
+        let script = ["/bin/sh", "-ec", SCRIPT, "sh"].map(str::to_owned);
+        Ok(SandboxedProgram {
+            purpose: "acme",
+            argv: script.into_iter().chain([self.program()?]).chain(arguments(order)).collect(),
+            environment: [("PATH".to_owned(), self.path.clone())].into(),
+            files,
+            groups: Vec::new(),
+            network: Network::Host,
+            limits: if order.dns.is_some() { Limits { time_ms: DNS_TIME_MS, ..LIMITS } } else { LIMITS },
+            access: Access { directory: Some("/tmp"), ..Access::default() },
+        })
+    }
+
+    async fn run(&self, order: Order) -> Result<String, OrderFailure> {
+        let variables =
+            text::variables(order.dns.as_ref().map_or(&[], |(_, secret)| secret)).map_err(before_contact)?;
+        let lines: Vec<_> = variables.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
+        let dir = Scratch(Path::new(SECRETS_DIR).join(order.name.as_str()));
+        let command = self.command(&order, &lines.concat(), &dir.0).map_err(before_contact)?;
+        let mut log = Vec::new();
+        let ended = self.sandbox.run(command, &mut |bytes| log.extend_from_slice(bytes)).await;
+        let log = String::from_utf8_lossy(&log);
+        match ended {
+            Ok(output) if output.end == ProgramEnd::Exited(0) => {
+                Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+            }
+            Ok(_) => Err(text::failure(&order, &log, &variables)),
+            Err(error) => Err(OrderFailure {
+                reason: format!("lego failed: {error}"),
+                ..text::failure(&order, &log, &variables)
+            }),
+        }
+    }
+}
+
+/// The arguments of [`SCRIPT`] after the first.
+fn arguments(Order { name, acme, dns, .. }: &Order) -> Vec<String> {
+    let dns = dns.as_ref().map(|(settings, _)| settings);
+    let mut all = vec![
+        acme.authority().replace(':', "_"),
+        acme.email.clone(),
+        name.as_str().replace('*', "_"),
+        if dns.is_some_and(|dns| dns.skip_propagation_check) { "skip" } else { "" }.to_owned(),
+        format!("--server={}", acme.server),
+        format!("--email={}", acme.email),
+        "--accept-tos".to_owned(),
+        "--http-timeout=20".to_owned(),
+    ];
+    match dns.and_then(|dns| dns.dns_provider.as_ref()) {
+        Some(provider) => all.push(format!("--dns={provider}")),
+        // Nothing reads the directory, because the proxies compute the response.
+        None => all.extend(["--http", "--http.webroot=/tmp/webroot"].map(str::to_owned)),
+    }
+    all.extend(
+        dns.and_then(|dns| dns.dns_resolver.as_ref()).map(|resolver| format!("--dns.resolvers={resolver}")),
+    );
+    all
+}
+
+impl AcmeClient for Lego {
+    fn check(&self) -> Result<(), String> {
+        self.program().map(drop)
+    }
+
+    fn order(&self, order: Order) -> BoxFuture<'_, Result<String, OrderFailure>> {
+        Box::pin(self.run(order))
+    }
+}

@@ -1,0 +1,115 @@
+//! The commands on HAProxy's sockets. See "Unix Socket commands" and "Master CLI" in its management guide.
+
+use std::io;
+use std::time::Duration;
+
+use blixard_core::network::haproxy::{SOCKET_DIR, parse_backend};
+use blixard_core::ports::ingress::Responses;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+use tokio::time::{sleep, timeout};
+
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
+/// A reload reads every certificate.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The proxy faces the Internet, so its replies are bounded.
+const REPLY_MAX: u64 = 16 << 20;
+/// A line must fit HAProxy's buffer of 16 KiB.
+const COMMANDS_PER_LINE: usize = 24;
+
+/// The process that accepts connections.
+pub(super) struct Worker {
+    pub(super) pid: u32,
+    pub(super) fingerprint: String,
+}
+
+async fn ask(socket: &str, command: &str, limit: Duration) -> io::Result<String> {
+    let exchange = async {
+        let mut stream = UnixStream::connect(format!("{SOCKET_DIR}/{socket}.sock")).await?;
+        stream.write_all(format!("{command}\n").as_bytes()).await?;
+        stream.shutdown().await?;
+        let mut reply = Vec::new();
+        stream.take(REPLY_MAX).read_to_end(&mut reply).await?;
+        Ok(String::from_utf8_lossy(&reply).into_owned())
+    };
+    timeout(limit, exchange).await?
+}
+
+pub(super) async fn worker() -> Option<Worker> {
+    let info = ask("worker", "show info", COMMAND_TIMEOUT).await.ok()?;
+    let value = |key: &str| info.lines().find_map(|line| line.strip_prefix(key));
+    Some(Worker { pid: value("Pid: ")?.parse().ok()?, fingerprint: value("description: ")?.to_owned() })
+}
+
+pub(super) async fn await_worker() -> Option<Worker> {
+    let poll = async {
+        loop {
+            match worker().await {
+                Some(worker) => return worker,
+                None => sleep(POLL_INTERVAL).await,
+            }
+        }
+    };
+    timeout(COMMAND_TIMEOUT, poll).await.ok()
+}
+
+/// Returns once the new worker has started. After a failure, the previous one keeps serving.
+pub(super) async fn reload() -> Result<(), String> {
+    let reply = ask("master", "reload", RELOAD_TIMEOUT).await.map_err(|error| error.to_string())?;
+    if reply.starts_with("Success=1") {
+        return Ok(());
+    }
+    // Each alert begins with a process ID, which would make the same failure look new.
+    let alerts = reply.lines().filter_map(|line| Some(line.strip_prefix("[ALERT]")?.split_once(": ")?.1));
+    Err(alerts.collect::<Vec<_>>().join("; "))
+}
+
+pub(super) async fn set_health(servers: impl Iterator<Item = (&String, &bool)>) -> Result<(), String> {
+    let command = |(server, is_healthy): (&String, &bool)| {
+        format!("set server {server} state {}", if *is_healthy { "ready" } else { "maint" })
+    };
+    for commands in servers.map(command).collect::<Vec<_>>().chunks(COMMANDS_PER_LINE) {
+        let reply = ask("worker", &commands.join(";"), COMMAND_TIMEOUT)
+            .await
+            .unwrap_or_else(|error| error.to_string());
+        if !reply.trim().is_empty() {
+            return Err(format!("HAProxy does not accept a change of health: {}", reply.trim()));
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn responses() -> Option<Vec<Responses>> {
+    // 2 selects the backends.
+    parse_responses(&ask("worker", "show stat -1 2 -1", COMMAND_TIMEOUT).await.ok()?)
+}
+
+fn parse_responses(table: &str) -> Option<Vec<Responses>> {
+    let mut lines = table.lines();
+    let first = lines.next()?.split(',').position(|column| column == "hrsp_1xx")?;
+    let row = |line: &str| {
+        let cells: Vec<&str> = line.split(',').collect();
+        let (unit, port) = parse_backend(cells.first()?)?;
+        let classes = std::array::from_fn(|at| {
+            cells.get(first + at).and_then(|cell| cell.parse().ok()).unwrap_or_default()
+        });
+        Some(Responses { unit, port: port.to_owned(), classes })
+    };
+    Some(lines.filter_map(row).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn responses_are_read_by_column_name() {
+        let table = "# pxname,svname,hrsp_1xx,hrsp_2xx,hrsp_3xx,hrsp_4xx,hrsp_5xx,hrsp_other\n\
+                     to_https,BACKEND,0,0,9,0,0,0\nshop:web:http,BACKEND,1,2,3,4,5,6\n\n";
+        let expected =
+            Responses { unit: "shop/web".parse().unwrap(), port: "http".into(), classes: [1, 2, 3, 4, 5] };
+        assert_eq!(parse_responses(table), Some(vec![expected]));
+        assert_eq!(parse_responses("Unknown command\n"), None);
+    }
+}

@@ -1,0 +1,198 @@
+//! The leader obtains the certificates that are due.
+//!
+//! HTTP challenges, DNS challenges and supplied certificates each have their own queue, so that a slow DNS provider
+//! delays no other domain. See docs/design/ingress.md.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use blixard_core::model::command::{Command, IngressCommand};
+use blixard_core::model::ingress::{IngressPolicy, Issued, OrderFailure, Origin, Source};
+use blixard_core::model::{ClusterState, KeyPurpose};
+use blixard_core::ports::ingress::{AcmeClient, Order};
+use blixard_core::time::UnixMillis;
+use blixard_pki::{ClusterKey, WebCertificate};
+use blixard_proto::v1::InspectNetworkRequest;
+use blixard_types::{Domain, NodeId, Revision, Sha256Hash};
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+
+use crate::status::internal;
+use crate::{ConsoleAccess, Server};
+
+/// The longest sleep, so that a change of the clock is noticed.
+const SLEEP_MAX: Duration = Duration::from_mins(1);
+/// The shortest time between two searches for a due certificate.
+const SEARCH_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// How long the proxies have to learn a domain before its challenge.
+const PROXY_TIMEOUT: Duration = Duration::from_secs(8);
+
+struct Duty {
+    server: Server,
+    hosts: Arc<dyn ConsoleAccess>,
+    client: Arc<dyn AcmeClient>,
+}
+
+type Queue = fn(&Source<'_>) -> bool;
+
+/// Runs until the server stops.
+pub async fn run(server: Server, hosts: Arc<dyn ConsoleAccess>, client: Arc<dyn AcmeClient>) {
+    let duty = Duty { server, hosts, client };
+    let queues: [Queue; 3] = [
+        |source| matches!(source, Source::Http(_)),
+        |source| matches!(source, Source::Dns(..)),
+        |source| matches!(source, Source::Secret(_)),
+    ];
+    join_all(queues.map(|queue| duty.work(queue))).await;
+}
+
+fn before_contact(reason: impl Into<String>) -> OrderFailure {
+    OrderFailure { reason: reason.into(), has_reached_authority: false }
+}
+
+/// The certificate that is due first.
+fn next(state: &ClusterState, queue: Queue) -> Option<(UnixMillis, Domain)> {
+    let wanted = state.ingress.wanted().into_iter().filter(|(_, source)| queue(source));
+    let due = wanted.filter_map(|(name, source)| Some((state.certificate_due(name, source)?, name)));
+    due.min().map(|(at, name)| (at, name.clone()))
+}
+
+impl Duty {
+    async fn work(&self, queue: Queue) {
+        let server = &self.server;
+        let mut changes = server.state.changes();
+        loop {
+            changes.mark_unchanged();
+            let due = server.state.read(|state| next(state, queue));
+            let wait = due.as_ref().map(|(at, _)| Duration::from_millis(at.since(server.clock.wall())));
+            match due.filter(|_| wait == Some(Duration::ZERO) && server.log.raft_status().leads()) {
+                Some((_, name)) => {
+                    let deposed =
+                        server.log.raft_statuses().any(|status| std::future::ready(!status.leads()));
+                    tokio::select! {
+                        ended = self.attempt(&name) => if let Err(status) = ended {
+                            tracing::debug!(%name, reason = status.message(), "cannot record a certificate; retrying");
+                            sleep(RETRY_DELAY).await;
+                        },
+                        _ = deposed => sleep(SEARCH_PAUSE).await,
+                    }
+                }
+                None if wait.is_none() && server.state.read(|state| state.ingress.routes.is_empty()) => {
+                    if changes.changed().await.is_err() {
+                        return;
+                    }
+                }
+                None => {
+                    // A follower with a due certificate may become the leader without a change of the state.
+                    let wait = wait.map_or(SLEEP_MAX, |wait| {
+                        if wait.is_zero() { RETRY_DELAY } else { wait.min(SLEEP_MAX) }
+                    });
+                    if let Ok(Err(_)) = timeout(wait, changes.changed()).await {
+                        return;
+                    }
+                    sleep(SEARCH_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn attempt(&self, name: &Domain) -> Result<(), Status> {
+        let server = &self.server;
+        let key = server.key_for(KeyPurpose::Secrets).await?;
+        let (policy, attempt) = server.state.read(|state| {
+            (
+                state.ingress.policy.clone(),
+                state.ingress.certificates.get(name).map_or(0, |record| record.attempt) + 1,
+            )
+        });
+        let thumbprint = policy.acme.as_ref().map(|_| key.acme_account()).transpose().map_err(internal)?;
+        let thumbprint = thumbprint.map(|account| account.thumbprint());
+        let begin = IngressCommand::Begin { name: name.clone(), attempt, thumbprint };
+        server.proposer_here().submit(Command::Ingress(begin)).await?;
+        let result = self.obtain(name, &policy, &key).await;
+        match &result {
+            Ok(_) => tracing::info!(%name, "obtained a certificate"),
+            Err(failure) => tracing::warn!(%name, reason = failure.reason, "cannot obtain a certificate"),
+        }
+        server
+            .proposer()
+            .submit(Command::Ingress(IngressCommand::End { name: name.clone(), attempt, result }))
+            .await?;
+        Ok(())
+    }
+
+    async fn obtain(
+        &self,
+        name: &Domain,
+        policy: &IngressPolicy,
+        key: &ClusterKey,
+    ) -> Result<Issued, OrderFailure> {
+        let (acme, dns) = match policy.source_of(name).map(|(_, source)| source) {
+            None => return Err(before_contact("the policy has changed")),
+            Some(Source::Secret(id)) => {
+                let (certificate, version) =
+                    self.server.supplied_certificate(name, id).await.map_err(before_contact)?;
+                return Ok(certificate.issued(Origin::Secret { id: id.clone(), version }));
+            }
+            Some(Source::Http(acme)) => (acme, None),
+            Some(Source::Dns(acme, settings)) => {
+                let variables = match &settings.environment_secret {
+                    Some(id) => self.server.secret_value(id).await.map_err(before_contact)?.0,
+                    None => Vec::new(),
+                };
+                (acme, Some((settings.clone(), variables)))
+            }
+        };
+        self.client.check().map_err(before_contact)?;
+        if dns.is_none() {
+            self.await_proxies().await?;
+        }
+        let failed = |error: &dyn std::error::Error| before_contact(format!("cannot create a key: {error}"));
+        let nonce = Sha256Hash::of(&self.server.entropy.id());
+        let own = key.certificate_key(name, nonce).map_err(|error| failed(&error))?;
+        let account_key = key.acme_account().map_err(|error| failed(&error))?.to_pem();
+        let request = own.request(name).map_err(|error| failed(&error))?;
+        let chain = self
+            .client
+            .order(Order { name: name.clone(), acme: acme.clone(), account_key, request, dns })
+            .await?;
+        let certificate = WebCertificate::parse(name, format!("{chain}\n{}", own.to_pem()).as_bytes())
+            .map_err(|error| OrderFailure {
+                reason: format!("cannot use the authority's response: {error}"),
+                has_reached_authority: true,
+            })?;
+        let (server, chain) = (acme.server.clone(), certificate.chain().to_owned());
+        Ok(certificate.issued(Origin::Acme { server, chain, key: key.fingerprint(), nonce }))
+    }
+
+    /// A challenge that reaches a proxy too early fails, and counts against the authority's limits.
+    async fn await_proxies(&self) -> Result<(), OrderFailure> {
+        let (revision, hosts): (_, Vec<NodeId>) = self.server.state.read(|state| {
+            let hosts = state
+                .ingress_hosts()
+                .filter(|(_, proxy)| proxy.problem.is_none() || proxy.ports.contains(&80));
+            (state.ingress.revision, hosts.map(|(id, _)| id).collect())
+        });
+        let ready =
+            join_all(hosts.into_iter().map(|host| timeout(PROXY_TIMEOUT, self.await_proxy(host, revision))))
+                .await;
+        if ready.iter().any(Result::is_ok) {
+            return Ok(());
+        }
+        Err(before_contact("no ingress host serves port 80, so none can answer the challenge"))
+    }
+
+    async fn await_proxy(&self, host: NodeId, revision: Revision) {
+        let applied = || async {
+            let response =
+                self.hosts.network_of(host).await.ok()?.inspect(InspectNetworkRequest { probe: false }).await;
+            response.ok()?.into_inner().proxy_revision
+        };
+        while applied().await.is_none_or(|applied| applied < revision.0) {
+            sleep(SEARCH_PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Tells the caller of a deployment whether its domains work.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use blixard_core::model::ClusterState;
+use blixard_core::model::command::DeployedVm;
+use blixard_proto::{certificate_problem, ingress_problems};
+use blixard_types::Domain;
+
+use super::events::{Events, emit_messages};
+use crate::Server;
+
+/// Most orders take a few seconds, so the URL usually works when it is printed.
+const ORDER_WAIT: Duration = Duration::from_secs(20);
+/// The most domains that get a warning of their own.
+const WARNINGS_MAX: usize = 10;
+
+/// Waits for the first order of each new certificate, and then warns of every problem. None of them fails the deployment.
+pub(super) async fn report(server: &Server, vms: &[DeployedVm], events: &Events) {
+    let domains: Vec<Domain> = server.state.read(|state| {
+        let units: BTreeSet<_> = vms.iter().map(|deployed| state.unit_of(&deployed.vm)).collect();
+        state
+            .ingress
+            .sites()
+            .filter(|site| units.contains(site.unit))
+            .map(|site| site.domain.clone())
+            .collect()
+    });
+    if domains.is_empty() {
+        return;
+    }
+    let is_pending = |state: &ClusterState, domain: &Domain| {
+        let ingress = &state.ingress;
+        ingress.policy.source_of(domain).is_some()
+            && ingress.certificate_of(domain).is_none_or(|(_, own)| own.ended == 0)
+    };
+    let is_waiting = || server.state.read(|state| domains.iter().any(|domain| is_pending(state, domain)));
+    let mut changes = server.state.changes();
+    if is_waiting() {
+        emit_messages(events, vec!["waiting for certificates".to_owned()]).await;
+        let _ = tokio::time::timeout(ORDER_WAIT, async {
+            while is_waiting() && changes.changed().await.is_ok() {}
+        })
+        .await;
+    }
+    let warnings = server.state.read(|state| {
+        let problem = |domain| {
+            let pending = || "its certificate is still being ordered; see `blixard ingress list`".to_owned();
+            let problem = certificate_problem(state, domain, server.clock.wall());
+            Some(format!("{domain}: {}", problem.or_else(|| is_pending(state, domain).then(pending))?))
+        };
+        let all =
+            ingress_problems(state).into_iter().chain(domains.iter().filter_map(problem).take(WARNINGS_MAX));
+        all.map(|problem| format!("warning: {problem}")).collect()
+    });
+    emit_messages(events, warnings).await;
+}

@@ -1,0 +1,162 @@
+//! Lists the domains, renews a certificate on request, and sends certificates to the ingress hosts.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use blixard_core::model::ClusterState;
+use blixard_core::model::access::TenantRole;
+use blixard_core::model::command::{Command, IngressCommand};
+use blixard_core::model::ingress::Origin;
+use blixard_core::model::rejection::IngressRejection;
+use blixard_pki::WebCertificate;
+use blixard_proto::v1::fetch_certificates_response::Bundle;
+use blixard_proto::v1::{ListDomainsResponse, RenewCertificateRequest, RenewCertificateResponse};
+use blixard_proto::{domain_view, ingress_problems};
+use blixard_types::{Domain, NodeId, SecretId};
+use tonic::Status;
+
+use super::NetworkApi;
+use crate::keyring::Encrypted;
+use crate::status::internal;
+use crate::{Caller, Server, status};
+
+/// How long a call waits for the order that it has asked for.
+const RENEWAL_WAIT: Duration = Duration::from_secs(45);
+const NAMES_MAX: usize = 100;
+
+fn domain(text: &str) -> Result<Domain, Status> {
+    text.parse().map_err(|error: blixard_types::DomainError| Status::invalid_argument(error.to_string()))
+}
+
+impl NetworkApi {
+    pub(super) fn domains(&self, caller: &Caller) -> ListDomainsResponse {
+        let (server, now) = (&self.server, self.server.clock.wall());
+        server.state.read(|state| {
+            let sites = state.ingress.sites().filter(|site| caller.sees(site.unit.tenant()));
+            let mut domains: Vec<_> = sites.map(|site| domain_view(state, site, now)).collect();
+            domains.sort_by(|first, other| first.domain.cmp(&other.domain));
+            let mut problems = ingress_problems(state);
+            let client = self.acme.as_ref().filter(|_| state.ingress.policy.acme.is_some());
+            let missing = client.and_then(|client| client.check().err());
+            problems.extend(missing.map(|problem| format!("{}: {problem}", state.name_of(server.node))));
+            let mut hosts: Vec<_> = state.ingress_hosts().map(|(id, _)| state.name_of(id)).collect();
+            hosts.sort();
+            ListDomainsResponse { domains, hosts, problems }
+        })
+    }
+
+    pub(super) async fn renew(
+        &self,
+        request: RenewCertificateRequest,
+        caller: &Caller,
+    ) -> Result<RenewCertificateResponse, Status> {
+        let server = &self.server;
+        let (id, domain) = (server.request_id(&request.request_id)?, domain(&request.domain)?);
+        caller.acts_on(&domain);
+        server.linearize().await?;
+        let unit = server
+            .state
+            .read(|state| Some(state.ingress.sites().find(|site| *site.domain == domain)?.unit.clone()));
+        let unknown =
+            || status::rejection(&IngressRejection::UnknownDomain { domain: domain.clone() }.into());
+        let unit = unit.filter(|unit| caller.sees(unit.tenant())).ok_or_else(unknown)?;
+        caller.require(unit.tenant(), TenantRole::Deployer)?;
+        let mut changes = server.state.changes();
+        let ends = |state: &ClusterState| {
+            state.ingress.certificate_of(&domain).map_or(0, |(_, record)| record.ended)
+        };
+        let before = server.state.read(ends);
+        server
+            .ask_for(
+                id,
+                caller.principal(),
+                Command::Ingress(IngressCommand::Renew { domain: domain.clone() }),
+            )
+            .await?;
+        let wait = async { while server.state.read(ends) == before && changes.changed().await.is_ok() {} };
+        let ended = tokio::time::timeout(RENEWAL_WAIT, wait).await.is_ok();
+        let view = |state: &ClusterState| {
+            let site = state.ingress.sites().find(|site| *site.domain == domain && *site.unit == unit)?;
+            Some(domain_view(state, site, server.clock.wall()))
+        };
+        Ok(RenewCertificateResponse { ended, domain: Some(server.state.read(view).ok_or_else(unknown)?) })
+    }
+}
+
+impl Server {
+    /// Reads a supplied certificate, and returns it with the version of its secret.
+    pub(crate) async fn supplied_certificate(
+        &self,
+        name: &Domain,
+        id: &SecretId,
+    ) -> Result<(WebCertificate, u64), String> {
+        let (value, version) = self.secret_value(id).await?;
+        let parsed = WebCertificate::parse(name, &value);
+        Ok((parsed.map_err(|error| format!("cannot use the secret {id}: {error}"))?, version))
+    }
+
+    /// The value and the version of a secret that the policy names.
+    pub(crate) async fn secret_value(&self, id: &SecretId) -> Result<(Vec<u8>, u64), String> {
+        let found = self
+            .state
+            .read(|state| Encrypted::of(&state.secrets, id).zip(Some(state.secrets.values.get(id)?.version)));
+        let (secret, version) =
+            found.ok_or_else(|| format!("the secret {id} is not set: run `blixard secret set {id}`"))?;
+        Ok((self.decrypt(&secret).await.map_err(|status| status.message().to_owned())?, version))
+    }
+
+    /// Refuses a value that the policy names as a certificate, and that is none.
+    pub(crate) fn check_certificate_secret(&self, id: &SecretId, value: &[u8]) -> Result<(), Status> {
+        let names: Vec<Domain> = self.state.read(|state| {
+            let declared = state.ingress.policy.certificates.iter();
+            declared
+                .filter(|(_, own)| own.secret.as_ref() == Some(id))
+                .map(|(name, _)| name.clone())
+                .collect()
+        });
+        names.iter().try_for_each(|name| {
+            WebCertificate::parse(name, value).map(drop).map_err(|error| {
+                let refused = Status::invalid_argument(format!(
+                    "secret {id} is the certificate for {name}, but {error}"
+                ));
+                blixard_proto::hint::with_hint(
+                    refused,
+                    "pass the chain and its key, as in `cat fullchain.pem key.pem`",
+                )
+            })
+        })
+    }
+
+    /// The chains and keys for an ingress host.
+    pub(crate) async fn certificates_for(
+        &self,
+        node: NodeId,
+        names: &[String],
+    ) -> Result<BTreeMap<String, Bundle>, Status> {
+        if !self.state.read(|state| state.may_terminate_tls(node)) {
+            return Err(Status::permission_denied("this node is not in `blixard.cluster.ingress.nodes`"));
+        }
+        if names.len() > NAMES_MAX {
+            return Err(Status::invalid_argument(format!("names: the limit is {NAMES_MAX}")));
+        }
+        let mut bundles = BTreeMap::new();
+        for text in names {
+            let name = domain(text)?;
+            let Some(issued) = self.state.read(|state| state.ingress.certificates.get(&name)?.issued.clone())
+            else {
+                continue;
+            };
+            let pem = match issued.origin {
+                Origin::Acme { chain, key, nonce, .. } => {
+                    chain + &self.key(key).await?.certificate_key(&name, nonce).map_err(internal)?.to_pem()
+                }
+                Origin::Secret { id, .. } => match self.supplied_certificate(&name, &id).await {
+                    Ok((certificate, _)) if certificate.id() == issued.id => certificate.bundle(),
+                    _ => continue,
+                },
+            };
+            bundles.insert(text.clone(), Bundle { id: issued.id.0.to_vec().into(), pem });
+        }
+        Ok(bundles)
+    }
+}

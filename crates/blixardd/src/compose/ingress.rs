@@ -1,0 +1,25 @@
+//! Assembles the programs of the ingress.
+
+use std::sync::Arc;
+
+use blixard_core::ports::ingress::{AcmeClient, Proxy};
+use blixard_network::{HaProxy, Lego};
+use blixard_systemd::{Systemd, UNIT_PATH};
+
+use super::nix::sandbox;
+use crate::config::Config;
+
+/// The proxy of an ingress host. On any other node, the one that an earlier configuration enabled is stopped.
+pub(super) async fn proxy(config: &Config, systemd: &Arc<Systemd>) -> Option<Arc<dyn Proxy>> {
+    if config.ingress.enable {
+        return Some(Arc::new(HaProxy::new(systemd.clone(), UNIT_PATH)));
+    }
+    if let Err(reason) = HaProxy::remove(systemd.as_ref()).await {
+        tracing::warn!(reason, "cannot stop the ingress");
+    }
+    None
+}
+
+pub(super) fn acme_client(config: &Config, systemd: &Systemd) -> Arc<dyn AcmeClient> {
+    Arc::new(Lego::new(Arc::new(sandbox(config, systemd, None)), std::env::var("PATH").unwrap_or_default()))
+}
