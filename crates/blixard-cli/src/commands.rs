@@ -11,6 +11,7 @@ mod deployment;
 mod doctor;
 mod events;
 mod gc;
+mod ingress;
 mod network;
 mod node;
 mod operation;
@@ -53,6 +54,7 @@ use deploy::plan::PlanArgs;
 use deployment::DeploymentCommand;
 use events::{EventFilter, EventsArgs};
 use gc::GcArgs;
+use ingress::IngressCommand;
 use network::NetworkCommand;
 use node::NodeCommand;
 use operation::OperationCommand;
@@ -163,6 +165,9 @@ pub(crate) enum Command {
     /// Test the network between hosts.
     #[command(subcommand)]
     Network(NetworkCommand),
+    /// List the domains that the ingress serves, and renew their certificates.
+    #[command(subcommand)]
+    Ingress(IngressCommand),
     /// Rebalance VMs across nodes with as few moves as possible.
     ///
     /// Moves VMs whose host no longer matches their constraints, VMs whose affinities prefer another host, and VMs on
@@ -361,6 +366,7 @@ async fn dispatch(session: &mut Session<'_>, command: Command) -> Result {
         Command::Secret(command) => secret::run(session, command).await,
         Command::Node(command) => node::run(session, command).await,
         Command::Cluster(command) => cluster::run(session, command).await,
+        Command::Ingress(command) => ingress::run(session, command).await,
         Command::Network(NetworkCommand::Check) => network::check(session).await,
         Command::Rebalance(args) => rebalance::run(session, &args).await,
         Command::Events(args) => events::list(session, &args).await,

@@ -4,7 +4,7 @@ mod checks;
 
 use std::io::{self, Write as _};
 
-use blixard_proto::v1::StatusRequest;
+use blixard_proto::v1::{ListDomainsRequest, StatusRequest};
 use blixard_view::count;
 use serde::Serialize;
 
@@ -13,6 +13,7 @@ use crate::error::{Failure, Result};
 use crate::machine::Machine;
 use crate::output::{Format, Out, json};
 use crate::resources::status;
+use crate::session::call;
 use checks::{Check, Status, check_machine, cluster};
 
 #[derive(Serialize)]
@@ -28,7 +29,9 @@ pub(super) async fn run(
     target: &Target,
     machine: impl Future<Output = Machine>,
 ) -> Result {
-    let status = status::try_read(target, StatusRequest { members: true, ..StatusRequest::default() }).await;
+    let read = status::try_connect(target, StatusRequest { members: true, ..StatusRequest::default() }).await;
+    let channel = read.as_ref().ok().map(|(channel, _)| channel.clone());
+    let status = read.map(|(_, status)| status);
     let [mut daemon, peers] = cluster::check(status.as_ref(), env!("CARGO_PKG_VERSION"));
     if let Some(hint) = status.as_ref().err().and_then(Failure::first_hint).filter(|_| target.is_remote()) {
         daemon.fix = Some(hint.to_owned());
@@ -46,6 +49,18 @@ pub(super) async fn run(
         }
     };
     checks.extend([daemon, peers]);
+    if let Some(channel) = channel {
+        let request = call(ListDomainsRequest { stale: true });
+        checks.extend(
+            channel
+                .network()
+                .list_domains(request)
+                .await
+                .ok()
+                .iter()
+                .flat_map(|listed| cluster::ingress(listed.get_ref())),
+        );
+    }
     let failed = checks.iter().filter(|check| check.status == Status::Failed).count();
     let written = match format {
         Format::Json => json::write(out, &Report { ok: failed == 0, checks }),

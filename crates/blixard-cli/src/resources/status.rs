@@ -5,7 +5,7 @@ use std::time::Duration;
 use blixard_proto::v1::{ClusterHealth, ClusterHealthRequest, StatusRequest, StatusResponse};
 use blixard_view::one_line;
 
-use crate::connect::{Target, connect};
+use crate::connect::{Channel, Target, connect};
 use crate::error::{ErrorKind, Failure, Result};
 use crate::session::{Session, call};
 
@@ -34,6 +34,14 @@ pub(crate) async fn read_status(session: &mut Session<'_>, request: StatusReques
 
 /// Connects to the daemon and reads the cluster's status, for a command that continues if this fails.
 pub(crate) async fn try_read(target: &Target, request: StatusRequest) -> Result<StatusResponse> {
+    Ok(try_connect(target, request).await?.1)
+}
+
+/// Like [`try_read`], and also returns the connection.
+pub(crate) async fn try_connect(
+    target: &Target,
+    request: StatusRequest,
+) -> Result<(Channel, StatusResponse)> {
     // The timeout excludes an SSH login, which may wait for a password.
     let logged_in = if target.is_remote() { Some(connect(target).await?) } else { None };
     let read = async {
@@ -41,7 +49,8 @@ pub(crate) async fn try_read(target: &Target, request: StatusRequest) -> Result<
             Some(channel) => channel,
             None => connect(target).await?,
         };
-        Ok(channel.cluster().status(request).await?.into_inner())
+        let status = channel.cluster().status(request).await?.into_inner();
+        Ok((channel, status))
     };
     let timed_out = |_| Err(Failure::new(ErrorKind::Unreachable, "blixardd did not respond in time"));
     tokio::time::timeout(OPTIONAL_TIMEOUT, read).await.unwrap_or_else(timed_out)

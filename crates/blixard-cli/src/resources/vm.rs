@@ -153,12 +153,22 @@ pub(crate) struct Port {
     /// The programs of hosts that listen on the published port.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) conflicts: Vec<String>,
+    /// The URL of each of the port's domains.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) urls: Vec<String>,
 }
 
 impl From<v1::VmPort> for Port {
     fn from(port: v1::VmPort) -> Self {
         let protocol = port.protocol().label();
-        Self { name: port.name, port: port.port, publish: port.publish, protocol, conflicts: port.conflicts }
+        Self {
+            name: port.name,
+            port: port.port,
+            publish: port.publish,
+            protocol,
+            conflicts: port.conflicts,
+            urls: port.urls,
+        }
     }
 }
 

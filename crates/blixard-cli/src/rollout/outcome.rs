@@ -158,12 +158,15 @@ pub(super) fn stage_line(reached: &StageReached, is_pending: bool, detail: &str)
     format!("{}: {status}{detail}", reached.vm)
 }
 
-/// The addresses of deployed VMs, and then a warning for each conflict on their ports.
+/// The addresses and URLs of deployed VMs, and then a warning for each conflict on their ports.
 pub(super) fn address_lines(vms: &[DeployedVm]) -> impl Iterator<Item = String> {
     let conflicts: BTreeSet<_> =
         vms.iter().flat_map(|vm| &vm.ports).flat_map(|port| &port.conflicts).collect();
     let warnings = conflicts.into_iter().map(|conflict| format!("warning: {}", one_line(conflict)));
-    vms.iter().filter_map(address_line).chain(warnings)
+    // Replicas share their URLs.
+    let urls: BTreeSet<_> = vms.iter().flat_map(|vm| &vm.ports).flat_map(|port| &port.urls).collect();
+    let urls = urls.into_iter().map(|url| format!("URL: {}", one_line(url)));
+    vms.iter().filter_map(address_line).chain(urls).chain(warnings)
 }
 
 /// The line with a deployed VM's DNS name, address and published ports, if the VM has an address.

@@ -33,6 +33,7 @@ async fn help_lists_commands_and_exit_codes() {
       node         Inspect, cordon, drain and remove nodes
       cluster      Set up the cluster and inspect its servers
       network      Test the network between hosts
+      ingress      List the domains that the ingress serves, and renew their certificates
       rebalance    Rebalance VMs across nodes with as few moves as possible
       events       Show cluster events, oldest first
       watch        Stream new cluster events until interrupted

@@ -51,6 +51,9 @@ fn write_text(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
             vm.ports.iter().map(|port| format!("{} {port}", one_line(&port.name))).collect();
         out.field("Ports", ports.join(", "))?;
     }
+    for url in vm.ports.iter().flat_map(|port| &port.urls) {
+        out.field("URL", one_line(url))?;
+    }
     out.field("Generation", generation_text(vm))?;
     out.optional_field("Deployed", deployed_at(vm).map(|at_ms| out.time_ago(at_ms)))?;
     let target = vm.generations.iter().find(|generation| generation.number == vm.generation);

@@ -1,7 +1,7 @@
 //! The checks of `blixard doctor` that concern the local daemon and the other nodes.
 
-use blixard_proto::v1::StatusResponse;
-use blixard_view::count;
+use blixard_proto::v1::{ListDomainsResponse, StatusResponse};
+use blixard_view::{count, one_line};
 
 use super::{Check, Status};
 use crate::error::{ErrorKind, Failure};
@@ -30,6 +30,22 @@ fn daemon(status: &StatusResponse, own_version: &str) -> Check {
     }
     let fix = "install the same version of both, and run `systemctl restart blixardd`";
     Check::warning("daemon", &format!("{detail}, but blixard is {own_version}"), fix)
+}
+
+/// One check for each problem. A cluster that does not use the ingress gets none.
+pub(crate) fn ingress(listed: &ListDomainsResponse) -> Vec<Check> {
+    // Each problem ends with its fix.
+    let failed = |problem: &String| {
+        let (detail, fix) = problem.rsplit_once(": ").unwrap_or((problem, "run `blixard ingress list`"));
+        Check::failed("ingress", detail, &one_line(fix))
+    };
+    let mut checks: Vec<_> = listed.problems.iter().map(failed).collect();
+    if checks.is_empty() && !listed.hosts.is_empty() {
+        let detail =
+            format!("{} on {}", count(listed.domains.len(), "domain"), count(listed.hosts.len(), "host"));
+        checks.push(Check::ok("ingress", &detail));
+    }
+    checks
 }
 
 fn peers(status: &StatusResponse) -> Check {

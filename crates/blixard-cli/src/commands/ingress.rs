@@ -1,0 +1,145 @@
+//! `blixard ingress`.
+
+use std::io::{self, Write as _};
+use std::time::Duration;
+
+use blixard_core::model::Feature;
+use blixard_proto::v1::{self, ListDomainsRequest, RenewCertificateRequest};
+use blixard_types::Domain;
+use blixard_view::{Label as _, cell, one_line};
+use clap::Subcommand;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::compatibility::Requires as _;
+use crate::error::{Failure, Result};
+use crate::output::json::some;
+use crate::output::table::Table;
+use crate::output::{Out, or_nothing};
+use crate::session::{Session, call, request_id, waiting_call};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum IngressCommand {
+    /// List the domains, with their healthy replicas, their certificate's expiry and its last error.
+    #[command(visible_alias = "ls", after_help = "Example:\n  blixard ingress list")]
+    List {
+        /// Read the called server's own state, which works without a quorum and may be out of date.
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Order a domain's certificate now, for example after you have corrected its DNS records.
+    ///
+    /// Certificates renew by themselves. The command waits up to 45 seconds for the order, and the exit code is 8 if that
+    /// fails or has not ended.
+    #[command(after_help = "Example:\n  blixard ingress renew wiki.example.org")]
+    Renew {
+        /// A domain of `blixard ingress list`.
+        domain: Domain,
+    },
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Site {
+    domain: String,
+    url: String,
+    vm: String,
+    port: String,
+    replicas: u64,
+    healthy_replicas: u64,
+    allow_clients: Vec<String>,
+    /// `none`, `http-01`, `dns-01` or `secret`.
+    certificate: &'static str,
+    expires_at_ms: Option<u64>,
+    next_attempt_at_ms: Option<u64>,
+    error: Option<String>,
+}
+
+impl From<v1::IngressDomain> for Site {
+    fn from(site: v1::IngressDomain) -> Self {
+        Self {
+            certificate: site.source().label(),
+            domain: site.domain,
+            url: site.url,
+            vm: site.vm,
+            port: site.port,
+            replicas: site.replicas,
+            healthy_replicas: site.healthy_replicas,
+            allow_clients: site.allow_clients,
+            expires_at_ms: Some(site.expires_at_ms).filter(|at| *at > 0),
+            next_attempt_at_ms: Some(site.next_attempt_at_ms).filter(|at| *at > 0),
+            error: some(site.error),
+        }
+    }
+}
+
+pub(super) async fn run(session: &mut Session<'_>, command: IngressCommand) -> Result {
+    match command {
+        IngressCommand::List { stale } => list(session, stale).await,
+        IngressCommand::Renew { domain } => renew(session, &domain).await,
+    }
+}
+
+async fn list(session: &mut Session<'_>, stale: bool) -> Result {
+    let listed = session
+        .network()
+        .list_domains(call(ListDomainsRequest { stale }))
+        .await
+        .requires(Feature::Ingress)?;
+    let sites: Vec<Site> = listed.domains.into_iter().map(Site::from).collect();
+    for problem in &listed.problems {
+        session.reporter.line(format!("warning: {}", one_line(problem)));
+    }
+    session.print_list(
+        &json!({ "domains": sites, "hosts": listed.hosts, "problems": listed.problems }),
+        sites.iter().map(|site| &site.domain),
+        "no domains; set `blixard.vm.ports.NAME.domains` in a guest",
+        |out| write_table(out, &sites),
+    )
+}
+
+/// An error follows the table, which would cut off its fix.
+fn write_table(out: &mut Out<'_>, sites: &[Site]) -> io::Result<()> {
+    let mut table = Table::new(["URL", "VM", "HEALTHY", "CLIENTS", "CERTIFICATE", "EXPIRES"]);
+    for site in sites {
+        table.row([
+            cell(&site.url),
+            cell(&site.vm),
+            format!("{}/{}", site.healthy_replicas, site.replicas),
+            if site.allow_clients.is_empty() { "all" } else { "listed" }.to_owned(),
+            site.certificate.to_owned(),
+            or_nothing(site.expires_at_ms.map(|at_ms| out.time(at_ms))),
+        ]);
+    }
+    table.write(out)?;
+    for site in sites {
+        let Some(error) = &site.error else { continue };
+        let next = site.next_attempt_at_ms.map(|at_ms| format!(" (next attempt: {})", out.time(at_ms)));
+        writeln!(out, "\n{}: {}{}", one_line(&site.domain), one_line(error), next.unwrap_or_default())?;
+    }
+    Ok(())
+}
+
+async fn renew(session: &mut Session<'_>, domain: &Domain) -> Result {
+    let request = RenewCertificateRequest { request_id: request_id()?, domain: domain.to_string() };
+    let response = session
+        .network()
+        .renew_certificate(waiting_call(request, Duration::from_secs(45)))
+        .await
+        .requires(Feature::Ingress)?;
+    let site = Site::from(response.domain.unwrap_or_default());
+    if !response.ended {
+        return Err(Failure::unfinished(format!("the order for {domain} has not ended"))
+            .hint("run `blixard ingress list` later"));
+    }
+    if let Some(error) = &site.error {
+        return Err(Failure::unfinished(format!(
+            "cannot renew the certificate for {domain}: {}",
+            one_line(error)
+        )));
+    }
+    session.print(&site, |out| {
+        let expiry = or_nothing(site.expires_at_ms.map(|at_ms| out.time(at_ms)));
+        writeln!(out, "{domain}: renewed; the certificate expires at {expiry}")
+    })
+}
