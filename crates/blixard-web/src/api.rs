@@ -56,6 +56,7 @@ impl Api {
         deployments: deployment_service_client::DeploymentServiceClient,
         guests: guest_service_client::GuestServiceClient,
         monitoring: monitoring_service_client::MonitoringServiceClient,
+        network: network_service_client::NetworkServiceClient,
         operations: operation_service_client::OperationServiceClient,
         snapshots: snapshot_service_client::SnapshotServiceClient,
         volume_backups: volume_backup_service_client::VolumeBackupServiceClient,

@@ -4,6 +4,7 @@ mod activity;
 mod confirm;
 mod data;
 mod deployment;
+mod domain;
 mod node;
 mod overview;
 mod task;
@@ -100,6 +101,7 @@ pub(crate) fn routes() -> Router {
         .route("/deployments/{number}", get(deployment::show))
         .route("/nodes", get(node::list))
         .route("/nodes/{name}", get(node::show))
+        .route("/domains", get(domain::list))
         .route("/volumes", get(volume::list))
         .route("/backups", get(data::show))
         .route("/tasks", get(task::list))

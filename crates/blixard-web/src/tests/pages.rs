@@ -50,6 +50,11 @@ fn fill_with(api: &FakeApi, text: &str) {
         "VolumeService/List",
         &message!(ListVolumesResponse { volumes: [message!(Volume { image: text })] }),
     );
+    let domains = [message!(IngressDomain { url: format!("https://{text}"), vm: text, error: text })];
+    api.returns(
+        "NetworkService/ListDomains",
+        &message!(ListDomainsResponse { domains, problems: [text.to_owned()] }),
+    );
     let vms = [message!(BackupStatus { vm: "a/b", repository: text, reason: text })];
     api.returns("VolumeBackupService/Status", &message!(BackupStatusResponse { vms }));
     api.returns(
@@ -82,6 +87,7 @@ async fn untrusted_text_stays_text_on_every_page() {
         "deployments/1",
         "volumes",
         "backups",
+        "domains",
         "tasks",
         "events",
         "audit",

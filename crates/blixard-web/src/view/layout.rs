@@ -13,11 +13,12 @@ use crate::PublicUrl;
 use crate::page::{Page, Visit};
 
 /// The path, name and icon of each section.
-const SECTIONS: [(&str, &str, &str); 9] = [
+const SECTIONS: [(&str, &str, &str); 10] = [
     ("", "Overview", "M4 4h7v9H4zM15 4h5v5h-5zM15 13h5v7h-5zM4 17h7v3H4z"),
     ("vms", "VMs", "M12 3l8 4.5v9L12 21l-8-4.5v-9zM4 7.5l8 4.5 8-4.5M12 12v9"),
     ("deployments", "Deployments", "M12 15V4M7 9l5-5 5 5M4 15v5h16v-5"),
     ("nodes", "Nodes", "M4 4h16v6H4zM4 14h16v6H4zM7 7h1M7 17h1"),
+    ("domains", "Domains", "M3 12a9 9 0 1 0 18 0a9 9 0 1 0-18 0h18M12 3q7 9 0 18-7-9 0-18"),
     ("volumes", "Volumes", "M5 6a7 3 0 1 0 14 0a7 3 0 1 0-14 0v12a7 3 0 0 0 14 0V6M5 12a7 3 0 0 0 14 0"),
     ("backups", "Backups", "M3 4h18v5H3zM5 9v11h14V9M10 13h4"),
     ("tasks", "Tasks", "M3 12a9 9 0 1 0 18 0a9 9 0 1 0-18 0M12 7v5l3 2"),

@@ -60,6 +60,12 @@ pub(crate) fn vm_name(vm: &str) -> &str {
     vm.strip_prefix("default/").unwrap_or(vm)
 }
 
+/// A wildcard is no address that a browser could open.
+pub(crate) fn url_link(url: &str) -> Markup {
+    let is_link = (url.starts_with("https://") || url.starts_with("http://")) && !url.contains('*');
+    html! { @if is_link { a href=(url) target="_blank" rel="noreferrer" { (url) } } @else { (url) } }
+}
+
 pub(crate) fn node_link(node: &str) -> Markup {
     html! { @if !node.is_empty() { a.name href={ "nodes/" (node) } title=(node) { (node) } } }
 }

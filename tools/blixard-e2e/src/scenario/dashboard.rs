@@ -24,7 +24,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 const HOSTILE: &str = "<script>window.injected = 1</script>";
 const WEB: &str = "http://127.0.0.1:7480";
 const POLICY: &str = r#"{ outputs = _: { blixard.cluster = {
-  tenants = { shop = { }; ops = { }; };
+  tenants = { shop.allow.domains = [ "shop.example.org" ]; ops = { }; };
   users = { viewer.roles.shop = "viewer"; deployer.roles.shop = "deployer"; };
 }; }; }"#;
 
@@ -41,7 +41,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let [server, second, third] = context.test_cluster(3)?.hosts() else {
         anyhow::bail!("expected three hosts")
     };
-    let settings = "[web]\nlisten = \"127.0.0.1:7480\"\n";
+    let settings = "[web]\nlisten = \"127.0.0.1:7480\"\n[ingress]\nenable = true\n";
     server.install_blixard_with(&binaries, &(bootstrap_config(server, Kind::AllRoles) + settings))?;
     server.run_ok(&["blixard", "cluster", "init"])?;
     join(second, &binaries, server, Kind::Host)?;
@@ -80,7 +80,8 @@ fn flake(server: &Host, web_mib: u32) -> anyhow::Result<&'static str> {
     let web = spec(
         "shop",
         web_mib,
-        r#"replicas = 3; update = { canary = 1; promote = "manual"; minHealthyMs = 0; };"#,
+        r#"replicas = 3; update = { canary = 1; promote = "manual"; minHealthyMs = 0; };
+        identity = { }; network = { }; ports.http = { port = 80; domains = [ "shop.example.org" ]; };"#,
     );
     let api = spec(
         "shop",
@@ -218,6 +219,7 @@ impl Test<'_> {
             ("nodes", "leader"),
             ("volumes", "shop/db:data"),
             ("backups", "before-import"),
+            ("domains", "http://shop.example.org"),
             ("tasks", "0 3 29 2 *"),
             ("events", "ops/backup"),
             ("audit", "deployment promote"),

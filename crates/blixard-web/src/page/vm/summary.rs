@@ -70,6 +70,10 @@ fn facts(page: &VmPage, memory_mib: u64) -> Markup {
         ("DNS name", &vm.dns_name),
         ("Ports", &ports),
         (
+            "URL",
+            &html! { @for url in vm.ports.iter().flat_map(|port| &port.urls) { div { (widget::url_link(url)) } } },
+        ),
+        (
             "Replica of",
             &html! { @if !vm.group.is_empty() { a href={ "vms?q=" (vm.group) "-" } { (vm.group) } } },
         ),
