@@ -307,6 +307,49 @@ tests:
               summary: The scheduled backup of the cluster has the status overdue.
               description: Run `blixard backup list`.
 
+  - interval: 1m
+    input_series:
+      - { series: 'blixard_ingress_up{node="n1"}', values: '0x70' }
+      - { series: 'blixard_ingress_up{node="n2"}', values: '1x70' }
+      - { series: 'blixard_ingress_certificate_failing{domain="a.test"}', values: '1x70' }
+      - { series: 'blixard_ingress_certificate_failing{domain="b.test"}', values: '0x70' }
+      - { series: 'blixard_ingress_certificate_expiry_timestamp_seconds{domain="a.test"}', values: '80000x70' }
+      - { series: 'blixard_ingress_certificate_expiry_timestamp_seconds{domain="b.test"}', values: '800000x70' }
+      - { series: 'blixard_ingress_requests_total{tenant="shop",vm="web",code="2xx"}', values: '0+90x70' }
+      - { series: 'blixard_ingress_requests_total{tenant="shop",vm="web",code="5xx"}', values: '0+10x70' }
+      - { series: 'blixard_ingress_requests_total{tenant="shop",vm="wiki",code="2xx"}', values: '0+99x70' }
+      - { series: 'blixard_ingress_requests_total{tenant="shop",vm="wiki",code="5xx"}', values: '0+1x70' }
+    alert_rule_test:
+      - { alertname: BlixardDomainCertificateFailing, eval_time: 59m, exp_alerts: [] }
+      - alertname: BlixardDomainCertificateFailing
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: { severity: warning, domain: a.test }
+            exp_annotations:
+              summary: The certificate of a.test is missing, or is not being renewed.
+              description: Run `blixard ingress list`.
+      - alertname: BlixardDomainCertificateExpiring
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: critical, domain: a.test }
+            exp_annotations:
+              summary: The certificate of a.test expires within a day.
+              description: Run `blixard ingress list`.
+      - alertname: BlixardDomainErrors
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning, tenant: shop, vm: web }
+            exp_annotations:
+              summary: More than 5 % of the requests to shop/web fail.
+              description: Run `blixard ingress list`, and read the VM's logs.
+      - alertname: BlixardIngressDown
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { severity: critical, node: n1 }
+            exp_annotations:
+              summary: The proxy on n1 does not respond.
+              description: Run `blixard doctor`.
+
   # Every server is dead, and a host is still scraped.
   - interval: 1m
     input_series:

@@ -174,3 +174,38 @@ groups:
         annotations:
           summary: The backup of {{ $labels.tenant }}/{{ $labels.vm }} has the status {{ $labels.status }}.
           description: Run `blixard backup list`.
+
+      - alert: BlixardDomainCertificateFailing
+        expr: max by (job, tenant, vm, domain) (blixard_ingress_certificate_failing) == 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: The certificate of {{ $labels.domain }} is missing, or is not being renewed.
+          description: Run `blixard ingress list`.
+
+      - alert: BlixardDomainCertificateExpiring
+        expr: min by (job, tenant, vm, domain) (blixard_ingress_certificate_expiry_timestamp_seconds) - time() < 86400
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: The certificate of {{ $labels.domain }} expires within a day.
+          description: Run `blixard ingress list`.
+
+      - alert: BlixardDomainErrors
+        expr: |
+          sum by (job, tenant, vm, port) (rate(blixard_ingress_requests_total{code="5xx"}[5m]))
+            / sum by (job, tenant, vm, port) (rate(blixard_ingress_requests_total[5m])) > 0.05
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: More than 5 % of the requests to {{ $labels.tenant }}/{{ $labels.vm }} fail.
+          description: Run `blixard ingress list`, and read the VM's logs.
+
+      # A proxy runs only while some VM has an address.
+      - alert: BlixardIngressDown
+        expr: blixard_ingress_up == 0 and on (job) blixard_ingress_certificate_failing
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: The proxy on {{ $labels.node }} does not respond.
+          description: Run `blixard doctor`.

@@ -27,9 +27,10 @@ const TOKEN_FILE: &str = "/etc/blixard/metrics-token";
 const TOKEN: &str = "token-of-the-scenario";
 /// The VM `busy` uses a whole core while this file exists on its host.
 const LOAD_FILE: &str = "/usr/local/lib/load";
-/// The dashboard and the alerts also use the metrics of quotas and of scheduled backups.
+/// The dashboard and the alerts also use the metrics of quotas, of scheduled backups and of the ingress.
 const POLICY: &str = r#"{ outputs = _: { blixard.cluster = {
     tenants.shop.quota.vms = 5;
+    ingress.certificates."web.test".secret = "pem";
     users.worker = { admin = true; logins = [ "root@n3" ]; };
     backupRepositories.default.local = { url = "/srv/volumes"; secret = "restic"; };
     backup = { repository = { url = "/srv/cluster"; secret = "restic"; }; schedule.cron = "0 0 29 2 *"; };
@@ -59,7 +60,10 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     for host in nodes.all() {
         host.write(TOKEN_FILE, format!("{TOKEN}\n"), 0o600)?;
     }
-    builder.install_blixard_with(&binaries, &(bootstrap_config(builder, Kind::AllRoles) + &settings))?;
+    builder.install_blixard_with(
+        &binaries,
+        &(bootstrap_config(builder, Kind::AllRoles) + &settings + "[ingress]\nenable = true\n"),
+    )?;
     builder.run_ok(&["blixard", "cluster", "init"])?;
     for (host, kind, role) in [(witness, Kind::Witness, "server"), (worker, Kind::Host, "host")] {
         host.write("/etc/blixard/join", token(builder, &["--role", role])?, 0o600)?;
@@ -68,6 +72,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     builder.await_success(&format!("blixard node list | grep -w {} | grep -w ready", worker.name()))?;
     tap_guest::install(worker)?;
     builder.write("/root/policy/flake.nix", POLICY, 0o644)?;
+    builder.shell(
+        "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=web -addext subjectAltName=DNS:web.test -keyout - | blixard secret set pem",
+    )?;
     builder.shell("echo password | blixard secret set restic; blixard cluster apply /root/policy")?;
     let prometheus = Prometheus::start(builder, &programs)?;
 
@@ -101,7 +108,7 @@ impl Nodes<'_> {
             )
         };
         let spec = format!(
-            r#"{} identity = {{ }}; network = {{ }}; ports.http = {{ port = 80; publish = {PORT}; }}; restart.burst = 1;
+            r#"{} identity = {{ }}; network = {{ }}; ports.http = {{ port = 80; publish = {PORT}; domains = [ "web.test" ]; }}; restart.burst = 1;
             health = {{ activeForMs = 0; checks = [ {{ kind = "http"; port = 80; path = "/"; }} ]; }};"#,
             on(self.worker)
         );
