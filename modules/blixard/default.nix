@@ -50,6 +50,7 @@ in
     ./bridge.nix
     ./drain.nix
     ./fencing.nix
+    ./ingress.nix
     ./monitoring.nix
     ./network.nix
   ];

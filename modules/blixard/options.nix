@@ -262,6 +262,9 @@ in
             port = key (types.ints.between 1 65535) "UDP port of the WireGuard tunnel between hosts. 7441 if null.";
             lan = key (types.strMatching "[^/: ]{1,15}") "Host interface for VMs with `network.mode = \"lan\"`, such as `eno1`. If null, this host cannot run them.";
           };
+          ingress = table {
+            enable = key types.bool "Whether this host serves the VMs' domains. `services.blixard.ingress` sets it.";
+          };
           nix = table {
             command = mkOption {
               type = types.str;

@@ -23,13 +23,22 @@ let
   problems = lib.concatLists (lib.mapAttrsToList problemsOf cluster.users);
 
   # Older servers refuse these keys.
-  isUnused = key: cluster.${key} == { } || cluster.${key} == null;
-  policy = removeAttrs cluster (
-    lib.filter isUnused [
-      "nodes"
-      "backupRepositories"
-      "backup"
-    ]
-  );
+  withoutUnused = unused: lib.filterAttrs (key: value: !unused ? ${key} || unused.${key} != value);
+  tenantOf =
+    tenant:
+    tenant
+    // {
+      allow = withoutUnused {
+        domains = [ ];
+        egress = "all";
+        networks = [ ];
+      } tenant.allow;
+    };
+  policy = withoutUnused {
+    nodes = { };
+    backupRepositories = { };
+    backup = null;
+    ingress = null;
+  } (cluster // { tenants = lib.mapAttrs (_: tenantOf) cluster.tenants; });
 in
 if problems == [ ] then policy else throw (lib.concatLines problems)

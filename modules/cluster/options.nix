@@ -63,6 +63,17 @@ let
       accounts = list types.str [ "media" ] "The Unix users and groups that a VM's `account` may name.";
       sharedVolumes = list types.str [ "media" ] "The shared volumes that VMs may use.";
       preemption = flag "Whether VMs may set `placement.preempts`, which can stop the VMs of any tenant.";
+      domains = list types.str [ "*.shop.example.org" ] "The domains that VMs may have. A wildcard allows every name below it.";
+      egress = mkOption {
+        type = types.enum [
+          "all"
+          "internet"
+          "none"
+        ];
+        default = "all";
+        description = "The widest `network.egress` that VMs may have. Any other value than `all` also requires the cluster network.";
+      };
+      networks = list types.str [ "192.168.1.10" ] "The addresses and ranges beyond `egress` that `network.allowTo` may name.";
     };
   };
 
@@ -104,7 +115,10 @@ let
   };
 in
 {
-  imports = [ ./backups.nix ];
+  imports = [
+    ./backups.nix
+    ./ingress.nix
+  ];
 
   options.blixard.cluster = {
     tenants = mkOption {

@@ -1,0 +1,48 @@
+import json
+import shlex
+
+PEBBLE = {
+    "listenAddress": "127.0.0.1:14000",
+    "managementListenAddress": "127.0.0.1:15000",
+    "certificate": "/root/infra/pebble.crt",
+    "privateKey": "/root/pebble.key",
+    "httpPort": 80,
+}
+PAGE = "curl --fail --location --cacert /root/root.crt wiki.example.test | grep -i 'it works'"
+
+machine.wait_for_unit("blixardd.service")
+for command in [
+    "ip link add lan0 up type veth peer name lan1 && ip link set lan1 up && ip address add 10.80.0.1/24 dev lan0",
+    "systemctl reset-failed && systemctl restart keepalived",
+    "mkdir /root/infra && cp -L /etc/infra/flake.nix /root/infra/",
+    "openssl req -config /dev/null -x509 -newkey rsa:2048 -nodes -subj /CN=localhost"
+    " -addext subjectAltName=DNS:localhost -keyout /root/pebble.key -out /root/infra/pebble.crt",
+    f"echo {shlex.quote(json.dumps({'pebble': PEBBLE}))} > /root/pebble.json",
+    "systemd-run -E PEBBLE_VA_NOSLEEP=1 -E PEBBLE_WFE_NONCEREJECT=0 $(command -v pebble) -config /root/pebble.json",
+    "nix flake lock /root/infra",
+]:
+    machine.succeed(command)
+machine.wait_until_succeeds("curl --cacert /root/infra/pebble.crt -fo /root/root.crt https://localhost:15000/roots/0")
+
+with subtest("without ACME, the floating address serves plain HTTP"):
+    assert "http://wiki.example.test" in machine.succeed("blixard deploy /root/infra", timeout=1200)
+    machine.wait_until_succeeds(PAGE, timeout=60)
+
+with subtest("with ACME, HTTP redirects to HTTPS with a valid certificate"):
+    machine.succeed("blixard cluster apply /root/infra", timeout=600)
+    machine.wait_until_succeeds(PAGE.replace("wiki.", "https://wiki."), timeout=180)
+    machine.succeed("curl --include wiki.example.test | grep -i '^location: https://'")
+    machine.succeed(PAGE)
+    machine.succeed("(blixard doctor || true) | grep '^ok *ingress'")
+
+with subtest("a guest without egress resolves only the cluster's names"):
+    machine.succeed("blixard vm exec web -- getent ahostsv4 web.default.internal")
+    machine.fail("blixard vm exec web -- getent ahostsv4 wiki.example.test")
+
+with subtest("the proxy and its address outlive the daemon"):
+    machine.succeed("systemctl stop blixardd")
+    machine.succeed(PAGE)
+
+with subtest("the address leaves a host without a proxy"):
+    machine.succeed("systemctl stop blixard-ingress")
+    machine.wait_until_succeeds("! ip address show lan0 | grep 10.80.0.50", timeout=60)

@@ -1,0 +1,46 @@
+# Facts about domains, outbound limits and the ingress, in the format of expected.nix.
+inputs:
+let
+  inherit (import ./machines.nix inputs) lib node settingsOf sharedPackages;
+  inherit (inputs) blixard;
+  is = expected: expr: { inherit expr expected; };
+
+  runner =
+    vm:
+    (blixard.lib.mkMicrovms { modules = [ sharedPackages ]; } {
+      web = {
+        imports = [ blixard.vmProfiles.minimal ];
+        blixard.vm = lib.recursiveUpdate { ports.http.port = 80; } vm;
+      };
+    }).web;
+  route = {
+    domains = [ "wiki.example.org" ];
+    allowClients = [ "10.0.0.0/8" ];
+  };
+  plain = runner { };
+  routed = runner { ports.http = route; };
+  limited = runner { network.egress = "none"; };
+
+  enabled = node { ingress.enable = true; };
+  keysOf = policy: lib.attrNames policy ++ lib.attrNames policy.tenants.shop.allow;
+  newKeys = lib.intersectLists [
+    "ingress"
+    "domains"
+    "egress"
+    "networks"
+  ];
+in
+lib.runTests {
+  testDomainsKeepTheRunner = is plain.outPath routed.outPath;
+  testDomainsReachTheSpec = is (plain.blixard.ports.http // route) routed.blixard.ports.http;
+  testEgressReachesTheSpec = is "none" limited.blixard.network.egress;
+  # Older builders and servers refuse these keys.
+  testUnusedKeysOfAGuestAreOmitted = is [ ] (
+    newKeys (lib.attrNames (plain.blixard.ports.http // plain.blixard.network))
+  );
+  testUnusedKeysOfAPolicyAreOmitted = is [ ] (newKeys (keysOf (blixard.lib.mkCluster { tenants.shop = { }; })));
+
+  testIngressIsOffByDefault = is false (settingsOf (node { }) ? ingress);
+  testIngressReachesTheDaemon = is { enable = true; } (settingsOf enabled).ingress;
+  testIngressOpensItsPorts = is [ 80 443 ] enabled.config.networking.firewall.allowedTCPPorts;
+}
