@@ -46,14 +46,14 @@ let
     );
 
   host =
-    name: address: firewall:
+    name: address: own:
     (lib.nixosSystem {
       inherit system;
       modules = [
         blixard.nixosModules.blixard
         ../../templates/default/blixard.nix
         ./container.nix
-        firewall
+        own
         {
           networking.hostName = name;
           networking.interfaces.eth1.ipv4.addresses = [
@@ -80,7 +80,7 @@ in
   # The host builds the app for its own copy of the flake. This one only provides the build's inputs.
   app = pkgs.writeText "app" (outputsOf example).apps.${system}.deploy.program;
 
-  alpha = host "alpha" "10.77.0.1" { };
+  alpha = host "alpha" "10.77.0.1" { services.blixard.ingress.enable = true; };
   beta = host "beta" "10.77.0.2" {
     networking.nftables.enable = true;
     networking.firewall.filterForward = true;

@@ -31,6 +31,8 @@
               # Overrides that configuration, because the other nodes connect to this name.
               networking.hostName = lib.mkForce name;
               services.blixard.roles = roles;
+              # Serves the VMs' domains on ports 80 and 443.
+              services.blixard.ingress.enable = lib.elem "host" roles;
               # On alpha, run `blixard cluster init`, then `blixard cluster token create` for each other node.
               services.blixard.join.tokenFile = lib.mkIf (name != "alpha") "/var/lib/secrets/blixard-token";
             }
@@ -45,6 +47,8 @@
           blixard.vm.ports.http = {
             port = 80;
             publish = 8080;
+            # Put your own name here, and point its DNS records at alpha and beta.
+            domains = [ "web.example.org" ];
           };
           blixard.vm.labels.app = "web";
         };
@@ -59,6 +63,8 @@
       apps = blixard.lib.deployApps self;
       # With a name of its own, every clone of this flake deploys the same VMs, from any machine or path.
       # blixard.name = "infra";
+      # For HTTPS, read Let's Encrypt's terms, uncomment this, and run `blixard cluster apply`.
+      # blixard.cluster.ingress.acme = { email = "ops@example.org"; acceptTerms = true; };
 
       nixosConfigurations = lib.mapAttrs machine {
         alpha = [
