@@ -25,6 +25,7 @@ pub mod fixture;
 mod harness;
 pub mod host;
 pub mod image;
+pub mod ingress;
 pub mod ledger;
 pub mod package;
 mod process;

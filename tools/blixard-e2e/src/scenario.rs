@@ -28,6 +28,7 @@ mod guest_health;
 mod guest_identity;
 mod guest_shutdown;
 mod hostile_evaluation;
+mod ingress;
 mod installation;
 mod large_deployment;
 mod local_flake_upload;
@@ -126,6 +127,9 @@ const UNGROUPED: &[Scenario] = &[
     guest_shutdown::SCENARIO,
     guest_identity::SCENARIO,
     network_repair::SCENARIO,
+    ingress::SCENARIO,
+    ingress::single::SCENARIO,
+    ingress::egress::SCENARIO,
     cluster_network::SCENARIO,
     cluster_network::lan::SCENARIO,
     real_kernel::SCENARIO,
