@@ -12,6 +12,7 @@ mod grants;
 mod guest_access;
 mod helper;
 mod idle_cost;
+mod ingress;
 mod network;
 mod observability;
 mod on_host;
@@ -59,6 +60,7 @@ const ALL: &[Bench] = &[
     rollout::BENCH,
     observability::BENCH,
     backup::BENCH,
+    ingress::BENCH,
 ];
 
 /// Runs a benchmark, and exits with a failure if it misses a required value.
