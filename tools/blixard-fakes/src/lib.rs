@@ -5,6 +5,7 @@ pub mod devices;
 pub mod garbage;
 pub mod host_network;
 pub mod hypervisor;
+pub mod ingress;
 pub mod journal;
 pub mod lease_watchdog;
 pub mod meter;

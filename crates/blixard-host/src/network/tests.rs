@@ -296,6 +296,26 @@ async fn vm_does_not_start_before_its_outbound_limit_applies() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn proxy_follows_the_stored_map_although_its_certificates_cannot_be_fetched() {
+    use blixard_core::network::sites::MapSite;
+
+    let (mut map, name) = (map(1, [1]), "a.test".parse::<blixard_types::Domain>().unwrap());
+    let certificate = Some((name.clone(), blixard_types::Sha256Hash([1; 32])));
+    map.sites.insert(
+        name,
+        MapSite { unit: vm(1).0, port: "http".into(), position: 0, clients: [].into(), certificate },
+    );
+    (map.proxy.revision.0, map.proxy.key_holders) = (7, [NODE].into());
+    let kernel = FakeHostNetwork::default();
+    kernel.apply(&map).await.unwrap();
+    let network =
+        ClusterNetwork::new(NODE, None, Arc::new(kernel), Some(Arc::new(blixard_fakes::ingress::FakeProxy)));
+    let _ = timeout(Duration::from_secs(1), network.clone().run(Arc::new(Servers::default()))).await;
+    let response = network.inspect(Request::new(InspectNetworkRequest { probe: false })).await.unwrap();
+    assert_eq!(response.into_inner().proxy_revision, Some(7));
+}
+
+#[tokio::test(start_paused = true)]
 async fn failed_apply_blocks_starts_until_retry_succeeds() {
     let follower = Follower::without_leader(&map(1, [1]), Some("nft is missing")).await;
     assert_eq!(follower.await_rules(1).await.unwrap_err().0, "nft is missing");

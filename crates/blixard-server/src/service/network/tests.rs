@@ -165,3 +165,50 @@ async fn status_counts_tunnel_addresses() {
     assert_eq!((status.addresses_used, status.addresses_total), (1, 65_533));
     assert_eq!(status.hosts.iter().map(|host| host.port).collect::<Vec<_>>(), [7441, 0]);
 }
+
+/// Gives the VM `web` three domains: with a DNS challenge, an HTTP challenge and a supplied certificate.
+fn with_domains(bench: &Bench) {
+    use blixard_core::model::access::Policy;
+    use blixard_core::model::command::{AccessCommand, SecretCommand};
+
+    let policy = r#"{"ingress": {"acme": {"email": "a@b.test", "acceptTerms": true},
+        "certificates": {"dns.test": {"dnsProvider": "slow"}, "own.test": {"secret": "pem"}}}}"#;
+    let policy = Box::new(Policy::parse(policy).unwrap());
+    bench.log.append(Command::Access(AccessCommand::ApplyPolicy { policy }));
+    let key = blixard_pki::ClusterKey::generate().unwrap();
+    bench.server.keyring.files().save_cluster_key(&key).unwrap();
+    bench.log.append(Command::Secret(SecretCommand::AdoptKey { fingerprint: key.fingerprint() }));
+    let domains = ["dns.test", "http.test", "own.test"].map(|name| name.parse().unwrap()).into();
+    let routes = [("http".to_owned(), blixard_types::spec::Route { domains, ..Default::default() })].into();
+    bench.deployed_routed("web", blixard_types::Spec::minimal(1, 64), routes);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_dns_order_delays_no_other_domain_and_no_challenge_goes_out_without_a_proxy() {
+    let bench = Bench::leading().await;
+    with_domains(&bench);
+    let server = Server { consensus: bench.log.clone(), ..bench.server.clone() };
+    let client = Arc::new(blixard_fakes::ingress::HungAcmeClient::default());
+    let duty = crate::leader::certificates::run(server, Arc::new(OldHosts), client.clone());
+    let _ = tokio::time::timeout(Duration::from_secs(1), duty).await;
+
+    assert_eq!(client.ordered(), ["dns.test".parse().unwrap()]);
+    let errors: Vec<_> = bench
+        .server
+        .state
+        .read(|state| state.ingress.certificates.values().map(|record| record.error.clone()).collect());
+    let [None, Some(http), Some(own)] = errors.as_slice() else { panic!("{errors:?}") };
+    assert!(
+        http.starts_with("no ingress host serves port 80") && own.contains("secret set default/pem"),
+        "{errors:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_listed_node_gets_certificates() {
+    let bench = Bench::elected(None);
+    let names = ["a.test".to_owned()];
+    let refused = bench.server.certificates_for(NodeId(HOST), &names).await.unwrap_err();
+    assert_eq!(refused.code(), Code::PermissionDenied);
+    assert!(bench.server.certificates_for(bench.server.node, &names).await.unwrap().is_empty());
+}

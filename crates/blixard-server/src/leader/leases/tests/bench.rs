@@ -115,6 +115,15 @@ impl Bench {
 
     /// Deploys a VM with this spec without placing it.
     pub(crate) fn deployed_with(&self, name: &str, spec: Spec) -> VmId {
+        self.deployed_routed(name, spec, [].into())
+    }
+
+    pub(crate) fn deployed_routed(
+        &self,
+        name: &str,
+        spec: Spec,
+        routes: blixard_types::spec::Routes,
+    ) -> VmId {
         let vm: VmId = name.parse().unwrap();
         let root: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-web".parse().unwrap();
         let (nar_hash, closure_digest) = (Sha256Hash([0; 32]), Sha256Hash([0; 32]));
@@ -128,7 +137,10 @@ impl Bench {
             vms: vec![VmDefinition { vm: vm.clone(), drv: root, system, closure, spec }],
             builder: None,
             base_revision: None,
-            rollout: DeployRollout::default(),
+            rollout: DeployRollout {
+                routes: (!routes.is_empty()).then(|| (vm.clone(), routes)).into_iter().collect(),
+                ..DeployRollout::default()
+            },
         }));
         vm
     }
