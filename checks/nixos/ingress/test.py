@@ -25,7 +25,7 @@ for command in [
 machine.wait_until_succeeds("curl --cacert /root/infra/pebble.crt -fo /root/root.crt https://localhost:15000/roots/0")
 
 with subtest("without ACME, the floating address serves plain HTTP"):
-    assert "http://wiki.example.test" in machine.succeed("blixard deploy /root/infra", timeout=1200)
+    assert "http://wiki.example.test" in machine.succeed("blixard deploy /root/infra 2>&1", timeout=1200)
     machine.wait_until_succeeds(PAGE, timeout=60)
 
 with subtest("with ACME, HTTP redirects to HTTPS with a valid certificate"):
