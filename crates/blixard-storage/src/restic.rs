@@ -86,7 +86,7 @@ impl Restic {
             humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(upload.taken.0)).to_string();
         let time = time.replace('T', " ").replace('Z', "");
         let arguments = ["backup", ".", "--json", "--host", host, "--tag", &tag, "--time", &time];
-        let files = Mount { from: dir.to_owned(), to: FILES, mode: MountMode::Read };
+        let files = Mount { from: dir.to_owned(), to: FILES.into(), mode: MountMode::Read };
         let call = Call { files: Some(files), progress: Some(progress), ..Call::of(&arguments) };
         let summary = match session.run_locked(&call, "2h").await {
             // A repository that has vanished is more likely unmounted than new.
@@ -169,7 +169,7 @@ impl Restic {
         progress: &ProgressSink,
     ) -> Result<(), CopyError> {
         let arguments = ["restore", "--json", "--no-lock", "--sparse", "--target", FILES, "--", id];
-        let files = Some(Mount { from: dir.to_owned(), to: FILES, mode: MountMode::Write });
+        let files = Some(Mount { from: dir.to_owned(), to: FILES.into(), mode: MountMode::Write });
         let call = Call { files, progress: Some(progress), reads_backup: true, ..Call::of(&arguments) };
         Session::open(self, repository)?.run(&call).await.map(drop)
     }

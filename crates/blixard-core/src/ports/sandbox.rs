@@ -4,6 +4,7 @@
 //! Its file system is read-only and hides Blixard's data. It is killed with all its children when it reaches a limit,
 //! when it exits, and when the caller stops waiting.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::os::fd::OwnedFd;
@@ -66,13 +67,15 @@ pub struct Access {
     pub input: Option<Input>,
     /// Whether standard output is sent to standard error, so that it arrives while the program runs.
     pub merges_output: bool,
+    /// Whether the program gets only the processor and disk time that nothing else wants.
+    pub is_background: bool,
 }
 
 /// A directory of the host that the program sees at another path. The permissions of its files still apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mount {
     pub from: PathBuf,
-    pub to: &'static str,
+    pub to: Cow<'static, str>,
     pub mode: MountMode,
 }
 

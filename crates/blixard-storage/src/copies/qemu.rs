@@ -54,8 +54,8 @@ async fn run(
 }
 
 fn access(output: &Path) -> Access {
-    let mounts = vec![Mount { from: output.to_owned(), to: OUTPUT, mode: MountMode::Write }];
-    Access { mounts, directory: Some(OUTPUT), input: None, merges_output: true }
+    let mounts = vec![Mount { from: output.to_owned(), to: OUTPUT.into(), mode: MountMode::Write }];
+    Access { mounts, directory: Some(OUTPUT), merges_output: true, ..Access::default() }
 }
 
 /// Runs a command that reads the directory `input`, and writes to a file in `output`.
@@ -67,7 +67,7 @@ async fn run_img(
     progress: impl Fn(u64) + Send,
 ) -> Result<(), CopyError> {
     let mut access = access(output);
-    access.mounts.push(Mount { from: input.to_owned(), to: INPUT, mode: MountMode::Read });
+    access.mounts.push(Mount { from: input.to_owned(), to: INPUT.into(), mode: MountMode::Read });
     let argv = argv.iter().map(|&argument| argument.to_owned()).collect();
     run(programs, IMG, programs.command("image", argv, access), progress).await
 }

@@ -143,13 +143,14 @@ impl<'a> Session<'a> {
 
     fn command(&self, call: &Call<'_>) -> Result<SandboxedProgram, CopyError> {
         let (Repository { url, region, .. }, backend) = (self.repository, self.repository.backend());
-        let mut mounts = vec![Mount { from: self.dir.join("cache"), to: CACHE, mode: MountMode::Write }];
+        let mut mounts =
+            vec![Mount { from: self.dir.join("cache"), to: CACHE.into(), mode: MountMode::Write }];
         mounts.extend(call.files.clone());
         let mut argv = vec![self.restic.programs.find(RESTIC)?, format!("--cache-dir={CACHE}")];
         match backend {
             Backend::Directory => {
                 let mode = if call.creates { MountMode::Create } else { MountMode::Optional };
-                mounts.push(Mount { from: url.into(), to: DIRECTORY, mode });
+                mounts.push(Mount { from: url.into(), to: DIRECTORY.into(), mode });
                 argv.push(format!("--repo={DIRECTORY}"));
             }
             Backend::Sftp => argv.extend([format!("--repo={url}"), format!("--option={SSH_OPTIONS}")]),
@@ -157,7 +158,7 @@ impl<'a> Session<'a> {
         }
         argv.extend(call.arguments.iter().map(|&argument| argument.to_owned()));
         let directory = call.files.as_ref().map(|_| FILES);
-        let access = Access { mounts, directory, input: None, merges_output: !call.is_query };
+        let access = Access { mounts, directory, merges_output: !call.is_query, ..Access::default() };
         let mut command = self.restic.programs.command("restic", argv, access);
         let variables = [("TZ", "UTC"), ("RESTIC_PROGRESS_FPS", "2")]
             .into_iter()

@@ -19,6 +19,11 @@ const STOP_TIMEOUT_MS: u64 = 10_000;
 /// Nice value of sandboxed programs, which have a lower priority than the daemon and the VMs.
 const NICE: i32 = 5;
 
+/// The slice of background programs. Weights apply between siblings, so one in `SLICE` would compete with the VMs.
+const ROOT_SLICE: &str = "-.slice";
+const SCHED_IDLE: i32 = 5;
+const IOPRIO_CLASS_IDLE: i32 = 3;
+
 /// Creates the directory `$1` if it is missing, and gives it to the user `$2` if it is empty.
 const CREATE_SCRIPT: &str = r#"[ -e "$1" ] || mkdir -m 700 "$1" || exit
 for entry in "$1"/* "$1"/.[!.]*; do [ -e "$entry" ] && [ "$entry" != "$1/lost+found" ] && exit 0; done
@@ -44,6 +49,7 @@ pub(super) fn properties(
     ]);
     all.extend(lifecycle(program.limits.time_ms));
     all.extend(limits(program));
+    all.extend(program.access.is_background.then(idle_priority).into_iter().flatten());
     all.extend(memory.data_limit(program.limits.memory_max).map(|limit| ("LimitDATA", limit.into())));
     all.extend(identity(program, options));
     all.extend(network(program.network));
@@ -61,7 +67,7 @@ fn execution(unit: &str, program: &SandboxedProgram) -> Vec<Setting> {
     let environment: Vec<String> = given.chain(copies).collect();
     vec![
         ("Description", format!("Blixard sandbox: {}", program.purpose).into()),
-        ("Slice", SLICE.into()),
+        ("Slice", if program.access.is_background { ROOT_SLICE } else { SLICE }.into()),
         ("ExecStartEx", vec![(path, program.argv.clone(), flags)].into()),
         ("Environment", environment.into()),
     ]
@@ -104,6 +110,15 @@ fn limits(program: &SandboxedProgram) -> Vec<Setting> {
     ]
 }
 
+fn idle_priority() -> [Setting; 4] {
+    [
+        ("CPUWeight", 1_u64.into()),
+        ("IOWeight", 1_u64.into()),
+        ("CPUSchedulingPolicy", SCHED_IDLE.into()),
+        ("IOSchedulingClass", IOPRIO_CLASS_IDLE.into()),
+    ]
+}
+
 fn mounts(access: &Access, options: &SandboxOptions) -> Vec<Setting> {
     /// The flag `MS_REC`.
     const RECURSIVE: u64 = 1 << 14;
@@ -118,7 +133,7 @@ fn mounts(access: &Access, options: &SandboxOptions) -> Vec<Setting> {
             settings.push(("ExecStartPreEx", vec![("/bin/sh".to_owned(), argv, flags)].into()));
         }
         let name = if mount.mode == MountMode::Read { "BindReadOnlyPaths" } else { "BindPaths" };
-        settings.push((name, vec![(from, mount.to.to_owned(), is_optional, RECURSIVE)].into()));
+        settings.push((name, vec![(from, mount.to.to_string(), is_optional, RECURSIVE)].into()));
     }
     settings
 }
