@@ -19,17 +19,11 @@
     {
       # `nix run .#deploy` on a machine with Blixard, then `blixard vm list` and `curl localhost:8080`.
       microvms = blixard.lib.mkMicrovms { inherit nixpkgs; } {
-        web = {
-          imports = [ blixard.vmProfiles.web ];
-          blixard.vm = {
-            memory = 768;
-            # Port 8080 opens on every address of the machine, including public ones.
-            ports.http = {
-              port = 80;
-              publish = 8080;
-            };
-          };
-        };
+        # With a file for each VM, an edit evaluates only that VM.
+        web.imports = [
+          blixard.vmProfiles.web
+          ./vms/web.nix
+        ];
       };
       apps = blixard.lib.deployApps self;
       # With a name of its own, every clone of this flake deploys the same VMs, from any machine or path.

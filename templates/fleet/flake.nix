@@ -41,24 +41,15 @@
     in
     {
       microvms = blixard.lib.mkMicrovms { inherit nixpkgs; } {
-        web = {
-          imports = [ blixard.vmProfiles.web ];
-          # Port 8080 opens on every address of every host, including public ones.
-          blixard.vm.ports.http = {
-            port = 80;
-            publish = 8080;
-            # Put your own name here, and point its DNS records at alpha and beta.
-            domains = [ "web.example.org" ];
-          };
-          blixard.vm.labels.app = "web";
-        };
-        # `web` reaches this VM by the name `db`, from any host.
-        db = {
-          imports = [ blixard.vmProfiles.database ];
-          blixard.vm.ports.sql.port = 5432;
-          # The NixOS release at the first deployment. Do not change it later: it describes the data on the volume.
-          system.stateVersion = "26.05";
-        };
+        # With a file for each VM, an edit evaluates only that VM.
+        web.imports = [
+          blixard.vmProfiles.web
+          ./vms/web.nix
+        ];
+        db.imports = [
+          blixard.vmProfiles.database
+          ./vms/db.nix
+        ];
       };
       apps = blixard.lib.deployApps self;
       # With a name of its own, every clone of this flake deploys the same VMs, from any machine or path.
