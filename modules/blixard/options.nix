@@ -289,6 +289,7 @@ in
             jobs = key (types.ints.between 1 256) "Number of Nix processes that evaluate one flake at once. If null, one per core, at most 8, as far as the available memory allows.";
             time_limit_s = key (duration types.ints.positive) "Timeout for evaluating one batch of VMs, in seconds.";
             output_max_mib = key (size types.ints.positive) "Maximum output of one evaluation, in MiB.";
+            cache_max_mib = key (size types.ints.unsigned) "Maximum size of the builder's cache of evaluated VMs, in MiB. 0 turns it off. 64 if null.";
             user = key types.str "System user that evaluates flakes. If null, each evaluation gets a dynamic user.";
             memory_max_mib = key (size types.ints.positive) "Memory limit of each Nix process of an evaluation, in MiB.";
             allow_network = key types.bool "Whether evaluation may use the network, for `builtins.fetchGit` and the like. False if null.";

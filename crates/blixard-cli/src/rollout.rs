@@ -5,6 +5,7 @@ mod excerpts;
 mod outcome;
 pub(crate) mod progress;
 pub(crate) mod rollback;
+pub(crate) mod stopwatch;
 pub(crate) mod unlisted;
 pub(crate) mod wait;
 
@@ -112,6 +113,7 @@ async fn finish(session: &mut Session<'_>, outcome: Outcome) -> Result {
     if deployment.good {
         session.reporter.line(outcome.success());
         address_lines(&deployment.vms).for_each(|line| session.reporter.line(line));
+        outcome.times.iter().for_each(|line| session.reporter.line(line));
         if !left.is_empty() {
             return Err(Failure::unfinished(RolloutError::NotRemoved(left)));
         }

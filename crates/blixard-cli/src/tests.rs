@@ -121,7 +121,13 @@ async fn blixard_with(socket: &Path, words: &str, adjust: impl FnOnce(&mut Envir
     let mut environment = environment(&mut out, &mut err);
     adjust(&mut environment);
     let code = run(fixed.into_iter().chain(words), environment).await;
-    Run { code, out: String::from_utf8(out).unwrap(), err: String::from_utf8(err).unwrap() }
+    let err = String::from_utf8(err).unwrap();
+    // The times of a deployment's stages vary.
+    let err = err
+        .split_inclusive('\n')
+        .map(|line| if line.starts_with("took ") { "took …\n" } else { line })
+        .collect();
+    Run { code, out: String::from_utf8(out).unwrap(), err }
 }
 
 async fn blixard(socket: &Path, nix: &Nix, words: &str) -> Run {

@@ -101,6 +101,9 @@ impl ClusterState {
             }
             Command::ForgetGenerations { keep } => Ok(self.forget_generations(*keep, context)),
             Command::CacheEvaluation(remember) => Ok(self.remember_evaluation(remember, context)),
+            Command::StaleEvaluation { stale, is_resolved } => {
+                Ok(self.record_stale_evaluation(stale, *is_resolved, context))
+            }
             Command::Volume(command) => self.change_volume(command, context),
             Command::Placement(command) => self.change_placement(command, context),
             Command::Fence(command) => self.fence(command, context),

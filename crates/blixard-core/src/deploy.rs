@@ -13,6 +13,7 @@ pub mod partition;
 pub mod plan_id;
 pub mod progress;
 pub mod replicas;
+pub mod reuse;
 pub mod rollback;
 pub mod spec_diff;
 pub mod validate;

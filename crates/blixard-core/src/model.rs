@@ -58,6 +58,7 @@ pub use deployment::{
 pub use device::{NoDevice, offers};
 pub use evaluation::{
     CachedVm, EVALUATIONS_KEPT, EVALUATIONS_MAX_BYTES, Evaluation, EvaluationCache, EvaluationKey,
+    StaleEvaluation,
 };
 pub(crate) use event::Subject;
 pub use event::{Compacted, DataChange, EVENTS_KEPT, Event, EventKind, EventLog};

@@ -8,19 +8,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 use blixard_core::deploy::batches::{BatchHistory, BatchSizer};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::{
-    BuildError, ClosureError, EvaluateError, Evaluated, FlakeEvaluator, Garbage, GarbageCollector,
-    GuestContents, LockedSource, NixCommandError, NixStore, PartialSink, ProgramError, ProgressSink,
-    RootError, Selection, Sharing,
+    BuildError, ClosureError, EvaluateError, Evaluated, EvaluationOptions, FlakeEvaluator, Garbage,
+    GarbageCollector, GuestContents, LockedSource, NixCommandError, NixStore, PartialSink, ProgramError,
+    ProgressSink, RootError, Selection, Sharing, StaleResult,
 };
-use blixard_core::ports::sandbox::{Limits, Network, Sandbox};
+use blixard_core::ports::sandbox::{Access, Limits, Network, Sandbox};
 use blixard_core::ports::sources::{ContentSource, IncomingSource, TakeError, UploadSpool};
 use blixard_core::store::gc_roots::RootName;
 use blixard_types::{Manifest, STORE_DIR, Sha256Hash, StorePath};
 
 use crate::build::Client;
+use crate::cache::{Cache, CacheOptions, Checker, Verdicts};
 use crate::caches::Caches;
 use crate::command::{STDOUT_MAX, SandboxProfile};
-use crate::evaluate::{Evaluation, FlakeCall};
+use crate::evaluate::{Evaluation, FlakeCall, Process};
 use crate::inputs::Fetcher;
 use crate::query::StoreQueries;
 use crate::released::ReleasedPaths;
@@ -50,6 +51,8 @@ pub struct NixCliOptions {
     /// A Nix configuration file for fetching flake inputs, for example with access tokens. The sandbox's user does not
     /// need permission to read it.
     pub fetch_conf: Option<PathBuf>,
+    /// Without it, every evaluation evaluates all its VMs.
+    pub cache: Option<CacheOptions>,
     pub sources: SourceLimits,
     pub evaluation: EvaluationLimits,
     pub builds: BuildLimits,
@@ -134,6 +137,7 @@ impl Default for NixCliOptions {
             uploads: PathBuf::from(DEFAULT_UPLOADS),
             released: None,
             fetch_conf: None,
+            cache: None,
             sources: SourceLimits::default(),
             evaluation: EvaluationLimits::default(),
             builds: BuildLimits::default(),
@@ -153,6 +157,7 @@ pub struct NixCli {
     evaluation: SandboxProfile,
     evaluation_limits: EvaluationLimits,
     batch_history: Arc<Mutex<BatchHistory>>,
+    cache: Option<Arc<Cache>>,
     client: SandboxProfile,
     builds: BuildLimits,
 }
@@ -188,6 +193,7 @@ impl NixCli {
             network,
             conf: None,
             limits,
+            access: Access::default(),
         };
         let network = if options.evaluation.allow_network { Network::Host } else { Network::None };
         Self {
@@ -198,6 +204,7 @@ impl NixCli {
             released: ReleasedPaths(options.released),
             fetching: SandboxProfile { conf: options.fetch_conf, ..cell("fetch", Network::Host, fetching) },
             evaluation: cell("evaluate", network, evaluation),
+            cache: options.cache.map(|cache| Cache::new(cache, evaluate::fingerprint(&options.evaluation))),
             evaluation_limits: options.evaluation,
             batch_history: Arc::default(),
             client: cell("build", Network::None, client),
@@ -213,7 +220,7 @@ impl NixCli {
         self.released.list();
     }
 
-    fn queries(&self) -> StoreQueries<'_> {
+    pub(crate) fn queries(&self) -> StoreQueries<'_> {
         StoreQueries::new(&self.nix_store)
     }
 
@@ -225,7 +232,7 @@ impl NixCli {
         self.queries().delete_all(&paths).await.map(|()| garbage)
     }
 
-    async fn flake_call(&self, source: LockedSource) -> Result<FlakeCall, NixCommandError> {
+    pub(crate) async fn flake_call(&self, source: LockedSource) -> Result<FlakeCall, NixCommandError> {
         let lock_hash = match &source.lock {
             Some(lock) => Some(self.queries().nar_hash(lock).await?),
             None => None,
@@ -234,6 +241,7 @@ impl NixCli {
             inputs: inputs::of(&source),
             source,
             lock_hash,
+            stand_in: None,
             limits: self.evaluation_limits.clone(),
             builds: self.builds.clone(),
             caches: Caches::of_machine(&self.nix).await,
@@ -248,12 +256,14 @@ impl FlakeEvaluator for NixCli {
         selection: Selection,
         progress: ProgressSink,
     ) -> BoxFuture<'_, Result<Evaluated, EvaluateError>> {
-        self.evaluate_in_batches(source.path.to_string(), source, selection, progress, &drop)
+        let options =
+            EvaluationOptions { flake_id: source.path.to_string(), uses_cache: false, is_preview: true };
+        self.evaluate_in_batches(options, source, selection, progress, &drop)
     }
 
     fn evaluate_in_batches<'a>(
         &'a self,
-        flake_id: String,
+        EvaluationOptions { flake_id, uses_cache, is_preview }: EvaluationOptions,
         source: LockedSource,
         selection: Selection,
         progress: ProgressSink,
@@ -264,22 +274,46 @@ impl FlakeEvaluator for NixCli {
             let fresh =
                 BatchSizer::new(evaluate::jobs(&self.evaluation_limits), self.evaluation.limits.time_ms);
             let sizer = history().recall(&flake_id, fresh);
+            let _pause = self.cache.as_ref().map(|cache| cache.queue.pause());
+            let cache =
+                self.cache.as_ref().filter(|_| uses_cache).map(|cache| cache.of_source(&flake_id, &source));
+            let verdicts = Verdicts::default();
             let call = self.flake_call(source).await?;
             let progress = evaluate::filtered(progress, call.caches.clone());
             let mut fetcher = Fetcher::new(&self.nix, &self.fetching, self.queries());
             // Each flake input is fetched at most once, so the loop ends.
             let mut unfetched = call.inputs.clone();
             loop {
-                let evaluation = Evaluation::new(&self.nix, &self.evaluation, &call, sizer.clone(), partial);
+                let evaluation = Evaluation {
+                    process: Process { nix: &self.nix, cell: &self.evaluation, call: &call },
+                    queries: self.queries(),
+                    cache: cache.as_ref(),
+                    verdicts: &verdicts,
+                    sizer: sizer.clone().into(),
+                    partial,
+                    result_bytes: 0.into(),
+                };
                 let result = evaluation.run(selection.clone(), &progress).await;
                 if result.is_ok() {
                     history().remember(flake_id.clone(), evaluation.sizer().clone());
+                    progress(verdicts.summary());
+                }
+                // The VMs that were evaluated before a failure are worth reusing too.
+                if let Some(cache) = &cache {
+                    cache.finish(verdicts.wanted(), is_preview || result.is_err()).await;
                 }
                 let Err(EvaluateError::MissingInput { path, .. }) = &result else { return result };
                 let Some(at) = unfetched.iter().position(|input| input.path == *path) else { return result };
                 fetcher.fetch(&unfetched.swap_remove(at), &progress).await?;
             }
         })
+    }
+
+    fn check_cache(&self) -> BoxFuture<'_, Option<StaleResult>> {
+        let Some(cache) = &self.cache else { return Box::pin(std::future::pending()) };
+        let access = Access { is_background: true, ..Access::default() };
+        let cell = SandboxProfile { purpose: "check", access, ..self.evaluation.clone() };
+        Box::pin(async move { Checker { cli: self, nix: &self.nix, cell, cache }.next().await })
     }
 
     fn input_paths(&self, source: &LockedSource) -> Vec<StorePath> {

@@ -4,16 +4,16 @@
 #
 # A VM is `microvms.NAME`, or a microvm.nix guest `nixosConfigurations.NAME` that is selected explicitly or listed in
 # `blixard.microvmNix`. Other configurations are not evaluated, because each takes about a second. A configuration that
-# is a microvm.nix host is not described: the guests in its `microvm.vms` are listed in `rest`, so that they can be split
-# into batches.
+# is a microvm.nix host is not described: it lists the `guests` in its `microvm.vms`, so that they can be split into
+# batches.
 {
   # null for all VMs, or a list of { output = null or "microvms" or "nixosConfigurations"; name = "…"; }. An item
   # with `guest` is that entry of the configuration's `microvm.vms`.
   ask,
   # Whether to return full descriptions or only names.
   describe,
-  # The most attributes to describe, or null for all. The others are listed in `rest`.
-  first ? null,
+  # Whether to list the names of all configurations too. That is cheap, but can fail in a way that cannot be caught here.
+  withConfigurations ? false,
 }:
 outputs:
 let
@@ -51,9 +51,6 @@ let
     else
       of "microvms" name;
   asked = if ask == null then all else map settle ask;
-  count = builtins.length asked;
-  taken = if first != null && first < count then first else count;
-  slice = start: end: builtins.genList (index: builtins.elemAt asked (start + index)) (end - start);
 
   isThere =
     { output, name, ... }:
@@ -82,16 +79,14 @@ let
       description vm microvms.${name} (microvms.${name}.blixard or null)
     else if vm ? guest then
       describeGuest name vm.guest
+    else if isHost machine then
+      { guests = guestsOf vm; }
     else if !(isGuest machine) then
       throw "not a microvm.nix guest (no `microvm.declaredRunner`) and not a host with guests (no `microvm.vms`); a guest imports microvm.nixosModules.microvm"
     else if vmName name != name && twins != [ ] then
       throw "its VM name ${vmName name} is also that of nixosConfigurations.${builtins.head twins}; rename one of them"
     else
       description vm machine.config.microvm.declaredRunner (specOf name machine.config);
-
-  batch = builtins.partition (
-    vm: vm.output == "nixosConfigurations" && !(vm ? guest) && isHost configurations.${vm.name}
-  ) (slice 0 taken);
 
   isGuest = machine: machine ? config.microvm.declaredRunner;
   # A host may import the guest module too, and then sets `microvm.guest.enable = false`.
@@ -425,18 +420,12 @@ in
       { type = builtins.typeOf flakeName; };
   deployment =
     if builtins.isAttrs deployment then builtins.mapAttrs (_: printable) deployment else printable deployment;
-  # Names of the other configurations, for hints. Listing them is cheap, but can fail with an error that cannot be
-  # caught here, so it is skipped when VMs are selected by name.
-  configurations =
-    if provides && describe && ask == null then builtins.attrNames configurations else null;
-  rest =
-    (if describe && missing == [ ] then builtins.concatMap guestsOf batch.right else [ ])
-    ++ slice taken count;
+  configurations = if provides && withConfigurations then builtins.attrNames configurations else null;
   vms =
     if missing != [ ] then
       [ ]
     else if describe then
-      map describeVm batch.wrong
+      map describeVm asked
     else
       asked;
 }

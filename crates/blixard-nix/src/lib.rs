@@ -5,6 +5,7 @@
 
 mod batches;
 mod build;
+mod cache;
 mod caches;
 mod cli;
 mod closure;
@@ -24,4 +25,5 @@ mod root_name;
 mod roots;
 mod upload_spool;
 
+pub use cache::CacheOptions;
 pub use cli::{BuildLimits, DEFAULT_ROOTS, EvaluationLimits, NixCli, NixCliOptions, SourceLimits};

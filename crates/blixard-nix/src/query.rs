@@ -41,6 +41,13 @@ impl<'a> StoreQueries<'a> {
         Ok(self.missing(vec![path.clone()]).await?.is_empty())
     }
 
+    /// Copies a directory into the store, under its own name.
+    pub(crate) async fn add(self, dir: &Path) -> Result<StorePath, NixCommandError> {
+        let command = self.command("--add").args([dir.to_string_lossy()]).by_daemon();
+        let output = succeed(&command).await?;
+        output.trim().parse::<StorePath>().map_err(|cause| command.unexpected(cause.to_string()))
+    }
+
     /// Returns the NAR hash of a path that is in the Nix store.
     pub(crate) async fn nar_hash(self, path: &StorePath) -> Result<Sha256Hash, NixCommandError> {
         let command = self.command("--query --hash").args([path.as_str()]);

@@ -7,6 +7,7 @@
 mod real_nix {
     pub(crate) mod fixture;
 
+    mod cache;
     mod contract;
     mod failures;
     mod hostile;

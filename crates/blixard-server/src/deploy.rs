@@ -17,6 +17,7 @@ mod evaluate;
 pub(crate) mod prune;
 mod rehearse;
 mod size;
+pub(crate) mod stale;
 mod trace;
 
 use std::collections::BTreeSet;
@@ -41,6 +42,7 @@ use crate::roots::{BuildsInFlight, UploadGuard};
 use crate::{Builder, Server};
 
 /// What to deploy, and for whom.
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent option")]
 pub(crate) struct Order {
     /// Also the ID of the deployment, which makes a retry idempotent.
     pub(crate) request: RequestId,
@@ -53,6 +55,8 @@ pub(crate) struct Order {
     /// Whether to delete the VMs that the flake no longer defines.
     pub(crate) prune: bool,
     pub(crate) show_trace: bool,
+    /// Whether earlier evaluations may be reused.
+    pub(crate) uses_cache: bool,
     /// Whether the client stops before the commit. A preview is not traced.
     pub(crate) is_preview: bool,
 }
@@ -145,6 +149,7 @@ impl Resolved {
     /// Runs the remaining stages, and returns the deployed VMs. With `plan`, the result must match the plan of that ID.
     pub(crate) async fn deploy(self, plan: Option<&str>) -> Result<Vec<DeployedVm>, DeployError> {
         let root = Stage::root(&self.order);
+        let stale = self.stale_evaluations();
         let prepared = async {
             self.server.consensus.linearize().await?;
             let base_revision = self.server.state.read(|state| state.applied.revision());
@@ -171,7 +176,10 @@ impl Resolved {
             .map_err(|_| DeployError::Internal("the deployment task ended unexpectedly".into()))??;
         let vms = committed.vms.clone();
         this.observer.progress(Progress::Committed(committed)).await;
-        if let Some(entry) = cache_entry {
+        // A report that has arrived meanwhile may concern this deployment's own result.
+        let is_trusted = this.stale_evaluations().iter().all(|record| stale.contains(record));
+        this.resolve_stale_evaluations(stale).await;
+        if let Some(entry) = cache_entry.filter(|_| is_trusted) {
             cache::remember(&this.server, entry).await;
         }
         Ok(vms)

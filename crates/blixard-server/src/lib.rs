@@ -35,6 +35,7 @@ use blixard_types::{NodeAddress, NodeId};
 
 pub use crate::state_store::{StateDigest, StateStore};
 pub use audit::{AuditLog, follow_audit};
+pub use deploy::stale::check_evaluations;
 pub use election::{leader_other_than, succession};
 pub use forward::{Forwarding, PeerChannels};
 pub use gate::{

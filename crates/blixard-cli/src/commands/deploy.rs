@@ -26,6 +26,7 @@ use crate::flake::{
     FlakeReference, Input, LockOptions, LockedFlake, local_tree, missing_file_hint, position_text,
 };
 use crate::rollout::progress::Progress;
+use crate::rollout::stopwatch::Stopwatch;
 use crate::rollout::wait::{self, Deadline};
 use crate::rollout::{INTERRUPT_WAIT, conclude, interrupted, lost, read_events, with_background_hint};
 use crate::session::{Session, request_id};
@@ -81,9 +82,21 @@ pub(crate) struct DeployArgs {
     /// Print the stack trace if the evaluation fails.
     #[arg(long)]
     pub(crate) show_trace: bool,
+    #[command(flatten)]
+    pub(crate) cache: CacheArgs,
     /// Always rejected. It is parsed so that the error can give the reason.
     #[arg(long, hide = true)]
     pub(crate) impure: bool,
+}
+
+#[derive(Debug, Default, Args)]
+pub(crate) struct CacheArgs {
+    /// Evaluate every VM, even if an earlier result could be reused.
+    #[arg(long)]
+    no_eval_cache: bool,
+    /// Print why each evaluated VM could not be reused.
+    #[arg(long)]
+    explain_eval: bool,
 }
 
 pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result {
@@ -91,6 +104,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result {
     session.channel.wait_for_rate_limit();
     let mut interrupt = session.take_interrupt();
     let deadline = Deadline::after(args.timeout);
+    let stopwatch = Stopwatch::start();
     let nix = &session.nix.with_deadline(deadline.at);
     let Selected { flake, attributes, configurations } = Selected::merge(&args.flakes)?;
     if args.prune && !(attributes.is_empty() && configurations.is_empty()) {
@@ -115,6 +129,8 @@ pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result {
             .line("hint: run `nix flake lock` to pin the inputs, so that deployments are reproducible");
     }
     let mut progress = Progress::of_deployment(&locked.source.path, args.print_build_logs, args.no_wait);
+    progress.stopwatch = Some(stopwatch);
+    progress.explains_evaluation = args.cache.explain_eval;
     let request = DeployRequest {
         request_id: request_id()?,
         source: Some(locked.source.clone()),
@@ -124,6 +140,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result {
         dry_run: args.dry_run,
         prune: args.prune,
         show_trace: args.show_trace,
+        no_eval_cache: args.cache.no_eval_cache,
     };
     let good = tokio::select! {
         // A result that is already available wins over an interruption.

@@ -61,6 +61,8 @@ pub(crate) struct Outcome {
     pub(crate) stages: Vec<StageReached>,
     /// The VMs that have no host, and have not failed.
     pub(crate) pending: BTreeSet<String>,
+    /// The line with the time of each stage.
+    pub(crate) times: Option<String>,
 }
 
 impl Outcome {

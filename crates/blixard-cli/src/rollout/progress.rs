@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_proto::split_console;
-use blixard_proto::v1::deploy_event::{Accepted, BuildLog, Building, Event, Planned, StageReached};
+use blixard_proto::v1::deploy_event::{
+    Accepted, BuildLog, Building, Evaluated, Event, Planned, StageReached,
+};
 use blixard_proto::v1::{DeployedVm, Stage, VmAddress, VmChange};
 use blixard_types::derivation_name;
 use blixard_view::{Label as _, count, lines, one_line};
@@ -13,6 +15,7 @@ use tokio::time::Instant;
 
 use super::board::{Board, Report, State};
 use super::outcome::{self, Deployment, Outcome, stage_line};
+use super::stopwatch::Stopwatch;
 use super::unlisted::Unlisted;
 use crate::output::json;
 use crate::resources::operation::OperationProgress;
@@ -44,10 +47,13 @@ impl Operation {
 }
 
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent flag")]
 pub(crate) struct Progress {
     pub(super) operation: Operation,
     source: String,
     build_logs: bool,
+    pub(crate) explains_evaluation: bool,
+    pub(crate) stopwatch: Option<Stopwatch>,
     accepted: Option<Accepted>,
     reached: BTreeMap<String, StageReached>,
     /// VMs for which the daemon stopped waiting while they had no host. It reports them as failed.
@@ -122,7 +128,11 @@ impl Progress {
     }
 
     pub(crate) fn handle(&mut self, reporter: &mut Reporter<'_>, event: Event) {
+        if let Some(stopwatch) = &mut self.stopwatch {
+            stopwatch.observe(&event);
+        }
         match event {
+            Event::Evaluated(evaluated) => self.evaluated(reporter, &evaluated),
             Event::Evaluating(_) => self.transient(reporter, format!("evaluating {}", self.source)),
             Event::Fetching(fetching) => {
                 self.transient(reporter, format!("fetching {}", count(fetching.inputs, "locked input")));
@@ -183,6 +193,13 @@ impl Progress {
             }
             Event::Stage(reached) => self.stage(reporter, reached),
             Event::BuildLog(_) | Event::Finished(_) => {}
+        }
+    }
+
+    fn evaluated(&self, reporter: &mut Reporter<'_>, Evaluated { reused, misses }: &Evaluated) {
+        reporter.line(format_args!("evaluated {}, reused {reused}", count(misses.len(), "VM")));
+        for miss in misses.iter().filter(|_| self.explains_evaluation) {
+            reporter.line(format_args!("  {}: {}", one_line(&miss.attribute), one_line(&miss.reason)));
         }
     }
 
@@ -279,6 +296,7 @@ impl Progress {
             },
             stages,
             pending: self.pending,
+            times: self.stopwatch.map(Stopwatch::line),
         }
     }
 }

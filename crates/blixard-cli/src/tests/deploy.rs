@@ -104,6 +104,20 @@ pub(super) async fn deploy(events: Events, nix: &FakeNix, words: &str) -> Run {
 }
 
 #[tokio::test]
+async fn reasons_for_evaluations_are_printed_on_request_as_plain_text() {
+    use blixard_proto::v1::deploy_event::{CacheMiss, Evaluated};
+    let miss =
+        CacheMiss { attribute: "microvms.web".to_owned(), reason: "a\n\u{1b}[2J.nix changed".to_owned() };
+    let mut events = all_well();
+    events.insert(1, event(Event::Evaluated(Evaluated { reused: 9, misses: vec![miss] })));
+    let brief = deploy(events.clone(), &FakeNix::new(), "").await.err;
+    assert!(brief.contains("\nevaluated 1 VM, reused 9\nevaluation warning"), "{brief}");
+    let explained = deploy(events, &FakeNix::new(), "--explain-eval").await.err;
+    let reason = explained.lines().find(|line| line.starts_with("  microvms.web: a")).unwrap();
+    assert!(reason.ends_with(".nix changed") && !reason.contains('\u{1b}'), "{explained}");
+}
+
+#[tokio::test]
 async fn deploy_prints_one_line_per_change() {
     insta::assert_snapshot!(deploy(all_well(), &FakeNix::new(), "").await, @"
     --- stderr
@@ -125,6 +139,7 @@ async fn deploy_prints_one_line_per_change() {
     default/hello: healthy on a
     shop/web: healthy on b
     deployed 3 VMs
+    took …
     --- exit 0
     ");
 }
@@ -154,7 +169,7 @@ async fn deploy_ends_with_addresses_and_published_ports() {
     events.insert(events.len() - 1, event(Event::Addresses(Addresses { vms })));
     let text = deploy(events.clone(), &FakeNix::new(), "").await.to_string();
     let end = "default/hello: hello.default.internal (10.213.0.2)\n\
-               shop/web: web.shop.internal (10.213.0.3), published on every host: 8080->80\n--- exit 0";
+               shop/web: web.shop.internal (10.213.0.3), published on every host: 8080->80\ntook …\n--- exit 0";
     assert!(text.trim_end().ends_with(end), "{text}");
     let json = deploy(events, &FakeNix::new(), "--json").await.json();
     let web = &json["vms"][1];

@@ -163,6 +163,12 @@ async fn commands_have_examples_in_help() {
           --show-trace
               Print the stack trace if the evaluation fails
 
+          --no-eval-cache
+              Evaluate every VM, even if an earlier result could be reused
+
+          --explain-eval
+              Print why each evaluated VM could not be reused
+
       -h, --help
               Print help (see a summary with '-h')
 

@@ -74,5 +74,5 @@ async fn deployment_without_changes_deploys_nothing() {
         event(Event::Finished(Finished { good: true })),
     ];
     let ran = deploy(events, &FakeNix::new(), "").await;
-    assert!(ran.err.ends_with("\n1 VM is up to date\n"), "{ran}");
+    assert!(ran.err.ends_with("\n1 VM is up to date\ntook …\n"), "{ran}");
 }

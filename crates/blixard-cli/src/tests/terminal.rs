@@ -69,6 +69,7 @@ async fn final_screen_has_one_row_per_vm() {
     shop/idle      stopped   -  TIME
     shop/web       healthy   b  TIME
     deployed 3 VMs
+    took …
     ");
 }
 

@@ -31,16 +31,19 @@ async fn deploy_lists_vms_removed_from_flake() {
     insta::assert_snapshot!(output(accepted(), unlisted(false, ""), "").await, @"
     VM default/old: removed from the flake, kept; use `blixard deploy --prune` to delete it
     0 VMs are up to date
+    took …
     --- exit 0
     ");
     insta::assert_snapshot!(output(accepted(), unlisted(true, ""), "--prune").await, @"
     VM default/old: removed from the flake, pruned; its volumes are kept
     0 VMs are up to date
+    took …
     --- exit 0
     ");
     insta::assert_snapshot!(output(accepted(), unlisted(false, "its host\nmay write"), "--prune").await, @"
     VM default/old: removed from the flake, cannot be pruned: its host may write
     0 VMs are up to date
+    took …
     error: could not prune 1 VM
       default/old: removed from the flake, cannot be pruned: its host may write
     --- exit 8
@@ -88,6 +91,7 @@ async fn kept_configuration_is_not_failure() {
     insta::assert_snapshot!(output(accepted, Event::Unlisted(Unlisted { vms: vec![vm] }), "--prune").await, @"
     VM default/old: not pruned: still a configuration of the flake
     0 VMs are up to date
+    took …
     --- exit 0
     ");
 }

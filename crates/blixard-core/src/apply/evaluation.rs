@@ -1,12 +1,27 @@
-//! Adds entries to the evaluation cache.
+//! Adds entries to the evaluation cache, and withdraws them.
 
 use blixard_types::spec::{OnFailure, Rollout};
 
 use super::ApplyContext;
 use crate::model::command::{CacheEvaluation, Outcome};
-use crate::model::{ClusterState, Evaluation, Feature};
+use crate::model::{ClusterState, Evaluation, Feature, StaleEvaluation};
 
 impl ClusterState {
+    pub(super) fn record_stale_evaluation(
+        &mut self,
+        stale: &StaleEvaluation,
+        is_resolved: bool,
+        context: ApplyContext,
+    ) -> Outcome {
+        if !is_resolved {
+            self.evaluations.add_stale(stale.clone());
+            self.drop_unused_specs();
+        } else if !self.evaluations.remove_stale(stale) {
+            return Outcome::Unchanged;
+        }
+        context.changed()
+    }
+
     /// Caches a flake evaluation, provided that the cluster state still has the specs of its VMs. The specs arrive with
     /// the deployment, and a VM may have been deleted since.
     pub(super) fn remember_evaluation(

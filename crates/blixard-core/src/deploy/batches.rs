@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// The size of an unknown flake's first batch, which measures the cost of a VM.
-const FIRST_BATCH_VMS: usize = 4;
+/// The largest batch of an unknown flake. Six ordinary NixOS guests fit the default memory limit.
+const FIRST_BATCH_VMS: usize = 6;
 /// Less work than this is not worth another process.
 const BATCH_MS_MIN: u64 = 2_000;
 /// The VMs of a longer batch would wait too long for their builds to begin.
@@ -49,7 +49,7 @@ impl Cost {
 /// The cost of one evaluation's finished batches.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct CostBySize {
-    /// The first batch is not comparable with the others: it fills caches, and may run alone.
+    /// The first batch is not comparable with the others: it fills caches.
     first: Option<Cost>,
     /// By their size, rounded up to a power of two.
     later: BTreeMap<usize, Cost>,
@@ -121,18 +121,9 @@ impl BatchSizer {
         size
     }
 
-    /// The number of processes that may run at once. The first one of an unknown flake runs alone.
-    pub fn jobs(&self) -> usize {
-        if self.cost().is_some() || self.vms_max < usize::MAX || self.has_timed_out { self.jobs } else { 1 }
-    }
-
-    /// The number of VMs for the process that also lists the flake's VMs. No other can start before it ends, so it gets
-    /// none of a flake that is known to be slow.
-    pub fn first(&self) -> usize {
-        match self.cost() {
-            Some(Cost { vms: 2.., ms: BATCH_MS_MIN.. }) if self.jobs > 1 => 0,
-            _ => self.next(1),
-        }
+    /// The number of processes that may run at once.
+    pub const fn jobs(&self) -> usize {
+        self.jobs
     }
 
     /// The size of the next batch, which may exceed `waiting`. Batches shrink towards the end, so that all processes
@@ -140,7 +131,7 @@ impl BatchSizer {
     pub fn next(&self, waiting: usize) -> usize {
         let size = match self.cost() {
             _ if self.has_timed_out => 1,
-            None => FIRST_BATCH_VMS,
+            None => waiting.div_ceil(self.jobs).min(FIRST_BATCH_VMS),
             Some(cost) => {
                 let smallest = cost.vms_within(BATCH_MS_MIN);
                 let largest = cost.vms_within(self.batch_ms).min(self.vms_max);
@@ -183,6 +174,10 @@ impl BatchHistory {
     }
 
     pub fn remember(&mut self, flake: String, sizer: BatchSizer) {
+        // An evaluation that has reused every VM says nothing about their cost.
+        if sizer.measured.total().is_none() && sizer.vms_max == usize::MAX {
+            return;
+        }
         self.0.retain(|(name, _)| *name != flake);
         self.0.push_front((flake, sizer));
         self.0.truncate(FLAKES_REMEMBERED);
@@ -205,7 +200,7 @@ mod tests {
     fn sizes_with(sizer: &mut BatchSizer, mut vms: usize, batch_ms: impl Fn(u64) -> u64) -> Vec<usize> {
         let mut sizes = Vec::new();
         while vms > 0 {
-            let size = if sizes.is_empty() { sizer.first() } else { sizer.next(vms) }.min(vms);
+            let size = sizer.next(vms).min(vms);
             sizer.finished(size, batch_ms(size as u64));
             sizes.push(size);
             vms -= size;
@@ -228,7 +223,7 @@ mod tests {
     #[test]
     fn quick_flake_needs_one_process_once_it_is_known() {
         let mut sizer = fresh();
-        assert_eq!((sizer.jobs(), sizes(&mut sizer, 20, 2)), (1, vec![4, 16]));
+        assert_eq!(sizes(&mut sizer, 20, 2), [6, 14]);
         assert!(!sizer.is_slow(16));
         assert_eq!(sizes(&mut again(&sizer), 20, 2), [20]);
     }
@@ -236,15 +231,15 @@ mod tests {
     #[test]
     fn slow_flake_is_spread_over_all_jobs() {
         let mut sizer = fresh();
-        assert_eq!(sizes(&mut sizer, 40, 3000), [4, 9, 8, 9, 5, 3, 1, 1]);
+        assert_eq!(sizes(&mut sizer, 40, 3000), [6, 9, 8, 9, 4, 2, 1, 1]);
         assert!(sizer.is_slow(1) && !sizer.is_slow(0));
-        assert_eq!((again(&sizer).jobs(), sizes(&mut again(&sizer), 4, 3000)), (2, vec![0, 2, 1, 1]));
+        assert_eq!([&fresh(), &again(&sizer)].map(|sizer| sizer.next(10)), [5, 5]);
     }
 
     #[test]
     fn batches_shrink_while_that_saves_time() {
         let sizes = sizes_with(&mut fresh(), 500, with_garbage_collection);
-        assert_eq!(sizes[..5], [4, 7, 4, 2, 1]);
+        assert_eq!(sizes[..5], [6, 6, 4, 2, 1]);
         assert!(sizes.iter().filter(|&&size| size == 2).count() > 240, "{sizes:?}");
     }
 
@@ -259,7 +254,7 @@ mod tests {
     #[test]
     fn batches_stay_large_if_vms_share_much_work() {
         let sizes = sizes_with(&mut BatchSizer::new(1, 300_000), 500, |size| 5000 + 2000 * size);
-        assert_eq!(sizes[..3], [4, 9, 8]);
+        assert_eq!(sizes[..3], [6, 10, 8]);
         assert!(sizes[3..sizes.len() - 1].iter().all(|&size| size >= 10), "{sizes:?}");
     }
 
@@ -280,12 +275,12 @@ mod tests {
             sizer = again(&sizer);
             sizes.into_iter().max().unwrap()
         });
-        assert_eq!(largest, [7, 2, 8]);
+        assert_eq!(largest, [6, 2, 8]);
     }
 
     #[test]
     fn batches_stay_well_within_the_time_limit() {
-        assert_eq!(sizes(&mut BatchSizer::new(1, 28_000), 9, 3000), [4, 2, 1, 2]);
+        assert_eq!(sizes(&mut BatchSizer::new(1, 28_000), 9, 3000), [6, 2, 1]);
     }
 
     #[test]
@@ -303,7 +298,7 @@ mod tests {
         let (mut history, mut sizer) = (BatchHistory::default(), fresh());
         sizer.ran_out_of_memory(2);
         (0..=FLAKES_REMEMBERED).for_each(|flake| history.remember(flake.to_string(), sizer.clone()));
-        assert_eq!(["0", "1"].map(|flake| history.recall(flake, fresh()).first()), [4, 1]);
+        assert_eq!(["0", "1"].map(|flake| history.recall(flake, fresh()).next(99)), [6, 1]);
     }
 
     #[test]

@@ -133,6 +133,8 @@ pub enum Command {
     },
     /// Caches the result of a flake evaluation in the cluster state.
     CacheEvaluation(CacheEvaluation),
+    /// Records that a builder has reused a wrong result, or that the VM has been deployed again since.
+    StaleEvaluation { stale: super::StaleEvaluation, is_resolved: bool },
     /// Deletes or abandons a volume.
     Volume(VolumeCommand),
     /// A command for rebalancing, preemption or standby hosts.
@@ -219,6 +221,7 @@ impl Command {
             | Self::DeleteVm { .. }
             | Self::ForgetGenerations { .. }
             | Self::CacheEvaluation(_)
+            | Self::StaleEvaluation { .. }
             | Self::Volume(_)
             | Self::Placement(_)
             | Self::Network(NetworkCommand::Enable { .. })

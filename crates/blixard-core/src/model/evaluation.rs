@@ -1,13 +1,16 @@
 //! The evaluation cache, which avoids evaluating the same source twice.
 //!
-//! A pure evaluation is a function of its key, so an entry is never stale, only evicted. The store paths that it names
-//! may have been garbage collected, so users must check them. Out of scope: evaluating a flake.
+//! A pure evaluation is a function of its key, so an entry is stale only if a builder has reused a result wrongly. The
+//! store paths that it names may have been garbage collected, so users must check them. Out of scope: evaluating a flake.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use blixard_types::spec::{OnFailure, Rollout};
 use blixard_types::{Sha256Hash, StorePath};
 use serde::{Deserialize, Serialize};
+
+use super::SourceId;
+use crate::time::UnixMillis;
 
 /// Maximum number of cached flake evaluations. The oldest is evicted first. A cluster repeatedly deploys the newest
 /// state of a few dozen flakes and selections, and rarely needs older ones.
@@ -73,6 +76,19 @@ impl CachedVm {
     }
 }
 
+/// The number of wrongly reused results that the state records. The oldest is dropped first.
+const STALE_KEPT: usize = 16;
+
+/// A VM for which a builder has reused a result that a fresh evaluation did not give.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct StaleEvaluation {
+    pub source: SourceId,
+    /// The attribute of the VM, or of its microvm.nix host.
+    pub name: String,
+    pub at: UnixMillis,
+}
+
 /// The results of the most recent flake evaluations.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -80,12 +96,37 @@ pub struct EvaluationCache {
     /// The keys of the cached evaluations, oldest first.
     order: VecDeque<EvaluationKey>,
     entries: BTreeMap<EvaluationKey, Evaluation>,
+    /// Oldest first. Set only from state machine version 10.
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    stale: VecDeque<StaleEvaluation>,
 }
 
 impl EvaluationCache {
     /// The cached flake evaluation for a key, if any.
     pub fn get(&self, key: EvaluationKey) -> Option<&Evaluation> {
         self.entries.get(&key)
+    }
+
+    /// The wrongly reused results whose VMs have not been deployed since.
+    pub fn stale(&self) -> impl Iterator<Item = &StaleEvaluation> {
+        self.stale.iter()
+    }
+
+    /// Also evicts every entry, because it is not known which ones contain the wrong result.
+    pub(crate) fn add_stale(&mut self, stale: StaleEvaluation) {
+        self.order.clear();
+        self.entries.clear();
+        self.stale.retain(|other| (&other.source, &other.name) != (&stale.source, &stale.name));
+        self.stale.push_back(stale);
+        if self.stale.len() > STALE_KEPT {
+            self.stale.pop_front();
+        }
+    }
+
+    /// Returns whether the record existed.
+    pub(crate) fn remove_stale(&mut self, stale: &StaleEvaluation) -> bool {
+        let at = self.stale.iter().position(|other| other == stale);
+        at.and_then(|at| self.stale.remove(at)).is_some()
     }
 
     pub(crate) fn specs(&self) -> impl Iterator<Item = Sha256Hash> {

@@ -90,6 +90,7 @@ features! {
         Top: "`blixard top`",
     }
     10 => {
+        StaleEvaluations: "recording a wrongly reused evaluation",
         DeferredScaleDown: "deleting surplus replicas after their deployment has succeeded",
         WithdrawalOnRestart: "withdrawing a replica before its restart",
         RollbackProtection: "rejecting a deployment that would overwrite a newer rollback",
@@ -182,6 +183,7 @@ impl Command {
             Self::Secret(_) => Feature::KeyRotation,
             Self::Data(_) | Self::Rehearse(_) => Feature::Operations,
             Self::Ingress(_) => Feature::Ingress,
+            Self::StaleEvaluation { .. } => Feature::StaleEvaluations,
             Self::CacheEvaluation(cached) if cached.vms.iter().any(|vm| !vm.rollout.routes.is_empty()) => {
                 Feature::Ingress
             }

@@ -3,6 +3,7 @@
 mod evaluator;
 mod garbage;
 mod guest_contents;
+mod miss;
 mod store;
 mod vm_errors;
 
@@ -11,11 +12,12 @@ use std::sync::Arc;
 use super::sandbox::LimitReached;
 
 pub use evaluator::{
-    EvaluateError, Evaluated, EvaluatedVm, FlakeEvaluator, FlakeOutput, GitTree, LockedSource, PartialResult,
-    PartialSink, Restriction, Selection, SourcePosition,
+    EvaluateError, Evaluated, EvaluatedVm, EvaluationOptions, FlakeEvaluator, FlakeOutput, GitTree,
+    LockedSource, PartialResult, PartialSink, Restriction, Selection, SourcePosition, StaleResult,
 };
 pub use garbage::{Garbage, GarbageCollector};
 pub use guest_contents::{GuestContents, ListedPath};
+pub use miss::{Miss, Obstacle};
 pub use store::{BuildError, ClosureError, NixStore, ProgramError, RootError, Sharing};
 pub use vm_errors::group_vm_errors;
 
@@ -39,6 +41,13 @@ pub enum NixProgress {
     },
     /// Flake inputs that are locked but not in the store are being fetched.
     Fetching { inputs: u64 },
+    /// The evaluation has succeeded.
+    Evaluated {
+        /// The number of VMs that came from the builder's cache.
+        reused: u64,
+        /// The flake attribute of each other VM, and why it was evaluated.
+        misses: Vec<(String, Miss)>,
+    },
     /// A warning or trace of the evaluation.
     Message {
         /// The text of Nix's message, without terminal colour codes.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use blixard_core::ports::nix::NixCommandError;
 use blixard_core::ports::sandbox::{
-    LimitReached, Limits, Network, ProgramEnd, Sandbox, SandboxError, SandboxedProgram,
+    Access, LimitReached, Limits, Network, ProgramEnd, Sandbox, SandboxError, SandboxedProgram,
 };
 
 use super::{Finished, LineSplitter, NixCommand};
@@ -45,6 +45,7 @@ pub(crate) struct SandboxProfile {
     /// A Nix configuration file in addition to the system's.
     pub(crate) conf: Option<PathBuf>,
     pub(crate) limits: Limits,
+    pub(crate) access: Access,
 }
 
 impl NixCommand {
@@ -97,7 +98,7 @@ impl NixCommand {
             groups: daemon_group(Path::new(DAEMON_SOCKET_DIR)).into_iter().collect(),
             network: cell.network,
             limits: cell.limits,
-            access: blixard_core::ports::sandbox::Access::default(),
+            access: cell.access.clone(),
         })
     }
 

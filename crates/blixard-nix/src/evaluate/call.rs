@@ -9,7 +9,7 @@ use blixard_types::{Sha256Hash, StorePath, nix_string};
 use serde_json::{Map, Value, json};
 
 use super::Trace;
-use super::expression::{CONFIGURATIONS, naming};
+use super::expression::{Listing, naming};
 use crate::caches::Caches;
 use crate::cli::{BuildLimits, EvaluationLimits};
 use crate::command::NixCommand;
@@ -21,12 +21,17 @@ const OUTPUTS: &str = include_str!("outputs.nix");
 /// `nixConfig`.
 pub(super) const SUBSTITUTERS_TRACE: &str = "blixard-nix-config-substituters: ";
 
+/// Prefix of the `builtins.trace` message in which `outputs.nix` names an attribute of `self` that was used.
+pub(crate) const USES_TRACE: &str = "blixard-uses-self: ";
+
 /// A flake, and the builder's settings for evaluating it.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct FlakeCall {
     pub(crate) source: LockedSource,
     /// The NAR hash of the flake's separate lock file, `source.lock`.
     pub(crate) lock_hash: Option<Sha256Hash>,
+    /// The NAR hash of the store path over which a copy of the source is mounted, for a second evaluation.
+    pub(crate) stand_in: Option<Sha256Hash>,
     pub(crate) inputs: Vec<LockedInput>,
     pub(crate) limits: EvaluationLimits,
     /// Limits for the builds that import-from-derivation starts during the evaluation.
@@ -38,7 +43,7 @@ pub(crate) struct FlakeCall {
 /// leaves out the version of Nix, because a result from another version remains valid.
 pub(crate) fn fingerprint(limits: &EvaluationLimits) -> Sha256Hash {
     let (settings, network) = (settings(limits).join("\n"), limits.allow_network);
-    let text = format!("{settings}\n{network}\n{OUTPUTS}\n{}\n{CONFIGURATIONS}", naming());
+    let text = format!("{settings}\n{network}\n{OUTPUTS}\n{}", naming(Listing::All));
     Sha256Hash::of(text.as_bytes())
 }
 
@@ -96,6 +101,8 @@ impl FlakeCall {
             "self": own,
             "otherPath": (!is_content_addressed).then_some(path.as_str()),
             "lockHash": self.lock_hash.map(|hash| hash.to_string()),
+            "standIn": self.stand_in.map(|hash| hash.to_string()),
+            "usesTrace": USES_TRACE,
             "missingInputUrl": format!("file://{MISSING_INPUT_URL}"),
             "substitutersTrace": SUBSTITUTERS_TRACE,
         })

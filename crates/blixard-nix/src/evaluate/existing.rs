@@ -20,7 +20,8 @@ impl Evaluation<'_> {
             _ => return error,
         };
         let apply = format!("({EXISTING}) {}", nix_string(wanted));
-        if let Ok(Ok(json)) = tokio::time::timeout(TIMEOUT, self.print(&apply, Trace::Short, &silent())).await
+        if let Ok(Ok(json)) =
+            tokio::time::timeout(TIMEOUT, self.process.print(&apply, Trace::Short, &silent())).await
         {
             *existing = serde_json::from_slice(&json).unwrap_or_default();
         }

@@ -10,7 +10,10 @@
   otherPath,
   # The NAR hash of a lock file in the store that replaces flake.lock, or null.
   lockHash,
-  # The Rust side looks for these two prefixes in the messages of Nix.
+  # The NAR hash of an unrelated store path over which a copy of the source is mounted, or null.
+  standIn,
+  # The Rust side looks for these three prefixes in the messages of Nix.
+  usesTrace,
   missingInputUrl,
   substitutersTrace,
 }:
@@ -76,7 +79,9 @@ let
     // optional (locked ? lastModified) { lastModifiedDate = date locked.lastModified; };
 
   ownTree =
-    if otherPath == null then
+    if standIn != null then
+      fromStore standIn
+    else if otherPath == null then
       fromStore self.narHash
     else
       (builtins.fetchTree {
@@ -85,6 +90,9 @@ let
         inherit (self) narHash;
       }).outPath;
   ownDirectory = below ownTree self.dir;
+
+  # The cache learns from these traces which attributes of `self` a VM uses. The stand-in reveals a use of `outPath`.
+  traced = name: if standIn == null || name == "outPath" then value: value else builtins.trace (usesTrace + name);
 
   lockFile = if lockHash == null then "${ownDirectory}/flake.lock" else fromStore lockHash;
   lock =
@@ -122,7 +130,7 @@ let
     in
     if key == lock.root then
       {
-        sourceInfo = sourceInfoOf self ownTree;
+        sourceInfo = builtins.mapAttrs traced (sourceInfoOf self ownTree);
         outPath = ownDirectory;
       }
     else if node ? parent then

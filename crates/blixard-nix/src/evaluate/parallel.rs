@@ -1,6 +1,6 @@
 //! Runs the batches of an evaluation concurrently. `blixard_core::deploy::batches` chooses their sizes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{MutexGuard, PoisonError};
 
 use blixard_core::deploy::batches::{BatchSizer, default_jobs};
@@ -8,7 +8,7 @@ use blixard_core::ports::nix::{EvaluateError, EvaluatedVm, NixProgress, PartialR
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
-use super::expression::{Batch, Wanted};
+use super::expression::Wanted;
 use super::{Evaluation, Stopped};
 use crate::batches::batches;
 use crate::cli::EvaluationLimits;
@@ -27,45 +27,32 @@ impl Evaluation<'_> {
         self.sizer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Evaluates all VMs. The first process also lists those that it leaves to others.
-    pub(super) async fn all(&self, progress: &ProgressSink) -> Result<Vec<EvaluatedVm>, Stopped> {
-        let size = self.sizer().first();
-        let (mut vms, rest) = match self.in_one_process(Batch::First(size), progress).await {
-            Err(Stopped::Error(error)) if is_limit(&error) => {
-                let wanted = self.list().await?;
-                self.shrink(wanted.get(..size).unwrap_or(&wanted), error, progress)?;
-                (Vec::new(), wanted)
-            }
-            first => first?,
-        };
-        (self.partial)(PartialResult::Counted(vms.len() + rest.len()));
-        self.report(&vms, rest.len());
-        vms.extend(self.in_batches(rest, progress).await?);
-        Ok(vms)
-    }
-
-    /// The first failure stops the other processes.
+    /// Evaluates the VMs that the cache lacks. The first failure stops the other processes.
     pub(super) async fn in_batches(
         &self,
-        mut waiting: Vec<Wanted>,
+        wanted: Vec<Wanted>,
         progress: &ProgressSink,
     ) -> Result<Vec<EvaluatedVm>, Stopped> {
-        let (mut processes, mut running, mut vms) = (FuturesUnordered::new(), BTreeMap::new(), Vec::new());
+        let (mut vms, mut waiting) = self.reuse(wanted, progress).await?;
+        self.report(&vms, waiting.len());
+        let (mut processes, mut running) = (FuturesUnordered::new(), BTreeMap::new());
         let mut started = 0_usize;
         loop {
+            // Processes that start together get equal shares, because small batches repeat the work that VMs share.
+            let size = self.sizer().next(waiting.len());
             while !waiting.is_empty() && running.len() < self.sizer().jobs() {
-                let batch = self.take_batch(&mut waiting);
+                let batch = take_batch(&mut waiting, size);
                 started += 1;
                 running.insert(started, batch.clone());
-                processes.push(async move {
-                    (started, self.in_one_process(Batch::Named(&batch), progress).await)
-                });
+                processes.push(async move { (started, self.in_one_process(&batch, progress).await) });
             }
             let Some((number, result)) = processes.next().await else { return Ok(vms) };
             let batch = running.remove(&number).unwrap_or_default();
             match result {
-                Ok((evaluated, guests_of_hosts)) => {
-                    waiting.extend(guests_of_hosts);
+                Ok((mut evaluated, guests_of_hosts)) => {
+                    let (reused, others) = self.reuse(guests_of_hosts, progress).await?;
+                    evaluated.extend(reused);
+                    waiting.extend(others);
                     self.report(&evaluated, waiting.len() + running.values().map(Vec::len).sum::<usize>());
                     vms.extend(evaluated);
                 }
@@ -76,17 +63,11 @@ impl Evaluation<'_> {
                 // The other unfinished VMs may have errors too.
                 Err(Stopped::Refused(_, nix_log)) => {
                     let suspects = batch.into_iter().chain(running.into_values().flatten()).chain(waiting);
-                    return Err(Stopped::Refused(Some(suspects.collect()), nix_log));
+                    let suspects = suspects.collect::<BTreeSet<_>>().into_iter().collect();
+                    return Err(Stopped::Refused(Some(suspects), nix_log));
                 }
             }
         }
-    }
-
-    /// The names of a batch must also fit on a command line.
-    fn take_batch(&self, waiting: &mut Vec<Wanted>) -> Vec<Wanted> {
-        let texts: Vec<_> = waiting.iter().take(self.sizer().next(waiting.len())).map(Wanted::nix).collect();
-        let size = batches(&texts, String::as_str).first().map_or(0, |fitting| fitting.len());
-        waiting.drain(..size).collect()
     }
 
     fn report(&self, vms: &[EvaluatedVm], unfinished: usize) {
@@ -118,6 +99,9 @@ impl Evaluation<'_> {
     }
 }
 
-fn is_limit(error: &EvaluateError) -> bool {
-    matches!(error, EvaluateError::MemoryLimit { .. } | EvaluateError::TimeLimit { .. })
+/// The names of a batch must also fit on a command line.
+pub(super) fn take_batch(waiting: &mut Vec<Wanted>, size: usize) -> Vec<Wanted> {
+    let texts: Vec<_> = waiting.iter().take(size).map(Wanted::nix).collect();
+    let size = batches(&texts, String::as_str).first().map_or(0, |fitting| fitting.len());
+    waiting.drain(..size).collect()
 }

@@ -22,9 +22,6 @@ struct Printed<T> {
     configurations: Option<Vec<String>>,
     /// The evaluated VMs. Empty if any requested VM is missing.
     vms: Vec<T>,
-    /// The VMs that are left to other processes.
-    #[serde(default)]
-    rest: Vec<PrintedName>,
     /// The flake output `blixard.name`.
     flake_name: Option<PrintedFlakeName>,
     /// The flake output `blixard.deployment`. Its values are strings, or else their Nix types in angle brackets.
@@ -94,21 +91,44 @@ impl From<PrintedOutput> for FlakeOutput {
     }
 }
 
-/// Parses the evaluated VMs, and the names of the remaining ones, from the JSON output of `evaluate.nix`.
-pub(super) fn vms(json: &[u8]) -> Result<(Evaluated, Vec<Wanted>), EvaluateError> {
-    let Printed { configurations, vms, rest, flake_name, deployment, .. } = parse(json)?;
+/// What an evaluation has found for one requested name.
+#[derive(Debug)]
+pub(super) enum Described {
+    Vm(Box<EvaluatedVm>),
+    /// The guests of a microvm.nix host.
+    Host(Vec<Wanted>),
+}
+
+/// Splits the result of a batch into the JSON of each requested name.
+pub(super) fn split(json: &[u8], requested: usize) -> Result<Vec<String>, EvaluateError> {
+    let vms: Vec<Value> = parse(json)?.vms;
+    if vms.len() != requested {
+        return Err(malformed(format!("it has {} VMs instead of {requested}", vms.len())));
+    }
+    Ok(vms.iter().map(Value::to_string).collect())
+}
+
+pub(super) fn described(json: &str) -> Result<Described, EvaluateError> {
+    #[derive(Deserialize)]
+    struct Host {
+        guests: Vec<PrintedName>,
+    }
+    if let Ok(Host { guests }) = serde_json::from_str(json) {
+        return Ok(Described::Host(wanted(guests)));
+    }
+    let vm: PrintedVm = serde_json::from_str(json).map_err(|cause| malformed(cause.to_string()))?;
+    vm.check().map(|vm| Described::Vm(Box::new(vm)))
+}
+
+/// Parses a listing: the flake's own settings, without any VM, and the names of its VMs.
+pub(super) fn listing(json: &[u8]) -> Result<(Evaluated, Vec<Wanted>), EvaluateError> {
+    let Printed { configurations, vms, flake_name, deployment, .. } = parse(json)?;
     let deployment = deployment.map(serde_json::from_value).transpose().map_err(|error| {
         EvaluateError::InvalidDeployment { problem: blixard_types::text::one_line(&error.to_string()) }
     })?;
     let PrintedDeployment { on_failure } = deployment.unwrap_or_default();
     let name = flake_name.map(PrintedFlakeName::check).transpose()?;
-    let vms = vms.into_iter().map(PrintedVm::check).collect::<Result<_, _>>()?;
-    Ok((Evaluated { vms, configurations, name, on_failure }, wanted(rest)))
-}
-
-/// Parses the list of VM names.
-pub(super) fn names(json: &[u8]) -> Result<Vec<Wanted>, EvaluateError> {
-    Ok(wanted(parse(json)?.vms))
+    Ok((Evaluated { vms: Vec::new(), configurations, name, on_failure }, wanted(vms)))
 }
 
 fn wanted(names: Vec<PrintedName>) -> Vec<Wanted> {
@@ -162,12 +182,12 @@ mod tests {
 
     fn name(printed: &str) -> Result<Option<FlakeName>, String> {
         let json = format!(r#"{{"provides":true,"missing":[],"vms":[],"flakeName":{printed}}}"#);
-        vms(json.as_bytes()).map(|(evaluated, _)| evaluated.name).map_err(|error| error.to_string())
+        listing(json.as_bytes()).map(|(evaluated, _)| evaluated.name).map_err(|error| error.to_string())
     }
 
     fn on_failure(printed: &str) -> Result<OnFailure, String> {
         let json = format!(r#"{{"provides":true,"missing":[],"vms":[],"deployment":{printed}}}"#);
-        vms(json.as_bytes()).map(|(evaluated, _)| evaluated.on_failure).map_err(|error| error.to_string())
+        listing(json.as_bytes()).map(|(evaluated, _)| evaluated.on_failure).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -3,14 +3,17 @@ use std::sync::Arc;
 
 use blixard_core::deploy::batches::BatchSizer;
 use blixard_core::ports::nix::{EvaluateError, FlakeOutput, LockedSource, NixCommandError, Selection};
-use blixard_core::ports::sandbox::{LimitReached, Limits, Network};
+use blixard_core::ports::sandbox::{Access, LimitReached, Limits, Network};
 use blixard_fakes::sandbox::ChildProcesses;
 
-use super::expression::{Batch, Wanted, describing};
+use super::expression::{Wanted, describing};
 use super::outcome::{Culprit, Search, failed};
-use super::{Evaluation, FlakeCall, Trace, command_error, printed, silent};
+use super::process::command_error;
+use super::{Evaluation, FlakeCall, Process, Trace, printed, silent};
+use crate::cache::Verdicts;
 use crate::command::SandboxProfile;
 use crate::internal_json::Interpreter;
+use crate::query::StoreQueries;
 
 const VM: &str = r#""output":"microvms","name":"web","system":"x86_64-linux","spec":null"#;
 const DRV: &str = "/nix/store/6fvigk1lfrkq0yn3v9063brlvscc31k6-web.drv";
@@ -28,7 +31,7 @@ fn source() -> FlakeCall {
         git: None,
     };
     let (limits, builds, caches) = Default::default();
-    FlakeCall { source, lock_hash: None, inputs: Vec::new(), limits, builds, caches }
+    FlakeCall { source, lock_hash: None, stand_in: None, inputs: Vec::new(), limits, builds, caches }
 }
 
 fn cell() -> SandboxProfile {
@@ -40,11 +43,26 @@ fn cell() -> SandboxProfile {
         stderr_max: 1 << 20,
     };
     let sandbox = Arc::new(ChildProcesses);
-    SandboxProfile { sandbox, purpose: "evaluate", network: Network::None, conf: None, limits }
+    SandboxProfile {
+        sandbox,
+        purpose: "evaluate",
+        network: Network::None,
+        conf: None,
+        limits,
+        access: Access::default(),
+    }
 }
 
 fn evaluation<'a>(nix: &'a Path, cell: &'a SandboxProfile, call: &'a FlakeCall) -> Evaluation<'a> {
-    Evaluation::new(nix, cell, call, BatchSizer::new(1, cell.limits.time_ms), &drop)
+    Evaluation {
+        process: Process { nix, cell, call },
+        queries: StoreQueries::new(nix),
+        cache: None,
+        verdicts: Box::leak(Box::<Verdicts>::default()),
+        sizer: BatchSizer::new(1, cell.limits.time_ms).into(),
+        partial: &drop,
+        result_bytes: 0.into(),
+    }
 }
 
 fn wanted(name: &str) -> Wanted {
@@ -71,8 +89,7 @@ fn reported(attribute: &str, lines: &str) -> String {
 }
 
 fn read(drv: &str, out: &str) -> String {
-    let json = format!(r#"{{"provides":true,"missing":[],"vms":[{{{VM},"drv":{drv},"out":{out}}}]}}"#);
-    match printed::vms(json.as_bytes()) {
+    match printed::described(&format!(r#"{{{VM},"drv":{drv},"out":{out}}}"#)) {
         Ok(vms) => format!("{vms:?}"),
         Err(error) => error.to_string(),
     }
@@ -110,10 +127,9 @@ fn attributes_of_self_are_data_and_never_code() {
 #[test]
 fn names_are_quoted_as_nix_strings() {
     let plain = Wanted { output: Some(FlakeOutput::Configurations), name: "\" ]".to_owned(), guest: None };
-    let apply = describing(Batch::Named(&[wanted("a b"), plain]));
+    let apply = describing(&[wanted("a b"), plain]);
     let asked = r#"[ { output = null; name = "a b"; } { output = "nixosConfigurations"; name = "\" ]"; } ]"#;
     assert!(apply.ends_with(&format!(") {{ describe = true; ask = {asked}; }}")), "{apply}");
-    assert!(describing(Batch::First(4)).ends_with(") { describe = true; ask = null; first = 4; }"));
 }
 
 #[test]
@@ -155,7 +171,7 @@ fn position_outside_user_tree_is_fallback() {
 
 #[test]
 fn missing_output_and_missing_vm_are_distinct_errors() {
-    let read = |json: &str| printed::vms(json.as_bytes()).unwrap_err().to_string();
+    let read = |json: &str| printed::listing(json.as_bytes()).unwrap_err().to_string();
     let none = r#"{"provides":false,"missing":[],"vms":[]}"#;
     assert_eq!(read(none), "the flake has no output `microvms`");
     let missing = r#"{"provides":true,"missing":[{"output":"nixosConfigurations","name":"web"}],"vms":[]}"#;
@@ -165,7 +181,7 @@ fn missing_output_and_missing_vm_are_distinct_errors() {
 #[test]
 fn configuration_names_are_parsed() {
     let json = r#"{"provides":true,"missing":[],"configurations":["alpha","web"],"vms":[]}"#;
-    let names = printed::vms(json.as_bytes()).unwrap().0.configurations.unwrap();
+    let names = printed::listing(json.as_bytes()).unwrap().0.configurations.unwrap();
     assert_eq!(names, ["alpha", "web"]);
 }
 
@@ -225,11 +241,11 @@ async fn full_heap_while_listing_names_no_vm() {
     let script = format!("echo x >> {}; {FULL}", calls.path().display());
     let error = with_nix(&script, &cell()).await;
     assert!(matches!(error, EvaluateError::MemoryLimit { mib: 1024, vm: None }), "{error:?}");
-    assert_eq!(std::fs::read_to_string(calls.path()).unwrap(), "x\nx\n");
+    assert_eq!(std::fs::read_to_string(calls.path()).unwrap(), "x\n");
 }
 
-/// Evaluates `a` to `e` with a fake Nix, which runs the shell `cases` on the requested names. Its results have no VMs,
-/// because those need real derivations. Returns the error, if any, and the VMs requested from each process.
+/// Evaluates `a` to `e` with a fake Nix, which runs the shell `cases` on the requested names. Its results are hosts
+/// without guests, because VMs need real derivations. Five at once fill its heap. Returns the error, if any, and the VMs requested from each process.
 async fn in_batches(jobs: usize, cases: &str) -> (Option<String>, String) {
     let dir = tempfile::tempdir().unwrap();
     let names = ["a", "b", "c", "d", "e"].map(|name| format!(r#"{{"output":"microvms","name":"{name}"}}"#));
@@ -240,21 +256,23 @@ async fn in_batches(jobs: usize, cases: &str) -> (Option<String>, String) {
           *) exit 1 ;;
         esac
         asked=$(printf %s "$*" | grep -o '"microvms"; name = "[a-e]"' | cut -d '"' -f 4 | tr -d '\n')
-        printf '%s ' "${{asked:=first}}" >> calls
-        case "$asked" in first) {FULL} ;; {cases} esac
-        echo '{{"provides":true,"missing":[],"vms":[]}}'"#,
+        printf '%s ' "$asked" >> calls
+        case "$asked" in abcde) {FULL} ;; {cases} esac
+        hosts=$(echo "$asked" | sed 's/./{{"guests":[]}},/g; s/,$//')
+        echo '{{"provides":true,"missing":[],"vms":['"$hosts"']}}'"#,
         names = names.join(","),
         dir = dir.path().display(),
     );
     let (nix, cell, source) = (program(&dir, &script), cell(), source());
-    let evaluation = Evaluation::new(&nix, &cell, &source, BatchSizer::new(jobs, 60_000), &drop);
+    let evaluation =
+        Evaluation { sizer: BatchSizer::new(jobs, 60_000).into(), ..evaluation(&nix, &cell, &source) };
     let error = evaluation.run(Selection::All, &silent()).await.err().map(|error| error.to_string());
     (error, std::fs::read_to_string(dir.path().join("calls")).unwrap())
 }
 
 #[tokio::test]
 async fn memory_limit_splits_evaluation_into_batches() {
-    assert_eq!(in_batches(1, "").await, (None, "first ab cd e ".to_owned()));
+    assert_eq!(in_batches(1, "").await, (None, "abcde abc de ".to_owned()));
 }
 
 #[tokio::test]
@@ -264,21 +282,21 @@ async fn vm_exceeding_memory_limit_alone_is_named() {
         error.unwrap(),
         "the evaluation of microvms.d was stopped: it needed more than 1024 MiB of memory"
     );
-    assert_eq!(calls, "first ab cd c d ");
+    assert_eq!(calls, "abcde abc de d ");
 }
 
 #[tokio::test]
 async fn slow_batch_does_not_hold_up_the_others() {
-    let cases = "ab) mkfifo gate; read line < gate ;; e) mkfifo gate; echo > gate ;;";
+    let cases = "abc) mkfifo gate; read line < gate ;; de) mkfifo gate; echo > gate ;;";
     let (error, calls) = in_batches(2, cases).await;
-    assert_eq!((error, calls.split_whitespace().count()), (None, 4), "{calls}");
+    assert_eq!((error, calls.split_whitespace().count()), (None, 2), "{calls}");
 }
 
 #[tokio::test]
 async fn output_limit_applies_to_all_batches_together() {
     let (error, calls) = in_batches(1, "*) printf '%600000s' '' ;;").await;
     assert_eq!(error.unwrap(), "the evaluation was stopped: it printed more than 1 MiB");
-    assert_eq!(calls, "first ab cd ");
+    assert_eq!(calls, "abcde abc de ");
 }
 
 #[tokio::test]
@@ -334,23 +352,16 @@ async fn oversized_trace_is_retried_without_trace() {
 }
 
 #[tokio::test]
-async fn vms_are_selected_by_name_if_listing_fails() {
+async fn vms_are_listed_although_the_configurations_cannot_be() {
     let dir = tempfile::tempdir().unwrap();
     let line = r#"@nix {"action":"msg","level":0,"msg":"x","raw_msg":"cannot build during evaluation"}"#;
-    for (listing, names) in [
-        (format!("echo '{line}' >&2; exit 1"), Some(vec!["web".to_owned()])),
-        (r#"echo '["alpha"]'"#.to_owned(), None),
-    ] {
-        let script = format!(
-            r#"case "$*" in
-              *"describe = false"*)
-                echo '{{"provides":true,"missing":[],"vms":[{{"output":"microvms","name":"web"}}]}}' ;;
-              *) {listing} ;;
-            esac"#
-        );
-        let (nix, cell, source) = (program(&dir, &script), cell(), source());
-        assert_eq!(evaluation(&nix, &cell, &source).without_configurations().await, names);
-    }
+    let script = format!(
+        r#"case "$*" in *"withConfigurations = true"*) echo '{line}' >&2; exit 1 ;; esac
+        echo '{{"provides":true,"missing":[],"vms":[{{"output":"microvms","name":"web"}}]}}'"#
+    );
+    let (nix, cell, source) = (program(&dir, &script), cell(), source());
+    let (flake, vms) = evaluation(&nix, &cell, &source).select(Selection::All, &silent()).await.unwrap();
+    assert_eq!((flake.configurations, vms[0].attribute()), (None, "microvms.web".to_owned()));
 }
 
 #[test]

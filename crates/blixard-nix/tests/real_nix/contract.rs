@@ -35,7 +35,11 @@ async fn evaluation_returns_specs_and_warnings() {
     let specs: Vec<_> = evaluated.vms.iter().map(|vm| (vm.attribute.as_str(), vm.spec.clone())).collect();
     assert_eq!(specs, [("plain", json!(null)), ("web", json!({ "schema": 1, "memory": 128 }))]);
     let warning = NixProgress::Message { text: "evaluation warning: careful".to_owned() };
-    assert_eq!(*events.lock().unwrap(), [warning]);
+    let events = events.lock().unwrap();
+    assert!(
+        matches!(&events[..], [only, NixProgress::Evaluated { reused: 0, .. }] if *only == warning),
+        "{events:?}"
+    );
 }
 
 #[tokio::test]

@@ -116,7 +116,7 @@ fn is_there(program: &str) -> bool {
     command(program).arg("--version").output().is_ok()
 }
 
-fn add_to_store(name: &str, tree: &std::path::Path, subdir: &str) -> LockedSource {
+pub(crate) fn add_to_store(name: &str, tree: &std::path::Path, subdir: &str) -> LockedSource {
     let tree = tree.to_str().unwrap();
     let features = ["--extra-experimental-features", "nix-command"];
     let path = run("nix", &[&features[..], &["store", "add", "--name", name, tree]].concat());

@@ -159,6 +159,9 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
         Command::Rollout(command) => To::Rollout(encode_json("rollout", command)?),
         Command::Data(command) => To::Data(encode_json("data", command)?),
         Command::Ingress(command) => To::Ingress(encode_json("ingress", command)?),
+        Command::StaleEvaluation { stale, is_resolved } => {
+            To::StaleEvaluation(encode_json("stale_evaluation", &(stale, is_resolved))?)
+        }
         Command::Rehearse(deploy) => To::Rehearse(deploy_to(deploy)?),
         Command::CheckDigest { revision, digest, machine_version } => To::Audit(envelope::Audit {
             revision: revision.0,
@@ -245,6 +248,10 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
         From::Rollout(json) => Command::Rollout(decode_json("rollout", &json)?),
         From::Data(json) => Command::Data(decode_json("data", &json)?),
         From::Ingress(json) => Command::Ingress(decode_json("ingress", &json)?),
+        From::StaleEvaluation(json) => {
+            let (stale, is_resolved) = decode_json("stale_evaluation", &json)?;
+            Command::StaleEvaluation { stale, is_resolved }
+        }
         From::Rehearse(deploy) => Command::Rehearse(deploy_from(deploy)?),
         From::FireTask(fire) => Command::Task(fire_from(&fire)?),
         From::Audit(audit) => Command::CheckDigest {

@@ -37,7 +37,7 @@ impl Resolved {
     pub(super) async fn cached(&self, key: EvaluationKey) -> Result<Option<Validated>, NixCommandError> {
         let Self { server, builder, .. } = self;
         // Validate the VM specs from the evaluation cache again, because the validation rules may have changed.
-        let found = server.state.read(|state| remembered(state, key));
+        let found = server.state.read(|state| remembered(state, key)).filter(|_| self.order.uses_cache);
         let Some(Evaluated { vms, configurations, name, on_failure }) = found else { return Ok(None) };
         let Ok(vms) = admit(vms) else { return Ok(None) };
         // Starting Nix is most of the daemon's time for an unchanged flake. A preview trusts the GC roots instead. A

@@ -9,7 +9,7 @@ use blixard_core::deploy::replicas;
 use blixard_core::deploy::validate::{ValidatedVm, admit};
 use blixard_core::model::NamedFlake;
 use blixard_core::model::command::{CacheEvaluation, DeployRollout};
-use blixard_core::ports::nix::{self, EvaluateError, PartialResult};
+use blixard_core::ports::nix::{self, EvaluateError, EvaluationOptions, PartialResult};
 use blixard_types::StorePath;
 use tokio::sync::mpsc;
 
@@ -98,7 +98,11 @@ impl Resolved {
             (PartialResult::Evaluated(_), None) => {}
         };
         let evaluating = self.builder.evaluator.evaluate_in_batches(
-            self.order.location.to_string(),
+            EvaluationOptions {
+                flake_id: self.order.location.to_string(),
+                uses_cache: self.order.uses_cache,
+                is_preview: self.order.is_preview,
+            },
             self.order.source.clone(),
             self.order.selection.clone(),
             self.nix_progress(),

@@ -2,6 +2,7 @@ use std::sync::Mutex;
 
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::model::Role;
+use blixard_core::model::StaleEvaluation;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::Command;
 use blixard_core::model::signature::NodeKey;
@@ -62,6 +63,7 @@ pub(super) fn order(source: LockedSource) -> Order {
         take_over: TakeOver::Refuse,
         prune: false,
         show_trace: false,
+        uses_cache: true,
         is_preview: false,
     }
 }
@@ -212,4 +214,26 @@ fn every_missing_secret_is_named_once() {
     VM shop/web-0 needs the secret shop/key, which does not exist
     VM shop/web-0 needs the secret shop/token, which does not exist
     ");
+}
+
+#[tokio::test(start_paused = true)]
+async fn cache_is_bypassed_on_request_and_after_a_wrong_reuse() {
+    let scene = Scene::new();
+    let (source, _) = scene.flake(&["shop"]).await;
+    let again = |number| Order { request: RequestId([number; 16]), ..order(source.clone()) };
+    scene.deploy(again(1)).await.unwrap();
+    scene.deploy(Order { uses_cache: false, ..again(2) }).await.unwrap();
+    for (name, source) in [("shop", again(0).location), ("other", "path:/other".parse().unwrap())] {
+        let stale = StaleEvaluation { source, name: name.to_owned(), at: scene.server.clock.wall() };
+        scene.bench.elsewhere.append(Command::StaleEvaluation { stale, is_resolved: false });
+    }
+    scene.deploy(again(3)).await.unwrap();
+    scene.deploy(again(4)).await.unwrap();
+    let steps = scene.steps.0.lock().unwrap().join(" ").replace(" committed", "");
+    assert_eq!(steps, "evaluating building evaluating evaluating cached");
+    let left = scene
+        .server
+        .state
+        .read(|state| state.evaluations.stale().map(|stale| stale.name.clone()).collect::<Vec<_>>());
+    assert_eq!(left, ["other"]);
 }

@@ -212,6 +212,7 @@ fn order(server: &Server, request: DeployRequest, effect: &Effect, caller: &Call
         take_over: if request.take_over { TakeOver::Allow } else { TakeOver::Refuse },
         prune: request.prune,
         show_trace: request.show_trace,
+        uses_cache: !request.no_eval_cache,
         is_preview: matches!(effect, Effect::DryRun | Effect::Plan | Effect::Rehearse),
     })
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use blixard_core::ports::sandbox::Sandbox;
-use blixard_nix::{NixCli, NixCliOptions};
+use blixard_nix::{CacheOptions, NixCli, NixCliOptions};
 use blixard_systemd::{SandboxOptions, Systemd, SystemdSandbox};
 
 use crate::config::Config;
@@ -24,6 +24,10 @@ fn options(config: &Config) -> NixCliOptions {
         uploads: config.storage.data_dir.join("uploads"),
         released: Some(config.storage.data_dir.join("released")),
         fetch_conf: config.sources.nix_conf_file.clone(),
+        cache: (config.evaluation.cache_max_mib > 0).then(|| CacheOptions {
+            dir: config.storage.data_dir.join("evaluations"),
+            bytes_max: config.evaluation.cache_max_mib << 20,
+        }),
         sources: config.sources.limits(),
         evaluation: config.evaluation.limits(),
         builds: config.builder.limits(),

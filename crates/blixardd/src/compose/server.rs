@@ -166,6 +166,7 @@ async fn serve(
     parts.spawn(background(leader::retention::run(server.clone(), config.storage.keep_generations)));
     parts.spawn(background(auto_gc::run(nix.clone(), nix.clone(), config.storage.gc_below_bytes())));
     parts.spawn(background(bootstrap::announce(server.clone(), name, roles)));
+    parts.spawn(background(blixard_server::check_evaluations(server.clone())));
     // The task that removes unneeded GC roots returns immediately on a node that is not a builder, which must not stop
     // the daemon.
     parts.spawn(background(roots::run(server, builds)));

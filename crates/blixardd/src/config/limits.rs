@@ -37,6 +37,8 @@ pub(crate) struct Evaluation {
     pub(crate) memory_max_mib: u64,
     /// Maximum size of a flake evaluation's result and messages, in MiB.
     pub(crate) output_max_mib: u64,
+    /// Maximum size of the builder's own evaluation cache, in MiB. 0 turns it off.
+    pub(crate) cache_max_mib: u64,
     /// The system user that evaluates flakes and requests builds. By default each run gets a temporary user from
     /// systemd (`DynamicUser=`).
     pub(crate) user: Option<String>,
@@ -75,6 +77,7 @@ impl Default for Evaluation {
             time_limit_s: 300,
             memory_max_mib: 4096,
             output_max_mib: 16,
+            cache_max_mib: 64,
             user: None,
             allow_import_from_derivation: true,
             allow_network: false,
@@ -122,6 +125,7 @@ impl Evaluation {
         at_least("evaluation.time_limit_s", self.time_limit_s, 1)?;
         at_least("evaluation.memory_max_mib", self.memory_max_mib, MEMORY_MIN_MIB)?;
         at_least("evaluation.output_max_mib", self.output_max_mib, 1)?;
+        fits_in_bytes("evaluation.cache_max_mib", self.cache_max_mib)?;
         if self.user.as_deref() == Some("root") {
             let reason = "must be an unprivileged user, because it evaluates untrusted code";
             return invalid("evaluation.user", reason);

@@ -9,7 +9,7 @@ use clap::Args;
 use serde::Serialize;
 use tonic::{Status, Streaming};
 
-use super::DeployArgs;
+use super::{CacheArgs, DeployArgs};
 use crate::error::Result;
 use crate::flake::FlakeReference;
 use crate::output::{Format, json};
@@ -45,11 +45,13 @@ pub(crate) struct PlanArgs {
     /// Print the stack trace if the evaluation fails.
     #[arg(long)]
     show_trace: bool,
+    #[command(flatten)]
+    cache: CacheArgs,
 }
 
 impl From<PlanArgs> for DeployArgs {
     fn from(args: PlanArgs) -> Self {
-        let PlanArgs { flakes, take_over, prune, print_build_logs, override_input, show_trace } = args;
+        let PlanArgs { flakes, take_over, prune, print_build_logs, override_input, show_trace, cache } = args;
         Self {
             flakes,
             take_over,
@@ -57,6 +59,7 @@ impl From<PlanArgs> for DeployArgs {
             print_build_logs,
             override_input,
             show_trace,
+            cache,
             plan_only: true,
             ..Self::default()
         }

@@ -6,7 +6,8 @@ use blixard_types::spec::{OnFailure, Rollout};
 use crate::fixture::{Cluster, delete, spec, store_path};
 use crate::model::command::{CacheEvaluation, Command, Outcome};
 use crate::model::version::StateMachineVersion;
-use crate::model::{CachedVm, Evaluation, EvaluationKey};
+use crate::model::{CachedVm, Evaluation, EvaluationKey, StaleEvaluation};
+use crate::time::UnixMillis;
 
 fn key(name: &str) -> EvaluationKey {
     EvaluationKey(Sha256Hash::of(name.as_bytes()))
@@ -111,4 +112,27 @@ fn rollout_settings_are_cached_from_version_9() {
     let (old, new) = (stored(StateMachineVersion::V8), stored(StateMachineVersion::V9));
     assert!(!old.contains("onFailure") && !old.contains("rollout"), "{old}");
     assert!(new.contains(r#""onFailure":"revert-all""#) && new.contains(r#""replicas":3"#), "{new}");
+}
+
+#[test]
+fn stale_result_empties_the_cache_and_is_recorded_until_its_own_report_is_resolved() {
+    let report = |at, is_resolved| {
+        let stale = StaleEvaluation {
+            source: "path:/a".parse().unwrap(),
+            name: "web".to_owned(),
+            at: UnixMillis(at),
+        };
+        Command::StaleEvaluation { stale, is_resolved }
+    };
+    let times =
+        |cluster: &Cluster| cluster.state.evaluations.stale().map(|stale| stale.at.0).collect::<Vec<_>>();
+    let mut cluster = Cluster::with_hosts(&[]);
+    cluster.deploy("web", "a", spec(100));
+    for command in [remember("flake", 100), report(1, false), report(2, false)] {
+        cluster.ok(command);
+    }
+    assert_eq!(cluster.ok(report(1, true)), Outcome::Unchanged);
+    assert_eq!((recalled(&cluster, "flake"), times(&cluster)), (None, vec![2]));
+    cluster.ok(report(2, true));
+    assert!(times(&cluster).is_empty());
 }

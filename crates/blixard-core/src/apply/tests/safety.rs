@@ -231,6 +231,7 @@ impl Oracle {
             | Command::ForgetGenerations { .. }
             | Command::InitCluster { .. }
             | Command::CacheEvaluation(_)
+            | Command::StaleEvaluation { .. }
             | Command::Fence(_)
             | Command::Volume(_)
             | Command::Placement(_)

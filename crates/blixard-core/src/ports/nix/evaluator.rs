@@ -52,7 +52,7 @@ pub enum Selection {
 }
 
 /// The flake output that defines a VM.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FlakeOutput {
     Microvms,
     /// The flake output `nixosConfigurations`, for a microvm.nix guest. The VM's spec is derived from its `microvm.*`
@@ -191,6 +191,24 @@ pub enum PartialResult {
 /// Receives the partial results of an evaluation, and must not block.
 pub type PartialSink<'a> = &'a (dyn Fn(PartialResult) + Send + Sync);
 
+/// How an evaluation relates to the earlier ones of its builder.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EvaluationOptions {
+    /// Must outlast the flake's edits: results and batch sizes are remembered under it.
+    pub flake_id: String,
+    pub uses_cache: bool,
+    /// Whether the result is only shown. It then need not be checked once a later evaluation has replaced it.
+    pub is_preview: bool,
+}
+
+/// A reused result that a later evaluation has contradicted. The evaluator no longer reuses it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StaleResult {
+    pub flake_id: String,
+    /// The attribute of the VM, or of its microvm.nix host.
+    pub name: String,
+}
+
 /// Evaluates flakes in Nix's pure mode. Implementations of this trait run untrusted code.
 pub trait FlakeEvaluator: Send + Sync + 'static {
     /// Evaluates the selected VMs. Afterwards their derivations are in the store.
@@ -201,16 +219,22 @@ pub trait FlakeEvaluator: Send + Sync + 'static {
         progress: ProgressSink,
     ) -> BoxFuture<'_, Result<Evaluated, EvaluateError>>;
 
-    /// Like `evaluate`, with partial results. The flake's ID must outlast its edits: batch sizes are remembered under it.
+    /// Like `evaluate`, with partial results and the builder's cache.
     fn evaluate_in_batches<'a>(
         &'a self,
-        _flake_id: String,
+        _options: EvaluationOptions,
         source: LockedSource,
         selection: Selection,
         progress: ProgressSink,
         _partial: PartialSink<'a>,
     ) -> BoxFuture<'a, Result<Evaluated, EvaluateError>> {
         self.evaluate(source, selection, progress)
+    }
+
+    /// Waits for an evaluation, and checks its results at idle priority, which makes them reusable for other sources.
+    /// Call it in a loop, from one task.
+    fn check_cache(&self) -> BoxFuture<'_, Option<StaleResult>> {
+        Box::pin(std::future::pending())
     }
 
     /// The store paths of the flake's locked inputs, whether or not the store has them. Empty if the lock file

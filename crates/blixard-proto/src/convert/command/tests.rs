@@ -1,5 +1,6 @@
 //! Tests that every command round-trips, and that invalid input is rejected without a panic.
 
+mod damage;
 mod size;
 
 use blixard_core::model::command::{
@@ -289,7 +290,17 @@ fn version_10_commands(others: &[Command]) -> Vec<Command> {
         others.iter().filter_map(|one| if let Command::Deploy(own) = one { Some(own) } else { None });
     let failed = blixard_core::model::command::DataCommand::EndClusterBackup(Err("full".to_owned()));
     let renew = blixard_core::model::command::IngressCommand::Renew { domain: "a.test".parse().unwrap() };
-    deploys.cloned().map(Command::Rehearse).chain([Command::Data(failed), Command::Ingress(renew)]).collect()
+    let stale = blixard_core::model::StaleEvaluation {
+        source: "path:/flake".parse().unwrap(),
+        name: "web".to_owned(),
+        at: blixard_core::time::UnixMillis(7),
+    };
+    let others = [
+        Command::Data(failed),
+        Command::Ingress(renew),
+        Command::StaleEvaluation { stale, is_resolved: true },
+    ];
+    deploys.cloned().map(Command::Rehearse).chain(others).collect()
 }
 
 fn envelope(command: Command) -> Envelope {
@@ -322,6 +333,7 @@ fn kind(command: &Command) -> usize {
         Command::Data(_) => 1200,
         Command::Rehearse(_) => 1201,
         Command::Ingress(_) => 1300,
+        Command::StaleEvaluation { .. } => 1400,
         Command::Fence(_) => 18,
         Command::MoveVm { .. } => 19,
         Command::Volume(_) => 240,
@@ -347,7 +359,7 @@ fn kind(command: &Command) -> usize {
 fn every_command_round_trips() {
     let commands = commands();
     let kinds: std::collections::BTreeSet<_> = commands.iter().map(kind).collect();
-    assert_eq!(kinds.len(), 39);
+    assert_eq!(kinds.len(), 40);
     for command in commands {
         let envelope = envelope(command);
         let bytes = encode_envelope(&envelope).unwrap();
@@ -464,37 +476,5 @@ fn deployment_with_missing_or_malformed_field_is_rejected() {
     ];
     for (change, field) in cases {
         assert_eq!(refused(change), field);
-    }
-}
-
-#[test]
-fn truncated_or_corrupt_entry_never_panics() {
-    for command in commands() {
-        let whole = envelope(command);
-        let bytes = encode_envelope(&whole).unwrap();
-        for length in 0..bytes.len() {
-            assert_ne!(decode_envelope(&bytes[..length]).as_ref(), Ok(&whole), "cut at {length}");
-        }
-        for at in 0..bytes.len() {
-            for bit in 0..8 {
-                let mut damaged = bytes.clone();
-                damaged[at] ^= 1 << bit;
-                let _ = decode_envelope(&damaged);
-            }
-        }
-    }
-}
-
-#[test]
-fn random_bytes_are_rejected() {
-    // A linear congruential generator (Knuth's MMIX) is reproducible and needs no dependency.
-    let mut state = 1_u64;
-    let mut next = || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        state.to_be_bytes()[0]
-    };
-    for round in 0..20_000 {
-        let bytes: Vec<u8> = (0..round % 97).map(|_| next()).collect();
-        assert!(decode_envelope(&bytes).is_err(), "{bytes:?}");
     }
 }

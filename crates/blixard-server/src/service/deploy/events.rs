@@ -90,6 +90,12 @@ impl Observer for Call {
             NixProgress::BuildStarted { drv } => Event::BuildStarted(deploy_event::BuildStarted { drv }),
             NixProgress::BuildLog { drv, line } => Event::BuildLog(deploy_event::BuildLog { drv, line }),
             NixProgress::Fetching { inputs } => Event::Fetching(deploy_event::Fetching { inputs }),
+            NixProgress::Evaluated { reused, misses } => {
+                let misses = misses.into_iter();
+                let misses = misses
+                    .map(|(attribute, miss)| deploy_event::CacheMiss { attribute, reason: miss.to_string() });
+                Event::Evaluated(deploy_event::Evaluated { reused, misses: misses.collect() })
+            }
             NixProgress::Message { text } => Event::Message(Message { text }),
         };
         let _ = self.events.try_send(DeployEvent { event: Some(event) });

@@ -61,6 +61,7 @@ fn problems(view: &ClusterView<'_>, vms: &[VmRow<'_>], max: usize) -> (Vec<Probl
     problems.extend(port_problems(view));
     problems.extend(domain_problems(view));
     problems.extend(deployment_problems(view));
+    problems.extend(evaluation_problems(view));
     problems.extend(backup_problems(view).chain(operation_problems(view)));
     let mut affected: Vec<_> = vms.iter().filter_map(|row| Some((row.problem?, row))).collect();
     let total = problems.len() + affected.len();
@@ -174,6 +175,20 @@ fn operation_problems(view: &ClusterView<'_>) -> impl Iterator<Item = Problem> {
         let summary = format!("cannot finish {} {}: {}", open.noun(), open.id, open.error.as_ref()?);
         let severity = if open.is_restore() { Severity::Critical } else { Severity::Warning };
         Some(problem(severity, Some(Subject::Vm(open.vm.to_string())), summary, "operation list"))
+    })
+}
+
+/// A VM that was only previewed is never deployed again, so its problem ends like that of a failed deployment.
+fn evaluation_problems(view: &ClusterView<'_>) -> impl Iterator<Item = Problem> {
+    view.state.evaluations.stale().filter_map(|stale| {
+        let mut deployed = view.state.vms.iter().filter(|(_, vm)| vm.source == stale.source);
+        let is_recent = view.now.since(stale.at) < FAILURE_SHOWN_MS;
+        let is_shown = deployed.any(|(id, _)| view.caller.sees(id.tenant())) || is_recent && view.caller.grants().admin;
+        let summary = format!(
+            "a builder reused an outdated evaluation of {} in {}, which depends on the flake's store path; deploy it again",
+            stale.name, stale.source
+        );
+        is_shown.then(|| problem(Severity::Warning, None, summary, "deploy"))
     })
 }
 

@@ -183,3 +183,18 @@ fn version_10_ingress_matches_golden_digests() {
     assert!(digests.lines().rev().take(5).all(|line| line.contains("Changed")), "{digests}");
     insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-ZaH7UJilFZqHAbiNuvz5GIVHKm7wWpmkUdBgWuHJT80=");
 }
+
+/// Two results that a builder reused wrongly, of which one is deployed again.
+#[test]
+fn version_10_stale_evaluation_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V10 };
+    let record = |(name, is_resolved): (&str, bool)| {
+        let (source, at) = ("path:/flake".parse().unwrap(), blixard_core::time::UnixMillis(7));
+        let stale = blixard_core::model::StaleEvaluation { source, name: name.to_owned(), at };
+        Command::StaleEvaluation { stale, is_resolved }
+    };
+    let log = [("web", false), ("db", false), ("web", true)].map(record);
+    let digests = made_of([members(), vec![announce(1), announce(2)], log.to_vec()].concat());
+    assert!(digests.lines().rev().take(3).all(|line| line.contains("Changed")), "{digests}");
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-B4Ih7S9JpknHvoWOxZJecJzH/m0Dx030fG+qSTdlEDo=");
+}
