@@ -3,7 +3,7 @@ import re
 
 
 def deploy(version):
-    builder.succeed(f"mkdir -p /root/infra && cp -fL /etc/{version}/flake.nix /root/infra/")
+    builder.succeed(f"mkdir -p /root/infra && cp -fL /etc/{version}/flake.nix /root/infra/ && touch /root/infra/README")
     builder.succeed("nix flake lock /root/infra && blixard deploy /root/infra", timeout=1200)
 
 
@@ -21,6 +21,12 @@ with subtest("an update sends only the new blocks"):
     line = host.succeed("journalctl -u blixardd -o cat | grep 'in blocks.*test-image' | tail -n 1")
     size, received = map(int, re.findall(r"bytes=(\d+)", line))
     assert received < size / 20, line
+
+with subtest("an edit that the guest does not read evaluates nothing"):
+    source = json.loads(builder.succeed("nix flake metadata --json /root/infra"))["path"]
+    builder.wait_until_succeeds(f"journalctl -u blixardd | grep 'checked the cached.*{source}'", timeout=600)
+    preview = builder.succeed("echo edited > /root/infra/README; blixard plan --explain-eval /root/infra 2>&1")
+    assert "evaluated 0 VMs, reused 1" in preview, preview
 
 with subtest("a guest boots with the host's store"):
     deploy("shared")

@@ -13,6 +13,7 @@ mod cluster_network;
 mod daemon_restart_adopts;
 mod dashboard;
 mod data;
+mod eval_cache;
 mod every_rpc;
 pub mod failover;
 mod flake_app_deploys;
@@ -144,6 +145,7 @@ const UNGROUPED: &[Scenario] = &[
     orphan_cleanup::SCENARIO,
     hostile_evaluation::SCENARIO,
     parallel_evaluation::SCENARIO,
+    eval_cache::SCENARIO,
     bad_input::SCENARIO,
     nix_builds::SCENARIO,
     nix_evaluates::SCENARIO,

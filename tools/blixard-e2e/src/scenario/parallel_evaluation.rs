@@ -25,17 +25,16 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let config = format!("[node]\nname = \"{}\"\n[evaluation]\njobs = 2\n", host.name());
     host.install_blixard_with(&context.binaries()?, &config)?;
 
-    let flake = write(host, &["sleep 2", "sleep 2", "sleep 2", "sleep 2", WAITS, WAITS])?;
-    let is_built = "test -x /nix/store/*-microvm-d/bin/microvm-run";
-    deploy_once(host, flake, &format!("{is_built} && {TWO_EVALUATORS}"))
+    let flake = write(host, &["sleep 2", "sleep 2", "sleep 2", WAITS, WAITS, WAITS])?;
+    deploy_once(host, flake, "test -x /nix/store/*-microvm-c/bin/microvm-run")
         .context("building while evaluating")?;
     host.shell("[ $(blixard vm list | grep -cw healthy) = 6 ]")?;
-    // The first batch of an unknown flake would take all four.
-    deploy_once(host, write(host, &[WAITS; 4])?, TWO_EVALUATORS)
-        .context("remembering that the flake is slow")?;
+    let waits_again = format!("{WAITS}; true");
+    deploy_once(host, write(host, &[waits_again.as_str(); 4])?, TWO_EVALUATORS)
+        .context("evaluating in parallel")?;
 
     host.shell("echo 'time_limit_s = 20' >> /etc/blixard/blixardd.toml; systemctl restart blixardd")?;
-    host.run_ok(&["blixard", "deploy", write(host, &["sleep 6"; 4])?]).context("splitting a slow batch")?;
+    host.run_ok(&["blixard", "deploy", write(host, &["sleep 8"; 6])?]).context("splitting a slow batch")?;
     let refused = host.run(&["blixard", "deploy", write(host, &["true", "sleep 1000"])?])?;
     let is_named =
         refused.stderr.contains("the evaluation of microvms.b was stopped: it took longer than 20 s");

@@ -26,9 +26,11 @@ const CALLS: &str = "/var/log/nix-calls";
 const PIPE: &str = "/run/nix-calls";
 const ROOTS: &str = "/nix/var/nix/gcroots/blixard";
 
-/// Returns a wrapper script that records its arguments.
+/// Returns a wrapper script that records its first argument and the last line of all, which fit into one atomic write.
+/// It leaves out the builder's background checks.
 fn recording(program: &str) -> String {
-    format!("#!/bin/sh\necho \"{program} $*\" >>{PIPE}\nexec {program} \"$@\"\n")
+    let record = format!("echo \"{program} $1 $(echo \"$*\" | tail -n 1)\" >>{PIPE}");
+    format!("#!/bin/sh\nchrt -p $$ | grep -q IDLE || {record}\nexec {program} \"$@\"\n")
 }
 
 /// A VM's generations, and the values that a restart would change.
@@ -51,6 +53,12 @@ struct Deployed {
 impl Deployed {
     fn call_count(&self, program_and_verb: &str) -> usize {
         self.calls.iter().filter(|call| call.starts_with(program_and_verb)).count()
+    }
+
+    /// The number of times that Nix evaluated a VM.
+    fn evaluations(&self) -> u32 {
+        let batches = self.calls.iter().filter(|call| call.contains("describe = true"));
+        batches.flat_map(|batch| batch.matches("name = \"sleeper-")).map(|_| 1).sum()
     }
 
     /// Checks that the only Nix command was a validity query.
@@ -88,7 +96,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     let flake = &fixture::prepare(host, Fixture::Sleepers(VMS))?;
     let first = deploy(host, flake)?;
-    ensure!(first.call_count("nix eval") == 1, "expected one evaluation: {:#?}", first.calls);
+    ensure!(first.evaluations() == VMS, "expected one evaluation of each VM: {:#?}", first.calls);
     let vms = running(host)?;
     ensure!(vms.len() == VMS as usize, "{vms:?}");
     ensure!(vms.values().all(|vm| vm.generations == [1]), "{vms:?}");
@@ -132,6 +140,7 @@ fn lost_roots_are_recreated(host: &Host, flake: &str, vms: &Vms) -> anyhow::Resu
 
 /// Checks that a deployment does no work and changes nothing.
 fn unchanged(host: &Host, flake: &str, vms: &Vms) -> anyhow::Result<()> {
+    host.await_success(&crate::evaluation_is_checked(flake))?;
     let again = deploy(host, flake)?;
     again.cost_nothing()?;
     again.reports_unchanged(vms)?;
@@ -142,7 +151,7 @@ fn one_guest_changes(host: &Host, flake: &str, before: &Vms) -> anyhow::Result<V
     host.write(&format!("{flake}/changed.nix"), "[ 2 ]\n", 0o644)?;
     dry_run_changes_nothing(host, flake, before)?;
     let changed = deploy(host, flake)?;
-    ensure!(changed.call_count("nix eval") == 1, "{:#?}", changed.calls);
+    ensure!(changed.evaluations() == 0, "the dry run's evaluation was repeated: {:#?}", changed.calls);
     let after = running(host)?;
     let (name, others) = ("default/sleeper-2", |vms: &Vms| {
         vms.iter().filter(|(vm, _)| *vm != "default/sleeper-2").map(|(k, v)| (k.clone(), v.clone())).collect()
@@ -181,11 +190,11 @@ fn dry_run_changes_nothing(host: &Host, flake: &str, vms: &Vms) -> anyhow::Resul
     same(vms, &running(host)?).context("after dry runs")
 }
 
-/// A changed source must be evaluated, but the result is the same.
+/// A source with a new file must be evaluated, but the result is the same.
 fn unrelated_file_changes(host: &Host, flake: &str, vms: &Vms) -> anyhow::Result<()> {
     host.write(&format!("{flake}/notes.txt"), "not an input of any VM\n", 0o644)?;
     let touched = deploy(host, flake)?;
-    ensure!(touched.call_count("nix eval") == 1, "{:#?}", touched.calls);
+    ensure!(touched.evaluations() == VMS, "{:#?}", touched.calls);
     ensure!(touched.call_count("nix build") == 0, "expected no build: {:#?}", touched.calls);
     touched.reports_unchanged(vms)?;
     same(vms, &running(host)?).context("after a change of an unrelated file")?;
@@ -204,7 +213,7 @@ fn everything_has_been_collected(host: &Host, flake: &str) -> anyhow::Result<()>
     host.run_ok(&["nix-collect-garbage"])?;
     let again = deploy(host, flake)?;
     ensure!(
-        again.call_count("nix eval") == 1,
+        again.evaluations() == VMS,
         "expected one evaluation to recreate the derivations: {:#?}",
         again.calls
     );
@@ -219,7 +228,7 @@ fn derivations_are_collected_before_their_build(host: &Host, flake: &str) -> any
     host.run_ok(&["mv", "/usr/local/bin/collecting", "/usr/local/bin/recorded-nix-store"])?;
     host.write(&format!("{flake}/changed.nix"), "[ 2 3 ]\n", 0o644)?;
     let changed = deploy(host, flake).context("with garbage collection between evaluation and build")?;
-    ensure!(changed.call_count("nix eval") == 2, "expected a second evaluation: {:#?}", changed.calls);
+    ensure!(changed.evaluations() > VMS, "expected a second evaluation: {:#?}", changed.calls);
     let after = running(host)?;
     ensure!(after.get("default/sleeper-3").is_some_and(|vm| vm.generations.len() == 2), "{after:?}");
     Ok(())
