@@ -6,6 +6,7 @@ mod api;
 mod backup;
 mod closure;
 mod deploy_overhead;
+mod edit_loop;
 mod evaluation;
 mod failover;
 mod grants;
@@ -46,6 +47,7 @@ const ALL: &[Bench] = &[
     closure::RTT,
     closure::update::BENCH,
     closure::update::LARGE,
+    edit_loop::BENCH,
     evaluation::BENCH,
     evaluation::LARGE,
     raft_bytes::BENCH,

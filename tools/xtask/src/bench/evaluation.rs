@@ -49,7 +49,7 @@ fn with_flake(
     let host = test_cluster.host(0)?;
     host.install_blixard_with(
         &Binaries::released(workspace)?,
-        "[host]\ncpu_overcommit = 500\n[evaluation]\njobs = 2\n",
+        "[host]\ncpu_overcommit = 500\n[evaluation]\njobs = 2\ncache_max_mib = 0\n",
     )?;
     let mut flake = Flake { host, path: fixture::prepare(host, Fixture::Heavy)?, passes: 1, edits: 0.into() };
     // The first run fills the page cache. The speed of a shared machine can change by a third during a run.
