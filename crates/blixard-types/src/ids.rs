@@ -73,7 +73,7 @@ macro_rules! random_id {
 
         impl fmt::Display for $name {
             fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.0.iter().try_for_each(|byte| write!(out, "{byte:02x}"))
+                out.write_str(data_encoding::HEXLOWER.encode_mut_str(&self.0, &mut [0; 32]))
             }
         }
 

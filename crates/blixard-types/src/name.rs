@@ -1,10 +1,11 @@
 //! User-chosen names of tenants, VMs, nodes and volumes.
 //!
 //! A name is a lower-case DNS label, because it becomes a host name and a part of unit names and paths. So it cannot
-//! contain anything that a shell, systemd or a file system treats specially.
+//! contain anything that a shell, systemd or a file system treats specially. Copies of a name share its text.
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -84,11 +85,11 @@ fn check(what: &'static str, text: &str) -> Result<(), NameError> {
 macro_rules! name {
     ($(#[$doc:meta])* $name:ident, $what:literal) => {
         $(#[$doc])*
-        #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, schemars::JsonSchema)]
-        #[serde(transparent)]
+        #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, schemars::JsonSchema)]
+        #[schemars(transparent)]
         pub struct $name(
             #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z0-9]([a-z0-9-]*[a-z0-9])?$"))]
-            String,
+            Arc<str>,
         );
 
         impl $name {
@@ -103,13 +104,19 @@ macro_rules! name {
 
             fn from_str(text: &str) -> Result<Self, NameError> {
                 check($what, text)?;
-                Ok(Self(text.to_owned()))
+                Ok(Self(text.into()))
             }
         }
 
         impl fmt::Display for $name {
             fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
                 out.write_str(&self.0)
+            }
+        }
+
+        impl Serialize for $name {
+            fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+                out.serialize_str(&self.0)
             }
         }
 
@@ -167,7 +174,7 @@ pub const DEFAULT_TENANT: &str = "default";
 
 impl Default for TenantName {
     fn default() -> Self {
-        Self(DEFAULT_TENANT.to_owned())
+        Self(DEFAULT_TENANT.into())
     }
 }
 
