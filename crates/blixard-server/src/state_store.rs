@@ -146,7 +146,7 @@ impl ReplicatedMachine for StateStore {
                 self.known.check(state.machine_version).map_err(|unknown| halt(unknown.to_string()))?;
                 tracing::info!(machine_version = %state.machine_version, revision = %position.revision(), "switched to a new state machine version");
             }
-            if self.digests.is_due(before, position) {
+            if self.digests.is_due(before, position, state.requests.count()) {
                 self.digests.take(state.clone());
             }
             outcome

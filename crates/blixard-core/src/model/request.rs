@@ -47,6 +47,11 @@ impl RequestLog {
         self.outcomes.get(&request)
     }
 
+    /// The number of stored outcomes.
+    pub fn count(&self) -> usize {
+        self.applied.len()
+    }
+
     /// Advances the deduplication table's clock to a command's Raft term and time, and expires old request outcomes.
     pub(crate) fn advance(&mut self, term: u64, at: UnixMillis) {
         // A leader's first command may be delayed, and that delay must not count as elapsed time.

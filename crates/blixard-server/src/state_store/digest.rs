@@ -18,6 +18,10 @@ use tokio::sync::watch;
 /// costs much less than applying the entries.
 pub(super) const DIGEST_CHECK_INTERVAL: u64 = 4096;
 
+/// The number of stored request outcomes that one interval pays for. A busy cluster stores 16 times as many, and they are
+/// then most of its state.
+const REQUESTS_PER_INTERVAL: usize = 8192;
+
 /// Number of recent hashes of the cluster state that a server keeps to compare with the leader's. The leader proposes
 /// each hash long before the next is due.
 const DIGESTS_KEPT: usize = 8;
@@ -42,8 +46,8 @@ pub struct StateDigest {
 /// SHA-256 of the state's JSON encoding, which is canonical.
 pub(super) fn of(state: &ClusterState) -> Sha256Hash {
     let mut hasher = HashWriter::default();
-    // Writing to a hasher cannot fail, and the state is always representable in JSON.
-    let _ = serde_json::to_writer(&mut hasher, state);
+    // Writing to a hasher cannot fail, and the state is always representable in JSON. Dropping the buffer flushes it.
+    let _ = serde_json::to_writer(io::BufWriter::new(&mut hasher), state);
     hasher.finish()
 }
 
@@ -58,8 +62,12 @@ impl Digests {
 
     /// Whether to hash the cluster state after the log entry that advanced it from `before` to `after`. True for the
     /// first entry at or past each multiple of the interval. Both positions are replicated, so all servers agree.
-    pub(super) fn is_due(&self, before: LogPosition, after: LogPosition) -> bool {
-        before.index / self.every < after.index / self.every
+    ///
+    /// With many stored `requests`, only some multiples count, so that the cost per entry stays constant. Servers that
+    /// hash at every multiple still have each digest that this one proposes.
+    pub(super) fn is_due(&self, before: LogPosition, after: LogPosition, requests: usize) -> bool {
+        let every = self.every.saturating_mul((requests / REQUESTS_PER_INTERVAL).next_power_of_two() as u64);
+        before.index / every < after.index / every
     }
 
     /// Hashes a copy of the cluster state, in the background if a tokio runtime is available.
@@ -123,5 +131,22 @@ impl io::Write for HashWriter {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_request_table_skips_digests() {
+        let digests = Digests::every(10);
+        let due = |requests| {
+            let at = |index| LogPosition { term: 1, index };
+            (1..=80).filter(|&index| digests.is_due(at(index - 1), at(index), requests)).collect::<Vec<_>>()
+        };
+        assert_eq!(due(0), [10, 20, 30, 40, 50, 60, 70, 80]);
+        assert_eq!(due(2 * REQUESTS_PER_INTERVAL - 1), due(0));
+        assert_eq!(due(3 * REQUESTS_PER_INTERVAL), [40, 80]);
     }
 }
