@@ -67,6 +67,7 @@ impl ClusterState {
         if outcome.is_ok() {
             self.settle_operations(context);
         }
+        self.vms.update_index();
         self.requests.remember(envelope.request, outcome.clone());
         outcome
     }

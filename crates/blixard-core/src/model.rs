@@ -35,6 +35,7 @@ mod task;
 pub mod timings;
 pub mod version;
 mod vm;
+mod vms;
 mod volume;
 
 use std::collections::BTreeMap;
@@ -91,6 +92,7 @@ pub use vm::{
     Deletion, Desired, Files, GENERATIONS_KEPT, Generation, HealthHistory, HealthStatus, InPartition, Phase,
     Preparing, REASON_MAX_BYTES, Restart, Rollback, Run, Unplaced, Vm, VmReport, cut_reason,
 };
+pub use vms::Vms;
 pub use volume::{Creation, Pin, PinReason, SharedStorage, Volume, VolumeDisposition, Volumes};
 
 /// The cluster state that Raft replicates to all servers.
@@ -109,7 +111,7 @@ pub struct ClusterState {
     /// Join tokens, certificates and removed nodes.
     #[serde(default)]
     pub registry: Registry,
-    pub vms: BTreeMap<VmId, Vm>,
+    pub vms: Vms,
     /// The local volumes, including those of deleted VMs.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: Volumes,
@@ -283,7 +285,7 @@ impl ClusterState {
 
     /// The total usage of a host's VMs and volume images.
     pub fn usage(&self, host: NodeId) -> Usage {
-        let placed = self.vms.iter().filter(|(_, vm)| vm.run.host() == Some(host));
+        let placed = self.vms.on(host).into_iter();
         let used = placed.map(|(id, vm)| self.usage_of(id, vm)).fold(Usage::default(), Usage::and);
         let volumes = self.volumes.values().flat_map(BTreeMap::values).filter(|volume| volume.node == host);
         let volumes_mib: u64 = volumes.map(|volume| volume.size_mib).sum();

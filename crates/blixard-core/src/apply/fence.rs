@@ -319,7 +319,7 @@ impl ClusterState {
     /// the start, because it has never had a lease without a deadline.
     pub(super) fn fence_of(&self, id: NodeId, runs_vms: bool) -> Fence {
         let before = self.nodes.get(&id).map_or(Fence::None, |node| node.fence);
-        let runs = self.vms.values().any(|vm| vm.run.host() == Some(id));
+        let runs = !self.vms.on(id).is_empty();
         match (before, runs_vms) {
             (Fence::None, true) if self.hosts().any(|host| host != id) => Fence::Armed,
             (Fence::None, true) => Fence::Open,

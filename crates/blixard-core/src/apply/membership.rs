@@ -149,7 +149,7 @@ impl ClusterState {
             other != id && node.roles.contains(&Role::Server) && node.departure == Departure::NotRequested
         };
         let servers_left = self.nodes.iter().any(stays);
-        let vms = self.vms.values().filter(|vm| vm.run.host() == Some(id)).count();
+        let vms = self.vms.on(id).len();
         let on_it = self.volumes.values().flat_map(BTreeMap::values).filter(|volume| volume.node == id);
         let volumes = on_it.count();
         let node = self.known_node(id)?;

@@ -127,15 +127,13 @@ impl ClusterState {
     /// Resets the state of a host's VMs for a new daemon, which numbers its reports from 1. The new daemon does not
     /// know which volumes a start by its predecessor has created, so it cannot undo that start.
     fn reset_for_new_daemon(&mut self, host: NodeId) {
-        let mut starting = Vec::new();
-        for (id, vm) in self.vms.iter_mut().filter(|(_, vm)| vm.run.host() == Some(host)) {
+        let placed: Vec<_> = self.vms.on(host).into_iter().map(|(id, _)| id.clone()).collect();
+        for id in &placed {
+            let Some(vm) = self.vms.get_mut(id) else { continue };
             vm.last_report_sequence = 0;
             if matches!(vm.run, Run::Placed { phase: Phase::Starting { .. }, .. }) {
-                starting.push(id.clone());
+                self.mark_volumes_begun(id);
             }
-        }
-        for id in &starting {
-            self.mark_volumes_begun(id);
         }
     }
 }

@@ -57,7 +57,7 @@ pub fn objections(state: &ClusterState, id: NodeId, answers: Reachability) -> Ve
     let Some(node) = state.nodes.get(&id).filter(|node| node.fence != Fence::None) else {
         return Vec::new();
     };
-    let here: Vec<_> = state.vms.iter().filter(|(_, vm)| vm.run.host() == Some(id)).collect();
+    let here = state.vms.on(id);
     let kept = here.iter().filter(|(_, vm)| vm.in_partition != InPartition::Stops);
     let kept: Vec<VmId> = kept.map(|(vm, _)| (*vm).clone()).collect();
     let kept = (!kept.is_empty()).then_some(Objection::Kept(kept));

@@ -57,7 +57,7 @@ impl ClusterState {
         if spec.devices.is_empty() {
             return Ok(());
         }
-        for (other, of) in self.vms.iter().filter(|&(other, of)| other != id && of.run.host() == Some(node)) {
+        for (other, of) in self.vms.on(node).into_iter().filter(|&(other, _)| other != id) {
             let next = defined.get(other);
             let has = next.map_or_else(|| self.devices_of(of), |spec| self.devices_with(of, Some(spec)));
             if let Some(device) = spec.devices.iter().find(|device| has.contains(*device)) {

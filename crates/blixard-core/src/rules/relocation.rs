@@ -98,7 +98,7 @@ impl ClusterState {
     ) -> Result<(), Rejection> {
         let session = self.nodes.get(&node).and_then(|node| node.session.as_ref());
         let Some(session) = session else { return Ok(()) };
-        let others = self.vms.iter().filter(|&(other, of)| other != id && of.run.host() == Some(node));
+        let others = self.vms.on(node).into_iter().filter(|&(other, _)| other != id);
         let then = |(other, of): (&VmId, &Vm)| match defined.get(other) {
             Some(spec) => self.usage_with(other, of, Some(spec)),
             None => self.usage_of(other, of),

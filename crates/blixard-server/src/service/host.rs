@@ -169,13 +169,13 @@ async fn attend(
 /// The last reports about a host's running VMs, from which a restarted daemon continues.
 fn recorded_health(state: &ClusterState, host: NodeId) -> Vec<Report> {
     let report = |(id, vm): (&VmId, &Vm)| match &vm.run {
-        Run::Placed { node, epoch, phase: Phase::Running { generation, health } } if *node == host => {
+        Run::Placed { epoch, phase: Phase::Running { generation, health }, .. } => {
             let report = VmReport::Running { generation: *generation, health: health.clone() };
             Some(encode_host_report(&HostReport { sequence: 0, vm: id.clone(), epoch: *epoch, report }))
         }
         _ => None,
     };
-    state.vms.iter().filter_map(report).collect()
+    state.vms.on(host).into_iter().filter_map(report).collect()
 }
 
 /// The last heartbeat reply, with the lease and VM assignments, that was sent on this host's stream.

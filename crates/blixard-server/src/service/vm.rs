@@ -62,8 +62,8 @@ impl VmApi {
         let now = self.server.clock.wall();
         self.server.state.read(|state| {
             let vm = state.vms.get(id).ok_or_else(|| status::unknown_vm(id))?;
-            let waiting = scheduler::plan(state, now).waiting;
-            Ok(redacted(state, caller, id, vm_view_at(state, id, vm, waiting.get(id), Some(now))?))
+            let waiting = scheduler::waiting_on(state, id, now);
+            Ok(redacted(state, caller, id, vm_view_at(state, id, vm, waiting.as_ref(), Some(now))?))
         })
     }
 }

@@ -78,7 +78,7 @@ impl ClusterApi {
 
 /// Number of VMs placed on a node.
 fn on(state: &ClusterState, node: NodeId) -> u64 {
-    state.vms.values().filter(|vm| vm.run.host() == Some(node)).count() as u64
+    state.vms.on(node).len() as u64
 }
 
 fn is_drained(state: &ClusterState, node: NodeId) -> bool {
