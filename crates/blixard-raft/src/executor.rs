@@ -50,6 +50,11 @@ impl RaftRuntime {
         }
     }
 
+    /// Starts a task that ends by itself when the Raft node stops.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.0.as_ref().map_or_else(Handle::current, |own| own.handle.clone()).spawn(task);
+    }
+
     /// Stops the Raft node's thread and drops its remaining tasks.
     pub(crate) async fn end(self) {
         let Some(OwnThread { stop, thread, .. }) = self.0 else { return };

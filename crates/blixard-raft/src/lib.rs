@@ -35,6 +35,7 @@ mod runtime;
 mod serving;
 mod status;
 mod stop;
+mod ticks;
 mod types;
 mod watched;
 mod wire;

@@ -1,7 +1,11 @@
 //! Derives a node's `RaftStatus` from openraft's metrics.
+//!
+//! openraft publishes its metrics after every message, including heartbeats. One task on its runtime filters them, so
+//! that subscribers on other threads wake only when the status changes.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use blixard_core::ports::changes::{ChangeNotifier, Changes};
 use blixard_core::ports::consensus::RaftStatus;
 use blixard_core::ports::members::{Change, Member, MemberRole};
 use futures_util::stream::{self, BoxStream};
@@ -23,14 +27,40 @@ pub(crate) struct StatusSource {
     pub(crate) tail: Arc<Tail>,
     pub(crate) stop: StopCause,
     /// Caches the member list, which changes far less often than the other metrics.
-    pub(crate) members: Arc<Mutex<Known>>,
+    members: Arc<Mutex<Known>>,
+    /// The status that no subscriber needs to be woken for. `None` if a subscriber has read another one since.
+    notified: Arc<Mutex<Option<RaftStatus>>>,
+    changes: Changes,
 }
 
 /// The last seen Raft membership, cached with the member list derived from it.
 #[derive(Debug, Default)]
-pub(crate) struct Known(Option<(Arc<StoredMembership>, Arc<[Member]>)>);
+struct Known(Option<(Arc<StoredMembership>, Arc<[Member]>)>);
 
 impl StatusSource {
+    /// Returns the source, and the task that wakes its subscribers. The task ends when the node stops.
+    pub(crate) fn new(
+        metrics: WatchReceiverOf<TypeConfig, Metrics>,
+        tail: Arc<Tail>,
+        stop: StopCause,
+    ) -> (Self, impl Future<Output = ()> + Send + 'static) {
+        let notifier = ChangeNotifier::default();
+        let changes = notifier.listen();
+        let source = Self { metrics, tail, stop, members: Arc::default(), notified: Arc::default(), changes };
+        (source.clone(), source.notify(notifier))
+    }
+
+    async fn notify(mut self, notifier: ChangeNotifier) {
+        while self.metrics.changed().await.is_ok() {
+            let mut notified = self.notified.lock().unwrap_or_else(PoisonError::into_inner);
+            let now = Some(self.now());
+            if *notified != now {
+                *notified = now;
+                notifier.notify_and_release(notified);
+            }
+        }
+    }
+
     /// The node's current Raft status.
     pub(crate) fn now(&self) -> RaftStatus {
         self.raft_status(&self.metrics.borrow_watched())
@@ -52,14 +82,27 @@ impl StatusSource {
 
     /// Waits until the node's Raft status differs from `before`.
     async fn next(&mut self, before: Option<&RaftStatus>) -> Option<RaftStatus> {
+        let mut is_final = false;
         loop {
-            let metrics = self.metrics.borrow_and_update().clone();
-            let now = self.raft_status(&metrics);
+            self.changes.mark_unchanged();
+            let now = self.read_as_subscriber();
             if before != Some(&now) {
                 return Some(now);
             }
-            self.metrics.changed().await.ok()?;
+            if is_final {
+                return None;
+            }
+            // The notifying task may be dropped with its runtime before it has seen the last status.
+            is_final = self.changes.changed().await.is_err();
         }
+    }
+
+    /// A subscriber can read a brief status that the notifying task misses. It must still be woken when that status ends.
+    fn read_as_subscriber(&self) -> RaftStatus {
+        let mut notified = self.notified.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = self.now();
+        notified.take_if(|notified| *notified != now);
+        now
     }
 
     /// The members, ordered by node ID.

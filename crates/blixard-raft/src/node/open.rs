@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use blixard_core::ports::consensus::{ReplicatedMachine, RestoreError};
-use futures_util::TryFutureExt as _;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use openraft::Raft;
 use openraft::errors::Fatal;
 use tokio::sync::{Notify, mpsc};
@@ -24,6 +24,7 @@ use crate::network::PeerNetwork;
 use crate::options::RaftOptions;
 use crate::status::StatusSource;
 use crate::stop::StopCause;
+use crate::ticks;
 use crate::types::{SnapshotMeta, TypeConfig, position};
 
 type Started = Raft<TypeConfig, Machine>;
@@ -156,7 +157,7 @@ pub(super) async fn open(
     let (transport, answer_limit) = (options.transport.clone(), options.answer_limit);
     let network = PeerNetwork { transport, me: node, answer_limit };
     let log_file = options.data_dir.join(LOG_FILE);
-    let longest_timeout = options.elections.timeout_max;
+    let elections = options.elections;
     let (files, offload) = (options.files.clone(), options.offload.clone());
     let parts = {
         let stop = stop.clone();
@@ -177,7 +178,9 @@ pub(super) async fn open(
             return Err(OpenError::Recover { reason: stop.or(&fatal) });
         }
     };
-    let raft_statuses = StatusSource { metrics: raft.metrics(), tail, stop, members: Arc::default() };
+    let (raft_statuses, notify) = StatusSource::new(raft.metrics(), tail, stop);
+    executor.spawn(notify);
+    executor.spawn(ticks::run(raft.clone(), elections).map(drop));
     let teardown = Mutex::new(Some(Teardown { gone, writer, executor }));
     let inner = Inner {
         proposals,
@@ -188,7 +191,7 @@ pub(super) async fn open(
         log_file,
         files,
         offload,
-        longest_timeout,
+        longest_timeout: elections.timeout_max,
         teardown,
     };
     let opened = RaftNode(Arc::new(inner));

@@ -4,6 +4,7 @@ mod all_killed;
 mod changes;
 mod crashes;
 mod failures;
+mod idle;
 mod peers;
 mod recover;
 mod snapshots;

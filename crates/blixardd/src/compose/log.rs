@@ -78,11 +78,6 @@ pub(super) async fn open(
     options.transport = Arc::new(mesh.transport());
     options.place = Place::OwnThread;
     options.elections = config.fencing.elections();
-    if config.cluster.listen.is_none() {
-        // A single-node cluster has no followers, and each Raft heartbeat wakes this process, so use the longest
-        // allowed interval.
-        options.elections.heartbeat = options.elections.timeout_min * 9 / 10;
-    }
     let opened = RaftNode::open(options, machine).await;
     let raft = opened.map_err(|cause| explain(cause, node, &config.storage.data_dir))?;
     tracing::info!("opened the Raft log");
