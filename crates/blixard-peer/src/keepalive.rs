@@ -10,6 +10,8 @@ use tonic::transport::Endpoint;
 
 /// A peer is pinged after this long without traffic.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
+/// The same for a listener, which pings only to free the connections of callers that have vanished.
+pub(crate) const LISTENER_INTERVAL: Duration = Duration::from_secs(10);
 const CONTROL_MIN: Duration = Duration::from_secs(1);
 const CONTROL_MAX: Duration = Duration::from_secs(5);
 /// The shortest keepalive timeout for bulk transfers. TCP doubles its retransmission delay from 200 ms, so a connection

@@ -41,7 +41,7 @@ pub fn service(endpoint: SharedPeerEndpoint) -> RaftServiceServer<PeerService> {
 /// connection, or small responses wait for the acknowledgement of earlier ones.
 pub fn configure_server(server: Server) -> Server {
     server
-        .http2_keepalive_interval(Some(keepalive::INTERVAL))
+        .http2_keepalive_interval(Some(keepalive::LISTENER_INTERVAL))
         .http2_keepalive_timeout(Some(keepalive::BULK_MAX))
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(SESSION_WINDOW_BYTES)

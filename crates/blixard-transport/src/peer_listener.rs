@@ -18,7 +18,7 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 
@@ -66,6 +66,7 @@ pub fn incoming(
     let handshake_limit = ConnectionLimit::new(HANDSHAKES);
     let unauthenticated_limit = ConnectionLimit::new(UNAUTHENTICATED);
     let log_limiter = Arc::new(LogLimiter::default());
+    let started = Instant::now();
     let accept = async move {
         let mut handshakes = FuturesUnordered::new();
         loop {
@@ -97,7 +98,7 @@ pub fn incoming(
                                 }
                                 continue;
                             };
-                            let refused = until_refused(Arc::clone(&gate), identity, Arc::clone(&log_limiter));
+                            let refused = until_refused(Arc::clone(&gate), identity, Arc::clone(&log_limiter), started);
                             let expired = Box::pin(either(tls.distrusted(identity), refused));
                             let connection = PeerConnection { stream, peer, expired, _permit: Some(permit) };
                             to_members.send(Ok(connection)).await
@@ -155,9 +156,19 @@ async fn either(first: impl Future<Output = ()>, second: impl Future<Output = ()
     }
 }
 
-async fn until_refused(gate: Arc<dyn PeerGate>, peer: PeerIdentity, log_limiter: Arc<LogLimiter>) {
+/// All connections count the interval from when the listener `started`, so that one wake-up serves them all.
+async fn until_refused(
+    gate: Arc<dyn PeerGate>,
+    peer: PeerIdentity,
+    log_limiter: Arc<LogLimiter>,
+    started: Instant,
+) {
+    let mut checks = interval_at(started, REAUTHORIZE_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    // The first tick is in the past, and the handshake has just authorised the peer.
+    checks.tick().await;
     loop {
-        sleep(REAUTHORIZE_INTERVAL).await;
+        checks.tick().await;
         if let Err(refusal) = gate.admits(&peer) {
             if log_limiter.is_due(peer.node, &refusal) {
                 tracing::warn!(node = %peer.node, %refusal, "closing the connection of a node that is no longer authorised");

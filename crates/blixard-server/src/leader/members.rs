@@ -6,6 +6,7 @@ use blixard_core::cluster::membership::{Group, MembershipStep, plan};
 use blixard_core::model::command::{Command, MembershipCommand};
 use blixard_core::ports::members::MembershipError;
 use blixard_core::time::UnixMillis;
+use futures_util::StreamExt as _;
 
 use crate::Server;
 
@@ -28,6 +29,9 @@ pub async fn run(server: Server) {
             }
         }
         leads_since = leads_since.filter(|(term, _)| raft_status.leads() && *term == raft_status.term);
+        if !raft_status.leads() {
+            server.log.raft_statuses().any(|status| std::future::ready(status.leads())).await;
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
