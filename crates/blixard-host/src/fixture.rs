@@ -127,6 +127,7 @@ pub(crate) fn host(dir: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host
         volumes: Arc::new(volumes.clone()),
         gauge: None,
         store: Arc::new(nix),
+        new_roots: crate::RootQueue::default(),
         closures: Arc::new(Stub),
         journal: Arc::new(FakeJournal::new()),
         probe: Arc::new(Stub),

@@ -52,6 +52,7 @@ pub use agent::{AgentError, RestartLease, RestartLeaseRequests, run};
 use files::Files;
 pub use files::Offload;
 pub use operations::Operations;
+pub use resource::closure::RootQueue;
 
 /// The dependencies of a host agent.
 #[derive(Clone)]
@@ -78,6 +79,8 @@ pub struct Host {
     /// Measures the disk capacity. `None` if the capacity is fixed.
     pub gauge: Option<Arc<dyn DiskGauge>>,
     pub store: Arc<dyn NixStore>,
+    /// Batches the GC roots that are added to `store`.
+    pub new_roots: RootQueue,
     pub closures: Arc<dyn ClosureFetcher>,
     /// The source of console output.
     pub journal: Arc<dyn Journal>,

@@ -4,12 +4,16 @@
 //! name, if its build is not reproducible. Nix cannot replace a path that is in use, and refusing it would leave the VM
 //! without a host, so the difference is logged and the VM still runs.
 
+mod batch;
+
 use blixard_core::ports::nix::{NixStore, Sharing};
 use blixard_core::store::gc_roots::{RootName, build_of, generation_root};
 use blixard_types::{ClosureRef, GenerationNumber, Sha256Hash, StorePath, VmId, chain};
 
 use super::HostFailure;
 use crate::Host;
+pub use batch::RootQueue;
+use batch::WantedRoot;
 
 /// Whether a closure got its GC root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,16 +42,9 @@ pub(crate) async fn prepare(
             return Ok(Rooted::Yes);
         }
     }
-    // Check for a missing closure before adding its GC root, because that is the only failure that a fetch can fix.
-    let missing = host.store.missing(vec![path.clone()]).await?;
-    if !missing.is_empty() {
-        return Ok(Rooted::Missing);
-    }
-    // Compare the closure with the builder's once per generation, and concurrently, so that the VM starts no later.
-    let compare = report_difference(host.store.as_ref(), vm, closure);
-    let (added, ()) = tokio::join!(host.store.add_root(root, path.clone()), compare);
-    added?;
-    Ok(Rooted::Yes)
+    host.new_roots
+        .add(host.store.as_ref(), WantedRoot { vm: vm.clone(), name: root, closure: closure.clone() })
+        .await
 }
 
 /// The builder's GC roots for this path and VM, if it was built on this node. They exist from before the generation is
@@ -67,9 +64,9 @@ pub(crate) async fn release(host: &Host, vm: &VmId, generation: GenerationNumber
     }
 }
 
-/// Logs an error if this host's copy of the closure differs from the builder's.
-async fn report_difference(store: &dyn NixStore, vm: &VmId, closure: &ClosureRef) {
-    if let Some(found) = differing_digest(store, vm, closure).await {
+/// Logs an error for each closure whose copy on this host differs from the builder's.
+async fn report_differences(store: &dyn NixStore, roots: &[&WantedRoot]) {
+    for (WantedRoot { vm, closure, .. }, found) in differing_digests(store, roots).await {
         let root = &closure.root;
         let expected = closure.closure_digest;
         tracing::error!(
@@ -81,13 +78,21 @@ async fn report_difference(store: &dyn NixStore, vm: &VmId, closure: &ClosureRef
     }
 }
 
-/// The digest of the local closure, if it is not the expected one. This reads Nix's database, not the files.
-async fn differing_digest(store: &dyn NixStore, vm: &VmId, closure: &ClosureRef) -> Option<Sha256Hash> {
-    match store.closures(vec![closure.root.clone()]).await {
-        Ok(manifests) => Some(manifests.first()?.digest()).filter(|found| *found != closure.closure_digest),
+/// The local digests that are not the expected ones. This reads Nix's database, not the files.
+async fn differing_digests<'a>(
+    store: &dyn NixStore,
+    roots: &[&'a WantedRoot],
+) -> Vec<(&'a WantedRoot, Sha256Hash)> {
+    match store.closures(roots.iter().map(|wanted| wanted.closure.root.clone()).collect()).await {
+        Ok(manifests) => {
+            let digests = roots.iter().zip(manifests).map(|(&wanted, manifest)| (wanted, manifest.digest()));
+            digests.filter(|(wanted, found)| *found != wanted.closure.closure_digest).collect()
+        }
         Err(error) => {
-            tracing::warn!(%vm, error = chain(&error), "cannot compare the closure with the builder's");
-            None
+            for WantedRoot { vm, .. } in roots {
+                tracing::warn!(%vm, error = chain(&error), "cannot compare the closure with the builder's");
+            }
+            Vec::new()
         }
     }
 }
@@ -113,7 +118,8 @@ mod tests {
         let (vm, root) = ("web".parse().unwrap(), fake_store_path("runner"));
         let built = store(1).closures(vec![root.clone()]).await.unwrap().remove(0);
         let closure = built.closure_ref().unwrap();
-        assert_eq!(differing_digest(&store(1), &vm, &closure).await, None);
-        assert!(differing_digest(&store(2), &vm, &closure).await.is_some());
+        let wanted = WantedRoot { name: generation_root(&vm, GenerationNumber(1)), vm, closure };
+        assert!(differing_digests(&store(1), &[&wanted]).await.is_empty());
+        assert_eq!(differing_digests(&store(2), &[&wanted]).await.len(), 1);
     }
 }

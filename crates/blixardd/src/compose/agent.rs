@@ -71,6 +71,7 @@ pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> 
         volumes: Arc::new(volumes),
         gauge: facts::gauge(config),
         store: nix,
+        new_roots: blixard_host::RootQueue::default(),
         closures,
         journal: Arc::new(Journalctl::new("journalctl")),
         probe: Arc::new(NetworkProbe),
