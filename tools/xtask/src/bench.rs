@@ -24,6 +24,7 @@ mod rollout;
 mod schedule;
 mod servers;
 mod start_storm;
+mod vs_nomad;
 
 use std::process::ExitCode;
 
@@ -42,6 +43,7 @@ pub(crate) struct Bench {
 const ALL: &[Bench] = &[
     deploy_overhead::BENCH,
     raft_vs_etcd::BENCH,
+    vs_nomad::BENCH,
     closure::COPY,
     closure::SMALL,
     closure::RTT,
