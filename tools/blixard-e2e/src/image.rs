@@ -14,7 +14,7 @@ use anyhow::Context as _;
 use rustix::fs::FlockOperation;
 
 use crate::{Workspace, process, wait};
-pub(crate) use machine::install_programs;
+pub use machine::install_programs;
 
 /// A built image.
 #[derive(Debug, Clone)]

@@ -22,8 +22,7 @@ pub(crate) fn test(shard: Option<Shard>, jobs: Option<usize>) -> anyhow::Result<
     let mut nextest = nextest_arguments()?;
     nextest.extend(partition.as_deref());
     if is_root() {
-        // This installs `ip`, which some of root's Cargo tests need too.
-        Image::ready(&workspace, &mut step::say)?;
+        install_for_root(&workspace)?;
     }
     let mut results = vec![step::cargo(&workspace, &nextest, &[])];
     if shard.is_some_and(Shard::is_last) {
@@ -39,6 +38,22 @@ pub(crate) fn test(shard: Option<Shard>, jobs: Option<usize>) -> anyhow::Result<
         results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
     anyhow::ensure!(failures.is_empty(), "{}", failures.join("\nand "));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Installs the programs that root's Cargo tests need.
+pub(crate) fn install_for_root(workspace: &Workspace) -> anyhow::Result<()> {
+    // This installs `ip` and `unshare`.
+    Image::ready(workspace, &mut step::say)?;
+    let programs = [
+        ("dbus-daemon", "dbus-daemon"),
+        ("nft", "nftables"),
+        ("openssl", "openssl"),
+        ("qemu-img", "qemu-utils"),
+        ("sysctl", "procps"),
+        ("wg", "wireguard-tools"),
+        ("wireguard-go", "wireguard-go"),
+    ];
+    blixard_e2e::image::install_programs(&programs, &mut step::say)
 }
 
 fn scenarios_of_ci() -> Vec<Scenario> {
@@ -120,7 +135,7 @@ pub(crate) fn nextest_arguments() -> anyhow::Result<Vec<&'static str>> {
     Ok(arguments)
 }
 
-fn is_root() -> bool {
+pub(crate) fn is_root() -> bool {
     fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0)
 }
 

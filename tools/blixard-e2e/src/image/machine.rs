@@ -46,11 +46,8 @@ pub(super) fn install_missing(log_line: &mut dyn FnMut(&str)) -> anyhow::Result<
     install_programs(&PROGRAMS, log_line)
 }
 
-/// Like [`install_missing`], for other pairs of a program and its package.
-pub(crate) fn install_programs(
-    programs: &[(&str, &str)],
-    log_line: &mut dyn FnMut(&str),
-) -> anyhow::Result<()> {
+/// Installs the package of each program that is missing.
+pub fn install_programs(programs: &[(&str, &str)], log_line: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
     let mut missing: Vec<&str> =
         programs.iter().filter(|(program, _)| !is_installed(program)).map(|(_, package)| *package).collect();
     missing.dedup();

@@ -1,0 +1,202 @@
+//! The real server and host agents in this process, with fakes for Nix and systemd, so that VMs can be deployed.
+//!
+//! Raft, the gate, volumes, snapshots and the network of `n1` are real. The default socket is root's, and the socket
+//! `alice.sock` belongs to the Unix account `alice`.
+
+pub(crate) mod flakes;
+mod haproxy;
+mod host;
+mod programs;
+#[path = "../../src/system.rs"]
+mod system;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use blixard_closure::FileSigner;
+use blixard_core::model::command::Command;
+use blixard_core::model::timings::Profile;
+use blixard_core::model::{Role, Roles};
+use blixard_core::ports::consensus::{Consensus as _, SharedConsensus};
+use blixard_core::ports::{BoxFuture, Clock as _};
+use blixard_fakes::nix::FakeNix;
+use blixard_fakes::units::FakeProgram;
+use blixard_network::Lego;
+use blixard_pki::KeyFiles;
+use blixard_raft::{RaftNode, RaftOptions};
+use blixard_server::roots::{self, BuildsInFlight};
+use blixard_server::{
+    AuditLog, Builder, CallingNode, Forwarding, Gate, Keyring, LeaseManagerHandle, Listener, LocalLogin,
+    LocalUser, PeerChannels, Server, Services, StateStore, bootstrap, leader,
+};
+use blixard_types::unit::RunUnitName;
+use blixard_types::{NodeId, VmId};
+use futures_util::StreamExt as _;
+use tokio::net::UnixListener;
+use tonic::service::{InterceptorLayer, Routes};
+use tonic::transport::Channel;
+use tonic::{Extensions, Request, Status};
+
+use crate::HOME;
+use host::{FakeHost, Sockets};
+use system::{DataDisk, KernelEntropy, SystemClock};
+
+const FIRST: NodeId = NodeId(1);
+
+pub(crate) struct FakeNode {
+    server: Server,
+    gate: Gate,
+    routes: Routes,
+    nix: FakeNix,
+    hosts: BTreeMap<NodeId, FakeHost>,
+}
+
+struct NoPeers;
+
+impl PeerChannels for NoPeers {
+    fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
+        Box::pin(std::future::ready(Err(Status::unavailable(format!("node {node} does not listen")))))
+    }
+}
+
+impl FakeNode {
+    pub(crate) async fn start() -> Self {
+        let (dir, state, nix) =
+            (Path::new(HOME).join("data"), Arc::new(StateStore::default()), FakeNix::new());
+        std::fs::create_dir(&dir).unwrap();
+        let raft = Arc::new(RaftNode::open(RaftOptions::new(FIRST, &dir), state.clone()).await.unwrap());
+        raft.initialize_single().await.unwrap();
+        raft.raft_statuses().any(|status| std::future::ready(status.leads())).await;
+        let log: SharedConsensus = raft.clone();
+        let (leases, lease_requests) = LeaseManagerHandle::new();
+        let builder = Builder {
+            spool: Arc::new(nix.clone()),
+            evaluator: Arc::new(flakes::Evaluator(nix.clone())),
+            store: Arc::new(nix.clone()),
+            signer: Arc::new(FileSigner::open(&dir, &KernelEntropy).unwrap()),
+        };
+        let server = Server {
+            node: FIRST,
+            version: env!("CARGO_PKG_VERSION"),
+            state,
+            consensus: Arc::new(Forwarding::new(log.clone(), Arc::new(NoPeers))),
+            log,
+            membership: raft,
+            peers: Arc::new(NoPeers),
+            leases,
+            audit: AuditLog::open(&dir.join("audit"), FIRST).unwrap(),
+            keyring: Arc::new(Keyring::open(KeyFiles::below(&dir)).unwrap()),
+            address: None,
+            disk: Arc::new(DataDisk(dir)),
+            clock: Arc::new(SystemClock),
+            entropy: Arc::new(KernelEntropy),
+            builder: Some(builder),
+        };
+        let (name, roles) = ("n1".parse().unwrap(), Roles::from([Role::Server, Role::Host, Role::Builder]));
+        bootstrap::found_cluster(&server, &name, &roles).await.unwrap();
+        bootstrap::announce(server.clone(), name, roles).await;
+        // No lease may expire because the machine is busy.
+        tokio::spawn(leader::leases::run(server.clone(), lease_requests, Some(Profile::Relaxed.timings())));
+        let (gate, routes) = (Gate::new(server.clone()), start_services(&server));
+        let mut node = Self { server, gate, routes, nix, hosts: BTreeMap::new() };
+        let mut alice = Extensions::new();
+        alice.insert(LocalUser(1000));
+        alice.insert(LocalLogin("alice".to_owned()));
+        node.serve("alice.sock".into(), Listener::Socket, alice, node.routes.clone());
+        node.start_host(FIRST).await;
+        node
+    }
+
+    /// Serves `routes` to a caller that `identity` describes.
+    fn serve(&self, path: PathBuf, listener: Listener, identity: Extensions, routes: Routes) {
+        let identify = move |mut request: Request<()>| {
+            request.extensions_mut().extend(identity.clone());
+            Ok(request)
+        };
+        let connections = blixard_transport::socket_listener::incoming(UnixListener::bind(path).unwrap());
+        let server = blixard_transport::http2::socket_server().layer(InterceptorLayer::new(identify));
+        tokio::spawn(server.serve_with_incoming(self.gate.guard(listener, routes), connections));
+    }
+
+    async fn start_host(&mut self, node: NodeId) {
+        if !self.hosts.contains_key(&node) {
+            let (mut identity, mut listener) = (Extensions::new(), Listener::Socket);
+            if node == FIRST {
+                identity.insert(LocalUser(0));
+            } else {
+                let (name, roles) = (format!("n{node}").parse().unwrap(), [Role::Host].into());
+                let (proposer, register) =
+                    (self.server.proposer(), Command::RegisterNode { node, name, roles });
+                proposer.propose(proposer.fresh_request(), register).await.unwrap();
+                identity.insert(CallingNode(node));
+                listener = Listener::Nodes;
+            }
+            let host = FakeHost::new(node, &self.nix);
+            self.serve(host::socket(node), listener, identity, host.add_services(self.routes.clone()));
+            self.hosts.insert(node, host);
+        }
+        self.hosts.get_mut(&node).unwrap().start_agent();
+        let (state, mut changes) = (&self.server.state, self.server.state.changes());
+        while state.read(|state| state.nodes[&node].session.is_none()) {
+            changes.changed().await.unwrap();
+        }
+    }
+
+    /// The commands for VMs act on `n1`.
+    pub(crate) async fn control(&mut self, words: &[&str]) -> String {
+        let first = &self.hosts[&FIRST];
+        let node = |name: &str| NodeId(name.trim_start_matches('n').parse().unwrap());
+        let vm = |name: &str| name.parse::<VmId>().unwrap();
+        match *words {
+            ["start-host", name] => self.start_host(node(name)).await,
+            ["stop-host", name] => self.hosts.get_mut(&node(name)).unwrap().stop_agent().await,
+            ["guests", "run"] => first.set_program(FakeProgram::Runs),
+            ["guests", "fail"] => first.set_program(FakeProgram::Fails),
+            ["guests", "complete"] => first.set_program(FakeProgram::Completes),
+            ["fill-disk", name] => first.hypervisor.set_disk_full(&vm(name), true),
+            ["free-disk", name] => first.hypervisor.set_disk_full(&vm(name), false),
+            ["print", name, ref text @ ..] => {
+                first.journal.print(&RunUnitName::of(&vm(name)), SystemClock.wall(), &text.join(" "));
+            }
+            ["console", name] => first.serve_console(&vm(name)),
+            ["units", name] => return self.hosts[&node(name)].running().await,
+            _ => panic!("unknown control: {words:?}"),
+        }
+        String::new()
+    }
+}
+
+/// Starts the server's tasks, and returns its services.
+fn start_services(server: &Server) -> Routes {
+    let (builds, hosts) = (BuildsInFlight::default(), Arc::new(Sockets(FIRST)));
+    let acme = Arc::new(Lego::new(Arc::new(programs::MountNamespaces), std::env::var("PATH").unwrap()));
+    tokio::spawn(leader::run(server.clone()));
+    tokio::spawn(leader::members::run(server.clone()));
+    tokio::spawn(leader::certificates::run(server.clone(), hosts.clone(), acme.clone()));
+    tokio::spawn(leader::retention::run(server.clone(), 10));
+    tokio::spawn(blixard_server::follow_cluster_key(server.clone()));
+    tokio::spawn(blixard_server::follow_audit(server.clone()));
+    tokio::spawn(roots::run(server.clone(), builds.clone()));
+    let network = blixard_server::network_service(server, hosts.clone(), Some(acme));
+    let services = Services { network, ..blixard_server::services(server, builds, hosts) };
+    Routes::new(services.access)
+        .add_service(services.audit)
+        .add_service(services.cluster)
+        .add_service(services.deploy)
+        .add_service(services.deployment)
+        .add_service(services.guest)
+        .add_service(services.host)
+        .add_service(services.monitoring)
+        .add_service(services.network)
+        .add_service(services.operation)
+        .add_service(services.operation_peer)
+        .add_service(services.placement)
+        .add_service(services.secret)
+        .add_service(services.secret_peer)
+        .add_service(services.snapshot)
+        .add_service(services.task)
+        .add_service(services.vm)
+        .add_service(services.volume)
+        .add_service(services.volume_backup)
+}

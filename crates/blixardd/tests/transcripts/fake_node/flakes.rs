@@ -1,0 +1,80 @@
+//! Flakes whose only content is JSON: the specs of their VMs by name, or the text of an evaluation error.
+//!
+//! The extra key `runner` of a spec selects a version of its closure. The version `broken` fails to build.
+
+use std::fs;
+
+use blixard_core::ports::BoxFuture;
+use blixard_core::ports::nix::{
+    EvaluateError, Evaluated, FlakeEvaluator, LockedSource, ProgressSink, Selection,
+};
+use blixard_fakes::nix::{FakeFlake, FakeNix, FakeVm};
+use blixard_types::{Sha256Hash, StorePath};
+use serde_json::{Value, json};
+
+/// Writes the files that `bin/nix` prints for the flake `./NAME`.
+pub(crate) fn write(name: &str, content: &str) {
+    let hash = Sha256Hash::of(content.as_bytes());
+    let path = StorePath::of_source(hash).unwrap();
+    let metadata = json!({
+        "originalUrl": format!("path:/flakes/{name}"),
+        "path": path.as_str(),
+        "locked": { "narHash": hash.to_string() },
+    });
+    for dir in [name, "store"] {
+        fs::create_dir_all(dir).unwrap();
+    }
+    fs::write(format!("{name}/flake.nix"), "").unwrap();
+    fs::write(format!("{name}/metadata"), metadata.to_string()).unwrap();
+    fs::write(format!("store/{}", path.basename()), content).unwrap();
+}
+
+pub(super) struct Evaluator(pub(super) FakeNix);
+
+impl Evaluator {
+    fn vm(&self, name: &str, keys: &Value) -> FakeVm {
+        let mut spec = json!({
+            "schema": 1,
+            "resources": { "vcpus": 1, "memoryMib": 256 },
+            "health": { "activeForMs": 0 },
+        });
+        if keys["kind"] == "task" {
+            spec.as_object_mut().unwrap().remove("health");
+        }
+        spec.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
+        let runner = spec.as_object_mut().unwrap().remove("runner").unwrap_or(json!("1"));
+        let mut vm = FakeVm::version(name, runner.as_str().unwrap(), spec);
+        vm.files.push("bin/microvm-shutdown".to_owned());
+        if runner == "broken" {
+            self.0.fail_build(&vm.vm.drv, "builder failed with exit code 2", &["make: no rule"]);
+        }
+        vm
+    }
+}
+
+impl FlakeEvaluator for Evaluator {
+    fn evaluate(
+        &self,
+        source: LockedSource,
+        selection: Selection,
+        progress: ProgressSink,
+    ) -> BoxFuture<'_, Result<Evaluated, EvaluateError>> {
+        let content = fs::read(format!("store/{}", source.path.basename())).unwrap();
+        let flake = match serde_json::from_slice(&content).unwrap() {
+            Value::Object(vms) => {
+                FakeFlake::Vms(vms.iter().map(|(name, keys)| self.vm(name, keys)).collect())
+            }
+            Value::String(message) => FakeFlake::Fails { message, position: None },
+            _ => FakeFlake::NoMicrovms,
+        };
+        self.0.evaluate(self.0.add_flake(source.path.basename(), flake), selection, progress)
+    }
+
+    fn input_paths(&self, source: &LockedSource) -> Vec<StorePath> {
+        self.0.input_paths(source)
+    }
+
+    fn fingerprint(&self) -> Sha256Hash {
+        self.0.fingerprint()
+    }
+}

@@ -1,0 +1,89 @@
+//! Runs the programs that a real host runs in systemd units.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::Stdio;
+
+use blixard_core::ports::BoxFuture;
+use blixard_core::ports::host_network::{NetworkService, NetworkServices, ServiceKind};
+use blixard_core::ports::sandbox::{
+    MountMode, ProgramEnd, Sandbox, SandboxError, SandboxOutput, SandboxedProgram, StderrSink,
+};
+use blixard_core::ports::units::UnitError;
+use tokio::process::Command;
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+
+use super::haproxy;
+
+/// Gives each program its mounts and its own `/tmp`, but no limits.
+#[derive(Debug)]
+pub(super) struct MountNamespaces;
+
+impl Sandbox for MountNamespaces {
+    fn run<'a>(
+        &'a self,
+        SandboxedProgram { argv, environment, files, access, .. }: SandboxedProgram,
+        stderr: StderrSink<'a>,
+    ) -> BoxFuture<'a, Result<SandboxOutput, SandboxError>> {
+        let mut script = "mount -t tmpfs tmpfs /tmp\n".to_owned();
+        for mount in &access.mounts {
+            if mount.mode == MountMode::Create {
+                drop(fs::create_dir(&mount.from));
+            }
+            if mount.from.exists() {
+                let options = if mount.mode == MountMode::Read { "bind,ro" } else { "bind" };
+                script += &format!("mount --mkdir -o {options} {} {}\n", mount.from.display(), mount.to);
+            }
+        }
+        let output = if access.merges_output { ">&2" } else { "" };
+        script += &format!("cd {}\nexec \"$@\" {output}", access.directory.unwrap_or("/"));
+        let input = access.input.map_or_else(Stdio::null, |input| input.0.try_clone().unwrap().into());
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-ec", &script, "sh"]).args(argv).envs(environment).envs(files);
+        command.stdin(input).kill_on_drop(true);
+        Box::pin(async move {
+            let output = command.output().await.unwrap();
+            stderr(&output.stderr);
+            let killed = || ProgramEnd::Killed(output.status.signal().unwrap());
+            let end = output.status.code().map_or_else(killed, ProgramEnd::Exited);
+            Ok(SandboxOutput { end, stdout: output.stdout })
+        })
+    }
+}
+
+/// Runs the DNS server, `wireguard-go` and `sysctl` as child processes, and a fake in place of HAProxy.
+#[derive(Default)]
+pub(super) struct Processes(Mutex<BTreeMap<&'static str, JoinSet<()>>>);
+
+impl NetworkServices for Processes {
+    fn ensure(&self, service: NetworkService) -> BoxFuture<'_, Result<(), UnitError>> {
+        Box::pin(async move {
+            let mut command = Command::new(&service.argv[0]);
+            command.args(&service.argv[1..]).kill_on_drop(true);
+            if service.kind == ServiceKind::Settings {
+                assert!(command.status().await.unwrap().success(), "{service:?}");
+                return Ok(());
+            }
+            self.0.lock().await.entry(service.name).or_insert_with(|| {
+                let mut task = JoinSet::new();
+                match service.kind {
+                    ServiceKind::Proxy { files } => task.spawn(haproxy::serve(files)),
+                    _ => task.spawn(async move { drop(command.status().await) }),
+                };
+                task
+            });
+            Ok(())
+        })
+    }
+
+    fn remove(&self, name: &'static str) -> BoxFuture<'_, Result<(), UnitError>> {
+        Box::pin(async move {
+            if let Some(mut task) = self.0.lock().await.remove(name) {
+                task.shutdown().await;
+            }
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,84 @@
+# shellcheck shell=bash
+# The functions that transcripts use.
+
+# policy JSON: applies JSON as the output `blixard.cluster` of a flake.
+policy() {
+    mkdir -p policy
+    echo "$1" >policy/cluster.json
+    blixard cluster apply ./policy "${@:2}"
+}
+
+# configure nN [SETTING...]: configures a real daemon that listens on 127.0.0.N.
+configure() {
+    cat >"$1.toml" <<EOF
+node.name = "$1"
+storage = { data_dir = "$PWD/$1", gc_below_mib = 0 }
+api.socket = "$PWD/$1-run/socket"
+cluster.listen = "127.0.0.${1#n}:7440"
+fencing.profile = "relaxed"
+host.state_dir = "$PWD/$1"
+nix.gc_roots = "$PWD/$1-roots"
+EOF
+    printf '%s\n' "${@:2}" >>"$1.toml"
+}
+
+# daemon nN [ARGUMENT...]: runs blixardd in the foreground.
+daemon() {
+    blixardd --config "$1.toml" "${@:2}"
+}
+
+# start nN [ARGUMENT...]: starts the daemon, and returns when it is ready.
+start() {
+    : >"$1.log"
+    blixardd --config "$1.toml" "${@:2}" &>>"$1.log" &
+    echo $! >"$1.pid"
+    until grep -q "blixardd is ready" "$1.log"; do
+        kill -0 $! || { cat "$1.log" && return 1; }
+        sleep 0.05
+    done
+}
+
+# stop nN [SIGNAL]: returns when the daemon has exited.
+stop() {
+    local pid
+    pid=$(<"$1.pid")
+    kill -s "${2:-TERM}" "$pid"
+    tail -f -s 0.02 --pid "$pid" /dev/null
+}
+
+# on nN ARGUMENT...: runs blixard on that node.
+on() {
+    blixard --socket "$1-run/socket" "${@:2}"
+}
+
+# join nN [OPTION...]: starts the daemon with a token from n1.
+join() {
+    start "$1" --join "$(on n1 -q cluster token create "${@:2}")"
+}
+
+# await FILE PATTERN: returns when the file has a matching line.
+await() {
+    until grep -qs "$2" "$1"; do sleep 0.05; done
+}
+
+# alice ARGUMENT...: runs blixard as the Unix account alice of the node with fake VMs.
+alice() {
+    blixard --socket alice.sock "$@"
+}
+
+# get PORT PATH [HEADER...]: prints the response to an HTTP request on loopback.
+get() {
+    exec 3<>"/dev/tcp/127.0.0.1/$1"
+    printf '%s\r\n' "GET $2 HTTP/1.1" "Host: 127.0.0.1:$1" "Connection: close" "${@:3}" "" >&3
+    cat <&3
+}
+
+# write VM TEXT: writes to the start of the VM's volume, as its guest would.
+write() {
+    printf %s "$2" | dd of="n1/vms/default/$1/data.img" conv=notrunc status=none
+}
+
+# contents VM: prints the start of the VM's volume.
+contents() {
+    echo "contents: $(head -c 5 "n1/vms/default/$1/data.img")"
+}
