@@ -12,7 +12,7 @@ use std::process::{Command, ExitCode};
 use anyhow::Context as _;
 use blixard_e2e::Workspace;
 
-use crate::step;
+use crate::{step, suite};
 use report::Coverage;
 
 #[derive(clap::Args)]
@@ -29,22 +29,26 @@ case "$CARGO_PKG_NAME $CARGO_CRATE_NAME" in xtask* | blixard-e2e* | *build_scrip
 exec "$@" -Cinstrument-coverage -Cllvm-args=-runtime-counter-relocation
 "#;
 
+/// The name of a profile: one file for each program, which is written continuously.
+const PROFILE: &str = "%m%c.profraw";
+
+/// These scenarios only start Cargo tests that need a test host: `real_nix` and `real_systemd`.
+const ADAPTER_TESTS: [&str; 2] = ["nix_adapter", "systemd_adapter"];
+
 pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    anyhow::ensure!(suite::is_root(), "some of the tests need root; run the command with sudo");
     let workspace = Workspace::here()?;
     let dir = workspace.target().join("coverage");
     let (profiles, wrapper) = (dir.join("profiles"), dir.join("rustc-wrapper"));
     let (profdata, cov) = (llvm_tool("llvm-profdata")?, llvm_tool("llvm-cov")?);
+    suite::install_for_root(&workspace)?;
     if profiles.exists() {
         fs::remove_dir_all(&profiles)?;
     }
     fs::create_dir_all(&profiles)?;
     fs::write(&wrapper, WRAPPER)?;
     fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755))?;
-    let environment = [
-        ("RUSTC_WORKSPACE_WRAPPER", wrapper),
-        ("LLVM_PROFILE_FILE", profiles.join("%m%c.profraw")),
-        ("BLIXARD_COVERAGE_DIR", profiles.clone()),
-    ];
+    let environment = [("RUSTC_WORKSPACE_WRAPPER", wrapper), ("LLVM_PROFILE_FILE", profiles.join(PROFILE))];
     let cargo = |arguments: &str| {
         let mut command = step::cargo_command(&workspace);
         command.args(arguments.split(' ')).envs(environment.clone());
@@ -56,8 +60,8 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         )))?;
         anyhow::Ok(executables(&messages))
     };
-    let mut objects = build("test --no-run")?;
-    let measure = |objects: &[PathBuf], name: &str| {
+    let objects = [build("test --no-run")?, build("build --bins --test real_nix")?].concat();
+    let measure = |name: &str| {
         let merged = dir.join("merged.profdata");
         step::output(
             Command::new(&profdata)
@@ -76,35 +80,46 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             fs::read_to_string(file).unwrap_or_default()
         }))
     };
+    let e2e = |scenarios: &[&str], profiles: &Path| {
+        let mut command = Command::new("/proc/self/exe");
+        command.arg("e2e").args(scenarios).envs(environment.clone()).env("BLIXARD_COVERAGE_DIR", profiles);
+        anyhow::Ok(command.status()?.success())
+    };
     let mut tests = step::cargo_command(&workspace);
-    tests.args(crate::suite::nextest_arguments()?).envs(environment.clone());
-    let mut passed = tests.status()?.success();
-    let (unit, mut with_scenarios) = (measure(&objects, "unit.lcov")?, None);
+    let mut passed = tests.args(suite::nextest_arguments()?).envs(environment.clone()).status()?.success();
+
+    // The test host starts the daemon once when it is installed. That is not a test, so its profile is discarded.
+    let of_adapters = profiles.join("adapters");
+    let installation = create_profiles(&workspace, &["blixard", "blixardd"], &of_adapters)?;
+    create_profiles(&workspace, &["blixard-lease"], &of_adapters)?;
+    passed &= e2e(&ADAPTER_TESTS, &of_adapters)?;
+    installation.iter().try_for_each(fs::remove_file)?;
+
+    let (unit, mut with_scenarios) = (measure("unit.lcov")?, None);
     if let Some(scenarios) = &arguments.scenarios {
-        objects.extend(build("build --bins --test real_nix")?);
-        // Scenarios also run these as other users, who must be able to write the same profiles.
-        for program in ["blixard", "blixardd", "blixard-guest", "blixard-lease"] {
-            Command::new(workspace.target().join("debug").join(program))
-                .arg("--help")
-                .envs(environment.clone())
-                .output()?;
-        }
-        for profile in fs::read_dir(&profiles)? {
-            fs::set_permissions(profile?.path(), fs::Permissions::from_mode(0o666))?;
-        }
-        passed &= Command::new("/proc/self/exe")
-            .arg("e2e")
-            .args(scenarios)
-            .envs(environment.clone())
-            .status()?
-            .success();
-        with_scenarios = Some(measure(&objects, "scenarios.lcov")?);
+        create_profiles(&workspace, &step::INSTALLED, &profiles)?;
+        passed &= e2e(&scenarios.iter().map(String::as_str).collect::<Vec<_>>(), &profiles)?;
+        with_scenarios = Some(measure("scenarios.lcov")?);
     }
     print!("{}", unit.table(with_scenarios.as_ref()));
+    step::say("the Cargo tests include real_nix and real_systemd, which ran on test hosts, and no scenario");
     step::say(&format!("the counts per line are in {}/*.lcov", dir.display()));
     anyhow::ensure!(passed, "some tests failed; see above");
-    let ran_all = arguments.scenarios.as_ref().is_some_and(Vec::is_empty);
-    unit.check(with_scenarios.as_ref().filter(|_| ran_all)).map(|()| ExitCode::SUCCESS)
+    unit.check().map(|()| ExitCode::SUCCESS)
+}
+
+/// Creates the programs' profiles in `dir`, and returns all files there. Test hosts also run the programs as other
+/// users, who must be able to write the same profiles.
+fn create_profiles(workspace: &Workspace, programs: &[&str], dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    for program in programs {
+        let mut command = Command::new(workspace.target().join("debug").join(program));
+        command.arg("--help").env("LLVM_PROFILE_FILE", dir.join(PROFILE)).output()?;
+    }
+    let entries = fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
+    let mut profiles = entries.collect::<anyhow::Result<Vec<_>>>()?;
+    profiles.retain(|path| path.is_file());
+    profiles.iter().try_for_each(|path| fs::set_permissions(path, fs::Permissions::from_mode(0o666)))?;
+    Ok(profiles)
 }
 
 /// The instrumented programs in cargo's JSON messages.

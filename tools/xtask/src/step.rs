@@ -54,7 +54,7 @@ pub(crate) fn output(command: &mut Command) -> anyhow::Result<String> {
 }
 
 /// The programs of a host, and the guest agent.
-const INSTALLED: [&str; 4] = ["blixardd", "blixard", "blixard-lease", "blixard-guest"];
+pub(crate) const INSTALLED: [&str; 4] = ["blixardd", "blixard", "blixard-lease", "blixard-guest"];
 
 /// Builds the release binaries, which takes minutes.
 pub(crate) fn build_release(workspace: &Workspace) -> anyhow::Result<()> {

@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 const PERCENT_MIN: f64 = 90.0;
-/// These must reach the minimum without scenarios.
-const PURE_CRATES: [&str; 3] = ["blixard-core", "blixard-proto", "blixard-types"];
+/// The rows that must reach the minimum without scenarios.
+const REQUIRED: [&str; 4] = ["blixard-core", "blixard-proto", "blixard-types", TOTAL];
 /// Names of files and directories that only tests compile.
 const TEST_MODULES: [&str; 10] = [
     "tests",
@@ -57,7 +57,7 @@ impl Coverage {
 
     pub(super) fn table(&self, with_scenarios: Option<&Self>) -> String {
         let mut table =
-            format!("{:<18} {:>6} {:>12} {:>16}\n", "crate", "lines", "unit tests", "with scenarios");
+            format!("{:<18} {:>6} {:>12} {:>16}\n", "crate", "lines", "Cargo tests", "with scenarios");
         for (name, lines) in &self.0 {
             let both =
                 with_scenarios.map_or_else(|| "-".to_owned(), |both| format!("{:.1} %", both.percent(name)));
@@ -66,13 +66,8 @@ impl Coverage {
         table
     }
 
-    pub(super) fn check(&self, with_all_scenarios: Option<&Self>) -> anyhow::Result<()> {
-        let required =
-            PURE_CRATES.map(|name| (self, name)).into_iter().chain(with_all_scenarios.zip(Some(TOTAL)));
-        let missed: Vec<_> = required
-            .filter(|(coverage, name)| coverage.percent(name) < PERCENT_MIN)
-            .map(|(_, name)| name)
-            .collect();
+    pub(super) fn check(&self) -> anyhow::Result<()> {
+        let missed: Vec<_> = REQUIRED.into_iter().filter(|name| self.percent(name) < PERCENT_MIN).collect();
         anyhow::ensure!(missed.is_empty(), "the coverage is below {PERCENT_MIN} %: {}", missed.join(", "));
         Ok(())
     }
@@ -99,7 +94,7 @@ mod tests {
         });
         let table = coverage.table(None).split_whitespace().skip(6).collect::<Vec<_>>().join(" ");
         assert_eq!(table, "blixard-core 2 50.0 % - blixard-types 2 100.0 % - total 4 75.0 % -");
-        let error = coverage.check(Some(&coverage)).unwrap_err().to_string();
+        let error = coverage.check().unwrap_err().to_string();
         assert!(error.ends_with(": blixard-core, blixard-proto, total"), "{error}");
     }
 }
