@@ -59,16 +59,17 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
         checkouts::settle_inputs(host)?;
         write_flake(host)
     })?;
-    step::step("filling the cache", || {
-        preview(host, "true", FLAKE, 10)?;
-        shell(host, &format!("until {}; do sleep 1; done", evaluation_is_checked(FLAKE)))
+    let filled = step::step("filling the cache", || {
+        let filled = twice(host, "true", FLAKE)?;
+        shell(host, &format!("until {}; do sleep 1; done", evaluation_is_checked(FLAKE)))?;
+        Ok(filled)
     })?;
 
     let uncached = || preview(host, "true", &format!("--no-eval-cache {FLAKE}"), 10);
     let mut rounds = Vec::new();
     for round in 1..=ROUNDS {
         let before = (round % 2 == 0).then(uncached).transpose()?;
-        rounds.push((cached(host, round)?, before.map_or_else(uncached, Ok)?));
+        rounds.push((cached(host, round, filled)?, before.map_or_else(uncached, Ok)?));
     }
     test_cluster.end()?;
 
@@ -88,23 +89,23 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     Ok(outcome)
 }
 
-fn cached(host: &Host, round: u32) -> anyhow::Result<Cached> {
+/// The seconds of a flake's first preview, and of a second one.
+fn twice(host: &Host, prepare: &str, flake: &str) -> anyhow::Result<(f64, f64)> {
+    Ok((preview(host, prepare, flake, 10)?, preview(host, "true", flake, 0)?))
+}
+
+/// The first round takes its first evaluation from the previews that `filled` the cache.
+fn cached(host: &Host, round: u32, filled: (f64, f64)) -> anyhow::Result<Cached> {
     // A copy is another flake, of which the builder knows nothing.
     let (plain, shared) = (format!("/root/plain{round}"), format!("/root/shared{round}"));
     let share =
         format!("cp -r {FLAKE} {shared}; sed -i 's/Packages = false/Packages = true/' {shared}/flake.nix");
-    Ok(Cached {
-        guest: preview(host, &format!("sed -i s/version-0/version-{round}/ {FLAKE}/nginx.nix"), FLAKE, 1)?,
-        readme: preview(
-            host,
-            &format!("cd {FLAKE}; git checkout -q nginx.nix; echo more >> README"),
-            FLAKE,
-            0,
-        )?,
-        first: preview(host, &format!("cp -r {FLAKE} {plain}"), &plain, 10)?,
-        repeated: preview(host, "true", &plain, 0)?,
-        shared: preview(host, &share, &shared, 10)?,
-    })
+    let edit = |version| format!("sed -i 's/version-[0-9]*/version-{version}/' {FLAKE}/nginx.nix");
+    let guest = preview(host, &edit(round), FLAKE, 1)?;
+    let readme = preview(host, &format!("{}; echo more >> {FLAKE}/README", edit(0)), FLAKE, 0)?;
+    let (first, repeated) =
+        if round == 1 { filled } else { twice(host, &format!("cp -r {FLAKE} {plain}"), &plain)? };
+    Ok(Cached { guest, readme, first, repeated, shared: preview(host, &share, &shared, 10)? })
 }
 
 fn write_flake(host: &Host) -> anyhow::Result<()> {
@@ -122,8 +123,8 @@ fn write_flake(host: &Host) -> anyhow::Result<()> {
            outputs = {{ self, blixard }}: {{ microvms = blixard.lib.mkMicrovms {{ sharePackages = false; }} {{ {guests} }}; }}; }}"#
     );
     host.write(&format!("{FLAKE}/flake.nix"), flake, 0o644)?;
-    let commit = "git add .; git -c user.name=t -c user.email=t@t commit -qm first";
-    shell(host, &format!("cd {FLAKE}; nix flake lock; touch README; git init -q; {commit}")).map(drop)
+    // In a git repository, the builder would check each guest for both a clean and a dirty tree, which only takes longer.
+    shell(host, &format!("cd {FLAKE}; nix flake lock; touch README")).map(drop)
 }
 
 /// Runs `edit`, and then times a dry run, which must evaluate this many guests.
