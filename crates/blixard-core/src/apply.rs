@@ -66,6 +66,8 @@ impl ClusterState {
         let outcome = self.change(&envelope.command, context);
         if outcome.is_ok() {
             self.settle_operations(context);
+            self.settle_secrets(context);
+            self.settle_surges(context);
         }
         self.vms.update_index();
         self.requests.remember(envelope.request, outcome.clone());

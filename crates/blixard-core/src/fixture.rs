@@ -298,7 +298,7 @@ impl Cluster {
         let StandbyChange { vm, epoch, node } = change.clone();
         self.ok(Command::Placement(PlacementCommand::SetStandby { vm: vm.clone(), epoch, node }));
         let standby = self.state.vms[&vm].standbys.next.clone().unwrap();
-        let (name, target) = (vm.to_string(), self.state.vms[&vm].target.0);
+        let (name, target) = (self.state.instance_name(&vm).to_string(), self.state.vms[&vm].target.0);
         self.ok(report(standby.node.0, &name, standby.epoch.0, copied(target, last_error)));
     }
 

@@ -31,6 +31,7 @@ mod sharing;
 pub mod signature;
 mod source;
 mod standby;
+mod surge;
 mod task;
 pub mod timings;
 pub mod version;
@@ -83,10 +84,11 @@ pub use registry::{
 pub use request::{REQUESTS_KEPT_MS, REQUESTS_MAX, RequestLog};
 pub use rollout::{Budget, Budgets, RolloutChange, Rollouts, VmRollout};
 pub use rotation::{Rotation, RotationPhase, RotationProgress};
-pub use secret::{KeyPurpose, SECRETS_MAX, SECRETS_MAX_BYTES, Secret, Secrets};
+pub use secret::{KeyPurpose, SECRETS_MAX, SECRETS_MAX_BYTES, Secret, SecretChange, Secrets};
 pub use sharing::{DirectoryUse, NoShare, ShareRequirement, Sharing};
 pub use source::{SourceId, SourceIdError};
 pub use standby::{ClosurePresence, Standby, Standbys};
+pub use surge::{Surge, first_name, second_name};
 pub use task::{RUNS_KEPT, RunEnd, RunResult, TaskChange, TaskRun, TaskState, Trigger};
 pub use vm::{
     Deletion, Desired, Files, GENERATIONS_KEPT, Generation, HealthHistory, HealthStatus, InPartition, Phase,

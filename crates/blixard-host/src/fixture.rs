@@ -155,6 +155,7 @@ pub(crate) fn order(epoch: u64, instance: u64) -> StartOrder {
     let reserved = VolumeInstance { epoch: Epoch(instance), made: Creation::Reserved };
     let volumes = [("data".parse().unwrap(), reserved)].into();
     let run = RunIntent {
+        continues: None,
         generation: GenerationNumber(1),
         closure,
         spec,

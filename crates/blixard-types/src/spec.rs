@@ -42,7 +42,7 @@ pub use placement::{
     Constraint, ConstraintOperator, LABEL_LAN, LABEL_NODE, LABEL_VM, OnPartition, Placement, Strategy,
 };
 pub use protection::{Backup, Keep, Protection};
-pub use rollout::{OnFailure, Promote, Rollout};
+pub use rollout::{OnFailure, Promote, REPLICAS_MAX, Rollout, UpdateStrategy};
 pub use routing::{DOMAINS_MAX, Route, Routes, SUBNETS_MAX};
 pub use schedule::Schedule;
 pub use share::{Share, ShareProtocol, is_plain_directory};

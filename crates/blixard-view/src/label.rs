@@ -36,7 +36,7 @@ macro_rules! labels {
 labels! {
     BackupHealth { Waiting: "waiting", Current: "current", Failed: "failed", Overdue: "overdue" }
     CertificateSource { None: "none", Http01: "http-01", Dns01: "dns-01", Secret: "secret" }
-    DeploymentKind { Deploy: "deploy", Rollback: "rollback", VmRollback: "vm-rollback" }
+    DeploymentKind { Deploy: "deploy", Rollback: "rollback", VmRollback: "vm-rollback", Secret: "secret", SecretRollback: "secret-rollback", Scale: "scale" }
     DeploymentStatus {
         Running: "running",
         Paused: "paused",

@@ -1,11 +1,14 @@
 //! `blixard secret`.
 
 use std::fs::File;
-use std::io::{self, Read, Write as _};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use blixard_core::model::Feature;
-use blixard_proto::v1::{DeleteSecretRequest, ListSecretsRequest, SecretInfo, SetSecretRequest};
+use blixard_proto::v1::{
+    ApplySecretsRequest, DeleteSecretRequest, ListSecretsRequest, SecretInfo, SecretRequest, SecretRollout,
+    SetSecretRequest,
+};
 use blixard_types::{SECRET_MAX_BYTES, SecretId, TenantName};
 use blixard_view::{one_line, utc};
 use clap::Subcommand;
@@ -15,15 +18,16 @@ use crate::args::StaleArg;
 use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::output::table::Table;
-use crate::output::{Format, NOTHING, Out, json};
+use crate::output::{NOTHING, Out};
 use crate::session::{Session, call, request_id};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SecretCommand {
     /// Store a secret from standard input or a file.
     ///
-    /// The value has at most 64 KiB and is stored byte for byte, including a final newline. If it changes, the VMs that
-    /// list the secret in `blixard.vm.secrets` are restarted. The command does not wait for them.
+    /// The value has at most 64 KiB and is stored byte for byte, including a final newline. If it changes, a deployment
+    /// restarts the VMs that list the secret in `blixard.vm.secrets`, and takes the value back if they fail. The command
+    /// does not wait; `blixard deployment wait` does.
     #[command(
         after_help = "Examples:\n  blixard secret set shop/db-password < password.txt\n  blixard secret set tls-key --from-file key.pem"
     )]
@@ -34,6 +38,37 @@ pub(crate) enum SecretCommand {
         /// Read the value from this file instead of standard input, which `-` also selects.
         #[arg(long, value_name = "FILE")]
         from_file: Option<PathBuf>,
+        /// Only store the value. VMs receive it after `blixard secret apply`.
+        #[arg(long)]
+        stage: bool,
+    },
+    /// Roll the staged values of one tenant's secrets out together.
+    #[command(
+        after_help = "Examples:\n  blixard secret apply\n  blixard secret apply shop/tls-key shop/tls-cert"
+    )]
+    Apply {
+        /// The secrets. Defaults to all that have a staged value.
+        #[arg(value_name = "SECRET")]
+        secrets: Vec<SecretId>,
+        /// Apply all staged secrets of this tenant.
+        #[arg(long, value_name = "TENANT", conflicts_with = "secrets")]
+        tenant: Option<TenantName>,
+    },
+    /// Delete the staged value of a secret.
+    #[command(after_help = "Example:\n  blixard secret discard shop/tls-key")]
+    Discard {
+        /// Secret name: `tenant/name`, or `name` in the tenant `default`.
+        #[arg(value_name = "SECRET")]
+        secret: SecretId,
+    },
+    /// Return a secret to its previous value, and roll that out.
+    ///
+    /// One previous value is kept, so a second rollback undoes the first.
+    #[command(after_help = "Example:\n  blixard secret rollback shop/db-password")]
+    Rollback {
+        /// Secret name: `tenant/name`, or `name` in the tenant `default`.
+        #[arg(value_name = "SECRET")]
+        secret: SecretId,
     },
     /// List secrets and the VMs that use them. Values are never shown.
     #[command(visible_alias = "ls", after_help = "Example:\n  blixard secret list --tenant shop")]
@@ -59,10 +94,39 @@ pub(crate) enum SecretCommand {
 
 pub(super) async fn run(session: &mut Session<'_>, command: SecretCommand) -> Result {
     match command {
-        SecretCommand::Set { secret, from_file } => {
+        SecretCommand::Set { secret, from_file, stage } => {
             let input = (!session.input_is_terminal).then_some(&mut session.input);
             let value = read_value(from_file.as_deref().filter(|file| file.as_os_str() != "-"), input)?;
-            set(session, &secret, value).await
+            let request = SetSecretRequest {
+                request_id: request_id()?,
+                secret: secret.to_string(),
+                value: value.into(),
+            };
+            if !stage {
+                return set(session, &secret, request).await;
+            }
+            session.secrets().stage(call(request)).await.requires(Feature::SecretRollouts)?;
+            let line = format_args!("{secret}: staged; roll it out with `blixard secret apply`");
+            session.print_line(&json!({ "secret": secret, "staged": true }), line)
+        }
+        SecretCommand::Apply { secrets, tenant } => {
+            let secrets = secrets.iter().map(ToString::to_string).collect();
+            let tenant = tenant.map(|tenant| tenant.to_string()).unwrap_or_default();
+            let request = ApplySecretsRequest { request_id: request_id()?, secrets, tenant };
+            let rollout = session.secrets().apply(call(request)).await.requires(Feature::SecretRollouts)?;
+            print_rollout(session, &rollout)
+        }
+        SecretCommand::Discard { secret } => {
+            let request = SecretRequest { request_id: request_id()?, secret: secret.to_string() };
+            session.secrets().discard(call(request)).await.requires(Feature::SecretRollouts)?;
+            let line = format_args!("{secret}: discarded the staged value");
+            session.print_line(&json!({ "secret": secret, "staged": false }), line)
+        }
+        SecretCommand::Rollback { secret } => {
+            let request = SecretRequest { request_id: request_id()?, secret: secret.to_string() };
+            let rollout =
+                session.secrets().rollback(call(request)).await.requires(Feature::SecretRollouts)?;
+            print_rollout(session, &rollout)
         }
         SecretCommand::List { tenant, stale } => {
             let tenant = tenant.map(|tenant| tenant.to_string()).unwrap_or_default();
@@ -93,20 +157,38 @@ fn read_value(file: Option<&Path>, input: Option<impl Read>) -> Result<Vec<u8>> 
     }
 }
 
-async fn set(session: &mut Session<'_>, id: &SecretId, value: Vec<u8>) -> Result {
-    let secret = id.to_string();
-    let request = SetSecretRequest { request_id: request_id()?, secret, value: value.into() };
+async fn set(session: &mut Session<'_>, id: &SecretId, request: SetSecretRequest) -> Result {
     let set = session.secrets().set(call(request)).await.requires(Feature::Secrets)?;
-    if session.format == Format::Json {
-        let result = json!({ "secret": id, "version": set.version, "changed": set.changed, "restarting": set.restarting });
-        return json::write(session.out, &result);
+    let result = json!({
+        "secret": id,
+        "version": set.version,
+        "changed": set.changed,
+        "restarting": set.restarting,
+        "deployment": (set.deployment > 0).then_some(set.deployment),
+    });
+    let effect = if set.changed { effect(&set.restarting, set.deployment) } else { "; unchanged".to_owned() };
+    session.print_line(&result, format_args!("{id}: version {}{effect}", set.version))
+}
+
+fn print_rollout(session: &mut Session<'_>, rollout: &SecretRollout) -> Result {
+    let SecretRollout { versions, restarting, deployment } = rollout;
+    let secrets: Vec<_> =
+        versions.iter().map(|(id, version)| json!({ "secret": id, "version": version })).collect();
+    let result = json!({ "secrets": secrets, "restarting": restarting, "deployment": (*deployment > 0).then_some(deployment) });
+    let versions: Vec<_> = versions.iter().map(|(id, version)| format!("{id}: version {version}")).collect();
+    session.print_line(
+        &result,
+        format_args!("{}{}", one_line(&versions.join(", ")), effect(restarting, *deployment)),
+    )
+}
+
+fn effect(restarting: &[String], deployment: u64) -> String {
+    let vms = one_line(&restarting.join(", "));
+    match deployment {
+        _ if restarting.is_empty() => String::new(),
+        0 => format!("; restarting {vms}"),
+        number => format!("; restarting {vms} in deployment {number}"),
     }
-    let effect = match (set.changed, set.restarting.as_slice()) {
-        (false, _) => "; unchanged".to_owned(),
-        (true, []) => String::new(),
-        (true, vms) => format!("; restarting {}", one_line(&vms.join(", "))),
-    };
-    Ok(writeln!(session.out, "{id}: version {}{effect}", set.version)?)
 }
 
 async fn list(session: &mut Session<'_>, request: ListSecretsRequest) -> Result {
@@ -117,6 +199,8 @@ async fn list(session: &mut Session<'_>, request: ListSecretsRequest) -> Result 
             "version": info.version,
             "updatedAtMs": info.updated_at_ms,
             "usedBy": info.used_by,
+            "staged": info.has_staged,
+            "rollingOut": info.is_rolling_out,
         })
     };
     let json = json!({ "secrets": secrets.iter().map(view).collect::<Vec<_>>() });
@@ -130,7 +214,9 @@ fn table(out: &mut Out<'_>, secrets: &[SecretInfo]) -> io::Result<()> {
     let mut table = Table::new(["NAME", "VERSION", "UPDATED", "USED BY"]);
     for info in secrets {
         let users = if info.used_by.is_empty() { NOTHING.to_owned() } else { info.used_by.join(", ") };
-        table.row([info.secret.clone(), info.version.to_string(), utc(info.updated_at_ms), users]);
+        let notes = [(info.is_rolling_out, " (rolling out)"), (info.has_staged, " (staged)")];
+        let notes: String = notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note).collect();
+        table.row([info.secret.clone(), format!("{}{notes}", info.version), utc(info.updated_at_ms), users]);
     }
     table.write(out)
 }

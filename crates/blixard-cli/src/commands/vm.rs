@@ -10,6 +10,7 @@ mod host_key;
 pub(super) mod list;
 pub(super) mod logs;
 mod rollback;
+mod scale;
 mod show;
 mod targets;
 
@@ -90,6 +91,12 @@ pub(crate) enum VmCommand {
         after_help = "Examples:\n  blixard vm rollback web\n  blixard vm rollback shop/web 3\n  blixard vm rollback shop/db --with-data --confirm"
     )]
     Rollback(VmRollbackArgs),
+    /// Change the number of a group's replicas, and wait until the new ones are healthy.
+    ///
+    /// It needs neither the flake nor a builder. The next deployment of the flake sets the number again. With 0, the
+    /// first replica remains as a stopped VM.
+    #[command(after_help = "Examples:\n  blixard vm scale shop/web 5\n  blixard vm scale shop/worker 0")]
+    Scale(scale::ScaleArgs),
     /// Print a VM's public SSH host key, also before its first deployment.
     ///
     /// The key depends only on the cluster and on the VM's tenant and name. The guest receives it if it sets
@@ -141,7 +148,7 @@ impl VmCommand {
     /// The name to look up as a group if no VM has it. A rollback and the guest commands handle groups themselves.
     fn vm(&self) -> Option<&VmId> {
         match self {
-            Self::List(_) | Self::Rollback(_) | Self::Guest(_) => None,
+            Self::List(_) | Self::Rollback(_) | Self::Scale(_) | Self::Guest(_) => None,
             Self::Show { vm, .. }
             | Self::Explain { vm, .. }
             | Self::History { vm }
@@ -187,6 +194,7 @@ async fn run_on_vms(session: &mut Session<'_>, command: &VmCommand) -> Result {
         VmCommand::Logs(args) => logs::run(session, args).await,
         VmCommand::Console { vm, .. } => logs::console(session, vm.clone()).await,
         VmCommand::Rollback(args) => rollback::run(session, args).await,
+        VmCommand::Scale(args) => scale::run(session, args).await,
         // These commands need no session, and never get here.
         VmCommand::Guest(_) => Ok(()),
     }
@@ -205,7 +213,11 @@ async fn run_on_group(session: &mut Session<'_>, mut command: VmCommand, group: 
         VmCommand::Diff(args) => use_one_replica(session, group, &mut args.vm.vm),
         VmCommand::Console { vm, .. } => use_one_replica(session, group, &mut vm.vm),
         // These commands handle groups themselves.
-        VmCommand::List(_) | VmCommand::HostKey { .. } | VmCommand::Rollback(_) | VmCommand::Guest(_) => {}
+        VmCommand::List(_)
+        | VmCommand::HostKey { .. }
+        | VmCommand::Rollback(_)
+        | VmCommand::Scale(_)
+        | VmCommand::Guest(_) => {}
     }
     run_on_vms(session, &command).await
 }

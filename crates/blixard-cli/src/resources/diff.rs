@@ -20,6 +20,8 @@ struct SpecChange {
     key: String,
     before: Value,
     after: Value,
+    /// Whether the guest must restart for this change.
+    restarts: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -57,7 +59,8 @@ struct Unit {
 impl Changes {
     pub(crate) fn new(spec: Vec<v1::SpecChange>, closure: Option<v1::ClosureDiff>) -> Self {
         let value = |text: String| serde_json::from_str(&text).unwrap_or(Value::String(text));
-        let change = |v1::SpecChange { key, before, after }| SpecChange {
+        let change = |v1::SpecChange { key, before, after, needs_no_restart }| SpecChange {
+            restarts: !needs_no_restart,
             key,
             before: value(before),
             after: value(after),
@@ -67,10 +70,9 @@ impl Changes {
 
     /// One indented line per difference. A flake chooses the names in them, so they are sanitized.
     pub(crate) fn lines(&self) -> Vec<String> {
-        let spec = self
-            .spec_changes
-            .iter()
-            .map(|SpecChange { key, before, after }| format!("{key}: {before} -> {after}"));
+        let spec = self.spec_changes.iter().map(|SpecChange { key, before, after, restarts }| {
+            format!("{key}: {before} -> {after}{}", if *restarts { "" } else { " (no restart)" })
+        });
         let lines = spec.chain(self.closure.iter().flat_map(Closure::lines));
         lines.map(|line| format!("  {}", one_line(&line))).collect()
     }

@@ -85,6 +85,13 @@ impl Outcome {
     /// The last line of a successful deployment.
     pub(crate) fn success(&self) -> String {
         let Deployment { number, vms, .. } = &self.deployment;
+        if let Operation::Scale(replicas) = self.operation {
+            let replicas = count(replicas, "replica");
+            return number.map_or_else(
+                || format!("the group already has {replicas}"),
+                |number| format!("scaled to {replicas} (deployment {number})"),
+            );
+        }
         if number.is_some() || vms.iter().any(|vm| vm.change != "unchanged") {
             return format!("{} {}", self.operation.past_tense(), self.subject());
         }

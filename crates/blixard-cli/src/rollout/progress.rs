@@ -28,12 +28,14 @@ pub(crate) enum Operation {
     #[default]
     Deploy,
     Rollback,
+    /// `vm scale` to this number of replicas.
+    Scale(u32),
 }
 
 impl Operation {
     pub(crate) const fn noun(self) -> &'static str {
         match self {
-            Self::Deploy => "deployment",
+            Self::Deploy | Self::Scale(_) => "deployment",
             Self::Rollback => "rollback",
         }
     }
@@ -42,6 +44,7 @@ impl Operation {
         match self {
             Self::Deploy => "deployed",
             Self::Rollback => "rolled back",
+            Self::Scale(_) => "scaled",
         }
     }
 }
@@ -83,8 +86,8 @@ impl Progress {
         Self { source: source.to_owned(), build_logs, no_wait, ..Self::default() }
     }
 
-    pub(crate) fn of_rollback(no_wait: bool) -> Self {
-        Self { operation: Operation::Rollback, no_wait, ..Self::default() }
+    pub(crate) fn of(operation: Operation, no_wait: bool) -> Self {
+        Self { operation, no_wait, ..Self::default() }
     }
 
     /// The number of the deployment's record, if it has one.

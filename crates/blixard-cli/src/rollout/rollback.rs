@@ -1,15 +1,15 @@
-//! Starts a rollback, and prints its progress and result like those of a deployment.
+//! Starts a rollback or a scaling, and prints its progress and result like those of a deployment.
 
 use std::time::Duration;
 
 use blixard_core::model::Feature;
-use blixard_proto::v1::{RollbackRequest, RollbackVmRequest};
+use blixard_proto::v1::{RollbackRequest, RollbackVmRequest, ScaleRequest};
 use blixard_types::VmId;
 use bytes::Bytes;
 use clap::Args;
 use tonic::Status;
 
-use super::progress::Progress;
+use super::progress::{Operation, Progress};
 use super::wait::{self, Deadline};
 use super::{
     INTERRUPT_WAIT, UNCONFIRMED_HINT, conclude, interrupted, lost, read_events, with_background_hint,
@@ -33,6 +33,7 @@ pub(crate) struct RollbackWait {
 pub(crate) enum Scope<'a> {
     Flake { to: Option<u64> },
     Vm { vm: &'a VmId, generation: Option<u64> },
+    Scale { group: &'a VmId, replicas: u32 },
 }
 
 pub(crate) async fn run(session: &mut Session<'_>, scope: Scope<'_>, wait: RollbackWait) -> Result {
@@ -40,7 +41,11 @@ pub(crate) async fn run(session: &mut Session<'_>, scope: Scope<'_>, wait: Rollb
     let deadline = Deadline::after(timeout);
     let id = request_id()?;
     let mut interrupt = session.take_interrupt();
-    let mut progress = Progress::of_rollback(no_wait);
+    let (operation, feature) = match scope {
+        Scope::Flake { .. } | Scope::Vm { .. } => (Operation::Rollback, Feature::Rollouts),
+        Scope::Scale { replicas, .. } => (Operation::Scale(replicas), Feature::Scaling),
+    };
+    let mut progress = Progress::of(operation, no_wait);
     let ended = tokio::select! {
         // A result that is already available wins over an interruption.
         biased;
@@ -52,7 +57,7 @@ pub(crate) async fn run(session: &mut Session<'_>, scope: Scope<'_>, wait: Rollb
     let failure = match ended {
         Some(Ok(Some(good))) => return conclude(session, progress.end(good), no_wait).await,
         Some(Ok(None)) => lost(),
-        Some(Err(status)) => name_missing_feature(status, Feature::Rollouts).into(),
+        Some(Err(status)) => name_missing_feature(status, feature).into(),
         None if deadline.has_passed() => return wait::timed_out(session, deadline, progress, false).await,
         None => return Err(interrupted(&progress)),
     };
@@ -60,7 +65,7 @@ pub(crate) async fn run(session: &mut Session<'_>, scope: Scope<'_>, wait: Rollb
     {
         return Err(interrupted(&progress));
     }
-    if failure.kind == ErrorKind::Unreachable && !progress.is_accepted() {
+    if failure.kind == ErrorKind::Unreachable && !progress.is_accepted() && operation == Operation::Rollback {
         return Err(failure.hint(UNCONFIRMED_HINT));
     }
     Err(with_background_hint(failure, &progress))
@@ -76,6 +81,9 @@ async fn follow(
     progress.is_sent = true;
     let events = match scope {
         Scope::Flake { to } => client.rollback(RollbackRequest { request_id, to }).await,
+        Scope::Scale { group, replicas } => {
+            client.scale(ScaleRequest { request_id, group: group.to_string(), replicas }).await
+        }
         Scope::Vm { vm, generation } => {
             client.rollback_vm(RollbackVmRequest { request_id, vm: vm.to_string(), generation }).await
         }

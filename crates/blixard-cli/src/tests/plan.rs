@@ -11,7 +11,12 @@ use super::nix::FakeNix;
 use super::{Run, blixard};
 
 fn memory() -> Vec<SpecChange> {
-    vec![SpecChange { key: "resources.memoryMib".into(), before: "512".into(), after: "768".into() }]
+    vec![SpecChange {
+        needs_no_restart: false,
+        key: "resources.memoryMib".into(),
+        before: "512".into(),
+        after: "768".into(),
+    }]
 }
 
 fn closure() -> ClosureDiff {

@@ -9,9 +9,9 @@ use crate::frozen;
 use crate::model::command::{Deploy, DeployedVm, Outcome, TakeOver, VmChange, VmDefinition};
 use crate::model::rejection::{Rejection, RolloutRejection};
 use crate::model::{
-    ClusterState, Deletion, DeploymentKind, Desired, EventKind, Feature, Files, FlakeIdentity,
-    GENERATIONS_KEPT, Generation, HealthHistory, InPartition, NamedFlake, Node, Principal, Restart, Role,
-    Run, SourceId, Standbys, StepPhase, TaskState, Unplaced, Vm, VmRollout, signature,
+    ClusterState, Deletion, Desired, EventKind, Feature, Files, FlakeIdentity, GENERATIONS_KEPT, Generation,
+    HealthHistory, InPartition, NamedFlake, Node, Principal, Restart, Role, Run, SourceId, Standbys,
+    TaskState, Unplaced, Vm, VmRollout, signature,
 };
 
 impl ClusterState {
@@ -38,6 +38,9 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let mut leaving = self.check_definitions(&deploy.vms)?;
+        if self.has(Feature::Surge) {
+            self.check_surges(&deploy.vms)?;
+        }
         self.check_repositories(&deploy.rollout)?;
         self.check_routes(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout)?;
         let digests = spec_digests(&deploy.vms)?;
@@ -54,6 +57,10 @@ impl ClusterState {
         self.protect(deploy, context);
         let vms = self.define_all(deploy, &digests, context);
         self.set_routes(deploy, context);
+        for entry in &vms {
+            let unit = self.unit_of(&entry.vm).clone();
+            self.rollouts.scaled.remove(&unit);
+        }
         self.adopt_unnamed(deploy, context);
         self.address_deployed(&vms);
         leaving.retain(|id| !self.is_rolled(id));
@@ -200,7 +207,8 @@ impl ClusterState {
         let is_same = restored.is_some_and(|restored| {
             restored.closure == definition.closure && self.specs.get(&restored.spec) == Some(&definition.spec)
         });
-        if record.kind == DeploymentKind::Deploy || record.revision <= base_revision || is_same {
+        let is_rollback = record.kind.is_rollback() && record.kind.is_of_flake();
+        if !is_rollback || record.revision <= base_revision || is_same {
             return Ok(());
         }
         Err(RolloutRejection::RolledBackMeanwhile { vm: definition.vm.clone(), number }.into())
@@ -218,7 +226,10 @@ impl ClusterState {
         let retired = self.retired_epoch;
         let is_rolled = self.is_rolled(&id);
         let group = Some(self.future_unit(&id)).filter(|unit| **unit != id).cloned();
-        let (step, revert_point) = (self.open_step(&id).cloned(), self.revert_point(&id));
+        let queued = self.open_step(&id).filter(|step| self.is_pending(&id, step) && !step.reverts);
+        let (queued, revert_point) = (queued.map(|step| step.after), self.revert_point(&id));
+        // A deployment does not take back a change of secrets that the VM has yet to receive.
+        let secrets_at = self.next_generation(&id).map(|next| next.secrets_at).unwrap_or_default();
         let with_data = self.data.generation_with_data(&id);
         let flake = self.flake_of(deploy);
         let rollout = VmRollout { group, held: is_rolled, ..VmRollout::default() };
@@ -227,8 +238,11 @@ impl ClusterState {
             .entry(id.clone())
             .or_insert_with(|| Vm { rollout, ..new_vm(deploy.source.clone(), retired) });
         let moved = set_flake(vm, flake, context.by);
-        let same =
-            |generation: &Generation| generation.closure == definition.closure && generation.spec == spec;
+        let same = |generation: &Generation| {
+            generation.closure == definition.closure
+                && generation.spec == spec
+                && generation.secrets_at >= secrets_at
+        };
         if vm.target_generation().is_some_and(same) {
             // The flake again defines the generation that the VM was rolled back to, so clear the record of the
             // rollback.
@@ -263,8 +277,7 @@ impl ClusterState {
             return DeployedVm { vm: id, generation, change: VmChange::Unchanged };
         }
         let builder = deploy.builder.as_ref().map(|signature| signature.node);
-        let queued = step.as_ref().filter(|step| step.phase == StepPhase::Waiting && !step.reverts);
-        if let Some(number) = queued.map(|step| step.after).filter(|_| is_rolled)
+        if let Some(number) = queued.filter(|_| is_rolled)
             && let Some(known) = vm.generations.get_mut(&number).filter(|known| same(known))
         {
             // The generation already waits for its turn. This deployment's GC root now protects its closure.
@@ -282,6 +295,7 @@ impl ClusterState {
             by: context.by,
             revision: context.revision,
             health_history: HealthHistory::None,
+            secrets_at,
         };
         let waits = is_rolled && !vm.rollout.held;
         let number = add_generation(vm, generation, [waits.then_some(vm.target), revert_point, with_data]);
@@ -303,7 +317,7 @@ impl ClusterState {
 }
 
 /// Adds a generation and prunes the oldest ones, except those in `kept`.
-fn add_generation(
+pub(super) fn add_generation(
     vm: &mut Vm,
     generation: Generation,
     kept: [Option<GenerationNumber>; 3],
@@ -360,6 +374,7 @@ pub(super) fn new_vm(source: SourceId, last_epoch: Epoch) -> Vm {
         last_host: None,
         came_from: None,
         standbys: Standbys::default(),
+        booted: None,
         preparing: None,
         last_report_sequence: 0,
         in_partition: InPartition::default(),

@@ -10,7 +10,7 @@ use blixard_types::{SecretId, Sha256Hash};
 use super::ApplyContext;
 use crate::model::command::Outcome;
 use crate::model::rejection::{Rejection, SecretRejection};
-use crate::model::{ClusterState, EventKind};
+use crate::model::{ClusterState, EventKind, Secrets};
 
 impl ClusterState {
     /// Returns the current cluster key if the rotation may begin.
@@ -29,7 +29,10 @@ impl ClusterState {
         if old == key {
             return Ok(Outcome::Unchanged);
         }
-        for secret in self.secrets.values.values_mut() {
+        // Previous values are never re-encrypted, so only those that a rollout needs stay.
+        let Secrets { values, previous, staged, changes, .. } = &mut self.secrets;
+        previous.retain(|id, _| changes.contains_key(id));
+        for secret in values.values_mut().chain(previous.values_mut()).chain(staged.values_mut()) {
             secret.earlier_key.get_or_insert(old);
         }
         self.secrets.first_key.get_or_insert(old);

@@ -9,8 +9,8 @@ use super::task::{count_attempt, resume_schedule};
 use crate::model::command::Outcome;
 use crate::model::rejection::{DataRejection, Rejection};
 use crate::model::{
-    ClusterState, Deletion, Desired, Eligibility, EventKind, Feature, Files, Phase, Restart, Run, Unplaced,
-    Vm,
+    ClusterState, Deletion, Desired, Eligibility, EventKind, Feature, Files, Phase, Restart, Run, Surge,
+    Unplaced, Vm,
 };
 
 impl ClusterState {
@@ -31,7 +31,7 @@ impl ClusterState {
         if let Run::Placed { node: host, epoch, .. } = vm.run {
             return Err(Rejection::StillPlaced { vm: id.clone(), host, epoch });
         }
-        if !vm.wanted() {
+        if !vm.wanted() || self.needs_own_name(id, vm) {
             return Err(Rejection::NotWanted { vm: id.clone() });
         }
         if epoch != vm.last_epoch.next() {
@@ -84,7 +84,7 @@ impl ClusterState {
             return Outcome::Unchanged;
         };
         let was_done = matches!(why, Unplaced::Succeeded { .. });
-        vm.preparing = None;
+        (vm.preparing, vm.booted) = (None, None);
         vm.run = Run::Unplaced { why };
         if vm.restart != Restart::No {
             // A requested restart runs a finished task again. A move or a preemption does not.
@@ -98,6 +98,7 @@ impl ClusterState {
         if vm.deletion == Deletion::Requested && vm.discards().is_none() {
             self.forget(id, context);
         }
+        self.restore_name(id);
         self.close_run(id, context);
         context.changed()
     }
@@ -198,6 +199,17 @@ impl ClusterState {
         if !drained && !balanced {
             return Err(Rejection::NotLeaving { vm: id.clone(), node });
         }
+        if !self.is_drain_overdue(node, context) {
+            if self.rollouts.surges.contains_key(id) {
+                return Ok(Outcome::Unchanged);
+            }
+            if self.moves_by_surge(id, vm) {
+                self.begin_surge(id, vm.target, Surge::Move { from: node }, context);
+                self.mark_move_started(id);
+                self.note(context, EventKind::MoveRequested { vm: id.clone(), node });
+                return Ok(context.changed());
+            }
+        }
         self.admit_move(id, node, context)?;
         let vm = self.known_vm(id)?;
         (vm.restart, vm.moves_from, vm.balances) = (vm.restart.requested(), Some(node), !drained);
@@ -232,16 +244,17 @@ impl ClusterState {
         if runs_nowhere {
             self.forget(id, context);
         }
+        self.restore_name(id);
         Ok(context.changed())
     }
 
     pub(super) fn forget(&mut self, id: &VmId, context: ApplyContext) {
         if let Some(vm) = self.vms.remove(id) {
-            self.network.addresses.remove(id);
             self.data.protected.remove(id);
             self.forget_routes(vm.rollout.group.as_ref().unwrap_or(id), context);
             self.forget_rollout(id, vm.rollout.group.as_ref().unwrap_or(id));
             self.retired_epoch = self.retired_epoch.max(vm.last_epoch);
+            self.forget_instance(id, context);
             if vm.files == Files::Discard {
                 self.discard_volumes(id, context);
                 self.discard_snapshots(id, |_, _| true, context);

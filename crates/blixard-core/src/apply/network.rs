@@ -121,7 +121,12 @@ impl ClusterState {
     /// Allocates an address to each of these VMs that uses the cluster network and has none.
     pub(super) fn allocate_addresses<'a>(&mut self, vms: impl IntoIterator<Item = &'a VmId>) {
         let lacks = |id: &&VmId| self.vms.get(*id).is_some_and(|vm| self.lacks_address(id, vm));
-        let vms: Vec<VmId> = vms.into_iter().filter(lacks).cloned().collect();
+        let ids: Vec<&VmId> = vms.into_iter().collect();
+        let mut vms: Vec<VmId> = ids.iter().copied().filter(lacks).cloned().collect();
+        let has_address = |id: &VmId| self.network.addresses.contains_key(id);
+        let spares =
+            ids.into_iter().filter(|id| has_address(id) || lacks(id)).filter_map(|id| self.spare_name(id));
+        vms.extend(spares.filter(|spare| !has_address(spare)));
         let free = self.network.allocate(vms.len());
         self.network.addresses.extend(vms.into_iter().zip(free));
     }

@@ -1,6 +1,6 @@
 //! Applies a host's reports about its VMs.
 
-use blixard_types::{DaemonId, Epoch, NodeId, VmId};
+use blixard_types::{DaemonId, Epoch, GenerationNumber, NodeId, VmId};
 
 use super::ApplyContext;
 use super::standby::PrefetchResult;
@@ -27,18 +27,18 @@ impl ClusterState {
         match report {
             VmReport::FilesGone => return self.files_gone(id, node, epoch, context),
             VmReport::VolumeGone { volume } => return self.volume_gone(id, volume, node, epoch, context),
-            VmReport::Prefetched { generation, last_error } => {
-                let result = PrefetchResult { generation: *generation, last_error: last_error.as_deref() };
-                return self.record_standby_copy(id, node, epoch, result, context);
-            }
             _ => {}
         }
-        let is_task = self.vms.get(id).is_some_and(|vm| self.is_task(vm));
+        let id = &self.instance_name(id);
+        if let VmReport::Prefetched { generation, last_error } = report {
+            let result = PrefetchResult { generation: *generation, last_error: last_error.as_deref() };
+            return self.record_standby_copy(id, node, epoch, result, context);
+        }
         let vm = self.known_vm(id)?;
-        let phase = match &vm.run {
-            Run::Placed { node: host, epoch: current, phase } if *host == node && *current == epoch => phase,
-            _ => return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch }),
-        };
+        if !matches!(vm.run, Run::Placed { node: host, epoch: current, .. } if (host, current) == (node, epoch))
+        {
+            return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch });
+        }
         // A delayed report must not overwrite a newer one, which the host would not send again.
         if sequence <= vm.last_report_sequence || is_late(vm, report) {
             return Err(Rejection::Overtaken { vm: id.clone() });
@@ -63,27 +63,7 @@ impl ClusterState {
                 Ok(self.reach(id, epoch, reached, context))
             }
             VmReport::Running { generation, health } => {
-                let reached = Phase::Running { generation: *generation, health: bounded(health) };
-                if *health == HealthStatus::Healthy && reached != *phase {
-                    // A task counts as healthy as soon as it runs, but it can still fail.
-                    if !is_task {
-                        vm.reset_failures();
-                    }
-                    vm.moves_from = vm.moves_from.filter(|&from| from == node);
-                    if let Some(proven) = vm.generations.get_mut(generation) {
-                        proven.health_history = HealthHistory::EverHealthy;
-                    }
-                }
-                vm.came_from = None;
-                let is_target = *generation == vm.target;
-                self.mark_volumes_created(id, node, *generation);
-                let outcome = self.reach(id, epoch, reached, context);
-                Ok(match health {
-                    HealthStatus::Unhealthy { reason } if is_target => {
-                        self.roll_back(id, cut_reason(reason), outcome, context)
-                    }
-                    _ => outcome,
-                })
+                Ok(self.record_running(id, (node, epoch), *generation, health, context))
             }
             VmReport::Stopped => Ok(self.end(id, epoch, Unplaced::Stopped, context)),
             // These kinds of VM reports were already handled earlier in this function.
@@ -109,6 +89,55 @@ impl ClusterState {
                 let outcome = self.end(id, epoch, why, context);
                 Ok(if exhausted { self.roll_back(id, cut_reason(reason), outcome, context) } else { outcome })
             }
+        }
+    }
+
+    fn record_running(
+        &mut self,
+        id: &VmId,
+        (node, epoch): (NodeId, Epoch),
+        generation: GenerationNumber,
+        health: &HealthStatus,
+        context: ApplyContext,
+    ) -> Outcome {
+        let Some(vm) = self.vms.get(id) else { return Outcome::Unchanged };
+        let (is_task, is_target) = (self.is_task(vm), generation == vm.target);
+        let adopted_from = vm.run.generation().filter(|_| self.can_adopt(vm, generation));
+        // If new checks fail, the guest has not changed. It keeps its traffic, and returns to its earlier checks.
+        if adopted_from.is_some() && self.is_up(vm) {
+            let returns = || self.rollback_target(id, vm).map(|(to, _)| to) == adopted_from;
+            match health {
+                HealthStatus::Unhealthy { reason } if is_target && returns() => {
+                    return self.roll_back(id, cut_reason(reason), Outcome::Unchanged, context);
+                }
+                // The host has yet to learn of the rollback.
+                _ if !is_target => return Outcome::Unchanged,
+                _ => {}
+            }
+        }
+        let Some(vm) = self.vms.get_mut(id) else { return Outcome::Unchanged };
+        let reached = Phase::Running { generation, health: bounded(health) };
+        if *health == HealthStatus::Healthy
+            && !matches!(&vm.run, Run::Placed { phase, .. } if *phase == reached)
+        {
+            // A task counts as healthy as soon as it runs, but it can still fail.
+            if !is_task {
+                vm.reset_failures();
+            }
+            vm.moves_from = vm.moves_from.filter(|&from| from == node);
+            if let Some(proven) = vm.generations.get_mut(&generation) {
+                proven.health_history = HealthHistory::EverHealthy;
+            }
+        }
+        vm.came_from = None;
+        vm.booted = vm.booted.or(adopted_from);
+        self.mark_volumes_created(id, node, generation);
+        let outcome = self.reach(id, epoch, reached, context);
+        match health {
+            HealthStatus::Unhealthy { reason } if is_target => {
+                self.roll_back(id, cut_reason(reason), outcome, context)
+            }
+            _ => outcome,
         }
     }
 
@@ -139,7 +168,11 @@ impl ClusterState {
             Run::Placed { phase, .. } if *phase != reached => std::mem::replace(phase, reached.clone()),
             _ => return Outcome::Unchanged,
         };
+        if !matches!(reached, Phase::Running { .. }) {
+            vm.booted = None;
+        }
         if let Phase::Running { generation, .. } = reached
+            && vm.booted.is_none()
             && self.machine_version.has(Feature::StartTime)
             && !matches!(before, Phase::Running { generation: ran, .. } if ran == generation)
         {

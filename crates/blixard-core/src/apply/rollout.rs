@@ -4,6 +4,9 @@ mod groups;
 mod record;
 mod retire;
 mod revert;
+mod scale;
+pub(super) mod secret;
+mod surge;
 mod target;
 mod undo;
 
@@ -39,6 +42,10 @@ impl ClusterState {
             RolloutCommand::Control { deployment, control } => self.control(*deployment, *control, context),
             RolloutCommand::Rollback { to } => self.undo_deployments(*to, context),
             RolloutCommand::RollbackVm { vm, generation } => self.undo_generation(vm, *generation, context),
+            RolloutCommand::Scale { group, replicas } if self.has(Feature::Scaling) => {
+                self.scale(group, *replicas, context)
+            }
+            RolloutCommand::Scale { .. } => Err(RolloutRejection::Unsupported.into()),
         }
     }
 
@@ -81,7 +88,15 @@ impl ClusterState {
             }
             Action::Start(number, id) => {
                 let goal = self.step_mut(number, &id).and_then(|step| step.goal());
-                if let Err(rejection) = self.start_goal(&id, goal, context) {
+                let started = match self.open_step(&id).and_then(|step| self.surge_goal(&id, step)) {
+                    // Another VM of this plan has just taken the room. The next plan lets this one wait.
+                    Some(goal) if self.has_passing_instances() && self.check_room(&id, goal).is_err() => {
+                        return Ok(());
+                    }
+                    Some(goal) => self.surge_to(&id, goal, context),
+                    None => self.start_goal(&id, goal, context),
+                };
+                if let Err(rejection) = started {
                     return Err((number, id, Cause::Refused(Box::new(rejection))));
                 }
                 self.set_phase(number, &id, StepPhase::Started { at: context.at, stuck: false });
@@ -101,6 +116,13 @@ impl ClusterState {
         }
     }
 
+    /// Whether the deadline of a host's drain has passed.
+    pub(super) fn is_drain_overdue(&self, node: NodeId, context: ApplyContext) -> bool {
+        self.nodes.get(&node).is_some_and(|host| {
+            matches!(host.eligibility, Eligibility::Draining { deadline: Some(deadline), .. } if context.at >= deadline)
+        })
+    }
+
     /// Checks the move of a replica against its group's budget, and withdraws it. A drain's deadline overrides the
     /// budget.
     pub(super) fn admit_move(
@@ -110,10 +132,7 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<(), Rejection> {
         let Some(vm) = self.vms.get(id).filter(|vm| vm.rollout.group.is_some()) else { return Ok(()) };
-        let is_forced = self.nodes.get(&from).is_some_and(|host| {
-            matches!(host.eligibility, Eligibility::Draining { deadline: Some(deadline), .. } if context.at >= deadline)
-        });
-        if !is_forced && !Budgets::default().take(self, id) {
+        if !self.is_drain_overdue(from, context) && !Budgets::default().take(self, id) {
             return Err(RolloutRejection::Budget { vm: id.clone() }.into());
         }
         if self.has_clients(id, vm) {

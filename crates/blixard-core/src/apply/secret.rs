@@ -1,9 +1,12 @@
 //! Applies the commands for secrets. Every secret that a VM can be started with exists.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use blixard_types::{SecretId, Sha256Hash};
 
 use super::ApplyContext;
-use crate::model::command::{Outcome, SecretCommand};
+use super::rollout::secret::Reason;
+use crate::model::command::{Outcome, SecretCommand, ValueCommand};
 use crate::model::rejection::{Rejection, SecretRejection};
 use crate::model::{ClusterState, EventKind, Feature, SECRETS_MAX, SECRETS_MAX_BYTES, Secret};
 
@@ -32,6 +35,10 @@ impl ClusterState {
             SecretCommand::RotateKey { fingerprint } => self.rotate_key(*fingerprint, context),
             SecretCommand::Reencrypt { id, ciphertext, key } => self.reencrypt(id, ciphertext, *key, context),
             SecretCommand::RotateApiKey { fingerprint } => self.rotate_api_key(*fingerprint, context),
+            SecretCommand::Change(command) if self.has(Feature::SecretRollouts) => {
+                self.change_value(command, context)
+            }
+            SecretCommand::Change(_) => Err(SecretRejection::Unsupported.into()),
             SecretCommand::Delete { id } => {
                 if let Some(vm) = self.secret_users(id).into_iter().next() {
                     return Err(SecretRejection::InUse { id: id.clone(), vm }.into());
@@ -39,6 +46,9 @@ impl ClusterState {
                 self.check_not_for_backups(id)?;
                 self.check_not_for_certificates(id)?;
                 self.secrets.values.remove(id).ok_or_else(|| SecretRejection::Unknown { id: id.clone() })?;
+                self.secrets.previous.remove(id);
+                self.secrets.staged.remove(id);
+                self.secrets.changes.remove(id);
                 self.note_secret(context, EventKind::SecretDeleted { secret: id.clone() });
                 Ok(context.changed())
             }
@@ -52,30 +62,20 @@ impl ClusterState {
         key: Option<Sha256Hash>,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        if self.secrets.key.is_none() {
-            return Err(SecretRejection::NoKey.into());
-        }
-        if key != self.secrets.key {
-            return Err(SecretRejection::KeyChanged { id: id.clone() }.into());
-        }
+        let secret = self.new_value(id, ciphertext, key, context)?;
         let old = self.secrets.values.get(id);
         if old.is_some_and(|old| old.ciphertext == ciphertext) {
             return Ok(Outcome::Unchanged);
         }
-        let others = self.secrets.values.iter().filter(|(other, _)| *other != id);
-        let bytes: usize = others.clone().map(|(_, secret)| secret.ciphertext.len()).sum();
-        if others.count() >= SECRETS_MAX || bytes + ciphertext.len() > SECRETS_MAX_BYTES {
-            return Err(SecretRejection::Full { id: id.clone() }.into());
-        }
         let version = old.map_or(1, |old| old.version.saturating_add(1));
-        let secret = Secret {
-            ciphertext: ciphertext.to_owned(),
-            earlier_key: None,
-            version,
-            at: context.at,
-            by: context.by,
-        };
-        self.secrets.values.insert(id.clone(), secret);
+        let secret = Secret { version, ..secret };
+        let values = BTreeMap::from([(id.clone(), secret)]);
+        check_room(&self.secrets.values, &values)?;
+        if self.has(Feature::SecretRollouts) {
+            self.roll_out_secrets(values, &Reason::Set, context);
+            return Ok(context.changed());
+        }
+        self.secrets.values.extend(values);
         self.retry_certificates(id);
         self.note_secret(context, EventKind::SecretSet { secret: id.clone(), version });
         for vm in self.restarted_by_secret(id) {
@@ -85,9 +85,91 @@ impl ClusterState {
         Ok(context.changed())
     }
 
+    fn new_value(
+        &self,
+        id: &SecretId,
+        ciphertext: &str,
+        key: Option<Sha256Hash>,
+        context: ApplyContext,
+    ) -> Result<Secret, SecretRejection> {
+        if self.secrets.key.is_none() {
+            return Err(SecretRejection::NoKey);
+        }
+        if key != self.secrets.key {
+            return Err(SecretRejection::KeyChanged { id: id.clone() });
+        }
+        Ok(Secret {
+            ciphertext: ciphertext.to_owned(),
+            earlier_key: None,
+            version: 0,
+            at: context.at,
+            by: context.by,
+        })
+    }
+
+    fn change_value(&mut self, command: &ValueCommand, context: ApplyContext) -> Result<Outcome, Rejection> {
+        match command {
+            ValueCommand::Stage { id, ciphertext, key } => {
+                let staged =
+                    BTreeMap::from([(id.clone(), self.new_value(id, ciphertext, Some(*key), context)?)]);
+                check_room(&self.secrets.staged, &staged)?;
+                self.secrets.staged.extend(staged);
+            }
+            ValueCommand::Discard { id } => {
+                self.secrets
+                    .staged
+                    .remove(id)
+                    .ok_or_else(|| SecretRejection::NotStaged { id: id.clone() })?;
+            }
+            ValueCommand::Apply { ids } => self.apply_staged(ids, context)?,
+            ValueCommand::Rollback { id } => {
+                self.secrets.values.get(id).ok_or_else(|| SecretRejection::Unknown { id: id.clone() })?;
+                let previous = self.secrets.previous.get(id).cloned();
+                let previous = previous.ok_or_else(|| SecretRejection::NoPrevious { id: id.clone() })?;
+                let values = BTreeMap::from([(id.clone(), previous)]);
+                check_room(&self.secrets.values, &values)?;
+                self.roll_out_secrets(values, &Reason::Rollback, context);
+            }
+        }
+        Ok(context.changed())
+    }
+
+    fn apply_staged(
+        &mut self,
+        ids: &BTreeSet<SecretId>,
+        context: ApplyContext,
+    ) -> Result<(), SecretRejection> {
+        let mut values = BTreeMap::new();
+        for id in ids {
+            if let Some(first) = ids.first().filter(|first| first.tenant() != id.tenant()) {
+                return Err(SecretRejection::SeveralTenants { first: first.clone(), other: id.clone() });
+            }
+            let staged =
+                self.secrets.staged.get(id).ok_or_else(|| SecretRejection::NotStaged { id: id.clone() })?;
+            if self.secrets.values.get(id).is_none_or(|current| current.ciphertext != staged.ciphertext) {
+                values.insert(id.clone(), staged.clone());
+            }
+        }
+        check_room(&self.secrets.values, &values)?;
+        self.secrets.staged.retain(|id, _| !ids.contains(id));
+        self.roll_out_secrets(values, &Reason::Set, context);
+        Ok(())
+    }
+
     fn note_secret(&mut self, context: ApplyContext, kind: EventKind) {
         if self.has(Feature::SecretEvents) {
             self.note(context, kind);
         }
     }
+}
+
+/// Checks the limits of `stored` after `new` has been added to it.
+fn check_room(
+    stored: &BTreeMap<SecretId, Secret>,
+    new: &BTreeMap<SecretId, Secret>,
+) -> Result<(), SecretRejection> {
+    let all = stored.iter().filter(|(id, _)| !new.contains_key(id)).chain(new);
+    let bytes: usize = all.clone().map(|(_, secret)| secret.ciphertext.len()).sum();
+    let is_full = all.count() > SECRETS_MAX || bytes > SECRETS_MAX_BYTES;
+    new.keys().next().filter(|_| is_full).map_or(Ok(()), |id| Err(SecretRejection::Full { id: id.clone() }))
 }

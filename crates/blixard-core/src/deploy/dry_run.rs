@@ -20,7 +20,7 @@ use crate::model::command::{
 };
 use crate::model::pending::WaitingOn;
 use crate::model::rejection::Rejection;
-use crate::model::{ClusterState, Deletion, Desired, FlakeIdentity, Phase, Principal, Run, Vm};
+use crate::model::{ClusterState, Deletion, Desired, FlakeIdentity, Phase, Principal, Run, Usage, Vm};
 use crate::scheduler::{Planner, SchedulePlan};
 use crate::time::UnixMillis;
 
@@ -36,7 +36,7 @@ pub struct VmPreview {
     pub action: PlannedAction,
     /// The keys of the spec that change. Empty for a new VM.
     pub spec_changes: Vec<SpecChange>,
-    /// Why the new generation would not be rolled back if it failed.
+    /// Why the new generation would not be rolled back if it failed, and whether the deployment undoes `vm scale`.
     pub warnings: Vec<String>,
     /// The VM's expected position in the rollout, from 1. 0 if it is updated at once, or not at all.
     pub wave: u32,
@@ -50,6 +50,8 @@ pub enum PlannedAction {
     Unchanged(NodeId),
     /// The VM restarts with its new generation on this host, which may differ from its current one.
     Restarts(NodeId),
+    /// A second instance with this usage starts before the VM stops on this host.
+    Surges(NodeId, Usage),
     /// The VM is placed on this host.
     Placed(NodeId),
     /// The VM waits for a host.
@@ -253,6 +255,17 @@ fn definition(state: &ClusterState, vm: ValidatedVm) -> VmDefinition {
     VmDefinition { vm, drv, system, closure, spec }
 }
 
+/// A warning for the first replica of a group whose size differs from the flake's because of `vm scale`.
+fn undoes_scaling(before: &ClusterState, after: &ClusterState, id: &VmId) -> Option<String> {
+    let group =
+        before.rollouts.scaled.get(before.unit_of(id)).filter(|group| group.replica(0).as_ref() == Ok(id))?;
+    let now = before.replicas_of(group).into_iter().filter(|(_, vm)| !vm.rollout.held).count();
+    let declared = after.rollouts.settings.get(group)?.replicas? as usize;
+    (now != declared).then(|| {
+        format!("{group} was scaled to {now} with `vm scale`, but the flake has `replicas = {declared}`")
+    })
+}
+
 fn forecast(
     before: &ClusterState,
     after: &ClusterState,
@@ -263,9 +276,19 @@ fn forecast(
     let DeployedVm { vm: id, generation, change } = deployed;
     let vm = after.vms.get(&id)?;
     let placement = plan.placements.iter().find(|placement| placement.vm == id);
+    let surge = before
+        .vms
+        .get(&id)
+        .zip(after.target_spec(vm))
+        .filter(|(old, spec)| old.target != generation && after.may_surge(&id, old, spec));
+    let surge = surge.map(|(_, spec)| Usage::of(spec));
     let action = match (&vm.run, placement) {
         _ if vm.desired == Desired::Stopped || vm.task.idle => PlannedAction::Stopped,
         _ if vm.is_done() => PlannedAction::Done,
+        (Run::Placed { node, .. }, _) if vm.should_keep_placement() && after.can_adopt(vm, generation) => {
+            PlannedAction::Unchanged(*node)
+        }
+        (Run::Placed { node, .. }, _) if surge.is_some() => PlannedAction::Surges(*node, surge?),
         (Run::Placed { node, .. }, _) if !vm.should_keep_placement() => {
             PlannedAction::Restarts(planner.move_away(after, &id).unwrap_or(*node))
         }
@@ -286,7 +309,8 @@ fn forecast(
     let present = before.vms.get(&id).map(|vm| vm.target);
     let specs = before.vms.get(&id).and_then(|old| before.target_spec(old)).zip(after.target_spec(vm));
     let spec_changes = specs.map(|(old, new)| spec_diff::compare(old, new)).unwrap_or_default();
-    let warnings = if change == VmChange::Changed { rollback_obstacles(after, &id) } else { Vec::new() };
+    let mut warnings = if change == VmChange::Changed { rollback_obstacles(after, &id) } else { Vec::new() };
+    warnings.extend(undoes_scaling(before, after, &id));
     Some(VmPreview {
         vm: id,
         change,

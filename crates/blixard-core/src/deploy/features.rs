@@ -28,6 +28,9 @@ pub fn check(
         let subject = format!("VM {vm}: `domains` or `preferLocal`");
         state.require(Feature::Ingress).map_err(|error| error.about(subject))?;
     }
+    if let Some((vm, _)) = rollout.settings.iter().find(|(_, settings)| !settings.strategy.is_default()) {
+        state.require(Feature::Surge).map_err(|error| error.about(format!("VM {vm}: `update.strategy`")))?;
+    }
     let subject = match rollout.settings.iter().next() {
         Some((vm, settings)) if settings.replicas.is_some() => format!("VM {vm}: `replicas`"),
         Some((vm, _)) => format!("VM {vm}: `update.after` or `update.minHealthyMs`"),

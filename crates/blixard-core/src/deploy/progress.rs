@@ -120,7 +120,8 @@ fn stage_of_step(
             .or_else(|| Some(deployment.failure.as_ref()?.to_string()))
     };
     let failure = || failure().unwrap_or_default();
-    let live = |generation| stage(state, id, generation, waiting);
+    let second = state.booting_goal(id).map(|(second, _)| second);
+    let live = |generation| stage(state, second.unwrap_or(id), generation, waiting);
     match (step.phase, step.goal()) {
         (StepPhase::Waiting, _) => {
             let reason = turns.get(id).unwrap_or(&Wait::Turn);
@@ -145,6 +146,7 @@ fn stage_of_step(
             }
             stage => stage,
         }),
+        (StepPhase::Started { .. }, Some(goal)) if second.is_some() => Some(live(goal)),
         (StepPhase::Failed, _) if step.cause == Some(Cause::Unstable) => Some(Stage::Failed(failure())),
         (StepPhase::Started { .. } | StepPhase::Healthy { .. }, Some(goal)) if state.min_healthy(id) > 0 => {
             let Stage::Healthy(node) = live(goal) else { return None };
@@ -248,6 +250,7 @@ fn stage(
             Stage::Fetching(*node)
         }
         Run::Placed { node, .. } => match vm.preparing.as_ref().filter(|next| next.generation == wanted) {
+            None if state.can_adopt(vm, wanted) => Stage::Checking(*node),
             None => Stage::Starting(*node),
             Some(Preparing { last_error: None, .. }) => Stage::Fetching(*node),
             Some(Preparing { last_error: Some(reason), .. }) => {

@@ -86,7 +86,10 @@ impl Undone {
     pub const fn by(record: &Deployment) -> Option<Self> {
         match record.kind {
             DeploymentKind::Rollback { from, to } => Some(Self { from, to }),
-            DeploymentKind::Deploy | DeploymentKind::VmRollback => None,
+            DeploymentKind::Deploy
+            | DeploymentKind::VmRollback
+            | DeploymentKind::Secret { .. }
+            | DeploymentKind::Scale => None,
         }
     }
 

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use blixard_types::Spec;
 use serde_json::Value;
 
+use crate::rules::in_place::guest_view;
+
 /// One changed key of a spec. An absent value is null.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SpecChange {
@@ -12,11 +14,20 @@ pub struct SpecChange {
     pub key: String,
     pub before: Value,
     pub after: Value,
+    /// Whether the guest must restart for it.
+    pub restarts: bool,
 }
 
 /// Returns the keys that differ, in alphabetical order.
 #[must_use]
 pub fn compare(before: &Spec, after: &Spec) -> Vec<SpecChange> {
+    let seen = differences(&guest_view(before), &guest_view(after));
+    let is_seen = |key: &str| seen.iter().any(|seen| seen.key.starts_with(key) || key.starts_with(&seen.key));
+    let all = differences(before, after).into_iter();
+    all.map(|change| SpecChange { restarts: is_seen(&change.key), ..change }).collect()
+}
+
+fn differences(before: &Spec, after: &Spec) -> Vec<SpecChange> {
     let mut changes = Vec::new();
     if before != after {
         // A spec has only string keys, so it always serializes.
@@ -42,7 +53,12 @@ fn collect(key: &str, before: &Value, after: &Value, changes: &mut Vec<SpecChang
                 collect(&format!("{key}[{at}]"), &or_null(old.get(at)), &or_null(new.get(at)), changes);
             }
         }
-        _ => changes.push(SpecChange { key: key.to_owned(), before: before.clone(), after: after.clone() }),
+        _ => changes.push(SpecChange {
+            key: key.to_owned(),
+            before: before.clone(),
+            after: after.clone(),
+            restarts: true,
+        }),
     }
 }
 
@@ -54,7 +70,7 @@ mod tests {
     use crate::fixture::{spec, volume};
 
     fn lines(before: &Spec, after: &Spec) -> Vec<String> {
-        let line = |SpecChange { key, before, after }| format!("{key}: {before} -> {after}");
+        let line = |SpecChange { key, before, after, .. }| format!("{key}: {before} -> {after}");
         compare(before, after).into_iter().map(line).collect()
     }
 

@@ -10,6 +10,7 @@ use blixard_types::{NameError, Spec, SpecError, StorePath, VmId, VmName};
 use serde_json::Value;
 
 use crate::deploy::microvm_nix;
+use crate::model::second_name;
 use crate::network::plan::{LINK_PREFIX, TUNNEL_LINK};
 use crate::ports::nix::{EvaluatedVm, FlakeOutput};
 
@@ -131,6 +132,10 @@ pub enum ValidationProblem {
     SameVm { other: String, vm: VmId },
     #[error("blixard.replicas: the name of the last replica is invalid: {0}")]
     ReplicaName(NameError),
+    #[error(
+        "blixard.update.strategy: the VM's name is too long for the suffix `--surge` of its second instance"
+    )]
+    SurgeName,
     #[error("{vm} is also the name of a replica of {other}")]
     SameAsReplica {
         /// The flake attribute of the group.
@@ -169,6 +174,7 @@ impl ValidationProblem {
             | Self::NoSpec
             | Self::SameVm { .. }
             | Self::ReplicaName(_)
+            | Self::SurgeName
             | Self::SameAsReplica { .. }
             | Self::ReplicaTaken { .. }
             | Self::MicrovmOption(_) => return self,
@@ -276,6 +282,10 @@ fn admit_one(evaluated: EvaluatedVm) -> Result<ValidatedVm, Vec<ValidationProble
             if let Some(replicas) = rollout.replicas {
                 let last = vm.replica(replicas.saturating_sub(1));
                 last.map_err(|error| vec![ValidationProblem::ReplicaName(error)])?;
+            }
+            let longest = rollout.replicas.and_then(|count| vm.replica(count.saturating_sub(1)).ok());
+            if !rollout.strategy.is_default() && second_name(longest.as_ref().unwrap_or(&vm)).is_none() {
+                return Err(vec![ValidationProblem::SurgeName]);
             }
             Ok(ValidatedVm { vm, drv, out, system, spec, rollout })
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use blixard_types::VmId;
 
-use crate::model::{ClusterState, Deployment, DeploymentKind, StepPhase};
+use crate::model::{ClusterState, Deployment, StepPhase};
 use crate::rules::order::{Member, canaries, initial_canaries, sorted, units};
 
 /// A VM's expected position in a deployment.
@@ -66,7 +66,7 @@ fn assign_waves<'a>(
     let (units, all_settings) = (units(state, deployment), &state.rollouts.settings);
     let mut names = sorted(&all_settings.iter().collect()).unwrap_or_default();
     // A rollback reverses the order of the units.
-    let goes_back = deployment.kind != DeploymentKind::Deploy;
+    let goes_back = deployment.kind.is_rollback();
     if goes_back {
         names.reverse();
     }

@@ -25,7 +25,7 @@ pub use standby::{StandbyCopy, WantedClosure};
 /// Everything that a host may run or must stop, at one revision. A VM that is not in the set must not run there.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AssignmentSet {
-    /// The VMs placed on the host.
+    /// The VMs placed on the host. Here and below, the keys are the names of their instances.
     pub assignments: BTreeMap<VmId, Assignment>,
     /// The VM generations whose closures the host protects from garbage collection, whether or not they run.
     pub retained: BTreeMap<VmId, BTreeSet<GenerationNumber>>,
@@ -39,6 +39,8 @@ pub struct AssignmentSet {
     /// The deployment in progress for each VM that has one. The host uses it only as a trace ID.
     pub deployments: BTreeMap<VmId, DeploymentId>,
     pub data: Box<data::DataOrders>,
+    /// The VM of each instance that does not have its VM's name.
+    pub names: BTreeMap<VmId, VmId>,
 }
 
 impl AssignmentSet {
@@ -95,6 +97,8 @@ pub struct RunIntent {
     /// The VM's local volumes. Each is on this host already, or must be created there.
     pub volumes: BTreeMap<VolumeName, VolumeInstance>,
     pub network: Attachment,
+    /// If the VM's unit was started with this generation, it goes on as `generation` without a restart.
+    pub continues: Option<GenerationNumber>,
 }
 
 /// How a host connects a VM to a network. Within an epoch, it changes only together with the generation.
@@ -179,22 +183,32 @@ impl Index {
             }
             set.data.add(state, id, host);
             let Some(vm) = state.vms.get(id) else { continue };
-            if [vm.last_host, vm.came_from].contains(&Some(host)) {
-                set.retained.insert(id.clone(), vm.generations.keys().copied().collect());
-            }
-            set.copies.extend(self.copy(state, vm, host).map(|copy| (id.clone(), copy)));
-            if vm.discards() == Some(host) {
-                set.discarded.insert(id.clone(), vm.last_epoch);
-            }
-            if let Run::Placed { node, epoch, .. } = vm.run
-                && node == host
-            {
-                let intent = self.intent(state, id, vm, host);
-                set.assignments.insert(id.clone(), Assignment { epoch, intent });
-                set.deployments.extend(trace::deployment_of(state, id).map(|trace| (id.clone(), trace)));
-            }
+            self.assign(state, id, vm, host, &mut set);
         }
         set
+    }
+
+    fn assign(&self, state: &ClusterState, id: &VmId, vm: &Vm, host: NodeId, set: &mut AssignmentSet) {
+        let (name, copy, spare) = (state.instance_name(id), self.copy(state, vm, host), state.spare_name(id));
+        if [vm.last_host, vm.came_from].contains(&Some(host)) || copy.is_some() && spare.is_some() {
+            // A GC root has the name of the instance for which it was made.
+            for name in
+                [name.clone()].into_iter().chain(spare.into_iter().flat_map(|spare| [id.clone(), spare]))
+            {
+                set.retained.entry(name).or_default().extend(vm.generations.keys().copied().chain(vm.booted));
+            }
+        }
+        set.copies.extend(copy.map(|copy| (name.clone(), copy)));
+        if vm.discards() == Some(host) && name == *id {
+            set.discarded.insert(id.clone(), vm.last_epoch);
+        }
+        if let Run::Placed { node, epoch, .. } = vm.run
+            && node == host
+        {
+            set.deployments.extend(trace::deployment_of(state, id).map(|trace| (name.clone(), trace)));
+            set.names.extend((name != *id).then(|| (name.clone(), id.clone())));
+            set.assignments.insert(name, Assignment { epoch, intent: self.intent(state, id, vm, host) });
+        }
     }
 
     fn intent(&self, state: &ClusterState, id: &VmId, vm: &Vm, host: NodeId) -> Intent {
@@ -204,7 +218,7 @@ impl Index {
         // A withdrawn replica keeps running until its clients have left.
         let runs = vm.should_keep_placement() || state.rollouts.withdrawn.contains_key(id);
         let run = vm.target_generation().zip(state.target_spec(vm)).filter(|_| runs);
-        let run = run.filter(|(_, spec)| state.has_volumes(id, spec, host));
+        let run = run.filter(|(_, spec)| state.has_volumes(id, spec, host) && !state.needs_own_name(id, vm));
         run.map_or(Intent::Stop, |(generation, spec)| {
             let (generation, closure) = (vm.target, generation.closure.clone());
             let sources = self.sources(state, &closure, host);
@@ -212,7 +226,21 @@ impl Index {
             let network = Attachment::of(state, id, spec);
             let mut spec = spec.clone();
             spec.placement.on_partition = vm.in_partition.for_host(&spec);
-            Intent::Run(Box::new(RunIntent { generation, closure, spec, sources, volumes, network }))
+            let owner = state.owner_of(id);
+            if let Some(identity) = spec.identity.as_mut().filter(|_| state.instance_name(id) != *owner) {
+                let (host_name, machine_id) = (identity.host_name_of(owner), identity.machine_id_of(owner));
+                (identity.host_name, identity.machine_id) = (Some(host_name), Some(machine_id));
+            }
+            let continues = state.continued_generation(vm);
+            Intent::Run(Box::new(RunIntent {
+                generation,
+                closure,
+                spec,
+                sources,
+                volumes,
+                network,
+                continues,
+            }))
         })
     }
 

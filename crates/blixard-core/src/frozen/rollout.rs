@@ -60,6 +60,10 @@ pub enum Wait {
     Budget,
     #[error("leaving DNS and its published ports")]
     Withdrawal,
+    #[error("its second instance must be gone first")]
+    Instance,
+    #[error("the second instances of other VMs must free their capacity first")]
+    Room,
 }
 
 /// Plans the next steps of all deployments in progress.

@@ -70,6 +70,7 @@ mod tests {
         let generation = blixard_types::GenerationNumber(1);
         let volumes = [("data".parse().unwrap(), instance)].into();
         RunIntent {
+            continues: None,
             generation,
             closure: closure("a"),
             spec,

@@ -67,6 +67,7 @@ mod tests {
         spec.shares = shares;
         let (closure, volumes) = (closure("a"), [].into());
         let run = RunIntent {
+            continues: None,
             generation: GenerationNumber(1),
             closure,
             spec,

@@ -37,7 +37,7 @@ pub use ingress::IngressCommand;
 pub use network::NetworkCommand;
 pub use placement::PlacementCommand;
 pub use rollout::{Control, DeployRollout, RolloutCommand};
-pub use secret::SecretCommand;
+pub use secret::{SecretCommand, ValueCommand};
 pub use task::TaskCommand;
 pub use volume::VolumeCommand;
 

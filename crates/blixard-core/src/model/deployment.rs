@@ -66,6 +66,26 @@ pub enum DeploymentKind {
     },
     /// `blixard vm rollback`.
     VmRollback,
+    /// New values of secrets, or earlier ones. This and the next occur only from state machine version 10.
+    Secret {
+        goes_back: bool,
+    },
+    /// `blixard vm scale`.
+    Scale,
+}
+
+impl DeploymentKind {
+    /// Whether the VMs return to something that has run before. They then have no canaries, and go in reverse order.
+    #[must_use]
+    pub const fn is_rollback(self) -> bool {
+        matches!(self, Self::Rollback { .. } | Self::VmRollback | Self::Secret { goes_back: true })
+    }
+
+    /// Whether the record changes the generations that a flake defines.
+    #[must_use]
+    pub const fn is_of_flake(self) -> bool {
+        matches!(self, Self::Deploy | Self::Rollback { .. } | Self::VmRollback)
+    }
 }
 
 /// When and how a deployment ended.

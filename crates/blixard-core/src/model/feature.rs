@@ -7,7 +7,7 @@ use blixard_types::Spec;
 use blixard_types::spec::{Check, OnPartition};
 
 use super::ClusterState;
-use super::command::{AccessCommand, AdmitNode, Command, NetworkCommand, SecretCommand};
+use super::command::{AccessCommand, AdmitNode, Command, NetworkCommand, RolloutCommand, SecretCommand};
 use super::version::StateMachineVersion;
 use crate::model::command::{FenceCommand, MembershipCommand};
 
@@ -104,6 +104,10 @@ features! {
         Ingress: "the ingress",
         Egress: "`network.egress`",
         CheckHost: "`host` in a health check",
+        Surge: "`update.strategy`",
+        InPlaceUpdates: "updating a VM without a restart",
+        SecretRollouts: "staging and rolling back secrets",
+        Scaling: "`blixard vm scale`",
     }
 }
 
@@ -180,7 +184,19 @@ impl Command {
             Self::Secret(
                 SecretCommand::AdoptKey { .. } | SecretCommand::Set { .. } | SecretCommand::Delete { .. },
             ) => Feature::Secrets,
+            Self::Secret(SecretCommand::Change(_)) => Feature::SecretRollouts,
             Self::Secret(_) => Feature::KeyRotation,
+            Self::Rollout(RolloutCommand::Scale { .. }) => Feature::Scaling,
+            Self::Deploy(deploy)
+                if deploy.rollout.settings.values().any(|own| !own.strategy.is_default()) =>
+            {
+                Feature::Surge
+            }
+            Self::CacheEvaluation(cached)
+                if cached.vms.iter().any(|vm| !vm.rollout.strategy.is_default()) =>
+            {
+                Feature::Surge
+            }
             Self::Data(_) | Self::Rehearse(_) => Feature::Operations,
             Self::Ingress(_) => Feature::Ingress,
             Self::StaleEvaluation { .. } => Feature::StaleEvaluations,

@@ -3,13 +3,16 @@
 //! A replica is an ordinary VM that names its group. A *unit* is what one flake attribute defines: a group, or a VM
 //! that is in none. Rollout settings and `update.after` refer to units.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::spec::{OnFailure, Rollout};
 use blixard_types::{GenerationNumber, VmId};
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, Deletion, Deployment, HealthStatus, Phase, Presence, Run, Step, Unplaced, Vm};
+use super::{
+    ClusterState, Deletion, Deployment, Generation, HealthStatus, Phase, Presence, Run, Step, StepPhase,
+    Surge, Unplaced, Vm,
+};
 use crate::time::UnixMillis;
 
 /// The replicated state of rollouts. Set only from state machine version 9.
@@ -25,6 +28,15 @@ pub struct Rollouts {
     /// The replicas that have left DNS and their published ports, and since when. Their hosts keep them running until
     /// the entry is removed, so that requests in progress can finish.
     pub withdrawn: BTreeMap<VmId, UnixMillis>,
+    /// The VMs that have a second instance. This and the following are set only from state machine version 10.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub surges: BTreeMap<VmId, Surge>,
+    /// The VMs that hosts know by the name of their second instance.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub swapped: BTreeSet<VmId>,
+    /// The groups that were scaled since their last deployment.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub scaled: BTreeSet<VmId>,
 }
 
 /// The part of a VM's record that rollouts use. Set only from state machine version 9.
@@ -43,6 +55,9 @@ pub struct VmRollout {
     /// The number of the latest deployment with a step for the VM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deployment: Option<u64>,
+    /// For the second instance of a replica: the group over whose hosts it is spread.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub beside: Option<VmId>,
 }
 
 /// What a rollout did to a VM.
@@ -56,6 +71,12 @@ pub enum RolloutChange {
     /// The VM's turn has come.
     Started,
     GroupChanged,
+    /// The VM's second instance has become its only one that serves.
+    TookOver,
+    /// The VM has one instance again.
+    SurgeEnded,
+    /// `vm scale` has started or stopped the replica.
+    Scaled,
 }
 
 impl RolloutChange {
@@ -68,6 +89,9 @@ impl RolloutChange {
             Self::WithdrawalEnded => "withdrawal-ended",
             Self::Started => "update-started",
             Self::GroupChanged => "group-changed",
+            Self::TookOver => "instance-replaced",
+            Self::SurgeEnded => "surge-ended",
+            Self::Scaled => "scaled",
         }
     }
 }
@@ -156,7 +180,7 @@ impl ClusterState {
     /// Whether a replica may receive requests: it is healthy, and is not about to stop.
     #[must_use]
     pub fn serves(&self, id: &VmId, vm: &Vm) -> bool {
-        self.runs_healthy(vm) && !self.rollouts.withdrawn.contains_key(id)
+        self.is_up(vm) && !self.rollouts.withdrawn.contains_key(id)
     }
 
     /// Whether the VM's target generation is healthy on a host that is online and should keep running it.
@@ -171,7 +195,7 @@ impl ClusterState {
 
     /// Whether clients may be using the VM through DNS or a published port.
     pub(crate) fn has_clients(&self, id: &VmId, vm: &Vm) -> bool {
-        self.runs_healthy(vm) && self.address_in_use(id).is_some()
+        self.is_up(vm) && self.address_in_use(id).is_some()
     }
 
     /// How long a new generation of the VM must stay healthy before it counts as updated.
@@ -202,6 +226,15 @@ impl ClusterState {
                 (false, false) => budget.unavailable += 1,
             }
         }
+        // A retiring replica counts only while the cluster replaces it. One that has failed must not prevent its removal.
+        let retiring =
+            self.vms_of_unit(group).filter(|(_, vm)| vm.is_retiring() && vm.wanted() && !self.is_offline(vm));
+        let is_replaced = |id: &VmId, vm: &Vm| {
+            let has_begun =
+                self.open_step(id).is_some_and(|step| matches!(step.phase, StepPhase::Started { .. }));
+            has_begun || vm.moves_from.is_some() || self.rollouts.withdrawn.contains_key(id)
+        };
+        budget.unavailable += retiring.filter(|(id, vm)| !self.serves(id, vm) && is_replaced(id, vm)).count();
         budget
     }
 
@@ -220,6 +253,13 @@ impl ClusterState {
         let (_, deployment, step) = self.latest_step(id).filter(|(_, deployment, _)| deployment.is_open())?;
         let is_rolled = self.rollouts.settings.contains_key(self.unit_of(id));
         step.before.filter(|_| is_rolled || deployment.on_failure == OnFailure::RevertAll)
+    }
+
+    /// The generation that the VM has once its step has ended.
+    pub(crate) fn next_generation(&self, id: &VmId) -> Option<&Generation> {
+        let vm = self.vms.get(id)?;
+        let goal = self.open_step(id).filter(|step| self.is_pending(id, step)).and_then(Step::goal);
+        vm.generations.get(&goal.unwrap_or(vm.target))
     }
 
     /// The VM's step in a deployment that is in progress.

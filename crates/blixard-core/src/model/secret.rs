@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{SecretId, Sha256Hash, Spec, VmId};
+use blixard_types::{Revision, SecretId, Sha256Hash, Spec, VmId};
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, HealthHistory, Vm};
+use super::{ClusterState, Event, EventKind, Feature, Generation, HealthHistory, Vm};
 use crate::model::Principal;
 use crate::time::UnixMillis;
 
@@ -27,9 +27,29 @@ pub struct Secrets {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_key: Option<Sha256Hash>,
     pub values: BTreeMap<SecretId, Secret>,
+    /// The value before the current one. This and the following are set only from state machine version 10.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub previous: BTreeMap<SecretId, Secret>,
+    /// The values that wait for `blixard secret apply`. Their version is 0.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub staged: BTreeMap<SecretId, Secret>,
+    /// The current values that are still being rolled out.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub changes: BTreeMap<SecretId, SecretChange>,
 }
 
-/// The current value of a secret. Earlier values are not kept in the state.
+/// The rollout of a secret's current value.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct SecretChange {
+    /// The generations of `vms` with a lower [`Generation::secrets_at`] receive the previous value.
+    pub since: Revision,
+    pub vms: BTreeSet<VmId>,
+    /// Whether it takes a failed change back. It is then not taken back itself.
+    pub is_revert: bool,
+}
+
+/// One value of a secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Secret {
@@ -70,13 +90,35 @@ impl Secrets {
     /// The part of [`ClusterState::keys_in_use`] that does not depend on certificates.
     #[must_use]
     pub fn keys_in_use(&self) -> BTreeSet<Sha256Hash> {
-        let earlier = self.values.values().map(|secret| secret.earlier_key);
+        let all = [&self.values, &self.previous, &self.staged].into_iter().flat_map(BTreeMap::values);
+        let earlier = all.map(|secret| secret.earlier_key);
         earlier.chain([self.key, self.first_key, self.api_key]).flatten().collect()
     }
 
     /// The secrets that are not yet encrypted with the cluster key.
     pub fn awaiting_reencryption(&self) -> impl Iterator<Item = &SecretId> {
         self.values.iter().filter(|(_, secret)| secret.earlier_key.is_some()).map(|(id, _)| id)
+    }
+
+    /// Makes a value the current one, and returns its version. A value that has not finished its rollout is not kept.
+    pub(crate) fn replace(&mut self, id: &SecretId, value: Secret, change: SecretChange) -> u64 {
+        let version = self.values.get(id).map_or(1, |old| old.version.saturating_add(1));
+        let old = self.values.insert(id.clone(), Secret { version, ..value });
+        if self.changes.remove(id).is_none_or(|unfinished| unfinished.is_revert) {
+            self.previous.extend(old.map(|old| (id.clone(), old)));
+        }
+        if !change.vms.is_empty() {
+            self.changes.insert(id.clone(), change);
+        }
+        version
+    }
+
+    /// The value with which a generation of a VM starts.
+    #[must_use]
+    pub fn value_for(&self, id: &SecretId, vm: &VmId, generation: &Generation) -> Option<&Secret> {
+        let waits = |change: &SecretChange| change.vms.contains(vm) && generation.secrets_at < change.since;
+        let previous = self.previous.get(id).filter(|_| self.changes.get(id).is_some_and(waits));
+        previous.or_else(|| self.values.get(id))
     }
 
     pub(super) fn is_default(&self) -> bool {
@@ -102,6 +144,15 @@ impl ClusterState {
             name.tenant() == id.tenant() && self.startable_specs(vm).any(|spec| lists(spec, id))
         };
         self.vms.iter().filter(uses).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Whether the secret got a new value in this revision. It is assumed if that cannot be told from the events.
+    #[must_use]
+    pub fn secret_changed_at(&self, id: &SecretId, revision: Revision) -> bool {
+        let events = self.events_after(Revision(revision.0.saturating_sub(1))).ok();
+        let is_change =
+            |event: &Event| matches!(&event.kind, EventKind::SecretSet { secret, .. } if secret == id);
+        events.filter(|_| self.has(Feature::SecretEvents)).is_none_or(|mut events| events.any(is_change))
     }
 
     /// The VMs that a change of a secret restarts. A task that has ended does not run again.

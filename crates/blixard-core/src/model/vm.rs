@@ -74,6 +74,10 @@ pub struct Vm {
     /// The VM's standby hosts, which prefetch its closure so that it can fail over quickly.
     #[serde(default, skip_serializing_if = "Standbys::is_empty")]
     pub standbys: Standbys,
+    /// The generation with which the VM's unit was started, if it has since taken another in place. Set only from state
+    /// machine version 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub booted: Option<GenerationNumber>,
     /// The generation whose closure the VM's host is prefetching while another one runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preparing: Option<Preparing>,
@@ -131,10 +135,21 @@ impl Vm {
         self.generations.get(&self.target)
     }
 
-    /// The VM's newest generation, if that was added after `base_revision`.
+    /// The VM's newest deployed generation, if that was added after `base_revision`.
     pub fn newer_than(&self, base_revision: Revision) -> Option<(GenerationNumber, &Generation)> {
-        let (&number, newest) = self.generations.last_key_value()?;
+        let (&number, newest) = self.generations.iter().rfind(|(_, one)| !one.is_secret_change())?;
         (newest.revision > base_revision).then_some((number, newest))
+    }
+
+    /// Why the VM is down or unhealthy, if its host has reported that.
+    pub(crate) fn failure(&self) -> Option<&str> {
+        match &self.run {
+            Run::Unplaced { why: Unplaced::Failed { reason, .. } } if self.tries() > 0 => Some(reason),
+            Run::Placed {
+                phase: Phase::Running { health: HealthStatus::Unhealthy { reason }, .. }, ..
+            } => Some(reason),
+            _ => None,
+        }
     }
 
     /// Clears the failure history, so that the next start has no backoff.
@@ -309,6 +324,22 @@ pub struct Generation {
     #[serde(default, skip_serializing_if = "HealthHistory::is_none")]
     #[serde(rename = "proof")]
     pub health_history: HealthHistory,
+    /// The revision of the latest change of secrets that this generation includes. Set only from state machine version 10.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub secrets_at: Revision,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
+fn is_zero(revision: &Revision) -> bool {
+    *revision == Revision::default()
+}
+
+impl Generation {
+    /// Whether a change of secrets added this generation, as a copy of another.
+    #[must_use]
+    pub fn is_secret_change(&self) -> bool {
+        self.secrets_at == self.revision && !is_zero(&self.revision)
+    }
 }
 
 /// Whether a generation has ever been healthy.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::sites::{MapProxy, MapSite, served_ports, sites_of};
 use crate::model::{
     ClusterState, Deletion, EventKind, HealthStatus, Identity, Node, NodeReport, Phase, Presence, Role, Run,
-    Subject, Tunnel,
+    Subject, Tunnel, first_name, second_name,
 };
 
 /// The hosts and VMs of the cluster network.
@@ -26,7 +26,7 @@ pub struct NetworkMap {
     /// The nodes without it, from which guests must be kept too. Older hosts ignore them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub servers: BTreeMap<NodeId, MapNode>,
-    /// The VMs that have an address.
+    /// The VMs that have an address, by the names of their instances.
     pub vms: BTreeMap<VmId, MapVm>,
     /// The domains. Older hosts ignore them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -72,6 +72,12 @@ pub struct MapVm {
     /// without its own.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub limits: BTreeSet<OutboundLimit>,
+    /// The VM of which this is an instance, if the instance has another name. Older hosts ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instance_of: Option<VmId>,
+    /// Whether this is the VM's second instance, or the address that is reserved for one. No name leads to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_spare: bool,
 }
 
 /// The machines outside the cluster network that a VM may reach.
@@ -123,7 +129,11 @@ impl NetworkMap {
     pub fn of(state: &ClusterState) -> Self {
         let nodes = state.nodes.keys().filter_map(|&id| Some((id, MapNode::host(state, id)?)));
         let servers = state.nodes.keys().filter_map(|&id| Some((id, MapNode::server(state, id)?)));
-        let vms = state.network.addresses.keys().filter_map(|id| Some((id.clone(), MapVm::of(state, id)?)));
+        let vms = state
+            .network
+            .addresses
+            .keys()
+            .filter_map(|id| Some((state.instance_name(id), MapVm::of(state, id)?)));
         Self {
             range: state.network.range,
             nodes: nodes.collect(),
@@ -195,10 +205,26 @@ impl MapVm {
     /// The map entry of a VM, if the VM has an address.
     #[must_use]
     pub fn of(state: &ClusterState, id: &VmId) -> Option<Self> {
-        let (&address, vm) = (state.network.addresses.get(id)?, state.vms.get(id)?);
+        let &address = state.network.addresses.get(id)?;
+        let (owner, entry) = if state.vms.contains_key(id) {
+            (state.owner_of(id).clone(), Self::of_record(state, id, address)?)
+        } else {
+            let owner = first_name(id)?;
+            let entry = Self { node: None, ..Self::of_record(state, &owner, address)? };
+            (owner, entry)
+        };
+        let (is_spare, instance_of) =
+            (owner != *id, Some(owner).filter(|owner| *owner != state.instance_name(id)));
+        // Through `group`, older hosts too find an instance under its VM's name.
+        let group = entry.group.clone().or_else(|| instance_of.clone());
+        Some(Self { healthy: entry.healthy && !is_spare, group, instance_of, is_spare, ..entry })
+    }
+
+    fn of_record(state: &ClusterState, id: &VmId, address: Ipv4Addr) -> Option<Self> {
+        let (vm, owner) = (state.vms.get(id)?, state.owner_of(id));
         let (node, running) = (vm.run.host(), state.spec_that_runs(vm));
         let host = node.and_then(|node| state.nodes.get(&node));
-        let group = vm.rollout.group.clone();
+        let group = vm.rollout.group.clone().or_else(|| vm.rollout.beside.clone());
         let healthy =
             matches!(vm.run, Run::Placed { phase: Phase::Running { health: HealthStatus::Healthy, .. }, .. })
                 && running.is_some_and(Spec::uses_cluster_network)
@@ -210,7 +236,7 @@ impl MapVm {
         let spec = running.or_else(|| state.target_spec(vm)).filter(|_| has_claims);
         let network = spec.and_then(|spec| spec.network.as_ref());
         let allow_from = network.map(|network| network.allow_from.clone()).unwrap_or_default();
-        let unit = group.as_ref().unwrap_or(id);
+        let unit = group.as_ref().unwrap_or(owner);
         let routes = state.ingress.routes.get(unit);
         let published = spec.into_iter().flat_map(|spec| &spec.ports).filter_map(|(name, port)| {
             let prefer_local =
@@ -228,6 +254,8 @@ impl MapVm {
             closed: state.data.trials.contains_key(id),
             served,
             limits: running.into_iter().chain(state.target_spec(vm)).filter_map(OutboundLimit::of).collect(),
+            instance_of: None,
+            is_spare: false,
         })
     }
 }
@@ -260,7 +288,9 @@ impl MapTracker {
     pub fn follow(&mut self, state: &ClusterState) -> Option<MapChange> {
         let outdated = self.named_by_events(state).unwrap_or_else(|| Outdated {
             nodes: self.map.all_nodes().map(|(id, _)| id).chain(state.nodes.keys()).copied().collect(),
-            vms: self.map.vms.keys().chain(state.network.addresses.keys()).cloned().collect(),
+            vms: (self.map.vms.keys().cloned())
+                .chain(state.network.addresses.keys().map(|id| state.instance_name(id)))
+                .collect(),
             has_sites: true,
         });
         let mut sites = BTreeMap::new();
@@ -275,7 +305,7 @@ impl MapTracker {
             range: state.network.range,
             nodes: changed(&self.map.nodes, outdated.nodes.clone(), |&id| MapNode::host(state, id)),
             servers: changed(&self.map.servers, outdated.nodes, |&id| MapNode::server(state, id)),
-            vms: changed(&self.map.vms, outdated.vms, |id| MapVm::of(state, id)),
+            vms: changed(&self.map.vms, outdated.vms, |name| MapVm::of(state, &state.instance_name(name))),
             sites,
             proxy: MapProxy::of(state),
         };
@@ -311,7 +341,9 @@ impl MapTracker {
                 presence_changed.insert(*node);
             }
             match event.kind.subject() {
-                Subject::Vm(id) => drop(outdated.vms.insert(id.clone())),
+                Subject::Vm(id) => outdated
+                    .vms
+                    .extend([Some(id.clone()), first_name(id), second_name(id)].into_iter().flatten()),
                 Subject::Node(node) => drop(outdated.nodes.insert(node)),
                 Subject::Everything => return None,
                 Subject::Nothing => {}

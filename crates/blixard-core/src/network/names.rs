@@ -54,8 +54,7 @@ impl NetworkMap {
             return unknown;
         }
         // Replicas often need each other to become healthy, so a replica's own name resolves once it has a host.
-        let is_listed =
-            |id: &VmId, vm: &MapVm| vm.healthy || *id == wanted && vm.group.is_some() && vm.node.is_some();
+        let is_listed = |id: &VmId, vm: &MapVm| vm.healthy || *vm.unit(id) != wanted && vm.node.is_some();
         let addresses: Vec<_> =
             found.filter(|(id, vm)| is_listed(id, vm)).map(|(_, vm)| vm.address).collect();
         if addresses.is_empty() { Resolved::NoAddress } else { Resolved::Addresses(addresses) }
@@ -80,7 +79,7 @@ impl NetworkMap {
         }
         match self.vms.iter().find(|(_, vm)| vm.address == address) {
             Some((id, vm)) if id.tenant() == caller.tenant() || vm.allow_from.contains(caller.tenant()) => {
-                Resolved::Pointer(id.clone())
+                Resolved::Pointer(vm.instance_of.as_ref().unwrap_or(id).clone())
             }
             _ => Resolved::NoSuchName,
         }
@@ -92,7 +91,9 @@ impl NetworkMap {
             id.tenant() == name.tenant() && id.name().as_str().starts_with(name.name().as_str())
         };
         let candidates = self.vms.range(name..).take_while(move |(id, _)| has_prefix(id));
-        candidates.filter(move |(id, vm)| *id == name || vm.group.as_ref() == Some(name))
+        candidates.filter(move |(id, vm)| {
+            !vm.is_spare && (vm.instance_of.as_ref().unwrap_or(id) == name || vm.group.as_ref() == Some(name))
+        })
     }
 
     fn has_tenant(&self, tenant: &str) -> bool {

@@ -58,6 +58,8 @@ pub(super) fn example() -> NetworkMap {
         report: NodeReport::default(),
     };
     let vm = |last, node| MapVm {
+        instance_of: None,
+        is_spare: false,
         address: address(last),
         node: Some(NodeId(node)),
         healthy: true,

@@ -10,7 +10,7 @@ use blixard_types::{NodeName, Spec, TenantName, VmId};
 use crate::model::access::{HostResource, Policy, QuotaResource, TenantRole};
 use crate::model::ingress::IngressPolicy;
 use crate::model::rejection::AccessRejection;
-use crate::model::{ClusterState, Principal, StepPhase};
+use crate::model::{ClusterState, Principal, StepPhase, first_name};
 
 impl ClusterState {
     /// The access control that results from a policy. One that concerns only backups and the ingress does not turn it on.
@@ -49,7 +49,9 @@ impl ClusterState {
         for (&id, spec) in defined {
             let Some(tenant) = policy.tenants.get(id.tenant()) else { continue };
             quotas.insert(id.tenant(), tenant.quota);
-            let current = self.vms.get(id).and_then(|vm| self.target_spec(vm));
+            // A second instance may have what its VM has.
+            let owner = first_name(id).filter(|owner| self.has_surge_strategy(owner));
+            let current = self.vms.get(owner.as_ref().unwrap_or(id)).and_then(|vm| self.target_spec(vm));
             let held = current.map(|current| HostResource::of(id, current)).unwrap_or_default();
             let mut wanted = HostResource::of(id, spec).into_iter();
             if let Some(resource) =

@@ -28,8 +28,8 @@ impl ClusterState {
             if let Some((claim, owner)) = claims.iter().find_map(|claim| {
                 let owner = *owners.get(claim).filter(|owner| **owner != id)?;
                 // The replicas of a group share its published ports.
-                let is_shared =
-                    matches!(claim, Claim::Port(..)) && self.future_unit(owner) == self.future_unit(id);
+                let is_shared = matches!(claim, Claim::Port(..))
+                    && self.future_unit(self.owner_of(owner)) == self.future_unit(id);
                 (!is_shared).then_some((claim, owner))
             }) {
                 let (vm, claim, owner) = (id.clone(), claim.stored_text(), owner.clone());

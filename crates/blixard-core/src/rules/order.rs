@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_types::VmId;
 use blixard_types::spec::Rollout;
 
-use crate::model::{ClusterState, Deployment, DeploymentKind, Step, Vm};
+use crate::model::{ClusterState, Deployment, Step, Vm};
 
 /// A VM with its step in a deployment.
 #[derive(Debug, Clone, Copy)]
@@ -67,8 +67,8 @@ pub(crate) fn initial_canaries(
     name: &VmId,
     members: &[Member<'_>],
 ) -> usize {
-    let is_update = deployment.kind == DeploymentKind::Deploy
-        && members.iter().any(|member| member.step.before.is_some());
+    let is_update =
+        !deployment.kind.is_rollback() && members.iter().any(|member| member.step.before.is_some());
     state.rollouts.settings.get(name).filter(|_| is_update).map_or(0, |settings| settings.canary as usize)
 }
 

@@ -34,7 +34,9 @@ impl ClusterState {
     ) -> bool {
         let placed = self.vms.get(id).and_then(|vm| Some((vm, vm.run.host()?)));
         let Some((vm, node)) = placed else { return true };
-        if vm.restart == Restart::Leaves {
+        if vm.restart == Restart::Leaves
+            || self.rollouts.swapped.contains(id) && spec.surge_obstacle().is_some()
+        {
             return false;
         }
         // A host that already fails the requirements of the VM's old generation does not force the VM to move for the

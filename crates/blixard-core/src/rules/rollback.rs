@@ -33,7 +33,8 @@ impl ClusterState {
     pub(crate) fn awaits_last_attempt(&self, id: &VmId, vm: &Vm) -> bool {
         self.has(Feature::HostFailureRollback)
             && matches!(vm.run, Run::Unplaced { why: Unplaced::Failed { host_failed: true, .. } })
-            && self.rollback_target(id, vm).is_some()
+            && (self.rollback_target(id, vm).is_some()
+                || self.owner_of(id) != id && vm.tries() < HOST_ATTEMPTS_MAX)
     }
 
     /// The generation that the VM had before its latest deployment, or else the newest earlier one. It must have been

@@ -49,6 +49,8 @@ pub enum DrainBlocker {
     /// Stopping this replica would exceed its group's `update.maxParallel`.
     #[error("the drain is waiting for other replicas of the VM to be available")]
     Replicas,
+    #[error("the drain is waiting for the VM's second instance, {0}")]
+    SecondInstance(VmId),
     #[error("the VM is stopping")]
     Stopping,
     /// A task is not moved, because it would start from the beginning.
@@ -118,11 +120,13 @@ fn drain(
         };
         if state.is_task(vm) {
             plan.staying.insert(id.clone(), DrainBlocker::Task);
+        } else if let Some(second) = state.spare_name(id).filter(|_| state.rollouts.surges.contains_key(id)) {
+            plan.staying.insert(id.clone(), DrainBlocker::SecondInstance(second));
         } else if on_the_way.len() >= at_a_time.max(1) as usize {
             plan.staying.insert(id.clone(), DrainBlocker::Others(on_the_way.clone()));
         } else if let Some(to) = planner.move_away(state, id) {
             match Destination::of(id, vm, to) {
-                Destination::Ready if !budgets.take(state, id) => {
+                Destination::Ready if !state.moves_by_surge(id, vm) && !budgets.take(state, id) => {
                     plan.staying.insert(id.clone(), DrainBlocker::Replicas);
                 }
                 Destination::Ready => {

@@ -129,7 +129,7 @@ impl Planner {
         while let Some(key) = next.filter(|_| plan.placements.len() < most) {
             next = self.pending.range((Bound::Excluded(&key), Bound::Unbounded)).next().cloned();
             let (_, _, id) = key;
-            let Some(vm) = state.vms.get(&id) else { continue };
+            let Some(vm) = state.vms.get(&id).filter(|vm| !state.needs_own_name(&id, vm)) else { continue };
             let held = state.held_by(&id).map(WaitingOn::operation);
             let waiting = if let Some(waiting) = held.or_else(|| backoff(state, vm, now)) {
                 Some(waiting)

@@ -80,8 +80,13 @@ pub(super) fn points(
             of.anti_affinity = of.anti_affinity.saturating_add(away);
         });
     }
-    for node in vm.rollout.group.iter().flat_map(|group| affinity_index.replica_hosts(group)) {
+    let group = vm.rollout.group.as_ref().or(vm.rollout.beside.as_ref());
+    for node in group.into_iter().flat_map(|group| affinity_index.replica_hosts(group)) {
         points.entry(node).or_default().replicas += REPLICA;
+    }
+    // A second instance does not avoid the replica that it replaces.
+    if let Some(node) = vm.last_host.filter(|_| vm.rollout.beside.is_some()) {
+        points.entry(node).or_default().replicas -= REPLICA;
     }
     for &node in &vm.failed_on {
         points.entry(node).or_default().history = FAILED_BEFORE;

@@ -99,7 +99,10 @@ impl Agent {
                 let order = ShutdownOrder { ask: *ask, cause, since: self.running_since(vm, now), cancel };
                 self.spawn_busy(vm, shutdown(host, vm.clone(), order));
             }
-            Action::Probe(run) => self.start_checks(vm, CheckSet::of(&run.spec.health).at(run.network)),
+            Action::Probe(run) => {
+                self.start_checks(vm, CheckSet::of(&run.spec.health).at(run.network));
+                self.slot(vm).memory.checked = Some(run.spec.health);
+            }
             Action::Discard { epoch } => self.spawn_busy(vm, cleanup::discard(host, vm.clone(), epoch)),
             Action::DeleteVolume { volume, instance } => {
                 self.spawn_busy(vm, cleanup::delete_volume(host, vm.clone(), volume, instance));

@@ -173,6 +173,8 @@ async fn soon<T>(future: impl Future<Output = T>) -> T {
 fn vm(number: u32) -> (VmId, MapVm) {
     let address = Ipv4Addr::from_bits(AddressRange::DEFAULT.gateway().to_bits() + number);
     let entry = MapVm {
+        instance_of: None,
+        is_spare: false,
         closed: false,
         served: [].into(),
         limits: [].into(),

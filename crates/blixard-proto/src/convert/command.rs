@@ -6,7 +6,8 @@ mod flake_name;
 mod rollout;
 
 use blixard_core::model::command::{
-    CacheEvaluation, Command, Deploy, Envelope, NetworkCommand, TakeOver, TaskCommand, VmDefinition,
+    CacheEvaluation, Command, Deploy, Envelope, NetworkCommand, SecretCommand, TakeOver, TaskCommand,
+    VmDefinition,
 };
 use blixard_core::model::signature::{BuilderSignature, NodeKey};
 use blixard_core::model::version::StateMachineVersion;
@@ -153,7 +154,7 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
         Command::Fence(command) => To::Fence(fence_to(command)),
         Command::Membership(command) => To::Membership(membership_to(command)),
         Command::Network(command) => network_to(command),
-        Command::Secret(command) => secret_to(command),
+        Command::Secret(command) => secret_to(command)?,
         Command::Access(command) => access::access_to(command),
         Command::Task(command) => task_to(command),
         Command::Rollout(command) => To::Rollout(encode_json("rollout", command)?),
@@ -245,6 +246,9 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
         From::RevokeApiToken(revoke) => access::revoke_token_from(&revoke)?,
         From::RunTask(run) => Command::Task(TaskCommand::Run { vm: vm_id(&run.vm)? }),
         From::CancelTask(cancel) => Command::Task(TaskCommand::Cancel { vm: vm_id(&cancel.vm)? }),
+        From::SecretValue(json) => {
+            Command::Secret(SecretCommand::Change(decode_json("secret_value", &json)?))
+        }
         From::Rollout(json) => Command::Rollout(decode_json("rollout", &json)?),
         From::Data(json) => Command::Data(decode_json("data", &json)?),
         From::Ingress(json) => Command::Ingress(decode_json("ingress", &json)?),

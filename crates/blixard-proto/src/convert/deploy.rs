@@ -65,6 +65,12 @@ pub fn planned_vms(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<Vm
         let (action, node, detail) = match &vm.action {
             PlannedAction::Unchanged(node) => (v1::Fate::Stays, name(node), String::new()),
             PlannedAction::Restarts(node) => (v1::Fate::Restarts, name(node), String::new()),
+            PlannedAction::Surges(node, needs) => {
+                let vcpus = blixard_types::text::count(needs.vcpus, "vCPU");
+                let detail =
+                    format!("a second instance starts first, and needs {} MiB and {vcpus}", needs.memory_mib);
+                (v1::Fate::Restarts, name(node), detail)
+            }
             PlannedAction::Placed(node) => (v1::Fate::Placed, name(node), String::new()),
             PlannedAction::Waits(waiting) => (
                 v1::Fate::Waits,

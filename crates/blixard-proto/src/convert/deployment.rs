@@ -24,6 +24,9 @@ pub fn deployment_view(
         DeploymentKind::Deploy => (v1::DeploymentKind::Deploy, None, None),
         DeploymentKind::Rollback { from, to } => (v1::DeploymentKind::Rollback, Some(from), to),
         DeploymentKind::VmRollback => (v1::DeploymentKind::VmRollback, None, None),
+        DeploymentKind::Secret { goes_back: false } => (v1::DeploymentKind::Secret, None, None),
+        DeploymentKind::Secret { goes_back: true } => (v1::DeploymentKind::SecretRollback, None, None),
+        DeploymentKind::Scale => (v1::DeploymentKind::Scale, None, None),
     };
     let reason = match &deployment.failure {
         // The cause may quote the other tenant's spec or host.

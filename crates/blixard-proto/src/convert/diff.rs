@@ -8,7 +8,8 @@ use crate::v1;
 /// Encodes the changed keys of a spec.
 #[must_use]
 pub fn spec_changes(changes: &[SpecChange]) -> Vec<v1::SpecChange> {
-    let encode = |SpecChange { key, before, after }: &SpecChange| v1::SpecChange {
+    let encode = |SpecChange { key, before, after, restarts }: &SpecChange| v1::SpecChange {
+        needs_no_restart: !restarts,
         key: key.clone(),
         before: before.to_string(),
         after: after.to_string(),

@@ -174,8 +174,12 @@ fn set_to(set: &AssignmentSet) -> Result<v1::AssignmentSet, ConvertError> {
         vm: vm.to_string(),
         deployment_id: bytes::Bytes::copy_from_slice(&id.0),
     };
+    let named = |entry: (&VmId, &Assignment)| {
+        let instance_of = set.names.get(entry.0).map(ToString::to_string).unwrap_or_default();
+        assignment_to(entry).map(|assignment| v1::Assignment { instance_of, ..assignment })
+    };
     Ok(v1::AssignmentSet {
-        assignments: set.assignments.iter().map(assignment_to).collect::<Result<_, _>>()?,
+        assignments: set.assignments.iter().map(named).collect::<Result<_, _>>()?,
         retained: set.retained.iter().map(retained).collect(),
         discarded: set.discarded.iter().map(discarded).collect(),
         deleted_volumes: set.deleted_volumes.iter().flat_map(deleted).collect(),
@@ -194,12 +198,13 @@ fn assignment_to((vm, assignment): (&VmId, &Assignment)) -> Result<v1::Assignmen
             sources: run.sources.iter().map(|node| node.0).collect(),
             volumes: run.volumes.iter().map(held_to).collect(),
             network: attachment_to(run.network),
+            continues: run.continues.map(|generation| generation.0),
         })),
         Intent::Stop => Some(assignment::Intent::Stop(assignment::Stop { force: false })),
         Intent::Kill => Some(assignment::Intent::Stop(assignment::Stop { force: true })),
         Intent::Unreadable(_) => None,
     };
-    Ok(v1::Assignment { vm: vm.to_string(), epoch: assignment.epoch.0, intent })
+    Ok(v1::Assignment { instance_of: String::new(), vm: vm.to_string(), epoch: assignment.epoch.0, intent })
 }
 
 fn copy_to((vm, copy): (&VmId, &StandbyCopy)) -> v1::KeptCopy {
@@ -255,7 +260,14 @@ fn set_from(set: v1::AssignmentSet) -> Result<AssignmentSet, ConvertError> {
     let deployment = |entry: &v1::VmDeployment| {
         Some((vm_id(&entry.vm).ok()?, DeploymentId(random_id("deployment_id", &entry.deployment_id).ok()?)))
     };
+    let name = |entry: &v1::Assignment| Some((vm_id(&entry.vm).ok()?, vm_id(&entry.instance_of).ok()?));
     Ok(AssignmentSet {
+        names: set
+            .assignments
+            .iter()
+            .filter(|entry| !entry.instance_of.is_empty())
+            .filter_map(name)
+            .collect(),
         deployments: set.deployments.iter().filter_map(deployment).collect(),
         data: Box::new(super::data::orders_from(&set.data)),
         deleted_volumes,
@@ -302,6 +314,7 @@ fn run_from(run: assignment::Run) -> Result<RunIntent, ConvertError> {
         sources: run.sources.into_iter().map(NodeId).collect(),
         volumes: run.volumes.iter().map(held_from).collect::<Result<_, _>>()?,
         network: run.network.map(attachment_from).transpose()?.unwrap_or_default(),
+        continues: run.continues.map(GenerationNumber),
     })
 }
 

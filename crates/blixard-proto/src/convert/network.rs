@@ -223,6 +223,8 @@ fn vm_to(id: &VmId, vm: &MapVm, tenants: &BTreeMap<&TenantName, u32>) -> wire::V
         closed: vm.closed,
         served: vm.served.iter().map(|(name, port)| (name.clone(), (*port).into())).collect(),
         limits: json_to(&vm.limits),
+        instance_of: vm.instance_of.as_ref().map(ToString::to_string).unwrap_or_default(),
+        is_spare: vm.is_spare,
     }
 }
 
@@ -253,6 +255,8 @@ fn vm_from(vm: &wire::Vm, tenants: &[TenantName]) -> Result<MapVm, ConvertError>
             .map(|(name, port)| Ok((name.clone(), port_number(*port)?)))
             .collect::<Result<_, ConvertError>>()?,
         limits: json_from("limits", &vm.limits)?,
+        instance_of: (!vm.instance_of.is_empty()).then(|| vm_id(&vm.instance_of)).transpose()?,
+        is_spare: vm.is_spare,
     })
 }
 
@@ -301,6 +305,8 @@ mod tests {
     fn vm(allow_from: &[&str]) -> MapVm {
         let published = |protocol| Published { protocol, publish: 8080, port: 80, prefer_local: true };
         MapVm {
+            instance_of: Some("shop/old".parse().unwrap()),
+            is_spare: true,
             address: Ipv4Addr::new(10, 213, 0, 2),
             node: Some(NodeId(u64::MAX)),
             healthy: true,

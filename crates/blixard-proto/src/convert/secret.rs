@@ -11,7 +11,7 @@ pub fn secret_id(text: &str) -> Result<SecretId, ConvertError> {
     text.parse().map_err(|error| ConvertError::of("secret", &error))
 }
 
-pub(super) fn secret_to(command: &SecretCommand) -> envelope::Command {
+pub(super) fn secret_to(command: &SecretCommand) -> Result<envelope::Command, ConvertError> {
     use envelope::Command as To;
     let key = |fingerprint: &Sha256Hash| envelope::AdoptClusterKey { fingerprint: hash_bytes(*fingerprint) };
     let encrypted = |id: &SecretId, ciphertext: &str, key: &Sha256Hash| envelope::EncryptedSecret {
@@ -19,7 +19,8 @@ pub(super) fn secret_to(command: &SecretCommand) -> envelope::Command {
         ciphertext: ciphertext.to_owned(),
         key: hash_bytes(*key),
     };
-    match command {
+    Ok(match command {
+        SecretCommand::Change(command) => To::SecretValue(crate::encode_json("secret_value", command)?),
         SecretCommand::AdoptKey { fingerprint } => To::AdoptClusterKey(key(fingerprint)),
         SecretCommand::Set { id, ciphertext } => {
             To::SetSecret(envelope::SetSecret { secret: id.to_string(), ciphertext: ciphertext.clone() })
@@ -33,7 +34,7 @@ pub(super) fn secret_to(command: &SecretCommand) -> envelope::Command {
             To::ReencryptSecret(encrypted(id, ciphertext, key))
         }
         SecretCommand::RotateApiKey { fingerprint } => To::RotateApiKey(key(fingerprint)),
-    }
+    })
 }
 
 pub(super) fn adopt_key_from(adopt: &envelope::AdoptClusterKey) -> Result<Command, ConvertError> {
@@ -70,7 +71,8 @@ pub(super) fn rotate_api_key_from(rotate: &envelope::AdoptClusterKey) -> Result<
 
 /// One command of each kind, for the tests of the log's encoding.
 #[cfg(test)]
-pub(super) fn examples() -> [SecretCommand; 7] {
+pub(super) fn examples() -> [SecretCommand; 11] {
+    use blixard_core::model::command::ValueCommand;
     let (id, key) = (|| "shop/key".parse().unwrap(), Sha256Hash([3; 32]));
     [
         SecretCommand::AdoptKey { fingerprint: key },
@@ -80,5 +82,9 @@ pub(super) fn examples() -> [SecretCommand; 7] {
         SecretCommand::RotateKey { fingerprint: key },
         SecretCommand::Reencrypt { id: id(), ciphertext: "AAAA".to_owned(), key },
         SecretCommand::RotateApiKey { fingerprint: key },
+        SecretCommand::Change(ValueCommand::Stage { id: id(), ciphertext: "AAAA".to_owned(), key }),
+        SecretCommand::Change(ValueCommand::Apply { ids: [id()].into() }),
+        SecretCommand::Change(ValueCommand::Discard { id: id() }),
+        SecretCommand::Change(ValueCommand::Rollback { id: id() }),
     ]
 }

@@ -128,7 +128,7 @@ fn last_change(state: &ClusterState, id: &VmId, vm: &Vm) -> Option<v1::Event> {
         .latest_step(id)
         .filter(|(_, record, _)| asked.is_none_or(|asked| asked.revision <= record.revision));
     let rollback = latest.and_then(|(number, record, step)| {
-        let (generation, at, by, detail) = if record.kind != DeploymentKind::Deploy {
+        let (generation, at, by, detail) = if record.kind.is_rollback() {
             (step.after, record.started, record.by, format!("deployment {number}"))
         } else if vm.target != step.after && (step.reverts || vm.rollback.is_some()) {
             let at = record.end.map_or(record.started, |end| end.at);
@@ -222,6 +222,10 @@ fn replacement_status(vm: &Vm) -> (VmStatus, String) {
 /// Returns the status of a new VM that its deployment has not started.
 fn held_status(state: &ClusterState, id: &VmId) -> (VmStatus, String) {
     match state.latest_step(id) {
+        Some((_, record, _)) if record.kind == DeploymentKind::Scale => (
+            VmStatus::Stopped,
+            format!("scaled to 0; run `blixard vm scale {} N`, or deploy", state.unit_of(id)),
+        ),
         Some((number, _, step)) if !step.is_finished() && !step.reverts => {
             (VmStatus::Pending, format!("waiting for its turn in deployment {number}"))
         }
@@ -256,7 +260,11 @@ pub fn vm_status(
     waiting: Option<&WaitingOn>,
     now: Option<UnixMillis>,
 ) -> (VmStatus, String) {
-    let (status, reason) = reported_status(state, id, vm, waiting, now);
+    let (status, mut reason) = reported_status(state, id, vm, waiting, now);
+    if reason.is_empty() && state.owner_of(id) != id {
+        let role = if vm.wanted() { "next" } else { "earlier" };
+        reason = format!("the {role} instance of {}", state.owner_of(id));
+    }
     let Some(host) = state.may_run_on_lost_host(vm).map(|host| state.name_of(host)) else {
         return (status, reason);
     };
@@ -293,7 +301,7 @@ fn reported_status(
         Run::Placed { phase: Phase::Assigned | Phase::Starting { .. }, .. } => (VmStatus::Starting, nothing),
         Run::Placed { phase: Phase::Running { generation, health }, .. } => match health {
             // The old generation is still running and is about to be replaced.
-            _ if *generation != vm.target => replacement_status(vm),
+            _ if *generation != vm.target && !state.is_up(vm) => replacement_status(vm),
             HealthStatus::Pending => (VmStatus::Running, nothing),
             HealthStatus::Healthy if state.is_task(vm) => (VmStatus::Running, nothing),
             HealthStatus::Healthy if state.rollouts.withdrawn.contains_key(id) => {

@@ -39,8 +39,12 @@ fn plan_names_the_host_or_the_reason_to_wait() {
             (VmChange::Added, Fate::Waits, "", 1, false),
         ]
     );
-    let memory =
-        v1::SpecChange { key: "resources.memoryMib".into(), before: "100".into(), after: "200".into() };
+    let memory = v1::SpecChange {
+        needs_no_restart: false,
+        key: "resources.memoryMib".into(),
+        before: "100".into(),
+        after: "200".into(),
+    };
     assert_eq!(plan[1].spec_changes, [memory]);
     assert!(plan[3].detail.starts_with("no eligible node: n1"), "{}", plan[3].detail);
 }

@@ -72,7 +72,14 @@ fn object(record: &Record, path: &str, message: &[u8]) -> Option<String> {
         "DeploymentService/RollbackVm" => vm(&v1::RollbackVmRequest::decode(message).ok()?.vm),
         "TaskService/Run" => vm(&v1::RunTaskRequest::decode(message).ok()?.vm),
         "TaskService/Cancel" => vm(&v1::CancelTaskRequest::decode(message).ok()?.vm),
-        "SecretService/Set" => secret(&v1::SetSecretRequest::decode(message).ok()?.secret),
+        "DeploymentService/Scale" => vm(&v1::ScaleRequest::decode(message).ok()?.group),
+        "SecretService/Discard" | "SecretService/Rollback" => {
+            secret(&v1::SecretRequest::decode(message).ok()?.secret)
+        }
+        "SecretService/Apply" => secret(v1::ApplySecretsRequest::decode(message).ok()?.secrets.first()?),
+        "SecretService/Set" | "SecretService/Stage" => {
+            secret(&v1::SetSecretRequest::decode(message).ok()?.secret)
+        }
         "SecretService/Delete" => secret(&v1::DeleteSecretRequest::decode(message).ok()?.secret),
         "ClusterService/RemoveNode" => node(&v1::RemoveNodeRequest::decode(message).ok()?.node),
         "ClusterService/DeclareLost" => node(&v1::DeclareLostRequest::decode(message).ok()?.node),

@@ -1,8 +1,8 @@
 //! Follows the cluster's keys: every server fetches those in use, and the leader re-encrypts the secrets after a
 //! rotation. The progress is in the cluster state, so the next leader continues it.
 
-use blixard_core::model::Secrets;
 use blixard_core::model::command::{Command, SecretCommand};
+use blixard_core::model::{Secret, Secrets};
 use blixard_types::{SecretId, Sha256Hash};
 use tonic::{Code, Status};
 
@@ -46,7 +46,10 @@ pub(crate) struct Encrypted {
 
 impl Encrypted {
     pub(crate) fn of(secrets: &Secrets, id: &SecretId) -> Option<Self> {
-        let secret = secrets.values.get(id)?;
+        Self::of_value(secrets, id, secrets.values.get(id)?)
+    }
+
+    pub(crate) fn of_value(secrets: &Secrets, id: &SecretId, secret: &Secret) -> Option<Self> {
         let key = secret.earlier_key.or(secrets.key)?;
         Some(Self { id: id.clone(), ciphertext: secret.ciphertext.clone(), key })
     }
@@ -54,7 +57,8 @@ impl Encrypted {
 
 /// Fetches each new key, and completes rotations while this server leads. Never returns.
 pub async fn follow_cluster_key(server: Server) {
-    let newest = |secrets: &Secrets| (secrets.key, secrets.api_key);
+    // A staged or previous value may still have an earlier key when it becomes the current one.
+    let newest = |secrets: &Secrets| (secrets.key, secrets.api_key, secrets.awaiting_reencryption().count());
     let mut logged = String::new();
     loop {
         let known = server.state.read(|state| newest(&state.secrets));

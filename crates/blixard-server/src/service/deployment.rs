@@ -16,7 +16,7 @@ use blixard_proto::v1::deploy_event::{Event, Message};
 use blixard_proto::v1::deployment_service_server::DeploymentService;
 use blixard_proto::v1::{
     ControlDeploymentRequest, DeployEvent, DeploymentRecord, GetDeploymentRequest, ListDeploymentsRequest,
-    ListDeploymentsResponse, RollbackPreview, RollbackRequest, RollbackVmRequest,
+    ListDeploymentsResponse, RollbackPreview, RollbackRequest, RollbackVmRequest, ScaleRequest,
 };
 use blixard_proto::{deployment_view, vm_id};
 use blixard_types::{DeploymentId, GenerationNumber, RequestId, VmId};
@@ -151,6 +151,20 @@ impl DeploymentService for DeploymentApi {
         let outcome = self.server.ask_for(request, caller.principal(), Command::Rollout(command)).await?;
         self.follow(request, caller, outcome)
     }
+
+    type ScaleStream = ResponseStream<DeployEvent>;
+
+    async fn scale(&self, request: Request<ScaleRequest>) -> Result<Response<Self::ScaleStream>, Status> {
+        let (ScaleRequest { request_id, group, replicas }, caller) = self.server.called(request)?;
+        let group = vm_id(&group)?;
+        caller.describe("vm scale", &format!("to {replicas}"));
+        caller.require_on(&group, TenantRole::Deployer)?;
+        let request = self.begin(&request_id).await?;
+        self.server.state.read(|state| status::require(state, Feature::Scaling))?;
+        let command = Command::Rollout(RolloutCommand::Scale { group, replicas });
+        let outcome = self.server.ask_for(request, caller.principal(), command).await?;
+        self.follow(request, caller, outcome)
+    }
 }
 
 impl DeploymentApi {
@@ -198,7 +212,7 @@ impl DeploymentApi {
         })
     }
 
-    /// Streams the progress of a committed rollback.
+    /// Streams the progress of a committed rollback or scaling.
     fn follow(
         &self,
         request: RequestId,
@@ -213,11 +227,14 @@ impl DeploymentApi {
         };
         caller.committed();
         let mut accepted = blixard_proto::accepted(DeploymentId(request.0), &vms);
-        let (number, left) = self.server.state.read(|state| {
+        let (number, notes) = self.server.state.read(|state| {
             let created = state.rollouts.deployments.iter().find(|(_, record)| record.revision == revision);
             let undone = created.and_then(|(_, record)| Undone::by(record));
-            let left = undone.map(|undone| preview::not_restored(state, &caller, undone));
-            (created.map_or(0, |(number, _)| *number), left.unwrap_or_default())
+            let left = undone.into_iter().flat_map(|undone| preview::not_restored(state, &caller, undone));
+            let left = left.map(|change| format!("warning: not restored: {change}"));
+            let removed = created.into_iter().flat_map(|(_, record)| &record.removed);
+            let removed = removed.map(|vm| format!("{vm}: deleting; its files and volumes are kept"));
+            (created.map_or(0, |(number, _)| *number), left.chain(removed).collect::<Vec<_>>())
         });
         if let Some(Event::Accepted(accepted)) = &mut accepted.event {
             accepted.number = number;
@@ -226,9 +243,8 @@ impl DeploymentApi {
         let events = answers(EVENTS_QUEUED, move |events| async move {
             // Ignore a failed send: a caller that disconnects also drops this future.
             let _ = events.send(accepted).await;
-            for change in left {
-                let message = Message { text: format!("warning: not restored: {change}") };
-                let _ = events.send(DeployEvent { event: Some(Event::Message(message)) }).await;
+            for text in notes {
+                let _ = events.send(DeployEvent { event: Some(Event::Message(Message { text })) }).await;
             }
             deploy::follow(&server, &vms, &events).await
         });

@@ -49,6 +49,8 @@ impl GuestService for GuestApi {
         let needs_agent = !matches!(open.operation, Some(Operation::Console(_)));
         let host = self.server.state.read(|state| running_host(state, &vm, needs_agent))?;
         tracing::info!(%vm, by = ?caller.principal(), operation = name_of(open.operation.as_ref()), "opening a session in a guest");
+        let open =
+            GuestOpen { vm: self.server.state.read(|state| state.instance_name(&vm)).to_string(), ..open };
         let first = GuestInput { input: Some(Input::Open(open)) };
         let input = stream::iter([first]).chain(input.filter_map(|message| std::future::ready(message.ok())));
         let failed = self.explain_failure(vm, host);
@@ -67,6 +69,8 @@ impl GuestService for GuestApi {
         caller.require_on(&vm, TenantRole::Operator)?;
         self.server.linearize().await?;
         let host = self.server.state.read(|state| journal_host(state, &vm))?;
+        let instance = self.server.state.read(|state| state.instance_name(&vm));
+        let request = GuestJournalRequest { vm: instance.to_string(), ..request };
         let failed = self.explain_failure(vm, host);
         let mut client = self.hosts.guests_of(host).await.map_err(&failed)?;
         let entries = client.journal(request).await.map_err(&failed)?.into_inner();

@@ -170,8 +170,15 @@ async fn attend(
 fn recorded_health(state: &ClusterState, host: NodeId) -> Vec<Report> {
     let report = |(id, vm): (&VmId, &Vm)| match &vm.run {
         Run::Placed { epoch, phase: Phase::Running { generation, health }, .. } => {
-            let report = VmReport::Running { generation: *generation, health: health.clone() };
-            Some(encode_host_report(&HostReport { sequence: 0, vm: id.clone(), epoch: *epoch, report }))
+            // The host knows the unit by the generation with which it was started.
+            let report =
+                VmReport::Running { generation: vm.booted.unwrap_or(*generation), health: health.clone() };
+            Some(encode_host_report(&HostReport {
+                sequence: 0,
+                vm: state.instance_name(id),
+                epoch: *epoch,
+                report,
+            }))
         }
         _ => None,
     };

@@ -1,15 +1,18 @@
 //! `SecretService`: sets, lists and deletes secrets, rotates their key, and shows the SSH host keys of VMs.
 
 pub(super) mod peer;
+mod values;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::model::access::TenantRole;
-use blixard_core::model::command::{Command, Outcome, SecretCommand};
+use blixard_core::model::command::{Command, Outcome, SecretCommand, ValueCommand};
 use blixard_core::model::{ClusterState, KeyPurpose, Principal};
 use blixard_proto::v1::secret_service_server::SecretService;
 use blixard_proto::v1::{
-    DeleteSecretRequest, DeleteSecretResponse, HostKeyRequest, HostKeyResponse, ListSecretsRequest,
-    ListSecretsResponse, RotateKeyRequest, RotateKeyResponse, SecretInfo, SetSecretRequest,
-    SetSecretResponse,
+    ApplySecretsRequest, DeleteSecretRequest, DeleteSecretResponse, DiscardSecretResponse, HostKeyRequest,
+    HostKeyResponse, ListSecretsRequest, ListSecretsResponse, RotateKeyRequest, RotateKeyResponse,
+    SecretInfo, SecretRequest, SecretRollout, SetSecretRequest, SetSecretResponse, StageSecretResponse,
 };
 use blixard_proto::{secret_id, vm_id};
 use blixard_types::{RequestId, SECRET_MAX_BYTES, SecretId};
@@ -25,6 +28,30 @@ pub struct SecretApi {
 }
 
 impl SecretApi {
+    /// Checks that the caller may change these secrets.
+    async fn admit(&self, ids: &BTreeSet<SecretId>, caller: &Caller) -> Result<(), Status> {
+        caller.acts_on(ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "));
+        ids.iter().try_for_each(|id| caller.require(id.tenant(), TenantRole::Deployer))?;
+        // This server may not have applied a rotation yet.
+        self.server.linearize().await?;
+        if self.server.state.read(|state| ids.iter().any(|id| state.data.policy.is_own_secret(id))) {
+            self.server.require_trusted_node(caller, "set the secrets of the cluster's own backups")?;
+        }
+        Ok(())
+    }
+
+    async fn admit_value(&self, request: &SetSecretRequest, caller: &Caller) -> Result<SecretId, Status> {
+        let id = secret_id(&request.secret)?;
+        self.admit(&BTreeSet::from([id.clone()]), caller).await?;
+        let size = request.value.len();
+        if !(1..=SECRET_MAX_BYTES).contains(&size) {
+            let text = format!("the value of secret {id} has {size} bytes, expected 1 to {SECRET_MAX_BYTES}");
+            return Err(Status::invalid_argument(text));
+        }
+        self.server.check_certificate_secret(&id, &request.value)?;
+        Ok(id)
+    }
+
     async fn store(
         &self,
         request: RequestId,
@@ -55,30 +82,36 @@ impl SecretService for SecretApi {
     async fn set(&self, request: Request<SetSecretRequest>) -> Result<Response<SetSecretResponse>, Status> {
         let server = &self.server;
         let (request, caller) = server.called(request)?;
-        let (request_id, id) = (server.request_id(&request.request_id)?, secret_id(&request.secret)?);
-        caller.acts_on(&id);
-        caller.require(id.tenant(), TenantRole::Deployer)?;
-        let size = request.value.len();
-        if !(1..=SECRET_MAX_BYTES).contains(&size) {
-            let text = format!("the value of secret {id} has {size} bytes, expected 1 to {SECRET_MAX_BYTES}");
-            return Err(Status::invalid_argument(text));
-        }
-        // This server may not have applied a rotation yet.
-        server.linearize().await?;
-        if server.state.read(|state| state.data.policy.is_own_secret(&id)) {
-            server.require_trusted_node(&caller, "set the secrets of the cluster's own backups")?;
-        }
-        server.check_certificate_secret(&id, &request.value)?;
-        let changed =
-            self.store(request_id, caller.principal(), &id, &request.value).await? != Outcome::Unchanged;
-        Ok(Response::new(server.state.read(|state| {
-            let restarting = if changed { state.restarted_by_secret(&id) } else { Vec::new() };
-            SetSecretResponse {
-                version: state.secrets.values.get(&id).map_or(0, |secret| secret.version),
-                changed,
-                restarting: restarting.iter().map(ToString::to_string).collect(),
-            }
-        })))
+        let (request_id, id) =
+            (server.request_id(&request.request_id)?, self.admit_value(&request, &caller).await?);
+        let outcome = self.store(request_id, caller.principal(), &id, &request.value).await?;
+        let SecretRollout { versions, restarting, deployment } =
+            server.state.read(|state| values::rollout(state, &BTreeSet::from([id]), &outcome));
+        let (version, changed) = (versions.into_values().next().unwrap_or(0), outcome != Outcome::Unchanged);
+        Ok(Response::new(SetSecretResponse { version, changed, restarting, deployment }))
+    }
+
+    async fn stage(
+        &self,
+        request: Request<SetSecretRequest>,
+    ) -> Result<Response<StageSecretResponse>, Status> {
+        self.stage_value(request).await.map(|()| Response::new(StageSecretResponse {}))
+    }
+
+    async fn apply(&self, request: Request<ApplySecretsRequest>) -> Result<Response<SecretRollout>, Status> {
+        self.apply_values(request).await.map(Response::new)
+    }
+
+    async fn discard(
+        &self,
+        request: Request<SecretRequest>,
+    ) -> Result<Response<DiscardSecretResponse>, Status> {
+        self.change_value(request, |id| ValueCommand::Discard { id }).await?;
+        Ok(Response::new(DiscardSecretResponse {}))
+    }
+
+    async fn rollback(&self, request: Request<SecretRequest>) -> Result<Response<SecretRollout>, Status> {
+        self.change_value(request, |id| ValueCommand::Rollback { id }).await.map(Response::new)
     }
 
     async fn list(
@@ -143,13 +176,17 @@ impl SecretService for SecretApi {
 
 /// Describes the secrets of `tenant`, or of all the caller's tenants if it is empty.
 fn views(state: &ClusterState, caller: &Caller, tenant: &str) -> Vec<SecretInfo> {
-    let secrets = state.secrets.values.iter();
+    // A current value replaces a staged one here.
+    let secrets: BTreeMap<_, _> = state.secrets.staged.iter().chain(&state.secrets.values).collect();
     secrets
+        .into_iter()
         .filter(|(id, _)| caller.sees(id.tenant()) && (tenant.is_empty() || id.tenant().as_str() == tenant))
         .map(|(id, secret)| SecretInfo {
             secret: id.to_string(),
             version: secret.version,
             updated_at_ms: secret.at.0,
+            has_staged: state.secrets.staged.contains_key(id),
+            is_rolling_out: state.secrets.changes.contains_key(id),
             used_by: state.secret_users(id).iter().map(ToString::to_string).collect(),
         })
         .collect()

@@ -48,8 +48,9 @@ impl VmApi {
         vm: VmId,
         request: LogsRequest,
     ) -> Result<ResponseStream<LogLine>, Status> {
-        let name = self.server.state.read(|state| state.name_of(host));
-        let node = name.clone();
+        let (name, instance) =
+            self.server.state.read(|state| (state.name_of(host), state.instance_name(&vm)));
+        let (node, request) = (name.clone(), LogsRequest { vm: instance.to_string(), ..request });
         let failed = move |status: Status| no_console(&vm, &name, status);
         let mut console = self.consoles.of(host).await.map_err(&failed)?;
         let lines = console.lines(request).await.map_err(&failed)?.into_inner();

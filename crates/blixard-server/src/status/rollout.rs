@@ -18,6 +18,21 @@ pub(super) fn rejection(rejection: &RolloutRejection) -> Status {
         Why::RolledBackMeanwhile { number, .. } => {
             format!("check `blixard deployment show {number}`; deploy again to undo that rollback")
         }
+        Why::OfSecrets { .. } => {
+            "use `blixard secret rollback`, or choose a deployment of a flake".to_owned()
+        }
+        Why::SurgeCapacity { .. } | Why::SurgeQuota { .. } => {
+            "make room for it, or set `update.strategy = \"restart\"`, which stops the VM first".to_owned()
+        }
+        Why::SurgeName { .. } | Why::ReplicaNameTaken { .. } => "rename one of the two VMs".to_owned(),
+        Why::NotAGroup { group: Some(group), .. } => format!("name its group, {group}"),
+        Why::NotAGroup { vm, .. } => {
+            format!("set `blixard.vm.replicas` and deploy, or stop it with `blixard vm stop {vm}`")
+        }
+        Why::ReplicaCount { .. } => "choose a lower number".to_owned(),
+        Why::ScalesDuringRollout { number, .. } => {
+            format!("run `blixard deployment wait {number}` or `blixard deployment abort {number}` first")
+        }
         Why::Budget { .. } => "wait until the other replicas are healthy".to_owned(),
         Why::Paused { number } => format!("run `blixard deployment resume {number}` first"),
         Why::NoCanary { number } | Why::Ended { number } => {
@@ -36,6 +51,7 @@ pub(super) fn rejection(rejection: &RolloutRejection) -> Status {
     };
     let code = match rejection {
         Why::Cycle { .. }
+        | Why::ReplicaCount { .. }
         | Why::UnknownPrerequisite { .. }
         | Why::ReplicaAsPrerequisite { .. }
         | Why::ScheduledPrerequisite { .. } => Code::InvalidArgument,

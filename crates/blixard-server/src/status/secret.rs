@@ -12,10 +12,18 @@ pub(super) fn rejection(rejection: &SecretRejection) -> Status {
             precondition("upgrade every server first")
         }
         SecretRejection::NoKey => Status::unavailable(text),
+        SecretRejection::NotStaged { id } => {
+            precondition(&format!("stage one with `blixard secret set {id} --stage < FILE`"))
+        }
+        SecretRejection::SeveralTenants { .. } => {
+            with_hint(Status::invalid_argument(text), "name the secrets of one tenant, or use `--tenant`")
+        }
         SecretRejection::Unknown { .. } => {
             with_hint(Status::not_found(text), "run `blixard secret list` to see the secrets")
         }
-        SecretRejection::Missing { id, .. } => precondition(&format!("run `blixard secret set {id} < FILE`")),
+        SecretRejection::Missing { id, .. } | SecretRejection::NoPrevious { id } => {
+            precondition(&format!("run `blixard secret set {id} < FILE`"))
+        }
         SecretRejection::InUse { .. } => {
             precondition("remove it from `blixard.vm.secrets` and deploy, or delete the VM")
         }

@@ -9,8 +9,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::parse::extend_schema;
-use super::{Protection, Routes};
+use super::{Claim, NetworkMode, Protection, Routes, Spec, VmKind, VolumeKind};
 use crate::VmId;
+
+/// The largest number of replicas in a group.
+pub const REPLICAS_MAX: u32 = 1000;
 
 /// How many replicas of a VM run, and how a deployment replaces them. The serde form is the stored one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +31,9 @@ pub struct Rollout {
     pub min_healthy_ms: Option<u64>,
     /// The VMs, groups and tasks of the same tenant that are deployed first.
     pub after: Vec<VmId>,
+    /// Whether a VM stops before or after its replacement has started.
+    #[serde(skip_serializing_if = "UpdateStrategy::is_default")]
+    pub strategy: UpdateStrategy,
     /// The settings for backups and the rollback of data.
     #[serde(skip_serializing_if = "Protection::is_default")]
     pub protection: Protection,
@@ -45,6 +51,7 @@ impl Default for Rollout {
             promote: Promote::Auto,
             min_healthy_ms: None,
             after: Vec::new(),
+            strategy: UpdateStrategy::Restart,
             protection: Protection::default(),
             routes: Routes::new(),
         }
@@ -62,6 +69,49 @@ impl Rollout {
     #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+}
+
+/// How a running VM is replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum UpdateStrategy {
+    /// The VM stops, and then starts again.
+    #[default]
+    Restart,
+    /// A second instance boots first, and takes over the traffic when it is healthy.
+    Surge,
+}
+
+impl UpdateStrategy {
+    /// Whether this is `restart`.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl Spec {
+    /// Why two instances of the VM cannot run at once, if they cannot.
+    #[must_use]
+    pub fn surge_obstacle(&self) -> Option<&'static str> {
+        let has_tap = self.claims().iter().any(|claim| matches!(claim, Claim::Interface(_)));
+        let is_kept = |kind| kind != VolumeKind::Ephemeral;
+        let obstacles = [
+            (self.kind == VmKind::Task, "a task is not replaced while it runs"),
+            (
+                self.volumes.iter().any(|volume| is_kept(volume.kind)),
+                "two instances cannot share a persistent volume",
+            ),
+            (!self.devices.is_empty(), "two instances cannot share a PCI device"),
+            (has_tap, "two instances cannot share the taps in `interfaces`"),
+            (
+                self.network_mode() == Some(NetworkMode::Lan),
+                "two instances cannot share a MAC address on the LAN",
+            ),
+            (self.vsock_cid.is_some(), "two instances cannot share a `vsockCid`"),
+        ];
+        obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, obstacle)| obstacle)
     }
 }
 

@@ -51,6 +51,7 @@ macro_rules! transcripts {
 transcripts![
     access,
     backups,
+    changes,
     cluster,
     deployments,
     guests,

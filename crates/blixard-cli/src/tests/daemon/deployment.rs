@@ -72,6 +72,15 @@ impl DeploymentService for Services {
         self.script.preview.clone().map(Response::new).ok_or_else(|| Status::unimplemented(""))
     }
 
+    type ScaleStream = Streamed<DeployEvent>;
+
+    async fn scale(
+        &self,
+        _: Request<blixard_proto::v1::ScaleRequest>,
+    ) -> Result<Response<Self::ScaleStream>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     type RollbackVmStream = Streamed<DeployEvent>;
 
     async fn rollback_vm(

@@ -1,7 +1,7 @@
 //! The temporary VM of a rehearsal or a verification. It is an ordinary VM, so it is placed, checked and counted against
 //! the quota like any other.
 
-use blixard_types::{DeploymentId, GenerationNumber, NodeId, VmId};
+use blixard_types::{DeploymentId, GenerationNumber, NodeId, Revision, VmId};
 
 use super::ApplyContext;
 use crate::apply::deploy::new_vm;
@@ -67,6 +67,7 @@ impl ClusterState {
             by: context.by,
             revision: context.revision,
             health_history: HealthHistory::None,
+            secrets_at: Revision::default(),
         };
         let vm = Vm { generations: [(number, generation)].into(), ..new_vm(source, self.retired_epoch) };
         self.vms.insert(id.clone(), vm);

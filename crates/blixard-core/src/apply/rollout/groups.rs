@@ -117,6 +117,7 @@ impl ClusterState {
         self.rollouts.withdrawn.remove(id);
         if self.members_of(unit).is_empty() {
             self.rollouts.settings.remove(unit);
+            self.rollouts.scaled.remove(unit);
         }
         for step in self.rollouts.deployments.values_mut().filter_map(|record| record.steps.get_mut(id)) {
             step.deleted = true;

@@ -52,16 +52,21 @@ impl ClusterState {
     /// inherits its starting point, so that it never reverts to a generation that had not succeeded.
     pub(in crate::apply) fn starting_points(&self, deploy: &Deploy) -> Vec<Option<GenerationNumber>> {
         let unfinished = self.unfinished_units();
-        let point = |id: &VmId| {
-            let vm = self.vms.get(id).filter(|vm| !vm.rollout.held)?;
-            self.revert_point(id).filter(|_| unfinished.contains(self.unit_of(id))).or(Some(vm.target))
-        };
-        deploy.vms.iter().map(|definition| point(&definition.vm)).collect()
+        deploy.vms.iter().map(|definition| self.starting_point(&definition.vm, &unfinished)).collect()
+    }
+
+    pub(super) fn starting_point<'a>(
+        &self,
+        id: &VmId,
+        unfinished: &impl Deref<Target = BTreeSet<&'a VmId>>,
+    ) -> Option<GenerationNumber> {
+        let vm = self.vms.get(id).filter(|vm| !vm.rollout.held)?;
+        self.revert_point(id).filter(|_| unfinished.contains(self.unit_of(id))).or(Some(vm.target))
     }
 
     /// The units that a deployment in progress may still update or revert. The set is computed on first use, because
     /// that visits every open step, and only VMs that have an open step need it.
-    fn unfinished_units(&self) -> impl Deref<Target = BTreeSet<&VmId>> {
+    pub(super) fn unfinished_units(&self) -> impl Deref<Target = BTreeSet<&VmId>> {
         LazyCell::new(|| {
             let open = self.rollouts.deployments.values().filter(|record| record.is_open());
             let steps =
@@ -88,7 +93,7 @@ impl ClusterState {
             let same = open.filter(|step| step.after == *generation && !step.reverts);
             let same = same.filter(|step| !matches!(step.phase, StepPhase::Failed | StepPhase::Skipped));
             let is_held = self.vms.get(id).is_some_and(|vm| vm.rollout.held);
-            let cancels = open.is_some_and(|step| step.phase == StepPhase::Waiting);
+            let cancels = open.is_some_and(|step| self.is_pending(id, step));
             let is_rolled = self.is_rolled(id);
             let step = match same {
                 // The deployment continues the unfinished one, so that both are one rollout with one result.

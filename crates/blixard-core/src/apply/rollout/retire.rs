@@ -6,9 +6,7 @@ use blixard_types::VmId;
 use blixard_types::spec::OnFailure;
 
 use super::ApplyContext;
-use crate::model::{
-    ClusterState, Deletion, Deployment, DeploymentKind, DeploymentResult, Files, Step, StepPhase,
-};
+use crate::model::{ClusterState, Deletion, Deployment, DeploymentResult, Files, Step, StepPhase};
 
 impl ClusterState {
     /// Ends the part of an earlier deployment in a VM that is now retiring.
@@ -66,15 +64,14 @@ impl ClusterState {
         };
         let first = origins.keys().next().map_or(0, |number| **number);
         let has_succeeded = |(number, record, step): (u64, &Deployment, &Step)| {
-            number < first
-                || record.kind == DeploymentKind::Deploy && step.phase == StepPhase::Done && !step.reverts
+            number < first || !record.kind.is_rollback() && step.phase == StepPhase::Done && !step.reverts
         };
         let is_ready =
             members.iter().all(|(id, vm)| !vm.rollout.held && self.latest_step(id).is_none_or(has_succeeded));
         Some(is_ready && !members.is_empty() && origins.values().all(|record| stands(record)))
     }
 
-    fn delete_surplus(&mut self, id: &VmId, context: ApplyContext) {
+    pub(super) fn delete_surplus(&mut self, id: &VmId, context: ApplyContext) {
         if self.vms.get(id).is_some_and(|vm| self.has_clients(id, vm)) {
             self.withdraw(id, context);
         }

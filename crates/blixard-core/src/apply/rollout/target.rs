@@ -8,7 +8,7 @@ use super::ApplyContext;
 use crate::frozen;
 use crate::model::command::VmDefinition;
 use crate::model::rejection::{Rejection, RolloutRejection};
-use crate::model::{ClusterState, Generation, RolloutChange, StepPhase};
+use crate::model::{ClusterState, Generation, RolloutChange};
 
 impl ClusterState {
     /// Starts a step. Without a goal, the VM is stopped.
@@ -100,20 +100,29 @@ impl ClusterState {
         // Failures of other generations do not count against this one.
         vm.reset_failures();
         self.rollouts.withdrawn.remove(id);
+        self.restore_name(id);
         self.grow_volumes(id, &spec);
-        self.begin_trial(id, before, number);
+        if !self.vms.get(id).is_some_and(|vm| self.can_adopt(vm, number)) {
+            self.begin_trial(id, before, number);
+        }
         self.track_generation(id, schedule.as_ref(), context);
     }
 
-    /// Starts the waiting steps of these VMs at once. Only for the copy of the state on which a dry run works.
+    /// Gives these VMs the goals of their steps at once. Only for the copy of the state on which a dry run works.
     pub(crate) fn skip_turns<'a>(&mut self, vms: impl IntoIterator<Item = &'a VmId>) {
         let (revision, term) = (self.applied.revision(), self.applied.term);
         for id in vms {
             let Some((_, deployment, step)) = self.latest_step(id) else { continue };
             let context = ApplyContext { revision, term, at: deployment.started, by: None };
-            if step.phase == StepPhase::Waiting {
+            if self.is_pending(id, step) {
+                let goal = step.goal();
+                if let Some(second) =
+                    self.spare_name(id).filter(|_| self.rollouts.surges.remove(id).is_some())
+                {
+                    self.vms.remove(&second);
+                }
                 // The deployment was accepted, so its checks have passed on this state.
-                drop(self.start_goal(id, step.goal(), context));
+                drop(self.start_goal(id, goal, context));
             }
         }
     }

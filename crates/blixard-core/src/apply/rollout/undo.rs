@@ -55,7 +55,7 @@ impl ClusterState {
         let goals = points.keys().copied().filter_map(goal).collect();
         let mut earlier = deployments.range(..from).rev().map(|(_, record)| record).filter(is_related);
         let commit = earlier
-            .find(|record| has_succeeded(record))
+            .find(|record| has_succeeded(record) && record.kind.is_of_flake())
             .filter(|record| self.check_deployer(record.vms(), context.by).is_ok());
         let commit = commit.and_then(|record| record.commit.clone());
         let record = Deployment {
@@ -89,7 +89,9 @@ impl ClusterState {
         let found = self.rollouts.deployments.get(&number).filter(|_| number > self.rollouts.forgotten);
         let deployment = found.ok_or(RolloutRejection::Unknown { number })?;
         self.check_deployer(deployment.vms(), context.by)?;
-        if has_succeeded(deployment) {
+        if matches!(deployment.kind, DeploymentKind::Secret { .. }) {
+            Err(RolloutRejection::OfSecrets { number }.into())
+        } else if has_succeeded(deployment) {
             Ok(deployment)
         } else {
             Err(RolloutRejection::NotSucceeded { number }.into())
@@ -100,14 +102,15 @@ impl ClusterState {
     fn last_to_undo(&self, context: ApplyContext) -> Result<(u64, &Deployment), RolloutRejection> {
         let (mut below, mut anchor) = (u64::MAX, None::<&Deployment>);
         for (&number, deployment) in self.rollouts.deployments.range(self.rollouts.forgotten..).rev() {
-            let is_related = anchor.is_none_or(|anchor| self.is_same_flake(anchor, deployment));
+            let is_related = deployment.kind.is_of_flake()
+                && anchor.is_none_or(|anchor| self.is_same_flake(anchor, deployment));
             if number >= below || !is_related || self.check_deployer(deployment.vms(), context.by).is_err() {
                 continue;
             }
             anchor = Some(deployment);
             match deployment.kind {
                 DeploymentKind::Rollback { from, .. } if deployment.failure.is_none() => below = from,
-                DeploymentKind::Rollback { .. } => {}
+                DeploymentKind::Rollback { .. } | DeploymentKind::Secret { .. } | DeploymentKind::Scale => {}
                 DeploymentKind::Deploy | DeploymentKind::VmRollback => return Ok((number, deployment)),
             }
         }
@@ -135,9 +138,16 @@ impl ClusterState {
         let before = step.and_then(|step| step.before).filter(|before| *before < vm.target);
         let before = before.and_then(|before| vm.generations.get_key_value(&before));
         let mut earlier = before.into_iter().chain(vm.generations.range(..vm.target).rev());
+        // A generation that differs only in its secrets would start with the current values.
+        let is_copy = |generation: &Generation| {
+            vm.target_generation().is_some_and(|target| {
+                (&target.closure, target.spec) == (&generation.closure, generation.spec)
+                    && target.secrets_at != generation.secrets_at
+            })
+        };
         let previous =
-            earlier.find(|(_, generation)| generation.health_history == HealthHistory::EverHealthy);
-        let unfinished = self.open_step(first).filter(|step| step.phase == StepPhase::Waiting);
+            earlier.find(|(_, one)| one.health_history == HealthHistory::EverHealthy && !is_copy(one));
+        let unfinished = self.open_step(first).filter(|step| self.is_pending(first, step));
         let previous = unfinished.and_then(|step| step.before).or(previous.map(|(&number, _)| number));
         let generation = generation.or(previous);
         let generation =
@@ -165,9 +175,7 @@ impl ClusterState {
             let own = own
                 .filter(|own| id != owner || own == number)
                 .find(|own| vm.generations.get(own).is_some_and(is_same));
-            if own == Some(vm.target)
-                && self.open_step(id).is_none_or(|step| step.phase != StepPhase::Waiting)
-            {
+            if own == Some(vm.target) && self.open_step(id).is_none_or(|step| !self.is_pending(id, step)) {
                 continue;
             }
             let next = vm.generations.keys().next_back().map_or(GenerationNumber(1), |last| last.next());

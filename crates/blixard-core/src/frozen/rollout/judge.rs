@@ -37,6 +37,7 @@ impl Planner<'_> {
             None => DONE,
             Some(_) if step.phase == StepPhase::Waiting => None,
             Some(_) if step.goal().is_none() => DONE,
+            Some(_) if self.state.booting_goal(id).is_some() => self.judge_second_instance(id, step),
             Some(vm) if step.goal() != Some(vm.target) => {
                 let cause =
                     vm.rollback.as_ref().map_or(Cause::Unstable, |rollback| reported(&rollback.reason));
@@ -49,6 +50,14 @@ impl Planner<'_> {
             Verdict::Phase(phase) => Action::SetPhase(number, id.clone(), phase),
             Verdict::Failed(cause) => Action::Fail(number, id.clone(), cause),
         }));
+    }
+
+    /// Only decides whether the instance is stuck. `apply` acts on its health as soon as that is reported.
+    fn judge_second_instance(&mut self, id: &VmId, step: &Step) -> Option<Verdict> {
+        let (name, second) = self.state.booting_goal(id)?;
+        let is_placed = |vm: &Vm| vm.run.host().is_some();
+        let is_queued = !is_placed(second) && self.state.passing_instances().any(is_placed);
+        if is_queued { None } else { self.judge_progress(name, second, step) }
     }
 
     /// A deployment waits for the result of a task only if other VMs are updated after it.
@@ -139,13 +148,16 @@ impl Planner<'_> {
 
     /// How long a VM must stay healthy. A revert does not wait, because its generation has run before.
     pub(super) fn min_healthy(&self, id: &VmId, step: &Step) -> u64 {
-        if step.reverts { 0 } else { self.state.min_healthy(id) }
+        if step.reverts || self.state.is_cosmetic(id, step) { 0 } else { self.state.min_healthy(id) }
     }
 
     /// Whether a VM's host is lost, or has not reacted to the step. A host without a lease is never declared lost.
     pub(super) fn is_unreachable(&mut self, vm: &Vm, step: &Step) -> bool {
-        let is_ignored =
-            vm.run.host().is_some() && vm.run.generation() != step.goal() && vm.preparing.is_none();
+        let surges = step.goal() != Some(vm.target) && !self.state.rollouts.surges.is_empty();
+        let is_ignored = vm.run.host().is_some()
+            && vm.run.generation() != step.goal()
+            && vm.preparing.is_none()
+            && !surges;
         let stop_ms = self.state.spec_that_runs(vm).map_or(0, |spec| spec.stop_timeout_ms);
         match step.phase {
             _ if self.state.is_offline(vm) => true,

@@ -3,7 +3,11 @@
 mod failures;
 mod groups;
 mod history;
+mod in_place;
 mod rollbacks;
+mod scale;
+mod secrets;
+mod surge;
 
 use blixard_types::spec::{Identity, Network, OnFailure, Port, Promote, Protocol, Rollout, VmKind};
 use blixard_types::{Epoch, GenerationNumber, NodeId, Spec};
@@ -17,6 +21,7 @@ use crate::model::command::{
 };
 use crate::model::rejection::Rejection;
 use crate::model::{DeploymentResult, HealthStatus, Phase, Run, VmReport};
+use crate::network::map::{MapTracker, NetworkMap};
 use crate::scheduler;
 
 const WEB: [&str; 3] = ["web-0", "web-1", "web-2"];
@@ -62,7 +67,8 @@ fn deployment(attributes: &[Attribute], on_failure: OnFailure) -> Command {
     Command::Deploy(Deploy { rollout, ..deploy })
 }
 
-/// Three hosts and a leader. A runner named `bad…` fails to start, and one named `flaky…` fails 3 s after it started.
+/// Three hosts and a leader. A runner or a secret named `bad…` fails to start, a runner named `flaky…` fails 3 s after
+/// it started, and a check of a unit fails.
 struct World {
     cluster: Cluster,
     /// Each start as `VM:RUNNER`, in order.
@@ -71,6 +77,12 @@ struct World {
     least_serving: usize,
     /// Hosts that do not react.
     silent: Vec<u64>,
+    tracker: MapTracker,
+    /// The lowest number of backends of the published port, and the runners that have been one.
+    least_backends: usize,
+    served: BTreeSet<String>,
+    /// The highest epoch that has ended under each name on each host.
+    ended: BTreeMap<(u64, VmId), Epoch>,
 }
 
 impl World {
@@ -79,11 +91,22 @@ impl World {
         cluster.ok(Command::Network(NetworkCommand::Enable {
             range: blixard_types::network::AddressRange::DEFAULT,
         }));
-        let mut world = Self { cluster, starts: Vec::new(), least_serving: 0, silent: Vec::new() };
+        let mut world = Self {
+            cluster,
+            starts: Vec::new(),
+            least_serving: 0,
+            silent: Vec::new(),
+            tracker: MapTracker::default(),
+            least_backends: 0,
+            served: BTreeSet::new(),
+            ended: BTreeMap::new(),
+        };
+        world.cluster.ok(secrets::adopt_key());
+        world.cluster.ok(secrets::set("key", "first"));
         world.deploy(attributes);
         world.pass(60_000);
         assert_eq!(world.result(1), Some(DeploymentResult::Succeeded));
-        (world.starts, world.least_serving) = (Vec::new(), usize::MAX);
+        (world.starts, world.least_serving, world.least_backends) = (Vec::new(), usize::MAX, usize::MAX);
         world
     }
 
@@ -124,8 +147,36 @@ impl World {
             self.least_serving = self.least_serving.min(serving);
             for node in 1..=3 {
                 self.obey(node);
+                self.watch_traffic();
             }
         }
+    }
+
+    fn watch_traffic(&mut self) {
+        let state = &self.cluster.state;
+        self.tracker.follow(state);
+        assert_eq!(*self.tracker.map(), NetworkMap::of(state));
+        let backends = self.tracker.map().vms.iter().filter(|(_, vm)| vm.healthy && !vm.published.is_empty());
+        let runners: Vec<_> =
+            backends.map(|(name, _)| self.runner(&state.instance_name(name).to_string())).collect();
+        self.least_backends = self.least_backends.min(runners.len());
+        self.served.extend(runners);
+    }
+
+    fn names(&self) -> String {
+        self.cluster.state.vms.keys().map(|id| id.name().as_str()).collect::<Vec<_>>().join(" ")
+    }
+
+    /// The value of the secret `key` with which the VM would start now, if it uses that.
+    fn secret(&self, name: &str) -> Option<&str> {
+        let (state, record) = (&self.cluster.state, self.cluster.vm(name));
+        state.target_spec(record)?.secrets.first()?;
+        let value = state.secrets.value_for(
+            &"key".parse().unwrap(),
+            state.owner_of(&vm(name)),
+            record.target_generation()?,
+        );
+        Some(&value?.ciphertext)
     }
 
     fn lead(&mut self) {
@@ -151,19 +202,38 @@ impl World {
         if self.silent.contains(&node) {
             return;
         }
-        for (id, assignment) in assignments_of(&self.cluster.state, NodeId(node)).assignments {
+        for (instance, assignment) in assignments_of(&self.cluster.state, NodeId(node)).assignments {
+            let id = self.cluster.state.instance_name(&instance);
             let (name, state) = (id.to_string().replace("default/", ""), &self.cluster.state);
-            let (record, runner) = (&state.vms[&id], self.runner(&name));
+            let secret = self.secret(&name).map(|value| format!("+{value}")).unwrap_or_default();
+            let (record, runner) = (&state.vms[&id], self.runner(&name) + &secret);
+            assert!(
+                self.ended.get(&(node, instance.clone())) < Some(&assignment.epoch),
+                "{instance} reuses an epoch"
+            );
             let Run::Placed { phase, .. } = &record.run else { continue };
             let is_old = record.started.is_some_and(|started| self.cluster.at.since(started) >= 3000);
             let is_running = matches!(phase, Phase::Running { .. });
             let next = match assignment.intent {
+                Intent::Run(run)
+                    if run.continues.is_some() && record.run.generation() != Some(run.generation) =>
+                {
+                    let failure = run
+                        .spec
+                        .health
+                        .units
+                        .first()
+                        .map(|unit| HealthStatus::Unhealthy { reason: unit.clone() });
+                    running(run.generation.0, failure.unwrap_or(HealthStatus::Healthy))
+                }
                 Intent::Run(run) if record.run.generation() != Some(run.generation) => {
                     self.starts.push(format!("{name}:{runner}"));
                     starting(run.generation.0)
                 }
                 Intent::Run(run)
-                    if runner.starts_with("bad") || (runner.starts_with("flaky") && is_running && is_old) =>
+                    if runner.contains("bad") && !is_running
+                        || runner.starts_with("bad")
+                        || (runner.starts_with("flaky") && is_running && is_old) =>
                 {
                     failed(run.generation.0, "exited with status 1")
                 }
@@ -175,7 +245,10 @@ impl World {
                 _ => VmReport::Stopped,
             };
             let Epoch(epoch) = assignment.epoch;
-            self.cluster.ok(report(node, &name, epoch, next));
+            if matches!(next, VmReport::Stopped | VmReport::Failed { .. }) {
+                self.ended.insert((node, instance.clone()), assignment.epoch);
+            }
+            self.cluster.ok(report(node, &instance.to_string(), epoch, next));
         }
     }
 

@@ -43,7 +43,7 @@ impl<'a> Planner<'a> {
         }
         let units = order::units(self.state, deployment);
         let goes_back = |members: &[Member<'_>]| {
-            deployment.kind != DeploymentKind::Deploy || members.iter().any(|member| member.step.reverts)
+            deployment.kind.is_rollback() || members.iter().any(|member| member.step.reverts)
         };
         // On the way back the order is reversed: an application returns before its database.
         let mut blocked_by = BTreeMap::new();
@@ -74,11 +74,33 @@ impl<'a> Planner<'a> {
                 }
                 Some((other, _)) => self.hold(&unit, &Wait::Order(other.clone())),
                 None if first.vm.rollout.group.is_none() => {
-                    self.plan.actions.push(Action::Start(number, first.id.clone()));
+                    self.start(number, first, None);
                 }
                 None => self.roll(&unit),
             }
         }
+    }
+
+    /// Starts a step, unless it has to `wait`, or needs a second instance that cannot start yet.
+    fn start(&mut self, number: u64, &Member { id, step, .. }: &Member<'_>, wait: Option<Wait>) {
+        let state = self.state;
+        let wait = wait.or_else(|| {
+            let goal = state.surge_goal(id, step)?;
+            if state.rollouts.surges.contains_key(id) {
+                return Some(Wait::Instance);
+            }
+            (state.has_passing_instances() && state.check_room(id, goal).is_err()).then_some(Wait::Room)
+        });
+        match wait {
+            Some(wait) => drop(self.plan.waiting.insert(id.clone(), wait)),
+            None => self.plan.actions.push(Action::Start(number, id.clone())),
+        }
+    }
+
+    /// Whether a step keeps its VM serving: it needs no restart, or a second instance boots first.
+    fn keeps_serving(&self, &Member { id, vm, step }: &Member<'_>) -> bool {
+        self.state.surge_goal(id, step).is_some()
+            || step.goal().is_some_and(|goal| self.state.updates_in_place(id, vm, goal))
     }
 
     fn hold(&mut self, unit: &Unit<'a, '_>, wait: &Wait) {
@@ -92,7 +114,11 @@ impl<'a> Planner<'a> {
         units: &order::Units<'a>,
         known: &mut BTreeMap<&'a VmId, Readiness>,
     ) -> Option<(&'a VmId, Readiness)> {
-        let blockers = order::earlier(self.state, unit.name, units).into_iter().map(|other| {
+        // A change of secrets alone needs no migration, and no prerequisite outside its deployment.
+        let is_free = matches!(unit.deployment.kind, DeploymentKind::Secret { .. })
+            && unit.members.iter().all(has_same_definition);
+        let earlier = order::earlier(self.state, unit.name, units).into_iter();
+        let blockers = earlier.filter(|other| !is_free || units.contains_key(other)).map(|other| {
             (
                 other,
                 *known
@@ -114,9 +140,7 @@ impl<'a> Planner<'a> {
         let state = self.state;
         let has_failed = |member: &Member<'_>| {
             let is_rolled_back = member.step.phase == StepPhase::Superseded
-                && state
-                    .latest_step(member.id)
-                    .is_some_and(|(_, later, _)| later.kind != DeploymentKind::Deploy);
+                && state.latest_step(member.id).is_some_and(|(_, later, _)| later.kind.is_rollback());
             member.step.reverts
                 || is_rolled_back
                 || matches!(member.step.phase, StepPhase::Failed | StepPhase::Skipped)
@@ -166,8 +190,9 @@ impl<'a> Planner<'a> {
         }
         for member in unit.waiting() {
             let turn = |turns: &BTreeMap<&VmId, Wait>| turns.get(member.id).cloned();
-            let must_withdraw =
-                member.step.goal() != Some(member.vm.target) && state.has_clients(member.id, member.vm);
+            let must_withdraw = member.step.goal() != Some(member.vm.target)
+                && state.has_clients(member.id, member.vm)
+                && !self.keeps_serving(member);
             let wait = match state.rollouts.withdrawn.get(member.id) {
                 _ if turn(&soon).is_some() && turn(&now).is_some() => turn(&now),
                 Some(&since) => {
@@ -180,10 +205,7 @@ impl<'a> Planner<'a> {
                 }
                 None => turn(&now),
             };
-            match wait {
-                Some(wait) => drop(self.plan.waiting.insert(member.id.clone(), wait)),
-                None => self.plan.actions.push(Action::Start(unit.number, member.id.clone())),
-            }
+            self.start(unit.number, member, wait);
         }
     }
 
@@ -228,6 +250,7 @@ impl<'a> Planner<'a> {
                 _ if is_recovering(member) => Some(Wait::Budget),
                 _ if is_harmless => None,
                 _ if active >= budget.limit => Some(Wait::Turn),
+                _ if self.keeps_serving(member) => None,
                 _ => (!budget.take()).then_some(Wait::Budget),
             };
             match wait {
@@ -265,6 +288,11 @@ impl<'a> Planner<'a> {
         }
         (progress, budget)
     }
+}
+
+fn has_same_definition(Member { vm, step, .. }: &Member<'_>) -> bool {
+    let definition = |number| vm.generations.get(&number).map(|one| (&one.closure, one.spec));
+    step.before.and_then(definition) == definition(step.after)
 }
 
 /// Whether a replica will probably be healthy again in a moment, as after a restart of its host's daemon.

@@ -116,6 +116,7 @@ fn failures_are_deferred_while_lease_is_expired() {
     let late = BootMillis(100);
     let ended = |generation| Ended::failed(Epoch(1), GenerationNumber(generation), String::new());
     let run = || RunIntent {
+        continues: None,
         generation: GenerationNumber(1),
         closure: closure("a"),
         spec: spec(100),
@@ -139,6 +140,7 @@ fn keep_vm_needs_grant_but_no_watchdog() {
     let mut spec = spec(100);
     spec.placement.on_partition = blixard_types::spec::OnPartition::Keep;
     let run = RunIntent {
+        continues: None,
         generation: GenerationNumber(1),
         closure: closure("a"),
         spec,

@@ -39,7 +39,7 @@ pub(super) fn step(
         (Intent::Unreadable(what), unit, None) => unreadable::step(epoch, what, unit, memory),
         (Intent::Run(run), None, None) => absent(epoch, run, memory),
         (Intent::Run(run), Some(unit), None) => match (unit.epoch == Some(epoch), unit.generation) {
-            (true, Some(generation)) if generation == run.generation => {
+            (true, Some(generation)) if generation == run.generation || Some(generation) == run.continues => {
                 present(epoch, run, unit, memory, now)
             }
             (true, Some(_)) if unit.is_up() => prefetch::replace(epoch, run, unit, memory, now),
@@ -60,7 +60,7 @@ pub(super) fn stop(epoch: Epoch, unit: Option<&ObservedUnit>, cause: StopCause) 
 /// Plans the next step for a VM that should run but has no systemd unit: it was never started here, or its unit is
 /// gone.
 fn absent(epoch: Epoch, run: &RunIntent, memory: &VmMemory) -> Step {
-    if memory.has_started(epoch, run.generation) {
+    if [run.generation].into_iter().chain(run.continues).any(|one| memory.has_started(epoch, one)) {
         let exit = memory.last_exit.filter(|(of, _)| *of == epoch);
         let reason = exit.map_or_else(|| "the VM exited".to_owned(), |(_, exit)| exit.to_string());
         let ended = Ended::failed(epoch, run.generation, reason);

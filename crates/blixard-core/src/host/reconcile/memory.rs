@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use blixard_types::spec::Health;
 use blixard_types::{Epoch, GenerationNumber, VolumeName};
 
 use super::{Checks, Ended, Monitor, Prefetch, Work};
+use crate::fencing::assignment::RunIntent;
 use crate::model::exit::ProcessExit;
 use crate::model::{HealthStatus, VmReport};
 use crate::ports::hypervisor::Pause;
@@ -27,6 +29,8 @@ pub struct VmMemory {
     pub active: Option<ActiveSpell>,
     /// The verdict of the VM's health checks.
     pub checks: Checks,
+    /// The settings with which the checks were last started.
+    pub checked: Option<Health>,
     /// The epoch in which the VM was killed when the host's lease expired.
     pub fenced: Option<Epoch>,
     /// The VM's last epoch, once its files have been deleted.
@@ -65,10 +69,23 @@ impl VmMemory {
         self.is_adopted && self.inherited_health().is_none()
     }
 
+    /// Whether the checks that run are those of a generation that was replaced in place.
+    pub(super) fn runs_other_checks(&self, policy: &Health) -> bool {
+        self.checked.as_ref().is_some_and(|old| (&old.checks, &old.units) != (&policy.checks, &policy.units))
+    }
+
+    /// Whether the guest was healthy on the generation that `run` replaces in place, and not yet on `run`.
+    pub(super) fn is_unproven(&self, run: &RunIntent) -> bool {
+        matches!(
+            self.acknowledged,
+            Some((_, VmReport::Running { generation, health: HealthStatus::Healthy })) if generation != run.generation
+        ) && run.continues.is_some()
+    }
+
     /// The state in which the VM's health checks begin.
     #[must_use]
     pub fn first_monitor(&self, now: BootMillis) -> Monitor {
-        if self.lacks_record() {
+        if self.lacks_record() || self.checked.is_some() {
             Monitor::without_record()
         } else {
             Monitor::after(self.inherited_health(), now)
@@ -123,14 +140,17 @@ impl VmMemory {
         self.active = None;
         self.is_adopted = false;
         self.paused = None;
-        self.checks = Checks::NotAsked;
+        (self.checks, self.checked) = (Checks::NotAsked, None);
     }
 
     /// Whether the last acknowledged report about the current run described it as healthy.
     fn was_reported_healthy(&self) -> bool {
-        self.running.is_some_and(|Started { epoch, generation, .. }| {
-            self.acknowledged
-                == Some((epoch, VmReport::Running { generation, health: HealthStatus::Healthy }))
+        self.running.is_some_and(|started| {
+            matches!(
+                self.acknowledged,
+                Some((epoch, VmReport::Running { health: HealthStatus::Healthy, .. }))
+                    if epoch == started.epoch
+            )
         })
     }
 }

@@ -21,6 +21,7 @@ use crate::ports::units::UnitState;
 fn run(epoch: u64, generation: u64) -> Assignment {
     let (generation, sources) = (GenerationNumber(generation), vec![]);
     let run = RunIntent {
+        continues: None,
         generation,
         closure: closure("a"),
         spec: spec(100),

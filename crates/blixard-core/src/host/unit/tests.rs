@@ -11,6 +11,7 @@ fn intent(spec: Spec) -> RunIntent {
     let record = PathRecord { path: root.clone(), nar_hash, nar_size: 1, references: [].into() };
     let closure = Manifest::new(root, vec![record]).unwrap().closure_ref().unwrap();
     RunIntent {
+        continues: None,
         generation: GenerationNumber(3),
         closure,
         spec,

@@ -45,6 +45,12 @@ pub enum RolloutCommand {
         vm: VmId,
         generation: Option<GenerationNumber>,
     },
+    /// Sets the number of a group's replicas until its next deployment. The outcome is `Deployed`. Needs state machine
+    /// version 10.
+    Scale {
+        group: VmId,
+        replicas: u32,
+    },
 }
 
 /// An operator's request for a deployment in progress.

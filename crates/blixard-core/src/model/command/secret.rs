@@ -1,6 +1,9 @@
 //! The commands for keys and secrets. They require state machine version 6, and never contain a key or plaintext.
 
+use std::collections::BTreeSet;
+
 use blixard_types::{SecretId, Sha256Hash};
+use serde::{Deserialize, Serialize};
 
 /// A change of the cluster key or of a secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,4 +30,29 @@ pub enum SecretCommand {
     /// Replaces the key of the API listeners with one that a majority of the voters has stored, and revokes all API
     /// tokens. Needs state machine version 10.
     RotateApiKey { fingerprint: Sha256Hash },
+    /// Needs state machine version 10.
+    Change(ValueCommand),
+}
+
+/// A command for the staged or the previous value of a secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum ValueCommand {
+    /// Stores a value that no VM receives yet.
+    Stage {
+        id: SecretId,
+        ciphertext: String,
+        key: Sha256Hash,
+    },
+    /// Rolls the staged values of one tenant's secrets out together.
+    Apply {
+        ids: BTreeSet<SecretId>,
+    },
+    Discard {
+        id: SecretId,
+    },
+    /// Rolls the previous value out.
+    Rollback {
+        id: SecretId,
+    },
 }

@@ -1,7 +1,11 @@
 //! Why a deployment with replicas or an order, or a command for a deployment, is rejected.
 
+use blixard_types::spec::REPLICAS_MAX;
+use blixard_types::text::count;
 use blixard_types::{GenerationNumber, VmId};
 use serde::{Deserialize, Serialize};
+
+use super::AccessRejection;
 
 /// Why the state machine rejects a rollout or a rollback.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -49,6 +53,24 @@ pub enum RolloutRejection {
     UnknownGeneration { vm: VmId, generation: GenerationNumber },
     #[error("VM {vm} is already at generation {generation}")]
     AlreadyAt { vm: VmId, generation: GenerationNumber },
+    #[error("deployment {number} changed secrets, and belongs to no flake")]
+    OfSecrets { number: u64 },
+    #[error("no host has room for a second instance of VM {vm}, which needs {memory_mib} MiB and {}", count(*.vcpus, "vCPU"))]
+    SurgeCapacity { vm: VmId, memory_mib: u64, vcpus: u64 },
+    #[error("cannot start a second instance of VM {vm}: {cause}")]
+    SurgeQuota { vm: VmId, cause: Box<AccessRejection> },
+    #[error("the name {vm} is needed for the second instance of VM {owner}")]
+    SurgeName { vm: VmId, owner: VmId },
+    #[error("VM {vm} is not a group of replicas")]
+    NotAGroup { vm: VmId, group: Option<VmId> },
+    #[error(
+        "cannot scale {group} to {count}: a group has at most {REPLICAS_MAX} replicas, with names of at most 63 bytes"
+    )]
+    ReplicaCount { group: VmId, count: u32 },
+    #[error("VM {vm} has the name of a new replica")]
+    ReplicaNameTaken { vm: VmId },
+    #[error("cannot scale {group} while deployment {number} updates it")]
+    ScalesDuringRollout { group: VmId, number: u64 },
 }
 
 /// Maximum number of names that the message of a cycle shows.

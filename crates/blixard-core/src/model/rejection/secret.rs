@@ -24,6 +24,12 @@ pub enum SecretRejection {
         SECRETS_MAX_BYTES >> 20
     )]
     Full { id: SecretId },
+    #[error("secret {id} has no staged value")]
+    NotStaged { id: SecretId },
+    #[error("secret {id} has no previous value")]
+    NoPrevious { id: SecretId },
+    #[error("the secrets {first} and {other} belong to different tenants")]
+    SeveralTenants { first: SecretId, other: SecretId },
     #[error("rotating a key needs state machine version 10")]
     RotationUnsupported,
     #[error("the cluster key was rotated while secret {id} was being stored")]

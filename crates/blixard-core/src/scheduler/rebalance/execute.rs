@@ -52,7 +52,8 @@ pub fn next(state: &ClusterState) -> RebalanceStep {
         let Some((vm, to)) = state.vms.get(id).zip(to) else { continue };
         match Destination::of(id, vm, to) {
             // The move waits until other replicas of its group are available.
-            Destination::Ready if !budgets.take(state, id) => coming += 1,
+            Destination::Ready if !state.moves_by_surge(id, vm) && !budgets.take(state, id) => coming += 1,
+            Destination::Ready if state.rollouts.surges.contains_key(id) => coming += 1,
             Destination::Ready => moves.push((id.clone(), *epoch)),
             // Skip a move whose destination failed to fetch the closure, so that it does not block the other moves.
             Destination::Lacks { last_error: Some(_), .. } => {}
@@ -74,6 +75,9 @@ pub fn next(state: &ClusterState) -> RebalanceStep {
 /// Whether a moved VM has yet to become healthy elsewhere. A VM that waits for the host of its volumes does not count,
 /// because it may wait indefinitely.
 fn is_moving(state: &ClusterState, id: &VmId) -> bool {
+    if state.successor(id).is_some() {
+        return true;
+    }
     let Some(vm) = state.vms.get(id).filter(|vm| vm.moves_from.is_some() && vm.wanted()) else {
         return false;
     };

@@ -46,6 +46,7 @@ fn run(epoch: u64) -> Assignment {
     let (nar_hash, closure_digest) = (Sha256Hash::of(b"nar"), Sha256Hash::of(b"closure"));
     let closure = ClosureRef { root, nar_hash, closure_digest, path_count: 3, nar_size: 0 };
     let run = RunIntent {
+        continues: None,
         generation: GenerationNumber(7),
         closure,
         spec: Spec::minimal(2, 512),
@@ -81,6 +82,7 @@ fn set() -> AssignmentSet {
     let stop = Assignment { epoch: Epoch(0), intent: Intent::Stop };
     let generations = |numbers: &[u64]| numbers.iter().copied().map(GenerationNumber).collect();
     AssignmentSet {
+        names: [].into(),
         assignments: BTreeMap::from([(vm("web"), run(1)), (vm("shop/web"), run(u64::MAX)), (vm("db"), stop)]),
         retained: BTreeMap::from([(vm("web"), generations(&[6, 7])), (vm("old"), generations(&[]))]),
         copies: BTreeMap::from([(vm("copied"), copy(None)), (vm("wanted"), copy(Some(run(1))))]),
@@ -170,7 +172,8 @@ fn report_round_trips() {
 fn empty_messages_are_not_treated_as_instructions() {
     // A grant without content must not decode as an empty assignment set, which would stop every VM on the host.
     assert_eq!(decode_grant(v1::Grant::default()), Err(ConvertError::missing("content")));
-    let without_intent = v1::Assignment { vm: "web".to_owned(), epoch: 1, intent: None };
+    let without_intent =
+        v1::Assignment { instance_of: String::new(), vm: "web".to_owned(), epoch: 1, intent: None };
     let set = v1::AssignmentSet { assignments: vec![without_intent], retained: vec![], ..Default::default() };
     let grant = v1::Grant { content: Some(grant::Content::Whole(set)), ..v1::Grant::default() };
     let GrantContent::Whole(set) = decode_grant(grant).unwrap().content else { panic!() };

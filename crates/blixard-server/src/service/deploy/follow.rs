@@ -132,14 +132,16 @@ fn current(
         // Running the scheduler over the whole cluster blocks log entries and lease renewals, so run it only if a VM
         // has no host.
         let is_unplaced = |vm: &Vm| vm.wanted() && vm.run.host().is_none();
-        let some_wait = vms.iter().any(|deployed| state.vms.get(&deployed.vm).is_some_and(is_unplaced));
+        let instance =
+            |id: &VmId| state.successor(id).map(|(_, second)| second).or_else(|| state.vms.get(id));
+        let some_wait = vms.iter().any(|deployed| instance(&deployed.vm).is_some_and(is_unplaced));
         let waiting = if some_wait { scheduler::plan(state, wall).waiting } else { BTreeMap::new() };
         // A VM that is stopping or being replaced may free capacity.
         let goes = |vm: &Vm| {
             let is_replaced = vm.run.generation().is_some_and(|runs| runs != vm.target);
             vm.run.host().is_some() && (is_replaced || !vm.should_keep_placement())
         };
-        let frees_capacity = some_wait && state.vms.values().any(goes);
+        let frees_capacity = some_wait && (state.rollouts.surges.len() > 1 || state.vms.values().any(goes));
         // After a recovery, no VM is placed for a fixed period (the quarantine). That period ends by itself, so the
         // placement timeout starts after it.
         if state.fencing.quarantine == blixard_core::model::Quarantine::Waiting {

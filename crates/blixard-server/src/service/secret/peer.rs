@@ -49,10 +49,12 @@ impl SecretPeerService for SecretPeerApi {
         // A stale state could still show the VM on its previous host.
         self.server.linearize().await?;
         let node = self.server.calling_member(request.extensions())?;
-        let (vm, generation) =
+        let (instance, generation) =
             (vm_id(&request.get_ref().vm)?, GenerationNumber(request.get_ref().generation));
-        let Release { ciphertexts, host_key } =
-            self.server.state.read(|state| release(state, node, &vm, generation))?;
+        let (vm, Release { ciphertexts, host_key }) = self.server.state.read(|state| {
+            let id = state.instance_name(&instance);
+            release(state, node, &id, generation).map(|release| (state.owner_of(&id).clone(), release))
+        })?;
         let mut credentials = BTreeMap::new();
         for secret in ciphertexts {
             credentials.insert(secret.id.name().to_owned(), self.server.decrypt(&secret).await?.into());
@@ -120,15 +122,17 @@ pub(super) fn release(
     let placed = state.vms.get(id).filter(|vm| vm.run.host() == Some(node));
     let vm =
         placed.ok_or_else(|| Status::permission_denied(format!("VM {id} is not placed on this host")))?;
-    let spec = vm.generations.get(&generation).and_then(|generation| state.specs.get(&generation.spec));
-    let spec = spec.filter(|spec| state.startable_specs(vm).any(|startable| startable == *spec));
-    let spec = spec.ok_or_else(|| {
+    let found =
+        vm.generations.get(&generation).and_then(|found| Some((found, state.specs.get(&found.spec)?)));
+    let found = found.filter(|(_, spec)| state.startable_specs(vm).any(|startable| startable == *spec));
+    let (found, spec) = found.ok_or_else(|| {
         Status::permission_denied(format!("generation {generation} of VM {id} is not current"))
     })?;
     let mut ciphertexts = Vec::new();
     for name in &spec.secrets {
         let secret = SecretId::new(id.tenant().clone(), name).map_err(internal)?;
-        let Some(stored) = Encrypted::of(&state.secrets, &secret) else {
+        let value = state.secrets.value_for(&secret, state.owner_of(id), found);
+        let Some(stored) = value.and_then(|value| Encrypted::of_value(&state.secrets, &secret, value)) else {
             return Err(status::rejection(&SecretRejection::Missing { vm: id.clone(), id: secret }.into()));
         };
         ciphertexts.push(stored);

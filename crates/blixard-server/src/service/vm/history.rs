@@ -3,7 +3,7 @@
 //! A followed stream does not mark the end of its existing lines. The current host is therefore read twice: once for
 //! the merge, which ends with the last line of the earlier hosts, and once for all lines after that.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::ready;
 use std::time::Duration;
 
@@ -228,7 +228,23 @@ impl VmApi {
                 warnings.push(unavailable(&self.server.state.read(|state| state.name_of(host))));
             }
         }
+        sources.extend(self.open_other_instance(current, vm, request).await);
         (sources, warnings)
+    }
+
+    /// A VM that surges has run under two names. A host that does not respond has had its warning already.
+    async fn open_other_instance(&self, current: NodeId, vm: &VmId, request: &LogsRequest) -> Vec<Source> {
+        let found = self.server.state.read(|state| {
+            let other = state.spare_name(vm)?;
+            let hosts = candidates(state, vm, current)
+                .into_keys()
+                .chain(candidates(state, &other, current).into_keys());
+            Some((hosts.chain([current]).collect::<BTreeSet<_>>(), other))
+        });
+        let Some((hosts, other)) = found else { return Vec::new() };
+        let opening =
+            hosts.into_iter().map(|host| timeout(EARLIER_HOST_TIMEOUT, self.open(host, &other, request)));
+        join_all(opening).await.into_iter().filter_map(|opened| opened.ok()?.ok()?).collect()
     }
 
     async fn open(&self, host: NodeId, vm: &VmId, request: &LogsRequest) -> Result<Option<Source>, Status> {

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
 
-use super::{Promote, Rollout};
+use super::{Promote, Rollout, UpdateStrategy};
 use crate::spec::parse::{check_schema, duplicate, range, rule_broken};
 use crate::spec::{
     Backup, Claim, Identity, Protection, Route, Routes, Spec, SpecError, SpecProblem, VmKind, VolumeKind,
@@ -15,7 +15,7 @@ use crate::spec::{
 };
 use crate::{Domain, NameError, Subnet, TenantName, VmId};
 
-const REPLICAS_MAX: u64 = 1000;
+const REPLICAS_MAX: u64 = super::REPLICAS_MAX as u64;
 const MIN_HEALTHY_MAX_MS: u64 = 86_400_000;
 
 /// The rollout settings as they are written. The comments on the fields go into the JSON schema.
@@ -70,6 +70,10 @@ struct WrittenUpdate {
     /// Names of VMs of the same tenant that are deployed first. This VM waits until each of them is healthy or, for a
     /// task, has succeeded.
     after: Vec<String>,
+    /// How a running VM is replaced in an update, a drain or a rebalance. With `surge`, a second instance boots first,
+    /// and the VM stops once that is healthy and has its traffic. Both then run for a while, so it is refused for VMs
+    /// with persistent volumes, devices or their own taps.
+    strategy: UpdateStrategy,
 }
 
 impl Default for WrittenUpdate {
@@ -83,6 +87,7 @@ impl Default for WrittenUpdate {
             promote,
             min_healthy_ms,
             after: Vec::new(),
+            strategy: UpdateStrategy::Restart,
         }
     }
 }
@@ -99,8 +104,16 @@ impl Rollout {
                 let key = error.path().to_string();
                 SpecError { key, problem: SpecProblem::Shape(error.into_inner().to_string()) }
             })?;
-        let WrittenUpdate { rollback, rollback_data, max_parallel, canary, promote, min_healthy_ms, after } =
-            update;
+        let WrittenUpdate {
+            rollback,
+            rollback_data,
+            max_parallel,
+            canary,
+            promote,
+            min_healthy_ms,
+            after,
+            strategy,
+        } = update;
         let mut keys = json.as_object().cloned().unwrap_or_default();
         keys.remove("replicas");
         keys.remove("backup");
@@ -120,8 +133,17 @@ impl Rollout {
         let spec = Spec::from_json(&Value::Object(keys))?;
         let after = parse_after(&spec.tenant, &after)?;
         let protection = Protection { backup, rollback_data };
-        let rollout =
-            Self { replicas, max_parallel, canary, promote, min_healthy_ms, after, protection, routes };
+        let rollout = Self {
+            replicas,
+            max_parallel,
+            canary,
+            promote,
+            min_healthy_ms,
+            after,
+            strategy,
+            protection,
+            routes,
+        };
         rollout.validate(&spec)?;
         Ok((spec, rollout))
     }
@@ -144,6 +166,9 @@ impl Rollout {
             if let Some(update) = update.as_object_mut().filter(|_| !self.protection.is_default()) {
                 update.insert("rollbackData".to_owned(), json!(self.protection.rollback_data));
                 keys.insert("backup".to_owned(), json!(self.protection.backup));
+            }
+            if let Some(update) = update.as_object_mut().filter(|_| !self.strategy.is_default()) {
+                update.insert("strategy".to_owned(), json!(self.strategy));
             }
             keys.insert("update".to_owned(), update);
             keys.insert("replicas".to_owned(), json!(self.replicas));
@@ -180,6 +205,9 @@ impl Rollout {
         if spec.kind == VmKind::Task && self.min_healthy() != 0 {
             let rule = "a task has no health; VMs that come after it wait until it has succeeded";
             return rule_broken("update.minHealthyMs".to_owned(), &self.min_healthy(), rule);
+        }
+        if let Some(obstacle) = spec.surge_obstacle().filter(|_| self.strategy == UpdateStrategy::Surge) {
+            return rule_broken("update.strategy".to_owned(), &"surge", obstacle);
         }
         routing::validate(&self.routes, spec)?;
         self.protection.validate(spec, self.replicas.is_some())
@@ -228,11 +256,11 @@ pub(in crate::spec) fn extend_schema(root: &mut Value) {
     let additions = [
         ("/properties", "/properties", &["backup", "replicas"][..]),
         ("/$defs/Route/properties", "/$defs/Port/properties", &Route::KEYS[..]),
-        ("/$defs", "/$defs", &["Backup", "Keep", "Promote", "RepositoryName"][..]),
+        ("/$defs", "/$defs", &["Backup", "Keep", "Promote", "RepositoryName", "UpdateStrategy"][..]),
         (
             "/$defs/WrittenUpdate/properties",
             "/$defs/Update/properties",
-            &["after", "canary", "maxParallel", "minHealthyMs", "promote", "rollbackData"][..],
+            &["after", "canary", "maxParallel", "minHealthyMs", "promote", "rollbackData", "strategy"][..],
         ),
     ];
     for (from, to, keys) in additions {

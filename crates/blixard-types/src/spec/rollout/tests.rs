@@ -181,3 +181,28 @@ fn routes_stay_out_of_the_spec() {
     health.checks[0].host: "a\r\nb" is not allowed: expected a host name such as wiki.example.org, with an optional port
     "#);
 }
+
+#[test]
+fn surge_is_refused_for_resources_that_two_instances_cannot_share() {
+    let parse = |key: &str, value: serde_json::Value| {
+        let resources = json!({ "vcpus": 1, "memoryMib": 64 });
+        Rollout::parse_with_spec(
+            &json!({ "schema": 1, "resources": resources, "update": { "strategy": "surge" }, key: value }),
+        )
+    };
+    let volume = |kind: &str| json!([{ "name": "data", "image": "data.img", "sizeMib": 1, "kind": kind }]);
+    let (spec, rollout) = parse("volumes", volume("ephemeral")).unwrap();
+    assert_eq!(
+        Rollout::parse_with_spec(&rollout.to_json_with_spec(&spec).unwrap()).unwrap().1.strategy,
+        UpdateStrategy::Surge
+    );
+    for (key, value) in [
+        ("volumes", volume("local")),
+        ("devices", json!(["0000:01:00.0"])),
+        ("interfaces", json!([{ "kind": "tap", "id": "vm-web", "mac": "02:00:00:00:00:01" }])),
+        ("vsockCid", json!(3)),
+        ("kind", json!("task")),
+    ] {
+        assert_eq!(parse(key, value).unwrap_err().key, "update.strategy", "{key}");
+    }
+}

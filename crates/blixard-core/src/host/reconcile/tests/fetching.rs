@@ -23,6 +23,7 @@ fn granted(epoch: u64, intent: Intent) -> AssignmentSet {
 fn wanted(epoch: u64, generation: u64) -> AssignmentSet {
     let (generation, sources) = (GenerationNumber(generation), vec![]);
     let run = RunIntent {
+        continues: None,
         generation,
         closure: closure("a"),
         spec: spec(100),

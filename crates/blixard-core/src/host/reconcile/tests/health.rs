@@ -267,3 +267,27 @@ fn new_daemon_keeps_a_recorded_pause_until_the_guest_runs() {
     assert!(adopted.record_pause(None, BootMillis(9000)));
     check(adopted, HEALTHY);
 }
+
+#[test]
+fn continued_unit_is_judged_by_the_new_checks_alone() {
+    let Assignment { epoch, intent: Intent::Run(mut next) } = assigned(true, true) else { panic!() };
+    (next.generation, next.continues) = (GenerationNumber(2), Some(GenerationNumber(1)));
+    let check = |checked: &blixard_types::spec::Health, checks, expected: &str| {
+        let memory = VmMemory {
+            checks,
+            checked: Some(checked.clone()),
+            ..told(memory(Some(2000)), HealthStatus::Healthy)
+        };
+        check_at(
+            3000,
+            Assignment { epoch, intent: Intent::Run(next.clone()) },
+            Some(active(1, 1)),
+            memory,
+            expected,
+        );
+    };
+    let (old, new) = (&blixard_types::spec::Health::default(), &next.spec.health);
+    check(old, Checks::Passed, "probe 2");
+    check(new, Checks::Passed, "report at 1: running 2, healthy");
+    check(new, Checks::Failed { reason: "refused".to_owned() }, "report at 1: running 2, unhealthy: refused");
+}

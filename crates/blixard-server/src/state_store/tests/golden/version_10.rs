@@ -75,6 +75,47 @@ fn version_10_log_matches_golden_digests() {
     insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-Nh+QJhKybem352b6OQ1sR4e9phPxZ5HWoOAeoG3bUWM=");
 }
 
+/// A surge to a new secret, a label that is adopted in place, a secret that is taken back, and scaling.
+#[test]
+fn version_10_changes_match_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V10 };
+    let advance = || Command::Rollout(RolloutCommand::Advance);
+    let set = |value: &str| {
+        Command::Secret(SecretCommand::Set { id: "key".parse().unwrap(), ciphertext: value.to_owned() })
+    };
+    let group = |label: &str| {
+        let Command::Deploy(mut group) = deploy("app-0", "a", |spec| spec.secrets = vec!["key".to_owned()])
+        else {
+            panic!()
+        };
+        group.vms[0].spec.labels.insert("tier".to_owned(), label.to_owned());
+        let settings = r#"{ "replicas": 1, "minHealthyMs": 0, "strategy": "surge" }"#;
+        group.rollout.settings.insert("app".parse().unwrap(), serde_json::from_str(settings).unwrap());
+        Command::Deploy(group)
+    };
+    let runs = |instance, epoch, number, health| {
+        let running = VmReport::Running { generation: GenerationNumber(number), health };
+        vec![report(1, number, instance, epoch, running), advance(), advance()]
+    };
+    let scale =
+        |replicas| Command::Rollout(RolloutCommand::Scale { group: "app".parse().unwrap(), replicas });
+    let adopt = Command::Secret(SecretCommand::AdoptKey { fingerprint: Sha256Hash([1; 32]) });
+    let log = [
+        members(),
+        vec![announce(1), announce(2), adopt, set("AAAA"), group("a"), place("app-0", 1, 1)],
+        runs("app-0", 1, 1, HealthStatus::Healthy),
+        vec![set("BBBB"), place("app-0--surge", 1, 2)],
+        runs("app-0--surge", 2, 2, HealthStatus::Healthy),
+        vec![report(1, 9, "app-0", 1, VmReport::Stopped), group("b")],
+        runs("app-0--surge", 2, 3, HealthStatus::Healthy),
+        vec![set("CCCC"), place("app-0--surge", 1, 3)],
+        runs("app-0", 3, 4, HealthStatus::Unhealthy { reason: "no answer".to_owned() }),
+        vec![scale(2), scale(0), advance()],
+    ];
+    let digests = made_of(log.concat());
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-iJxg6GBcnkyBvqGCcIyMpwZHDBx2C1iDET9tHX+O9oA=");
+}
+
 /// A snapshot, its restore, a failed and a successful backup, a cancelled export, and a deletion.
 #[test]
 fn version_10_operations_match_golden_digests() {

@@ -15,6 +15,7 @@ pub(super) fn flake(runner: &str, replicas: u32) -> Command {
     let mut all = definitions.reduce(|all, one| Deploy { vms: [all.vms, one.vms].concat(), ..one }).unwrap();
     let (replicas, after) = (Some(replicas), vec!["store".parse().unwrap()]);
     let settings = Rollout {
+        strategy: blixard_types::spec::UpdateStrategy::Restart,
         protection: blixard_types::spec::Protection::default(),
         routes: [].into(),
         replicas,

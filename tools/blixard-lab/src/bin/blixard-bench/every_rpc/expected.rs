@@ -88,9 +88,28 @@ pub(super) fn cases(objects: &Objects) -> Vec<Case> {
         admin(objects),
         daemon(),
         plans(objects),
+        secrets(),
         changes(objects),
     ];
     groups.into_iter().flatten().collect()
+}
+
+fn secrets() -> Vec<Case> {
+    let value = |text: &'static str| v1::SetSecretRequest {
+        secret: SECRET.to_owned(),
+        value: text.into(),
+        ..Default::default()
+    };
+    let named = v1::SecretRequest { secret: SECRET.to_owned(), ..Default::default() };
+    let apply = v1::ApplySecretsRequest { secrets: vec![SECRET.to_owned()], ..Default::default() };
+    let unstaged = |case: Case| case.failing(Code::FailedPrecondition);
+    vec![
+        case("SecretService/Set", Level::Deployer, Scope::Object, &value("new")),
+        case("SecretService/Rollback", Level::Deployer, Scope::Object, &named),
+        unstaged(case("SecretService/Apply", Level::Deployer, Scope::Object, &apply)),
+        unstaged(case("SecretService/Discard", Level::Deployer, Scope::Object, &named)),
+        case("SecretService/Stage", Level::Deployer, Scope::Object, &value("next")),
+    ]
 }
 
 /// Methods that are not in Blixard's descriptors.
@@ -297,6 +316,7 @@ fn deployments() -> Vec<Case> {
     let get = v1::GetDeploymentRequest { number: 1, stale: false };
     let control = v1::ControlDeploymentRequest { number: 1, ..Default::default() };
     let rollback = v1::RollbackRequest { to: Some(1), ..Default::default() };
+    let scale = v1::ScaleRequest { group: VM.to_owned(), replicas: 2, ..Default::default() };
     let rollback_vm = v1::RollbackVmRequest { vm: VM.to_owned(), ..Default::default() };
     let rejected = |case: Case| case.failing(Code::FailedPrecondition);
     vec![
@@ -310,6 +330,7 @@ fn deployments() -> Vec<Case> {
         rejected(case("DeploymentService/Rollback", Deployer, Object, &rollback)),
         rejected(case("DeploymentService/PreviewRollback", Deployer, Object, &rollback)),
         rejected(case("DeploymentService/RollbackVm", Deployer, Object, &rollback_vm)),
+        rejected(case("DeploymentService/Scale", Deployer, Object, &scale)),
     ]
 }
 
@@ -446,12 +467,6 @@ fn changes(objects: &Objects) -> Vec<Case> {
             &v1::SetDesiredRequest { vm: vm(), desired: running, ..Default::default() },
         ),
         case("VmService/Restart", Operator, Object, &v1::RestartVmRequest { vm: vm(), ..Default::default() }),
-        case(
-            "SecretService/Set",
-            Deployer,
-            Object,
-            &v1::SetSecretRequest { secret: secret(), value: "new".into(), ..Default::default() },
-        ),
         case(
             "SecretService/Delete",
             Deployer,

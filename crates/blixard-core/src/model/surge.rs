@@ -1,0 +1,97 @@
+//! The second instance of a VM with `update.strategy = "surge"`. See docs/design/rollouts.md.
+//!
+//! The second instance is a temporary VM named `NAME--surge`. When it is healthy, the two records exchange their
+//! placements. A running unit cannot be renamed, so from then on hosts know each record by the name of the other.
+
+use blixard_types::spec::UpdateStrategy;
+use blixard_types::{NodeId, VmId};
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterState, Step, StepPhase, Vm};
+
+const SUFFIX: &str = "--surge";
+
+/// Why a VM has a second instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Surge {
+    /// It boots the goal of the VM's step.
+    Update,
+    /// It boots the same generation on another host.
+    Move { from: NodeId },
+    /// It is being deleted: it has been replaced, has failed, or is no longer needed.
+    Ending,
+}
+
+/// The name of a VM's second instance, unless that would be too long.
+#[must_use]
+pub fn second_name(id: &VmId) -> Option<VmId> {
+    VmId::new(id.tenant().clone(), format!("{}{SUFFIX}", id.name()).parse().ok()?).ok()
+}
+
+/// The inverse of [`second_name`].
+#[must_use]
+pub fn first_name(id: &VmId) -> Option<VmId> {
+    VmId::new(id.tenant().clone(), id.name().as_str().strip_suffix(SUFFIX)?.parse().ok()?).ok()
+}
+
+impl ClusterState {
+    /// Whether the VM's unit sets `update.strategy = "surge"`.
+    #[must_use]
+    pub fn has_surge_strategy(&self, id: &VmId) -> bool {
+        let settings = self.rollouts.settings.get(self.future_unit(id));
+        settings.is_some_and(|settings| settings.strategy == UpdateStrategy::Surge)
+    }
+
+    /// The VM of which this is the second instance, or else the VM itself.
+    #[must_use]
+    pub fn owner_of<'a>(&'a self, id: &'a VmId) -> &'a VmId {
+        let owner = first_name(id).and_then(|first| self.rollouts.surges.get_key_value(&first));
+        owner.map_or(id, |(owner, _)| owner)
+    }
+
+    /// Translates the name of a VM to the name by which hosts know its instance, and back.
+    #[must_use]
+    pub fn instance_name(&self, id: &VmId) -> VmId {
+        let swapped = &self.rollouts.swapped;
+        let other = if swapped.contains(id) {
+            second_name(id)
+        } else {
+            first_name(id).filter(|first| swapped.contains(first))
+        };
+        other.unwrap_or_else(|| id.clone())
+    }
+
+    /// The VM's second name, if one of its instances has it or may have had it.
+    #[must_use]
+    pub fn spare_name(&self, id: &VmId) -> Option<VmId> {
+        let is_paired = self.rollouts.surges.contains_key(id) || self.rollouts.swapped.contains(id);
+        let second = (is_paired || self.has_surge_strategy(id)).then(|| second_name(id))??;
+        (is_paired || !self.vms.contains_key(&second)).then_some(second)
+    }
+
+    /// The second instance that is about to take over from the VM.
+    #[must_use]
+    pub fn successor(&self, id: &VmId) -> Option<(&VmId, &Vm)> {
+        self.rollouts.surges.get(id).filter(|surge| **surge != Surge::Ending)?;
+        self.vms.get_key_value(&second_name(id)?)
+    }
+
+    /// The second instance that boots the goal of the VM's step.
+    #[must_use]
+    pub fn booting_goal(&self, id: &VmId) -> Option<(&VmId, &Vm)> {
+        self.rollouts.surges.get(id).filter(|surge| **surge == Surge::Update)?;
+        self.successor(id)
+    }
+
+    /// Whether a step has yet to change the VM's target.
+    pub(crate) fn is_pending(&self, id: &VmId, step: &Step) -> bool {
+        step.phase == StepPhase::Waiting || !step.is_finished() && self.booting_goal(id).is_some()
+    }
+
+    /// Whether the VM must not run until hosts know it by its own name again, under which they keep its data.
+    pub(crate) fn needs_own_name(&self, id: &VmId, vm: &Vm) -> bool {
+        self.rollouts.swapped.contains(id)
+            && self.target_spec(vm).is_some_and(|spec| spec.surge_obstacle().is_some())
+    }
+}

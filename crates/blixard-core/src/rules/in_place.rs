@@ -1,0 +1,86 @@
+//! Generations that replace one another without a restart, because the guest cannot see their difference.
+
+use std::collections::BTreeMap;
+
+use blixard_types::spec::{Health, Placement, Update, VmKind};
+use blixard_types::{GenerationNumber, Spec, VmId};
+
+use crate::model::{ClusterState, Feature, HealthStatus, Phase, Run, Step, Vm};
+
+/// A service's spec without the keys that only the cluster uses. modules/guest/default.nix keeps the same keys out of
+/// the runner.
+pub(crate) fn guest_view(spec: &Spec) -> Spec {
+    let mut spec = spec.clone();
+    if spec.kind == VmKind::Service {
+        spec.labels.clear();
+        // It decides whether the unit depends on the lease.
+        spec.placement = Placement { on_partition: spec.placement.on_partition, ..Placement::default() };
+        (spec.health, spec.update) = (Health::default(), Update::default());
+        spec.ports.values_mut().for_each(|port| port.publish = None);
+        spec.network.iter_mut().for_each(|network| network.allow_from.clear());
+    }
+    spec
+}
+
+pub(crate) fn guest_sees_same(first: &Spec, second: &Spec) -> bool {
+    first == second || guest_view(first) == guest_view(second)
+}
+
+impl ClusterState {
+    /// The specs of two generations, if a guest that runs one also runs the other.
+    fn alike(&self, vm: &Vm, first: GenerationNumber, second: GenerationNumber) -> Option<[&Spec; 2]> {
+        let (first, second) = (vm.generations.get(&first)?, vm.generations.get(&second)?);
+        let specs = [self.specs.get(&first.spec)?, self.specs.get(&second.spec)?];
+        let is_alike = self.has(Feature::InPlaceUpdates)
+            && (&first.closure, first.secrets_at) == (&second.closure, second.secrets_at)
+            && specs[0].kind == VmKind::Service
+            && guest_sees_same(specs[0], specs[1]);
+        is_alike.then_some(specs)
+    }
+
+    /// Whether the VM's running guest can become this generation.
+    pub(crate) fn can_adopt(&self, vm: &Vm, goal: GenerationNumber) -> bool {
+        let Run::Placed { node, phase: Phase::Running { generation, .. }, .. } = vm.run else { return false };
+        let session = self.nodes.get(&node).and_then(|node| node.session.as_ref());
+        generation != goal
+            && session.is_some_and(|session| session.facts.machine_version.has(Feature::InPlaceUpdates))
+            && self.alike(vm, generation, goal).is_some()
+    }
+
+    /// Whether the VM reaches this generation without a restart or a move.
+    pub(crate) fn updates_in_place(&self, id: &VmId, vm: &Vm, goal: GenerationNumber) -> bool {
+        let generation = vm.generations.get(&goal).filter(|_| self.can_adopt(vm, goal));
+        let found = generation.and_then(|generation| Some((generation, self.specs.get(&generation.spec)?)));
+        found.is_some_and(|(generation, spec)| {
+            self.stays(&BTreeMap::from([(id, spec)]), id, &generation.system, spec)
+        })
+    }
+
+    /// The generation with which the VM's unit was started, if that unit may go on as the target generation.
+    pub(crate) fn continued_generation(&self, vm: &Vm) -> Option<GenerationNumber> {
+        let running = vm.run.generation()?;
+        if running == vm.target {
+            vm.booted
+        } else {
+            self.can_adopt(vm, vm.target).then(|| vm.booted.unwrap_or(running))
+        }
+    }
+
+    /// Whether the VM is healthy on its target generation, or on one that it is about to exchange for that in place.
+    #[must_use]
+    pub fn is_up(&self, vm: &Vm) -> bool {
+        let is_healthy =
+            matches!(vm.run, Run::Placed { phase: Phase::Running { health: HealthStatus::Healthy, .. }, .. });
+        self.runs_healthy(vm)
+            || is_healthy
+                && vm.should_keep_placement()
+                && !self.is_offline(vm)
+                && self.can_adopt(vm, vm.target)
+    }
+
+    /// Whether a step changes neither the guest nor its checks, so that watching its health would prove nothing.
+    pub(crate) fn is_cosmetic(&self, id: &VmId, step: &Step) -> bool {
+        let specs = self.vms.get(id).and_then(|vm| self.alike(vm, step.before?, step.after));
+        specs.is_some_and(|[before, after]| before != after && before.health == after.health)
+    }
+}
