@@ -55,6 +55,32 @@ lib.runTests {
   ];
   testScalingKeepsTheRunner = is (runner { replicas = 1; }).outPath (runner group).outPath;
   testOrderKeepsTheRunner = is (runner { }).outPath (runner { update.after = [ "db" ]; }).outPath;
+  testUnseenKeysKeepTheRunner =
+    is (runner { ports.http.port = 80; }).outPath
+      (runner {
+        labels.app = "shop";
+        placement.priority = 5;
+        update = {
+          strategy = "surge";
+          rollback = false;
+        };
+        network.allowFrom = [ "ops" ];
+        ports.http = {
+          port = 80;
+          publish = 8080;
+        };
+        health = {
+          deadlineMs = "5m";
+          checks = lib.singleton {
+            kind = "http";
+            port = 80;
+            path = "/ready";
+          };
+        };
+      }).outPath;
+  testGuestPortChangesTheRunner = is false (
+    (runner { ports.http.port = 80; }).outPath == (runner { ports.http.port = 81; }).outPath
+  );
   testHostChoosesTheIdentityOfReplicas = is [ { } true ] [
     (settings group).identity
     (settings group).hostKey

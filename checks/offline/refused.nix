@@ -244,6 +244,10 @@ in
     replicas = 2;
     identity.enable = false;
   } "from the identity disk; set blixard.vm.identity.enable = true";
+  surge-with-device = ofGuest {
+    update.strategy = "surge";
+    devices = [ "0000:01:00.0" ];
+  } "so it is refused for PCI devices";
   no-replicas = ofGuest { replicas = 0; } "blixard.vm.replicas";
   canary-without-replicas = ofGuest { update.canary = 1; } "blixard.vm.update.canary: there are more";
   parallel-without-replicas = ofGuest { update.maxParallel = 2; } "blixard.vm.update.maxParallel: this";

@@ -176,13 +176,31 @@ let
       update = spec.update // lib.filterAttrs (isSet options.blixard.vm.update) cfg.update;
     };
 
+  # The runner's copy of a service's spec has the defaults of the keys that the guest cannot see, so that changing them
+  # restarts nothing. crates/blixard-core/src/rules/in_place.rs lists the same keys.
+  defaultsOf = declared: lib.mapAttrs (name: _: declared.${name}.default);
+  unseen = lib.optionalAttrs (cfg.kind == "service") (
+    {
+      labels = { };
+      update = defaultsOf options.blixard.vm.update spec.update;
+      placement =
+        spec.placement // defaultsOf options.blixard.vm.placement (removeAttrs spec.placement [ "onPartition" ]);
+      health = defaultsOf options.blixard.vm.health (only [ "activeForMs" "deadlineMs" ] spec.health) // {
+        # A command's store paths must stay in the closure.
+        checks = lib.filter (check: builtins.hasContext (builtins.toJSON check)) spec.health.checks;
+      };
+    }
+    // lib.optionalAttrs (spec ? ports) { ports = lib.mapAttrs (_: port: port // { publish = null; }) spec.ports; }
+    // lib.optionalAttrs (spec ? network) { network = spec.network // { allowFrom = [ ]; }; }
+  );
+
   runner =
     pkgs.runCommand "microvm-${config.networking.hostName}"
       {
         passAsFile = [ "spec" ];
         # This copy is only informative. It shows the former default for `auto`, because another text would change
         # the store path of every runner and restart every guest.
-        spec = builtins.toJSON (lib.recursiveUpdate { placement.onPartition = "stop"; } spec);
+        spec = builtins.toJSON (lib.recursiveUpdate { placement.onPartition = "stop"; } (spec // unseen));
         passthru = plain.passthru or { } // {
           blixard = cfg.spec;
         };

@@ -12,6 +12,16 @@ let
   ofReplicas = assertion: message: check (hasReplicas -> assertion) "blixard.vm.replicas: ${message}";
   # Stronger than the `mkDefault` of `mkMicrovms` and default.nix, and weaker than the user's own value.
   unset = value: lib.mkIf hasReplicas (lib.mkOverride 900 value);
+  surgeObstacles = lib.attrNames (
+    lib.filterAttrs (_: applies: applies) {
+      "a task" = cfg.kind == "task";
+      "persistent volumes" = lib.any ({ kind, ... }: kind != "ephemeral") cfg.volumes;
+      "PCI devices" = cfg.devices != [ ];
+      "taps in blixard.vm.interfaces" = lib.any ({ kind, ... }: kind != "user") cfg.interfaces;
+      "the network mode \"lan\"" = cfg.network.mode == "lan";
+      "blixard.vm.vsockCid" = cfg.vsockCid != null;
+    }
+  );
 in
 {
   networking.hostName = unset "";
@@ -29,6 +39,9 @@ in
     (ofReplicas (cfg.vsockCid == null) "the replicas would share blixard.vm.vsockCid; remove it.")
     (ofReplicas (lib.all ({ kind, ... }: kind != "shared") cfg.volumes)
       "the replicas would write to the same shared volume; use a local volume, of which each gets its own."
+    )
+    (check (cfg.update.strategy == "surge" -> surgeObstacles == [ ])
+      "blixard.vm.update.strategy: \"surge\" runs two instances at once, so it is refused for ${lib.concatStringsSep " and for " surgeObstacles}; use \"restart\"."
     )
     (check (cfg.update.canary <= (if hasReplicas then cfg.replicas else 0))
       "blixard.vm.update.canary: there are more canaries than replicas; lower it, or raise blixard.vm.replicas."

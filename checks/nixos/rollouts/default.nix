@@ -1,4 +1,4 @@
-# Scales a group of replicas, updates it one replica at a time, and rolls the update back.
+# Scales a group of replicas, updates it one replica at a time, and rolls the update back. Then one replica surges.
 {
   blixard,
   infra,
@@ -15,6 +15,7 @@ let
         environment.etc."version".text = version;
         blixard.vm = {
           replicas = 1;
+          secrets = [ "key" ];
           ports.http = {
             port = 80;
             publish = 8080;
@@ -28,7 +29,7 @@ let
         };
       };
     };
-  flake = version: replicas: {
+  flake = version: replicas: keys: {
     source = "${
       infra.flakeWith ''blixard.deployment.onFailure = "revert-all";'' ''
         {
@@ -38,6 +39,8 @@ let
             blixard.vm = {
               replicas = ${toString replicas};
               update.minHealthyMs = "1s";
+              secrets = [ "key" ];
+              ${keys}
               ports.http = { port = 80; publish = 8080; };
               health.checks = [ { kind = "tcp"; port = 80; } ];
             };
@@ -57,9 +60,10 @@ in
     virtualisation.memorySize = 6144;
     virtualisation.additionalPaths = infra.sources ++ runnersOf "one" ++ runnersOf "two";
     environment.etc = {
-      "single/flake.nix" = flake "one" 1;
-      "scaled/flake.nix" = flake "one" 2;
-      "updated/flake.nix" = flake "two" 2;
+      "single/flake.nix" = flake "one" 1 "";
+      "scaled/flake.nix" = flake "one" 2 "";
+      "updated/flake.nix" = flake "two" 2 "";
+      "labelled/flake.nix" = flake "one" 1 ''update.strategy = "surge"; labels.tier = "gold";'';
     };
   };
 }
