@@ -15,6 +15,7 @@ use blixard_types::{Epoch, NodeId, Revision, VmId};
 
 use crate::budget::BudgetCheck;
 use crate::invariants::InvariantChecker;
+use crate::profile::FaultProfile;
 use crate::server::value_in;
 
 /// Strips the node name, which is resolved when the event is read and may change.
@@ -41,7 +42,12 @@ struct Inner {
 
 impl EventHistory {
     /// Records a server's events that are not yet in the history, and checks the unavailability budget.
-    pub(crate) fn record(&self, state_store: &StateStore, invariants: &InvariantChecker) {
+    pub(crate) fn record(
+        &self,
+        state_store: &StateStore,
+        invariants: &InvariantChecker,
+        profile: &FaultProfile,
+    ) {
         let mut inner = self.lock();
         state_store.read(|state| {
             let newest = state.applied.revision();
@@ -53,9 +59,10 @@ impl EventHistory {
                 Err(_) => inner.lost = true,
             }
             inner.up_to = newest;
-            inner.over = state.vms.iter().map(|(id, vm)| (id.clone(), newest_ended(vm))).collect();
+            inner.over =
+                state.vms.iter().map(|(id, vm)| (state.instance_name(id), newest_ended(vm))).collect();
             inner.retired = state.retired_epoch;
-            if let Some(violation) = inner.budget.look(state) {
+            if let Some(violation) = inner.budget.look(state, profile) {
                 invariants.violate(violation);
             }
         });

@@ -15,6 +15,7 @@ use blixard_host::guest::Guests;
 use blixard_host::{AccessError, Host, Offload, ServerAccess};
 use blixard_proto::Hello;
 use blixard_proto::v1::host_service_client::HostServiceClient;
+use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_server::{Server, succession};
 use blixard_types::DaemonId;
 use blixard_types::spec::Check;
@@ -101,6 +102,11 @@ impl ServerAccess for Leader {
         let channel = leader.map(|leader| HostServiceClient::new(self.channels.to(leader)));
         let unknown = || AccessError { reason: "no leader is known".to_owned() };
         Box::pin(std::future::ready(channel.ok_or_else(unknown)))
+    }
+
+    fn secrets(&self) -> BoxFuture<'_, Result<SecretPeerServiceClient<Channel>, AccessError>> {
+        let own = self.channels.to(self.log.raft_status().node);
+        Box::pin(std::future::ready(Ok(SecretPeerServiceClient::new(own))))
     }
 
     fn moved(&self) -> BoxFuture<'_, ()> {

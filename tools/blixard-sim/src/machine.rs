@@ -272,7 +272,7 @@ impl SimMachine {
     /// The host agent's directory layout.
     pub(crate) fn layout(&self) -> HostLayout {
         HostLayout {
-            secrets_dir: "/nonexistent/secrets".to_owned(),
+            secrets_dir: self.0.dir.path().join("secrets").display().to_string(),
             state_dir: self.0.dir.path().join("state").display().to_string(),
             epochs_dir: self.epochs().display().to_string(),
             ..HostLayout::default()

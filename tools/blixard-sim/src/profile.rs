@@ -47,8 +47,21 @@ pub struct FaultProfile {
     pub program: Program,
     /// Whether one VM of the workload has replicas, and is updated by rollouts.
     pub has_replicas: bool,
+    /// How that group changes.
+    pub changes: Changes,
     /// A rule that is broken on purpose.
     pub broken: Option<BrokenRule>,
+}
+
+/// The changes that the workload makes to its group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Changes {
+    /// It gets new runners.
+    Runners,
+    /// It also gets new secrets and labels, and is scaled.
+    All,
+    /// Like `All`, and the group and one other VM set `update.strategy = "surge"`.
+    Surging,
 }
 
 /// What runs on a node.
@@ -180,6 +193,8 @@ impl FaultProfile {
             Self::fencing(),
             Self::outages(),
             Self::rollouts(),
+            Self::changes(),
+            Self::surges(),
         ]
     }
 
@@ -195,6 +210,7 @@ impl FaultProfile {
             faults: faults.to_vec(),
             program: Program::Registers,
             has_replicas: false,
+            changes: Changes::Runners,
             broken: None,
         }
     }
@@ -266,6 +282,16 @@ impl FaultProfile {
     /// Like `cluster`, while the replicas of a group are updated one by one.
     pub fn rollouts() -> Self {
         Self { name: "rollouts", has_replicas: true, ..Self::cluster() }
+    }
+
+    /// Like `rollouts`, with secrets, labels and `vm scale`.
+    pub fn changes() -> Self {
+        Self { name: "changes", changes: Changes::All, ..Self::rollouts() }
+    }
+
+    /// Like `changes`, with second instances.
+    pub fn surges() -> Self {
+        Self { name: "surges", changes: Changes::Surging, ..Self::rollouts() }
     }
 
     /// Members are added and removed, with network faults and crashes.

@@ -16,27 +16,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_closure::FileSigner;
-use blixard_core::model::command::{Command, MembershipCommand};
+use blixard_core::model::command::{Command, MembershipCommand, SecretCommand};
 use blixard_core::model::timings::Profile;
 use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{ClusterState, EVENTS_KEPT, Role, Roles};
 use blixard_core::ports::Clock;
 use blixard_core::ports::consensus::SharedConsensus;
-use blixard_pki::KeyFiles;
+use blixard_pki::{ClusterKey, KeyFiles};
 use blixard_raft::RaftNode;
 use blixard_server::leader::leases::LeaseRequests;
 use blixard_server::roots::BuildsInFlight;
 use blixard_server::{
-    Builder, Forwarding, Keyring, LeaseManagerHandle, Server, StateStore, bootstrap, leader, roots, services,
+    Builder, CallingNode, Forwarding, Keyring, LeaseManagerHandle, LocalUser, Server, StateStore, bootstrap,
+    leader, roots, services,
 };
 use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tonic::service::interceptor::InterceptedService;
+use tonic::{Request, Status};
 
 use crate::machine::SimMachine;
 use crate::net::End;
-use crate::profile::BrokenRule;
+use crate::profile::{BrokenRule, Changes};
 use crate::shared::{Phase, Shared};
 pub(crate) use channels::Channels;
 use outside::{NoConsoles, Outside};
@@ -72,6 +75,9 @@ pub(crate) fn compose(
     let machine = shared.machine(id);
     let clock: Arc<dyn Clock> = machine.as_ref().map_or(outside.clone(), SimMachine::clock);
     let (leases, lease_requests) = LeaseManagerHandle::new();
+    if shared.profile.changes != Changes::Runners {
+        keys(machine.as_ref()).save_cluster_key(&cluster_key()?).ok()?;
+    }
     let server = Server {
         audit: blixard_server::AuditLog::disabled(),
         node: id,
@@ -166,9 +172,25 @@ pub(crate) async fn serve(server: Server, builds: BuildsInFlight, ends: mpsc::Un
         .add_service(services.join)
         .add_service(services.deploy)
         .add_service(services.placement)
+        .add_service(services.deployment)
+        .add_service(services.secret)
+        .add_service(InterceptedService::new(services.secret_peer, as_local_root))
         .add_service(services.vm);
     // Returns when the node leaves the network.
     drop(router.serve_with_incoming(incoming).await);
+}
+
+/// Simulated nodes have no certificates, so each host fetches secrets from its own server.
+#[expect(clippy::unnecessary_wraps, reason = "an interceptor returns a result")]
+fn as_local_root(mut request: Request<()>) -> Result<Request<()>, Status> {
+    request.extensions_mut().remove::<CallingNode>();
+    request.extensions_mut().insert(LocalUser(0));
+    Ok(request)
+}
+
+/// Every machine starts with this key, so that ciphertexts are the same in each run.
+fn cluster_key() -> Option<ClusterKey> {
+    ClusterKey::from_hex(&"11".repeat(32)).ok()
 }
 
 fn name(text: &str) -> Option<NodeName> {
@@ -192,6 +214,9 @@ pub(crate) async fn prepare(shared: Shared, server: Server) {
             commands.push(Command::Membership(MembershipCommand::SetAddress { node, address }));
         }
     }
+    let key = cluster_key().filter(|_| shared.profile.changes != Changes::Runners);
+    commands
+        .extend(key.map(|key| Command::Secret(SecretCommand::AdoptKey { fingerprint: key.fingerprint() })));
     let proposer = server.proposer();
     for command in commands {
         while proposer.propose(proposer.fresh_request(), command.clone()).await.is_err() {

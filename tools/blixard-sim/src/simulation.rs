@@ -69,6 +69,8 @@ pub struct Report {
     pub hosts_lost: usize,
     /// How often a rollout or a drain stopped a serving replica.
     pub replica_stops: usize,
+    /// How often a second instance took over from its VM.
+    pub takeovers: usize,
     /// Number of workload requests that were accepted.
     pub desired_state_requests: u64,
     /// Duration in simulated time.
@@ -134,6 +136,7 @@ pub fn run(profile: &FaultProfile, seed: u64) -> Report {
         executions: shared.executions.count(),
         hosts_lost: shared.event_history.count("node-lost"),
         replica_stops: shared.event_history.replica_stops(),
+        takeovers: shared.event_history.count("instance-replaced"),
         desired_state_requests: shared.workload.granted(),
         elapsed: simulation.sim.elapsed(),
     }
@@ -189,7 +192,7 @@ impl Simulation {
         self.shared.time.set(now);
         self.step_machines();
         for (_, state_store) in checks::state_stores(&self.shared) {
-            self.shared.event_history.record(&state_store, &self.shared.invariants);
+            self.shared.event_history.record(&state_store, &self.shared.invariants, &self.shared.profile);
         }
         for id in self.shared.nodes() {
             if self.restarts.contains_key(&id) {

@@ -12,8 +12,10 @@ use blixard_pki::JoinToken;
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::deploy_event::Event;
 use blixard_proto::v1::deploy_service_client::DeployServiceClient;
+use blixard_proto::v1::deployment_service_client::DeploymentServiceClient;
+use blixard_proto::v1::secret_service_client::SecretServiceClient;
 use blixard_proto::v1::vm_service_client::VmServiceClient;
-use blixard_proto::v1::{Admission, DeployRequest, Desired, FlakeSource};
+use blixard_proto::v1::{Admission, DeployRequest, Desired, FlakeSource, ScaleRequest, SetSecretRequest};
 use blixard_proto::v1::{CreateTokenRequest, InitRequest, RemoveNodeRequest, SetFailoverRequest};
 use blixard_proto::v1::{DeleteVmRequest, RestartVmRequest, SetAdmissionRequest, SetDesiredRequest};
 use blixard_types::{NodeId, VmId};
@@ -21,7 +23,7 @@ use bytes::Bytes;
 use tonic::{Code, Status};
 
 use crate::budget;
-use crate::profile::BrokenRule;
+use crate::profile::{BrokenRule, Changes};
 use crate::rng::SeededRng;
 use crate::server::Channels;
 use crate::shared::{Phase, Shared};
@@ -89,6 +91,10 @@ impl Progress {
 enum UserRequest {
     /// Deploy new versions of these VMs.
     Deploy(Vec<u64>),
+    /// Deploy the group's latest runner with a new label.
+    Relabel,
+    SetSecret,
+    Scale(u64),
     Restart(u64),
     Stop(u64),
     Run(u64),
@@ -109,11 +115,13 @@ fn name(vm: u64) -> String {
 
 /// Returns the address of a VM's health check.
 pub(crate) fn address_of(vm: &VmId) -> String {
-    format!("10.0.0.{}:80", vm.name().to_string().trim_start_matches("vm-"))
+    format!("10.0.0.{}:80", vm.name().to_string().trim_start_matches("vm-").trim_end_matches("--surge"))
 }
 
 struct Workload {
     removal_seed: u64,
+    /// The version of the group's latest runner.
+    runner: AtomicU64,
     shared: Shared,
     channels: Channels,
     rng: SeededRng,
@@ -122,12 +130,21 @@ struct Workload {
 /// Runs the workload until its simulated host stops.
 pub(crate) async fn run(shared: Shared, me: NodeId) -> turmoil::Result {
     let (channels, rng) = (Channels::new(shared.net.clone(), me), shared.rng.fork());
-    let workload = Workload { removal_seed: rng.number(), shared: shared.clone(), channels, rng };
+    let workload = Workload {
+        removal_seed: rng.number(),
+        runner: AtomicU64::new(0),
+        shared: shared.clone(),
+        channels,
+        rng,
+    };
     while !shared.workload.0.begins.load(Ordering::Relaxed) {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     if shared.profile.spare > 0 {
         workload.retry_until_accepted(&UserRequest::Token).await;
+    }
+    if shared.profile.changes != Changes::Runners {
+        workload.retry_until_accepted(&UserRequest::SetSecret).await;
     }
     workload.retry_until_accepted(&UserRequest::Deploy((1..=VMS).collect())).await;
     if shared.profile.broken == Some(BrokenRule::IgnoresResume) {
@@ -190,6 +207,14 @@ impl Workload {
                 UserRequest::ResumeFailover
             });
         }
+        if profile.changes != Changes::Runners && self.rng.chance(350) {
+            let scale = UserRequest::Scale(self.rng.below(5));
+            return Some(match self.rng.below(4) {
+                0 => UserRequest::Relabel,
+                1 => scale,
+                _ => UserRequest::SetSecret,
+            });
+        }
         Some(match self.rng.below(100) {
             0..=29 => UserRequest::Deploy((1..=VMS).filter(|_| self.rng.chance(500)).collect()),
             // A user may stop any number of replicas, so the group gets only requests that share its budget.
@@ -249,7 +274,8 @@ impl Workload {
     async fn ask(&self, action: &UserRequest) -> Result<(), Status> {
         let request = self.request_id();
         let source = match action {
-            UserRequest::Deploy(vms) => Some(self.flake(vms)),
+            UserRequest::Deploy(vms) => Some(self.flake(vms, false)),
+            UserRequest::Relabel => Some(self.flake(&[budget::GROUP], true)),
             _ => None,
         };
         loop {
@@ -274,12 +300,17 @@ impl Workload {
     }
 
     /// Adds a flake to every server's store, as if it had been uploaded.
-    fn flake(&self, vms: &[u64]) -> FlakeSource {
+    fn flake(&self, vms: &[u64], keeps_runner: bool) -> FlakeSource {
         let version = self.shared.fresh_value();
+        let runner = if keeps_runner { self.runner.load(Ordering::Relaxed) } else { version };
+        if vms.contains(&budget::GROUP) {
+            self.runner.store(runner, Ordering::Relaxed);
+        }
         let flake = vms.iter().map(|vm| {
             let mut spec = serde_json::json!({
                 "schema": 1,
                 "resources": { "vcpus": 1, "memoryMib": 512 },
+                "labels": { "version": version.to_string() },
                 "health": {
                     "activeForMs": 200,
                     "checks": [{ "kind": "tcp", "address": format!("10.0.0.{vm}:80") }],
@@ -287,7 +318,7 @@ impl Workload {
             });
             crate::outages::adapt_spec(&self.shared.profile, *vm, &mut spec);
             budget::adapt_spec(&self.shared.profile, *vm, &mut spec);
-            FakeVm::version(&name(*vm), &version.to_string(), spec)
+            FakeVm::version(&name(*vm), &runner.to_string(), spec)
         });
         let flake = FakeFlake::Vms(flake.collect());
         let mut source =
@@ -323,7 +354,22 @@ impl Workload {
             ..SetAdmissionRequest::default()
         };
         match action {
-            UserRequest::Deploy(_) => return self.deploy(server, request_id, source.cloned()).await,
+            UserRequest::Deploy(_) | UserRequest::Relabel => {
+                return self.deploy(server, request_id, source.cloned()).await;
+            }
+            UserRequest::SetSecret => {
+                let body = SetSecretRequest {
+                    request_id,
+                    secret: budget::SECRET.to_owned(),
+                    value: request.clone(),
+                };
+                drop(SecretServiceClient::new(channel).set(body).await?);
+            }
+            UserRequest::Scale(count) => {
+                let replicas = u32::try_from(*count).unwrap_or_default();
+                let body = ScaleRequest { request_id, group: name(budget::GROUP), replicas };
+                drop(DeploymentServiceClient::new(channel).scale(body).await?);
+            }
             UserRequest::Restart(vm) => {
                 let body = RestartVmRequest { request_id, vm: name(*vm), ..RestartVmRequest::default() };
                 drop(vms.restart(body).await?);

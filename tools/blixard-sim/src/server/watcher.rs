@@ -59,14 +59,8 @@ impl WatchLog {
     /// Records an event. Returns whether it is a duplicate or out of order.
     fn record(&mut self, event: Event) -> bool {
         let last = self.events.last().map_or(0, |last| last.revision);
-        let again = event.revision <= self.whole
-            || event.revision < last
-            || self
-                .events
-                .iter()
-                .rev()
-                .take_while(|received| received.revision == event.revision)
-                .any(|received| *received == event);
+        // One revision can have equal events, so a repetition within it shows only in the final count.
+        let again = event.revision <= self.whole || event.revision < last;
         if event.revision > last {
             // The previous revision is now complete.
             self.whole = self.whole.max(last);

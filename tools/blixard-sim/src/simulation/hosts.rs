@@ -32,7 +32,11 @@ fn matches_state(shared: &Shared, state: &ClusterState) -> Result<(), String> {
         if !well || *generation != vm.target {
             return Err(format!("{id} is not healthy at its target generation: {:?}", vm.run));
         }
-        let text = Executed { vm: id.clone(), epoch: *epoch, generation: *generation };
+        let text = Executed {
+            vm: state.instance_name(id),
+            epoch: *epoch,
+            generation: vm.booted.unwrap_or(*generation),
+        };
         let executed = shared.machine(*node).is_some_and(|machine| machine.running().contains(&text));
         if !executed {
             return Err(format!("{id} is recorded as running on node {node}, but is not running there"));

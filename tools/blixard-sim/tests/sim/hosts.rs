@@ -42,3 +42,19 @@ fn rollouts_and_drains_keep_the_unavailability_budget() {
     let exceeded = run(&FaultProfile::rollouts().breaking(BrokenRule::ExceedsBudget), 1).violations;
     assert!(exceeded.iter().any(|one| matches!(one, Violation::OverBudget { .. })), "{exceeded:?}");
 }
+
+#[test]
+fn secrets_labels_and_scaling_keep_the_unavailability_budget() {
+    let reports = run_clean(&FaultProfile::changes(), 1..=2);
+    let stops: usize = reports.iter().map(|report| report.replica_stops).sum();
+    assert!(stops >= 4, "too few replicas were stopped: {stops}");
+}
+
+#[test]
+fn surges_stop_no_serving_replica() {
+    let reports = run_clean(&FaultProfile::surges(), 1..=2);
+    let takeovers: usize = reports.iter().map(|report| report.takeovers).sum();
+    assert!(takeovers >= 6, "too few second instances took over: {takeovers}");
+    let exceeded = run(&FaultProfile::surges().breaking(BrokenRule::ExceedsBudget), 1).violations;
+    assert!(exceeded.iter().any(|one| matches!(one, Violation::OverBudget { .. })), "{exceeded:?}");
+}
