@@ -13,6 +13,7 @@ let
       web = {
         imports = [ blixard.vmProfiles.web ];
         environment.etc."version".text = version;
+        services.openssh.enable = true;
         blixard.vm = {
           replicas = 1;
           secrets = [ "key" ];
@@ -36,6 +37,7 @@ let
           web = {
             imports = [ blixard.vmProfiles.web ];
             environment.etc."version".text = "${version}";
+            services.openssh.enable = true;
             blixard.vm = {
               replicas = ${toString replicas};
               update.minHealthyMs = "1s";

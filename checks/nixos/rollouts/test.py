@@ -58,14 +58,15 @@ with subtest("the published port answers during a rollback"):
 with subtest("`vm scale` and a new label restart nothing"):
     boot = read("web-0", "/proc/sys/kernel/random/boot_id")
     run_while_serving("blixard vm scale web 1")
-    machine.wait_until_fails("blixard vm show web-1", timeout=300)
+    machine.wait_until_succeeds("! blixard vm show web-1", timeout=300)
     prepare("labelled")
     run_while_serving("blixard deploy /root/infra")
     assert machine.succeed("blixard vm list -q -l tier=gold").split() == ["default/web-0"]
     assert read("web-0", "/proc/sys/kernel/random/boot_id") == boot
 
 with subtest("the only replica serves while it surges to a new secret, and keeps its identity"):
-    kept = ["/run/credentials/@system/system.hostname", "/etc/machine-id", "/etc/ssh/ssh_host_ed25519_key"]
+    names = ["system.hostname", "system.machine_id", "blixard.ssh_host_key"]
+    kept = [f"/run/credentials/@system/{name}" for name in names]
     identity = [read("web-0", path) for path in kept]
     machine.succeed("printf second | blixard secret set key")
     run_while_serving("blixard deployment wait")

@@ -27,8 +27,8 @@ const FUNCTION: &str = r#"name: build: script: spec:
       printf '%s\n' "$spec" > $out/share/blixard/spec.json
     '' ];
     inherit script;
-    # As in the guest module, the number of replicas and the domains are not part of the closure.
-    spec = builtins.toJSON (removeAttrs blixard [ "replicas" ] // (
+    # As in the guest module, the keys that a guest cannot see are not part of the closure.
+    spec = builtins.toJSON (removeAttrs blixard [ "replicas" "labels" "health" "update" ] // (
       if blixard ? ports
       then { ports = builtins.mapAttrs (_: port: removeAttrs port [ "domains" ]) blixard.ports; }
       else { }

@@ -79,6 +79,7 @@ use crate::host::{Binaries, Host};
 use crate::image::Image;
 use crate::test_cluster::{Lifetime, TestCluster};
 
+pub use cluster::grow;
 pub use runner::{Skipped, Tally, Verdict, run};
 pub use selection::{Area, Shard, Tier};
 
@@ -114,6 +115,9 @@ const UNGROUPED: &[Scenario] = &[
     plan::SCENARIO,
     manual_rollback::SCENARIO,
     rolling_update::SCENARIO,
+    rolling_update::surge::SCENARIO,
+    rolling_update::secret::SCENARIO,
+    rolling_update::scale::SCENARIO,
     canary_revert::SCENARIO,
     scale_down_last::SCENARIO,
     large_deployment::SCENARIO,

@@ -26,14 +26,49 @@ impl Web<'_> {
     /// Writes the flake on the host, and returns its path.
     pub fn write(&self, host: &Host) -> anyhow::Result<&'static str> {
         let Self { version, replicas, boot_seconds, update } = self;
-        let script = format!("sleep {boot_seconds}; exec perl {SERVER} {version}");
-        let spec = format!(
-            r#"replicas = {replicas}; update = {{ {update} }}; identity = {{ }}; network = {{ }};
-            ports.http = {{ port = 80; publish = {PORT}; }};
-            health = {{ activeForMs = 0; checks = [ {{ kind = "http"; port = 80; path = "/"; }} ]; }};"#
-        );
-        runners::write(host, &[Runner { name: "web", build: "", script: &script, spec: &spec }])
+        write(
+            host,
+            &serving(version, *boot_seconds),
+            &format!("replicas = {replicas}; update = {{ {update} }};"),
+        )
     }
+}
+
+/// The key of the spec for starting a second instance first.
+pub const SURGE: &str = r#"update.strategy = "surge";"#;
+
+/// The script and the keys of a generation that serves pages, and exits before it counts as healthy.
+pub const BROKEN: (&str, &str) = (
+    "timeout 3 perl /usr/local/lib/tap-server.pl broken; echo this generation is broken; exit 1",
+    "health.activeForMs = 20000; restart.burst = 1;",
+);
+
+/// The script of a VM that serves pages of this version.
+#[must_use]
+pub fn serving(version: &str, boot_seconds: u32) -> String {
+    format!("echo host name: $BLIXARD_IDENTITY; sleep {boot_seconds}; exec perl {SERVER} {version}")
+}
+
+/// The script of a VM whose version is the values of these secrets. It exits if the first is `bad`.
+#[must_use]
+pub fn serving_secrets(names: &str, boot_seconds: u32) -> String {
+    let read = format!("version=$(cd $BLIXARD_CREDENTIALS_DIR; cat {names})");
+    format!("{read}; case $version in bad*) exit 1;; esac; {}", serving("$version", boot_seconds))
+}
+
+/// Writes a flake with the VM `web` and returns its path. `keys` override its spec.
+pub fn write(host: &Host, script: &str, keys: &str) -> anyhow::Result<&'static str> {
+    let defaults =
+        [("health.activeForMs", "0"), ("health.checks", r#"[ { kind = "http"; port = 80; path = "/"; } ]"#)];
+    let defaults = defaults
+        .iter()
+        .filter(|(key, _)| !keys.contains(key))
+        .map(|(key, value)| format!("{key} = {value};"));
+    let spec = format!(
+        "{keys} {} identity = {{ }}; network = {{ }}; ports.http = {{ port = 80; publish = {PORT}; }};",
+        defaults.collect::<Vec<_>>().join(" ")
+    );
+    runners::write(host, &[Runner { name: "web", build: "", script, spec: &spec }])
 }
 
 /// Copies the server and the client to a host.

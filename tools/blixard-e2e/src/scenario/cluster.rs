@@ -91,6 +91,15 @@ pub(super) fn join(host: &Host, binaries: &Binaries, server: &Host, kind: Kind) 
     host.install_blixard_with(binaries, &config(host, kind))
 }
 
+/// Gives a single node a second host.
+pub fn grow(first: &Host, second: &Host, binaries: &Binaries) -> anyhow::Result<()> {
+    first.write("/etc/blixard/blixardd.toml", bootstrap_config(first, Kind::AllRoles), 0o644)?;
+    first.shell("systemctl restart blixardd; blixard cluster init")?;
+    join(second, binaries, first, Kind::Host)?;
+    first.await_success(&format!("blixard node list | grep -w {} | grep -w ready", second.name()))?;
+    first.await_success("blixard network check").map(drop)
+}
+
 /// Creates a cluster of three voters. The first has every role, and the others are only servers.
 pub(super) fn three(context: &mut Context) -> anyhow::Result<Vec<Host>> {
     let binaries = context.binaries()?;

@@ -2,6 +2,10 @@
 //!
 //! The first leader runs no VMs, so that killing its machine tests the rollout and not a failover.
 
+pub(super) mod scale;
+pub(super) mod secret;
+pub(super) mod surge;
+
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, ensure};
@@ -26,33 +30,92 @@ const REPLICAS: [&str; 3] = ["web-0", "web-1", "web-2"];
 const FIRST: Web<'_> = Web { version: "one", replicas: 3, boot_seconds: 1, update: "minHealthyMs = 3000;" };
 const SECOND: Web<'_> = Web { version: "two", ..FIRST };
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
-    let binaries = context.binaries()?;
-    let nodes = context.test_cluster(4)?.hosts();
-    let [witness, builder, server, worker] = nodes else { anyhow::bail!("expected four hosts") };
-    witness.install_blixard_with(&binaries, &bootstrap_config(witness, Kind::Witness))?;
-    witness.run_ok(&["blixard", "cluster", "init"])?;
-    for (host, kind) in [(builder, Kind::AllRoles), (server, Kind::Runs), (worker, Kind::Host)] {
-        tap_guest::install(host)?;
-        join(host, &binaries, witness, kind)?;
-    }
-    await_voters(builder, 3)?;
-    let hosts = [builder, server, worker];
-    for host in hosts {
-        builder.await_success(&format!("blixard node list | grep -w {} | grep -w ready", host.name()))?;
+/// Three hosts, and a leader that runs no VMs.
+struct Rig<'a> {
+    nodes: &'a [Host],
+    builder: &'a Host,
+    /// The builder, another server, and a host without the log.
+    hosts: [&'a Host; 3],
+}
+
+impl<'a> Rig<'a> {
+    fn start(context: &'a mut Context) -> anyhow::Result<Self> {
+        let binaries = context.binaries()?;
+        let nodes = context.test_cluster(4)?.hosts();
+        let [witness, builder, server, worker] = nodes else { anyhow::bail!("expected four hosts") };
+        witness.install_blixard_with(&binaries, &bootstrap_config(witness, Kind::Witness))?;
+        witness.run_ok(&["blixard", "cluster", "init"])?;
+        for (host, kind) in [(builder, Kind::AllRoles), (server, Kind::Runs), (worker, Kind::Host)] {
+            tap_guest::install(host)?;
+            join(host, &binaries, witness, kind)?;
+        }
+        await_voters(builder, 3)?;
+        let hosts = [builder, server, worker];
+        for host in hosts {
+            builder.await_success(&format!("blixard node list | grep -w {} | grep -w ready", host.name()))?;
+        }
+        Ok(Self { nodes, builder, hosts })
     }
 
+    fn clients(&self) -> anyhow::Result<[Client<'a>; 2]> {
+        let [_, server, worker] = self.hosts;
+        for host in [server, worker] {
+            host.await_success(&format!("curl -sSf --max-time 2 localhost:{PORT}"))?;
+        }
+        Ok([Client::start(server)?, Client::start(worker)?])
+    }
+
+    /// Returns the distinct pages of both clients. Fails if a request has failed.
+    fn stop(clients: [Client<'_>; 2]) -> anyhow::Result<BTreeSet<String>> {
+        let mut pages = BTreeSet::new();
+        for client in clients {
+            let requests = client.stop()?;
+            ensure!(requests.failures.is_empty(), "requests failed: {:#?}", requests.failures);
+            pages.extend(requests.pages);
+        }
+        Ok(pages)
+    }
+
+    fn kill_leader(&self) -> anyhow::Result<()> {
+        let leading = leader(self.nodes, self.builder)?;
+        if self.nodes.first().is_some_and(|witness| witness.name() == leading.name()) {
+            return leading.kill();
+        }
+        // An election has moved the leadership to a host. Its VMs outlive the daemon, which systemd restarts.
+        leading.run_ok(&["systemctl", "kill", "--signal=KILL", "blixardd"]).map(drop)
+    }
+
+    fn await_result(&self, number: u64, result: &str) -> anyhow::Result<()> {
+        let show = format!(r#"blixard deployment show {number} --json | grep '^  "status": "{result}"'"#);
+        self.builder.await_success(&show).map(drop)
+    }
+
+    /// The main processes of the units with these names.
+    fn processes(&self, names: &[&'static str]) -> anyhow::Result<Vec<u32>> {
+        let mut found = Vec::new();
+        for &name in names {
+            for host in self.hosts {
+                found.extend(Guest { host, name }.main_pid()?);
+            }
+        }
+        Ok(found)
+    }
+}
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    let rig = Rig::start(context)?;
+    let Rig { builder, hosts, .. } = rig;
     builder.run_ok(&["blixard", "deploy", FIRST.write(builder)?])?;
     builder.await_success("blixard network check")?;
     let placed = of_replicas(builder, &REPLICAS, |vm| text(vm, "node").to_owned())?;
     ensure!(placed.iter().collect::<BTreeSet<_>>().len() == 3, "the replicas are not spread: {placed:?}");
     await_served(&hosts, FIRST)?;
 
-    let clients = [Client::start(server)?, Client::start(worker)?];
-    update_survives_cli_and_leader(nodes, builder, &clients[0])?;
+    let clients = rig.clients()?;
+    update_survives_cli_and_leader(&rig, &clients[0])?;
     await_served(&hosts, SECOND)?;
-    scale(&hosts, 4)?;
-    scale(&hosts, 2)?;
+    deploy_replicas(&rig, 4)?;
+    deploy_replicas(&rig, 2)?;
     for client in clients {
         let requests = client.stop()?;
         ensure!(requests.failures.is_empty(), "requests failed: {:#?}", requests.failures);
@@ -88,40 +151,26 @@ fn await_served(hosts: &[&Host], web: Web<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn update_survives_cli_and_leader(nodes: &[Host], builder: &Host, client: &Client<'_>) -> anyhow::Result<()> {
-    let flake = SECOND.write(builder)?;
-    let leading = leader(nodes, builder)?;
+fn update_survives_cli_and_leader(rig: &Rig<'_>, client: &Client<'_>) -> anyhow::Result<()> {
+    let (builder, flake) = (rig.builder, SECOND.write(rig.builder)?);
     builder.run_ok(&["systemd-run", "--quiet", "--unit=deploy", "--uid=root", "blixard", "deploy", flake])?;
     client.await_version(SECOND.version)?;
     let generations = || of_replicas(builder, &REPLICAS, |vm| field(vm, "generation").as_u64());
     let midway = generations()?;
     builder.run_ok(&["systemctl", "kill", "--signal=KILL", "deploy"])?;
-    if nodes.first().is_some_and(|witness| witness.name() == leading.name()) {
-        leading.kill()?;
-    } else {
-        // An election has moved the leadership to a host. Its replica outlives the daemon, which systemd restarts.
-        leading.run_ok(&["systemctl", "kill", "--signal=KILL", "blixardd"])?;
-    }
+    rig.kill_leader()?;
     ensure!(midway.contains(&Some(1)), "the rollout had already reached every replica: {midway:?}");
 
-    builder.await_success(r#"blixard deployment show 2 --json | grep '"status": "succeeded"'"#)?;
+    rig.await_result(2, "succeeded")?;
     let finished = generations()?;
     ensure!(finished == [Some(2); 3], "not every replica was updated: {finished:?}");
     Ok(())
 }
 
 /// Changes the number of replicas, and checks that the remaining ones keep running.
-fn scale(hosts: &[&Host], replicas: u32) -> anyhow::Result<()> {
-    let builder = hosts.first().context("no hosts")?;
-    let processes = || {
-        let mut found = Vec::new();
-        for name in REPLICAS.into_iter().take(replicas as usize) {
-            for &host in hosts {
-                found.extend(Guest { host, name }.main_pid()?);
-            }
-        }
-        anyhow::Ok(found)
-    };
+fn deploy_replicas(rig: &Rig<'_>, replicas: u32) -> anyhow::Result<()> {
+    let (builder, hosts) = (rig.builder, &rig.hosts);
+    let processes = || rig.processes(&REPLICAS.into_iter().take(replicas as usize).collect::<Vec<_>>());
     let (before, web) = (processes()?, Web { replicas, ..SECOND });
     builder.run_ok(&["blixard", "deploy", web.write(builder)?])?;
     await_served(hosts, web)?;

@@ -56,7 +56,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     runners::deploy_on(builder, &[first.clone(), spare.clone()], first, &[VAULT])?;
     await_delivery(first, FIRST, &host_key)?;
     set(builder, FIRST, "version 1; unchanged")?;
-    set(witness, SECOND, "version 2; restarting default/vault")?;
+    set(witness, SECOND, "version 2; restarting default/vault in deployment 2")?;
     await_delivery(first, SECOND, &host_key)?;
     let refused = builder.run(&["blixard", "secret", "delete", "db-password"])?.refused()?;
     ensure!(refused.contains("is used by VM default/vault"), "{refused}");
