@@ -1,6 +1,9 @@
 //! `rollout`: failed requests during rolling updates and daemon restarts, and the time that an update and `plan` take.
 //!
-//! One host runs three replicas of a web server without a hypervisor. docs/reference/benchmarks.md describes the method.
+//! One host runs three replicas of a web server without a hypervisor. A second one joins for the drains.
+//! docs/reference/benchmarks.md describes the method.
+
+mod changes;
 
 use blixard_e2e::Workspace;
 use blixard_e2e::host::{Binaries, Host};
@@ -15,7 +18,7 @@ use crate::step;
 
 pub(super) const BENCH: Bench = Bench {
     name: "rollout",
-    measures: "rolling update of 3 replicas: failed requests and duration; daemon restart under load; unchanged `plan` compared with `deploy`",
+    measures: "rolling update of 3 replicas: failed requests and duration; surges; secrets; daemon restart under load; unchanged `plan` compared with `deploy`",
     run,
 };
 
@@ -26,6 +29,7 @@ const WEB: Web<'_> = Web { version: "first", replicas: 3, boot_seconds: 3, updat
 /// The default of `update.minHealthyMs` for replicas.
 const MIN_HEALTHY_SECONDS: f64 = 10.0;
 const ROUNDS: u32 = 2;
+const SURGE_ROUNDS: u32 = 5;
 const PLAN_ROUNDS: u32 = 31;
 const RESTARTS_PER_ROUND: u32 = 3;
 /// How long the load continues after a restart. It covers the new daemon's first health checks.
@@ -39,7 +43,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
         (ROUNDS, Binaries::released(workspace)?, BENCH.name)
     };
     let image = Image::ready(workspace, &mut step::say)?;
-    let test_cluster = TestCluster::start(workspace, &image, 1, Lifetime::Attached)?;
+    let test_cluster = TestCluster::start(workspace, &image, 2, Lifetime::Attached)?;
     let host = test_cluster.host(0)?;
     // Each VM requests a core.
     let config = format!("[node]\nname = \"{}\"\n[host]\ncpu_overcommit = 16\n", host.name());
@@ -52,6 +56,12 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     let pairs = step::step("planning and deploying without changes", || plan_and_deploy(host, flake))?;
     step::step("updating the replicas", || updates(host, rounds, &mut outcome))?;
     step::step("restarting the daemon", || daemon_restarts(host, rounds, &mut outcome))?;
+    step::step("changing a secret", || changes::secrets(host, rounds, &mut outcome))?;
+    step::step("joining a second host", || {
+        tap_guest::install(test_cluster.host(1)?)?;
+        blixard_e2e::scenario::grow(host, test_cluster.host(1)?, &binaries)
+    })?;
+    step::step("surging", || changes::surges(host, SURGE_ROUNDS.min(rounds * 3), &mut outcome))?;
     let metric = "unchanged plan / unchanged deploy";
     outcome.add_rounds(&Rounds { metric, unit: "ms", pairs, must: 1.0, goal: 1.0 });
     test_cluster.end()?;
