@@ -115,7 +115,7 @@ pub(crate) enum Command {
     /// Shows each VM's spec changes, packages, systemd units and host, and warns if it could not be rolled back. Nothing
     /// is changed. `blixard deploy --plan ID` applies exactly this plan.
     Plan(PlanArgs),
-    /// List, show, promote, pause, resume and abort deployments.
+    /// List, show, wait for, promote, pause, resume and abort deployments.
     #[command(subcommand)]
     Deployment(DeploymentCommand),
     /// Undo the latest deployment, or return to an earlier one.

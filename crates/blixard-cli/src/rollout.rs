@@ -4,6 +4,7 @@ mod board;
 mod excerpts;
 mod outcome;
 pub(crate) mod progress;
+pub(crate) mod promotion;
 pub(crate) mod rollback;
 pub(crate) mod stopwatch;
 pub(crate) mod unlisted;
@@ -71,7 +72,7 @@ pub(crate) async fn read_events(
 ) -> Result<Option<bool>, Status> {
     let mut redraw = tokio::time::interval(REDRAW_INTERVAL);
     redraw.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while !progress.may_disconnect() {
+    while !progress.may_disconnect() && progress.awaited_promotion().is_none() {
         let message = tokio::select! {
             message = events.message() => message?,
             _ = redraw.tick(), if session.reporter.is_terminal() => {
@@ -110,8 +111,16 @@ async fn finish(session: &mut Session<'_>, outcome: Outcome) -> Result {
     let deployment = &outcome.deployment;
     let left = unlisted::not_removed(&deployment.unlisted);
     let written = session.print(deployment, |_| Ok(()));
-    if deployment.good {
-        session.reporter.line(outcome.success());
+    let promotion = deployment.awaiting_promotion.filter(|_| !outcome.has_failure());
+    if deployment.good || promotion.is_some() {
+        if let Some(number) = promotion {
+            session
+                .reporter
+                .line(format_args!("deployment {number} awaits promotion; its canaries are healthy"));
+            session.reporter.line(format_args!("hint: {}", promotion::hint(number)));
+        } else {
+            session.reporter.line(outcome.success());
+        }
         address_lines(&deployment.vms).for_each(|line| session.reporter.line(line));
         outcome.times.iter().for_each(|line| session.reporter.line(line));
         if !left.is_empty() {
@@ -150,6 +159,7 @@ async fn describe_failure(session: &Session<'_>, outcome: &Outcome) -> RolloutEr
         let result = match record.status() {
             DeploymentStatus::Reverted => "was reverted",
             DeploymentStatus::Aborted => "was aborted",
+            DeploymentStatus::AwaitingPromotion => "awaits promotion, but a VM has failed",
             _ => "failed",
         };
         summary = format!("deployment {number} {result}; {summary}");

@@ -70,6 +70,9 @@ pub(crate) struct DeployArgs {
     /// Return once the deployment is committed, without waiting for the VMs to become healthy.
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) no_wait: bool,
+    /// Also exit with 0 once the canaries are healthy, and only `deployment promote` can continue the deployment.
+    #[arg(long, conflicts_with_all = ["dry_run", "plan_only", "rehearse", "no_wait"])]
+    pub(crate) until_promotion: bool,
     /// Exit with code 8 after this time, such as 10m. It includes the build. A committed deployment continues.
     #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     pub(crate) timeout: Option<Duration>,
@@ -130,6 +133,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result {
     }
     let mut progress = Progress::of_deployment(&locked.source.path, args.print_build_logs, args.no_wait);
     progress.stopwatch = Some(stopwatch);
+    progress.until_promotion = args.until_promotion;
     progress.explains_evaluation = args.cache.explain_eval;
     let request = DeployRequest {
         request_id: request_id()?,

@@ -1,11 +1,12 @@
-//! `blixard deployment list`, `show`, `promote`, `pause`, `resume` and `abort`.
+//! `blixard deployment list`, `show`, `wait`, `promote`, `pause`, `resume` and `abort`.
+
+mod follow;
 
 use std::io::{self, Write as _};
 
 use blixard_core::model::Feature;
 use blixard_proto::v1::{
-    ControlDeploymentRequest, DeploymentRecord, DeploymentStatus, DeploymentStep, GetDeploymentRequest,
-    ListDeploymentsRequest,
+    ControlDeploymentRequest, DeploymentRecord, DeploymentStatus, DeploymentStep, ListDeploymentsRequest,
 };
 use blixard_types::TenantName;
 use blixard_view::{Label as _, cell, one_line, short_commit, time_taken};
@@ -20,6 +21,7 @@ use crate::output::json::{self, some};
 use crate::output::table::Table;
 use crate::output::{Format, Out, list, or_nothing};
 use crate::resources::deployment::{on_failure, summary_json};
+use crate::rollout::promotion;
 use crate::session::{Session, call, request_id};
 
 #[derive(Debug, Subcommand)]
@@ -39,9 +41,19 @@ pub(crate) enum DeploymentCommand {
         /// Deployment number. Defaults to the deployment in progress, or else the latest one.
         #[arg(value_name = "N", value_parser = deployment_number)]
         number: Option<u64>,
+        /// Keep running, and print each change until the deployment ends.
+        #[arg(short, long)]
+        watch: bool,
         #[command(flatten)]
         stale: StaleArg,
     },
+    /// Wait until a deployment ends.
+    ///
+    /// The exit code is 0 if it succeeded, and 8 if it failed or was reverted, aborted or superseded.
+    #[command(
+        after_help = "Example:\n  blixard deployment promote 7 && blixard deployment wait 7 --timeout 10m"
+    )]
+    Wait(follow::WaitArgs),
     /// Approve the canaries, so that the other replicas are updated.
     #[command(after_help = "Example:\n  blixard deployment promote")]
     Promote(NumberArg),
@@ -73,11 +85,15 @@ pub(super) async fn run(session: &mut Session<'_>, command: DeploymentCommand) -
             let response = client.list(call(ListDeploymentsRequest { tenant, stale: stale.stale })).await;
             return print_list(session, &response.requires(Feature::Rollouts)?.deployments);
         }
-        DeploymentCommand::Show { number, stale } => {
-            let request = GetDeploymentRequest { number: number.unwrap_or(0), stale: stale.stale };
-            let response = client.get(call(request)).await;
-            return show(session, &response.requires(Feature::Rollouts)?);
+        DeploymentCommand::Show { number, watch, stale } => {
+            let record = follow::get(session, number, stale.stale).await?;
+            return if watch {
+                follow::watch(session, record, stale.stale).await
+            } else {
+                show(session, &record)
+            };
         }
+        DeploymentCommand::Wait(args) => return follow::wait(session, &args).await,
         DeploymentCommand::Promote(number) => client.promote(control(number)?).await,
         DeploymentCommand::Pause(number) => client.pause(control(number)?).await,
         DeploymentCommand::Resume(number) => client.resume(control(number)?).await,
@@ -107,17 +123,23 @@ fn show(session: &mut Session<'_>, record: &DeploymentRecord) -> Result {
         return json::write(session.out, &record_json(record));
     }
     write_record(session.out, record)?;
-    let verb = match record.status() {
-        DeploymentStatus::AwaitingPromotion => "promote",
-        DeploymentStatus::Paused => "resume",
-        _ => return Ok(()),
-    };
-    session.out.flush()?;
-    let number = record.number;
-    session.reporter.line(format_args!(
-        "hint: run `blixard deployment {verb} {number}` or `blixard deployment abort {number}`"
-    ));
+    if let Some(hint) = next_command(record) {
+        session.out.flush()?;
+        session.reporter.line(format_args!("hint: {hint}"));
+    }
     Ok(())
+}
+
+/// The commands that a deployment waits for, if it waits for an operator.
+fn next_command(record: &DeploymentRecord) -> Option<String> {
+    let number = record.number;
+    match record.status() {
+        DeploymentStatus::AwaitingPromotion => Some(promotion::hint(number)),
+        DeploymentStatus::Paused => {
+            Some(format!("run `blixard deployment resume {number}` or `blixard deployment abort {number}`"))
+        }
+        _ => None,
+    }
 }
 
 /// The summary, and each VM.

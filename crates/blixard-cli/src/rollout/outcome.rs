@@ -25,6 +25,9 @@ pub(crate) struct Deployment {
     pub(crate) number: Option<u64>,
     /// Whether every VM of the deployment reached its desired state.
     pub(crate) good: bool,
+    /// The number to pass to `deployment promote`. Omitted unless `--until-promotion` has ended the command.
+    #[serde(rename = "awaitingPromotion", skip_serializing_if = "Option::is_none")]
+    pub(crate) awaiting_promotion: Option<u64>,
     pub(crate) vms: Vec<DeployedVm>,
     /// The deployed VMs that the flake no longer defines.
     pub(crate) unlisted: Vec<Unlisted>,
@@ -69,6 +72,10 @@ impl Outcome {
     /// The number of VMs that are neither healthy nor in another desired state.
     pub(crate) fn unhealthy(&self) -> usize {
         self.stages.iter().filter(|vm| !is_good(vm.stage()) && vm.healthy_generation.is_none()).count()
+    }
+
+    pub(crate) fn has_failure(&self) -> bool {
+        self.stages.iter().any(|vm| matches!(vm.stage(), Stage::Failed | Stage::Superseded))
     }
 
     /// Whether a VM that was not updated is healthy.

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::board::{Board, Report, State};
 use super::outcome::{self, Deployment, Outcome, stage_line};
+use super::promotion::{self, Unfinished};
 use super::stopwatch::Stopwatch;
 use super::unlisted::Unlisted;
 use crate::output::json;
@@ -75,6 +76,8 @@ pub(crate) struct Progress {
     current: String,
     /// Whether the command returns once the deployment is committed (`--no-wait`).
     no_wait: bool,
+    /// Whether the command returns once the deployment waits for a promotion (`--until-promotion`).
+    pub(crate) until_promotion: bool,
     /// Whether the daemon may have received the request.
     pub(crate) is_sent: bool,
     /// The live table on a terminal, and when the commit was confirmed.
@@ -98,8 +101,24 @@ impl Progress {
     /// Whether `--no-wait` may disconnect. `accepted` is too early: the daemon then still reports the pruned VMs and
     /// stores the evaluation in its cache. After that it sends the first stage of every VM, without waiting for hosts.
     pub(crate) fn may_disconnect(&self) -> bool {
-        let has_all_stages = |accepted: &Accepted| self.reached.len() >= accepted.vms.len().max(1);
-        self.no_wait && self.accepted.as_ref().is_some_and(has_all_stages)
+        self.no_wait && self.has_all_stages()
+    }
+
+    fn has_all_stages(&self) -> bool {
+        self.accepted.as_ref().is_some_and(|accepted| self.reached.len() >= accepted.vms.len().max(1))
+    }
+
+    /// The deployment whose promotion ends `--until-promotion`. It is an earlier one if the flake has not changed.
+    pub(crate) fn awaited_promotion(&self) -> Option<u64> {
+        if !self.until_promotion || !self.has_all_stages() {
+            return None;
+        }
+        let active = self.reached.values().filter(|last| state(last.stage()) == State::Active);
+        let unfinished = active.map(|last| Unfinished {
+            vm: &last.vm,
+            wait: (last.stage() == Stage::Waiting).then_some(last.detail.as_str()),
+        });
+        promotion::awaited(&unfinished.collect::<Vec<_>>())
     }
 
     /// Whether every VM has reached its desired state, for a command that ends before the daemon's result.
@@ -276,7 +295,7 @@ impl Progress {
     }
 
     pub(crate) fn end(mut self, good: bool) -> Outcome {
-        let number = self.number();
+        let (number, awaiting_promotion) = (self.number(), self.awaited_promotion());
         let accepted = self.accepted.take().unwrap_or_default();
         let mut vms = Vec::with_capacity(accepted.vms.len());
         let mut stages = Vec::with_capacity(accepted.vms.len());
@@ -294,6 +313,7 @@ impl Progress {
                 deployment: accepted.deployment_id,
                 number,
                 good,
+                awaiting_promotion,
                 vms,
                 unlisted: self.unlisted,
             },

@@ -1,10 +1,10 @@
-//! `blixard deploy --no-wait` and `--timeout`.
+//! `blixard deploy --no-wait`, `--until-promotion` and `--timeout`.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use blixard_proto::v1::deploy_event::{Event, Unlisted};
-use blixard_proto::v1::{Stage, UnlistedVm};
+use blixard_proto::v1::deploy_event::{Accepted, Event, Unlisted};
+use blixard_proto::v1::{DeployedVm, Stage, UnlistedVm};
 use tokio::sync::Notify;
 
 use super::daemon::{Daemon, Script};
@@ -54,6 +54,25 @@ fn end(ran: &Run, start: &str) -> String {
 async fn no_wait(events: Events, flags: &str) -> Run {
     let (daemon, nix) = (Daemon::start(Script { events, hang: true, ..Script::default() }), FakeNix::new());
     blixard(&daemon.socket(), &nix.nix(), &format!("deploy --no-wait {flags}")).await
+}
+
+#[tokio::test]
+async fn until_promotion_fails_if_another_vm_has_failed() {
+    let promotion = blixard_core::frozen::rollout::Wait::Promotion(7).to_string();
+    for (other, code) in [(Stage::Healthy, 0), (Stage::Failed, 8)] {
+        let vms =
+            ["shop/web-1", "shop/db"].map(|vm| DeployedVm { vm: vm.to_owned(), ..DeployedVm::default() });
+        let events = vec![
+            event(Event::Accepted(Accepted { vms: vms.into(), ..Accepted::default() })),
+            stage("shop/web-1", Stage::Waiting, "", &promotion),
+            stage("shop/db", Stage::Starting, "a", ""),
+            stage("shop/db", other, "a", ""),
+        ];
+        let (daemon, nix) =
+            (Daemon::start(Script { events, hang: true, ..Script::default() }), FakeNix::new());
+        let ran = blixard(&daemon.socket(), &nix.nix(), "deploy --until-promotion --json").await;
+        assert_eq!((ran.code, &ran.json()["awaitingPromotion"]), (code, &7.into()), "{ran}");
+    }
 }
 
 fn first_stage(events: &Events) -> usize {

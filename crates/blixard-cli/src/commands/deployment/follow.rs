@@ -1,0 +1,155 @@
+//! `blixard deployment wait` and `show --watch`.
+//!
+//! Both poll, because a step's reason changes without an event.
+
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::time::Duration;
+
+use blixard_core::model::Feature;
+use blixard_proto::v1::{
+    DeploymentRecord, DeploymentStatus, DeploymentStep, DeploymentStepStatus, GetDeploymentRequest,
+};
+use blixard_view::{Label as _, duration, one_line};
+use clap::Args;
+
+use super::{next_command, record_json, write_record};
+use crate::args::{deployment_number, time};
+use crate::compatibility::Requires as _;
+use crate::error::{Failure, Result};
+use crate::output::{Format, json};
+use crate::rollout::promotion::{self, Unfinished};
+use crate::rollout::wait::Deadline;
+use crate::session::{Session, call};
+
+/// Number of consecutive polls that may fail while the cluster elects a leader.
+const RETRIES_MAX: u32 = 30;
+
+#[derive(Debug, Args)]
+pub(crate) struct WaitArgs {
+    /// Deployment number. Defaults to the deployment in progress, or else the latest one.
+    #[arg(value_name = "N", value_parser = deployment_number)]
+    number: Option<u64>,
+    /// Also exit with 0 once only `deployment promote` can continue the deployment.
+    #[arg(long)]
+    until_promotion: bool,
+    /// Exit with code 8 after this time, such as 10m. The deployment continues.
+    #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
+    timeout: Option<Duration>,
+}
+
+pub(super) async fn get(session: &Session<'_>, number: Option<u64>, stale: bool) -> Result<DeploymentRecord> {
+    let request = GetDeploymentRequest { number: number.unwrap_or(0), stale };
+    Ok(session.deployments().get(call(request)).await.requires(Feature::Rollouts)?)
+}
+
+/// Waits until the record differs from `known`.
+async fn next(session: &Session<'_>, known: &DeploymentRecord, stale: bool) -> Result<DeploymentRecord> {
+    let mut retries = 0;
+    loop {
+        tokio::time::sleep(session.poll_interval).await;
+        match get(session, Some(known.number), stale).await {
+            Ok(record) if record == *known => retries = 0,
+            Err(failure) if failure.is_temporary() && retries < RETRIES_MAX => retries += 1,
+            result => return result,
+        }
+    }
+}
+
+/// A line for each VM whose step has changed, and one for a new status of a deployment that is still in progress.
+fn changes(before: &DeploymentRecord, record: &DeploymentRecord) -> Vec<String> {
+    let known: BTreeMap<_, _> = before.steps.iter().map(|step| (&step.vm, step)).collect();
+    let is_changed = |step: &&DeploymentStep| {
+        known.get(&step.vm).is_none_or(|old| (old.status, &old.reason) != (step.status, &step.reason))
+    };
+    let steps = record.steps.iter().filter(is_changed);
+    let steps =
+        steps.map(|step| with_reason(&format!("{}: {}", step.vm, step.status().label()), &step.reason));
+    let has_news = record.status != before.status && record.ended_at_ms.is_none();
+    steps.chain(has_news.then(|| status_line(record))).collect()
+}
+
+fn with_reason(text: &str, reason: &str) -> String {
+    one_line(&if reason.is_empty() { text.to_owned() } else { format!("{text}: {reason}") })
+}
+
+fn status_line(record: &DeploymentRecord) -> String {
+    with_reason(&format!("deployment {}: {}", record.number, record.status().label()), &record.reason)
+}
+
+/// Prints the record, and then its changes until it ends. The result of the deployment does not affect the exit code.
+pub(super) async fn watch(session: &mut Session<'_>, mut record: DeploymentRecord, stale: bool) -> Result {
+    match session.format {
+        Format::Json => json::write_line(session.out, &record_json(&record))?,
+        Format::Table => write_record(session.out, &record)?,
+    }
+    while record.ended_at_ms.is_none() {
+        session.out.flush()?;
+        let next = next(session, &record, stale).await?;
+        if session.format == Format::Json {
+            json::write_line(session.out, &record_json(&next))?;
+        } else {
+            let end = next.ended_at_ms.map(|_| status_line(&next));
+            for line in changes(&record, &next).into_iter().chain(end) {
+                writeln!(session.out, "{line}")?;
+            }
+        }
+        record = next;
+    }
+    Ok(())
+}
+
+fn awaits_promotion(record: &DeploymentRecord) -> bool {
+    let unfinished = record.steps.iter().filter_map(|step| {
+        let wait = match step.status() {
+            DeploymentStepStatus::Waiting => Some(step.reason.as_str()),
+            DeploymentStepStatus::Done
+            | DeploymentStepStatus::Failed
+            | DeploymentStepStatus::Skipped
+            | DeploymentStepStatus::Superseded
+            | DeploymentStepStatus::Reverted => return None,
+            _ => None,
+        };
+        Some(Unfinished { vm: &step.vm, wait })
+    });
+    promotion::awaited(&unfinished.collect::<Vec<_>>()).is_some()
+}
+
+pub(super) async fn wait(session: &mut Session<'_>, args: &WaitArgs) -> Result {
+    let deadline = Deadline::after(args.timeout);
+    let (mut before, mut record) = (DeploymentRecord::default(), get(session, args.number, false).await?);
+    let is_reached = |record: &DeploymentRecord| {
+        record.ended_at_ms.is_some() || args.until_promotion && awaits_promotion(record)
+    };
+    while !is_reached(&record) {
+        for line in changes(&before, &record) {
+            session.reporter.line(line);
+        }
+        tokio::select! {
+            biased;
+            () = deadline.reached() => break,
+            next = next(session, &record, false) => before = std::mem::replace(&mut record, next?),
+        }
+    }
+    let number = record.number;
+    let is_good = match record.status() {
+        DeploymentStatus::Succeeded => true,
+        DeploymentStatus::AwaitingPromotion => is_reached(&record) && record.reason.is_empty(),
+        _ => false,
+    };
+    if is_good {
+        session.print_line(&record_json(&record), status_line(&record))?;
+        if let Some(hint) = next_command(&record) {
+            session.reporter.line(format_args!("hint: {hint}"));
+        }
+        return Ok(());
+    }
+    // The deployment's result takes precedence over an error in writing the output.
+    let _ = session.print(&record_json(&record), |_| Ok(()));
+    let problem = match args.timeout.filter(|_| !is_reached(&record)) {
+        Some(timeout) => format!("timed out after {}; {}", duration(timeout), status_line(&record)),
+        None => status_line(&record),
+    };
+    let hint = format!("run `blixard deployment show {number}` to see each VM");
+    Err(Failure::unfinished(problem).optional_hint(next_command(&record)).hint(hint))
+}
