@@ -74,7 +74,7 @@ pub(crate) struct StaleArg {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct VmArg {
-    /// VM or group: `tenant/name`, or `name` in the tenant `default`.
+    /// VM or group: `tenant/name`, or `name` in your only tenant or in `default`.
     #[arg(value_name = "VM")]
     pub(crate) vm: VmId,
 }

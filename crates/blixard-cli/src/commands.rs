@@ -35,10 +35,11 @@ mod whoami;
 use std::io::Write;
 use std::path::PathBuf;
 
+use blixard_types::TenantName;
 use clap::{Parser, Subcommand};
 
 use crate::args::{GlobalArgs, no_stream};
-use crate::connect::{Target, connect, select};
+use crate::connect::{Channel, Target, connect, connect_once, select};
 use crate::environment::{Environment, SUCCESS};
 use crate::error::{Failure, Result};
 use crate::output::{Out, OutputFormat};
@@ -69,9 +70,11 @@ use token::ApiTokenCommand;
 use top::TopArgs;
 use ui::UiArgs;
 use vm::VmCommand;
+use vm::guest::GuestCommand;
 use vm::list::ListArgs;
 use vm::logs::LogsArgs;
 use volume::VolumeCommand;
+pub(crate) use volume::VolumesOf;
 
 const AFTER_HELP: &str = "\
 Exit codes:
@@ -101,6 +104,10 @@ pub(crate) struct Cli {
 
     #[command(subcommand)]
     pub(crate) command: Command,
+
+    /// Whether the command names a VM, a volume or a secret without its tenant.
+    #[arg(skip)]
+    pub(crate) has_bare_name: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -254,8 +261,13 @@ pub(crate) enum Command {
 }
 
 /// Runs a command and returns its exit code, which is not zero only if it comes from a program in a guest.
-pub(crate) async fn run(cli: Cli, environment: &mut Environment<'_>) -> Result<u8> {
-    let Cli { global, command } = cli;
+/// `in_tenant` parses the command line again, with its bare names in a tenant.
+pub(crate) async fn run(
+    cli: Cli,
+    in_tenant: impl FnOnce(&TenantName) -> Result<Cli>,
+    environment: &mut Environment<'_>,
+) -> Result<u8> {
+    let Cli { global, mut command, has_bare_name } = cli;
     let target = match command {
         // These commands must work whatever the contexts file contains.
         Command::Context(_) | Command::Proxy | Command::Completions { .. } | Command::Man { .. } => {
@@ -263,8 +275,17 @@ pub(crate) async fn run(cli: Cli, environment: &mut Environment<'_>) -> Result<u
         }
         _ => select(&global, &environment.remote_access, environment.err_terminal.is_some())?,
     };
+    // The proxy of `vm ssh` logs in to the node itself, so a connection here would prompt for a password twice.
+    let is_proxied =
+        matches!((&command, &target), (Command::Vm(VmCommand::Guest(GuestCommand::Ssh(_))), Target::Ssh(_)));
+    let opened = if has_bare_name && !is_proxied { Some(Box::pin(connect(&target)).await?) } else { None };
+    if let Some(channel) = &opened
+        && let Some(tenant) = whoami::only_tenant(channel).await?
+    {
+        command = in_tenant(&tenant)?.command;
+    }
     if let Command::Vm(VmCommand::Console { vm, read_only: false }) = &command
-        && Box::pin(vm::guest::console::run(&global, &target, &vm.vm, environment)).await?
+        && Box::pin(vm::guest::console::run(&global, &target, opened.clone(), &vm.vm, environment)).await?
     {
         return Ok(SUCCESS);
     }
@@ -275,10 +296,10 @@ pub(crate) async fn run(cli: Cli, environment: &mut Environment<'_>) -> Result<u
     }
     match command {
         Command::Vm(VmCommand::Guest(command)) => {
-            vm::guest::run(&global, &target, &command, environment).await
+            vm::guest::run(&global, &target, opened, &command, environment).await
         }
         Command::Proxy => proxy::run(&global.socket, environment).await.map(|()| SUCCESS),
-        command => run_formatted(command, &global, &target, environment).await.map(|()| SUCCESS),
+        command => run_formatted(command, &global, &target, opened, environment).await.map(|()| SUCCESS),
     }
 }
 
@@ -287,6 +308,7 @@ async fn run_formatted(
     command: Command,
     global: &GlobalArgs,
     target: &Target,
+    opened: Option<Channel>,
     environment: &mut Environment<'_>,
 ) -> Result {
     let format = global.format();
@@ -317,7 +339,7 @@ async fn run_formatted(
         }
         command => {
             // Connect first, so that a missing daemon is reported before slow work such as locking a flake.
-            let channel = connect(target).await?;
+            let channel = connect_once(target, opened).await?;
             let reporter = if global.quiet {
                 Reporter::quiet(&mut *environment.err)
             } else {

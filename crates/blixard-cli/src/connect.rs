@@ -100,6 +100,14 @@ pub(crate) async fn connect(target: &Target) -> Result<Channel> {
     }
 }
 
+/// Returns the connection that the command has opened already, or else a new one.
+pub(crate) async fn connect_once(target: &Target, opened: Option<Channel>) -> Result<Channel> {
+    match opened {
+        Some(channel) => Ok(channel),
+        None => connect(target).await,
+    }
+}
+
 /// Like [`connect`], but returns `idle` if it is an SSH connection that still works. A login is slow, and may prompt.
 pub(crate) async fn reconnect(target: &Target, idle: Option<Channel>) -> Result<Channel> {
     if let (Target::Ssh(_), Some(channel)) = (target, idle) {

@@ -22,7 +22,9 @@ pub(crate) async fn run(args: impl IntoIterator<Item = OsString>, mut environmen
         Err(error) => return print_usage(&error, environment),
     };
     let format = cli.global.format();
-    match commands::run(cli, environment).await {
+    let in_tenant =
+        |tenant: &_| usage::parse_in(&args, None, Some(tenant)).map_err(|error| usage::failure(&error));
+    match commands::run(cli, in_tenant, environment).await {
         Ok(code) => code,
         // The program that reads standard output closed the pipe early, which is not an error, as in
         // `blixard vm logs web | head`.

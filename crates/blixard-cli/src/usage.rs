@@ -1,9 +1,11 @@
 //! Parses the command line, and adjusts clap's help and error output.
 
+mod tenant;
 mod tips;
 
 use std::ffi::OsString;
 
+use blixard_types::TenantName;
 use blixard_view::{excerpt, sanitize, truncate};
 use clap::error::{ContextKind, ContextValue};
 use clap::parser::ValueSource;
@@ -23,11 +25,21 @@ const QUOTE_MAX: usize = 60;
 const LINE_MAX: usize = 400;
 
 pub(crate) fn parse(args: &[OsString], terminal: Option<Terminal>) -> Result<Cli, clap::Error> {
+    parse_in(args, terminal, None)
+}
+
+/// Names without a tenant are in `tenant`, or else in the tenant `default`.
+pub(crate) fn parse_in(
+    args: &[OsString],
+    terminal: Option<Terminal>,
+    tenant: Option<&TenantName>,
+) -> Result<Cli, clap::Error> {
     let width = terminal.map_or(HELP_WIDTH, |terminal| (terminal.columns)().min(HELP_WIDTH));
-    let matches = Cli::command()
-        .term_width(width)
-        .try_get_matches_from(args)
-        .map_err(|error| tips::add(tidy(error), args))?;
+    let mut command = Cli::command().term_width(width);
+    if let Some(tenant) = tenant {
+        command = tenant::qualify(command, tenant);
+    }
+    let matches = command.try_get_matches_from_mut(args).map_err(|error| tips::add(tidy(error), args))?;
     let origin = |id| match matches.value_source(id) {
         Some(ValueSource::CommandLine) => Origin::CommandLine,
         Some(ValueSource::EnvVariable) => Origin::Environment,
@@ -35,6 +47,7 @@ pub(crate) fn parse(args: &[OsString], terminal: Option<Terminal>) -> Result<Cli
     };
     let mut cli = Cli::from_arg_matches(&matches)?;
     tips::check_copy(&cli)?;
+    cli.has_bare_name = tenant::has_bare_name(&command, &matches);
     cli.global.socket_origin = origin("socket");
     cli.global.context_origin = origin("context");
     Ok(cli)

@@ -33,7 +33,7 @@ pub(crate) enum BackupCommand {
     /// A QEMU guest keeps running. Other guests must be stopped. The repository is created at its first use.
     #[command(after_help = "Example:\n  blixard backup create shop/db")]
     Create {
-        /// VM name: `tenant/name`, or `name` in the tenant `default`.
+        /// VM name: `tenant/name`, or `name` in your only tenant or in `default`.
         #[arg(value_name = "VM")]
         vm: VmId,
         /// The repository. Defaults to the VM's `backup.to`, or else to its tenant's only one.

@@ -32,7 +32,7 @@ pub(crate) enum SecretCommand {
         after_help = "Examples:\n  blixard secret set shop/db-password < password.txt\n  blixard secret set tls-key --from-file key.pem"
     )]
     Set {
-        /// Secret name: `tenant/name`, or `name` in the tenant `default`.
+        /// Secret name: `tenant/name`, or `name` in your only tenant or in `default`.
         #[arg(value_name = "SECRET")]
         secret: SecretId,
         /// Read the value from this file instead of standard input, which `-` also selects.
@@ -86,7 +86,7 @@ pub(crate) enum SecretCommand {
         after_help = "Example:\n  blixard secret delete shop/db-password"
     )]
     Delete {
-        /// Secret name: `tenant/name`, or `name` in the tenant `default`.
+        /// Secret name: `tenant/name`, or `name` in your only tenant or in `default`.
         #[arg(value_name = "SECRET")]
         secret: SecretId,
     },

@@ -37,7 +37,7 @@ pub(crate) enum SnapshotCommand {
         after_help = "Examples:\n  blixard snapshot create shop/db\n  blixard snapshot create shop/db before-import"
     )]
     Create {
-        /// VM name: `tenant/name`, or `name` in the tenant `default`.
+        /// VM name: `tenant/name`, or `name` in your only tenant or in `default`.
         #[arg(value_name = "VM")]
         vm: VmId,
         /// The snapshot's name. Defaults to `manual-N`.
@@ -81,7 +81,7 @@ pub(crate) enum SnapshotCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct SnapshotArg {
-    /// VM name: `tenant/name`, or `name` in the tenant `default`.
+    /// VM name: `tenant/name`, or `name` in your only tenant or in `default`.
     #[arg(value_name = "VM")]
     vm: VmId,
     /// The snapshot's name.

@@ -87,7 +87,7 @@ pub(crate) enum TaskCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct WaitArgs {
-    /// Task name: `tenant/name`, or `name` in the tenant `default`.
+    /// Task name: `tenant/name`, or `name` in your only tenant or in `default`.
     #[arg(value_name = "TASK")]
     pub(crate) task: VmId,
     /// Stop waiting after this time, such as `10m`. This does not stop the run.

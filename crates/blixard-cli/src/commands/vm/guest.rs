@@ -30,7 +30,7 @@ use tonic::{Status, Streaming};
 
 use crate::args::GlobalArgs;
 use crate::compatibility::{Requires as _, name_missing_feature};
-use crate::connect::{Channel, Target, connect};
+use crate::connect::{Channel, Target, connect_once};
 use crate::environment::{Environment, SUCCESS};
 use crate::error::{ErrorKind, Failure, Result};
 use crate::resources::group::choose_replica;
@@ -102,6 +102,7 @@ impl GuestCommand {
 pub(crate) async fn run(
     global: &GlobalArgs,
     target: &Target,
+    opened: Option<Channel>,
     command: &GuestCommand,
     environment: &mut Environment<'_>,
 ) -> Result<u8> {
@@ -109,7 +110,7 @@ pub(crate) async fn run(
     if let (GuestCommand::Ssh(args), Target::Ssh(_)) = (command, target) {
         return Err(ssh::exec(target, args));
     }
-    let channel = connect(target).await?;
+    let channel = connect_once(target, opened).await?;
     let vms = channel.vms();
     let mut command = command.clone();
     if let Some(name) = command.vm_mut()

@@ -25,7 +25,7 @@ const PARALLEL_MAX: usize = 32;
 
 #[derive(Debug, Args)]
 pub(crate) struct ChangeArgs {
-    /// VMs or groups: `tenant/name`, or `name` in the tenant `default`.
+    /// VMs or groups: `tenant/name`, or `name` in your only tenant or in `default`.
     #[arg(value_name = "VM", required_unless_present = "selector", conflicts_with = "selector")]
     pub(crate) vms: Vec<VmId>,
     /// Select VMs by labels instead of names: `KEY=VALUE`, `KEY!=VALUE`, `KEY` or `!KEY`, joined by commas.

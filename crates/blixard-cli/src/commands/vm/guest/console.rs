@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 
 use super::{Inputs, Outputs, interrupted, io_failure, open, streams};
 use crate::args::GlobalArgs;
-use crate::connect::{Channel, Target, connect, reconnect};
+use crate::connect::{Channel, Target, connect_once, reconnect};
 use crate::environment::Environment;
 use crate::error::{ErrorKind, Failure, Result};
 use crate::output::Format;
@@ -39,6 +39,7 @@ const TOO_OLD: &str = "a node's version of Blixard has no interactive console; s
 pub(crate) async fn run(
     global: &GlobalArgs,
     target: &Target,
+    opened: Option<Channel>,
     vm: &VmId,
     environment: &mut Environment<'_>,
 ) -> Result<bool> {
@@ -46,7 +47,7 @@ pub(crate) async fn run(
     {
         return Ok(false);
     }
-    let channel = connect(target).await?;
+    let channel = connect_once(target, opened).await?;
     let mut vm = vm.clone();
     if let Some(line) = choose_replica(channel.vms(), &mut vm).await {
         let _ = writeln!(environment.err, "{line}");
