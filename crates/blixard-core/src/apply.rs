@@ -34,7 +34,7 @@ use blixard_types::{LogPosition, Revision};
 
 use crate::model::command::{Command, Envelope, Outcome};
 use crate::model::rejection::Rejection;
-use crate::model::{ClusterState, Event, EventKind, Principal};
+use crate::model::{ClusterState, Event, EventKind, Feature, Principal};
 use crate::time::UnixMillis;
 
 /// The log position and time of the command being applied, and who requested it.
@@ -129,6 +129,9 @@ impl ClusterState {
         let event = Event { revision: context.revision, at: context.at, by: context.by, kind };
         if let Some(forgotten) = self.events.push(event) {
             self.events_forgotten = forgotten.revision;
+            if self.has(Feature::EventHistory) && !forgotten.kind.is_routine() {
+                self.older_events.push(forgotten);
+            }
         }
     }
 }

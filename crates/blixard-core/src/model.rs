@@ -167,6 +167,9 @@ pub struct ClusterState {
     /// revision or later.
     #[serde(default)]
     pub events_forgotten: Revision,
+    /// The events that have left `events`, without the routine ones. Set only from state machine version 10.
+    #[serde(default, skip_serializing_if = "EventLog::is_empty")]
+    pub older_events: EventLog,
 }
 
 /// The identity of a cluster.

@@ -80,11 +80,6 @@ pub(super) async fn watch(session: &mut Session<'_>, filter: &EventFilter) -> Re
     Printer::new(session, filter, true).run(session, filter.start().map(|_| BEGINNING)).await
 }
 
-fn request(after: Option<After>, follow: bool) -> WatchRequest {
-    let (incarnation, after_revision) = after.map(|after| (after.incarnation, after.revision)).unzip();
-    WatchRequest { after_revision, known_only: !follow, incarnation: incarnation.unwrap_or_default() }
-}
-
 struct Printer<'a> {
     filter: &'a EventFilter,
     follow: bool,
@@ -109,7 +104,7 @@ impl<'a> Printer<'a> {
             return check_compacted(Some(after), self.stream(session, Some(after)).await?);
         }
         match self.stream(session, default).await? {
-            // The user requested no start position, so start at the oldest event that the cluster still stores.
+            // An older daemon has no history, so start at the oldest event that it still stores.
             Some(oldest) if default.is_some() => {
                 check_compacted(None, self.stream(session, Some(oldest)).await?)
             }
@@ -132,7 +127,14 @@ impl<'a> Printer<'a> {
     /// Prints cluster events. If the events at the requested revision have been discarded, returns the oldest available
     /// revision instead.
     async fn stream(&mut self, session: &mut Session<'_>, after: Option<After>) -> Result<Option<After>> {
-        let mut responses = session.cluster().watch(request(after, self.follow)).await?.into_inner();
+        let request = WatchRequest {
+            after_revision: after.map(|after| after.revision),
+            incarnation: after.map_or(0, |after| after.incarnation),
+            known_only: !self.follow,
+            // A user who resumes at a revision must learn of a gap.
+            with_history: after.is_some() && !matches!(self.filter.start(), Some(Start::Revision(_))),
+        };
+        let mut responses = session.cluster().watch(request).await?.into_inner();
         // Buffer events until all events of the same revision have arrived. Otherwise a client that resumes after the
         // last printed line would miss the rest of that revision.
         let mut pending: Vec<EventLine> = Vec::new();

@@ -8,6 +8,7 @@ mod deploy;
 mod devices;
 mod discard;
 mod evaluation;
+mod event_history;
 mod host_policy;
 mod key_rotation;
 mod lifecycle;

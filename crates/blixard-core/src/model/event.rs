@@ -8,7 +8,7 @@ use blixard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Desired, Eligibility, Phase, Preemption, Roles, RolloutChange, TaskChange};
+use super::{Desired, Eligibility, HealthStatus, Phase, Preemption, Roles, RolloutChange, TaskChange};
 use crate::model::access::UserName;
 use crate::model::data::{OperationPhase, OperationResult};
 use crate::model::ingress::IngressChange;
@@ -269,6 +269,23 @@ impl EventKind {
         }
     }
 
+    /// Whether the event is a normal intermediate step, which matters only to those who follow the cluster live.
+    pub(crate) const fn is_routine(&self) -> bool {
+        match self {
+            Self::PhaseReached { phase, .. } => {
+                !matches!(phase, Phase::Running { health: HealthStatus::Unhealthy { .. }, .. })
+            }
+            Self::Preparing { last_error, .. } | Self::Prefetched { last_error, .. } => last_error.is_none(),
+            Self::StandbySet { .. }
+            | Self::Rollout {
+                change: RolloutChange::Queued | RolloutChange::Withdrawn | RolloutChange::WithdrawalEnded,
+                ..
+            }
+            | Self::Data { change: DataChange::OperationPhase { .. }, .. } => true,
+            _ => false,
+        }
+    }
+
     /// Whether this event is a user's request for the VM.
     fn is_request_for(&self, wanted: &VmId) -> bool {
         match self {
@@ -309,8 +326,20 @@ impl EventLog {
         self.0.iter()
     }
 
-    /// The latest user request for a VM among the recent events that the state still has.
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl super::ClusterState {
+    /// All stored events, oldest first. The older part lacks the routine ones, so code that must see every change uses
+    /// [`Self::events_after`].
+    pub fn history(&self) -> impl DoubleEndedIterator<Item = &Event> {
+        self.older_events.iter().chain(self.events.iter())
+    }
+
+    /// The latest user request for a VM in the history.
     pub fn last_request(&self, vm: &VmId) -> Option<&Event> {
-        self.iter().rev().find(|event| event.by.is_some() && event.kind.is_request_for(vm))
+        self.history().rev().find(|event| event.by.is_some() && event.kind.is_request_for(vm))
     }
 }

@@ -123,7 +123,7 @@ pub fn explanation_view(
 
 /// The latest request for a VM, unless a rollback or a revert has followed it.
 fn last_change(state: &ClusterState, id: &VmId, vm: &Vm) -> Option<v1::Event> {
-    let asked = state.events.last_request(id);
+    let asked = state.last_request(id);
     let latest = state
         .latest_step(id)
         .filter(|(_, record, _)| asked.is_none_or(|asked| asked.revision <= record.revision));

@@ -117,7 +117,7 @@ impl ClusterService for Services {
     type WatchStream = Streamed<WatchResponse>;
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let WatchRequest { after_revision, known_only, incarnation } = request.into_inner();
+        let WatchRequest { after_revision, known_only, incarnation, .. } = request.into_inner();
         self.record(format!("watch after {after_revision:?} of {incarnation} known only {known_only}"));
         Ok(Response::new(stream::iter(self.script.watched.clone()).map(Ok).boxed()))
     }

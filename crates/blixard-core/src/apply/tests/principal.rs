@@ -40,9 +40,8 @@ fn only_user_changes_record_principal() {
 #[test]
 fn last_user_change_is_tracked_per_vm() {
     let mut cluster = asked();
-    let last = |cluster: &Cluster, name: &str| {
-        cluster.state.events.last_request(&vm(name)).and_then(|event| event.by)
-    };
+    let last =
+        |cluster: &Cluster, name: &str| cluster.state.last_request(&vm(name)).and_then(|event| event.by);
     assert_eq!(last(&cluster, "web"), Some(ROOT));
     cluster.by = Some(ALICE);
     cluster.deploy("db", "a", spec(100));

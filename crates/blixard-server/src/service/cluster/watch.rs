@@ -1,7 +1,7 @@
 //! Streams events in order, starting after a revision. Events are part of the replicated state, so a watcher can resume
 //! on another server without gaps or duplicates.
 
-use blixard_core::model::{ClusterState, Compacted};
+use blixard_core::model::{self, ClusterState, Compacted};
 use blixard_proto::event_view;
 use blixard_proto::v1::watch_response::Answer;
 use blixard_proto::v1::{Compacted as ShownCompacted, Event, WatchRequest, WatchResponse};
@@ -68,10 +68,12 @@ pub(super) async fn run(
         // committed events that this server has not applied yet.
         server.linearize().await?;
     }
+    let mut with_history = request.with_history;
     let mut changes = server.state.changes();
     loop {
         changes.mark_unchanged();
-        let (now, found) = server.state.read(|state| (state.incarnation(), read(state, &caller, cursor)));
+        let (now, found) =
+            server.state.read(|state| (state.incarnation(), read(state, &caller, cursor, with_history)));
         match found {
             Read::Forgotten(Compacted { oldest }) => {
                 return send(&outgoing, now, Answer::Compacted(ShownCompacted { oldest: oldest.0 })).await;
@@ -84,6 +86,7 @@ pub(super) async fn run(
                 if !all {
                     continue;
                 }
+                with_history = false;
                 send(&outgoing, now, Answer::CaughtUp(cursor.revision.0)).await?;
                 if request.known_only {
                     return Ok(());
@@ -113,7 +116,7 @@ pub(super) async fn run(
     }
 }
 
-fn read(state: &ClusterState, caller: &Caller, cursor: Cursor) -> Read {
+fn read(state: &ClusterState, caller: &Caller, cursor: Cursor, with_history: bool) -> Read {
     let end = Cursor::at_the_end(state);
     if end.revision < cursor.revision || end.incarnation < cursor.incarnation {
         return Read::Behind { oldest: state.events_forgotten };
@@ -121,10 +124,26 @@ fn read(state: &ClusterState, caller: &Caller, cursor: Cursor) -> Read {
     if cursor.predates(end.incarnation) {
         return Read::Forgotten(Compacted { oldest: state.events_forgotten });
     }
-    let mut after = match state.events_after(cursor.revision) {
-        Ok(events) => events.peekable(),
-        Err(compacted) => return Read::Forgotten(compacted),
-    };
+    match state.events_after(cursor.revision) {
+        Ok(after) => batch(state, caller, cursor, after),
+        Err(_) if with_history => batch(
+            state,
+            caller,
+            cursor,
+            state.history().skip_while(|event| event.revision <= cursor.revision),
+        ),
+        Err(compacted) => Read::Forgotten(compacted),
+    }
+}
+
+/// The first of the events `after` the cursor.
+fn batch<'a>(
+    state: &ClusterState,
+    caller: &Caller,
+    cursor: Cursor,
+    after: impl Iterator<Item = &'a model::Event>,
+) -> Read {
+    let (end, mut after) = (Cursor::at_the_end(state), after.peekable());
     let mut events = Vec::new();
     let mut last = cursor.revision;
     // Never split one revision's events across batches, because a watching client resumes after a whole revision.
@@ -176,7 +195,8 @@ mod tests {
     /// The first response to a watch after `revision`, if `cordons` events occur while the server catches up.
     async fn first_after_catch_up(bench: &Bench, revision: u64, cordons: usize) -> Answer {
         let (outgoing, mut received) = mpsc::channel(8);
-        let request = WatchRequest { after_revision: Some(revision), known_only: false, incarnation: 1 };
+        let request =
+            WatchRequest { after_revision: Some(revision), incarnation: 1, ..WatchRequest::default() };
         let mut watching = Box::pin(run(bench.server.clone(), Caller::unrestricted(), request, outgoing));
         assert!(watching.as_mut().now_or_never().is_none(), "the watch waits for a quorum round");
         for eligibility in [Eligibility::Cordoned, Eligibility::Open].into_iter().cycle().take(cordons) {
@@ -192,7 +212,7 @@ mod tests {
     /// The first response to a watch that needs no quorum round.
     fn first_response(bench: &Bench, revision: u64, incarnation: u64) -> WatchResponse {
         let (outgoing, mut received) = mpsc::channel(8);
-        let request = WatchRequest { after_revision: Some(revision), known_only: false, incarnation };
+        let request = WatchRequest { after_revision: Some(revision), incarnation, ..WatchRequest::default() };
         drop(run(bench.server.clone(), Caller::unrestricted(), request, outgoing).now_or_never());
         received.try_recv().unwrap()
     }
@@ -202,7 +222,7 @@ mod tests {
         let bench = Bench::elected(None);
         let seen = bench.server.state.read(|state| state.applied.revision()).0;
         let (outgoing, _heard) = mpsc::channel(8);
-        let request = WatchRequest { after_revision: Some(seen), known_only: false, incarnation: 1 };
+        let request = WatchRequest { after_revision: Some(seen), incarnation: 1, ..WatchRequest::default() };
         let mut watching = Box::pin(run(bench.server.clone(), Caller::unrestricted(), request, outgoing));
         assert!(
             tokio::time::timeout(2 * crate::service::QUORUM_CHECK_INTERVAL, &mut watching).await.is_err()
@@ -228,6 +248,36 @@ mod tests {
             assert_eq!(response(missed), Answer::Compacted(ShownCompacted { oldest }), "after {missed}");
         }
         assert!(matches!(response(oldest), Answer::Event(event) if event.revision == first));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn history_has_gaps_only_before_catching_up() {
+        let bench = Bench::elected(None);
+        let overflow = || {
+            for eligibility in
+                [Eligibility::Cordoned, Eligibility::Open].into_iter().cycle().take(EVENTS_KEPT + 2)
+            {
+                bench
+                    .log
+                    .append(Command::Fence(FenceCommand::SetEligibility { node: NodeId(HOST), eligibility }));
+            }
+        };
+        overflow();
+        let (outgoing, mut received) = mpsc::channel(2 * EVENTS_KEPT);
+        let request = WatchRequest { after_revision: Some(0), with_history: true, ..WatchRequest::default() };
+        let watching = run(bench.server.clone(), Caller::unrestricted(), request, outgoing);
+        let reading = async {
+            let mut revisions = Vec::new();
+            while let Answer::Event(event) = received.recv().await.unwrap().answer.unwrap() {
+                revisions.push(event.revision);
+            }
+            let stored =
+                |state: &ClusterState| state.history().map(|event| event.revision.0).collect::<Vec<_>>();
+            assert!(revisions.len() > EVENTS_KEPT && revisions == bench.server.state.read(stored));
+            overflow();
+            assert!(matches!(received.recv().await.unwrap().answer, Some(Answer::Compacted(_))));
+        };
+        tokio::join!(watching, reading).0.unwrap();
     }
 
     #[tokio::test(start_paused = true)]

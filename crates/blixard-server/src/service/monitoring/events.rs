@@ -26,7 +26,7 @@ pub(super) fn recent(
             .iter()
             .any(|text| search.occurs_in(text))
     };
-    let selected = state.events.iter().rev().map(|event| event_view(state, event)).filter(is_selected);
+    let selected = state.history().rev().map(|event| event_view(state, event)).filter(is_selected);
     // Redaction comes first. Otherwise the number of matches would reveal other tenants' names.
     let events: Vec<_> =
         selected.filter_map(|event| visible_event(state, caller, event)).filter(matches).collect();

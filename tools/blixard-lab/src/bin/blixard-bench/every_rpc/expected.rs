@@ -153,7 +153,7 @@ fn reads() -> Vec<Case> {
             "ClusterService/Watch",
             Viewer,
             List,
-            &v1::WatchRequest { after_revision: Some(0), known_only: true, incarnation: 0 },
+            &v1::WatchRequest { after_revision: Some(0), known_only: true, ..Default::default() },
         ),
         case("NetworkService/Status", Viewer, Cluster, &()),
         case("NetworkService/Check", Viewer, Cluster, &()),
