@@ -22,12 +22,17 @@ let
   limited = runner { network.egress = "none"; };
 
   enabled = node { ingress.enable = true; };
-  keysOf = policy: lib.attrNames policy ++ lib.attrNames policy.tenants.shop.allow;
+  plainPolicy = blixard.lib.mkCluster {
+    tenants.shop = { };
+    users.ci = { };
+  };
+  keysOf = policy: lib.attrNames policy ++ lib.attrNames (policy.tenants.shop.allow // policy.users.ci);
   newKeys = lib.intersectLists [
     "ingress"
     "domains"
     "egress"
     "networks"
+    "tokenRenewalLimitMs"
   ];
 in
 lib.runTests {
@@ -38,7 +43,7 @@ lib.runTests {
   testUnusedKeysOfAGuestAreOmitted = is [ ] (
     newKeys (lib.attrNames (plain.blixard.ports.http // plain.blixard.network))
   );
-  testUnusedKeysOfAPolicyAreOmitted = is [ ] (newKeys (keysOf (blixard.lib.mkCluster { tenants.shop = { }; })));
+  testUnusedKeysOfAPolicyAreOmitted = is [ ] (newKeys (keysOf plainPolicy));
 
   testIngressIsOffByDefault = is false (settingsOf (node { }) ? ingress);
   testIngressReachesTheDaemon = is { enable = true; } (settingsOf enabled).ingress;

@@ -417,6 +417,7 @@ in
     users.ci.roles.shop = "admin";
   } "blixard.cluster.users.ci.roles.shop";
   role-in-undeclared-tenant = ofCluster { users.ci.roles.shop = "viewer"; } "tenant shop is not declared";
+  renewal-limit-without-unit = ofCluster { tokenRenewalLimitMs = "365"; } "blixard.cluster.tokenRenewalLimitMs";
   declared-admin = ofCluster { users.admin = { }; } "the user admin is built in";
 
   # Invalid flakes.

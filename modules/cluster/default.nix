@@ -34,11 +34,21 @@ let
         networks = [ ];
       } tenant.allow;
     };
-  policy = withoutUnused {
-    nodes = { };
-    backupRepositories = { };
-    backup = null;
-    ingress = null;
-  } (cluster // { tenants = lib.mapAttrs (_: tenantOf) cluster.tenants; });
+  policy =
+    withoutUnused
+      {
+        nodes = { };
+        backupRepositories = { };
+        backup = null;
+        ingress = null;
+        tokenRenewalLimitMs = null;
+      }
+      (
+        cluster
+        // {
+          tenants = lib.mapAttrs (_: tenantOf) cluster.tenants;
+          users = lib.mapAttrs (_: withoutUnused { tokenRenewalLimitMs = null; }) cluster.users;
+        }
+      );
 in
 if problems == [ ] then policy else throw (lib.concatLines problems)

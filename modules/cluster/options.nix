@@ -31,6 +31,17 @@ let
       inherit description;
     };
 
+  renewalLimit =
+    description:
+    mkOption {
+      type = types.nullOr (
+        types.either types.ints.unsigned (described ''duration such as "365d"'' (types.strMatching "[0-9].*[A-Za-z]"))
+      );
+      default = null;
+      example = "365d";
+      inherit description;
+    };
+
   rateLimit = {
     perSecond = mkOption {
       type = types.ints.between 1 1000000;
@@ -105,6 +116,7 @@ let
       default = null;
       description = "The user's own rate limit, which replaces `blixard.cluster.rateLimit`.";
     };
+    tokenRenewalLimitMs = renewalLimit "Replaces `blixard.cluster.tokenRenewalLimitMs` for this user. `0` allows no renewal.";
   };
 
   node.options.labels = mkOption {
@@ -136,6 +148,10 @@ in
       default = { };
       description = "The nodes whose labels are fixed, by name. A node takes or leaves such a name only with an admin's approval.";
     };
+    tokenRenewalLimitMs = renewalLimit ''
+      How long after its creation `blixard token renew` can keep an API token valid, at most 5 years. `null` allows no
+      renewal.
+    '';
     inherit rateLimit;
   };
 }

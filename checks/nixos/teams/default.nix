@@ -9,6 +9,7 @@ let
     blixard.cluster = {
       tenants.shop = { quota = { vms = 1; memoryMib = "4GiB"; }; allow.directories = [ "/nix/store" ]; };
       tenants.blog = { };
+      tokenRenewalLimitMs = "100d";
       users.ci.roles.shop = "deployer";
       users.alice.roles.shop = "viewer";
       users.bob.roles.blog = "deployer";

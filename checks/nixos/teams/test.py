@@ -47,6 +47,18 @@ with subtest("a deployer's token deploys from the laptop"):
     succeed("ci", "deploy /root/infra#hello")
     assert "from-guest" in succeed("ci", "vm exec -n shop/hello -- echo from-guest")
 
+with subtest("a user with one tenant need not type it, and can wait for a deployment"):
+    assert "from-guest" in succeed("ci", "vm exec -n hello -- echo from-guest")
+    assert "deployment 1: succeeded" in succeed("alice", "deployment wait --timeout 1m")
+
+with subtest("a token is renewed up to the policy's limit, and its use is listed"):
+    assert "reached the policy's limit" in succeed("ci", "token renew --expires 200d")
+    refused("ci", "token renew --expires 200d", 6)
+    users = {user["name"]: user for user in json.loads(server.succeed("blixard user list -o json"))["users"]}
+    [token] = users["ci"]["tokens"]
+    assert token["expiresAtMs"] - token["createdAtMs"] == 100 * 86_400_000, token
+    assert token["lastUsedAtMs"] and users["bob"]["tokens"][0]["lastUsedAtMs"] is None, users
+
 with subtest("a deployment above the quota is refused"):
     assert "quota" in refused("ci", "deploy /root/infra#spare", 6)
     assert server.succeed("blixard vm list -q") == "shop/hello\n"

@@ -27,6 +27,7 @@ mod tenant;
 mod token;
 pub(crate) mod top;
 mod ui;
+mod user;
 mod version;
 pub(crate) mod vm;
 mod volume;
@@ -69,6 +70,7 @@ use tenant::TenantCommand;
 use token::ApiTokenCommand;
 use top::TopArgs;
 use ui::UiArgs;
+use user::UserCommand;
 use vm::VmCommand;
 use vm::guest::GuestCommand;
 use vm::list::ListArgs;
@@ -211,7 +213,10 @@ pub(crate) enum Command {
     /// Show the use and the quotas of tenants.
     #[command(subcommand)]
     Tenant(TenantCommand),
-    /// Create, list and revoke API tokens.
+    /// List users, their roles and their API tokens.
+    #[command(subcommand)]
+    User(UserCommand),
+    /// Create, list, renew and revoke API tokens.
     #[command(subcommand)]
     Token(ApiTokenCommand),
     /// Show your user name and roles.
@@ -398,6 +403,7 @@ async fn dispatch(session: &mut Session<'_>, command: Command) -> Result {
         Command::Top(args) => top::once(session, &args).await,
         Command::Ui(args) => ui::run(session, &args).await,
         Command::Tenant(TenantCommand::List) => tenant::list(session).await,
+        Command::User(command) => user::run(session, command).await,
         Command::Token(command) => token::run(session, command).await,
         Command::Whoami => whoami::run(session).await,
         Command::Audit(args) => audit::run(session, args).await,

@@ -14,6 +14,7 @@ mod redact;
 mod refused_object;
 #[cfg(test)]
 mod tests;
+mod token_use;
 mod watched;
 
 use std::convert::Infallible;
@@ -42,6 +43,7 @@ use identity::{Credential, Identity};
 use limits::{Account, Limits};
 use observer::ObservedCall;
 use record::Record;
+use token_use::TokenUses;
 use watched::{Validity, Watched};
 
 /// How long a server tries to catch up with the log before it refuses a call. It may not have applied a new token or
@@ -65,6 +67,7 @@ pub struct Gate {
     server: Arc<Server>,
     limits: Arc<Limits>,
     drains: Drains,
+    token_uses: Arc<TokenUses>,
     observer: Option<Arc<dyn CallObserver>>,
 }
 
@@ -79,7 +82,13 @@ pub struct Guarded {
 impl Gate {
     #[must_use]
     pub fn new(server: Server) -> Self {
-        Self { server: Arc::new(server), limits: Arc::default(), drains: Drains::default(), observer: None }
+        Self {
+            server: Arc::new(server),
+            limits: Arc::default(),
+            drains: Drains::default(),
+            token_uses: Arc::default(),
+            observer: None,
+        }
     }
 
     /// Reports every call to `observer`.
@@ -170,7 +179,13 @@ impl Gate {
 
     async fn serve(self, call: Call, routes: Routes, mut request: Request<Body>) -> Response<Body> {
         let observed = ObservedCall::begin(self.observer.clone(), call.method);
-        let identity = match self.admit(&call).await {
+        let admitted = self.admit(&call).await;
+        // A call that lacks a role or exceeds the rate limit is a use too.
+        let identified = admitted.as_ref().map_or_else(|refusal| refusal.identity.as_ref(), Some);
+        if let Some(hash) = call.credential.token().filter(|_| identified.is_some_and(|one| one.is_use_due)) {
+            self.token_uses.record(&self.server, hash);
+        }
+        let identity = match admitted {
             Ok(identity) => identity,
             Err(refusal) => {
                 observed.refused(refusal.status.code());

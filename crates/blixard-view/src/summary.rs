@@ -1,5 +1,7 @@
 //! Short descriptions of flakes, users and placements.
 
+use std::collections::BTreeMap;
+
 use blixard_proto::v1::node_verdict::Merit;
 use blixard_proto::v1::{DeploymentRecord, WhoAmIResponse};
 
@@ -17,12 +19,16 @@ pub fn flake_of(record: &DeploymentRecord) -> &str {
     if record.flake_name.is_empty() { &record.source } else { &record.flake_name }
 }
 
-/// A user's roles, such as `viewer in shop`.
+/// The [`user_roles`] of the caller.
 pub fn caller_roles(caller: &WhoAmIResponse) -> String {
-    let roles: Vec<String> =
-        caller.roles.iter().map(|(tenant, role)| format!("{role} in {tenant}")).collect();
+    user_roles(caller.admin, &caller.roles)
+}
+
+/// A user's roles, such as `viewer in shop`.
+pub fn user_roles(is_admin: bool, roles: &BTreeMap<String, String>) -> String {
+    let roles: Vec<String> = roles.iter().map(|(tenant, role)| format!("{role} in {tenant}")).collect();
     match roles.as_slice() {
-        _ if caller.admin => "admin".to_owned(),
+        _ if is_admin => "admin".to_owned(),
         [] => "no roles".to_owned(),
         roles => roles.join(", "),
     }

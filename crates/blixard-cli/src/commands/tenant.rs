@@ -25,8 +25,11 @@ pub(crate) enum TenantCommand {
 }
 
 pub(super) async fn list(session: &mut Session<'_>) -> Result {
-    let listed =
-        session.access().list_tenants(call(ListTenantsRequest {})).await.requires(Feature::AccessControl)?;
+    let listed = session
+        .access()
+        .list_tenants(call(ListTenantsRequest::default()))
+        .await
+        .requires(Feature::AccessControl)?;
     let tenants: Vec<Tenant> = listed.tenants.into_iter().map(Tenant::from).collect();
     let names = tenants.iter().map(|tenant| &tenant.name);
     session.print_list(

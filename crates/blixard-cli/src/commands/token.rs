@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use blixard_core::model::Feature;
 use blixard_pki::AccessToken;
-use blixard_proto::v1::{CreateApiTokenRequest, ListApiTokensRequest, RevokeApiTokenRequest};
+use blixard_proto::v1::{
+    CreateApiTokenRequest, ListApiTokensRequest, RenewApiTokenRequest, RevokeApiTokenRequest,
+};
 use blixard_types::NodeAddress;
 use blixard_view::{one_line, utc};
 use clap::{Args, Subcommand};
@@ -16,7 +18,7 @@ use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::output::{Format, json};
 use crate::resources::api_token::{self, ApiToken};
-use crate::session::{Session, call, millis};
+use crate::session::{Session, call, millis, request_id};
 
 const CREATE_HELP: &str = "\
 Examples:
@@ -34,6 +36,20 @@ pub(crate) enum ApiTokenCommand {
     /// List your API tokens, or all of them if you are an admin.
     #[command(visible_alias = "ls", after_help = "Example:\n  blixard token list")]
     List,
+    /// Extend one of your API tokens before it expires.
+    ///
+    /// The token stays the same, so its copies keep working. The policy's `tokenRenewalLimitMs` limits its total lifetime.
+    #[command(
+        after_help = "Examples:\n  blixard token renew\n  blixard token renew 3f9a0c1b22de --expires 30d"
+    )]
+    Renew {
+        /// The token's ID from `token list`. Defaults to the token that this command uses.
+        #[arg(value_name = "ID")]
+        id: Option<String>,
+        /// Time from now until the token expires, such as 12h or 30d. A renewal never shortens a token.
+        #[arg(long, value_name = "TIME", default_value = "90d", value_parser = parse_duration)]
+        expires: Duration,
+    },
     /// Revoke an API token, and end the calls that use it.
     #[command(visible_alias = "rm", after_help = "Example:\n  blixard token revoke 3f9a0c1b22de")]
     Revoke {
@@ -63,6 +79,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: ApiTokenCommand) -> 
     match command {
         ApiTokenCommand::Create(args) => create(session, args).await,
         ApiTokenCommand::List => list(session).await,
+        ApiTokenCommand::Renew { id, expires } => renew(session, id.as_deref(), expires).await,
         ApiTokenCommand::Revoke { id } => revoke(session, &id).await,
     }
 }
@@ -101,13 +118,32 @@ async fn list(session: &mut Session<'_>) -> Result {
     )
 }
 
-async fn revoke(session: &mut Session<'_>, id: &str) -> Result {
-    // The daemon would write the secret to the audit log.
-    if id.contains(AccessToken::PREFIX) {
-        return Err(Failure::usage("expected the ID of a token, not the token itself")
-            .hint("`blixard token list` shows the IDs"));
+fn checked_id(id: &str) -> Result<String> {
+    let problem = match id.trim() {
+        // The daemon would write the secret to the audit log.
+        id if id.contains(AccessToken::PREFIX) => "expected the ID of a token, not the token itself",
+        "" => "the ID of the token is empty",
+        id => return Ok(id.to_owned()),
+    };
+    Err(Failure::usage(problem).hint("`blixard token list` shows the IDs"))
+}
+
+async fn renew(session: &mut Session<'_>, id: Option<&str>, expires: Duration) -> Result {
+    let id = id.map(checked_id).transpose()?.unwrap_or_default();
+    let request = RenewApiTokenRequest { request_id: request_id()?, id, ttl_ms: millis(expires) };
+    let renewed = session.access().renew_token(call(request)).await.requires(Feature::TokenRenewal)?;
+    let token = ApiToken::new(renewed, (session.out.now_ms)());
+    if token.renewable_until_ms.is_some_and(|limit| limit <= token.expires_at_ms) {
+        session.reporter.warning(
+            "the token has reached the policy's limit; ask an admin for a new one before it expires",
+        );
     }
-    let request = RevokeApiTokenRequest { id: id.trim().to_owned() };
+    session
+        .print_line(&token, format_args!("{}: expires at {}", one_line(&token.id), utc(token.expires_at_ms)))
+}
+
+async fn revoke(session: &mut Session<'_>, id: &str) -> Result {
+    let request = RevokeApiTokenRequest { id: checked_id(id)? };
     let revoked = session.access().revoke_token(call(request)).await.requires(Feature::AccessControl)?;
     let revoked = ApiToken { status: "revoked", ..ApiToken::new(revoked, 0) };
     session.print_line(&revoked, format_args!("{}: revoked", one_line(&revoked.id)))

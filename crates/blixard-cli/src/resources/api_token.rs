@@ -6,8 +6,8 @@ use blixard_proto::v1;
 use blixard_view::{cell, utc};
 use serde::Serialize;
 
-use crate::output::Out;
 use crate::output::table::Table;
+use crate::output::{Out, or_nothing};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -22,25 +22,51 @@ pub(crate) struct ApiToken {
     pub(crate) created_at_ms: u64,
     pub(crate) expires_at_ms: u64,
     pub(crate) note: String,
+    /// Null if no use is recorded.
+    pub(crate) last_used_at_ms: Option<u64>,
+    /// Null if the policy allows no renewal.
+    pub(crate) renewable_until_ms: Option<u64>,
 }
 
 impl ApiToken {
     pub(crate) fn new(token: v1::ApiToken, now_ms: u64) -> Self {
-        let v1::ApiToken { id, user, created_ms, expires_ms, note } = token;
+        let v1::ApiToken { id, user, created_ms, expires_ms, note, last_used_ms, renewable_until_ms } = token;
         let status = if expires_ms <= now_ms { "expired" } else { "valid" };
-        Self { token: None, id, user, status, created_at_ms: created_ms, expires_at_ms: expires_ms, note }
+        Self {
+            token: None,
+            id,
+            user,
+            status,
+            created_at_ms: created_ms,
+            expires_at_ms: expires_ms,
+            note,
+            last_used_at_ms: last_used_ms,
+            renewable_until_ms,
+        }
     }
 }
 
 pub(crate) fn write_table(out: &mut Out<'_>, tokens: &[ApiToken]) -> io::Result<()> {
-    let mut table = Table::new(["ID", "USER", "STATUS", "CREATED", "EXPIRES", "NOTE"]);
+    let mut table =
+        Table::new(["ID", "USER", "STATUS", "CREATED", "EXPIRES", "RENEWABLE UNTIL", "LAST USED", "NOTE"]);
     if !out.wide {
-        table.hide(&["CREATED"]);
+        table.hide(&["CREATED", "RENEWABLE UNTIL"]);
     }
     for token in tokens {
         let [created, expires] = [token.created_at_ms, token.expires_at_ms].map(utc);
         let status = token.status.to_owned();
-        table.row([cell(&token.id), cell(&token.user), status, created, expires, cell(&token.note)]);
+        let limit = or_nothing(token.renewable_until_ms.map(utc));
+        let used = or_nothing(token.last_used_at_ms.map(|at_ms| out.time(at_ms)));
+        table.row([
+            cell(&token.id),
+            cell(&token.user),
+            status,
+            created,
+            expires,
+            limit,
+            used,
+            cell(&token.note),
+        ]);
     }
     table.write(out)
 }

@@ -48,7 +48,7 @@ impl Services {
 }
 
 fn stored(id: String, expires_ms: u64) -> v1::ApiToken {
-    v1::ApiToken { id, user: "ci".to_owned(), created_ms: 0, expires_ms, note: "a\njob".to_owned() }
+    v1::ApiToken { id, user: "ci".to_owned(), expires_ms, note: "a\njob".to_owned(), ..Default::default() }
 }
 
 #[tonic::async_trait]
@@ -94,6 +94,14 @@ impl AccessService for Services {
 
     async fn revoke_token(&self, request: Request<v1::RevokeApiTokenRequest>) -> Reply<v1::ApiToken> {
         self.reply(request, |request| stored(request.id, NOW_MS))
+    }
+
+    async fn renew_token(&self, _: Request<v1::RenewApiTokenRequest>) -> Reply<v1::ApiToken> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn list_users(&self, _: Request<v1::ListUsersRequest>) -> Reply<v1::ListUsersResponse> {
+        Err(Status::unimplemented(""))
     }
 
     async fn rotate_api_key(
@@ -237,10 +245,24 @@ async fn unusable_tokens_have_clear_errors() {
 #[tokio::test]
 async fn misplaced_token_is_not_echoed() {
     let cluster = Cluster::start().await;
-    for words in
-        ["context add prod", "context add prod --token-file", "token revoke", "whoami", "--json vm show"]
-    {
+    for words in [
+        "context add prod",
+        "context add prod --token-file",
+        "token revoke",
+        "token renew",
+        "whoami",
+        "--json vm show",
+    ] {
         assert_eq!(cluster.blixard(&format!("{words} {}", cluster.token)).await.code, 2, "{words}");
+    }
+}
+
+#[tokio::test]
+async fn older_daemon_cannot_renew_tokens_or_list_users() {
+    let cluster = Cluster::start().await;
+    for words in ["token renew", "user list"] {
+        let ran = cluster.blixard(words).await;
+        assert!(ran.code == 6 && ran.err.contains("this daemon does not support"), "{ran}");
     }
 }
 
@@ -291,9 +313,9 @@ async fn token_commands_show_secret_only_once() {
     --- exit 0
     ");
     insta::assert_snapshot!(cluster.blixard("token list").await, @"
-    ID     USER   STATUS    EXPIRES                NOTE
-    3f9a   ci     valid     2025-11-24T00:00:01Z   a job
-    77c0   ci     expired   2025-11-24T00:00:00Z   a job
+    ID     USER   STATUS    EXPIRES                LAST USED   NOTE
+    3f9a   ci     valid     2025-11-24T00:00:01Z   -           a job
+    77c0   ci     expired   2025-11-24T00:00:00Z   -           a job
     --- exit 0
     ");
     assert_eq!(cluster.blixard("token create ci --json").await.json()["token"], "blx1.new");

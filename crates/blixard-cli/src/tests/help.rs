@@ -19,7 +19,7 @@ async fn help_lists_commands_and_exit_codes() {
     Commands:
       deploy       Evaluate a flake, then build and run its VMs
       plan         Build a flake and show what deploying it would change
-      deployment   List, show, promote, pause, resume and abort deployments
+      deployment   List, show, wait for, promote, pause, resume and abort deployments
       rollback     Undo the latest deployment, or return to an earlier one
       vm           Inspect, access, start, stop, restart and delete VMs
       ps           List VMs. Same as `vm list` [alias: ls]
@@ -42,7 +42,8 @@ async fn help_lists_commands_and_exit_codes() {
       top          Show the CPU, memory, disk and network use of VMs or hosts
       ui           Open the web dashboard
       tenant       Show the use and the quotas of tenants
-      token        Create, list and revoke API tokens
+      user         List users, their roles and their API tokens
+      token        Create, list, renew and revoke API tokens
       whoami       Show your user name and roles
       audit        Show who did what to which object, oldest first
       context      Select the cluster that commands use, and reach it over SSH or with a token
@@ -149,6 +150,10 @@ async fn commands_have_examples_in_help() {
 
           --no-wait
               Return once the deployment is committed, without waiting for the VMs to become healthy
+
+          --until-promotion
+              Also exit with 0 once the canaries are healthy, and only `deployment promote` can continue
+              the deployment
 
           --timeout <TIME>
               Exit with code 8 after this time, such as 10m. It includes the build. A committed

@@ -27,6 +27,10 @@ impl Policy {
         if before.rate_limit != new.rate_limit {
             lines.push(format!("~ rate limit: {} (was {})", rate(new.rate_limit), rate(before.rate_limit)));
         }
+        if before.token_renewal_limit_ms != new.token_renewal_limit_ms {
+            let [now, was] = [new, before].map(|policy| renewal(policy.token_renewal_limit_ms));
+            lines.push(format!("~ token renewal: {now} (was {was})"));
+        }
         if old.is_none() && lines.is_empty() {
             lines.push("+ policy without tenants or users".to_owned());
         }
@@ -192,12 +196,26 @@ fn user_facts(name: &UserName, user: &User) -> Vec<String> {
         facts.push(list("logins", &logins).unwrap_or_else(|| "without logins".to_owned()));
     }
     facts.extend(user.rate_limit.map(|limit| format!("limited to {}", rate(limit))));
+    facts.extend(
+        user.token_renewal_limit_ms.map(|limit_ms| format!("token renewal {}", renewal(Some(limit_ms)))),
+    );
     facts
 }
 
 fn list<T: Display>(name: &str, values: &BTreeSet<T>) -> Option<String> {
     let values: Vec<String> = values.iter().map(ToString::to_string).collect();
     (!values.is_empty()).then(|| format!("{name} {}", values.join(", ")))
+}
+
+fn renewal(limit_ms: Option<u64>) -> String {
+    let Some(limit_ms) = limit_ms else { return "not set".to_owned() };
+    let units = [(86_400_000, "day"), (3_600_000, "hour"), (1000, "second")];
+    let (size, unit) = units.into_iter().find(|(size, _)| limit_ms % size == 0).unwrap_or((1, "millisecond"));
+    if limit_ms == 0 {
+        "off".to_owned()
+    } else {
+        format!("up to {} after creation", count(limit_ms / size, unit))
+    }
 }
 
 fn rate(limit: RateLimit) -> String {

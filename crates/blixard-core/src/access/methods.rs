@@ -189,6 +189,8 @@ pub static METHODS: &[Method] = &[
     read("/blixard.v1.AccessService/WhoAmI", Need::Anyone, "whoami"),
     read("/blixard.v1.AccessService/ListTokens", Need::Anyone, "token list"),
     change("/blixard.v1.AccessService/RevokeToken", Need::Anyone, "token revoke"),
+    change("/blixard.v1.AccessService/RenewToken", Need::Anyone, "token renew"),
+    read("/blixard.v1.AccessService/ListUsers", Need::Anyone, "user list"),
     change("/blixard.v1.AccessService/CreateToken", Need::Admin, "token create"),
     change("/blixard.v1.AccessService/ApplyPolicy", Need::Admin, "cluster apply"),
     change("/blixard.v1.AccessService/RotateApiKey", Need::Admin, "cluster rotate-api-key"),

@@ -32,19 +32,64 @@ impl ClusterState {
                     return Err(AccessRejection::TokenLifetime { ttl_ms: *ttl_ms }.into());
                 }
                 let expires = UnixMillis(context.at.0.saturating_add(*ttl_ms));
-                let token = ApiToken { user: *user, created: context.at, expires, note: note.clone() };
+                let token = ApiToken {
+                    user: *user,
+                    created: context.at,
+                    expires,
+                    note: note.clone(),
+                    last_used: None,
+                };
                 Ok(self.create_api_token(*hash, token, context)?)
             }
             AccessCommand::RevokeToken { hash } => {
-                let user = self.access.tokens.get(hash).ok_or(AccessRejection::UnknownToken)?.user;
-                if context.by != Some(Principal::Named { user }) {
-                    self.check_admin(context.by)?;
-                }
+                let user = self.own_token(*hash, context)?.user;
                 self.access.tokens.remove(hash);
                 self.note(context, EventKind::ApiTokenRevoked { user });
                 Ok(context.changed())
             }
+            AccessCommand::RenewToken { hash, ttl_ms } => Ok(self.renew_api_token(*hash, *ttl_ms, context)?),
+            AccessCommand::RecordTokenUse { hash } => {
+                let Some(token) = self.access.tokens.get_mut(hash) else { return Ok(Outcome::Unchanged) };
+                token.last_used = token.last_used.max(Some(context.at));
+                Ok(context.changed())
+            }
         }
+    }
+
+    /// A token that the caller may revoke or renew.
+    fn own_token(&self, hash: Sha256Hash, context: ApplyContext) -> Result<&ApiToken, AccessRejection> {
+        let token = self.access.tokens.get(&hash).ok_or(AccessRejection::UnknownToken)?;
+        if context.by != Some(Principal::Named { user: token.user }) {
+            self.check_admin(context.by)?;
+        }
+        Ok(token)
+    }
+
+    fn renew_api_token(
+        &mut self,
+        hash: Sha256Hash,
+        ttl_ms: u64,
+        context: ApplyContext,
+    ) -> Result<Outcome, AccessRejection> {
+        let token = self.own_token(hash, context)?;
+        let user = token.user;
+        if !(1..=API_TOKEN_TTL_MAX_MS).contains(&ttl_ms) {
+            return Err(AccessRejection::TokenLifetime { ttl_ms });
+        }
+        if context.at >= token.expires {
+            return Err(AccessRejection::TokenExpired { user });
+        }
+        let limit = self.access.renewable_until(token).ok_or(AccessRejection::RenewalOff { user })?;
+        let wanted = UnixMillis(context.at.0.saturating_add(ttl_ms));
+        if wanted <= token.expires {
+            return Ok(Outcome::Unchanged);
+        }
+        if limit <= token.expires {
+            return Err(AccessRejection::RenewalLimit { user });
+        }
+        self.access.tokens.entry(hash).and_modify(|token| token.expires = wanted.min(limit));
+        self.note(context, EventKind::ApiTokenRenewed { user });
+        Ok(context.changed())
     }
 
     fn apply_policy(&mut self, policy: &Policy, context: ApplyContext) -> Outcome {

@@ -34,6 +34,8 @@ pub const API_TOKENS_MAX: usize = 1000;
 pub const API_TOKEN_TTL_MAX_MS: u64 = 1827 * DAY_MS;
 /// How long an expired API token stays in the state, so that its holder gets a specific error.
 pub const API_TOKEN_REMEMBERED_MS: u64 = 30 * DAY_MS;
+/// A token's use is recorded only if the recorded one is at least this old, so that calls do not fill the Raft log.
+pub const API_TOKEN_USE_INTERVAL_MS: u64 = 600_000;
 /// Maximum length of an API token's note.
 pub const API_TOKEN_NOTE_MAX_BYTES: usize = 200;
 
@@ -48,6 +50,15 @@ pub struct Access {
 }
 
 impl Access {
+    /// The latest expiry that a renewal can give a token. `None` if the policy allows no renewal for its user.
+    #[must_use]
+    pub fn renewable_until(&self, token: &ApiToken) -> Option<UnixMillis> {
+        let policy = self.policy.as_ref()?;
+        let own = policy.users.get(&token.user).and_then(|user| user.token_renewal_limit_ms);
+        let limit_ms = own.or(policy.token_renewal_limit_ms).filter(|limit_ms| *limit_ms > 0)?;
+        Some(UnixMillis(token.created.0.saturating_add(limit_ms)))
+    }
+
     pub(crate) fn is_default(&self) -> bool {
         self.policy.is_none() && self.tokens.is_empty()
     }
@@ -62,6 +73,17 @@ pub struct ApiToken {
     /// The first moment at which the token is invalid.
     pub expires: UnixMillis,
     pub note: String,
+    /// Up to [`API_TOKEN_USE_INTERVAL_MS`] before the real last use. Set only from state machine version 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_used: Option<UnixMillis>,
+}
+
+impl ApiToken {
+    /// Whether a use at this time should be recorded.
+    #[must_use]
+    pub fn is_use_due(&self, now: UnixMillis) -> bool {
+        self.last_used.is_none_or(|used| now.since(used) >= API_TOKEN_USE_INTERVAL_MS)
+    }
 }
 
 /// A token's ID: the first 48 bits of its hash, in hex. They are enough to distinguish the tokens that a cluster stores.

@@ -156,6 +156,8 @@ pub enum EventKind {
     PolicyApplied,
     /// An API token was created.
     ApiTokenCreated { user: UserName },
+    /// An API token was renewed.
+    ApiTokenRenewed { user: UserName },
     /// An API token was revoked.
     ApiTokenRevoked { user: UserName },
     /// A run of a task was started or cancelled, or a due time was skipped during it.
@@ -264,6 +266,7 @@ impl EventKind {
             | Self::PolicyApplied
             | Self::ClusterBackedUp { .. }
             | Self::ApiTokenCreated { .. }
+            | Self::ApiTokenRenewed { .. }
             | Self::ApiTokenRevoked { .. }
             | Self::PreemptionSet { .. } => Subject::Nothing,
         }

@@ -222,6 +222,11 @@ impl Command {
             Self::Access(AccessCommand::ApplyPolicy { policy }) if !policy.nodes.is_empty() => {
                 Feature::NodePolicy
             }
+            Self::Access(AccessCommand::ApplyPolicy { policy }) if policy.has_renewal_keys() => {
+                Feature::TokenRenewal
+            }
+            Self::Access(AccessCommand::RenewToken { .. }) => Feature::TokenRenewal,
+            Self::Access(AccessCommand::RecordTokenUse { .. }) => Feature::TokenUse,
             Self::Access(_) => Feature::AccessControl,
             Self::Task(_) => Feature::TaskRuns,
             Self::Rollout(_) => Feature::Rollouts,

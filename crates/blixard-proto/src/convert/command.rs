@@ -244,6 +244,8 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
         From::ApplyPolicy(apply) => access::apply_policy_from(&apply)?,
         From::CreateApiToken(create) => access::create_token_from(create)?,
         From::RevokeApiToken(revoke) => access::revoke_token_from(&revoke)?,
+        From::RenewApiToken(renew) => access::renew_token_from(&renew)?,
+        From::RecordApiTokenUse(token) => access::token_use_from(&token)?,
         From::RunTask(run) => Command::Task(TaskCommand::Run { vm: vm_id(&run.vm)? }),
         From::CancelTask(cancel) => Command::Task(TaskCommand::Cancel { vm: vm_id(&cancel.vm)? }),
         From::SecretValue(json) => {

@@ -136,6 +136,7 @@ fn base_view(event: &Event) -> v1::Event {
         EventKind::ClusterBackedUp { has_failed: true } => of("cluster-backup-failed"),
         EventKind::PolicyApplied => of("policy-applied"),
         EventKind::ApiTokenCreated { user } => with(of("api-token-created"), format!("for {user}")),
+        EventKind::ApiTokenRenewed { user } => with(of("api-token-renewed"), format!("of {user}")),
         EventKind::ApiTokenRevoked { user } => with(of("api-token-revoked"), format!("of {user}")),
     }
 }

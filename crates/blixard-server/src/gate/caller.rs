@@ -7,7 +7,7 @@ use blixard_core::model::access::{Grants, TenantRole};
 use blixard_core::model::exit::split_console;
 use blixard_core::model::{ClusterState, Principal};
 use blixard_proto::hint::with_hint;
-use blixard_types::{TenantName, VmId};
+use blixard_types::{Sha256Hash, TenantName, VmId};
 use tonic::{Extensions, Status};
 
 use super::record::Record;
@@ -56,6 +56,11 @@ impl Caller {
 
     pub(super) fn record(&self) -> Option<&Record> {
         self.0.record.as_ref()
+    }
+
+    /// The hash of the API token with which the call was made.
+    pub(crate) fn token(&self) -> Option<Sha256Hash> {
+        self.record()?.token
     }
 
     /// Whether the caller has any role in `tenant`.

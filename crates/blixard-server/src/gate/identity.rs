@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use blixard_core::access::methods::{Method, Need};
 use blixard_core::model::access::{Grants, UserName};
-use blixard_core::model::{ClusterState, Principal, Role};
+use blixard_core::model::{ClusterState, Feature, Principal, Role};
 use blixard_core::time::UnixMillis;
 use blixard_pki::AccessToken;
 use blixard_proto::hint::with_hint;
@@ -90,6 +90,8 @@ pub(super) struct Identity {
     pub(super) account: Option<Account>,
     /// Whether the caller can lose access while a call is open.
     pub(super) revocable: bool,
+    /// Whether the caller has an API token whose use should be recorded.
+    pub(super) is_use_due: bool,
 }
 
 impl Credential {
@@ -157,6 +159,7 @@ impl Credential {
                 grants: Grants::admin(),
                 account: None,
                 revocable: false,
+                is_use_due: false,
             }),
             Self::Local { uid, login } => {
                 let by = Principal::User { node: here, uid: *uid };
@@ -178,7 +181,8 @@ impl Credential {
                 if now >= token.expires {
                     return Err(invalid(format!("the token of user {} has expired", token.user)));
                 }
-                Ok(Identity::limited(state, Principal::Named { user: token.user }))
+                let is_use_due = token.is_use_due(now) && state.has(Feature::TokenUse);
+                Ok(Identity { is_use_due, ..Identity::limited(state, Principal::Named { user: token.user }) })
             }
         }
     }
@@ -197,6 +201,7 @@ impl Identity {
         grants: Grants { admin: false, roles: std::collections::BTreeMap::new() },
         account: None,
         revocable: false,
+        is_use_due: false,
     };
 
     fn limited(state: &ClusterState, by: Principal) -> Self {
@@ -205,7 +210,7 @@ impl Identity {
             Principal::User { node, uid } if state.access.policy.is_some() => Some(Account::Login(node, uid)),
             _ => None,
         };
-        Self { principal: Some(by), grants: state.grants(by), account, revocable: true }
+        Self { principal: Some(by), grants: state.grants(by), account, revocable: true, is_use_due: false }
     }
 
     /// The error for a caller who may not call `method`.

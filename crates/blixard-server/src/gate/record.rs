@@ -18,7 +18,7 @@ const DETAIL_MAX: usize = 300;
 pub(super) struct Record {
     server: Arc<Server>,
     by: Option<Principal>,
-    token: Option<Sha256Hash>,
+    pub(super) token: Option<Sha256Hash>,
     /// `None` once the entry is final.
     draft: Mutex<Option<Draft>>,
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
 use blixard_core::access::methods::METHODS;
-use blixard_core::model::access::{Grants, Policy, RateLimit, TenantRole};
+use blixard_core::model::access::{API_TOKEN_USE_INTERVAL_MS, Grants, Policy, RateLimit, TenantRole};
 use blixard_core::model::command::{AccessCommand, Command};
 use blixard_pki::{AccessToken, KeyPin, TokenSecret};
 use blixard_proto::principal::PRINCIPAL;
@@ -22,7 +22,7 @@ use prost::Message as _;
 use tonic::transport::Channel;
 
 use super::*;
-use crate::leader::leases::tests::bench::{Bench, HOST};
+use crate::leader::leases::tests::bench::{Bench, HOST, settle};
 use crate::roots::BuildsInFlight;
 use crate::{CallingNode, ConsoleAccess};
 
@@ -119,6 +119,30 @@ async fn user_sees_only_own_tenant() {
         errors.insert(status.message().to_owned());
     }
     assert_eq!(errors.len(), 1, "the error reveals whether the VM exists: {errors:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn token_use_is_proposed_once_per_interval() {
+    let (bench, token) = cluster();
+    let mut client = AccessServiceClient::new(guarded(&bench, Listener::Api));
+    let mut proposals_after_calls = async || {
+        for _ in 0..3 {
+            // The later calls exceed the rate limit, and count too.
+            let _ = client.who_am_i(with_token(&token, WhoAmIRequest {})).await;
+        }
+        settle().await;
+        bench.elsewhere.commands()
+    };
+    let used = Command::Access(AccessCommand::RecordTokenUse { hash: token.hash() });
+    assert_eq!(proposals_after_calls().await, std::slice::from_ref(&used));
+    // The first proposal was not applied here.
+    tokio::time::advance(token_use::RETRY_DELAY).await;
+    assert_eq!(proposals_after_calls().await.len(), 2);
+    bench.server.proposer_here().submit(used).await.unwrap();
+    tokio::time::advance(Duration::from_millis(API_TOKEN_USE_INTERVAL_MS - 1000)).await;
+    assert_eq!(proposals_after_calls().await.len(), 2);
+    tokio::time::advance(Duration::from_secs(1)).await;
+    assert_eq!(proposals_after_calls().await.len(), 3);
 }
 
 #[tokio::test(start_paused = true)]

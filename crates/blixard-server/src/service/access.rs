@@ -1,18 +1,20 @@
-//! `AccessService`: the policy, tenants' quotas, and API tokens.
+//! `AccessService`: the policy, tenants' quotas, users, and API tokens.
 
 mod tokens;
 
+use std::collections::BTreeMap;
+
 use blixard_core::access::changes::{policy_changes, policy_warnings};
-use blixard_core::model::access::Policy;
+use blixard_core::model::access::{Policy, UserName};
 use blixard_core::model::command::{AccessCommand, Command, SecretCommand};
-use blixard_core::model::{ClusterState, Feature};
+use blixard_core::model::{ClusterState, Feature, Principal};
 use blixard_core::schedule::cron::DueTimes;
 use blixard_proto::v1::access_service_server::AccessService;
 use blixard_proto::v1::{
     ApiToken, ApplyPolicyRequest, ApplyPolicyResponse, CreateApiTokenRequest, CreateApiTokenResponse,
-    ListApiTokensRequest, ListApiTokensResponse, ListTenantsRequest, ListTenantsResponse, QuotaUse,
-    RevokeApiTokenRequest, RotateApiKeyRequest, RotateApiKeyResponse, TenantUse, WhoAmIRequest,
-    WhoAmIResponse,
+    ListApiTokensRequest, ListApiTokensResponse, ListTenantsRequest, ListTenantsResponse, ListUsersRequest,
+    ListUsersResponse, QuotaUse, RenewApiTokenRequest, RevokeApiTokenRequest, RotateApiKeyRequest,
+    RotateApiKeyResponse, TenantUse, User, WhoAmIRequest, WhoAmIResponse,
 };
 use blixard_types::NodeAddress;
 use tonic::{Request, Response, Status};
@@ -67,6 +69,9 @@ impl AccessService for AccessApi {
             if policy.has_ingress_keys() {
                 status::require(state, Feature::Ingress)?;
             }
+            if policy.has_renewal_keys() {
+                status::require(state, Feature::TokenRenewal)?;
+            }
             if !policy.backups().is_empty() {
                 status::require(state, Feature::Operations)?;
             }
@@ -85,8 +90,8 @@ impl AccessService for AccessApi {
         &self,
         request: Request<ListTenantsRequest>,
     ) -> Result<Response<ListTenantsResponse>, Status> {
-        let caller = self.server.caller(&request)?;
-        self.server.linearize().await?;
+        let (ListTenantsRequest { stale }, caller) = self.server.called(request)?;
+        self.server.linearize_unless(stale).await?;
         Ok(Response::new(ListTenantsResponse {
             tenants: self.server.state.read(|state| tenants(state, &caller)),
         }))
@@ -119,6 +124,23 @@ impl AccessService for AccessApi {
         self.revoke(&request.id, &caller).await.map(Response::new)
     }
 
+    async fn renew_token(
+        &self,
+        request: Request<RenewApiTokenRequest>,
+    ) -> Result<Response<ApiToken>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        self.renew(request, &caller).await.map(Response::new)
+    }
+
+    async fn list_users(
+        &self,
+        request: Request<ListUsersRequest>,
+    ) -> Result<Response<ListUsersResponse>, Status> {
+        let (ListUsersRequest { stale }, caller) = self.server.called(request)?;
+        self.server.linearize_unless(stale).await?;
+        Ok(Response::new(ListUsersResponse { users: self.server.state.read(|state| users(state, &caller)) }))
+    }
+
     async fn rotate_api_key(
         &self,
         request: Request<RotateApiKeyRequest>,
@@ -140,6 +162,30 @@ impl AccessService for AccessApi {
         }
         Ok(Response::new(RotateApiKeyResponse { tokens }))
     }
+}
+
+/// All users for an admin, and otherwise the caller.
+fn users(state: &ClusterState, caller: &Caller) -> Vec<User> {
+    let mut owned = BTreeMap::<String, Vec<ApiToken>>::new();
+    for token in tokens::list(state, caller) {
+        owned.entry(token.user.clone()).or_default().push(token);
+    }
+    let declared = state.access.policy.iter().flat_map(|policy| &policy.users);
+    let mut logins: BTreeMap<UserName, Vec<String>> =
+        declared.map(|(name, user)| (*name, user.logins_of(name).map(str::to_owned).collect())).collect();
+    logins.insert(UserName::ADMIN, Vec::new());
+    logins.retain(|&user, _| caller.grants().admin || caller.principal() == Some(Principal::Named { user }));
+    let view = |(user, logins): (UserName, _)| {
+        let grants = state.grants(Principal::Named { user });
+        User {
+            name: user.to_string(),
+            admin: grants.admin,
+            roles: grants.roles.iter().map(|(tenant, role)| (tenant.to_string(), role.to_string())).collect(),
+            logins,
+            tokens: owned.remove(user.as_str()).unwrap_or_default(),
+        }
+    };
+    logins.into_iter().map(view).collect()
 }
 
 fn tenants(state: &ClusterState, caller: &Caller) -> Vec<TenantUse> {

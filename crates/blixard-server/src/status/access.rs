@@ -36,6 +36,12 @@ pub(super) fn rejection(rejection: &AccessRejection) -> Status {
         }
         AccessRejection::TokenKnown => Status::already_exists(text),
         AccessRejection::TokenLifetime { .. } | AccessRejection::TokenNote => Status::invalid_argument(text),
+        AccessRejection::TokenExpired { user } | AccessRejection::RenewalLimit { user } => {
+            precondition(&format!("ask an admin for a new token from `blixard token create {user}`"))
+        }
+        AccessRejection::RenewalOff { user } => precondition(&format!(
+            "ask an admin to set `tokenRenewalLimitMs` in `blixard.cluster` or in `blixard.cluster.users.{user}`"
+        )),
         AccessRejection::TooManyTokens => precondition("revoke unused tokens with `blixard token revoke`"),
     }
 }

@@ -127,6 +127,63 @@ fn users_revoke_only_their_own_tokens() {
     assert_eq!(refused(&mut cluster, revoke(1)), AccessRejection::UnknownToken);
 }
 
+fn renew(number: usize, ttl_ms: u64) -> Command {
+    Command::Access(AccessCommand::RenewToken { hash: hash(number), ttl_ms })
+}
+
+/// Tokens 1 to 3 of `ci`, `bob` and `eve`, created at 0 and valid until 50.
+fn renewable() -> Cluster {
+    let mut cluster = Cluster::with_hosts(&[]);
+    let users =
+        r#"{ "ci": {}, "bob": { "tokenRenewalLimitMs": "1s" }, "eve": { "tokenRenewalLimitMs": 0 } }"#;
+    cluster.ok(policy(&format!(r#"{{ "tokenRenewalLimitMs": 100, "users": {users} }}"#)));
+    for (number, user) in (1..).zip(["ci", "bob", "eve"]) {
+        cluster.ok(token(number, user, 50, ""));
+    }
+    cluster
+}
+
+#[test]
+fn renewals_end_at_the_limit_after_creation() {
+    let mut cluster = renewable();
+    cluster.by = Some(named("ci"));
+    for (at, ttl_ms, expires) in [(10, 5, 50), (40, 30, 70), (69, 60, 100), (70, 30, 100)] {
+        cluster.at = UnixMillis(at);
+        cluster.ok(renew(1, ttl_ms));
+        assert_eq!(cluster.state.access.tokens[&hash(1)].expires, UnixMillis(expires), "at {at}");
+    }
+    assert!(matches!(refused(&mut cluster, renew(1, 31)), AccessRejection::RenewalLimit { .. }));
+}
+
+#[test]
+fn own_renewal_limit_replaces_the_clusters() {
+    let mut cluster = renewable();
+    cluster.ok(renew(2, 5000));
+    assert_eq!(cluster.state.access.tokens[&hash(2)].expires, UnixMillis(1000));
+    assert!(matches!(refused(&mut cluster, renew(3, 60)), AccessRejection::RenewalOff { .. }));
+    cluster.ok(policy(r#"{ "users": { "ci": {} } }"#));
+    assert!(matches!(refused(&mut cluster, renew(1, 60)), AccessRejection::RenewalOff { .. }));
+}
+
+#[test]
+fn foreign_or_expired_token_is_not_renewed() {
+    let mut cluster = renewable();
+    cluster.by = Some(named("ci"));
+    assert_eq!(refused(&mut cluster, renew(2, 60)), AccessRejection::NotAdmin { by: named("ci") });
+    cluster.at = UnixMillis(50);
+    assert!(matches!(refused(&mut cluster, renew(1, 10)), AccessRejection::TokenExpired { .. }));
+}
+
+#[test]
+fn renewal_and_token_use_need_version_10() {
+    let limits =
+        [r#"{ "tokenRenewalLimitMs": 1 }"#, r#"{ "users": { "ci": { "tokenRenewalLimitMs": 0 } } }"#];
+    let commands = [renew(1, 1), Command::Access(AccessCommand::RecordTokenUse { hash: hash(1) })];
+    for command in limits.map(policy).into_iter().chain(commands) {
+        assert_eq!(command.feature().unwrap().since(), StateMachineVersion::V10, "{command:?}");
+    }
+}
+
 #[test]
 fn removing_user_revokes_tokens() {
     let mut cluster = teams();

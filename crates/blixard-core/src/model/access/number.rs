@@ -28,6 +28,16 @@ pub(super) fn mebibytes<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64
     Option::<Value>::deserialize(from)?.map(size).transpose()
 }
 
+pub(super) fn token_lifetime<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    let duration = |value: Value| {
+        let ms = value.as_u64().or_else(|| Unit::Milliseconds.parse(value.as_str()?));
+        ms.filter(|ms| *ms <= super::API_TOKEN_TTL_MAX_MS).ok_or_else(|| {
+            expected(r#"at most 5 years, in milliseconds or as a duration such as "365d""#, &value)
+        })
+    };
+    Option::<Value>::deserialize(from)?.map(duration).transpose()
+}
+
 pub(super) fn rate<'de, D: Deserializer<'de>>(from: D) -> Result<NonZeroU32, D::Error> {
     let value = Value::deserialize(from)?;
     let rate = value.as_u64().and_then(|rate| u32::try_from(rate).ok()).filter(|rate| *rate <= RATE_MAX);

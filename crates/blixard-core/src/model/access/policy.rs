@@ -27,6 +27,10 @@ pub struct Policy {
     pub nodes: BTreeMap<NodeName, NodePolicy>,
     /// The rate limit of each user that has none of its own.
     pub rate_limit: RateLimit,
+    /// How long after its creation a renewed token can be valid, for each user that has no limit of its own. Requires
+    /// state machine version 10.
+    #[serde(deserialize_with = "number::token_lifetime", skip_serializing_if = "Option::is_none")]
+    pub token_renewal_limit_ms: Option<u64>,
     /// Each tenant's repositories, which need no declared tenant. Like `backup` and `ingress`, they require state machine
     /// version 10, and are stored apart from the rest.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -55,6 +59,9 @@ pub struct User {
     /// the user's own name.
     pub logins: Option<BTreeSet<String>>,
     pub rate_limit: Option<RateLimit>,
+    /// Replaces the policy's limit. 0 allows no renewal.
+    #[serde(deserialize_with = "number::token_lifetime", skip_serializing_if = "Option::is_none")]
+    pub token_renewal_limit_ms: Option<u64>,
 }
 
 impl User {
@@ -132,6 +139,12 @@ impl Policy {
         let has_keys =
             |allow: &Allow| !(allow.domains.is_empty() && allow.egress.is_all() && allow.networks.is_empty());
         !self.ingress.is_empty() || self.tenants.values().any(|tenant| has_keys(&tenant.allow))
+    }
+
+    /// Whether the policy has a limit for renewing tokens, which older servers cannot read.
+    pub fn has_renewal_keys(&self) -> bool {
+        self.token_renewal_limit_ms.is_some()
+            || self.users.values().any(|user| user.token_renewal_limit_ms.is_some())
     }
 
     /// Whether a user exists under this policy.

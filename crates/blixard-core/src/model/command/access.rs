@@ -14,4 +14,9 @@ pub enum AccessCommand {
     CreateToken { hash: Sha256Hash, user: UserName, ttl_ms: u64, note: String },
     /// Removes an API token. Needs an admin, or the token's user.
     RevokeToken { hash: Sha256Hash },
+    /// Extends a valid API token to `ttl_ms` from now, or to the policy's limit if that is earlier. Needs an admin, or the
+    /// token's user. Requires state machine version 10.
+    RenewToken { hash: Sha256Hash, ttl_ms: u64 },
+    /// Records that an API token was just used. Requires state machine version 10.
+    RecordTokenUse { hash: Sha256Hash },
 }

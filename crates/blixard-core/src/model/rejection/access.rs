@@ -36,4 +36,10 @@ pub enum AccessRejection {
     TokenNote,
     #[error("the limit of {API_TOKENS_MAX} API tokens is reached")]
     TooManyTokens,
+    #[error("the API token has expired, and cannot be renewed")]
+    TokenExpired { user: UserName },
+    #[error("the policy does not allow renewing the API tokens of user {user}")]
+    RenewalOff { user: UserName },
+    #[error("the API token cannot be renewed further: its lifetime has reached the limit for user {user}")]
+    RenewalLimit { user: UserName },
 }

@@ -23,6 +23,10 @@ pub(super) fn access_to(command: &AccessCommand) -> envelope::Command {
         AccessCommand::RevokeToken { hash } => {
             To::RevokeApiToken(envelope::RevokeApiToken { hash: hash_bytes(*hash) })
         }
+        AccessCommand::RenewToken { hash, ttl_ms } => {
+            To::RenewApiToken(envelope::RenewApiToken { hash: hash_bytes(*hash), ttl_ms: *ttl_ms })
+        }
+        AccessCommand::RecordTokenUse { hash } => To::RecordApiTokenUse(hash_bytes(*hash)),
     }
 }
 
@@ -44,9 +48,17 @@ pub(super) fn revoke_token_from(revoke: &envelope::RevokeApiToken) -> Result<Com
     Ok(Command::Access(AccessCommand::RevokeToken { hash: hash("hash", &revoke.hash)? }))
 }
 
+pub(super) fn renew_token_from(renew: &envelope::RenewApiToken) -> Result<Command, ConvertError> {
+    Ok(Command::Access(AccessCommand::RenewToken { hash: hash("hash", &renew.hash)?, ttl_ms: renew.ttl_ms }))
+}
+
+pub(super) fn token_use_from(token: &[u8]) -> Result<Command, ConvertError> {
+    Ok(Command::Access(AccessCommand::RecordTokenUse { hash: hash("hash", token)? }))
+}
+
 /// One command of each kind, for the tests of the log's encoding.
 #[cfg(test)]
-pub(super) fn examples() -> [AccessCommand; 3] {
+pub(super) fn examples() -> [AccessCommand; 5] {
     let policy = r#"{
         "tenants": { "shop": { "quota": { "memoryMib": "4GiB" }, "allow": { "ports": [80], "lan": true } } },
         "users": { "ci": { "roles": { "shop": "deployer" }, "logins": [], "rateLimit": { "burst": 9 } } }
@@ -56,5 +68,7 @@ pub(super) fn examples() -> [AccessCommand; 3] {
         AccessCommand::ApplyPolicy { policy: Box::new(Policy::parse(policy).unwrap()) },
         AccessCommand::CreateToken { hash, user: UserName::ADMIN, ttl_ms: 5, note: "laptop".to_owned() },
         AccessCommand::RevokeToken { hash },
+        AccessCommand::RenewToken { hash, ttl_ms: 7 },
+        AccessCommand::RecordTokenUse { hash },
     ]
 }

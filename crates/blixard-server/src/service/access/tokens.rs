@@ -1,11 +1,11 @@
-//! Creates, lists and revokes API tokens.
+//! Creates, lists, renews and revokes API tokens.
 
 use blixard_core::model::access::{ApiToken, UserName};
 use blixard_core::model::command::{AccessCommand, Command};
 use blixard_core::model::{ClusterState, Feature, KeyPurpose, Principal, Role};
 use blixard_pki::{AccessToken, ApiTls, TokenSecret};
 use blixard_proto::hint::with_hint;
-use blixard_proto::v1::{self, CreateApiTokenRequest, CreateApiTokenResponse};
+use blixard_proto::v1::{self, CreateApiTokenRequest, CreateApiTokenResponse, RenewApiTokenRequest};
 use blixard_types::{NodeAddress, NodeId, Sha256Hash};
 use tonic::Status;
 
@@ -65,7 +65,8 @@ impl AccessApi {
             return Err(with_hint(status, "run the command again"));
         }
         caller.describe("token create", &format!("created {}", token_id(hash)));
-        let info = server.state.read(|state| state.access.tokens.get(&hash).map(|token| view(hash, token)));
+        let info =
+            server.state.read(|state| state.access.tokens.get(&hash).map(|token| view(state, hash, token)));
         Ok(CreateApiTokenResponse { token: token.to_string(), info })
     }
 
@@ -89,19 +90,50 @@ impl AccessApi {
         Ok(self.server.state.read(|state| server_addresses(state, self.server.node, listen)))
     }
 
-    /// Revokes the token with this ID or complete text. Errors do not quote `wanted`, which may be a secret.
+    /// Finds a token of the caller by its ID or complete text. Errors do not quote `wanted`, which may be a secret.
+    fn find(&self, wanted: &str, caller: &Caller) -> Result<(Sha256Hash, v1::ApiToken), Status> {
+        let complete = wanted.parse::<AccessToken>().ok().map(|token| token.hash());
+        let found = self.server.state.read(|state| {
+            let mut tokens = visible(state, caller);
+            let found = tokens.find(|&(hash, _)| Some(hash) == complete || token_id(hash) == wanted);
+            found.map(|(hash, token)| (hash, view(state, hash, token)))
+        });
+        found.ok_or_else(|| {
+            with_hint(Status::not_found("API token not found"), "run `blixard token list` to see the IDs")
+        })
+    }
+
+    pub(super) async fn renew(
+        &self,
+        request: RenewApiTokenRequest,
+        caller: &Caller,
+    ) -> Result<v1::ApiToken, Status> {
+        let server = &self.server;
+        let RenewApiTokenRequest { request_id, id, ttl_ms } = request;
+        let request_id = server.request_id(&request_id)?;
+        let id = Some(id).filter(|id| !id.is_empty()).or_else(|| caller.token().map(token_id)).ok_or_else(
+            || {
+                let status =
+                    Status::invalid_argument("this call was not made with an API token, so it must name one");
+                with_hint(
+                    status,
+                    "run `blixard token list` to see the IDs, and then `blixard token renew ID`",
+                )
+            },
+        )?;
+        server.linearize().await?;
+        let (hash, shown) = self.find(&id, caller)?;
+        caller.describe("token renew", &format!("ID {}", shown.id));
+        caller.acts_on(format_args!("user {}", shown.user));
+        let command = Command::Access(AccessCommand::RenewToken { hash, ttl_ms });
+        server.ask_for(request_id, caller.principal(), command).await?;
+        Ok(self.find(&shown.id, caller)?.1)
+    }
+
     pub(super) async fn revoke(&self, wanted: &str, caller: &Caller) -> Result<v1::ApiToken, Status> {
         let server = &self.server;
         server.linearize().await?;
-        let complete = wanted.parse::<AccessToken>().ok().map(|token| token.hash());
-        let found = server.state.read(|state| {
-            let mut tokens = visible(state, caller);
-            let found = tokens.find(|&(hash, _)| Some(hash) == complete || token_id(hash) == wanted);
-            found.map(|(hash, token)| (hash, view(hash, token)))
-        });
-        let (hash, shown) = found.ok_or_else(|| {
-            with_hint(Status::not_found("API token not found"), "run `blixard token list` to see the IDs")
-        })?;
+        let (hash, shown) = self.find(wanted, caller)?;
         caller.describe("token revoke", &format!("revoked {}", shown.id));
         caller.acts_on(format_args!("user {}", shown.user));
         let command = Command::Access(AccessCommand::RevokeToken { hash });
@@ -137,18 +169,20 @@ fn visible<'a>(
 }
 
 pub(super) fn list(state: &ClusterState, caller: &Caller) -> Vec<v1::ApiToken> {
-    let mut tokens: Vec<_> = visible(state, caller).map(|(hash, token)| view(hash, token)).collect();
+    let mut tokens: Vec<_> = visible(state, caller).map(|(hash, token)| view(state, hash, token)).collect();
     tokens.sort_by_key(|token| token.created_ms);
     tokens
 }
 
-fn view(hash: Sha256Hash, token: &ApiToken) -> v1::ApiToken {
+fn view(state: &ClusterState, hash: Sha256Hash, token: &ApiToken) -> v1::ApiToken {
     v1::ApiToken {
         id: token_id(hash),
         user: token.user.to_string(),
         created_ms: token.created.0,
         expires_ms: token.expires.0,
         note: token.note.clone(),
+        last_used_ms: token.last_used.map(|at| at.0),
+        renewable_until_ms: state.access.renewable_until(token).map(|at| at.0),
     }
 }
 

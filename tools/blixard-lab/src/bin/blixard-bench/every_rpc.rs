@@ -233,5 +233,7 @@ async fn tenant_state(local: &Channel) -> anyhow::Result<String> {
         .volumes;
     let tokens =
         AccessServiceClient::new(local.clone()).list_tokens(v1::ListApiTokensRequest {}).await?.into_inner();
+    // A refused call counts as a use of its token.
+    let tokens: Vec<_> = tokens.tokens.into_iter().map(|token| (token.id, token.expires_ms)).collect();
     Ok(format!("{:?}", (epoch, generation, wishes, source, status, secrets, volumes, tokens)))
 }

@@ -116,6 +116,25 @@ fn version_10_changes_match_golden_digests() {
     insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-iJxg6GBcnkyBvqGCcIyMpwZHDBx2C1iDET9tHX+O9oA=");
 }
 
+/// A token is used, renewed to the policy's limit, and refused a further renewal.
+#[test]
+fn version_10_tokens_match_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V10 };
+    let policy = Policy::parse(r#"{ "tokenRenewalLimitMs": 100, "users": { "ci": {} } }"#).unwrap();
+    let (hash, user) = (Sha256Hash([1; 32]), "ci".parse().unwrap());
+    let tokens = [
+        AccessCommand::ApplyPolicy { policy: Box::new(policy) },
+        AccessCommand::CreateToken { hash, user, ttl_ms: 50, note: String::new() },
+        AccessCommand::RecordTokenUse { hash },
+        AccessCommand::RenewToken { hash, ttl_ms: 500 },
+        AccessCommand::RenewToken { hash, ttl_ms: 500 },
+    ];
+    let log = [members(), vec![announce(1), announce(2)], tokens.map(Command::Access).into()].concat();
+    let digests = made_by(by(Principal::User { node: NodeId(1), uid: 0 }, log));
+    assert!(digests.contains("RenewalLimit"), "{digests}");
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-hdGoKoojEohlt/hsKxi6tdZpLxjlBPNMWJsRPeAuZFA=");
+}
+
 /// A snapshot, its restore, a failed and a successful backup, a cancelled export, and a deletion.
 #[test]
 fn version_10_operations_match_golden_digests() {

@@ -147,6 +147,7 @@ fn reads() -> Vec<Case> {
         case("AccessService/WhoAmI", AnyToken, List, &()),
         case("AccessService/ListTokens", AnyToken, List, &()),
         case("AccessService/ListTenants", Viewer, List, &()),
+        case("AccessService/ListUsers", AnyToken, List, &()),
         case("ClusterService/Status", Viewer, Cluster, &()),
         case("ClusterService/ListNodes", Viewer, Cluster, &()),
         case(
@@ -485,6 +486,14 @@ fn changes(objects: &Objects) -> Vec<Case> {
             Object,
             &v1::DeleteVolumeRequest { volume: VOLUME.to_owned(), ..Default::default() },
         ),
+        // The policy allows no renewal.
+        case(
+            "AccessService/RenewToken",
+            AnyToken,
+            Token,
+            &v1::RenewApiTokenRequest { id: objects.token.clone(), ttl_ms: 1, ..Default::default() },
+        )
+        .failing(Code::FailedPrecondition),
         case(
             "AccessService/RevokeToken",
             AnyToken,
