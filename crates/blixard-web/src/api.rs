@@ -58,6 +58,7 @@ impl Api {
         monitoring: monitoring_service_client::MonitoringServiceClient,
         network: network_service_client::NetworkServiceClient,
         operations: operation_service_client::OperationServiceClient,
+        secrets: secret_service_client::SecretServiceClient,
         snapshots: snapshot_service_client::SnapshotServiceClient,
         volume_backups: volume_backup_service_client::VolumeBackupServiceClient,
         tasks: task_service_client::TaskServiceClient,

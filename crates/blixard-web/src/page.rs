@@ -5,9 +5,11 @@ mod confirm;
 mod data;
 mod deployment;
 mod domain;
+mod group;
 mod node;
 mod overview;
 mod task;
+mod team;
 mod vm;
 mod volume;
 
@@ -78,6 +80,11 @@ impl Visit {
         &self.session.api
     }
 
+    /// The user's role in a tenant, or `admin`.
+    fn role_in(&self, tenant: &str) -> Option<&str> {
+        if self.user.admin { Some("admin") } else { self.user.roles.get(tenant).map(String::as_str) }
+    }
+
     async fn load(&mut self) -> Result<(), Status> {
         self.user = self.api().access().who_am_i(WhoAmIRequest {}).await?.into_inner();
         self.health = self.api().monitoring().health(ClusterHealthRequest::default()).await?.into_inner();
@@ -97,6 +104,9 @@ pub(crate) fn routes() -> Router {
         .route("/vms/{tenant}/{name}/diff", get(vm::generations::diff))
         .route("/vms/{tenant}/{name}/placement", get(vm::placement::show))
         .route("/vms/{tenant}/{name}/runs", get(task::runs))
+        .route("/groups", get(group::list))
+        .route("/groups/{tenant}/{name}", get(group::show))
+        .route("/groups/{tenant}/{name}/logs", get(group::logs::show))
         .route("/deployments", get(deployment::list))
         .route("/deployments/{number}", get(deployment::show))
         .route("/nodes", get(node::list))
@@ -105,6 +115,9 @@ pub(crate) fn routes() -> Router {
         .route("/volumes", get(volume::list))
         .route("/backups", get(data::show))
         .route("/tasks", get(task::list))
+        .route("/tenants", get(team::tenants))
+        .route("/secrets", get(team::secrets))
+        .route("/tokens", get(team::tokens))
         .route("/events", get(activity::events))
         .route("/audit", get(activity::audit))
         .route("/actions/{*action}", get(confirm::ask).post(confirm::run))
@@ -134,6 +147,11 @@ pub(crate) async fn respond(dashboard: &Dashboard, session: Session, mut request
     let mut response = response.map_err(PageError::from).into_response();
     match response.extensions_mut().remove::<Page>() {
         Some(page) => {
+            if page.status == StatusCode::NOT_FOUND
+                && let Some(location) = page_of_group(&visit).await
+            {
+                return login::redirect(&visit.url, &location).into_response();
+            }
             let mut headers = std::mem::take(response.headers_mut());
             headers.remove(axum::http::header::CONTENT_LENGTH);
             (headers, layout::framed(&visit, &page)).into_response()
@@ -141,6 +159,12 @@ pub(crate) async fn respond(dashboard: &Dashboard, session: Session, mut request
         None if response.status().is_client_error() => layout::framed(&visit, &error::page(&no_such_page())),
         None => response,
     }
+}
+
+/// A group can stand where a VM does, as in the CLI.
+async fn page_of_group(visit: &Visit) -> Option<String> {
+    let name = visit.location.strip_prefix("/vms/")?.parse().ok()?;
+    within(PART_TIMEOUT, group::find(visit, &name)).await.ok().map(|_| format!("groups/{name}"))
 }
 
 fn no_such_page() -> Status {

@@ -1,6 +1,7 @@
 //! Tests of whole requests, against an API with prepared responses.
 
 mod actions;
+mod groups;
 mod pages;
 mod security;
 

@@ -26,6 +26,10 @@ type Reply<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
 impl MonitoringService for Cluster {
+    async fn search_groups(&self, _: Request<v1::SearchGroupsRequest>) -> Reply<v1::SearchGroupsResponse> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn health(&self, _: Request<v1::ClusterHealthRequest>) -> Reply<v1::ClusterHealth> {
         let (subject, summary) =
             (Some(v1::problem::Subject::Node("b".into())), "is\n\u{1b}]0;x\u{7}lost".into());

@@ -199,6 +199,7 @@ pub static METHODS: &[Method] = &[
     read("/blixard.v1.MonitoringService/Health", VIEWER, "cluster health"),
     read("/blixard.v1.MonitoringService/Overview", VIEWER, "overview"),
     read("/blixard.v1.MonitoringService/SearchVms", VIEWER, "vm search"),
+    read("/blixard.v1.MonitoringService/SearchGroups", VIEWER, "group search"),
     read("/blixard.v1.MonitoringService/Usage", VIEWER, "top"),
     read("/blixard.v1.MonitoringService/History", VIEWER, "usage history"),
     read("/blixard.v1.MonitoringService/RecentEvents", VIEWER, "events"),

@@ -4,6 +4,7 @@
 //! copy of the state, so no method needs a quorum.
 
 mod events;
+mod groups;
 mod health;
 mod liveness;
 mod overview;
@@ -22,8 +23,8 @@ use blixard_core::scheduler::Planner;
 use blixard_proto::v1::monitoring_service_server::MonitoringService;
 use blixard_proto::v1::{
     ClusterHealth, ClusterHealthRequest, OverviewRequest, OverviewResponse, RecentEventsRequest,
-    RecentEventsResponse, SearchVmsRequest, SearchVmsResponse, UsageHistory, UsageHistoryRequest,
-    UsageRequest, UsageResponse,
+    RecentEventsResponse, SearchGroupsRequest, SearchGroupsResponse, SearchVmsRequest, SearchVmsResponse,
+    UsageHistory, UsageHistoryRequest, UsageRequest, UsageResponse,
 };
 use blixard_proto::vm_id;
 use blixard_types::NodeId;
@@ -118,6 +119,14 @@ impl MonitoringService for MonitoringApi {
     ) -> Result<Response<SearchVmsResponse>, Status> {
         let (request, caller) = self.server.called(request)?;
         self.read(caller, move |view| overview::vms(view, &request)).await.map(Response::new)
+    }
+
+    async fn search_groups(
+        &self,
+        request: Request<SearchGroupsRequest>,
+    ) -> Result<Response<SearchGroupsResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        self.read(caller, move |view| groups::search(view, &request)).await.map(Response::new)
     }
 
     async fn usage(&self, request: Request<UsageRequest>) -> Result<Response<UsageResponse>, Status> {

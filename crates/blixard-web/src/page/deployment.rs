@@ -3,6 +3,7 @@
 use axum::extract::Path;
 use blixard_proto::v1::{
     DeploymentRecord, DeploymentStatus, DeploymentStep, GetDeploymentRequest, ListDeploymentsRequest,
+    VmSummary,
 };
 use blixard_view::{Label as _, flake_of, short_commit, time_taken};
 use maud::{Markup, html};
@@ -92,6 +93,26 @@ pub(super) async fn show(visit: Context, Path(number): Path<u64>) -> PageResult 
         (changes(&steps))
     };
     Ok(Page::new(title, content))
+}
+
+/// The part of a deployment that concerns these VMs, with the controls of the whole deployment while it is in progress.
+pub(super) async fn rollout(visit: &Visit, number: u64, vms: &[&VmSummary]) -> Result<Markup, Status> {
+    let record =
+        visit.api().deployments().get(GetDeploymentRequest { number, stale: true }).await?.into_inner();
+    let mut steps: Vec<_> =
+        record.steps.iter().filter(|step| vms.iter().any(|vm| vm.vm == step.vm)).collect();
+    steps.sort_by_key(|step| step.wave.max(1));
+    Ok(html! {
+        .heading #rollout {
+            h2 { "Rollout" }
+            a href={ "deployments/" (number) } { "#" (number) " " (record.kind().label()) }
+            (status::of(record.status()))
+            span.muted { (format::time(record.started_at_ms)) @if !record.by.is_empty() { " by " (record.by) } }
+            @if record.ended_at_ms.is_none() { .actions { (actions(&record, &[])) } }
+        }
+        @if !record.reason.is_empty() { .notice.bad { (message(&record.reason)) } }
+        @if !steps.is_empty() { (waves(&steps)) }
+    })
 }
 
 /// Rollbacks name their target, so that a deployment made after the page was drawn cannot change what they restore.

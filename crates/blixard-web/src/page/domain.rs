@@ -6,7 +6,7 @@ use maud::{Markup, html};
 
 use super::{Context, Page, PageResult};
 use crate::view::format::{message, time};
-use crate::view::status::{BAD, GOOD, WARNING, badge};
+use crate::view::status::{WARNING, badge, of_share};
 use crate::view::widget::{self, cells, optional, url_link, vm_name};
 
 pub(super) async fn list(visit: Context) -> PageResult {
@@ -27,15 +27,11 @@ pub(super) async fn list(visit: Context) -> PageResult {
 }
 
 fn row(site: &IngressDomain) -> [Markup; 6] {
-    let tone = match site.healthy_replicas {
-        0 => BAD,
-        healthy if healthy < site.replicas => WARNING,
-        _ => GOOD,
-    };
+    let tone = of_share(site.healthy_replicas, site.replicas);
     cells![
         url_link(&site.url),
         badge(tone, format!("{} of {}", site.healthy_replicas, site.replicas)),
-        html! { a href={ "vms?q=" (site.vm) } { (vm_name(&site.vm)) } },
+        html! { a href={ "vms/" (site.vm) } { (vm_name(&site.vm)) } },
         site.source().label(),
         optional((site.expires_at_ms > 0).then(|| time(site.expires_at_ms))),
         message(&site.error)

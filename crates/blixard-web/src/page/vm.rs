@@ -10,7 +10,7 @@ use std::sync::Arc;
 use axum::RequestPartsExt as _;
 use axum::extract::{FromRequestParts, Path};
 use axum::http::request::Parts;
-use blixard_proto::v1::{Desired, GetVmRequest, SearchVmsRequest, Vm, VmStatus};
+use blixard_proto::v1::{Desired, GetVmRequest, SearchVmsRequest, Vm, VmStatus, VmSummary};
 use blixard_view::mebibytes;
 use maud::{Markup, html};
 use serde_json::Value;
@@ -28,7 +28,7 @@ pub(super) const FIRST_DEPLOYMENT: &str =
 
 pub(super) async fn list(visit: Context) -> PageResult {
     let table = table(&visit, "", &widget::empty("No VMs yet", FIRST_DEPLOYMENT)).await?;
-    let search = visit.listing.search_box("Search by name, status or address");
+    let search = visit.listing.search_box("Name, status, label, port or domain");
     Ok(Page::new("VMs", html! { (widget::heading("VMs", "blixard vm list")) (search) (table) }))
 }
 
@@ -37,7 +37,11 @@ pub(super) async fn table(visit: &Visit, node: &str, empty: &Markup) -> Result<M
     let (search, offset) = (visit.listing.search.clone(), visit.listing.offset());
     let request = SearchVmsRequest { search, node: node.to_owned(), offset, limit: PAGE_SIZE };
     let found = visit.api().monitoring().search_vms(request).await?.into_inner();
-    let rows = found.vms.iter().map(|vm| {
+    Ok(visit.listing.results(found.total, &summaries(&found.vms), empty))
+}
+
+pub(super) fn summaries<'a>(vms: impl IntoIterator<Item = &'a VmSummary>) -> Markup {
+    let rows = vms.into_iter().map(|vm| {
         let size = format!("{} vCPU · {}", vm.vcpus, mebibytes(vm.memory_mib));
         cells![
             vm_link(&vm.vm),
@@ -49,8 +53,7 @@ pub(super) async fn table(visit: &Visit, node: &str, empty: &Markup) -> Result<M
             message(&vm.reason)
         ]
     });
-    let table = widget::table(["VM", "Status", "Node", "Generation", "Size", "Address", "Detail"], rows);
-    Ok(visit.listing.results(found.total, &table, empty))
+    widget::table(["VM", "Status", "Node", "Generation", "Size", "Address", "Detail"], rows)
 }
 
 /// The VM that a request's path names.
@@ -116,19 +119,14 @@ impl VmPage {
     pub(super) fn tab(&self, current: &str, command: &str, content: &Markup) -> Page {
         let (vm, name) = (&self.vm, vm_name(&self.vm.vm));
         let status = status::vm(vm.status(), self.is_host_down);
-        let tabs = ["Summary", "Runs", "Logs", "Terminal", "Generations", "Placement"];
+        let others = ["Runs", "Logs", "Terminal", "Generations", "Placement"].into_iter();
+        let others = others.filter(|&tab| tab != "Runs" || self.is_task());
+        let mut tabs = vec![("Summary", format!("vms/{}", vm.vm))];
+        tabs.extend(others.map(|tab| (tab, format!("vms/{}/{}", vm.vm, tab.to_lowercase()))));
         let content = html! {
             header.heading { a.parent href="vms" { "VMs" } h1 { (name) } (status) .actions { (self.actions()) } }
             @if !vm.reason.is_empty() { .notice.(status.tone) { (message(&vm.reason)) } }
-            .tabs {
-                nav aria-label="Pages of this VM" {
-                    @for tab in tabs.into_iter().filter(|&tab| tab != "Runs" || self.is_task()) {
-                        a href={ "vms/" (vm.vm) @if tab != "Summary" { "/" (tab.to_lowercase()) } }
-                            aria-current=[(tab == current).then_some("page")] { (tab) }
-                    }
-                }
-                (widget::command(&format!("{command} {name}")))
-            }
+            (widget::tabs("Pages of this VM", &tabs, current, &format!("{command} {name}")))
             (content)
         };
         Page::new(format!("{name} · {current}"), content)

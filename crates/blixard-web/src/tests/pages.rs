@@ -37,6 +37,23 @@ fn fill_with(api: &FakeApi, text: &str) {
     let node = message!(Node { name: "n1", facts: message!(NodeFacts { version: text }) });
     let nodes = vec![message!(NodeOverview { node, vms: vms.clone() })];
     api.returns("MonitoringService/Overview", &OverviewResponse { nodes, total: 1 });
+    let groups = vec![message!(GroupSummary {
+        group: text,
+        urls: [format!("https://{text}")],
+        vms: vms.clone(),
+        deployment: 1_u64
+    })];
+    api.returns("MonitoringService/SearchGroups", &SearchGroupsResponse { groups, total: 1 });
+    api.returns(
+        "AccessService/ListTenants",
+        &ListTenantsResponse { tenants: vec![message!(TenantUse { name: text })] },
+    );
+    let users = vec![message!(User { tokens: [message!(ApiToken { note: text })] })];
+    api.returns("AccessService/ListUsers", &ListUsersResponse { users });
+    api.returns(
+        "SecretService/List",
+        &ListSecretsResponse { secrets: vec![message!(SecretInfo { secret: text })] },
+    );
     api.returns("MonitoringService/SearchVms", &SearchVmsResponse { vms: vms.into(), total: 1 });
     api.returns(
         "MonitoringService/RecentEvents",
@@ -91,6 +108,13 @@ async fn untrusted_text_stays_text_on_every_page() {
         "tasks",
         "events",
         "audit",
+        "groups",
+        "groups/a/b",
+        "groups/a/b/logs",
+        "groups/a/b/logs?unit=a",
+        "tenants",
+        "secrets",
+        "tokens",
     ];
     let tabs = ["", "/logs", "/logs?unit=a", "/generations", "/diff", "/placement", "/runs"];
     for path in

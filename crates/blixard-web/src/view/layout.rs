@@ -13,15 +13,21 @@ use crate::PublicUrl;
 use crate::page::{Page, Visit};
 
 /// The path, name and icon of each section.
-const SECTIONS: [(&str, &str, &str); 10] = [
+const SECTIONS: [(&str, &str, &str); 12] = [
     ("", "Overview", "M4 4h7v9H4zM15 4h5v5h-5zM15 13h5v7h-5zM4 17h7v3H4z"),
     ("vms", "VMs", "M12 3l8 4.5v9L12 21l-8-4.5v-9zM4 7.5l8 4.5 8-4.5M12 12v9"),
+    ("groups", "Groups", "M12 3l9 5-9 5-9-5zM3 12l9 5 9-5M3 16l9 5 9-5"),
     ("deployments", "Deployments", "M12 15V4M7 9l5-5 5 5M4 15v5h16v-5"),
     ("nodes", "Nodes", "M4 4h16v6H4zM4 14h16v6H4zM7 7h1M7 17h1"),
     ("domains", "Domains", "M3 12a9 9 0 1 0 18 0a9 9 0 1 0-18 0h18M12 3q7 9 0 18-7-9 0-18"),
     ("volumes", "Volumes", "M5 6a7 3 0 1 0 14 0a7 3 0 1 0-14 0v12a7 3 0 0 0 14 0V6M5 12a7 3 0 0 0 14 0"),
     ("backups", "Backups", "M3 4h18v5H3zM5 9v11h14V9M10 13h4"),
     ("tasks", "Tasks", "M3 12a9 9 0 1 0 18 0a9 9 0 1 0-18 0M12 7v5l3 2"),
+    (
+        "tenants",
+        "Teams",
+        "M6 8a3 3 0 1 0 6 0a3 3 0 1 0-6 0M3 20a6 6 0 0 1 12 0M16 5a3 3 0 0 1 0 6M17 14.5a6 6 0 0 1 4 5.5",
+    ),
     ("events", "Events", "M3 12h4l3-7 4 14 3-7h4"),
     ("audit", "Audit", "M12 3l8 3v6q0 6-8 9-8-3-8-9V6zM9 12l2 2 4-4"),
 ];
@@ -81,6 +87,7 @@ pub(crate) fn framed(visit: &Visit, page: &Page) -> Response {
 
 fn sidebar(visit: &Visit, is_live: bool) -> Markup {
     let current = visit.location.split(['/', '?']).nth(1);
+    let current = current.map(|path| if matches!(path, "secrets" | "tokens") { "tenants" } else { path });
     html! {
         aside.sidebar {
             (brand())

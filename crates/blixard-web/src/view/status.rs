@@ -46,6 +46,15 @@ pub(crate) fn of(status: impl Label) -> Badge {
     named(status.label())
 }
 
+/// The colour for a number of healthy replicas.
+pub(crate) const fn of_share(healthy: u64, replicas: u64) -> &'static str {
+    match healthy {
+        0 => BAD,
+        _ if healthy < replicas => WARNING,
+        _ => GOOD,
+    }
+}
+
 pub(crate) fn severity(severity: Severity) -> Badge {
     named(blixard_view::severity(severity))
 }

@@ -1,7 +1,7 @@
 //! Small elements that several pages use.
 
 use blixard_proto::hint::hint_of;
-use blixard_proto::v1::Allocation;
+use blixard_proto::v1::{Allocation, VmPort};
 use maud::{Markup, Render, html};
 use tonic::Status;
 
@@ -27,6 +27,18 @@ pub(crate) fn command(text: &str) -> Markup {
 /// A page's title, and the command that prints the same information.
 pub(crate) fn heading(title: &str, equivalent: &str) -> Markup {
     html! { header.heading { h1 { (title) } (command(equivalent)) } }
+}
+
+/// Links to the pages of one subject, each a name and an address, and the command that prints the current one.
+pub(crate) fn tabs(label: &str, tabs: &[(&str, String)], current: &str, equivalent: &str) -> Markup {
+    html! {
+        .tabs {
+            nav aria-label=(label) {
+                @for (name, page) in tabs { a href=(page) aria-current=[(*name == current).then_some("page")] { (name) } }
+            }
+            (command(equivalent))
+        }
+    }
 }
 
 /// A link to the confirmation of an action. See [`crate::action::Action::parse`].
@@ -68,6 +80,14 @@ pub(crate) fn url_link(url: &str) -> Markup {
 
 pub(crate) fn node_link(node: &str) -> Markup {
     html! { @if !node.is_empty() { a.name href={ "nodes/" (node) } title=(node) { (node) } } }
+}
+
+pub(crate) fn ports(ports: &[VmPort]) -> Markup {
+    html! {
+        @for port in ports {
+            div { (port.name) " " (port.port) @if let Some(publish) = port.publish { ", published on " (publish) } }
+        }
+    }
 }
 
 pub(crate) fn labels<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>) -> Markup {

@@ -22,9 +22,11 @@ pub(super) const SCENARIO: Scenario = Scenario {
 };
 
 const HOSTILE: &str = "<script>window.injected = 1</script>";
+const SECRET: &str = "hunter2";
 const WEB: &str = "http://127.0.0.1:7480";
 const POLICY: &str = r#"{ outputs = _: { blixard.cluster = {
-  tenants = { shop.allow.domains = [ "shop.example.org" ]; ops = { }; };
+  tenants = { shop.allow.domains = [ "shop.example.org" ]; ops.quota.vms = 7; };
+  tenants.shop.quota = { vms = 20; vcpus = 16; memoryMib = "8GiB"; diskMib = "1GiB"; };
   users = { viewer.roles.shop = "viewer"; deployer.roles.shop = "deployer"; };
 }; }; }"#;
 
@@ -52,12 +54,18 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     let test = Test { browser: Browser::start(server)?, server, screenshots };
     test.link_works_once()?;
+    server.shell(&format!(
+        "for name in shop/api-key ops/smtp-password; do echo {SECRET} | blixard secret set $name; done"
+    ))?;
     server.run_ok(&["blixard", "deploy", flake(server, 512)?])?;
     test.guest_text_stays_text()?;
     test.terminal_runs_a_command()?;
     test.canary_is_promoted_and_rolled_back()?;
     test.search_and_actions_work_by_keyboard()?;
     test.other_pages_show_the_cluster()?;
+    test.group_has_a_page_with_merged_logs()?;
+    test.search_finds_labels_ports_and_domains()?;
+    test.teams_have_pages()?;
     test.killed_host_turns_red(third)?;
     test.page_recovers_from_outages()?;
     test.tokens_have_their_roles()?;
@@ -81,6 +89,7 @@ fn flake(server: &Host, web_mib: u32) -> anyhow::Result<&'static str> {
         "shop",
         web_mib,
         r#"replicas = 3; update = { canary = 1; promote = "manual"; minHealthyMs = 0; };
+        labels.app = "storefront"; secrets = [ "api-key" ];
         identity = { }; network = { }; ports.http = { port = 80; domains = [ "shop.example.org" ]; };"#,
     );
     let api = spec(
@@ -96,13 +105,19 @@ fn flake(server: &Host, web_mib: u32) -> anyhow::Result<&'static str> {
     let (small, task) =
         (spec("ops", 768, ""), spec("ops", 256, r#"kind = "task"; schedule.cron = "0 3 29 2 *";"#));
     let script = format!(r"printf '\033[32mready\033[0m\n{HOSTILE}\n'; {}", Runner::agent("").script);
+    let chatty = format!(
+        "(for number in 1 2 3 4; do echo \"GET /item/$number 200\"; sleep 1; done) & echo '{HOSTILE}'; {}",
+        Runner::sleeper("").script
+    );
+    let single = spec("ops", 768, "replicas = 1; update.minHealthyMs = 0;");
     let mut vms = vec![
-        Runner::sleeper("web").with_spec(&web),
+        Runner { script: &chatty, ..Runner::sleeper("web").with_spec(&web) },
+        Runner::sleeper("dns").with_spec(&single),
         Runner { script: &script, ..Runner::agent("api").with_spec(&api) },
         Runner::sleeper("db").with_spec(&db),
         Runner { script: "true", ..Runner::sleeper("backup").with_spec(&task) },
     ];
-    vms.extend(["dns", "git", "grafana", "mail", "wiki"].map(|name| Runner::sleeper(name).with_spec(&small)));
+    vms.extend(["git", "grafana", "mail", "wiki"].map(|name| Runner::sleeper(name).with_spec(&small)));
     runners::write(server, &vms)
 }
 
@@ -174,6 +189,10 @@ impl Test<'_> {
         self.browser.await_text(".waves", "Wave 3")?;
         self.browser.await_text("details ins", "640")?;
         self.capture("deployment")?;
+        self.visit("groups/shop/web", "3 of 3 healthy")?;
+        self.browser.await_text("#rollout", "awaiting-promotion")?;
+        self.browser.await_text("#rollout a[href='actions/promote/2']", "Promote")?;
+        self.capture("group")?;
         self.visit("./", "Deployment 2")?;
         self.capture("overview")?;
         self.browser.click("#problems a[href='deployments/2']")?;
@@ -231,6 +250,49 @@ impl Test<'_> {
         Ok(())
     }
 
+    fn group_has_a_page_with_merged_logs(&self) -> anyhow::Result<()> {
+        self.visit("groups", "ops/dns")?;
+        self.capture("groups")?;
+        self.visit("vms/shop/web", "3 of 3 healthy")?;
+        self.browser.await_text(".facts a", "http://shop.example.org")?;
+        self.server.run_ok(&["blixard", "vm", "stop", "shop/web-1"])?;
+        self.browser.await_text(".heading .badge.warning", "2 of 3 healthy")?;
+        self.server.run_ok(&["blixard", "vm", "start", "shop/web-1"])?;
+        self.browser.click(".tabs a[href$='/logs']")?;
+        self.browser.await_text("#log", HOSTILE)?;
+        self.browser.await_true("!window.injected && !document.querySelector('main script')")?;
+        let texts = |part| {
+            format!("[...document.querySelectorAll('#log {part}')].map(one => one.title || one.innerText)")
+        };
+        self.browser.await_true(&format!("new Set({}).size == 3", texts("b")))?;
+        self.browser.await_true(&format!("{0}.join() == {0}.sort().join()", texts("time")))?;
+        self.capture("group-logs")
+    }
+
+    fn search_finds_labels_ports_and_domains(&self) -> anyhow::Result<()> {
+        for search in ["app=storefront", "80", "shop.example"] {
+            self.visit("vms", "ops/wiki")?;
+            self.browser.press(&format!("/{search}"))?;
+            self.browser.await_true(
+                "[...document.querySelectorAll('tbody td:first-child')].map(one => one.innerText).join() \
+                 == 'shop/web-0,shop/web-1,shop/web-2'",
+            )?;
+        }
+        Ok(())
+    }
+
+    fn teams_have_pages(&self) -> anyhow::Result<()> {
+        self.server.run_ok(&["blixard", "token", "create", "admin", "--note", HOSTILE])?;
+        for (page, expected) in [("tenants", "5 of 20"), ("secrets", "shop/web-2"), ("tokens", HOSTILE)] {
+            self.visit(page, expected)?;
+            self.browser.await_true(&format!(
+                "!window.injected && !document.body.innerHTML.match(/{SECRET}|blx1/)"
+            ))?;
+            self.capture(page)?;
+        }
+        Ok(())
+    }
+
     fn killed_host_turns_red(&self, host: &Host) -> anyhow::Result<()> {
         let is_red = r"(([red, green]) => red > 3 * green)(getComputedStyle(document.querySelector('#node-n3')).borderColor.match(/\d+/g))";
         self.browser.open("./")?;
@@ -270,10 +332,20 @@ impl Test<'_> {
         for page in ["vms/shop/api/logs", "vms/ops/wiki"] {
             self.visit(page, "not allowed")?;
         }
-        for page in ["./", "vms", "nodes/n1", "deployments/1", "tasks", "events", "audit"] {
+        self.visit("groups/shop/web/logs", "needs the role operator")?;
+        self.visit("groups/ops/dns", "Not found")?;
+        self.visit("tokens", "viewer in shop")?;
+        self.browser.await_true("document.querySelectorAll('tbody tr').length == 1")?;
+        self.browser.await_text("td[data-label='Last used'] time", "")?;
+        self.capture("own-tokens")?;
+        self.visit("tenants", "viewer")?;
+        self.browser.await_true("document.querySelectorAll('tbody tr').length == 1")?;
+        for page in
+            ["./", "vms", "groups", "secrets", "nodes/n1", "deployments/1", "tasks", "events", "audit"]
+        {
             self.browser.open(page)?;
             self.browser.await_true(
-                "document.querySelector('#search') && !document.body.innerHTML.match(/ops.(dns|backup)/)",
+                "document.querySelector('#search') && !document.body.innerHTML.match(/ops.(dns|backup|smtp)/)",
             )?;
         }
         self.browser.click(".account button")?;

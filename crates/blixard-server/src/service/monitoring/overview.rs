@@ -2,14 +2,13 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 
-use blixard_core::model::Node;
+use blixard_core::model::{ClusterState, Node};
 use blixard_proto::v1::{
-    NodeOverview, OverviewRequest, OverviewResponse, SearchVmsRequest, SearchVmsResponse, VmStatus,
+    NodeOverview, OverviewRequest, OverviewResponse, SearchVmsRequest, SearchVmsResponse,
 };
 use blixard_proto::{HostLoad, host_loads, node_view_with};
-use blixard_types::NodeId;
+use blixard_types::{Domain, NodeId, Spec, VmId};
 use tonic::Status;
 
 use super::page::{Search, page};
@@ -34,7 +33,7 @@ pub(super) fn nodes(view: &ClusterView<'_>, request: &OverviewRequest) -> Result
     let mut rows = Vec::new();
     for (&id, node) in &view.state.nodes {
         let (mut vms, is_match) = (placed.remove(&Some(id)).unwrap_or_default(), node_matches(&search, node));
-        vms.retain(|row| is_match || search.occurs_in(row.id));
+        vms.retain(|row| is_match || vm_matches(view, &search, row));
         if is_match || !vms.is_empty() {
             rows.push(NodeRow { id, node, vms });
         }
@@ -53,6 +52,29 @@ fn node_matches(search: &Search, node: &Node) -> bool {
     let mut labels = node.labels();
     search.occurs_in(&node.name)
         || labels.any(|(key, value)| search.occurs_in(&format_args!("{key}={value}")))
+}
+
+pub(super) fn vm_matches(view: &ClusterView<'_>, search: &Search, row: &VmRow<'_>) -> bool {
+    let state = view.state;
+    let spec_matches = |spec: &Spec| {
+        let mut ports = spec.ports.values().flat_map(|port| [Some(port.port), port.publish]);
+        spec.labels.iter().any(|(key, value)| search.occurs_in(&format_args!("{key}={value}")))
+            || search.port.is_some() && ports.any(|port| port == search.port)
+    };
+    search.occurs_in(row.id)
+        || search.status == Some(row.status)
+        || search.address.is_some() && state.address_in_use(row.id) == search.address
+        || state.target_spec(row.vm).is_some_and(spec_matches)
+        || domains(state, row.vm.rollout.group.as_ref().unwrap_or(row.id))
+            .any(|domain| search.occurs_in(domain))
+}
+
+/// The domains of a group, or of a VM that is in none.
+pub(super) fn domains<'a>(
+    state: &'a ClusterState,
+    unit: &VmId,
+) -> impl Iterator<Item = &'a Domain> + use<'a> {
+    state.ingress.routes.get(unit).into_iter().flat_map(BTreeMap::values).flat_map(|route| &route.domains)
 }
 
 fn node_overview(
@@ -77,13 +99,7 @@ fn node_overview(
 pub(super) fn vms(view: &ClusterView<'_>, request: &SearchVmsRequest) -> Result<SearchVmsResponse, Status> {
     let search = Search::new(&request.search)?;
     let host = (!request.node.is_empty()).then(|| find(view.state, &request.node)).transpose()?;
-    let status = VmStatus::from_str_name(&format!("VM_STATUS_{}", search.as_str().to_uppercase()));
-    let address = search.as_str().parse::<Ipv4Addr>().ok();
-    let matches = |row: &VmRow<'_>| {
-        search.occurs_in(row.id)
-            || status == Some(row.status)
-            || address.is_some() && view.state.address_in_use(row.id) == address
-    };
+    let matches = |row: &VmRow<'_>| vm_matches(view, &search, row);
     let mut rows: Vec<_> =
         view.vms().filter(|row| host.is_none() || row.vm.run.host() == host).filter(matches).collect();
     rows.sort_by_key(|row| Reverse(row.urgency()));

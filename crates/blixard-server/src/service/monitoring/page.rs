@@ -1,5 +1,8 @@
 //! The search text and the paging that the lists of `MonitoringService` share.
 
+use std::net::Ipv4Addr;
+
+use blixard_proto::v1::VmStatus;
 use tonic::Status;
 
 const LIMIT_DEFAULT: u32 = 50;
@@ -13,8 +16,14 @@ pub(super) fn page<T>(items: Vec<T>, offset: u64, limit: u32) -> impl Iterator<I
     items.into_iter().skip(usize::try_from(offset).unwrap_or(usize::MAX)).take(limit as usize)
 }
 
-/// A search text, without case and without surrounding spaces.
-pub(super) struct Search(String);
+/// A search text, and the values that it can stand for.
+pub(super) struct Search {
+    /// Without case and without surrounding spaces.
+    text: String,
+    pub(super) status: Option<VmStatus>,
+    pub(super) address: Option<Ipv4Addr>,
+    pub(super) port: Option<u16>,
+}
 
 impl Search {
     pub(super) fn new(text: &str) -> Result<Self, Status> {
@@ -22,15 +31,13 @@ impl Search {
             let text = format!("the search text has {} bytes; use at most {SEARCH_MAX_BYTES}", text.len());
             return Err(Status::invalid_argument(text));
         }
-        Ok(Self(text.trim().to_lowercase()))
+        let text = text.trim().to_lowercase();
+        let status = VmStatus::from_str_name(&format!("VM_STATUS_{}", text.to_uppercase()));
+        Ok(Self { status, address: text.parse().ok(), port: text.parse().ok(), text })
     }
 
     /// An empty search occurs in every text.
     pub(super) fn occurs_in(&self, text: &impl ToString) -> bool {
-        self.0.is_empty() || text.to_string().to_lowercase().contains(&self.0)
-    }
-
-    pub(super) fn as_str(&self) -> &str {
-        &self.0
+        self.text.is_empty() || text.to_string().to_lowercase().contains(&self.text)
     }
 }

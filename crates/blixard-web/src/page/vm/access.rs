@@ -68,11 +68,17 @@ async fn read_lines(page: &VmPage, unit: &str) -> Result<Vec<Markup>, Status> {
 }
 
 fn line(at_ms: u64, text: &str) -> Markup {
+    labelled_line(at_ms, None, text)
+}
+
+/// A line of a log, after the name of the replica that wrote it.
+pub(in crate::page) fn labelled_line(at_ms: u64, replica: Option<&str>, text: &str) -> Markup {
     let (time, text) = (utc(at_ms), plain(text));
     let shown = format!("{text:.LINE_MAX$}");
     html! {
         p {
             time title=(time) { (time.get(11..19).unwrap_or_default()) }
+            @if let Some(replica) = replica { b { (replica) } }
             span { (shown) @if shown.len() < text.len() { "…" } }
         }
     }

@@ -50,11 +50,6 @@ fn facts(page: &VmPage, memory_mib: u64) -> Markup {
     let labels: BTreeMap<String, String> =
         serde_json::from_value(page.spec("/labels").clone()).unwrap_or_default();
     let running = vm.running_generation.filter(|&running| running != vm.generation);
-    let ports = html! {
-        @for port in &vm.ports {
-            div { (port.name) " " (port.port) @if let Some(publish) = port.publish { ", published on " (publish) } }
-        }
-    };
     widget::facts(&[
         ("Node", &node_link(&vm.node)),
         ("Started", &optional((vm.started_at_ms > 0).then(|| format::time(vm.started_at_ms)))),
@@ -68,14 +63,14 @@ fn facts(page: &VmPage, memory_mib: u64) -> Markup {
         ("Exit status", &optional(vm.exit_status)),
         ("Address", &vm.address),
         ("DNS name", &vm.dns_name),
-        ("Ports", &ports),
+        ("Ports", &widget::ports(&vm.ports)),
         (
             "URL",
             &html! { @for url in vm.ports.iter().flat_map(|port| &port.urls) { div { (widget::url_link(url)) } } },
         ),
         (
             "Replica of",
-            &html! { @if !vm.group.is_empty() { a href={ "vms?q=" (vm.group) "-" } { (vm.group) } } },
+            &html! { @if !vm.group.is_empty() { a href={ "groups/" (vm.group) } { (vm.group) } } },
         ),
         ("Flake", if vm.flake_name.is_empty() { &vm.source } else { &vm.flake_name }),
         ("Commit", &short_commit(&vm.flake_commit)),

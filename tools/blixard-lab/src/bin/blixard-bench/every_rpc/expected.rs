@@ -209,6 +209,8 @@ fn monitoring() -> Vec<Case> {
         case("MonitoringService/Overview", Viewer, List, &overview),
         case("MonitoringService/SearchVms", Viewer, List, &()),
         case("MonitoringService/SearchVms", Viewer, List, &search),
+        // The scenario has no group. `dashboard` checks that other tenants' groups are hidden.
+        case("MonitoringService/SearchGroups", Viewer, Cluster, &()),
         case("MonitoringService/Usage", Viewer, List, &()),
         case("MonitoringService/Usage", Viewer, FilteredList, &usage),
         case("MonitoringService/History", Viewer, Object, &v1::UsageHistoryRequest { vm: VM.to_owned() }),
