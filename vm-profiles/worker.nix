@@ -8,6 +8,11 @@
 }:
 let
   cfg = config.blixard.profiles.worker;
+  takesArguments = config.blixard.vm.arguments != null;
+  readArguments = lib.optionalString takesArguments ''
+    mapfile -d "" arguments <"$CREDENTIALS_DIRECTORY/blixard.arguments"
+    set -- "''${arguments[@]}"
+  '';
   end = ''
     case $SERVICE_RESULT in
       success) status=0 ;;
@@ -23,7 +28,7 @@ in
   options.blixard.profiles.worker.script = lib.mkOption {
     type = lib.types.lines;
     example = "curl --fail https://example.org/job | run-it";
-    description = "The script to run. It may run more than once, for example when its host is lost. Bash runs it with `errexit` and `pipefail`, so any failing command fails the task. It finds the programs of `environment.systemPackages`.";
+    description = "The script to run. It may run more than once, for example when its host is lost. Bash runs it with `errexit` and `pipefail`, so any failing command fails the task. It finds the programs of `environment.systemPackages`, and its arguments in `\"$@\"` if `blixard.vm.arguments` is set.";
   };
 
   config = {
@@ -46,12 +51,13 @@ in
         Type = "oneshot";
         ExecStart = pkgs.writeShellScript "worker" ''
           set -o errexit -o pipefail
-          ${cfg.script}
+          ${readArguments}${cfg.script}
         '';
         ExecStopPost = "+${pkgs.writeShellScript "worker-end" end}";
         StandardOutput = "journal+console";
         StandardError = "journal+console";
-      };
+      }
+      // lib.optionalAttrs takesArguments { ImportCredential = "blixard.arguments"; };
     };
   };
 }

@@ -222,6 +222,8 @@ in
   service-with-schedule = ofGuest {
     schedule.cron = "0 3 * * *";
   } "blixard.vm.schedule: only a task can have a schedule";
+  service-with-timeout = ofGuest { timeoutMs = "1h"; } "blixard.vm.timeoutMs: only a task can have a timeout";
+  service-with-arguments = ofGuest { arguments = [ ]; } "blixard.vm.arguments: only a task";
   task-without-result = ofGuest {
     task = true;
     hypervisor = "firecracker";

@@ -152,7 +152,7 @@ let
   // lib.optionalAttrs (cfg.ports != { }) { ports = portsWith (_: _: false); }
   // lib.optionalAttrs (cfg.secrets != [ ]) { inherit (cfg) secrets; }
   // lib.optionalAttrs cfg.hostKey { inherit (cfg) hostKey; }
-  // lib.optionalAttrs (cfg.schedule != null) { inherit (cfg) schedule; }
+  // withoutNull { inherit (cfg) schedule timeoutMs arguments; }
   // only [
     "tenant"
     "kind"

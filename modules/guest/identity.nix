@@ -26,7 +26,7 @@ let
   renamesInterface = lib.concatLists options.microvm.interfaces.definitions != [ ] && (hasPci || !isQemu);
   # The default of `hostKey` depends on the disk, so that it never renames an interface.
   asksForHostKey = options.blixard.vm.hostKey.highestPrio < (lib.mkOptionDefault null).priority && cfg.hostKey;
-  isNeeded = asksForHostKey || (!isQemu && (cfg.credentials != { } || cfg.secrets != [ ]));
+  isNeeded = asksForHostKey || cfg.arguments != null || (!isQemu && (cfg.credentials != { } || cfg.secrets != [ ]));
 
   # A symlink in the runner's working directory. The name of a volume's image cannot start with a dot.
   image = ".identity.tar";

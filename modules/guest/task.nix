@@ -58,6 +58,14 @@ in
         message = "blixard.vm.task: ${cfg.hypervisor} on ${pkgs.stdenv.hostPlatform.system} cannot report the result of a guest, so a failed task would count as succeeded; set blixard.vm.reportExitStatus = true and end the task with `blixard-task-exit STATUS`, or use QEMU on x86_64-linux.";
       }
       {
+        assertion = cfg.timeoutMs != null -> isTask;
+        message = "blixard.vm.timeoutMs: only a task can have a timeout; set `blixard.vm.task = true`.";
+      }
+      {
+        assertion = cfg.arguments != null -> isTask && cfg.identity.enable;
+        message = "blixard.vm.arguments: only a task with an identity disk can receive arguments; set `blixard.vm.task = true` and `blixard.vm.identity.enable = true`.";
+      }
+      {
         assertion = cfg.reportExitStatus -> isTask;
         message = "blixard.vm.reportExitStatus: only a task has an exit status; set `blixard.vm.task = true`.";
       }

@@ -21,6 +21,7 @@ mod routing;
 mod schedule;
 mod secret;
 mod share;
+mod task;
 mod units;
 
 use std::collections::BTreeMap;
@@ -46,6 +47,9 @@ pub use rollout::{OnFailure, Promote, REPLICAS_MAX, Rollout, UpdateStrategy};
 pub use routing::{DOMAINS_MAX, Route, Routes, SUBNETS_MAX};
 pub use schedule::Schedule;
 pub use share::{Share, ShareProtocol, is_plain_directory};
+pub use task::{
+    ARGUMENTS_CREDENTIAL, ENV_ARGUMENTS, arguments_credential, arguments_problem, encode_arguments,
+};
 pub use units::Unit;
 
 use crate::{Sha256Hash, TenantName, VolumeName};
@@ -149,6 +153,15 @@ pub struct Spec {
     /// When a task runs. Deploying a task with a schedule does not run it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<Schedule>,
+    /// How long a run of a task may take, in milliseconds, including its retries and the time that it waits for a host.
+    /// After that, the task is stopped and the run has failed. By default there is no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "task::timeout")]
+    #[schemars(with = "Option<task::Timeout>")]
+    pub timeout_ms: Option<u64>,
+    /// The default arguments of a task, which may be an empty list. `blixard task run` can replace them only if this is
+    /// set. The guest receives them as the credential `blixard.arguments`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arguments: Option<Vec<String>>,
     /// Whether the guest can only answer its host's health checks. The cluster sets this for a rehearsal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(skip)]
@@ -320,6 +333,8 @@ impl Spec {
             secrets: Vec::new(),
             host_key: false,
             schedule: None,
+            timeout_ms: None,
+            arguments: None,
             isolated: false,
         }
     }

@@ -10,7 +10,9 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-use blixard_types::spec::{ENV_IDENTITY, IDENTITY_DISK};
+use blixard_types::spec::{
+    ARGUMENTS_CREDENTIAL, ENV_ARGUMENTS, ENV_IDENTITY, IDENTITY_DISK, arguments_credential,
+};
 use tar::{Builder, EntryType, Header};
 
 /// systemd sets this variable to the unit's runtime directory.
@@ -38,6 +40,8 @@ pub enum IdentityError {
     NoRuntimeDirectory,
     #[error("cannot write the identity disk: {0:?} in {ENV_IDENTITY} is not `name=value`")]
     Value(String),
+    #[error("cannot write the identity disk: {ENV_ARGUMENTS} is not a JSON array of strings")]
+    Arguments,
     #[error("cannot read the VM's credentials in {}: {cause}", path.display())]
     Read { path: PathBuf, cause: io::Error },
     #[error("the VM's credentials, host name and machine ID have {0} bytes, above systemd's limit of 1 MiB")]
@@ -51,7 +55,12 @@ pub(crate) fn write_disk() -> Result<(), IdentityError> {
     let Ok(values) = env::var(ENV_IDENTITY) else { return Ok(()) };
     let directory = env::var_os(ENV_RUNTIME_DIRECTORY).ok_or(IdentityError::NoRuntimeDirectory)?;
     let secrets = env::var_os(ENV_CREDENTIALS_DIRECTORY).map(PathBuf::from);
-    let credentials = collect(&values, secrets.as_deref())?;
+    let mut credentials = collect(&values, secrets.as_deref())?;
+    if let Ok(arguments) = env::var(ENV_ARGUMENTS) {
+        let content = arguments_credential(&arguments).ok_or(IdentityError::Arguments)?;
+        credentials.insert(ARGUMENTS_CREDENTIAL.into(), content);
+    }
+    check_size(&credentials)?;
     let path = Path::new(&directory).join(IDENTITY_DISK);
     write_archive(&path, &credentials).map_err(|cause| IdentityError::Write { path, cause })
 }
@@ -67,8 +76,12 @@ fn collect(values: &str, secrets: Option<&Path>) -> Result<Credentials, Identity
         let files = read_files(path).map_err(|cause| IdentityError::Read { path: path.to_owned(), cause })?;
         credentials.extend(files);
     }
+    Ok(credentials)
+}
+
+fn check_size(credentials: &Credentials) -> Result<(), IdentityError> {
     let size: usize = credentials.values().map(Vec::len).sum();
-    if size > CONTENT_MAX { Err(IdentityError::TooLarge(size)) } else { Ok(credentials) }
+    if size > CONTENT_MAX { Err(IdentityError::TooLarge(size)) } else { Ok(()) }
 }
 
 fn read_files(directory: &Path) -> io::Result<Credentials> {
@@ -148,7 +161,8 @@ mod tests {
     #[test]
     fn content_above_guest_limit_is_rejected() {
         let files = secrets(&[("key", &vec![0; CONTENT_MAX - 1])]);
-        collect("a=1", Some(files.path())).unwrap();
-        assert!(matches!(collect("a=12", Some(files.path())), Err(IdentityError::TooLarge(1_048_577))));
+        let check = |values| check_size(&collect(values, Some(files.path())).unwrap());
+        check("a=1").unwrap();
+        assert!(matches!(check("a=12"), Err(IdentityError::TooLarge(1_048_577))));
     }
 }

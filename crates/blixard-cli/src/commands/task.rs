@@ -1,4 +1,4 @@
-//! `blixard task run`, `list`, `wait` and `cancel`.
+//! `blixard task run`, `list`, `logs`, `wait` and `cancel`.
 
 mod console;
 
@@ -11,7 +11,7 @@ use blixard_proto::v1::{
     CancelTaskRequest, ListTasksRequest, RunTaskRequest, TaskInfo, TaskRun, TaskRunStatus, WaitTaskRequest,
 };
 use blixard_types::{TenantName, VmId};
-use blixard_view::{Label as _, cell, count, one_line, time_taken, utc};
+use blixard_view::{Label as _, cell, count, one_line, time_taken, truncate, utc};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -24,6 +24,7 @@ use crate::error::{ErrorKind, Failure, Result};
 use crate::output::json::{self, some};
 use crate::output::table::Table;
 use crate::output::{Format, Out, or_nothing};
+use crate::resources::vm::{self, Vm};
 use crate::session::{Session, call, millis, request_id, waiting_call};
 use console::Console;
 
@@ -31,6 +32,8 @@ use console::Console;
 const ROUND: Duration = Duration::from_secs(10);
 /// Number of consecutive calls that may find the cluster unavailable, as during an election or a restart.
 const RETRIES: u32 = 30;
+/// Characters of a run's arguments in a table.
+const ARGUMENTS_WIDTH: usize = 30;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TaskCommand {
@@ -39,7 +42,7 @@ pub(crate) enum TaskCommand {
     /// The exit code is 0 if the run succeeds, 9 if it fails, and 8 if it is cancelled or the timeout expires. The run
     /// continues if this command is interrupted.
     #[command(
-        after_help = "Examples:\n  blixard task run report\n  blixard task run shop/migrate --timeout 10m"
+        after_help = "Examples:\n  blixard task run report\n  blixard task run shop/migrate --timeout 10m -- --dry-run"
     )]
     Run {
         #[command(flatten)]
@@ -47,6 +50,22 @@ pub(crate) enum TaskCommand {
         /// Return as soon as the run has been accepted.
         #[arg(long, conflicts_with = "timeout")]
         no_wait: bool,
+        /// Arguments for this run, if the task sets `blixard.vm.arguments`. Viewers of the tenant can read them.
+        #[arg(last = true, value_name = "ARGUMENT")]
+        arguments: Vec<String>,
+    },
+    /// Print the console output of one run of a task.
+    #[command(after_help = "Examples:\n  blixard task logs report\n  blixard task logs report --run 3")]
+    Logs {
+        /// Task name: `tenant/name`, or `name` in the tenant `default`.
+        #[arg(value_name = "TASK")]
+        task: VmId,
+        /// Print the run with this number instead of the latest one.
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+        run: Option<u64>,
+        /// Follow new output until the run has ended.
+        #[arg(short, long)]
+        follow: bool,
     },
     /// List tasks with their last run and next due time, or the recent runs of one task.
     #[command(
@@ -97,8 +116,12 @@ pub(crate) struct WaitArgs {
 
 pub(super) async fn run(session: &mut Session<'_>, command: TaskCommand) -> Result {
     match command {
-        TaskCommand::Run { wait, no_wait } => {
-            let request = RunTaskRequest { request_id: request_id()?, vm: wait.task.to_string() };
+        TaskCommand::Logs { task, run, follow } => logs(session, &task, run, follow).await,
+        TaskCommand::Run { wait, no_wait, arguments } => {
+            if !arguments.is_empty() {
+                require_arguments(session, &wait.task).await?;
+            }
+            let request = RunTaskRequest { request_id: request_id()?, vm: wait.task.to_string(), arguments };
             let run = session.tasks().run(call(request)).await.requires(Feature::TaskRuns)?;
             if no_wait {
                 return print(session, &run);
@@ -130,6 +153,39 @@ pub(super) async fn run(session: &mut Session<'_>, command: TaskCommand) -> Resu
             list(session, request, task.as_ref()).await
         }
     }
+}
+
+/// An older server would run the task without its arguments. Only a cluster without such servers has this spec key.
+async fn require_arguments(session: &Session<'_>, task: &VmId) -> Result {
+    if Vm::from(vm::get(session, task, false).await?).spec.get("arguments").is_some() {
+        return Ok(());
+    }
+    let failure = Failure::refused(format!("{task} does not accept arguments"));
+    Err(failure.hint("deploy it as a task with `blixard.vm.arguments = [ ]`"))
+}
+
+async fn logs(session: &mut Session<'_>, task: &VmId, number: Option<u64>, follow: bool) -> Result {
+    let get = |run| call(WaitTaskRequest { vm: task.to_string(), run, wait_ms: 0 });
+    let run = session.tasks().wait(get(number.unwrap_or(0))).await.requires(Feature::TaskRuns)?;
+    let mut console = Console::new(session, &run);
+    if follow && run.ended_at_ms.is_none() {
+        await_end(session, run, None, Some(&mut console)).await?;
+        console.finish(session).await;
+        return Ok(());
+    }
+    if run.attempts == 0 {
+        session.reporter.line(format_args!(
+            "{}: run {} has no output, because it has not had a host",
+            run.vm, run.number
+        ));
+        return Ok(());
+    }
+    // The last lines of a run can reach the journal after its end, so its output lasts until the next run.
+    let next = match session.tasks().wait(get(run.number + 1)).await {
+        Err(status) if status.code() == tonic::Code::NotFound => None,
+        next => Some(next?.into_inner().started_at_ms),
+    };
+    Ok(console.print_stored(session, next).await?)
 }
 
 /// Waits until a run has ended or the timeout has expired, and prints the console meanwhile.
@@ -260,6 +316,7 @@ fn run_json(run: &TaskRun) -> Value {
         "endedAtMs": run.ended_at_ms,
         "exitStatus": run.exit_status,
         "reason": some(run.reason.clone()),
+        "arguments": run.arguments,
     })
 }
 
@@ -291,8 +348,20 @@ fn write_tasks(out: &mut Out<'_>, tasks: &[TaskInfo]) -> io::Result<()> {
 }
 
 fn write_runs(out: &mut Out<'_>, runs: &[TaskRun]) -> io::Result<()> {
-    let mut table =
-        Table::new(["RUN", "STATUS", "TRIGGER", "STARTED", "DURATION", "ATTEMPTS", "NODE", "REASON"]);
+    let mut table = Table::new([
+        "RUN",
+        "STATUS",
+        "TRIGGER",
+        "STARTED",
+        "DURATION",
+        "ATTEMPTS",
+        "NODE",
+        "ARGUMENTS",
+        "REASON",
+    ]);
+    if runs.iter().all(|run| run.arguments.is_empty()) {
+        table.hide(&["ARGUMENTS"]);
+    }
     for run in runs {
         table.row([
             run.number.to_string(),
@@ -302,6 +371,7 @@ fn write_runs(out: &mut Out<'_>, runs: &[TaskRun]) -> io::Result<()> {
             or_nothing(time_taken(run.started_at_ms, run.ended_at_ms)),
             run.attempts.to_string(),
             or_nothing(some(cell(&run.node))),
+            or_nothing(some(truncate(&one_line(&run.arguments.join(" ")), ARGUMENTS_WIDTH))),
             cell(&run.reason),
         ]);
     }

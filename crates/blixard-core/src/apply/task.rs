@@ -3,7 +3,7 @@
 //! A run is in progress while the task is placed, or waits to be placed. The leader computes due times, so this module
 //! uses no time zone data.
 
-use blixard_types::spec::Schedule;
+use blixard_types::spec::{Schedule, arguments_problem};
 use blixard_types::{GenerationNumber, NodeId, VmId};
 
 use super::ApplyContext;
@@ -11,8 +11,8 @@ use super::lifecycle::reset_for_retry;
 use crate::model::command::{Outcome, TaskCommand};
 use crate::model::rejection::{Rejection, TaskRejection};
 use crate::model::{
-    ClusterState, Deletion, Desired, EventKind, Feature, RUNS_KEPT, Restart, RunEnd, TaskChange, TaskRun,
-    Trigger, Vm,
+    ClusterState, Deletion, Desired, EventKind, Feature, RUNS_KEPT, Restart, Run, RunEnd, RunResult,
+    TaskChange, TaskRun, Trigger, Unplaced, Vm,
 };
 use crate::time::UnixMillis;
 
@@ -25,8 +25,10 @@ impl ClusterState {
         if !self.has(Feature::TaskRuns) {
             return Err(TaskRejection::Unsupported.into());
         }
-        let (TaskCommand::Run { vm: id } | TaskCommand::Cancel { vm: id } | TaskCommand::Fire { vm: id, .. }) =
-            command;
+        let (TaskCommand::Run { vm: id, .. }
+        | TaskCommand::Cancel { vm: id }
+        | TaskCommand::Fire { vm: id, .. }
+        | TaskCommand::TimeOut { vm: id }) = command;
         let vm = self.existing_vm(id)?;
         if !self.is_task(vm) {
             return Err(TaskRejection::NotATask { vm: id.clone() }.into());
@@ -42,7 +44,24 @@ impl ClusterState {
             TaskCommand::Run { .. } if in_progress => {
                 return Err(TaskRejection::InProgress { vm: id.clone() }.into());
             }
-            TaskCommand::Run { .. } => self.start_run(id, Trigger::Request, context),
+            TaskCommand::Run { arguments, .. } => {
+                self.check_arguments(id, vm, arguments)?;
+                let change = self.start_run(id, Trigger::Request, context);
+                if let Some(run) = self.vms.get_mut(id).and_then(|vm| vm.task.current_mut()) {
+                    run.arguments.clone_from(arguments);
+                }
+                change
+            }
+            TaskCommand::TimeOut { .. } if vm.run_deadline().is_none_or(|deadline| context.at < deadline) => {
+                return Err(TaskRejection::NotDue { vm: id.clone() }.into());
+            }
+            TaskCommand::TimeOut { .. } => {
+                if let Some(run) = self.vms.get_mut(id).and_then(|vm| vm.task.current_mut()) {
+                    run.timed_out = true;
+                }
+                self.cancel_run(id, context);
+                TaskChange::TimedOut
+            }
             TaskCommand::Cancel { .. } if !in_progress => {
                 return Err(TaskRejection::NotInProgress { vm: id.clone() }.into());
             }
@@ -58,6 +77,15 @@ impl ClusterState {
         };
         self.note(context, EventKind::Task { vm: id.clone(), change });
         Ok(context.changed())
+    }
+
+    fn check_arguments(&self, id: &VmId, vm: &Vm, arguments: &[String]) -> Result<(), TaskRejection> {
+        if !arguments.is_empty() && self.target_spec(vm).is_none_or(|spec| spec.arguments.is_none()) {
+            return Err(TaskRejection::NoArguments { vm: id.clone() });
+        }
+        let invalid =
+            |problem: &str| TaskRejection::InvalidArguments { vm: id.clone(), problem: problem.to_owned() };
+        arguments_problem(arguments).map(invalid).map_or(Ok(()), Err)
     }
 
     fn accept_due_time(
@@ -105,6 +133,7 @@ impl ClusterState {
         if !self.has(Feature::TaskRuns) || !self.vms.get(id).is_some_and(starts) {
             return;
         }
+        let deadline = self.deadline_from(id, context.at);
         let Some(vm) = self.vms.get_mut(id) else { return };
         let runs = &mut vm.task.runs;
         let number = runs.last().map_or(1, |last| last.number + 1);
@@ -121,11 +150,40 @@ impl ClusterState {
             attempts: u32::from(vm.run.host().is_some()),
             node: vm.run.host(),
             end: None,
+            arguments: Vec::new(),
+            deadline,
+            timed_out: false,
         });
+    }
+
+    fn timeout_of(&self, id: &VmId) -> Option<u64> {
+        self.target_spec(self.vms.get(id)?)?.timeout_ms
+    }
+
+    fn deadline_from(&self, id: &VmId, start: UnixMillis) -> Option<UnixMillis> {
+        Some(UnixMillis(start.0.saturating_add(self.timeout_of(id)?)))
+    }
+
+    /// Records a run that has timed out as a failure of the VM, once it has stopped. A success that was reported in the
+    /// meantime stands.
+    fn fail_timed_out_run(&mut self, id: &VmId, at: UnixMillis) {
+        let has_stopped = |vm: &Vm| {
+            let timed_out = vm.task.current().is_some_and(|run| run.timed_out && run.generation == vm.target);
+            timed_out && vm.run.host().is_none() && !vm.is_done()
+        };
+        if !self.vms.get(id).is_some_and(has_stopped) {
+            return;
+        }
+        let reason = format!("timed out after {}s", self.timeout_of(id).unwrap_or_default().div_ceil(1000));
+        let Some(vm) = self.vms.get_mut(id) else { return };
+        vm.run =
+            Run::Unplaced { why: Unplaced::Failed { reason, at, generation: vm.target, host_failed: false } };
+        (vm.failures, vm.task.idle) = (vm.failures.max(1), false);
     }
 
     /// Records the result of the run in progress, if it has one now.
     pub(super) fn close_run(&mut self, id: &VmId, context: ApplyContext) {
+        self.fail_timed_out_run(id, context.at);
         let vm = self.vms.get(id).filter(|vm| vm.task.current().is_some());
         let Some(result) = vm.and_then(|vm| self.run_result(vm)) else { return };
         if let Some(run) = self.vms.get_mut(id).and_then(|vm| vm.task.current_mut()) {
@@ -153,18 +211,34 @@ impl ClusterState {
         if schedule.is_none() {
             vm.task.idle = false;
         }
+        cancel_run_with_arguments(vm, context.at);
         await_schedule(vm);
         self.close_run(id, context);
+        let deadline = self.deadline_from(id, context.at);
         if let Some(vm) = self.vms.get_mut(id)
-            && let Some(run) = vm.task.current_mut()
+            && let Some(run) = vm.task.current_mut().filter(|run| run.generation != vm.target)
         {
-            run.generation = vm.target;
+            // The run starts again, with the whole timeout of the new generation.
+            let timed_out = std::mem::take(&mut run.timed_out);
+            (run.generation, run.deadline) = (vm.target, deadline);
+            vm.task.idle &= !timed_out;
         }
         self.open_run(id, Trigger::Deployment, context);
     }
 
     pub(super) fn schedule_of(&self, id: &VmId) -> Option<Schedule> {
         self.target_spec(self.vms.get(id)?)?.schedule.clone()
+    }
+}
+
+/// Ends a run with its own arguments when the generation changes. The new generation may read them differently, and a
+/// deployment must not take such a run for its own.
+fn cancel_run_with_arguments(vm: &mut Vm, at: UnixMillis) {
+    let is_outdated = |run: &&mut TaskRun| run.generation != vm.target && !run.arguments.is_empty();
+    let Some(run) = vm.task.current_mut().filter(is_outdated) else { return };
+    run.end = Some(RunEnd { at, result: RunResult::Cancelled });
+    if vm.run.host().is_some() {
+        vm.restart = vm.restart.requested();
     }
 }
 

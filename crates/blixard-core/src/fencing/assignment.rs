@@ -226,6 +226,9 @@ impl Index {
             let network = Attachment::of(state, id, spec);
             let mut spec = spec.clone();
             spec.placement.on_partition = vm.in_partition.for_host(&spec);
+            if let Some(run) = vm.task.current().filter(|run| !run.arguments.is_empty()) {
+                spec.arguments = Some(run.arguments.clone());
+            }
             let owner = state.owner_of(id);
             if let Some(identity) = spec.identity.as_mut().filter(|_| state.instance_name(id) != *owner) {
                 let (host_name, machine_id) = (identity.host_name_of(owner), identity.machine_id_of(owner));

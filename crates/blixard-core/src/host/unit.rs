@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use blixard_types::lease_watchdog::{ENV_LEASE, LeaseName, StartUnder};
 use blixard_types::spec::{
-    Account, ENV_AGENT, ENV_IDENTITY, Identity, Interface, InterfaceKind, KvmUse, OnPartition, VmKind,
+    Account, ENV_AGENT, ENV_ARGUMENTS, ENV_IDENTITY, Identity, Interface, InterfaceKind, KvmUse, OnPartition,
+    VmKind, encode_arguments,
 };
 use blixard_types::unit::{
     DRAIN_UNIT, LEASE_UNIT, RunUnitName, StopUnitName, tenant_keep_slice, tenant_slice,
@@ -186,6 +187,9 @@ fn environment(
     }
     if let Some(identity) = &run.spec.identity {
         variables.push((ENV_IDENTITY, identity_values(vm, identity, run.network)));
+    }
+    if let Some(arguments) = &run.spec.arguments {
+        variables.push((ENV_ARGUMENTS, encode_arguments(arguments)));
     }
     if run.spec.can_shutdown {
         variables.push((ENV_SHUTDOWN, format!("{}/{SHUTDOWN_PROGRAM}", run.closure.root)));

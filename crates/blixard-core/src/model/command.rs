@@ -201,7 +201,7 @@ impl Command {
             )
             | Self::Fence(_)
             | Self::Network(NetworkCommand::AnnounceTunnel { .. } | NetworkCommand::Report { .. })
-            | Self::Task(TaskCommand::Fire { .. })
+            | Self::Task(TaskCommand::Fire { .. } | TaskCommand::TimeOut { .. })
             | Self::Rollout(RolloutCommand::Advance)
             | Self::Data(
                 DataCommand::Report { .. }

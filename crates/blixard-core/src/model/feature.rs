@@ -7,7 +7,9 @@ use blixard_types::Spec;
 use blixard_types::spec::{Check, OnPartition};
 
 use super::ClusterState;
-use super::command::{AccessCommand, AdmitNode, Command, NetworkCommand, RolloutCommand, SecretCommand};
+use super::command::{
+    AccessCommand, AdmitNode, Command, NetworkCommand, RolloutCommand, SecretCommand, TaskCommand,
+};
 use super::version::StateMachineVersion;
 use crate::model::command::{FenceCommand, MembershipCommand};
 
@@ -111,6 +113,8 @@ features! {
         InPlaceUpdates: "updating a VM without a restart",
         SecretRollouts: "staging and rolling back secrets",
         Scaling: "`blixard vm scale`",
+        TaskTimeout: "`timeoutMs`",
+        TaskArguments: "`arguments`",
     }
 }
 
@@ -118,7 +122,9 @@ features! {
 type UsedBy = fn(&Spec) -> bool;
 
 /// The keys of a spec that older programs cannot decode, newest first.
-const SPEC_KEYS: [(Feature, UsedBy); 9] = [
+const SPEC_KEYS: [(Feature, UsedBy); 11] = [
+    (Feature::TaskArguments, |spec| spec.arguments.is_some()),
+    (Feature::TaskTimeout, |spec| spec.timeout_ms.is_some()),
     (Feature::Egress, |spec| !spec.egress().is_all()),
     (Feature::CheckHost, |spec| spec.health.checks.iter().any(Check::has_host)),
     (Feature::Isolation, |spec| spec.isolated),
@@ -228,6 +234,8 @@ impl Command {
             Self::Access(AccessCommand::RenewToken { .. }) => Feature::TokenRenewal,
             Self::Access(AccessCommand::RecordTokenUse { .. }) => Feature::TokenUse,
             Self::Access(_) => Feature::AccessControl,
+            Self::Task(TaskCommand::TimeOut { .. }) => Feature::TaskTimeout,
+            Self::Task(TaskCommand::Run { arguments, .. }) if !arguments.is_empty() => Feature::TaskArguments,
             Self::Task(_) => Feature::TaskRuns,
             Self::Rollout(_) => Feature::Rollouts,
             _ => return None,

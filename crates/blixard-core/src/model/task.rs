@@ -44,6 +44,15 @@ pub struct TaskRun {
     pub node: Option<NodeId>,
     /// `None` while the run is in progress.
     pub end: Option<RunEnd>,
+    /// The arguments that replace the spec's. Set only from state machine version 10, like the following fields.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub arguments: Vec<String>,
+    /// When the spec's `timeoutMs` expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<UnixMillis>,
+    /// Whether the run is being stopped, or was stopped, because of its deadline.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub timed_out: bool,
 }
 
 /// What started a run.
@@ -71,7 +80,7 @@ pub struct RunEnd {
 #[serde(rename_all = "kebab-case")]
 pub enum RunResult {
     Succeeded,
-    /// All attempts failed. `status` is the exit status of the last one, if it has one.
+    /// All attempts failed, or the run timed out. `status` is the exit status of the last attempt, if it has one.
     Failed {
         status: Option<i32>,
         reason: String,
@@ -88,6 +97,7 @@ pub enum TaskChange {
     /// A due time was skipped, because a run was in progress.
     Skipped,
     Cancelled,
+    TimedOut,
 }
 
 impl TaskChange {
@@ -98,6 +108,7 @@ impl TaskChange {
             Self::Started => "task-started",
             Self::Skipped => "task-skipped",
             Self::Cancelled => "task-cancelled",
+            Self::TimedOut => "task-timed-out",
         }
     }
 }
@@ -120,6 +131,14 @@ impl TaskState {
     #[must_use]
     pub fn run(&self, number: u64) -> Option<&TaskRun> {
         self.runs.iter().find(|run| run.number == number)
+    }
+}
+
+impl Vm {
+    /// When the run in progress times out. `None` if it has no timeout, or is already being stopped.
+    #[must_use]
+    pub fn run_deadline(&self) -> Option<UnixMillis> {
+        self.task.current()?.deadline.filter(|_| self.wanted())
     }
 }
 

@@ -31,7 +31,9 @@ pub(crate) struct RetryPolicy {
 pub(crate) fn retry_policy(state: &ClusterState, vm: &Vm) -> RetryPolicy {
     match state.target_spec(vm) {
         Some(spec) if spec.kind == VmKind::Task => {
-            RetryPolicy { attempts: spec.restart.burst, first_ms: spec.restart.delay_ms }
+            let timed_out = vm.task.runs.last().is_some_and(|run| run.timed_out);
+            let attempts = if timed_out { 1 } else { spec.restart.burst };
+            RetryPolicy { attempts, first_ms: spec.restart.delay_ms }
         }
         _ => RetryPolicy { attempts: FAILURES_MAX, first_ms: BACKOFF_FIRST_MS },
     }

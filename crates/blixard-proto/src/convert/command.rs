@@ -22,7 +22,7 @@ use super::fence::{fence_from, fence_to};
 use super::membership::{membership_from, membership_to};
 use super::placement::{placement_from, placement_to};
 use super::secret::{self, adopt_key_from, delete_secret_from, secret_to, set_secret_from};
-use super::task::{fire_from, task_to};
+use super::task::{fire_from, run_from, task_to};
 use super::vm::{desired, desired_to};
 use super::volume::{volume_from, volume_to};
 use super::{
@@ -246,7 +246,8 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
         From::RevokeApiToken(revoke) => access::revoke_token_from(&revoke)?,
         From::RenewApiToken(renew) => access::renew_token_from(&renew)?,
         From::RecordApiTokenUse(token) => access::token_use_from(&token)?,
-        From::RunTask(run) => Command::Task(TaskCommand::Run { vm: vm_id(&run.vm)? }),
+        From::RunTask(run) => Command::Task(run_from(run)?),
+        From::TimeOutTask(vm) => Command::Task(TaskCommand::TimeOut { vm: vm_id(&vm)? }),
         From::CancelTask(cancel) => Command::Task(TaskCommand::Cancel { vm: vm_id(&cancel.vm)? }),
         From::SecretValue(json) => {
             Command::Secret(SecretCommand::Change(decode_json("secret_value", &json)?))

@@ -12,12 +12,19 @@ use crate::v1::{self, TaskRunStatus, TaskTrigger, envelope};
 pub(super) fn task_to(command: &TaskCommand) -> envelope::Command {
     use envelope::Command as To;
     match command {
-        TaskCommand::Run { vm } => To::RunTask(envelope::RunTask { vm: vm.to_string() }),
+        TaskCommand::Run { vm, arguments } => {
+            To::RunTask(envelope::RunTask { vm: vm.to_string(), arguments: arguments.clone() })
+        }
+        TaskCommand::TimeOut { vm } => To::TimeOutTask(vm.to_string()),
         TaskCommand::Cancel { vm } => To::CancelTask(envelope::CancelTask { vm: vm.to_string() }),
         TaskCommand::Fire { vm, generation, due } => {
             To::FireTask(envelope::FireTask { vm: vm.to_string(), generation: generation.0, due_ms: due.0 })
         }
     }
+}
+
+pub(super) fn run_from(run: envelope::RunTask) -> Result<TaskCommand, ConvertError> {
+    Ok(TaskCommand::Run { vm: vm_id(&run.vm)?, arguments: run.arguments })
 }
 
 pub(super) fn fire_from(fire: &envelope::FireTask) -> Result<TaskCommand, ConvertError> {
@@ -60,15 +67,17 @@ pub fn task_run_view(
         ended_at_ms: run.end.as_ref().map(|end| end.at.0),
         exit_status,
         reason,
+        arguments: run.arguments.clone(),
     }
 }
 
 /// One command of each kind, for the tests of the log's encoding.
 #[cfg(test)]
-pub(super) fn examples() -> [TaskCommand; 3] {
+pub(super) fn examples() -> [TaskCommand; 4] {
     let vm = || "shop/report".parse().unwrap();
     [
-        TaskCommand::Run { vm: vm() },
+        TaskCommand::Run { vm: vm(), arguments: vec!["--all".to_owned()] },
+        TaskCommand::TimeOut { vm: vm() },
         TaskCommand::Cancel { vm: vm() },
         TaskCommand::Fire { vm: vm(), generation: GenerationNumber(2), due: UnixMillis(60_000) },
     ]

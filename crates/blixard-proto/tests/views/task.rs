@@ -36,7 +36,7 @@ fn run_has_an_exit_status_once_it_has_ended() {
     assert_eq!((run.node.as_str(), run.ended_at_ms), ("n1", Some(5000)));
     assert_eq!(result(run), (1, TaskTrigger::Deployment, TaskRunStatus::Failed, Some(3)));
 
-    cluster.ok(Command::Task(TaskCommand::Run { vm: vm("job") }));
+    cluster.ok(Command::Task(TaskCommand::Run { vm: vm("job"), arguments: Vec::new() }));
     cluster.ok(place("job", 1, 2));
     cluster.ok(report(1, "job", 2, VmReport::Succeeded { generation: GenerationNumber(1) }));
     assert_eq!(result(last_run(&cluster)), (2, TaskTrigger::Request, TaskRunStatus::Succeeded, Some(0)));
@@ -59,7 +59,7 @@ fn cancelled_scheduled_run_leaves_the_task_waiting_for_its_schedule() {
 #[test]
 fn deployment_names_the_failed_run_of_a_scheduled_task() {
     let mut cluster = deployed(Some(Schedule { cron: "* * * * *".into(), time_zone: "UTC".into() }));
-    cluster.ok(Command::Task(TaskCommand::Run { vm: vm("job") }));
+    cluster.ok(Command::Task(TaskCommand::Run { vm: vm("job"), arguments: Vec::new() }));
     cluster.ok(place("job", 1, 1));
     cluster.ok(report(1, "job", 1, failed(1, "exited with status 3")));
     let event = stage_reached(&cluster.state, &vm("job"), &Stage::Scheduled).event;

@@ -1,6 +1,6 @@
-//! The leader starts the runs of scheduled tasks.
+//! The leader starts the runs of scheduled tasks, and ends runs that have passed their deadline.
 //!
-//! The state records each task's last due time, so a new leader continues where the previous one stopped.
+//! The state records each task's last due time and deadline, so a new leader continues where the previous one stopped.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,11 +42,13 @@ impl Entry {
 }
 
 impl Timetable {
-    /// Proposes the runs that are due. Returns the delay until the next call, if any task has a schedule.
+    /// Proposes the runs and timeouts that are due. Returns the delay until the next call, if any are to come.
     pub(super) async fn fire(&mut self, server: &Server) -> Option<Duration> {
         let (due, pause_ms) = server.state.read(|state| self.plan(state, server.clock.wall()));
         let proposals = due.into_iter().map(|(vm, command)| async move {
-            super::propose(server, Command::Task(command), &format!("task {vm} is due")).await;
+            let state =
+                if matches!(command, TaskCommand::TimeOut { .. }) { "has timed out" } else { "is due" };
+            super::propose(server, Command::Task(command), &format!("task {vm} {state}")).await;
         });
         join_all(proposals).await;
         pause_ms.map(Duration::from_millis)
@@ -57,18 +59,24 @@ impl Timetable {
             state.vms.get(id).and_then(|vm| state.active_schedule(vm)) == Some((&entry.schedule, entry.until))
         });
         let (mut commands, mut pause_ms) = (Vec::new(), None);
+        let mut wake_at = |at: UnixMillis| {
+            let wait_ms = if at <= now { RETRY_DELAY_MS } else { at.since(now) };
+            pause_ms = Some(wait_ms.min(pause_ms.unwrap_or(SLEEP_MAX_MS)));
+        };
         for (id, vm) in &state.vms {
+            if let Some(deadline) = vm.run_deadline() {
+                wake_at(deadline);
+                commands
+                    .extend((deadline <= now).then(|| (id.clone(), TaskCommand::TimeOut { vm: id.clone() })));
+            }
             let Some((schedule, until)) = state.active_schedule(vm) else { continue };
             let entry = self.0.entry(id.clone()).or_insert_with(|| Entry::new(id, schedule, until));
             let Some((times, next)) = &entry.next else { continue };
-            let wait_ms = if *next <= now {
+            wake_at(*next);
+            if *next <= now {
                 let (generation, due) = (vm.target, times.latest(*next, now));
                 commands.push((id.clone(), TaskCommand::Fire { vm: id.clone(), generation, due }));
-                RETRY_DELAY_MS
-            } else {
-                next.since(now)
-            };
-            pause_ms = Some(wait_ms.min(pause_ms.unwrap_or(SLEEP_MAX_MS)));
+            }
         }
         (commands, pause_ms)
     }

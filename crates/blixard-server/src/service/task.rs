@@ -15,6 +15,7 @@ use blixard_proto::v1::{
 };
 use blixard_proto::{task_run_view, vm_id};
 use blixard_types::VmId;
+use blixard_types::spec::arguments_problem;
 use tonic::{Request, Response, Status};
 
 use crate::{Caller, Server, status};
@@ -31,7 +32,12 @@ impl TaskService for TaskApi {
         let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
         caller.require_on(&vm, TenantRole::Operator)?;
-        let outcome = self.propose(&request.request_id, &caller, TaskCommand::Run { vm: vm.clone() }).await?;
+        // Checked here too, so that large arguments never reach the log.
+        if let Some(problem) = arguments_problem(&request.arguments).map(str::to_owned) {
+            return Err(status::rejection(&TaskRejection::InvalidArguments { vm, problem }.into()));
+        }
+        let command = TaskCommand::Run { vm: vm.clone(), arguments: request.arguments };
+        let outcome = self.propose(&request.request_id, &caller, command).await?;
         let is_own = |run: &&TaskRun| outcome == Outcome::Changed { revision: run.revision };
         self.respond(&vm, &caller, |task| task.runs.iter().find(is_own))
     }

@@ -9,6 +9,11 @@ pub(super) fn rejection(rejection: &TaskRejection) -> Status {
         TaskRejection::Unsupported => "upgrade every server first".to_owned(),
         TaskRejection::NotATask { .. } => "deploy it with `blixard.vm.task = true`".to_owned(),
         TaskRejection::Stopped { vm } => format!("`blixard vm start {vm}` runs it and resumes its schedule"),
+        TaskRejection::NoArguments { .. } => "deploy it with `blixard.vm.arguments = [ ]`".to_owned(),
+        TaskRejection::InvalidArguments { .. } => {
+            let hint = "pass larger or binary input in a secret or on a volume";
+            return with_hint(Status::invalid_argument(rejection.to_string()), hint);
+        }
         TaskRejection::InProgress { vm } => {
             format!("run `blixard task wait {vm}` or `blixard task cancel {vm}`")
         }

@@ -95,6 +95,7 @@ impl Spec {
         self.check_credentials()?;
         self.check_secrets()?;
         self.check_schedule()?;
+        self.check_task()?;
         self.check_replace()?;
         self.check_labels()
     }

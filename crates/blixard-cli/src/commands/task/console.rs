@@ -88,18 +88,26 @@ impl Console {
     /// Prints the remaining lines. A failure is only a warning, because the exit code must show the task's result.
     pub(super) async fn finish(mut self, session: &mut Session<'_>) {
         self.print_during(session, sleep(DRAIN_TIME)).await;
-        let rest = async {
-            let mut stream = self.open(false).await?;
-            while let Some(line) = stream.message().await? {
-                self.print(session, &line);
-            }
-            Ok::<(), Status>(())
-        };
-        if let Err(status) = rest.await {
+        if let Err(status) = self.print_stored(session, None).await {
             session
                 .reporter
                 .warning(format_args!("the output may be incomplete: {}", one_line(status.message())));
         }
+    }
+
+    /// Prints the lines that the hosts already have, up to the time `until_ms`.
+    pub(super) async fn print_stored(
+        &mut self,
+        session: &mut Session<'_>,
+        until_ms: Option<u64>,
+    ) -> Result<(), Status> {
+        let mut stream = self.open(false).await?;
+        while let Some(line) =
+            stream.message().await?.filter(|line| until_ms.is_none_or(|until| line.at_ms < until))
+        {
+            self.print(session, &line);
+        }
+        Ok(())
     }
 
     async fn open(&mut self, follow: bool) -> Result<Streaming<LogLine>, Status> {

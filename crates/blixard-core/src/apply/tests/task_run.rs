@@ -1,9 +1,10 @@
 //! The runs of tasks: requests, cancellation and schedules.
 
-use blixard_types::spec::{Restart, Schedule, VmKind};
-use blixard_types::{GenerationNumber, Spec};
+use blixard_types::spec::{Identity, Restart, Schedule, VmKind};
+use blixard_types::{GenerationNumber, NodeId, Spec};
 
 use crate::deploy::progress::{Stage, stages};
+use crate::fencing::assignment::{Intent, assignments_of};
 use crate::fixture::{Cluster, desired, failed, lost, place, report, spec, vm};
 use crate::model::command::{Command, Outcome, TaskCommand};
 use crate::model::exit::CONSOLE_TAIL;
@@ -31,7 +32,12 @@ fn deployed(spec: Spec) -> Cluster {
 }
 
 fn run() -> Command {
-    Command::Task(TaskCommand::Run { vm: vm("job") })
+    run_with(&[])
+}
+
+fn run_with(arguments: &[&str]) -> Command {
+    let arguments = arguments.iter().map(|&argument| argument.to_owned()).collect();
+    Command::Task(TaskCommand::Run { vm: vm("job"), arguments })
 }
 
 fn cancel() -> Command {
@@ -196,4 +202,112 @@ fn version_7_records_no_runs() {
     attempt(&mut cluster, succeeded());
     assert_eq!(cluster.apply(run()), Err(TaskRejection::Unsupported.into()));
     assert_eq!(cluster.vm("job").task, TaskState::default());
+}
+
+fn limited() -> Spec {
+    Spec { timeout_ms: Some(5000), ..task() }
+}
+
+fn time_out(cluster: &mut Cluster, at: u64) -> Result<Outcome, Rejection> {
+    cluster.at = UnixMillis(at);
+    cluster.apply(Command::Task(TaskCommand::TimeOut { vm: vm("job") }))
+}
+
+fn timed_out() -> RunResult {
+    RunResult::Failed { status: None, reason: "timed out after 5s".to_owned() }
+}
+
+#[test]
+fn timed_out_run_fails_without_a_retry() {
+    let mut cluster = deployed(limited());
+    cluster.ok(place("job", 1, 1));
+    assert_eq!(time_out(&mut cluster, 5999), Err(not_due()));
+    time_out(&mut cluster, 6000).unwrap();
+    assert_eq!((cluster.vm("job").should_keep_placement(), results(&cluster)), (false, vec![None]));
+    cluster.ok(report(1, "job", 1, VmReport::Stopped));
+    assert_eq!((results(&cluster), is_planned(&cluster)), (vec![Some(timed_out())], false));
+    cluster.ok(run());
+    attempt(&mut cluster, failed(1, "exited with status 3"));
+    assert_eq!(results(&cluster)[1], None, "the next run has all its attempts");
+}
+
+#[test]
+fn pending_run_times_out_and_its_schedule_continues() {
+    let mut cluster = deployed(Spec { timeout_ms: Some(5000), ..scheduled("* * * * *") });
+    cluster.ok(fire(1, 60_000));
+    time_out(&mut cluster, 70_000).unwrap();
+    assert_eq!((results(&cluster), is_planned(&cluster)), (vec![Some(timed_out())], false));
+    cluster.ok(fire(1, 120_000));
+    assert_eq!((cluster.vm("job").run_deadline(), is_planned(&cluster)), (Some(UnixMillis(75_000)), true));
+}
+
+#[test]
+fn success_during_a_timeout_stands() {
+    let mut cluster = deployed(limited());
+    cluster.ok(place("job", 1, 1));
+    time_out(&mut cluster, 6000).unwrap();
+    cluster.ok(report(1, "job", 1, succeeded()));
+    assert_eq!(results(&cluster), [Some(RunResult::Succeeded)]);
+}
+
+#[test]
+fn only_a_new_generation_restarts_the_timeout() {
+    let mut cluster = deployed(limited());
+    cluster.ok(place("job", 1, 1));
+    cluster.at = UnixMillis(4000);
+    cluster.deploy("job", "a", limited());
+    time_out(&mut cluster, 6000).unwrap();
+    cluster.deploy("job", "b", limited());
+    cluster.ok(report(1, "job", 1, VmReport::Stopped));
+    assert_eq!((results(&cluster), cluster.vm("job").run_deadline()), (vec![None], Some(UnixMillis(11_000))));
+}
+
+fn with_arguments() -> Spec {
+    Spec { identity: Some(Identity::default()), arguments: Some(vec!["default".to_owned()]), ..task() }
+}
+
+/// The arguments with which host 1 must run the task.
+fn assigned_arguments(cluster: &Cluster) -> Option<Vec<String>> {
+    let Intent::Run(run) = assignments_of(&cluster.state, NodeId(1)).assignments.remove(&vm("job"))?.intent
+    else {
+        return None;
+    };
+    run.spec.arguments
+}
+
+#[test]
+fn arguments_apply_to_one_run() {
+    let mut cluster = deployed(with_arguments());
+    attempt(&mut cluster, succeeded());
+    for (epoch, given, expected) in [(2, &["own"][..], "own"), (3, &[], "default")] {
+        cluster.ok(run_with(given));
+        cluster.ok(place("job", 1, epoch));
+        assert_eq!(assigned_arguments(&cluster).unwrap(), [expected]);
+        cluster.ok(report(1, "job", epoch, succeeded()));
+    }
+}
+
+#[test]
+fn arguments_need_the_spec_key_and_are_bounded() {
+    let refusal = |spec, argument: &str| {
+        let mut cluster = deployed(spec);
+        attempt(&mut cluster, succeeded());
+        cluster.apply(run_with(&[argument])).unwrap_err().to_string()
+    };
+    assert_eq!(refusal(task(), "a"), "task default/job does not accept arguments");
+    assert!(refusal(with_arguments(), &"a".repeat(2048)).contains("at most 2048 bytes"));
+}
+
+#[test]
+fn new_generation_cancels_run_with_arguments() {
+    let mut cluster = deployed(with_arguments());
+    attempt(&mut cluster, succeeded());
+    cluster.ok(run_with(&["--dry-run"]));
+    cluster.ok(place("job", 1, 2));
+    cluster.deploy("job", "b", with_arguments());
+    assert_eq!(results(&cluster)[1..], [Some(RunResult::Cancelled), None]);
+    assert_eq!(assigned_arguments(&cluster), None);
+    cluster.ok(report(1, "job", 2, VmReport::Stopped));
+    cluster.ok(place("job", 1, 3));
+    assert_eq!(assigned_arguments(&cluster).unwrap(), ["default"]);
 }

@@ -8,7 +8,11 @@ use crate::time::UnixMillis;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TaskCommand {
     /// Starts a run. It is rejected while another one is in progress.
-    Run { vm: VmId },
+    Run {
+        vm: VmId,
+        /// If there are any, they replace the spec's `arguments`. That needs state machine version 10.
+        arguments: Vec<String>,
+    },
     /// Stops the run in progress. The task's schedule continues.
     Cancel { vm: VmId },
     /// Starts the run of a due time, unless a run is in progress. Due times must increase, so a new leader cannot repeat
@@ -19,4 +23,6 @@ pub enum TaskCommand {
         generation: GenerationNumber,
         due: UnixMillis,
     },
+    /// Stops the run in progress and fails it, if its deadline has passed. Needs state machine version 10.
+    TimeOut { vm: VmId },
 }

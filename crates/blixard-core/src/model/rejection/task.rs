@@ -17,7 +17,11 @@ pub enum TaskRejection {
     InProgress { vm: VmId },
     #[error("task {vm} has no run in progress")]
     NotInProgress { vm: VmId },
-    /// The due time was already handled, or belongs to a schedule that is no longer active.
+    /// The due time was already handled or belongs to a schedule that is no longer active, or no deadline has passed.
     #[error("task {vm} is not due")]
     NotDue { vm: VmId },
+    #[error("task {vm} does not accept arguments")]
+    NoArguments { vm: VmId },
+    #[error("invalid arguments for task {vm}: {problem}")]
+    InvalidArguments { vm: VmId, problem: String },
 }

@@ -17,7 +17,7 @@ fn version_8_log_matches_golden_digests() {
             (spec.kind, spec.schedule, spec.restart.burst) = (VmKind::Task, Some(schedule), 1);
         })
     };
-    let run = || Command::Task(TaskCommand::Run { vm: vm() });
+    let run = || Command::Task(TaskCommand::Run { vm: vm(), arguments: Vec::new() });
     let cancel = || Command::Task(TaskCommand::Cancel { vm: vm() });
     let fire = |due| Command::Task(TaskCommand::Fire { vm: vm(), generation, due: UnixMillis(due) });
     let failed = VmReport::Failed { generation, reason: "exited with status 3".to_owned() };
