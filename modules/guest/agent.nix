@@ -46,7 +46,7 @@ in
         type = lib.types.bool;
         default = isSupported;
         defaultText = lib.literalMD "true for qemu, cloud-hypervisor and firecracker";
-        description = "Whether the guest runs `blixard-guest`. The agent reports the health of the guest's systemd, and serves `blixard vm exec`, `cp`, `forward`, `ssh` and `logs --unit`.";
+        description = "Whether the guest runs `blixard-guest`. The agent reports the guest's health and resource use, and serves `blixard vm exec`, `cp`, `forward`, `ssh` and `logs --journal`.";
       };
       package = lib.mkOption {
         type = lib.types.package;

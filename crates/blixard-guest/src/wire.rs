@@ -134,10 +134,13 @@ pub struct JournalEntry {
     /// journald's position of this entry, from which reading can resume.
     pub cursor: String,
     pub at_ms: u64,
-    /// The unit that logged the entry, or that systemd logged it about.
+    /// The unit that logged the entry, or that systemd logged it about. Empty if there is none, as for the kernel.
     pub unit: String,
     pub identifier: String,
     pub text: String,
+    /// The syslog level, from 0 (`emerg`) to 7 (`debug`). Older agents do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub priority: Option<u8>,
 }
 
 impl From<Control> for Frame {

@@ -5,6 +5,7 @@
 mod console;
 mod journal;
 mod link;
+mod query;
 mod service;
 mod shutdown;
 

@@ -115,12 +115,12 @@ pub(crate) enum VmCommand {
         after_help = "Example:\n  blixard vm delete hello --volumes --confirm"
     )]
     Delete(DeleteArgs),
-    /// Print a guest's console, or the journal of one of its units.
+    /// Print a guest's console or journal.
     ///
-    /// The output includes the lines that the VM's earlier hosts still have. A marker line shows each restart and each
-    /// move to another host.
+    /// The console includes the lines that the VM's earlier hosts still have. A marker line shows each restart and each
+    /// move to another host. The journals of several VMs are merged by time.
     #[command(
-        after_help = "Examples:\n  blixard vm logs -n 50 -f hello\n  blixard vm logs web --unit nginx --since 1h"
+        after_help = "Examples:\n  blixard vm logs -n 50 -f hello\n  blixard vm logs web --unit nginx --since 1h\n  blixard vm logs -l app=shop --journal --priority warning"
     )]
     Logs(LogsArgs),
     /// Attach to a guest's serial console. Press Ctrl-] to detach.
@@ -157,7 +157,7 @@ impl VmCommand {
             | Self::Console { vm, .. } => Some(&vm.vm),
             Self::Start(args) | Self::Stop { change: args, .. } | Self::Restart(args) => args.single(),
             Self::Delete(args) => args.change.single(),
-            Self::Logs(args) => Some(&args.vm.vm),
+            Self::Logs(args) => args.vm.as_ref(),
         }
     }
 }
@@ -190,7 +190,6 @@ async fn run_on_vms(session: &mut Session<'_>, command: &VmCommand) -> Result {
         VmCommand::Diff(args) => diff::run(session, args).await,
         VmCommand::HostKey { vm } => host_key::run(session, &vm.vm).await,
         VmCommand::Delete(args) => delete::run(session, args).await,
-        VmCommand::Logs(args) if args.unit.is_some() => logs::journal::run(session, args).await,
         VmCommand::Logs(args) => logs::run(session, args).await,
         VmCommand::Console { vm, .. } => logs::console(session, vm.clone()).await,
         VmCommand::Rollback(args) => rollback::run(session, args).await,
@@ -205,7 +204,7 @@ async fn run_on_group(session: &mut Session<'_>, mut command: VmCommand, group: 
         VmCommand::Show { .. } => return show::run_on_group(session, group),
         VmCommand::History { .. } => return history::run_on_group(session, group),
         VmCommand::Explain { stale, .. } => return explain::run_on_group(session, group, stale.stale).await,
-        VmCommand::Logs(args) => return logs::group::run(session, args, group).await,
+        VmCommand::Logs(args) => return logs::run_on_group(session, args, group).await,
         VmCommand::Start(args) | VmCommand::Stop { change: args, .. } | VmCommand::Restart(args) => {
             args.names_group = true;
         }

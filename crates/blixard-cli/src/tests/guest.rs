@@ -4,7 +4,9 @@ use blixard_proto::v1::deploy_event::Event;
 use blixard_proto::v1::guest_input::Input;
 use blixard_proto::v1::guest_output::Output;
 use blixard_proto::v1::guest_service_server::GuestService;
-use blixard_proto::v1::{GuestInput, GuestJournalEntry, GuestJournalRequest, GuestOutput, Stage};
+use blixard_proto::v1::{
+    GuestInput, GuestJournalEntry, GuestJournalRequest, GuestOutput, JournalQuery, Stage,
+};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
@@ -27,6 +29,18 @@ pub(super) struct Echo(pub(super) Vec<Output>);
 impl GuestService for Echo {
     type SessionStream = BoxStream<'static, Result<GuestOutput, Status>>;
     type JournalStream = BoxStream<'static, Result<GuestJournalEntry, Status>>;
+    type QueryJournalStream = Self::JournalStream;
+
+    /// An older agent's entries, whose times are set back once and fall between those of the other replica.
+    async fn query_journal(
+        &self,
+        request: Request<JournalQuery>,
+    ) -> Result<Response<Self::JournalStream>, Status> {
+        let times = if request.get_ref().vm.ends_with('0') { vec![1, 4, 2] } else { vec![3, 5] };
+        let entry =
+            |at_ms: u64| Ok(GuestJournalEntry { at_ms, text: at_ms.to_string(), ..Default::default() });
+        Ok(Response::new(stream::iter(times).map(entry).boxed()))
+    }
 
     async fn session(
         &self,
@@ -50,6 +64,7 @@ impl GuestService for Echo {
             identifier: "nginx".to_owned(),
             text: format!("{TITLE}\nnext"),
             generation: 2,
+            priority: Some(6),
         };
         Ok(Response::new(stream::iter([Ok(entry)]).boxed()))
     }
@@ -107,14 +122,47 @@ async fn journal_is_sanitized_in_both_formats() {
     assert_eq!(run(Vec::new(), "vm logs web --unit web", |_| {}).await.out, "nginx: ab\n  next\n");
     assert_eq!(
         run(Vec::new(), "logs web -u web --json", |_| {}).await.json(),
-        serde_json::json!({ "atMs": 1000, "unit": "web", "identifier": "nginx", "text": "ab\nnext", "generation": 2 })
+        serde_json::json!({ "atMs": 1000, "unit": "web", "identifier": "nginx", "text": "ab\nnext", "generation": 2, "priority": 6 })
     );
+}
+
+fn replicas() -> Daemon {
+    let spec = r#"{"labels": {"app": "shop"}, "agent": {}}"#;
+    let replica = |vm: &str| blixard_proto::v1::Vm {
+        vm: vm.to_owned(),
+        group: "default/api".to_owned(),
+        spec: spec.to_owned(),
+        ..Default::default()
+    };
+    let vms = vec![replica("default/api-0"), replica("default/api-1")];
+    Daemon::start(Script { vms, guest: Some(Echo(Vec::new())), ..Script::default() })
+}
+
+#[tokio::test]
+async fn journals_are_merged_by_time() {
+    let ran = replicas().blixard("logs -l app=shop --priority err").await;
+    let merged =
+        [(0, 1), (1, 3), (0, 4), (0, 2), (1, 5)].map(|(vm, text)| format!("default/api-{vm} | {text}\n"));
+    assert_eq!(ran.out, merged.concat());
+    assert_eq!(ran.err.matches("have no priority").count(), 2, "{ran}");
+}
+
+#[tokio::test]
+async fn only_console_on_a_terminal_suggests_the_journal() {
+    let (daemon, terminal) = (replicas(), Some(Terminal::new(|| 80, None, None)));
+    for (words, terminal, expected) in
+        [("logs api-0", terminal, true), ("logs api-0", None, false), ("logs api-0 -j", terminal, false)]
+    {
+        let ran =
+            blixard_with(&daemon.socket(), words, |environment| environment.out_terminal = terminal).await;
+        assert_eq!((ran.code, ran.err.contains("add `--journal`")), (0, expected), "{ran}");
+    }
 }
 
 #[tokio::test]
 async fn older_daemon_gets_upgrade_hint() {
     let daemon = Daemon::start(Script::default());
-    for words in ["vm exec web -- true", "vm logs web --unit nginx"] {
+    for words in ["vm exec web -- true", "vm logs web --unit nginx", "vm logs web --journal"] {
         let ran = daemon.blixard(words).await;
         assert!(ran.code == 6 && ran.err.contains("hint: upgrade"), "{ran}");
     }

@@ -115,6 +115,7 @@ features! {
         Scaling: "`blixard vm scale`",
         TaskTimeout: "`timeoutMs`",
         TaskArguments: "`arguments`",
+        JournalQueries: "reading a journal other than by one unit's name",
     }
 }
 

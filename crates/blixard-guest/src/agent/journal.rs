@@ -16,8 +16,10 @@ use super::{command, context};
 /// journald creates this file when it has moved the journal from /run to /var.
 const FLUSHED: &str = "/run/systemd/journal/flushed";
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The level `info`, for an entry without a valid priority.
+const DEFAULT_PRIORITY: u8 = 6;
 
-/// Follows the journal of the current boot. Entries that belong to no unit, such as the kernel's, are skipped.
+/// Follows the journal of the current boot.
 pub(super) async fn follow(after: Option<String>, output: &mut Sender) -> io::Result<()> {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().replace('-', "");
     let cursor = after.filter(|cursor| cursor.contains(&boot));
@@ -53,7 +55,7 @@ impl<'a> Reader<'a> {
         let mut child = command(program)
             .args(arguments)
             .args(["--follow", "--no-tail", "--boot", "--all", "--output=json"])
-            .arg("--output-fields=MESSAGE,UNIT,SYSLOG_IDENTIFIER,_PID,_SYSTEMD_UNIT")
+            .arg("--output-fields=MESSAGE,PRIORITY,UNIT,SYSLOG_IDENTIFIER,_PID,_SYSTEMD_UNIT")
             .args(cursor.iter().map(|cursor| format!("--after-cursor={cursor}")))
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -96,10 +98,12 @@ fn parse(line: &str) -> Option<JournalEntry> {
     while text.len() > JOURNAL_TEXT_MAX {
         text.pop();
     }
+    let priority = field("PRIORITY").and_then(|priority| priority.parse().ok());
     Some(JournalEntry {
         cursor: field("__CURSOR")?.to_owned(),
         at_ms: field("__REALTIME_TIMESTAMP")?.parse::<u64>().ok()? / 1000,
-        unit: about.or(field("_SYSTEMD_UNIT"))?.to_owned(),
+        unit: about.or(field("_SYSTEMD_UNIT")).unwrap_or_default().to_owned(),
+        priority: Some(priority.filter(|priority| *priority <= 7).unwrap_or(DEFAULT_PRIORITY)),
         identifier: field("SYSLOG_IDENTIFIER").unwrap_or_default().chars().take(64).collect(),
         text,
     })
@@ -124,6 +128,13 @@ mod tests {
         std::fs::write(&flushed, "").unwrap();
         let resumed = tokio::time::timeout(Duration::from_secs(30), reader.next()).await;
         assert_eq!(resumed.unwrap().unwrap().unwrap().text, "--after-cursor=c1");
+    }
+
+    #[test]
+    fn kernel_entry_keeps_its_priority() {
+        let entry =
+            parse(r#"{"__CURSOR":"c","__REALTIME_TIMESTAMP":"0","MESSAGE":"Out of memory","PRIORITY":"3"}"#);
+        assert_eq!(entry.map(|entry| (entry.unit, entry.priority)), Some((String::new(), Some(3))));
     }
 
     #[test]

@@ -188,7 +188,14 @@ mod tests {
         let mut writer = journals.writer(&vm).await.unwrap();
         for number in 1..=2500 {
             let (unit, identifier, text) = ("a.service".to_owned(), String::new(), "x".repeat(5000));
-            let entry = JournalEntry { cursor: format!("c{number}"), at_ms: 0, unit, identifier, text };
+            let entry = JournalEntry {
+                cursor: format!("c{number}"),
+                at_ms: 0,
+                unit,
+                identifier,
+                text,
+                priority: None,
+            };
             writer.append(entry, 1).await.unwrap();
         }
         let records = journals.read(&vm).await.unwrap();

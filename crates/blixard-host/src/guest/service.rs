@@ -1,6 +1,5 @@
 //! `HostGuestService`: translates between the API and the protocol of the agents in this host's guests.
 
-use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -12,24 +11,19 @@ use blixard_proto::v1::guest_open::Operation;
 use blixard_proto::v1::guest_output::Output;
 use blixard_proto::v1::host_guest_service_server::{HostGuestService, HostGuestServiceServer};
 use blixard_proto::v1::{
-    GuestEof, GuestInput, GuestJournalEntry, GuestJournalRequest, GuestOutput, TerminalSize,
+    GuestEof, GuestInput, GuestJournalEntry, GuestJournalRequest, GuestOutput, JournalQuery, TerminalSize,
 };
 use blixard_proto::vm_id;
 use blixard_types::VmId;
-use blixard_types::spec::failed_units::is_unit_name;
 use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::journal::Record;
-use super::{Guests, SESSIONS_MAX, console, guest_text};
+use super::{Guests, SESSIONS_MAX, console, guest_text, query};
 
 /// How long a session waits for an agent that is starting or reconnecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Number of units that the hint for an unknown one names.
-const UNITS_LISTED: usize = 25;
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -44,6 +38,7 @@ pub struct GuestApi(Guests);
 impl HostGuestService for GuestApi {
     type SessionStream = Answers<GuestOutput>;
     type JournalStream = Answers<GuestJournalEntry>;
+    type QueryJournalStream = Answers<GuestJournalEntry>;
 
     async fn session(
         &self,
@@ -67,30 +62,17 @@ impl HostGuestService for GuestApi {
         &self,
         request: Request<GuestJournalRequest>,
     ) -> Result<Response<Self::JournalStream>, Status> {
-        let request = request.into_inner();
-        let vm = vm_id(&request.vm)?;
-        // Subscribe before reading, so that no entry falls in between.
-        let appended = request.follow.then(|| self.0.journals.follow(&vm));
-        let stored = self.0.journals.read(&vm).await;
-        let stored = stored
-            .map_err(|error| Status::unavailable(format!("cannot read the journal of {vm}: {error}")))?;
-        if !request.follow {
-            require_unit(&vm, &request.unit, stored.iter().map(|record| record.entry.unit.as_str()))?;
-        }
-        let newest = stored.last().map_or(0, |record| record.number);
-        let mut entries: Vec<_> = stored.iter().filter_map(|record| selected(record, &request)).collect();
-        entries.drain(..request.tail.map_or(0, |tail| entries.len().saturating_sub(tail as usize)));
-        let appended =
-            futures_util::stream::iter(appended).flat_map(tokio_stream::wrappers::BroadcastStream::new);
-        let appended = appended.filter_map(move |record| {
-            std::future::ready(match record {
-                Ok(record) => selected(&record, &request).filter(|_| record.number > newest).map(Ok),
-                Err(_) => Some(Err(Status::resource_exhausted(
-                    "the guest logs faster than its journal is being read",
-                ))),
-            })
-        });
-        Ok(Response::new(Box::pin(futures_util::stream::iter(entries).map(Ok).chain(appended))))
+        let GuestJournalRequest { vm, unit, tail, follow, since_ms, generation } = request.into_inner();
+        let query =
+            JournalQuery { vm, units: vec![unit], max_priority: None, tail, follow, since_ms, generation };
+        self.query_journal(Request::new(query)).await
+    }
+
+    async fn query_journal(
+        &self,
+        request: Request<JournalQuery>,
+    ) -> Result<Response<Self::QueryJournalStream>, Status> {
+        Ok(Response::new(Box::pin(query::entries(&self.0.journals, request.into_inner()).await?)))
     }
 }
 
@@ -191,56 +173,4 @@ fn output(vm: VmId, receiver: Receiver) -> impl Stream<Item = Result<GuestOutput
         };
         Some((output.map(|output| GuestOutput { output: Some(output) }), (vm, receiver)))
     })
-}
-
-fn is_unit(unit: &str, requested: &str) -> bool {
-    unit == requested || unit.strip_suffix(".service") == Some(requested)
-}
-
-/// Fails if the journal has entries, but none of the requested unit. The hint lists the others, services first.
-fn require_unit<'a>(vm: &VmId, requested: &str, units: impl Iterator<Item = &'a str>) -> Result<(), Status> {
-    let units: BTreeSet<&str> = units.collect();
-    if units.is_empty() || units.iter().any(|unit| is_unit(unit, requested)) {
-        return Ok(());
-    }
-    let mut names: Vec<&str> = units.into_iter().filter(|unit| is_unit_name(unit)).collect();
-    names.sort_by_key(|unit| (!unit.ends_with(".service"), unit.starts_with("systemd-")));
-    if names.len() > UNITS_LISTED {
-        names.splice(UNITS_LISTED.., ["…"]);
-    }
-    let text = format!("the journal of {vm} has no entry of the unit {}", guest_text(requested));
-    Err(with_hint(Status::not_found(text), &format!("these units have entries: {}", names.join(", "))))
-}
-
-fn selected(
-    Record { generation, entry, .. }: &Record,
-    request: &GuestJournalRequest,
-) -> Option<GuestJournalEntry> {
-    let is_wanted = is_unit(&entry.unit, &request.unit)
-        && request.since_ms.is_none_or(|since| entry.at_ms >= since)
-        && request.generation.is_none_or(|wanted| wanted == *generation);
-    is_wanted.then(|| GuestJournalEntry {
-        at_ms: entry.at_ms,
-        unit: entry.unit.clone(),
-        identifier: entry.identifier.clone(),
-        text: entry.text.clone(),
-        generation: *generation,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use blixard_proto::hint::hint_of;
-
-    use super::*;
-
-    #[test]
-    fn unknown_unit_lists_the_known_ones() {
-        let vm = "web".parse().unwrap();
-        let units = ["a.mount", "nginx.service", "\u{1b}[2J.service", "nginx.service"];
-        let unknown = require_unit(&vm, "ngnix", units.into_iter()).unwrap_err();
-        assert_eq!(hint_of(&unknown).unwrap(), "these units have entries: nginx.service, a.mount");
-        require_unit(&vm, "nginx", units.into_iter()).unwrap();
-        require_unit(&vm, "nginx", std::iter::empty()).unwrap();
-    }
 }

@@ -65,6 +65,7 @@ fn object(record: &Record, path: &str, message: &[u8]) -> Option<String> {
         "VmService/Delete" => vm(&v1::DeleteVmRequest::decode(message).ok()?.vm),
         "VmService/Logs" => vm(&v1::LogsRequest::decode(message).ok()?.vm),
         "GuestService/Journal" => vm(&v1::GuestJournalRequest::decode(message).ok()?.vm),
+        "GuestService/QueryJournal" => vm(&v1::JournalQuery::decode(message).ok()?.vm),
         "VolumeService/Forget" => vm(&v1::ForgetVolumesRequest::decode(message).ok()?.vm),
         "VolumeService/Delete" => {
             volume_id(&v1::DeleteVolumeRequest::decode(message).ok()?.volume).ok().map(|id| id.to_string())

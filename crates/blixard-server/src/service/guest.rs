@@ -4,13 +4,15 @@ mod leaderless;
 
 use std::sync::Arc;
 
-use blixard_core::model::ClusterState;
 use blixard_core::model::access::TenantRole;
+use blixard_core::model::{ClusterState, Feature};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::guest_input::Input;
 use blixard_proto::v1::guest_open::Operation;
 use blixard_proto::v1::guest_service_server::GuestService;
-use blixard_proto::v1::{GuestInput, GuestJournalEntry, GuestJournalRequest, GuestOpen, GuestOutput};
+use blixard_proto::v1::{
+    GuestInput, GuestJournalEntry, GuestJournalRequest, GuestOpen, GuestOutput, JournalQuery,
+};
 use blixard_proto::vm_id;
 use blixard_types::{NodeId, VmId};
 use futures_util::{StreamExt as _, stream};
@@ -20,7 +22,7 @@ use self::leaderless::Deadline;
 use super::ResponseStream;
 use super::console::ConsoleAccess;
 use crate::gate::TokenCall;
-use crate::{Server, status};
+use crate::{Caller, Server, status};
 
 pub struct GuestApi {
     pub(super) server: Server,
@@ -31,6 +33,7 @@ pub struct GuestApi {
 impl GuestService for GuestApi {
     type SessionStream = ResponseStream<GuestOutput>;
     type JournalStream = ResponseStream<GuestJournalEntry>;
+    type QueryJournalStream = ResponseStream<GuestJournalEntry>;
 
     async fn session(
         &self,
@@ -49,11 +52,10 @@ impl GuestService for GuestApi {
         let needs_agent = !matches!(open.operation, Some(Operation::Console(_)));
         let host = self.server.state.read(|state| running_host(state, &vm, needs_agent))?;
         tracing::info!(%vm, by = ?caller.principal(), operation = name_of(open.operation.as_ref()), "opening a session in a guest");
-        let open =
-            GuestOpen { vm: self.server.state.read(|state| state.instance_name(&vm)).to_string(), ..open };
+        let open = GuestOpen { vm: self.instance(&vm), ..open };
         let first = GuestInput { input: Some(Input::Open(open)) };
         let input = stream::iter([first]).chain(input.filter_map(|message| std::future::ready(message.ok())));
-        let failed = self.explain_failure(vm, host);
+        let failed = self.explain_failure(vm, host, "the guest agent");
         let mut client = self.hosts.guests_of(host).await.map_err(&failed)?;
         let deadline = Deadline::new(has_token.then(|| self.server.clone()));
         let output = client.session(deadline.input(input)).await.map_err(&failed)?.into_inner();
@@ -65,27 +67,54 @@ impl GuestService for GuestApi {
         request: Request<GuestJournalRequest>,
     ) -> Result<Response<Self::JournalStream>, Status> {
         let (request, caller) = self.server.called(request)?;
-        let vm = vm_id(&request.vm)?;
-        caller.require_on(&vm, TenantRole::Operator)?;
-        self.server.linearize().await?;
-        let host = self.server.state.read(|state| journal_host(state, &vm))?;
-        let instance = self.server.state.read(|state| state.instance_name(&vm));
-        let request = GuestJournalRequest { vm: instance.to_string(), ..request };
-        let failed = self.explain_failure(vm, host);
+        let (vm, host) = self.find_journal(&caller, &request.vm).await?;
+        let request = GuestJournalRequest { vm: self.instance(&vm), ..request };
+        let failed = self.explain_failure(vm, host, "the guest agent");
         let mut client = self.hosts.guests_of(host).await.map_err(&failed)?;
         let entries = client.journal(request).await.map_err(&failed)?.into_inner();
+        Ok(Response::new(Box::pin(entries.map(move |entry| entry.map_err(&failed)))))
+    }
+
+    async fn query_journal(
+        &self,
+        request: Request<JournalQuery>,
+    ) -> Result<Response<Self::QueryJournalStream>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        let (vm, host) = self.find_journal(&caller, &request.vm).await?;
+        let request = JournalQuery { vm: self.instance(&vm), ..request };
+        let failed = self.explain_failure(vm, host, Feature::JournalQueries.label());
+        let mut client = self.hosts.guests_of(host).await.map_err(&failed)?;
+        let entries = client.query_journal(request).await.map_err(&failed)?.into_inner();
         Ok(Response::new(Box::pin(entries.map(move |entry| entry.map_err(&failed)))))
     }
 }
 
 impl GuestApi {
-    /// Passes on the host's own errors, and adds context to transport errors.
-    fn explain_failure(&self, vm: VmId, host: NodeId) -> impl Fn(Status) -> Status + Send + Sync + use<> {
+    /// The name by which its host knows a VM.
+    fn instance(&self, vm: &VmId) -> String {
+        self.server.state.read(|state| state.instance_name(vm)).to_string()
+    }
+
+    /// Checks that the caller may read a VM's journal, and returns the host that has it.
+    async fn find_journal(&self, caller: &Caller, vm: &str) -> Result<(VmId, NodeId), Status> {
+        let vm = vm_id(vm)?;
+        caller.require_on(&vm, TenantRole::Operator)?;
+        self.server.linearize().await?;
+        let host = self.server.state.read(|state| journal_host(state, &vm))?;
+        Ok((vm, host))
+    }
+
+    /// Passes on the host's own errors, and adds context to transport errors. An older host lacks `feature`.
+    fn explain_failure(
+        &self,
+        vm: VmId,
+        host: NodeId,
+        feature: &'static str,
+    ) -> impl Fn(Status) -> Status + Send + Sync + use<> {
         let host = self.server.state.read(|state| state.name_of(host));
         move |status| {
             if status.code() == Code::Unimplemented {
-                let old =
-                    Status::failed_precondition(format!("host {host} does not support the guest agent"));
+                let old = Status::failed_precondition(format!("host {host} does not support {feature}"));
                 return with_hint(old, &format!("upgrade blixardd on {host}"));
             }
             if status::is_remote(&status) {

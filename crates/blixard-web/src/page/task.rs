@@ -60,14 +60,14 @@ pub(super) async fn runs(page: VmPage) -> PageResult {
         let by = if run.due_ms.is_some() { "schedule" } else { &run.by };
         let (started, reason) = (format::time(run.started_at_ms), format::message(&run.reason));
         cells![
-            run.number,
+            html! { a href={ "vms/" (page.vm.vm) "/logs?run=" (run.number) } title="Show its output" { (run.number) } },
             status::of(run.status()),
             started,
             took(run),
             by,
             node_link(&run.node),
             run.attempts,
-            reason
+            html! { @if !run.arguments.is_empty() { code { (format::plain(&run.arguments.join(" "))) } " " } (reason) }
         ]
     });
     let content = if runs.is_empty() {

@@ -68,7 +68,7 @@ async fn crafted_link_cannot_put_text_into_a_command() {
     for action in ["stop/web;reboot", "drain/$(id)", "drain/--help", "abort/0", "delete/web"] {
         assert_eq!(client.get(&format!("/actions/{action}")).await.status(), 404, "{action}");
     }
-    client.shows("/vms/a/b/logs?unit=x;reboot", "<code>blixard vm logs -f </code>").await;
+    client.shows("/vms/a/b/logs?unit=x;reboot", "<code>blixard vm logs -f --journal </code>").await;
 }
 
 #[tokio::test]

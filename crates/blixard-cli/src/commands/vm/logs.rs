@@ -1,21 +1,24 @@
 //! `blixard vm logs` and `vm console`.
 
-pub(super) mod group;
-pub(super) mod journal;
+mod group;
+mod journal;
 
 use std::io::Write as _;
 
 use blixard_proto::v1::{LogLine, LogLineKind, LogsRequest};
-use blixard_types::VmId;
+use blixard_types::{TenantName, VmId};
 use blixard_view::{one_line, sanitize, utc};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde::Serialize;
 
+use super::targets;
 use crate::args::VmArg;
+use crate::args::selector::Selector;
 use crate::args::time::{Since, parse_since};
 use crate::error::Result;
 use crate::output::{Format, json};
+use crate::resources::group::Group;
 use crate::resources::vm::{self, Vm};
 use crate::resources::{log, spec};
 use crate::session::Session;
@@ -24,13 +27,27 @@ use crate::terminal::has_colour;
 /// Lines of history that `vm console` shows: the height of a standard terminal.
 const SCREEN: u32 = 24;
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct LogsArgs {
-    #[command(flatten)]
-    pub(crate) vm: VmArg,
-    /// Print the guest's journal for this systemd unit, instead of the console. Requires the guest agent.
+    /// VM or group: `tenant/name`, or `name` in the tenant `default`.
+    #[arg(value_name = "VM", required_unless_present = "selector", conflicts_with = "selector")]
+    pub(crate) vm: Option<VmId>,
+    /// Select VMs by labels instead of a name: `KEY=VALUE`, `KEY!=VALUE`, `KEY` or `!KEY`, joined by commas.
+    #[arg(short = 'l', long, value_name = "SELECTOR")]
+    pub(crate) selector: Vec<Selector>,
+    /// Apply the selector only to this tenant's VMs, instead of all tenants.
+    #[arg(long, value_name = "TENANT", conflicts_with = "vm")]
+    pub(crate) tenant: Option<TenantName>,
+    /// Print the guest's journal instead of its console. Requires the guest agent.
+    #[arg(short, long)]
+    pub(crate) journal: bool,
+    /// Print the journal of this systemd unit. `*` and `?` are wildcards. May be repeated.
     #[arg(short, long, value_name = "UNIT", value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) unit: Option<String>,
+    pub(crate) unit: Vec<String>,
+    /// Print the journal entries of this level or a more severe one: `err`, `warning`, `info` and so on, or 0 to 7.
+    #[arg(short, long, value_name = "LEVEL", value_parser = journal::parse_priority)]
+    pub(crate) priority: Option<u32>,
     /// Follow new output until interrupted or a task ends, even if the VM moves to another host.
     #[arg(short, long)]
     pub(crate) follow: bool,
@@ -46,6 +63,12 @@ pub(crate) struct LogsArgs {
     /// Do not remove the guest's escape sequences. Unsafe on a terminal if the guest is not trusted.
     #[arg(long)]
     pub(crate) raw: bool,
+}
+
+impl LogsArgs {
+    fn reads_journal(&self) -> bool {
+        self.journal || !self.unit.is_empty() || self.priority.is_some()
+    }
 }
 
 /// Whether the console output that `vm logs` follows is expected to end.
@@ -98,7 +121,45 @@ fn request(session: &Session<'_>, args: &LogsArgs, vm: &VmId) -> LogsRequest {
 }
 
 pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result {
-    let request = request(session, args, &args.vm.vm);
+    let Some(vm) = &args.vm else {
+        let selected = targets::select(session, args.tenant.as_ref(), &args.selector).await?;
+        return group::run(session, args, &selected.into_iter().map(|target| target.id).collect::<Vec<_>>())
+            .await;
+    };
+    if args.reads_journal() {
+        return journal::run(session, args, vm).await;
+    }
+    // A note at the end is seen, but a followed console has no end.
+    if args.follow {
+        suggest_journal(session, args, vm).await;
+    }
+    print_console(session, args, vm).await?;
+    if !args.follow {
+        session.out.flush()?;
+        suggest_journal(session, args, vm).await;
+    }
+    Ok(())
+}
+
+pub(super) async fn run_on_group(session: &mut Session<'_>, args: &LogsArgs, group: &Group) -> Result {
+    group::run(session, args, &group.replicas.iter().map(|(id, _)| id.clone()).collect::<Vec<_>>()).await
+}
+
+/// Tells a user at a terminal where a guest's services log. A task usually prints to its console.
+async fn suggest_journal(session: &mut Session<'_>, args: &LogsArgs, vm: &VmId) {
+    if args.reads_journal() || session.out.terminal.is_none() || session.format == Format::Json {
+        return;
+    }
+    let Ok(vm) = vm::get(session, vm, true).await.map(Vm::from) else { return };
+    if vm.spec.get("agent").is_some() && !spec::is_task(&vm.spec) {
+        session
+            .reporter
+            .line("note: this is the console; add `--journal` for the logs of the guest's services");
+    }
+}
+
+async fn print_console(session: &mut Session<'_>, args: &LogsArgs, vm: &VmId) -> Result {
+    let request = request(session, args, vm);
     let since_ms = request.since_ms;
     let mut run = CurrentRun::default();
     let mut lines = session.vms().logs(request).await?.into_inner();
@@ -126,7 +187,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result {
                 if ending == Ending::Finished {
                     return Ok(());
                 }
-                ending = check_ending(session, &args.vm.vm).await;
+                ending = check_ending(session, vm).await;
             }
         }
     }
@@ -142,19 +203,8 @@ async fn check_ending(session: &Session<'_>, id: &VmId) -> Ending {
 
 pub(super) async fn console(session: &mut Session<'_>, vm: VmArg) -> Result {
     session.reporter.line(format_args!("console of {} (read-only); press Ctrl-C to exit", vm.vm));
-    run(
-        session,
-        &LogsArgs {
-            vm,
-            unit: None,
-            follow: true,
-            lines: Some(SCREEN),
-            since: None,
-            timestamps: false,
-            raw: false,
-        },
-    )
-    .await
+    print_console(session, &LogsArgs { follow: true, lines: Some(SCREEN), ..LogsArgs::default() }, &vm.vm)
+        .await
 }
 
 /// Writes a console line. `replica` is its VM, if the command prints a group.
@@ -180,8 +230,11 @@ struct OfReplica<'a, T> {
 
 /// Starts a line with the replica's name and the time, where they apply.
 fn write_prefix(session: &mut Session<'_>, args: &LogsArgs, replica: Option<&VmId>, at_ms: u64) -> Result {
-    if let Some(replica) = replica {
-        write!(session.out, "{} | ", replica.name())?;
+    match replica {
+        // A selector can match VMs of the same name in several tenants.
+        Some(vm) if args.vm.is_none() => write!(session.out, "{vm} | ")?,
+        Some(replica) => write!(session.out, "{} | ", replica.name())?,
+        None => {}
     }
     if args.timestamps {
         write!(session.out, "{} ", utc(at_ms))?;

@@ -90,10 +90,21 @@ pub(super) async fn resolve(
         }
     }
     if args.vms.is_empty() {
-        let all = vm::read_all(session, args.tenant.as_ref(), false).await?.vms;
-        let selected = all.iter().filter(|vm| Selector::all_match(&args.selector, &spec::labels(&vm.spec)));
-        targets = selected.map(Target::of).collect::<Result<_, _>>()?;
+        select(session, args.tenant.as_ref(), &args.selector).await
+    } else {
+        Ok(targets)
     }
+}
+
+/// Finds the VMs whose labels match. Fails if there are none.
+pub(super) async fn select(
+    session: &Session<'_>,
+    tenant: Option<&TenantName>,
+    selector: &[Selector],
+) -> Result<Vec<Target>> {
+    let all = vm::read_all(session, tenant, false).await?.vms;
+    let selected = all.iter().filter(|vm| Selector::all_match(selector, &spec::labels(&vm.spec)));
+    let targets: Vec<Target> = selected.map(Target::of).collect::<Result<_, _>>()?;
     if targets.is_empty() {
         let failure = Failure::new(ErrorKind::NotFound, "no VM matches the selector");
         return Err(failure.hint("show the labels with `blixard vm list -o wide`"));

@@ -1,9 +1,11 @@
 //! A VM's logs and terminal.
 
+use std::collections::VecDeque;
+
 use axum::extract::Query;
 use axum::http::header::CONTENT_SECURITY_POLICY;
 use axum::response::IntoResponse;
-use blixard_proto::v1::{GuestJournalRequest, LogsRequest};
+use blixard_proto::v1::{GuestJournalRequest, JournalQuery, LogsRequest, WaitTaskRequest};
 use blixard_view::utc;
 use futures_util::TryStreamExt as _;
 use maud::{Markup, html};
@@ -23,21 +25,41 @@ const LINE_MAX: usize = 2000;
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Source {
-    /// Show this systemd unit's journal instead of the console.
-    unit: String,
+    /// Show the journal of this systemd unit or pattern instead of the console. An empty one selects the whole journal.
+    unit: Option<String>,
+    /// Show only the console output of this run of a task.
+    run: Option<u64>,
     /// Attach to the serial console instead of starting a shell.
     console: bool,
 }
 
 pub(crate) async fn logs(page: VmPage, Query(source): Query<Source>) -> Page {
-    let unit = source.unit.trim();
-    let lines = read_lines(&page, unit).await;
+    let unit = source.unit.as_deref().map(str::trim);
+    let is_safe_in_shell =
+        |unit: &str| unit.chars().all(|char| char.is_ascii_alphanumeric() || "-_.@:".contains(char));
+    let (subject, command, lines) = match (unit, source.run) {
+        (Some(unit), _) => {
+            let option = if unit.is_empty() || !is_safe_in_shell(unit) {
+                "--journal".to_owned()
+            } else {
+                format!("--unit={unit}")
+            };
+            let subject = if unit.is_empty() { "the journal" } else { unit };
+            (subject.to_owned(), format!("blixard vm logs -f {option}"), read_journal(&page, unit).await)
+        }
+        (None, Some(run)) => {
+            (format!("run {run}"), format!("blixard task logs --run={run}"), read_run(&page, run).await)
+        }
+        (None, None) => {
+            ("the console".to_owned(), "blixard vm logs -f".to_owned(), read_console(&page).await)
+        }
+    };
     let content = html! {
         .toolbar #source {
-            span.muted { "The last " (LINES) " lines of " @if unit.is_empty() { "the console" } @else { (unit) } ", in UTC" }
+            span.muted { "The last " (LINES) " lines of " (subject) ", in UTC" }
             @if page.has_agent() {
                 form.actions action={ "vms/" (page.vm.vm) "/logs" } {
-                    input #unit name="unit" value=(unit) placeholder="Unit, such as nginx" aria-label="systemd unit";
+                    input #unit name="unit" value=[unit] placeholder="All units, or one such as nginx" aria-label="systemd unit";
                     button.button { "Show journal" }
                 }
             }
@@ -48,23 +70,58 @@ pub(crate) async fn logs(page: VmPage, Query(source): Query<Source>) -> Page {
             Err(status) => (widget::error(status)),
         }
     };
-    let is_safe_in_shell = unit.chars().all(|char| char.is_ascii_alphanumeric() || "-_.@:".contains(char));
-    let option = if unit.is_empty() || !is_safe_in_shell { String::new() } else { format!(" --unit={unit}") };
     // Each refusal is audited, so it must not be repeated.
     let is_live = !lines.is_err_and(|status| status.code() == Code::PermissionDenied);
-    Page { is_live, ..page.tab("Logs", &format!("blixard vm logs -f{option}"), &content) }
+    Page { is_live, ..page.tab("Logs", &command, &content) }
 }
 
-async fn read_lines(page: &VmPage, unit: &str) -> Result<Vec<Markup>, Status> {
-    let (api, vm, tail) = (page.visit.api(), page.vm.vm.clone(), Some(LINES));
-    if unit.is_empty() {
-        let request = LogsRequest { vm, tail, earlier_hosts: true, ..LogsRequest::default() };
-        let lines = api.vms().logs(request).await?.into_inner();
-        return lines.map_ok(|console| line(console.at_ms, &console.text)).try_collect().await;
+async fn read_console(page: &VmPage) -> Result<Vec<Markup>, Status> {
+    let request = LogsRequest {
+        vm: page.vm.vm.clone(),
+        tail: Some(LINES),
+        earlier_hosts: true,
+        ..LogsRequest::default()
+    };
+    let lines = page.visit.api().vms().logs(request).await?.into_inner();
+    lines.map_ok(|console| line(console.at_ms, &console.text)).try_collect().await
+}
+
+/// The output of a run lasts until the start of the next one.
+async fn read_run(page: &VmPage, run: u64) -> Result<Vec<Markup>, Status> {
+    let start = |run| async move {
+        let request = WaitTaskRequest { vm: page.vm.vm.clone(), run, wait_ms: 0 };
+        Ok::<_, Status>(page.visit.api().tasks().wait(request).await?.into_inner())
+    };
+    let run = start(run).await?;
+    let until_ms = start(run.number.saturating_add(1)).await.map_or(u64::MAX, |next| next.started_at_ms);
+    let (vm, since_ms) = (page.vm.vm.clone(), Some(run.started_at_ms));
+    let request = LogsRequest { vm, since_ms, earlier_hosts: true, ..LogsRequest::default() };
+    let (mut stream, mut lines) = (page.visit.api().vms().logs(request).await?.into_inner(), VecDeque::new());
+    while let Some(console) = stream.message().await?.filter(|console| console.at_ms < until_ms) {
+        if lines.len() == LINES as usize {
+            lines.pop_front();
+        }
+        lines.push_back(console);
     }
-    let request = GuestJournalRequest { vm, tail, unit: unit.to_owned(), ..GuestJournalRequest::default() };
-    let entries = api.guests().journal(request).await?.into_inner();
-    entries.map_ok(|entry| line(entry.at_ms, &entry.text)).try_collect().await
+    Ok(lines.iter().map(|console| line(console.at_ms, &console.text)).collect())
+}
+
+async fn read_journal(page: &VmPage, unit: &str) -> Result<Vec<Markup>, Status> {
+    let (mut guests, vm, tail) = (page.visit.api().guests(), page.vm.vm.clone(), Some(LINES));
+    // Older nodes have only the method for one unit.
+    if !unit.is_empty() && !unit.contains(['*', '?']) {
+        let request =
+            GuestJournalRequest { vm, tail, unit: unit.to_owned(), ..GuestJournalRequest::default() };
+        let entries = guests.journal(request).await?.into_inner();
+        return entries.map_ok(|entry| line(entry.at_ms, &entry.text)).try_collect().await;
+    }
+    let units = (!unit.is_empty()).then(|| unit.to_owned()).into_iter().collect();
+    let entries = guests.query_journal(JournalQuery { vm, tail, units, ..JournalQuery::default() }).await?;
+    let entries = entries.into_inner();
+    entries
+        .map_ok(|entry| line(entry.at_ms, &format!("{}: {}", entry.identifier, entry.text)))
+        .try_collect()
+        .await
 }
 
 fn line(at_ms: u64, text: &str) -> Markup {

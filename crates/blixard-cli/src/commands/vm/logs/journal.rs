@@ -1,14 +1,14 @@
-//! `blixard vm logs --unit`: the guest's journal.
+//! `blixard vm logs --journal`: the guest's journal.
 
 use std::io::Write as _;
 
 use blixard_core::model::Feature;
 use blixard_proto::hint::hint_of;
-use blixard_proto::v1::{GuestJournalEntry, GuestJournalRequest};
+use blixard_proto::v1::{GuestJournalEntry, GuestJournalRequest, JournalQuery};
 use blixard_types::VmId;
 use blixard_view::{one_line, sanitize};
 use serde::Serialize;
-use tonic::Code;
+use tonic::{Code, Status, Streaming};
 
 use super::{LogsArgs, OfReplica, write_prefix};
 use crate::compatibility::{Requires as _, name_missing_feature};
@@ -18,7 +18,12 @@ use crate::resources::log::journal_prefix;
 use crate::session::Session;
 use crate::terminal::has_colour;
 
-/// One line of the JSON output of `vm logs --unit`.
+/// The syslog levels, by their number.
+const PRIORITIES: [&str; 8] = ["emerg", "alert", "crit", "err", "warning", "notice", "info", "debug"];
+
+pub(super) const NO_PRIORITY: &str = "the entries of an older guest agent have no priority, and are all shown; update the flake's input `blixard`, and deploy";
+
+/// One line of the JSON output of `vm logs --journal`.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct JsonEntry {
@@ -27,12 +32,40 @@ struct JsonEntry {
     identifier: String,
     text: String,
     generation: u64,
+    priority: Option<u32>,
 }
 
-pub(super) fn request(session: &Session<'_>, args: &LogsArgs, vm: &VmId) -> GuestJournalRequest {
-    GuestJournalRequest {
+pub(super) fn parse_priority(text: &str) -> Result<u32, String> {
+    let level = (0_u32..).zip(PRIORITIES).find(|(number, name)| text == *name || text == number.to_string());
+    level
+        .map(|(number, _)| number)
+        .ok_or_else(|| format!("expected 0 to 7, or one of {}", PRIORITIES.join(", ")))
+}
+
+/// Whether `--priority` could not be applied to an entry.
+pub(super) fn lacks_priority(args: &LogsArgs, entry: &GuestJournalEntry) -> bool {
+    args.priority.is_some() && entry.priority.is_none()
+}
+
+/// Uses the method that older nodes have too, if it can express the query.
+pub(super) async fn open(
+    session: &Session<'_>,
+    query: JournalQuery,
+) -> Result<Streaming<GuestJournalEntry>, Status> {
+    let unit = match query.units.as_slice() {
+        [unit] if query.max_priority.is_none() && !unit.contains(['*', '?']) => unit.clone(),
+        _ => return session.guests().query_journal(query).await.requires(Feature::JournalQueries),
+    };
+    let JournalQuery { vm, tail, follow, since_ms, generation, .. } = query;
+    let request = GuestJournalRequest { vm, unit, tail, follow, since_ms, generation };
+    session.guests().journal(request).await.requires(Feature::GuestAccess)
+}
+
+pub(super) fn query(session: &Session<'_>, args: &LogsArgs, vm: &VmId) -> JournalQuery {
+    JournalQuery {
         vm: vm.to_string(),
-        unit: args.unit.clone().unwrap_or_default(),
+        units: args.unit.clone(),
+        max_priority: args.priority,
         tail: args.lines,
         follow: args.follow,
         since_ms: args.since.map(|since| since.at_ms((session.out.now_ms)())),
@@ -40,23 +73,25 @@ pub(super) fn request(session: &Session<'_>, args: &LogsArgs, vm: &VmId) -> Gues
     }
 }
 
-pub(crate) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result {
-    let request = request(session, args, &args.vm.vm);
-    if args.follow {
+pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs, vm: &VmId) -> Result {
+    let query = query(session, args, vm);
+    if args.follow && !args.unit.is_empty() {
         // The unit may still start, so a name that the journal lacks is only worth a warning.
-        let probe = GuestJournalRequest { follow: false, tail: Some(0), ..request.clone() };
+        let probe = JournalQuery { follow: false, tail: Some(0), ..query.clone() };
         // For an unknown VM, the next call fails too, and the warning would repeat its error.
-        let unknown =
-            session.guests().journal(probe).await.err().filter(|status| status.code() == Code::NotFound);
+        let unknown = open(session, probe).await.err().filter(|status| status.code() == Code::NotFound);
         if let Some(status) = unknown.filter(|status| status.message().contains("journal")) {
             let hint = hint_of(&status).unwrap_or_default();
             session.reporter.warning(one_line(&format!("{} yet; {hint}", status.message())));
         }
     }
-    let mut entries = session.guests().journal(request).await.requires(Feature::GuestAccess)?;
+    let (mut entries, mut has_warned) = (open(session, query).await?, false);
     while let Some(entry) =
         entries.message().await.map_err(|status| name_missing_feature(status, Feature::GuestAccess))?
     {
+        if lacks_priority(args, &entry) && !std::mem::replace(&mut has_warned, true) {
+            session.reporter.warning(NO_PRIORITY);
+        }
         write(session, args, None, &entry)?;
         if args.follow {
             session.out.flush()?;
@@ -83,6 +118,7 @@ pub(super) fn write(
             identifier: one_line(&entry.identifier),
             text: lines.join("\n"),
             generation: entry.generation,
+            priority: entry.priority,
         };
         return json::write_line(session.out, &OfReplica { vm: replica, line: entry });
     }

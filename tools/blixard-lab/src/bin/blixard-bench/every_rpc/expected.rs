@@ -399,7 +399,7 @@ fn daemon() -> Vec<Case> {
         ("BlockService", &["Read"]),
         ("ClosureService", &["Manifest", "Fetch"]),
         ("ConsoleService", &["Lines", "StateDir"]),
-        ("HostGuestService", &["Session", "Journal"]),
+        ("HostGuestService", &["Session", "Journal", "QueryJournal"]),
         ("HostMonitoringService", &["Usage", "History"]),
         ("HostNetworkService", &["Inspect"]),
         ("HostService", &["Attend", "WatchNetwork", "AnnounceTunnel"]),
@@ -448,6 +448,12 @@ fn changes(objects: &Objects) -> Vec<Case> {
     let running = v1::Desired::Running.into();
     vec![
         case("VmService/Logs", Operator, Object, &v1::LogsRequest { vm: vm(), ..Default::default() }),
+        case(
+            "GuestService/QueryJournal",
+            Operator,
+            Object,
+            &v1::JournalQuery { vm: vm(), ..Default::default() },
+        ),
         case(
             "GuestService/Journal",
             Operator,
