@@ -364,3 +364,19 @@ tests:
             exp_annotations:
               summary: No server has a leader.
               description: Run `blixard cluster status`, and start a majority of the servers.
+
+  - interval: 1m
+    input_series:
+      - { series: 'blixard_vm_volume_used_bytes{tenant="shop", vm="db", volume="data"}', values: '89x4 91x20' }
+      - { series: 'blixard_vm_volume_available_bytes{tenant="shop", vm="db", volume="data"}', values: '11x4 9x20' }
+      - { series: 'blixard_vm_volume_used_bytes{tenant="shop", vm="db", volume="log"}', values: '1x25' }
+      - { series: 'blixard_vm_volume_available_bytes{tenant="shop", vm="db", volume="log"}', values: '999x25' }
+    alert_rule_test:
+      - { alertname: BlixardVolumeFilling, eval_time: 14m, exp_alerts: [] }
+      - alertname: BlixardVolumeFilling
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning, tenant: shop, vm: db }
+            exp_annotations:
+              summary: A volume of shop/db is more than 90% full.
+              description: Run `blixard volume list`, and delete data or raise the volume's `sizeMib`.

@@ -126,6 +126,15 @@ groups:
           summary: A file system of node {{ $labels.node }} is more than 90% full.
           description: Run `blixard gc`, or add disk space.
 
+      - alert: BlixardVolumeFilling
+        expr: >-
+          max by (job, tenant, vm) (blixard_vm_volume_used_bytes / (blixard_vm_volume_used_bytes + blixard_vm_volume_available_bytes)) > 0.9
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: A volume of {{ $labels.tenant }}/{{ $labels.vm }} is more than 90% full.
+          description: Run `blixard volume list`, and delete data or raise the volume's `sizeMib`.
+
       - alert: BlixardQuotaNearlyUsed
         expr: max by (job, tenant, resource) (blixard_quota_used / blixard_quota_limit) > 0.9
         for: 15m

@@ -7,6 +7,7 @@ mod health;
 mod journal;
 pub(crate) mod terminal;
 mod transfer;
+mod usage;
 
 use std::io;
 use std::sync::Arc;
@@ -51,6 +52,9 @@ async fn perform(input: &mut Receiver, output: &mut Sender, systemd: &Systemd) -
             return exec::run(argv, terminal, input, output).await.map(Control::Exit);
         }
         Request::Health(query) => return health::check(&query, systemd).await.map(Control::Health),
+        Request::Usage {} => {
+            return tokio::task::spawn_blocking(|| usage::measure("/".as_ref())).await?.map(Control::Usage);
+        }
         Request::Dial { port } => transfer::dial(port, input, output).await?,
         Request::Download { path, sparse } => return transfer::download(&path, sparse, output).await,
         Request::Upload { path, name } => return transfer::upload(&path, name, input, output).await,

@@ -45,6 +45,7 @@ pub enum Control {
     Error(String),
     Health(HealthReport),
     Entry(JournalEntry),
+    Usage(UsageReport),
 }
 
 /// An operation that the host asks the agent to perform.
@@ -75,6 +76,8 @@ pub enum Request {
         after: Option<String>,
     },
     Health(HealthQuery),
+    /// Measures the guest's resource use. Older agents respond with an error.
+    Usage {},
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,6 +129,32 @@ pub struct CommandProblem {
     pub index: usize,
     /// How the command ended, such as "exited with status 1".
     pub outcome: String,
+}
+
+/// The guest's own view of its resource use.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct UsageReport {
+    /// The memory that is not available to new programs.
+    pub memory_used_bytes: u64,
+    /// The load average of the last minute, times 100.
+    pub load_hundredths: u32,
+    /// The writable virtio disks, in the order of their names.
+    pub disks: Vec<Disk>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disk {
+    /// The label of its file system.
+    pub label: Option<String>,
+    /// `None` if the whole disk is not mounted.
+    pub space: Option<DiskSpace>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskSpace {
+    pub used_bytes: u64,
+    /// The space that users other than root can fill.
+    pub available_bytes: u64,
 }
 
 /// One entry of the guest's journal.

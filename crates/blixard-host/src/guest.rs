@@ -8,6 +8,7 @@ mod link;
 mod query;
 mod service;
 mod shutdown;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,7 +16,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use blixard_core::host::unit::{ENV_RUNTIME_DIR, ENV_STATE_DIR};
+use blixard_core::host::unit::{ENV_RUNTIME_DIR, ENV_STATE_DIR, ENV_VOLUMES};
+use blixard_core::ports::meter::{GuestMeter, GuestReading};
 use blixard_core::ports::units::ObservedUnit;
 use blixard_guest::handshake::{Client, STREAMS_MAX};
 use blixard_guest::stream;
@@ -28,9 +30,10 @@ use link::Link;
 pub use service::{GuestApi, service};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
+use usage::Usage;
 
 const HEALTH_TIMEOUT_S: u64 = 5;
-/// Maximum number of users' sessions per guest. The remaining streams are for health checks and the journal.
+/// Maximum number of users' sessions per guest. The remaining streams are for health checks, usage and the journal.
 const SESSIONS_MAX: usize = STREAMS_MAX as usize - 8;
 /// Maximum number of characters that are kept of an error or a state that a guest sends.
 const GUEST_TEXT_MAX: usize = 300;
@@ -63,6 +66,7 @@ pub struct Guests {
 struct Guest {
     main_pid: Option<u32>,
     handle: Handle,
+    usage: Arc<Usage>,
     /// Dropping this ends the connection.
     _link: JoinSet<()>,
 }
@@ -94,10 +98,10 @@ impl Guests {
                 && let Some(link) = self.link_to(unit)
             {
                 let (publish, client) = watch::channel(None);
-                let mut task = JoinSet::new();
+                let (mut task, usage) = (JoinSet::new(), Arc::clone(&link.usage));
                 task.spawn(link.maintain(publish));
                 let handle = Handle { client, sessions: Arc::new(Semaphore::new(SESSIONS_MAX)) };
-                running.insert(vm.clone(), Guest { main_pid: unit.main_pid, handle, _link: task });
+                running.insert(vm.clone(), Guest { main_pid: unit.main_pid, handle, usage, _link: task });
             }
         }
     }
@@ -125,6 +129,7 @@ impl Guests {
             agent: unit.environment.get(ENV_AGENT)?.parse().ok()?,
             directory: PathBuf::from(unit.environment.get(ENV_STATE_DIR)?),
             journals: Arc::clone(&self.journals),
+            usage: Arc::new(Usage::new(unit.environment.get(ENV_VOLUMES).map_or("", String::as_str))),
         })
     }
 
@@ -138,6 +143,12 @@ impl Guests {
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<VmId, Guest>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl GuestMeter for Guests {
+    fn read(&self) -> BTreeMap<VmId, GuestReading> {
+        self.running().iter().filter_map(|(vm, guest)| Some((vm.clone(), guest.usage.latest()?))).collect()
     }
 }
 

@@ -1,13 +1,15 @@
 //! The metrics that a node exports about itself.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::consensus::RaftStatus;
 use blixard_core::ports::members::StorageUse;
-use blixard_core::ports::meter::{Meter, Readings};
+use blixard_core::ports::meter::{GuestReading, Meter, Readings};
 use blixard_core::time::UnixMillis;
+use blixard_types::VmId;
 
 use crate::samples::vm_labels;
 use crate::{Samples, Source};
@@ -32,6 +34,26 @@ pub(crate) fn resources(Readings { machine, vms }: &Readings) -> Samples {
             .add(&[tenant, vm, ("direction", "transmit")], reading.network_sent_bytes);
     }
     out
+}
+
+pub(crate) fn add_guests(out: &mut Samples, guests: &BTreeMap<VmId, GuestReading>) {
+    for (id, guest) in guests {
+        let labels @ [tenant, vm] = vm_labels(id);
+        out.gauge("vm_guest_memory_used_bytes", "Memory in use, as the guest reports it.")
+            .add(&labels, guest.memory_used_bytes);
+        out.gauge("vm_guest_load1", "The guest's load average of the last minute.").add(&labels, load(guest));
+        for (name, volume) in &guest.volumes {
+            let labels = &[tenant, vm, ("volume", name.as_str())];
+            out.gauge("vm_volume_used_bytes", "Used space, as the guest reports it.")
+                .add(labels, volume.used_bytes);
+            out.gauge("vm_volume_available_bytes", "Free space, as the guest reports it.")
+                .add(labels, volume.available_bytes);
+        }
+    }
+}
+
+pub(crate) fn load(guest: &GuestReading) -> f64 {
+    f64::from(guest.load_hundredths) / 100.0
 }
 
 /// The file systems that a node writes to.

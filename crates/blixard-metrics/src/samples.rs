@@ -27,7 +27,7 @@ pub(crate) fn node_registry(node: &NodeName) -> Registry {
 #[derive(Debug, Default)]
 pub struct Samples(BTreeMap<&'static str, Metric>);
 
-type Labels = Vec<(&'static str, String)>;
+type Labels = Vec<(String, String)>;
 
 #[derive(Debug)]
 pub(crate) struct Metric {
@@ -48,8 +48,8 @@ impl Samples {
 
 impl Metric {
     /// Adds a series, unless its value is absent.
-    pub(crate) fn add(&mut self, labels: &[(&'static str, &str)], value: impl Value) -> &mut Self {
-        let labels = labels.iter().map(|&(key, text)| (key, text.to_owned()));
+    pub(crate) fn add(&mut self, labels: &[(&str, &str)], value: impl Value) -> &mut Self {
+        let labels = labels.iter().map(|&(key, text)| (key.to_owned(), text.to_owned()));
         self.series.extend(value.number().map(|number| (labels.collect(), number)));
         self
     }
@@ -83,6 +83,12 @@ pub(crate) trait Value {
 impl Value for u64 {
     fn number(self) -> Option<f64> {
         Some(self as f64)
+    }
+}
+
+impl Value for f64 {
+    fn number(self) -> Option<f64> {
+        Some(self)
     }
 }
 

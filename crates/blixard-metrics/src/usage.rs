@@ -5,10 +5,10 @@ mod rates;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use blixard_core::ports::meter::Meter;
+use blixard_core::ports::meter::{GuestMeter, Meter};
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_proto::v1::host_monitoring_service_server::{HostMonitoringService, HostMonitoringServiceServer};
 use blixard_proto::v1::{HostUsageRequest, HostUsageResponse, UsageHistory, UsageHistoryRequest};
@@ -29,6 +29,8 @@ const FIRST_INTERVAL: Duration = Duration::from_millis(250);
 /// Measures a node.
 pub struct UsageMonitor {
     meter: Arc<dyn Meter>,
+    /// Unset on a node that is not a host.
+    guests: OnceLock<Arc<dyn GuestMeter>>,
     units: Arc<MeteredUnits>,
     clock: Arc<dyn Clock>,
     latest: tokio::sync::Mutex<Option<(Measurement, HostUsageResponse)>>,
@@ -37,7 +39,13 @@ pub struct UsageMonitor {
 
 impl UsageMonitor {
     pub fn new(meter: Arc<dyn Meter>, units: Arc<MeteredUnits>, clock: Arc<dyn Clock>) -> Self {
-        Self { meter, units, clock, latest: tokio::sync::Mutex::default(), history: Mutex::default() }
+        let (guests, latest, history) = Default::default();
+        Self { meter, guests, units, clock, latest, history }
+    }
+
+    /// Adds the figures that a host's guests report.
+    pub fn add_guests(&self, guests: Arc<dyn GuestMeter>) {
+        self.guests.get_or_init(|| guests);
     }
 
     pub fn service(self: Arc<Self>) -> HostMonitoringServiceServer<Self> {
@@ -57,7 +65,8 @@ impl UsageMonitor {
 
     async fn measure(&self) -> Measurement {
         let readings = self.meter.read(self.units.loaded()).await;
-        Measurement { at: self.clock.boot(), wall: self.clock.wall(), readings }
+        let guests = self.guests.get().map(|guests| guests.read()).unwrap_or_default();
+        Measurement { at: self.clock.boot(), wall: self.clock.wall(), readings, guests }
     }
 
     async fn current(&self) -> HostUsageResponse {
@@ -95,6 +104,11 @@ impl HostMonitoringService for UsageMonitor {
 
 impl Source for UsageMonitor {
     fn collect(&self) -> BoxFuture<'_, Samples> {
-        Box::pin(async { node::resources(&self.measure().await.readings) })
+        Box::pin(async {
+            let measurement = self.measure().await;
+            let mut samples = node::resources(&measurement.readings);
+            node::add_guests(&mut samples, &measurement.guests);
+            samples
+        })
     }
 }

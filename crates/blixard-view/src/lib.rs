@@ -8,6 +8,7 @@ pub mod sanitize;
 mod summary;
 mod text;
 mod units;
+mod usage;
 
 pub use blixard_types::text::count;
 pub use data::{operation_note, operation_progress, operation_status, short_backup_id, snapshot_note};
@@ -15,3 +16,4 @@ pub use label::{HOST_DOWN, Label, node_status, severity, volume_use};
 pub use summary::{caller_roles, flake_of, score_reasons, short_commit, user_roles};
 pub use text::{cell, excerpt, indent_below, lines, one_line, truncate};
 pub use units::{age, duration, mebibytes, size, size_of_mib, time_taken, utc};
+pub use usage::{percent_full, volume_usage};

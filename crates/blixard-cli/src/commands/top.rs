@@ -71,7 +71,9 @@ pub(crate) enum Listing {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum SortKey {
     Cpu,
+    Load,
     Memory,
+    Full,
     Disk,
     Network,
     Name,

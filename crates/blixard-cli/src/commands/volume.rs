@@ -15,8 +15,8 @@ use serde::Serialize;
 
 use crate::args::StaleArg;
 use crate::error::{Failure, Result};
-use crate::output::Out;
 use crate::output::table::Table;
+use crate::output::{Format, Out, or_nothing};
 use crate::resources::volume::{Volume, read_all};
 use crate::session::{Session, call, millis, request_id, unconfirmed, waiting_call};
 use import::ImportVolumeArgs;
@@ -27,6 +27,8 @@ const DELETE_WAIT: Duration = Duration::from_secs(30);
 #[derive(Debug, Subcommand)]
 pub(crate) enum VolumeCommand {
     /// List volumes, including abandoned ones and those of deleted VMs.
+    ///
+    /// `FULL` is the share of the file system that is used, as a running guest with the agent reports it.
     #[command(visible_alias = "ls", after_help = "Example:\n  blixard volume list --tenant shop")]
     List {
         /// Only list volumes of this tenant.
@@ -142,7 +144,10 @@ struct NotRemovedYet {
 }
 
 async fn list(session: &mut Session<'_>, tenant: Option<TenantName>, stale: bool) -> Result {
-    let volumes = read_all(session, tenant.as_ref(), stale).await?;
+    let mut volumes = read_all(session, tenant.as_ref(), stale).await?;
+    if !session.quiet || session.format == Format::Json {
+        volumes.measure(session, tenant.as_ref()).await;
+    }
     let names = volumes.volumes.iter().map(|volume| &volume.volume);
     session.print_list(&volumes, names, "no volumes", |out| write_table(out, &volumes.volumes))
 }
@@ -253,7 +258,10 @@ impl Forgotten {
 }
 
 fn write_table(out: &mut Out<'_>, volumes: &[Volume]) -> io::Result<()> {
-    let mut table = Table::new(["VOLUME", "NODE", "SIZE", "STATE", "USE", "IMAGE"]);
+    let mut table = Table::new(["VOLUME", "NODE", "SIZE", "FULL", "STATE", "USE", "IMAGE"]);
+    if volumes.iter().all(|volume| volume.space.is_none()) {
+        table.hide(&["FULL"]);
+    }
     for volume in volumes {
         let abandoned = format!("abandoned, instance {}", volume.instance);
         let state = if volume.status == "abandoned" { abandoned } else { volume.status.to_owned() };
@@ -262,6 +270,7 @@ fn write_table(out: &mut Out<'_>, volumes: &[Volume]) -> io::Result<()> {
             volume.volume.clone(),
             format!("{}{lost}", volume.node),
             mebibytes(volume.size_mib),
+            or_nothing(volume.space.map(|space| format!("{}%", space.percent_full))),
             state,
             volume.usage.to_owned(),
             one_line(&volume.image),

@@ -1,8 +1,10 @@
 //! A volume in JSON output, and the call that reads volumes.
 
-use blixard_proto::v1::{self, ListVolumesRequest, VolumeState};
+use std::collections::BTreeSet;
+
+use blixard_proto::v1::{self, ListVolumesRequest, UsageRequest, VolumeState};
 use blixard_types::TenantName;
-use blixard_view::{Label as _, volume_use};
+use blixard_view::{Label as _, percent_full, volume_usage, volume_use};
 use serde::Serialize;
 
 use super::event::ReadAt;
@@ -45,6 +47,28 @@ pub(crate) struct Volume {
     pub(crate) host_lost: bool,
     #[serde(skip)]
     pub(crate) usage: &'static str,
+    /// Only `volume list` has these keys, and only if the guest reports them.
+    #[serde(flatten)]
+    pub(crate) space: Option<Space>,
+}
+
+/// The space on a volume's file system, as its guest reports it.
+#[derive(Debug, Clone, Copy, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Space {
+    used_bytes: u64,
+    available_bytes: u64,
+    pub(crate) percent_full: u64,
+}
+
+impl From<&v1::VolumeUsage> for Space {
+    fn from(usage: &v1::VolumeUsage) -> Self {
+        Self {
+            used_bytes: usage.used_bytes,
+            available_bytes: usage.available_bytes,
+            percent_full: percent_full(usage),
+        }
+    }
 }
 
 impl From<v1::Volume> for Volume {
@@ -69,6 +93,7 @@ impl From<v1::Volume> for Volume {
             wanted: volume.wanted,
             in_use: volume.in_use,
             host_lost: volume.host_lost,
+            space: None,
         }
     }
 }
@@ -83,4 +108,22 @@ pub(crate) async fn read_all(
     let response = session.volumes().list(call(ListVolumesRequest { tenant, stale })).await?.into_inner();
     let read = ReadAt::new(response.incarnation, response.revision);
     Ok(Volumes { volumes: response.volumes.into_iter().map(Volume::from).collect(), read })
+}
+
+impl Volumes {
+    /// Adds how full the volumes are. The list must also work without those figures, so errors are ignored.
+    pub(crate) async fn measure(&mut self, session: &Session<'_>, tenant: Option<&TenantName>) {
+        let in_use = self.volumes.iter_mut().filter(|volume| volume.in_use).collect::<Vec<_>>();
+        let nodes: BTreeSet<String> = in_use.iter().map(|volume| volume.node.clone()).collect();
+        if nodes.is_empty() {
+            return;
+        }
+        let tenant = tenant.map(ToString::to_string).unwrap_or_default();
+        let request = UsageRequest { nodes: nodes.into_iter().collect(), tenant };
+        let Ok(usage) = session.monitoring().usage(call(request)).await else { return };
+        let measured = volume_usage(usage.into_inner());
+        for volume in in_use {
+            volume.space = measured.get(&volume.volume).map(Space::from);
+        }
+    }
 }

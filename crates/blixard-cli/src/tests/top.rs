@@ -66,6 +66,7 @@ impl MonitoringService for Cluster {
             sample,
             vcpus: 2,
             memory_mib: 768,
+            volumes: Vec::new(),
         };
         let mut vms = vec![
             vm("blog/web", "b", None),
@@ -73,6 +74,23 @@ impl MonitoringService for Cluster {
             vm("shop/web", "a", Some(sample(1.5, 301, 1536))),
         ];
         let v1::UsageRequest { nodes, tenant } = request.into_inner();
+        if tenant == "agent" {
+            let measured = UsageSample {
+                guest_memory_used_bytes: Some(57 << 20),
+                guest_load: Some(0.5),
+                ..sample(0.1, 800, 0)
+            };
+            let volume = |used_bytes| v1::VolumeUsage {
+                volume: "agent/db:data".into(),
+                used_bytes,
+                available_bytes: 10,
+            };
+            vms.push(VmUsage {
+                volumes: vec![volume(10), volume(90)],
+                ..vm("agent/db", "a", Some(measured))
+            });
+            vms.push(vm("agent/old", "a", Some(sample(0.2, 300, 0))));
+        }
         vms.retain(|vm| vm.vm.starts_with(&tenant) && (nodes.is_empty() || nodes.contains(&vm.node)));
         let node = |name: &str, vms| NodeUsage {
             node: name.into(),
@@ -150,10 +168,21 @@ async fn pipe_gets_one_table_with_the_busiest_first() {
 }
 
 #[tokio::test]
+async fn guest_figures_replace_the_host_memory() {
+    insta::assert_snapshot!(top("top --tenant agent -o wide", None).await.out, @"
+    NAME        STATUS    NODE   CPU      LOAD   MEMORY        FULL   DISK R/W   NET IN/OUT   HOST MEMORY
+    agent/old   healthy   a      0.20/2   -      300/768 MiB   -      -          0B/0B        300 MiB
+    agent/db    healthy   a      0.10/2   0.50   57/768 MiB    90%    -          0B/0B        800 MiB
+    ");
+}
+
+#[tokio::test]
 async fn flags_sort_and_filter_the_rows() {
     for (flags, names) in [
         ("--sort memory", "shop/db shop/web blog/web "),
         ("--sort network", "shop/web shop/db blog/web "),
+        ("--tenant agent --sort memory", "agent/old agent/db "),
+        ("--tenant agent --sort full", "agent/db agent/old "),
         ("--sort name", "blog/web shop/db shop/web "),
         ("--node b", "blog/web "),
         ("nodes --tenant blog", "b "),

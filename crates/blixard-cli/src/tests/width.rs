@@ -107,7 +107,15 @@ fn top_keeps_every_figure() {
         ..Default::default()
     };
     let (status, sample) = (VmStatus::Healthy.into(), Some(sample));
-    let vms = vec![v1::VmUsage { vm: vm_name(), node: long("n"), status, sample, vcpus: 2, memory_mib: 768 }];
+    let vms = vec![v1::VmUsage {
+        vm: vm_name(),
+        node: long("n"),
+        status,
+        sample,
+        vcpus: 2,
+        memory_mib: 768,
+        volumes: Vec::new(),
+    }];
     let Command::Top(args) = crate::usage::parse(&["blixard".into(), "top".into()], None).unwrap().command
     else {
         panic!()

@@ -33,6 +33,9 @@ pub const ENV_STATE_DIR: &str = "BLIXARD_STATE_DIR";
 /// Environment variable: the directory of the VM's credentials. Unset if it has none.
 pub const ENV_CREDENTIALS_DIR: &str = "BLIXARD_CREDENTIALS_DIR";
 
+/// Environment variable: the volumes of a VM with the guest agent, as `name=label` pairs separated by spaces.
+pub const ENV_VOLUMES: &str = "BLIXARD_VOLUMES";
+
 /// Where a VM's start script finds its credentials (secret files). Each VM sees its own at this same path, so the path
 /// can be fixed at build time.
 pub const CREDENTIALS_DIR: &str = "/run/blixard-credentials";
@@ -184,6 +187,10 @@ fn environment(
     }
     if let Some(agent) = &run.spec.agent {
         variables.push((ENV_AGENT, agent.to_string()));
+        let pair =
+            |volume: &Volume| format!("{}={}", volume.name, volume.label.as_deref().unwrap_or_default());
+        let pairs: Vec<String> = run.spec.volumes.iter().map(pair).collect();
+        variables.extend((!pairs.is_empty()).then(|| (ENV_VOLUMES, pairs.join(" "))));
     }
     if let Some(identity) = &run.spec.identity {
         variables.push((ENV_IDENTITY, identity_values(vm, identity, run.network)));

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::VmId;
+use blixard_types::{VmId, VolumeName};
 
 use super::BoxFuture;
 
@@ -51,4 +51,27 @@ pub trait Meter: Send + Sync + 'static {
 
     /// Measures the file system that holds `directory`. `None` if the directory does not exist.
     fn space(&self, directory: String) -> BoxFuture<'_, Option<Space>>;
+}
+
+/// The resource use that a guest reports about itself. The guest controls the numbers.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct GuestReading {
+    pub memory_used_bytes: u64,
+    /// The load average of the last minute, times 100.
+    pub load_hundredths: u32,
+    /// The volumes that the guest has mounted.
+    pub volumes: BTreeMap<VolumeName, VolumeReading>,
+}
+
+/// The space on a volume's file system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VolumeReading {
+    pub used_bytes: u64,
+    pub available_bytes: u64,
+}
+
+/// Provides the figures of the guests that have an agent.
+pub trait GuestMeter: Send + Sync + 'static {
+    /// The latest reading of each guest that has a recent one. It never waits for a guest.
+    fn read(&self) -> BTreeMap<VmId, GuestReading>;
 }

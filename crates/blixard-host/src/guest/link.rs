@@ -1,4 +1,4 @@
-//! Keeps the connection to one guest's agent, and copies the guest's journal while it is connected.
+//! Keeps the connection to one guest's agent, and reads the guest's journal and usage while it is connected.
 
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, sleep, timeout};
 
 use super::journal::Journals;
+use super::usage::Usage;
 
 /// A greeting waits in the socket until the agent starts, so a long timeout does not delay the first connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,6 +36,7 @@ pub(super) struct Link {
     /// The directory of the hypervisor's socket.
     pub(super) directory: PathBuf,
     pub(super) journals: Arc<Journals>,
+    pub(super) usage: Arc<Usage>,
 }
 
 impl Link {
@@ -76,6 +78,7 @@ impl Link {
             ended = connection => ended.map_err(io::Error::other),
             ended = keepalive => ended,
             ended = journal => ended,
+            never = self.usage.poll(&client) => match never {},
         }
     }
 

@@ -6,7 +6,7 @@ use blixard_guest::stream::{Receiver, Sender};
 use blixard_guest::wire::UnitProblem;
 use blixard_types::{Epoch, GenerationNumber};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::UnixListener;
+use tokio::net::{UnixListener, UnixStream};
 
 use super::*;
 
@@ -27,7 +27,7 @@ fn guests_with(directory: &Path, agent: &str) -> (Guests, VmId) {
     (guests, vm)
 }
 
-/// An agent that sends one prepared reply to each request.
+/// An older agent that cannot measure its usage, and sends one prepared reply to each other request.
 pub(crate) struct FakeAgent {
     pub(crate) guests: Guests,
     pub(crate) vm: VmId,
@@ -42,22 +42,27 @@ impl FakeAgent {
         let listener = UnixListener::bind(directory.path().join("agent.sock")).unwrap();
         let (guests, vm) = guests_with(directory.path(), "serial:agent.sock");
         let (requests, mut tasks) = (Arc::default(), JoinSet::new());
-        tasks.spawn(Self::serve(listener, replies, Arc::clone(&requests)));
+        let recorded = Arc::clone(&requests);
+        tasks.spawn(async move { Self::serve(listener.accept().await.unwrap().0, replies, recorded).await });
         guests.handle(&vm).unwrap().client.wait_for(Option::is_some).await.map(drop).unwrap();
         Self { guests, vm, requests, _tasks: tasks, _directory: directory }
     }
 
-    async fn serve(listener: UnixListener, replies: Vec<Control>, requests: Arc<Mutex<Vec<Request>>>) {
-        let mut connection = handshake::accept(listener.accept().await.unwrap().0).await.unwrap();
-        let (mut replies, mut operations) = (replies.into_iter(), JoinSet::new());
+    async fn serve(socket: UnixStream, replies: Vec<Control>, requests: Arc<Mutex<Vec<Request>>>) {
+        let mut connection = handshake::accept(socket).await.unwrap();
+        let (replies, mut operations) = (Arc::new(Mutex::new(replies.into_iter())), JoinSet::new());
         while let Some(Ok((request, mut respond))) = connection.accept().await {
-            let (reply, requests) = (replies.next().unwrap(), Arc::clone(&requests));
+            let (replies, requests) = (Arc::clone(&replies), Arc::clone(&requests));
             let stream = respond.send_response(tonic::codegen::http::Response::new(()), false).unwrap();
             operations.spawn(async move {
                 let (mut sender, mut receiver) = (Sender(stream), Receiver::new(request.into_body()));
-                if let Frame::Control(Control::Request(request)) = receiver.receive().await.unwrap() {
-                    requests.lock().unwrap().push(request);
-                }
+                let reply = match receiver.receive().await.unwrap() {
+                    Frame::Control(Control::Request(request)) if request != (Request::Usage {}) => {
+                        requests.lock().unwrap().push(request);
+                        replies.lock().unwrap().next().unwrap()
+                    }
+                    _ => Control::Error("received an unknown or invalid message".to_owned()),
+                };
                 sender.send(reply).await.unwrap();
                 sender.cancelled().await;
             });
@@ -75,13 +80,9 @@ async fn report_over_vsock_socket_is_sanitized() {
         socket.read_exact(&mut line).await.unwrap();
         assert_eq!(&line, b"CONNECT 7439\n");
         socket.write_all(b"OK 1073741824\n").await.unwrap();
-        let mut connection = handshake::accept(socket).await.unwrap();
-        let (_request, mut respond) = connection.accept().await.unwrap().unwrap();
-        let mut sender =
-            Sender(respond.send_response(tonic::codegen::http::Response::new(()), false).unwrap());
         let units = vec![UnitProblem { name: "\x1b[2J.service".to_owned(), state: "failed\x07".to_owned() }];
         let report = Control::Health(HealthReport { units, ..HealthReport::default() });
-        let _ = tokio::join!(sender.send(report), connection.accept());
+        FakeAgent::serve(socket, vec![report], Arc::default()).await;
     };
     let ask = async {
         guests.handle(&vm).unwrap().client.wait_for(Option::is_some).await.map(drop).unwrap();

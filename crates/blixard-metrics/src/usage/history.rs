@@ -1,4 +1,4 @@
-//! The last hour of each VM's resource use, in 7 KiB per VM.
+//! The last hour of each VM's resource use, in 8 KiB per VM.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -13,12 +13,12 @@ const KEPT_MS: u64 = 3_600_000;
 #[derive(Default)]
 pub(super) struct History(BTreeMap<VmId, VecDeque<Point>>);
 
-/// A [`UsageSample`] in 28 instead of 104 bytes. NaN is an absent value.
+/// A [`UsageSample`] in 32 instead of 136 bytes. NaN is an absent value.
 struct Point {
     /// The boot clock keeps the points in order when the wall clock jumps.
     boot_seconds: u32,
     cpu_cores: f32,
-    bytes: [f32; 5],
+    bytes: [f32; 6],
 }
 
 impl History {
@@ -59,6 +59,7 @@ impl Point {
             sample.disk_written_bytes_per_second,
             sample.network_received_bytes_per_second,
             sample.network_sent_bytes_per_second,
+            sample.guest_memory_used_bytes,
         ];
         Self {
             boot_seconds: (at.0 / 1000) as u32,
@@ -68,7 +69,7 @@ impl Point {
     }
 
     fn unpack(&self, at_ms: u64) -> UsageSample {
-        let [memory, read, written, received, sent] =
+        let [memory, read, written, received, sent, guest_memory] =
             self.bytes.map(|value| value.is_finite().then_some(value as u64));
         UsageSample {
             at_ms,
@@ -78,6 +79,8 @@ impl Point {
             disk_written_bytes_per_second: written,
             network_received_bytes_per_second: received,
             network_sent_bytes_per_second: sent,
+            guest_memory_used_bytes: guest_memory,
+            guest_load: None,
         }
     }
 }
@@ -95,7 +98,7 @@ mod tests {
             history.record(at(step), [(&vm, UsageSample::default())].into_iter());
         }
         assert_eq!(history.0[&vm].len(), 240);
-        assert!(history.0[&vm].capacity() * size_of::<Point>() <= 7 << 10);
+        assert!(history.0[&vm].capacity() * size_of::<Point>() <= 8 << 10);
         history.record(at(1240), std::iter::empty());
         assert_eq!(history.0.len(), 0);
     }

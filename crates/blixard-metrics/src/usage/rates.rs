@@ -2,16 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use blixard_core::ports::meter::{Readings, VmReading};
+use blixard_core::ports::meter::{GuestReading, Readings, VmReading};
 use blixard_core::time::{BootMillis, UnixMillis};
-use blixard_proto::v1::{HostUsageResponse, UsageSample};
+use blixard_proto::v1::{HostUsageResponse, UsageSample, VolumeUsage};
 use blixard_types::VmId;
+
+use crate::node::load;
 
 #[derive(Clone)]
 pub(super) struct Measurement {
     pub(super) at: BootMillis,
     pub(super) wall: UnixMillis,
     pub(super) readings: Readings,
+    pub(super) guests: BTreeMap<VmId, GuestReading>,
 }
 
 #[derive(Clone, Copy)]
@@ -28,7 +31,7 @@ impl<'a> Interval<'a> {
 
     pub(super) fn vms(self) -> impl Iterator<Item = (&'a VmId, UsageSample)> {
         self.to.readings.vms.iter().map(move |(vm, to)| {
-            let from = self.from.readings.vms.get(vm);
+            let (from, guest) = (self.from.readings.vms.get(vm), self.to.guests.get(vm));
             let rate = |of: fn(&VmReading) -> Option<u64>| self.per_second(from.and_then(of), of(to));
             let sample = UsageSample {
                 at_ms: self.to.wall.0,
@@ -38,6 +41,8 @@ impl<'a> Interval<'a> {
                 disk_written_bytes_per_second: rate(|reading| reading.disk_written_bytes),
                 network_received_bytes_per_second: rate(|reading| reading.network_received_bytes),
                 network_sent_bytes_per_second: rate(|reading| reading.network_sent_bytes),
+                guest_memory_used_bytes: guest.map(|guest| guest.memory_used_bytes),
+                guest_load: guest.map(load),
             };
             (vm, sample)
         })
@@ -59,8 +64,16 @@ impl<'a> Interval<'a> {
             disk_written_bytes_per_second: sum(|sample| sample.disk_written_bytes_per_second),
             network_received_bytes_per_second: sum(|sample| sample.network_received_bytes_per_second),
             network_sent_bytes_per_second: sum(|sample| sample.network_sent_bytes_per_second),
+            ..UsageSample::default()
         };
-        HostUsageResponse { host: Some(host), vms }
+        let volumes = self.to.guests.iter().flat_map(|(vm, guest)| {
+            guest.volumes.iter().map(move |(name, volume)| VolumeUsage {
+                volume: format!("{vm}:{name}"),
+                used_bytes: volume.used_bytes,
+                available_bytes: volume.available_bytes,
+            })
+        });
+        HostUsageResponse { host: Some(host), vms, volumes: volumes.collect() }
     }
 }
 

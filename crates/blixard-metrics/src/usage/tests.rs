@@ -1,6 +1,8 @@
 //! Tests of the usage monitor with a fake meter and paused time.
 
-use blixard_core::ports::meter::VmReading;
+use std::collections::BTreeMap;
+
+use blixard_core::ports::meter::{GuestReading, VmReading, VolumeReading};
 use blixard_core::ports::units::UnitManager as _;
 use blixard_fakes::meter::FakeMeter;
 use blixard_fakes::units::FakeUnits;
@@ -45,6 +47,7 @@ fn busy(uptime_ms: u64) -> UsageSample {
         disk_written_bytes_per_second: Some(1000),
         network_received_bytes_per_second: Some(2000),
         network_sent_bytes_per_second: Some(3000),
+        ..UsageSample::default()
     }
 }
 
@@ -107,4 +110,25 @@ async fn scrape_has_only_measured_counters() {
     assert_eq!(scraped.get("vm_network_bytes_total{tenant=shop,vm=web,direction=transmit}"), Some(9000.0));
     assert_eq!(scraped.get("vm_io_bytes_total{tenant=shop,vm=web,direction=write}"), Some(3000.0));
     assert_eq!(scraped.get("vm_io_bytes_total{tenant=shop,vm=web,direction=read}"), None);
+}
+
+struct OneGuest;
+
+impl GuestMeter for OneGuest {
+    fn read(&self) -> BTreeMap<VmId, GuestReading> {
+        let volumes = [("data".parse().unwrap(), VolumeReading { used_bytes: 9, available_bytes: 1 })].into();
+        [(web(), GuestReading { memory_used_bytes: 57, load_hundredths: 150, volumes })].into()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn guest_figures_are_in_response_and_scrape() {
+    let (monitor, _) = monitor().await;
+    monitor.add_guests(Arc::new(OneGuest));
+    let (response, scraped) = (monitor.current().await, Scraped::of(monitor.collect().await));
+    let sample = response.vms["shop/web"];
+    assert_eq!((sample.guest_memory_used_bytes, sample.guest_load), (Some(57), Some(1.5)));
+    assert_eq!((response.volumes[0].volume.as_str(), response.volumes[0].used_bytes), ("shop/web:data", 9));
+    assert_eq!(scraped.get("vm_guest_load1{tenant=shop,vm=web}"), Some(1.5));
+    assert_eq!(scraped.get("vm_volume_available_bytes{tenant=shop,vm=web,volume=data}"), Some(1.0));
 }

@@ -1,10 +1,15 @@
 //! The list of volumes.
 
-use blixard_proto::v1::{ListVolumesRequest, Volume, VolumeState};
-use blixard_view::{Label as _, mebibytes, volume_use};
-use maud::html;
+use std::collections::BTreeSet;
 
-use super::{Context, Page, PageResult};
+use blixard_proto::v1::{
+    Allocation, ListVolumesRequest, UsageRequest, UsageResponse, Volume, VolumeState, VolumeUsage,
+};
+use blixard_view::{Label as _, mebibytes, size, volume_usage, volume_use};
+use maud::{Markup, html};
+
+use super::{Context, PART_TIMEOUT, Page, PageResult, Visit};
+use crate::error::within;
 use crate::view::status::{BAD, BUSY, Badge, GOOD, IDLE, WARNING, badge};
 use crate::view::widget::{self, cells, node_link, vm_name};
 
@@ -14,6 +19,8 @@ pub(super) async fn list(visit: Context) -> PageResult {
     let (shown, total) = visit
         .listing
         .select(&all, |volume| format!("{} {} {}", volume.volume, volume.node, status(volume).text));
+    let nodes = shown.iter().filter(|volume| volume.in_use).map(|volume| volume.node.clone()).collect();
+    let measured = volume_usage(measure(&visit, nodes).await);
     let rows = shown.iter().map(|volume| {
         let name = html! {
             @if let Some((vm, _)) = volume.volume.split_once(':').filter(|_| volume.wanted) {
@@ -22,9 +29,12 @@ pub(super) async fn list(visit: Context) -> PageResult {
                 (vm_name(&volume.volume))
             }
         };
-        cells![name, status(volume), node_link(&volume.node), mebibytes(volume.size_mib), volume.image]
+        let used = widget::optional(
+            measured.get(&volume.volume).filter(|_| volume.in_use).map(|usage| meter("Used", usage)),
+        );
+        cells![name, status(volume), node_link(&volume.node), mebibytes(volume.size_mib), used, volume.image]
     });
-    let table = widget::table(["Volume", "Status", "Node", "Size", "Image"], rows);
+    let table = widget::table(["Volume", "Status", "Node", "Size", "Used", "Image"], rows);
     let empty = widget::empty("No volumes", "Give a VM a disk with `blixard.vm.volumes` in your flake.");
     let content = html! {
         (widget::heading("Volumes", "blixard volume list"))
@@ -32,6 +42,24 @@ pub(super) async fn list(visit: Context) -> PageResult {
         (visit.listing.results(total, &table, &empty))
     };
     Ok(Page::new("Volumes", content))
+}
+
+/// The current figures of these hosts' VMs. A page is shown without them if they cannot be read.
+pub(super) async fn measure(visit: &Visit, nodes: BTreeSet<String>) -> UsageResponse {
+    if nodes.is_empty() {
+        return UsageResponse::default();
+    }
+    let request = UsageRequest { nodes: nodes.into_iter().collect(), ..UsageRequest::default() };
+    within(PART_TIMEOUT, visit.api().monitoring().usage(request))
+        .await
+        .map(tonic::Response::into_inner)
+        .unwrap_or_default()
+}
+
+/// A bar with the used share of a volume's file system.
+pub(super) fn meter(name: &str, usage: &VolumeUsage) -> Markup {
+    let capacity = usage.used_bytes.saturating_add(usage.available_bytes);
+    widget::meter(name, Some(Allocation { allocated: usage.used_bytes, capacity }), size)
 }
 
 fn status(volume: &Volume) -> Badge {

@@ -37,7 +37,10 @@ pub(crate) fn usage(samples: &[UsageSample], memory_mib: u64) -> Markup {
         },
         Chart {
             title: "Memory",
-            series: &[("", |sample| sample.memory_bytes)],
+            series: &[
+                ("host", |sample| sample.memory_bytes),
+                ("guest", |sample| sample.guest_memory_used_bytes),
+            ],
             unit: size,
             least_top: memory_mib.saturating_mul(1 << 20),
         },

@@ -64,6 +64,7 @@ impl<'a> NodeMetrics<'a> {
         let watchdog = Arc::new(MeteredWatchdog::new(host.watchdog, Arc::clone(&host.clock)));
         let closures = Arc::new(MeteredFetcher::register(host.closures, &mut self.sources.registry));
         self.sources.local.push(watchdog.clone());
+        self.usage.add_guests(Arc::new(host.guests.clone()));
         Host { units: self.units.clone(), watchdog, closures, ..host }
     }
 

@@ -12,6 +12,7 @@ use serde::Serialize;
 use super::{Listing, SortKey, TopArgs};
 use crate::output::json::some;
 use crate::resources::problem::Problem;
+use crate::resources::volume::Space;
 
 #[derive(Serialize)]
 pub(crate) struct Top {
@@ -60,6 +61,16 @@ struct Vm {
     memory_mib: u64,
     #[serde(flatten)]
     sample: Sample,
+    guest_memory_used_bytes: Option<u64>,
+    guest_load: Option<f64>,
+    volumes: Vec<Volume>,
+}
+
+#[derive(Serialize)]
+struct Volume {
+    volume: String,
+    #[serde(flatten)]
+    space: Space,
 }
 
 /// A value is `None` if it was not measured.
@@ -83,9 +94,7 @@ impl Top {
             let hosts: BTreeSet<_> = vms.iter().map(|vm| &vm.node).collect();
             nodes.retain(|node| hosts.contains(&node.name));
         }
-        vms.sort_by(|left, right| {
-            right.sample.compare(&left.sample, args.sort).then(left.name.cmp(&right.name))
-        });
+        vms.sort_by(|left, right| right.compare(left, args.sort).then(left.name.cmp(&right.name)));
         nodes.sort_by(|left, right| {
             right.sample.compare(&left.sample, args.sort).then(left.name.cmp(&right.name))
         });
@@ -97,6 +106,27 @@ impl Top {
         match &self.vms {
             Some(vms) => vms.iter().map(|vm| &vm.name).collect(),
             None => self.nodes.iter().map(|node| &node.name).collect(),
+        }
+    }
+}
+
+impl Vm {
+    /// The guest's own figure, or else the host's.
+    fn memory_bytes(&self) -> Option<u64> {
+        self.guest_memory_used_bytes.or(self.sample.memory_used_bytes)
+    }
+
+    /// The percentage of the fullest volume.
+    fn fullest(&self) -> Option<u64> {
+        self.volumes.iter().map(|volume| volume.space.percent_full).max()
+    }
+
+    fn compare(&self, other: &Self, key: SortKey) -> Ordering {
+        match key {
+            SortKey::Load => self.guest_load.unwrap_or(-1.0).total_cmp(&other.guest_load.unwrap_or(-1.0)),
+            SortKey::Memory => self.memory_bytes().cmp(&other.memory_bytes()),
+            SortKey::Full => self.fullest().cmp(&other.fullest()),
+            _ => self.sample.compare(&other.sample, key),
         }
     }
 }
@@ -120,7 +150,7 @@ impl Sample {
             SortKey::Memory => self.memory_used_bytes.cmp(&other.memory_used_bytes),
             SortKey::Disk => sum(self.disk()).cmp(&sum(other.disk())),
             SortKey::Network => sum(self.network()).cmp(&sum(other.network())),
-            SortKey::Name => Ordering::Equal,
+            SortKey::Name | SortKey::Load | SortKey::Full => Ordering::Equal,
         }
     }
 }
@@ -141,7 +171,8 @@ impl From<Option<v1::UsageSample>> for Sample {
 }
 
 impl From<v1::VmUsage> for Vm {
-    fn from(v1::VmUsage { vm, node, status, sample, vcpus, memory_mib }: v1::VmUsage) -> Self {
+    fn from(v1::VmUsage { vm, node, status, sample, vcpus, memory_mib, volumes }: v1::VmUsage) -> Self {
+        let volume = |usage: v1::VolumeUsage| Volume { space: Space::from(&usage), volume: usage.volume };
         Self {
             name: vm,
             node,
@@ -149,6 +180,9 @@ impl From<v1::VmUsage> for Vm {
             vcpus,
             memory_mib,
             sample: sample.into(),
+            guest_memory_used_bytes: sample.and_then(|sample| sample.guest_memory_used_bytes),
+            guest_load: sample.and_then(|sample| sample.guest_load),
+            volumes: volumes.into_iter().map(volume).collect(),
         }
     }
 }

@@ -106,6 +106,7 @@ pub(super) fn rows(view: &ClusterView<'_>, request: &UsageRequest) -> Result<Vec
             node: rows.host.name.clone(),
             status: row.status.into(),
             sample: None,
+            volumes: Vec::new(),
             vcpus: resources.map_or(0, |resources| resources.vcpus.into()),
             memory_mib: resources.map_or(0, |resources| resources.memory_mib),
         });
@@ -139,7 +140,13 @@ async fn measure_host(hosts: &dyn ConsoleAccess, mut rows: HostRows, deadline: I
     match result {
         Ok(mut usage) => {
             rows.node.sample = usage.host;
+            let mut volumes: BTreeMap<String, Vec<_>> = BTreeMap::new();
+            for volume in usage.volumes {
+                let vm = volume.volume.split(':').next().unwrap_or_default().to_owned();
+                volumes.entry(vm).or_default().push(volume);
+            }
             for row in &mut rows.vms {
+                row.volumes = volumes.remove(&row.vm).unwrap_or_default();
                 row.sample = usage.vms.remove(&row.vm);
             }
         }

@@ -2,22 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use blixard_proto::v1::UsageHistoryRequest;
-use blixard_view::{mebibytes, short_commit};
+use blixard_proto::v1::{Allocation, UsageHistoryRequest};
+use blixard_view::{mebibytes, short_commit, size};
 use maud::{Markup, html};
 
 use super::VmPage;
 use crate::error::within;
-use crate::page::{PART_TIMEOUT, PageResult, activity};
+use crate::page::{PART_TIMEOUT, PageResult, activity, volume};
 use crate::view::widget::{self, node_link, optional};
 use crate::view::{chart, format};
 
 pub(crate) async fn show(page: VmPage) -> PageResult {
     let memory_mib = page.spec("/resources/memoryMib").as_u64().unwrap_or_default();
-    let charts = charts(&page, memory_mib).await;
+    let (guest, charts) =
+        futures_util::future::join(guest_figures(&page, memory_mib), charts(&page, memory_mib)).await;
     let events = activity::recent(&page.visit, &page.vm.vm, "").await?;
     let content = html! {
         (facts(&page, memory_mib))
+        (guest)
         (charts)
         (events)
         details.card #spec {
@@ -26,6 +28,27 @@ pub(crate) async fn show(page: VmPage) -> PageResult {
         }
     };
     Ok(page.tab("Summary", "blixard vm show", &content))
+}
+
+/// The memory, load and volumes that the guest's agent reports.
+async fn guest_figures(page: &VmPage, memory_mib: u64) -> Markup {
+    let may_report = page.has_agent() && !page.is_host_down && page.vm.running_generation.is_some();
+    let nodes = may_report.then(|| page.vm.node.clone()).into_iter().collect();
+    let vms = volume::measure(&page.visit, nodes).await.vms;
+    let usage = vms.into_iter().find(|usage| usage.vm == page.vm.vm).unwrap_or_default();
+    let sample = usage.sample.unwrap_or_default();
+    let capacity = memory_mib.saturating_mul(1 << 20);
+    html! {
+        @if let Some((allocated, load)) = sample.guest_memory_used_bytes.zip(sample.guest_load) {
+            section.card.meters aria-label="Reported by the guest" {
+                (widget::meter("Guest memory", Some(Allocation { allocated, capacity }), size))
+                @for disk in &usage.volumes {
+                    (volume::meter(&format!("Volume {}", disk.volume.rsplit(':').next().unwrap_or_default()), disk))
+                }
+                .meter { span.muted { "Load, last minute" } span { (format!("{load:.2}")) } }
+            }
+        }
+    }
 }
 
 async fn charts(page: &VmPage, memory_mib: u64) -> Markup {

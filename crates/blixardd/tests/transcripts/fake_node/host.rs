@@ -108,6 +108,7 @@ impl FakeHost {
         let Host { units, clock, .. } = self.host.clone();
         let units = Arc::new(MeteredUnits::new(units, clock.clone()));
         let usage = Arc::new(UsageMonitor::new(Arc::new(FakeMeter::default()), units, clock));
+        usage.add_guests(Arc::new(self.host.guests.clone()));
         routes
             .add_service(usage.service())
             .add_service(self.host.operations.service())

@@ -107,6 +107,8 @@ impl<'a> Prometheus<'a> {
         let is_separator = |char: char| !char.is_alphanumeric() && char != '_';
         let words = rules.split(is_separator).chain(dashboard.split(is_separator));
         let unknown: BTreeSet<_> = words
+            // Only a real guest mounts a volume. The scenario `guest_monitoring` checks those metrics.
+            .filter(|word| !word.starts_with("blixard_vm_volume_"))
             .filter(|word| word.starts_with("blixard_") && !scraped.contains(&format!("\"{word}\"")))
             .collect();
         ensure!(unknown.is_empty(), "no node has exported {unknown:?}");

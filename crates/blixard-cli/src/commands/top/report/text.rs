@@ -2,7 +2,7 @@
 
 use std::io;
 
-use blixard_view::{cell, count, one_line};
+use blixard_view::{cell, count, mebibytes, one_line};
 
 use super::{Sample, Top};
 use crate::output::table::Table;
@@ -40,25 +40,58 @@ pub(crate) fn table(out: &mut Out<'_>, top: &Top, limit: usize) -> io::Result<()
     let Some(vms) = &top.vms else {
         let mut table = Table::new(["NAME", "VMS", "CPU", "MEMORY", "DISK R/W", "NET IN/OUT"]);
         for node in top.nodes.iter().take(limit) {
-            let [cpu, memory, disk, network] = cells(&node.sample, node.cpus, node.memory_mib);
+            let [cpu, disk, network] = cells(&node.sample, node.cpus);
+            let memory = memory(node.sample.memory_used_bytes, node.memory_mib);
             table.row([one_line(&node.name), node.vms.to_string(), cpu, memory, disk, network]);
         }
         return table.write(out);
     };
-    let mut table = Table::new(["NAME", "STATUS", "NODE", "CPU", "MEMORY", "DISK R/W", "NET IN/OUT"]);
+    let mut table = Table::new([
+        "NAME",
+        "STATUS",
+        "NODE",
+        "CPU",
+        "LOAD",
+        "MEMORY",
+        "FULL",
+        "DISK R/W",
+        "NET IN/OUT",
+        "HOST MEMORY",
+    ]);
+    let has_guests = vms.iter().any(|vm| vm.guest_load.is_some());
+    let has_volumes = vms.iter().any(|vm| !vm.volumes.is_empty());
+    for (heading, is_shown) in
+        [("LOAD", has_guests), ("FULL", has_volumes), ("HOST MEMORY", has_guests && out.wide)]
+    {
+        if !is_shown {
+            table.hide(&[heading]);
+        }
+    }
     for vm in vms.iter().take(limit) {
-        let [cpu, memory, disk, network] = cells(&vm.sample, vm.vcpus, vm.memory_mib);
-        table.row([one_line(&vm.name), vm.status.to_owned(), one_line(&vm.node), cpu, memory, disk, network]);
+        let [cpu, disk, network] = cells(&vm.sample, vm.vcpus);
+        table.row([
+            one_line(&vm.name),
+            vm.status.to_owned(),
+            one_line(&vm.node),
+            cpu,
+            or_nothing(vm.guest_load.map(|load| format!("{load:.2}"))),
+            memory(vm.memory_bytes(), vm.memory_mib),
+            or_nothing(vm.fullest().map(|percent| format!("{percent}%"))),
+            disk,
+            network,
+            or_nothing(vm.sample.memory_used_bytes.map(|bytes| mebibytes(bytes.div_ceil(1 << 20)))),
+        ]);
     }
     table.write(out)
 }
 
-fn cells(sample: &Sample, cpus: u64, memory_mib: u64) -> [String; 4] {
+fn memory(used_bytes: Option<u64>, size_mib: u64) -> String {
+    or_nothing(used_bytes.map(|bytes| format!("{}/{size_mib} MiB", bytes.div_ceil(1 << 20))))
+}
+
+fn cells(sample: &Sample, cpus: u64) -> [String; 3] {
     [
         or_nothing(sample.cpu_cores.map(|cores| format!("{cores:.2}/{cpus}"))),
-        or_nothing(
-            sample.memory_used_bytes.map(|bytes| format!("{}/{memory_mib} MiB", bytes.div_ceil(1 << 20))),
-        ),
         rates(sample.disk()),
         rates(sample.network()),
     ]

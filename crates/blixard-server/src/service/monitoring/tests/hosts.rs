@@ -44,7 +44,10 @@ struct Meter;
 impl HostMonitoringService for Meter {
     async fn usage(&self, _: Request<HostUsageRequest>) -> Result<Response<HostUsageResponse>, Status> {
         let vms = ["blog/web", "shop/db", "shop/deleted"].map(|vm| (vm.to_owned(), UsageSample::default()));
-        Ok(Response::new(HostUsageResponse { host: Some(UsageSample::default()), vms: vms.into() }))
+        let volume =
+            |name: &str| blixard_proto::v1::VolumeUsage { volume: name.to_owned(), ..Default::default() };
+        let volumes = vec![volume("blog/web:data"), volume("shop/db:data")];
+        Ok(Response::new(HostUsageResponse { host: Some(UsageSample::default()), vms: vms.into(), volumes }))
     }
 
     async fn history(&self, _: Request<UsageHistoryRequest>) -> Result<Response<UsageHistory>, Status> {
@@ -61,8 +64,9 @@ async fn measurements_come_only_from_the_host_of_a_vm() {
     tasks.spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     let (inputs, hosts) = (Inputs::of(&two_tenants()), Hosts(Some(endpoint.connect_lazy())));
     let usage = usage::measure(&hosts, usage::rows(&inputs.view(), &UsageRequest::default()).unwrap()).await;
-    let vms: Vec<_> = usage.vms.iter().map(|vm| (vm.vm.as_str(), vm.sample.is_some())).collect();
-    assert_eq!(vms, [("blog/web", false), ("shop/db", true)]);
+    let vms: Vec<_> =
+        usage.vms.iter().map(|vm| (vm.vm.as_str(), vm.sample.is_some(), vm.volumes.len())).collect();
+    assert_eq!(vms, [("blog/web", false, 0), ("shop/db", true, 1)]);
     for (vm, expected) in [("shop/db", Ok(1)), ("blog/web", Err(Code::FailedPrecondition))] {
         let vm = vm.parse().unwrap();
         let host = usage::host_of(&inputs.view(), &vm).unwrap().unwrap();

@@ -1,0 +1,129 @@
+//! Polls a guest's agent for its resource use, and matches the guest's disks with the VM's volumes.
+//!
+//! The guest chooses the numbers, but neither the names nor the number of volumes.
+
+use std::io;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use blixard_core::ports::meter::{GuestReading, VolumeReading};
+use blixard_guest::handshake::Client;
+use blixard_guest::stream;
+use blixard_guest::wire::{Control, Disk, Frame, Request, UsageReport};
+use blixard_types::VolumeName;
+use tokio::time::{Instant, sleep};
+
+const INTERVAL: Duration = Duration::from_secs(10);
+/// An older reading is dropped, so that a hung guest shows no figures.
+const AGE_MAX: Duration = Duration::from_secs(35);
+/// The greatest memory and volume that a spec can have, and the greatest load that fits a table.
+const MEMORY_MAX: u64 = 1 << 44;
+const VOLUME_MAX: u64 = 1 << 50;
+const LOAD_MAX: u32 = 999_999;
+
+/// The latest reading of one run of a guest.
+pub(super) struct Usage {
+    /// The name and the label of each volume, in the order of the spec. A missing label is empty.
+    volumes: Vec<(VolumeName, String)>,
+    latest: Mutex<Option<(Instant, GuestReading)>>,
+}
+
+impl Usage {
+    /// `volumes` is the value of `BLIXARD_VOLUMES`.
+    pub(super) fn new(volumes: &str) -> Self {
+        let pairs = volumes.split(' ').filter_map(|pair| pair.split_once('='));
+        let volumes =
+            pairs.filter_map(|(name, label)| Some((name.parse().ok()?, label.to_owned()))).collect();
+        Self { volumes, latest: Mutex::default() }
+    }
+
+    pub(super) fn latest(&self) -> Option<GuestReading> {
+        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        latest.as_ref().filter(|(at, _)| at.elapsed() < AGE_MAX).map(|(_, reading)| reading.clone())
+    }
+
+    /// Runs until it is dropped. It has no timeout, so that requests cannot pile up in a guest whose disk hangs.
+    pub(super) async fn poll(&self, client: &Client) -> std::convert::Infallible {
+        loop {
+            // An older agent responds with an error.
+            if let Ok(Frame::Control(Control::Usage(report))) = request(client.clone()).await {
+                self.record(&report);
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    fn record(&self, report: &UsageReport) {
+        let volumes = self.volumes.iter().enumerate().filter_map(|(position, (name, label))| {
+            let space = self.disk_of(position, label, &report.disks)?.space?;
+            let [used_bytes, available_bytes] =
+                [space.used_bytes, space.available_bytes].map(|bytes| bytes.min(VOLUME_MAX));
+            Some((name.clone(), VolumeReading { used_bytes, available_bytes }))
+        });
+        let reading = GuestReading {
+            memory_used_bytes: report.memory_used_bytes.min(MEMORY_MAX),
+            load_hundredths: report.load_hundredths.min(LOAD_MAX),
+            volumes: volumes.collect(),
+        };
+        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), reading));
+    }
+
+    /// Finds a volume's disk as the guest mounts it: by its label, or else by its position.
+    fn disk_of<'a>(&self, position: usize, label: &str, disks: &'a [Disk]) -> Option<&'a Disk> {
+        let has = |disk: &Disk, label: &str| disk.label.as_deref() == Some(label);
+        let is_unclaimed = |disk: &&Disk| !self.volumes.iter().any(|(_, label)| has(disk, label));
+        let by_position =
+            disks.get(position).filter(|_| disks.len() == self.volumes.len()).filter(is_unclaimed);
+        disks.iter().find(|disk| has(disk, label)).or(by_position)
+    }
+}
+
+async fn request(client: Client) -> io::Result<Frame> {
+    let (_sender, mut receiver) = stream::open(client, Request::Usage {}).await?;
+    receiver.receive().await
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_guest::wire::DiskSpace;
+
+    use super::*;
+
+    /// Returns `NAME:POSITION` for each volume that has a disk. An empty label is a missing one.
+    fn matches(volumes: &str, labels: &[&str]) -> String {
+        let disks = (0..).zip(labels).map(|(used_bytes, &label)| Disk {
+            label: (!label.is_empty()).then(|| label.to_owned()),
+            space: Some(DiskSpace { used_bytes, available_bytes: 0 }),
+        });
+        let usage = Usage::new(volumes);
+        usage.record(&UsageReport { disks: disks.collect(), ..UsageReport::default() });
+        let volumes = usage.latest().unwrap().volumes;
+        volumes
+            .iter()
+            .map(|(name, volume)| format!("{name}:{}", volume.used_bytes))
+            .collect::<Vec<_>>()
+            .join(" ")
+    }
+
+    #[test]
+    fn disks_match_by_label_before_position() {
+        assert_eq!(matches("a=x b=y", &["y", "other", "x"]), "a:2 b:0");
+        assert_eq!(matches("a=x b=", &["x", "foreign"]), "a:0 b:1");
+        assert_eq!(matches("a=x b=", &["", "x"]), "a:1");
+        assert_eq!(matches("a= b=", &["", "", ""]), "");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reading_is_bounded_and_expires() {
+        let usage = Usage::new("");
+        usage.record(&UsageReport {
+            memory_used_bytes: u64::MAX,
+            load_hundredths: u32::MAX,
+            disks: Vec::new(),
+        });
+        let reading = usage.latest().unwrap();
+        assert_eq!((reading.memory_used_bytes, reading.load_hundredths), (MEMORY_MAX, LOAD_MAX));
+        tokio::time::advance(AGE_MAX).await;
+        assert_eq!(usage.latest(), None);
+    }
+}
