@@ -24,6 +24,12 @@ in
           string: a Nix path would be copied to the world-readable store.
         '';
       };
+      vmLabels = mkOption {
+        type = types.listOf types.str;
+        default = [ ];
+        example = [ "team" ];
+        description = "Keys of the VMs' labels that the metric `blixard_vm_labels` and the alerts about VMs carry, as `label_KEY`. Use the same list on every server.";
+      };
       openFirewall = mkOption {
         type = types.bool;
         default = false;

@@ -27,6 +27,7 @@ in
         listen = if cfg.metrics.enable then cfg.metrics.listen else null;
         # The token also protects an address that is set in `settings`.
         token_file = cfg.metrics.tokenFile;
+        vm_labels = if cfg.metrics.vmLabels == [ ] then null else cfg.metrics.vmLabels;
       };
       tracing = present { inherit (cfg.tracing) endpoint; };
       web = present {

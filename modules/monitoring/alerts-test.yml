@@ -367,6 +367,8 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'blixard_vm_labels{instance="a", tenant="shop", vm="db", label_team="orders"}', values: '1x25' }
+      - { series: 'blixard_vm_labels{instance="b", tenant="shop", vm="db", label_team="orders"}', values: '1x25' }
       - { series: 'blixard_vm_volume_used_bytes{tenant="shop", vm="db", volume="data"}', values: '89x4 91x20' }
       - { series: 'blixard_vm_volume_available_bytes{tenant="shop", vm="db", volume="data"}', values: '11x4 9x20' }
       - { series: 'blixard_vm_volume_used_bytes{tenant="shop", vm="db", volume="log"}', values: '1x25' }
@@ -376,7 +378,7 @@ tests:
       - alertname: BlixardVolumeFilling
         eval_time: 15m
         exp_alerts:
-          - exp_labels: { severity: warning, tenant: shop, vm: db }
+          - exp_labels: { severity: warning, tenant: shop, vm: db, label_team: orders }
             exp_annotations:
               summary: A volume of shop/db is more than 90% full.
               description: Run `blixard volume list`, and delete data or raise the volume's `sizeMib`.

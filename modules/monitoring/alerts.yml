@@ -5,6 +5,13 @@
 groups:
   - name: blixard
     rules:
+      # One series for each VM, with the labels in `metrics.vm_labels`, if there are any. Alerts about VMs start from it.
+      - record: blixard:vm_labels
+        expr: >-
+          max without (instance) (blixard_vm_labels) or on (job, tenant, vm) group by (job, tenant, vm) (
+            blixard_vm_status or blixard_vm_healthy or blixard_vm_restarts_total or blixard_vm_backup_status or blixard_vm_volume_used_bytes
+          )
+
       - alert: BlixardNodeDown
         expr: min by (job, node) (blixard_node_up and on (job, instance) blixard_raft_has_leader == 1) == 0
         for: 30s
@@ -69,7 +76,9 @@ groups:
           description: Run `blixard cluster failover resume` after the maintenance.
 
       - alert: BlixardVmUnhealthy
-        expr: max by (job, tenant, vm) (blixard_vm_healthy and on (job, instance) blixard_raft_has_leader == 1) == 0
+        expr: >-
+          blixard:vm_labels and on (job, tenant, vm)
+          max by (job, tenant, vm) (blixard_vm_healthy and on (job, instance) blixard_raft_has_leader == 1) == 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -78,6 +87,7 @@ groups:
 
       - alert: BlixardTaskFailed
         expr: >-
+          blixard:vm_labels and on (job, tenant, vm)
           max by (job, tenant, vm) (blixard_vm_status{status="failed"} and on (job, instance) blixard_raft_has_leader == 1)
           unless on (job, tenant, vm) blixard_vm_healthy
         for: 5m
@@ -88,7 +98,7 @@ groups:
 
       - alert: BlixardVmRestarting
         # `increase` extrapolates, so three events give slightly more than 3.
-        expr: sum by (job, tenant, vm) (increase(blixard_vm_restarts_total[15m])) > 3.5
+        expr: blixard:vm_labels and on (job, tenant, vm) sum by (job, tenant, vm) (increase(blixard_vm_restarts_total[15m])) > 3.5
         labels: { severity: warning }
         annotations:
           summary: VM {{ $labels.tenant }}/{{ $labels.vm }} restarted more than three times in 15 minutes.
@@ -128,6 +138,7 @@ groups:
 
       - alert: BlixardVolumeFilling
         expr: >-
+          blixard:vm_labels and on (job, tenant, vm)
           max by (job, tenant, vm) (blixard_vm_volume_used_bytes / (blixard_vm_volume_used_bytes + blixard_vm_volume_available_bytes)) > 0.9
         for: 10m
         labels: { severity: warning }
@@ -177,7 +188,9 @@ groups:
 
       # A failed backup is repeated after 15 minutes.
       - alert: BlixardVmBackupFailing
-        expr: max by (job, tenant, vm, status) (blixard_vm_backup_status{status=~"failed|overdue"}) == 1
+        expr: >-
+          blixard:vm_labels * on (job, tenant, vm) group_left (status)
+          topk by (job, tenant, vm) (1, blixard_vm_backup_status{status=~"failed|overdue"} == 1)
         for: 20m
         labels: { severity: warning }
         annotations:

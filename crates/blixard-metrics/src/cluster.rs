@@ -20,6 +20,8 @@ use crate::Samples;
 use crate::samples::vm_labels;
 
 const MIB: u64 = 1 << 20;
+/// A longer value of a VM's label is cut, in bytes.
+const LABEL_VALUE_MAX: usize = 255;
 
 /// `down` has the nodes that are lost or do not respond. `replication` is empty unless this server leads.
 pub fn samples(
@@ -41,6 +43,25 @@ pub fn samples(
     data(&mut out, state, now);
     domains(&mut out, state, now);
     out
+}
+
+/// The name of the Prometheus label that carries a VM's label.
+pub fn label_name(key: &str) -> String {
+    format!("label_{}", key.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_"))
+}
+
+/// Adds one series for each VM, with those of its labels whose keys are chosen.
+pub fn add_vm_labels(out: &mut Samples, state: &ClusterState, keys: &[String]) {
+    let names: Vec<String> = keys.iter().map(|key| label_name(key)).collect();
+    for (id, vm) in state.vms.iter().filter(|_| !keys.is_empty()) {
+        let Some(spec) = state.target_spec(vm) else { continue };
+        let chosen = keys.iter().zip(&names).filter_map(|(key, name)| {
+            let value = spec.labels.get(key)?;
+            Some((name.as_str(), value.get(..value.floor_char_boundary(LABEL_VALUE_MAX))?))
+        });
+        let labels: Vec<(&str, &str)> = vm_labels(id).into_iter().chain(chosen).collect();
+        out.gauge("vm_labels", "The VM's labels that `metrics.vm_labels` lists.").add(&labels, 1);
+    }
 }
 
 fn nodes(out: &mut Samples, state: &ClusterState, down: &BTreeSet<NodeId>) {

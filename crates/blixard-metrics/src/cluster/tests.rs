@@ -118,3 +118,18 @@ fn backup_status_follows_the_latest_attempt() {
     assert_eq!(scrape(&state).get("vm_backup_status{tenant=shop,vm=web,status=failed}"), Some(1.0));
     assert_eq!(scrape(&state).get("vm_backup_last_timestamp_seconds{tenant=shop,vm=web}"), Some(5.0));
 }
+
+#[test]
+fn only_chosen_labels_are_exported_and_escaped() {
+    let mut state = state();
+    let hash = state.vms[&web()].target_generation().unwrap().spec;
+    let labels = [("example.org/team", "a\nb"), ("owner", "alice")];
+    state.specs.get_mut(&hash).unwrap().labels =
+        labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let mut samples = Samples::default();
+    add_vm_labels(&mut samples, &state, &["example.org/team".to_owned(), "absent".to_owned()]);
+    assert_eq!(
+        Scraped::of(samples).get(r"vm_labels{tenant=shop,vm=web,label_example_org_team=a\nb}"),
+        Some(1.0)
+    );
+}

@@ -77,9 +77,8 @@ impl<'a> NodeMetrics<'a> {
     pub(super) fn add_server(&mut self, server: &Server) -> Gate {
         let last_backup = LastBackup::below(&self.config.storage.data_dir);
         self.sources.local.push(Arc::new(ServerSource { server: server.clone(), last_backup }));
-        self.sources
-            .cluster
-            .push(Arc::new(ClusterSource(server.clone(), blixard_server::DownNodes::default())));
+        let (down, vm_labels) = (blixard_server::DownNodes::default(), self.config.metrics.vm_labels.clone());
+        self.sources.cluster.push(Arc::new(ClusterSource { server: server.clone(), down, vm_labels }));
         let calls = ApiMetrics::register(&mut self.sources.registry);
         Gate::new(server.clone()).with_observer(Arc::new(ApiObserver(calls)))
     }

@@ -62,6 +62,7 @@ fn reference_file_shows_every_key_and_default() {
     expected.web.url = Some("https://blixard.example.org".parse().unwrap());
     expected.metrics.listen = Some("[::]:9440".parse().unwrap());
     expected.metrics.token_file = Some("/etc/blixard/metrics-token".into());
+    expected.metrics.vm_labels = vec!["team".to_owned()];
     expected.tracing.endpoint = Some("http://127.0.0.1:4317".to_owned());
     expected.cache.listen = Some("0.0.0.0:5000".parse().unwrap());
     expected.cache.key_name = Some("cache.example.org-1".to_owned());
@@ -70,7 +71,7 @@ fn reference_file_shows_every_key_and_default() {
     assert_eq!(parse(documented).unwrap(), Config::default());
     // Update this count when adding a key to the reference file.
     let keys = text.lines().filter(|line| line.contains(" = ") && !line.starts_with('#')).count();
-    assert_eq!(keys, 72);
+    assert_eq!(keys, 73);
 }
 
 #[test]

@@ -54,7 +54,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     };
     let nodes = Nodes { builder, witness, worker };
     let settings = format!(
-        "[metrics]\nlisten = \"[::]:{METRICS_PORT}\"\ntoken_file = \"{TOKEN_FILE}\"\n[tracing]\nendpoint = \"{}\"\n",
+        "[metrics]\nlisten = \"[::]:{METRICS_PORT}\"\ntoken_file = \"{TOKEN_FILE}\"\nvm_labels = [\"team\"]\n[tracing]\nendpoint = \"{}\"\n",
         traces::start_receiver(builder, &binaries)?
     );
     for host in nodes.all() {

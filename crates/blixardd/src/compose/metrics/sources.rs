@@ -55,15 +55,27 @@ impl Source for ServerSource {
     }
 }
 
-pub(super) struct ClusterSource(pub(super) Server, pub(super) DownNodes);
+pub(super) struct ClusterSource {
+    pub(super) server: Server,
+    pub(super) down: DownNodes,
+    /// The keys of the VMs' labels to export.
+    pub(super) vm_labels: Vec<String>,
+}
 
 impl Source for ClusterSource {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         Box::pin(async {
-            let (down, state_store) = (self.1.find(&self.0).await, Arc::clone(&self.0.state));
-            let (replication, now) = (self.0.membership.progress().unwrap_or_default(), self.0.clock.wall());
-            blocking(move || state_store.read(|state| cluster::samples(state, &down, &replication, now)))
-                .await
+            let (server, keys) = (&self.server, self.vm_labels.clone());
+            let (down, state_store) = (self.down.find(server).await, Arc::clone(&server.state));
+            let (replication, now) = (server.membership.progress().unwrap_or_default(), server.clock.wall());
+            blocking(move || {
+                state_store.read(|state| {
+                    let mut samples = cluster::samples(state, &down, &replication, now);
+                    cluster::add_vm_labels(&mut samples, state, &keys);
+                    samples
+                })
+            })
+            .await
         })
     }
 }

@@ -114,7 +114,7 @@ impl<'a> Prometheus<'a> {
         ensure!(unknown.is_empty(), "no node has exported {unknown:?}");
         let evaluated = self.0.run_ok(&["curl", "-fsS", &format!("{ADDRESS}/api/v1/rules")])?;
         let healthy = evaluated.matches(r#""health":"ok""#).count();
-        ensure!(healthy == rules.matches("- alert:").count(), "a rule cannot be evaluated: {evaluated}");
+        ensure!(healthy == rules.matches(" expr: ").count(), "a rule cannot be evaluated: {evaluated}");
 
         let variables = [("$job", "blixard"), ("$node", ".*"), ("$tenant", ".*"), ("$__rate_interval", "1m")];
         let dashboard =
