@@ -27,6 +27,7 @@ in
     ${lib.concatMapStrings ({ mountPoint, ... }: mount mountPoint) config.blixard.vm.volumes}
     ${lib.optionalString (config.systemd.services ? blixard-worker) ''
       # Ends the guest as the profile `worker` does on QEMU's machine `microvm`.
+      set -- $(tr '\0' ' ' 2>/dev/null </run/credentials/@system/blixard.arguments)
       (${config.blixard.profiles.worker.script})
       status=$?
       echo "<0>blixard: task exited with status $status." > /dev/kmsg

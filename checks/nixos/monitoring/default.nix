@@ -9,6 +9,7 @@
     services.blixard = {
       metrics.enable = true;
       metrics.tokenFile = "/etc/metrics-token";
+      metrics.vmLabels = [ "team" ];
       # Nothing listens here.
       tracing.endpoint = "http://127.0.0.1:4317";
       web.enable = true;

@@ -29,6 +29,13 @@ with subtest("the metrics show the guest's health, CPU time and memory"):
     assert values["blixard_vm_cpu_seconds_total"] > 0.1, values
     assert values["blixard_vm_memory_bytes"] > 16 * 1024 * 1024, values
 
+with subtest("the guest reports its own memory, and its labels are exported"):
+    assert values["blixard_vm_labels"] == 1, values
+    machine.wait_until_succeeds("blixard top --json | grep '\"guestMemoryUsedBytes\": [1-9]'", timeout=60)
+
+with subtest("the whole journal can be read"):
+    machine.succeed("blixard vm logs hello --journal --priority info")
+
 with subtest("a single node lists itself as a target"):
     targets = [(group["labels"]["instance"], group["targets"]) for group in json.loads(get("/targets"))]
     assert targets == [("machine", ["127.0.0.1:9440"])], targets

@@ -32,7 +32,8 @@ let
     nightly = ''
       {
         imports = [ blixard.vmProfiles.worker ];
-        blixard.profiles.worker.script = "echo the night shift is done";
+        blixard.profiles.worker.script = "echo the $1 shift is done";
+        blixard.vm = { arguments = [ "night" ]; timeoutMs = "1h"; };
         blixard.vm.schedule = { cron = "0 3 29 2 *"; timeZone = "Europe/Berlin"; };
       }
     '';
@@ -79,7 +80,9 @@ let
     };
     nightly = {
       imports = [ blixard.vmProfiles.worker ];
-      blixard.profiles.worker.script = "echo the night shift is done";
+      blixard.profiles.worker.script = "echo the $1 shift is done";
+      blixard.vm.arguments = [ "night" ];
+      blixard.vm.timeoutMs = "1h";
       blixard.vm.schedule = {
         cron = "0 3 29 2 *";
         timeZone = "Europe/Berlin";

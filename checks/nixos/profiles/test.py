@@ -34,3 +34,8 @@ if machine.succeed("uname -m").strip() == "x86_64":
         machine.succeed("blixard task list | grep nightly | grep -- '-02-29T02:00:00Z'")
         machine.fail("blixard task wait nightly")
         assert "the night shift is done" in machine.succeed("blixard task run nightly", timeout=600)
+
+    with subtest("a run gets its arguments, and an earlier run's output can be read"):
+        assert "the day shift is done" in machine.succeed("blixard task run nightly -- day", timeout=600)
+        first = machine.succeed("blixard task logs nightly --run 1")
+        assert "night shift" in first and "day shift" not in first, first

@@ -27,6 +27,7 @@ mod guest_access;
 mod guest_console;
 mod guest_health;
 mod guest_identity;
+mod guest_monitoring;
 mod guest_shutdown;
 mod hostile_evaluation;
 mod ingress;
@@ -140,6 +141,7 @@ const UNGROUPED: &[Scenario] = &[
     real_kernel::SCENARIO,
     generic_client::SCENARIO,
     observability::SCENARIO,
+    guest_monitoring::SCENARIO,
     dashboard::SCENARIO,
     cluster_health::SCENARIO,
     quotas::SCENARIO,

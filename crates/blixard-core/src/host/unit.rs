@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use blixard_types::lease_watchdog::{ENV_LEASE, LeaseName, StartUnder};
 use blixard_types::spec::{
     Account, ENV_AGENT, ENV_ARGUMENTS, ENV_IDENTITY, Identity, Interface, InterfaceKind, KvmUse, OnPartition,
-    VmKind, encode_arguments,
+    VmKind, Volume, encode_arguments,
 };
 use blixard_types::unit::{
     DRAIN_UNIT, LEASE_UNIT, RunUnitName, StopUnitName, tenant_keep_slice, tenant_slice,

@@ -81,6 +81,14 @@ fn generated_units(context: &mut Context) -> anyhow::Result<()> {
         ensure!(passes.console_count(line)? == 1, "the console lacks {line:?}: {}", passes.console()?);
     }
 
+    host.shell(&format!("blixard deploy {flake}#arguments; blixard task wait arguments"))?;
+    // systemd would expand `%n` and `$HOME` in a unit's command line.
+    let printed =
+        host.run_ok(&["blixard", "task", "run", "arguments", "--", "-a 'b\"", "", "%n $HOME \\é"])?;
+    ensure!(printed.contains("received 3: [-a 'b\"][][%n $HOME \\é]"), "{printed}");
+    let first = host.run_ok(&["blixard", "task", "logs", "arguments", "--run", "1"])?;
+    ensure!(first.contains("received 0:") && !first.contains("received 3"), "{first}");
+
     let fails = Guest { host, name: "fails" };
     host.run_ok(&["blixard", "deploy", &format!("{flake}#fails")])?;
     let shown = fails.await_status("failed")?;
