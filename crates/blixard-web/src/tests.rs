@@ -2,6 +2,7 @@
 
 mod actions;
 mod groups;
+mod guest;
 mod pages;
 mod security;
 
