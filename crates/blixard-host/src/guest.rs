@@ -60,6 +60,7 @@ pub struct Guests {
     /// The directory of each running VM's console socket.
     runtime_directories: Arc<Mutex<BTreeMap<VmId, PathBuf>>>,
     journals: Arc<Journals>,
+    names: Arc<Mutex<BTreeMap<VmId, VmId>>>,
 }
 
 /// One run of a VM's hypervisor.
@@ -79,6 +80,11 @@ struct Handle {
 }
 
 impl Guests {
+    /// Records under which VM's name the figures of each instance are shown.
+    pub(crate) fn set_names(&self, names: &BTreeMap<VmId, VmId>) {
+        self.names.lock().unwrap_or_else(PoisonError::into_inner).clone_from(names);
+    }
+
     /// `state_dir` is the setting `host.state_dir`, below which the guests' journals are stored.
     pub fn new(state_dir: &Path) -> Self {
         Self { journals: Arc::new(Journals::new(state_dir.join("journals"))), ..Self::default() }
@@ -147,6 +153,10 @@ impl Guests {
 }
 
 impl GuestMeter for Guests {
+    fn names(&self) -> BTreeMap<VmId, VmId> {
+        self.names.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     fn read(&self) -> BTreeMap<VmId, GuestReading> {
         self.running().iter().filter_map(|(vm, guest)| Some((vm.clone(), guest.usage.latest()?))).collect()
     }

@@ -5,6 +5,7 @@ mod rates;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -64,8 +65,11 @@ impl UsageMonitor {
     }
 
     async fn measure(&self) -> Measurement {
-        let readings = self.meter.read(self.units.loaded()).await;
-        let guests = self.guests.get().map(|guests| guests.read()).unwrap_or_default();
+        let mut readings = self.meter.read(self.units.loaded()).await;
+        let (guests, names) =
+            self.guests.get().map(|guests| (guests.read(), guests.names())).unwrap_or_default();
+        readings.vms = by_vm(readings.vms, &names);
+        let guests = by_vm(guests, &names);
         Measurement { at: self.clock.boot(), wall: self.clock.wall(), readings, guests }
     }
 
@@ -86,6 +90,14 @@ impl UsageMonitor {
         *latest = Some((to, response.clone()));
         response
     }
+}
+
+/// Replaces the names of instances with those of their VMs.
+fn by_vm<T>(figures: BTreeMap<VmId, T>, names: &BTreeMap<VmId, VmId>) -> BTreeMap<VmId, T> {
+    figures
+        .into_iter()
+        .map(|(instance, one)| (names.get(&instance).cloned().unwrap_or(instance), one))
+        .collect()
 }
 
 #[tonic::async_trait]

@@ -74,4 +74,9 @@ pub struct VolumeReading {
 pub trait GuestMeter: Send + Sync + 'static {
     /// The latest reading of each guest that has a recent one. It never waits for a guest.
     fn read(&self) -> BTreeMap<VmId, GuestReading>;
+
+    /// The VM of each instance that does not have its VM's name.
+    fn names(&self) -> BTreeMap<VmId, VmId> {
+        BTreeMap::new()
+    }
 }

@@ -128,6 +128,7 @@ impl Agent {
         self.traces.on_grant(self.gate.assignments());
         if let Some(set) = self.gate.assignments() {
             self.host.operations.assign(&set.data);
+            self.host.guests.set_names(&set.names);
         }
         for slot in self.slots.values_mut().filter(|slot| slot.awaits_grant) {
             slot.awaits_grant = false;

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 
-use super::{Rig, of_replicas};
+use super::Rig;
 use crate::host::Host;
 use crate::scenario::cluster::text;
 use crate::scenario::guest::Guest;
@@ -59,8 +59,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     admin.run_ok(&["blixard", "deployment", "promote"])?;
     admin
         .await_success("blixard deployment show | grep succeeded && [ $(blixard vm list -q | wc -l) = 2 ]")?;
-    let addresses = of_replicas(admin, &["web-0", "web-1"], |vm| text(vm, "address").to_owned())?;
-    admin.await_success(&format!("curl -sS localhost:{PORT}/dns/web-1 | grep -xF {}", addresses[1]))?;
+    let address = text(&Guest { host: admin, name: "web-1" }.shown()?, "address").to_owned();
+    admin.await_success(&format!("curl -sS localhost:{PORT}/dns/web-1 | grep -xF {address}"))?;
 
     let pages = Rig::stop(clients)?;
     ensure!(!pages.iter().any(|page| page.contains("broken")), "the broken generation received a request");
@@ -73,6 +73,9 @@ fn takes_over(admin: &Host, client: &Client<'_>, version: &str) -> anyhow::Resul
     admin.await_success("[ \"$(blixard vm list -q)\" = default/web ]")?;
     let address = text(&Guest { host: admin, name: "web" }.shown()?, "address").to_owned();
     admin.await_success(&format!("curl -sS localhost:{PORT}/dns/web | grep -xF {address}"))?;
+    admin.await_success(
+        "blixard top --json | tr -d ' \\n' | grep '\"vm\":\"default/web\"[^}]*\"cpu[A-Za-z]*\":[0-9]'",
+    )?;
     admin.shell("blixard vm logs web | grep 'host name' | tail -n 1 | grep 'system.hostname=web '").map(drop)
 }
 
