@@ -1,6 +1,8 @@
 //! Who may call each RPC. This is written independently of the daemon's permission table, so that a mistake in either
 //! fails the test. Every request that names an object names one of the tenant `shop`.
 
+mod data;
+
 use blixard_proto::v1::{self, guest_input, guest_open, upload_request};
 use prost::Message;
 use tonic::Code;
@@ -83,7 +85,7 @@ pub(super) fn cases(objects: &Objects) -> Vec<Case> {
         reads(),
         monitoring(),
         tasks(),
-        data(objects),
+        data::cases(objects),
         deployments(),
         admin(objects),
         daemon(),
@@ -232,82 +234,6 @@ fn tasks() -> Vec<Case> {
         case("TaskService/Wait", Viewer, Scope::Object, &wait).failing(Code::FailedPrecondition),
         case("TaskService/Run", Operator, Scope::Object, &run).failing(Code::FailedPrecondition),
         case("TaskService/Cancel", Operator, Scope::Object, &cancel).failing(Code::FailedPrecondition),
-    ]
-}
-
-/// Operation 1 has created the snapshot `first` of [`VM`]. The tenant has no repository.
-fn data(objects: &Objects) -> Vec<Case> {
-    use Code::{AlreadyExists, FailedPrecondition, NotFound};
-    use Level::{Deployer, Operator, Viewer};
-    use Scope::{Cluster, FilteredList, List, Object};
-    let (vm, first, missing) = (|| VM.to_owned(), || "first".to_owned(), || "missing".to_owned());
-    let source = v1::BackupSource { vm: vm(), ..Default::default() };
-    let snapshot = Some(v1::restore_snapshot_request::Source::Snapshot(first()));
-    let restore =
-        v1::RestoreSnapshotRequest { vm: vm(), source: snapshot, dry_run: true, ..Default::default() };
-    let rehearse =
-        v1::DeployRequest { source: Some(objects.flake.clone()), take_over: true, ..Default::default() };
-    let no_repository = |case: Case| case.failing(FailedPrecondition);
-    vec![
-        case("OperationService/List", Viewer, List, &()),
-        case("OperationService/Get", Viewer, Object, &v1::GetOperationRequest { id: 1, wait_ms: 0 }),
-        case(
-            "OperationService/Cancel",
-            Operator,
-            Object,
-            &v1::CancelOperationRequest { id: 1, ..Default::default() },
-        )
-        .failing(FailedPrecondition),
-        case("SnapshotService/List", Viewer, List, &()),
-        case(
-            "SnapshotService/List",
-            Viewer,
-            FilteredList,
-            &v1::ListSnapshotsRequest { vm: vm(), stale: true },
-        ),
-        case(
-            "SnapshotService/Create",
-            Operator,
-            Object,
-            &v1::CreateSnapshotRequest { vm: vm(), name: first(), ..Default::default() },
-        )
-        .failing(AlreadyExists),
-        case(
-            "SnapshotService/Delete",
-            Deployer,
-            Object,
-            &v1::DeleteSnapshotRequest { vm: vm(), name: missing(), ..Default::default() },
-        )
-        .failing(NotFound),
-        case("SnapshotService/Restore", Deployer, Object, &restore),
-        case(
-            "VolumeService/Export",
-            Deployer,
-            Object,
-            &v1::ExportVolumeRequest { volume: VOLUME.to_owned(), snapshot: missing() },
-        )
-        .failing(NotFound),
-        case("VolumeBackupService/Status", Viewer, Cluster, &()),
-        no_repository(case("VolumeBackupService/List", Viewer, Object, &source)),
-        no_repository(case(
-            "VolumeBackupService/Create",
-            Operator,
-            Object,
-            &v1::CreateVolumeBackupRequest { vm: vm(), ..Default::default() },
-        )),
-        no_repository(case(
-            "VolumeBackupService/Verify",
-            Operator,
-            Object,
-            &v1::VerifyBackupRequest { source: Some(source.clone()), ..Default::default() },
-        )),
-        no_repository(case(
-            "VolumeBackupService/Restore",
-            Deployer,
-            Object,
-            &v1::RestoreBackupRequest { source: Some(source), ..Default::default() },
-        )),
-        case("DeployService/Rehearse", Deployer, Object, &rehearse),
     ]
 }
 
