@@ -46,6 +46,16 @@ async fn merged_log_is_bounded_and_names_missing_replicas() {
 }
 
 #[tokio::test]
+async fn empty_unit_merges_the_whole_journals() {
+    let mut client = with_group(2, 2, 0).await;
+    let entry =
+        GuestJournalEntry { identifier: "kernel".to_owned(), text: "<oom>".to_owned(), ..Default::default() };
+    client.api.returns("GuestService/QueryJournal", &entry);
+    let page = client.get("/groups/a/b/logs?unit=").await.into_body();
+    assert_eq!(page.matches("kernel: &lt;oom&gt;").count(), 2, "{page}");
+}
+
+#[tokio::test]
 async fn viewer_causes_no_refused_log_calls() {
     let mut client = with_group(3, 3, 0).await;
     let roles = [("a".to_owned(), "viewer".to_owned())].into();

@@ -1,7 +1,7 @@
 //! The logs of a group's replicas, merged by time.
 
 use axum::extract::{Path, Query};
-use blixard_proto::v1::{GuestJournalRequest, LogsRequest};
+use blixard_proto::v1::LogsRequest;
 use futures_util::TryStreamExt as _;
 use futures_util::future::join_all;
 use maud::{Markup, html};
@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 
 use super::GroupPage;
 use crate::error::within;
-use crate::page::vm::access::labelled_line;
+use crate::page::vm::access::{journal_command, journal_subject, labelled_line, read_journal};
 use crate::page::{Context, PART_TIMEOUT, Page, PageResult, Visit};
 use crate::view::format::message;
 use crate::view::widget::{self, vm_link};
@@ -22,20 +22,18 @@ const REPLICAS_MAX: usize = 16;
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Source {
-    /// Show this systemd unit's journal instead of the console.
-    unit: String,
+    /// Show the journal of this systemd unit or pattern instead of the console. An empty one selects the whole journal.
+    unit: Option<String>,
 }
 
 /// The times and texts of a replica's last lines on its current host.
-async fn read(visit: &Visit, vm: &str, unit: &str) -> Result<Vec<(u64, String)>, Status> {
-    let (vm, tail) = (vm.to_owned(), Some(LINES.into()));
-    if unit.is_empty() {
-        let lines = visit.api().vms().logs(LogsRequest { vm, tail, ..LogsRequest::default() }).await?;
-        return lines.into_inner().map_ok(|line| (line.at_ms, line.text)).try_collect().await;
+async fn read(visit: &Visit, vm: &str, unit: Option<&str>) -> Result<Vec<(u64, String)>, Status> {
+    if let Some(unit) = unit {
+        return read_journal(visit, vm, unit, LINES.into()).await;
     }
-    let request = GuestJournalRequest { vm, tail, unit: unit.to_owned(), ..GuestJournalRequest::default() };
-    let entries = visit.api().guests().journal(request).await?.into_inner();
-    entries.map_ok(|entry| (entry.at_ms, entry.text)).try_collect().await
+    let request = LogsRequest { vm: vm.to_owned(), tail: Some(LINES.into()), ..LogsRequest::default() };
+    let lines = visit.api().vms().logs(request).await?;
+    lines.into_inner().map_ok(|line| (line.at_ms, line.text)).try_collect().await
 }
 
 pub(crate) async fn show(
@@ -43,10 +41,8 @@ pub(crate) async fn show(
     Path(path): Path<(String, String)>,
     Query(source): Query<Source>,
 ) -> PageResult {
-    let (page, unit) = (GroupPage::load(&visit, path).await?, source.unit.trim());
-    let is_safe_in_shell = unit.chars().all(|char| char.is_ascii_alphanumeric() || "-_.@:".contains(char));
-    let option = if unit.is_empty() || !is_safe_in_shell { String::new() } else { format!(" --unit={unit}") };
-    let command = format!("blixard vm logs -f{option}");
+    let (page, unit) = (GroupPage::load(&visit, path).await?, source.unit.as_deref().map(str::trim));
+    let command = unit.map_or_else(|| "blixard vm logs -f".to_owned(), journal_command);
     let tenant = page.id.tenant().as_str();
     // The server checks the role too, but it would audit one refusal for each replica.
     if visit.role_in(tenant) == Some("viewer") {
@@ -86,17 +82,17 @@ pub(crate) async fn show(
     Ok(Page { is_live, ..page.tab("Logs", &command, &content) })
 }
 
-fn toolbar(page: &GroupPage, unit: &str) -> Markup {
+fn toolbar(page: &GroupPage, unit: Option<&str>) -> Markup {
     let total = page.group.vms.len();
     html! {
         .toolbar #source {
             span.muted {
-                "The last " (LINES) " lines of " @if unit.is_empty() { "the consoles" } @else { (unit) }
+                "The last " (LINES) " lines of " (unit.map_or("the consoles", journal_subject))
                 @if total > REPLICAS_MAX { " of the first " (REPLICAS_MAX) " of " (total) " replicas" } ", in UTC"
             }
             @if page.spec.get("agent").is_some_and(|agent| !agent.is_null()) {
                 form.actions action={ "groups/" (page.id.to_string()) "/logs" } {
-                    input #unit name="unit" value=(unit) placeholder="Unit, such as nginx" aria-label="systemd unit";
+                    input #unit name="unit" value=[unit] placeholder="All units, or one such as nginx" aria-label="systemd unit";
                     button.button { "Show journal" }
                 }
             }

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use super::VmPage;
 use crate::guard::TERMINAL_POLICY;
-use crate::page::Page;
+use crate::page::{Page, Visit};
 use crate::view::format::plain;
 use crate::view::widget;
 
@@ -35,17 +35,12 @@ pub(crate) struct Source {
 
 pub(crate) async fn logs(page: VmPage, Query(source): Query<Source>) -> Page {
     let unit = source.unit.as_deref().map(str::trim);
-    let is_safe_in_shell =
-        |unit: &str| unit.chars().all(|char| char.is_ascii_alphanumeric() || "-_.@:".contains(char));
     let (subject, command, lines) = match (unit, source.run) {
         (Some(unit), _) => {
-            let option = if unit.is_empty() || !is_safe_in_shell(unit) {
-                "--journal".to_owned()
-            } else {
-                format!("--unit={unit}")
-            };
-            let subject = if unit.is_empty() { "the journal" } else { unit };
-            (subject.to_owned(), format!("blixard vm logs -f {option}"), read_journal(&page, unit).await)
+            let entries = read_journal(&page.visit, &page.vm.vm, unit, LINES).await;
+            let lines =
+                entries.map(|entries| entries.iter().map(|(at_ms, text)| line(*at_ms, text)).collect());
+            (journal_subject(unit).to_owned(), journal_command(unit), lines)
         }
         (None, Some(run)) => {
             (format!("run {run}"), format!("blixard task logs --run={run}"), read_run(&page, run).await)
@@ -106,22 +101,37 @@ async fn read_run(page: &VmPage, run: u64) -> Result<Vec<Markup>, Status> {
     Ok(lines.iter().map(|console| line(console.at_ms, &console.text)).collect())
 }
 
-async fn read_journal(page: &VmPage, unit: &str) -> Result<Vec<Markup>, Status> {
-    let (mut guests, vm, tail) = (page.visit.api().guests(), page.vm.vm.clone(), Some(LINES));
+pub(crate) fn journal_subject(unit: &str) -> &str {
+    if unit.is_empty() { "the journal" } else { unit }
+}
+
+pub(crate) fn journal_command(unit: &str) -> String {
+    let is_safe_in_shell = unit.chars().all(|char| char.is_ascii_alphanumeric() || "-_.@:".contains(char));
+    if unit.is_empty() || !is_safe_in_shell {
+        return "blixard vm logs -f --journal".to_owned();
+    }
+    format!("blixard vm logs -f --unit={unit}")
+}
+
+/// The times and texts of the last entries of a unit or pattern, or of the whole journal if `unit` is empty.
+pub(crate) async fn read_journal(
+    visit: &Visit,
+    vm: &str,
+    unit: &str,
+    lines: u32,
+) -> Result<Vec<(u64, String)>, Status> {
+    let (mut guests, vm, tail) = (visit.api().guests(), vm.to_owned(), Some(lines));
     // Older nodes have only the method for one unit.
     if !unit.is_empty() && !unit.contains(['*', '?']) {
         let request =
             GuestJournalRequest { vm, tail, unit: unit.to_owned(), ..GuestJournalRequest::default() };
         let entries = guests.journal(request).await?.into_inner();
-        return entries.map_ok(|entry| line(entry.at_ms, &entry.text)).try_collect().await;
+        return entries.map_ok(|entry| (entry.at_ms, entry.text)).try_collect().await;
     }
     let units = (!unit.is_empty()).then(|| unit.to_owned()).into_iter().collect();
     let entries = guests.query_journal(JournalQuery { vm, tail, units, ..JournalQuery::default() }).await?;
     let entries = entries.into_inner();
-    entries
-        .map_ok(|entry| line(entry.at_ms, &format!("{}: {}", entry.identifier, entry.text)))
-        .try_collect()
-        .await
+    entries.map_ok(|entry| (entry.at_ms, format!("{}: {}", entry.identifier, entry.text))).try_collect().await
 }
 
 fn line(at_ms: u64, text: &str) -> Markup {
