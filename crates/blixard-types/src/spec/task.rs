@@ -73,7 +73,8 @@ impl Spec {
         } else {
             arguments_problem(arguments)
         };
-        let shown: String = arguments.join(" ").chars().take(80).collect();
+        let list = if arguments.is_empty() { "[ ]".to_owned() } else { arguments.join(" ") };
+        let shown: String = list.chars().take(80).collect();
         problem.map_or(Ok(()), |rule| rule_broken("arguments".to_owned(), &shown, rule))
     }
 }
@@ -109,6 +110,12 @@ mod tests {
         ] {
             assert_eq!(parse(&keys).unwrap_err().key, key, "{keys}");
         }
+    }
+
+    #[test]
+    fn error_shows_an_empty_list_of_arguments() {
+        let error = parse(&json!({ "arguments": [], "identity": null })).unwrap_err().to_string();
+        assert!(error.contains(r#""[ ]" is not allowed: arguments need the identity disk"#), "{error}");
     }
 
     #[test]
