@@ -75,6 +75,12 @@ impl Fetcher {
     pub fn relaying(self, downloads: Option<Downloads>) -> Self {
         Self { downloads, ..self }
     }
+
+    /// The limit for downloads, for other transfers to share.
+    #[must_use]
+    pub fn pace(&self) -> Arc<dyn blixard_core::ports::moves::Pace> {
+        Arc::new(self.throttle.clone())
+    }
 }
 
 impl ClosureFetcher for Fetcher {

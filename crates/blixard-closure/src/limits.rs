@@ -8,7 +8,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use blixard_core::ports::Clock;
+use blixard_core::ports::moves::Pace;
+use blixard_core::ports::{BoxFuture, Clock};
 use blixard_core::store::transfer::RateLimiter;
 
 use crate::nar::CHUNK;
@@ -43,6 +44,12 @@ impl Throttle {
         if let Some(delay) = self.delay(bytes) {
             tokio::time::sleep(delay).await;
         }
+    }
+}
+
+impl Pace for Throttle {
+    fn pace(&self, bytes: usize) -> BoxFuture<'_, ()> {
+        Box::pin(self.wait(bytes))
     }
 }
 

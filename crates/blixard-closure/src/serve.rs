@@ -84,6 +84,12 @@ impl ClosureServer {
         self.downloads.clone()
     }
 
+    /// The limit for uploads, for other transfers to share.
+    #[must_use]
+    pub fn pace(&self) -> Arc<dyn blixard_core::ports::moves::Pace> {
+        Arc::new(self.throttle.clone())
+    }
+
     /// The service for large files, which shares this server's limits.
     #[must_use]
     pub fn block_service(&self) -> BlockServiceServer<Self> {

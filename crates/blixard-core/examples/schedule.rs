@@ -82,6 +82,7 @@ fn with_hosts() -> Cluster {
             shared: [].into(),
             machine_version: SUPPORTED_VERSIONS.newest,
             restart_lease_ms: 0,
+            cpu: "cpu".to_owned(),
         };
         let session =
             Command::OpenSession { node, daemon: daemon(id), boot: String::new(), facts: Box::new(facts) };

@@ -67,7 +67,9 @@ impl ClusterState {
         if outcome.is_ok() {
             self.settle_operations(context);
             self.settle_secrets(context);
-            self.settle_surges(context);
+            if self.settle_surges(context) {
+                self.settle_operations(context);
+            }
         }
         self.vms.update_index();
         self.requests.remember(envelope.request, outcome.clone());

@@ -200,7 +200,8 @@ impl Preemption {
 }
 
 /// The resources that placed VMs use on a host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Usage {
     /// Memory of guests and hypervisors, in MiB.
     pub memory_mib: u64,
@@ -282,7 +283,7 @@ impl ClusterState {
         let images = images.map(|image| (image.node, image.size_mib)).chain(self.data.copies());
         let images = images.map(|(node, disk_mib)| (node, Usage { disk_mib, ..Usage::default() }));
         let mut hosts: BTreeMap<NodeId, Usage> = BTreeMap::new();
-        for (host, usage) in vms.chain(images) {
+        for (host, usage) in vms.chain(images).chain(self.data.arrivals()) {
             hosts.entry(host).and_modify(|sum| *sum = sum.and(usage)).or_insert(usage);
         }
         hosts
@@ -291,7 +292,7 @@ impl ClusterState {
     /// The total usage of a host's VMs and volume images.
     pub fn usage(&self, host: NodeId) -> Usage {
         let placed = self.vms.on(host).into_iter();
-        let used = placed.map(|(id, vm)| self.usage_of(id, vm)).fold(Usage::default(), Usage::and);
+        let used = placed.map(|(id, vm)| self.usage_of(id, vm)).fold(self.data.arriving_on(host), Usage::and);
         let volumes = self.volumes.values().flat_map(BTreeMap::values).filter(|volume| volume.node == host);
         let volumes_mib: u64 = volumes.map(|volume| volume.size_mib).sum();
         used.and(Usage { disk_mib: volumes_mib + self.unattached_on(host), ..Usage::default() })

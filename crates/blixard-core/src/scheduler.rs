@@ -13,6 +13,7 @@ mod choose;
 pub mod drain;
 pub mod explain;
 mod filter;
+pub mod moves;
 mod planner;
 pub mod preempt;
 pub mod rebalance;

@@ -23,7 +23,15 @@ static NEXT: AtomicU64 = AtomicU64::new(0);
 
 /// Records that all epochs of the VM up to `epoch` have ended.
 pub(crate) async fn end(files: Files<'_>, vm: &VmId, epoch: Epoch) -> Result<()> {
-    let mark = files.layout.epoch_mark(vm);
+    raise(files, files.layout.epoch_mark(vm), epoch).await
+}
+
+/// Records that a reserved epoch of the VM is assigned, so that its unit boots the guest if it restarts.
+pub(crate) async fn activate(files: Files<'_>, vm: &VmId, epoch: Epoch) -> Result<()> {
+    raise(files, files.layout.activation_mark(vm), epoch).await
+}
+
+async fn raise(files: Files<'_>, mark: String, epoch: Epoch) -> Result<()> {
     files
         .blocking(move || {
             if read(&mark)?.is_some_and(|over| epoch <= over) {

@@ -1,5 +1,6 @@
 //! Executes the host agent's actions on VMs. Each action runs as a separate task, and returns an [`Outcome`].
 
+pub(crate) mod activate;
 pub(crate) mod cleanup;
 pub(crate) mod fetch;
 pub(crate) mod shutdown;
@@ -25,6 +26,8 @@ const ACTION_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(crate) enum Outcome {
     /// The VM's unit is running, or is about to be killed because its lease expired.
     Started { epoch: Epoch, generation: GenerationNumber, lease: Option<LeaseName> },
+    /// The hypervisor of a reserved epoch may execute its guest. It has resumed one, or else runs or boots it anyway.
+    Activated { has_resumed: bool },
     /// The VM's closure is not in the Nix store, so the VM was not started.
     Lacking { epoch: Epoch, generation: GenerationNumber },
     /// The closure is in the store and has a GC root.

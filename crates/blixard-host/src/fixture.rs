@@ -89,6 +89,7 @@ fn facts() -> NodeFacts {
         shared: [].into(),
         machine_version: SUPPORTED_VERSIONS.newest,
         restart_lease_ms: 0,
+        cpu: "cpu".to_owned(),
     }
 }
 
@@ -163,5 +164,5 @@ pub(crate) fn order(epoch: u64, instance: u64) -> StartOrder {
         volumes,
         network: blixard_core::fencing::assignment::Attachment::None,
     };
-    StartOrder { epoch: Epoch(epoch), run, lease: None, cancel: CancellationToken::new() }
+    StartOrder { epoch: Epoch(epoch), run, lease: None, cancel: CancellationToken::new(), is_reserved: false }
 }

@@ -51,7 +51,7 @@ use tonic::transport::Channel;
 pub use agent::{AgentError, RestartLease, RestartLeaseRequests, run};
 use files::Files;
 pub use files::Offload;
-pub use operations::Operations;
+pub use operations::{MoveLinks, Mover, Operations};
 pub use resource::closure::RootQueue;
 
 /// The dependencies of a host agent.

@@ -4,6 +4,8 @@
 //! repeated, so nothing here has to survive the daemon.
 
 mod export;
+mod link;
+mod moves;
 mod phase;
 mod service;
 #[cfg(test)]
@@ -13,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::fencing::assignment::data::{DataOrders, OperationOrder};
+use blixard_core::fencing::assignment::data::{DataOrders, OperationOrder, Step};
 use blixard_core::model::command::DataReport;
 use blixard_core::model::data::{OperationPhase, SnapshotKey};
 use blixard_core::ports::copies::Copies;
@@ -25,6 +27,8 @@ use tokio::task::{AbortHandle, JoinSet};
 use tonic::Status;
 
 use crate::Host;
+pub use link::MoveLinks;
+pub use moves::Mover;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The delay before work that has failed is repeated.
@@ -39,12 +43,18 @@ pub struct Operations {
     /// `None` until the first grant.
     orders: watch::Sender<Option<DataOrders>>,
     exports: export::Exports,
+    mover: Option<Mover>,
 }
 
 impl Operations {
     #[must_use]
     pub fn new(copies: Arc<dyn Copies>) -> Self {
         Self { copies: Some(copies), ..Self::default() }
+    }
+
+    #[must_use]
+    pub fn with_moves(self, mover: Mover) -> Self {
+        Self { mover: Some(mover), ..self }
     }
 
     pub(crate) fn assign(&self, orders: &DataOrders) {
@@ -153,8 +163,12 @@ impl Runner {
             {
                 tracing::warn!(vm = %id, error = chain(&error), "cannot remove the files of an operation");
             }
-            if let Some(order) = operation.filter(|order| order.step.is_some()) {
-                worker.run_phase(id, order).await;
+            let Some(order) = operation else { return };
+            match (&order.step, &worker.host.operations.mover) {
+                (None, _) => {}
+                (Some(Step::Receive(part)), Some(mover)) => worker.receive(mover, &id, &order, part).await,
+                (Some(Step::Transfer(part)), Some(mover)) => worker.transfer(mover, &id, &order, part).await,
+                (Some(_), _) => worker.run_phase(id, order).await,
             }
         });
         self.vms.insert(vm, VmTask { wanted, handle, turn });

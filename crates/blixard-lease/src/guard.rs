@@ -8,14 +8,20 @@
 //! - If it checks after the tombstone is written, it sees the tombstone. If it checks before, the daemon sees its unit
 //!   and stops it before reporting.
 
+use std::ffi::CStr;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use blixard_types::lease_watchdog::{EPOCHS_LEASED, LeaseName, StartUnder, WatchdogStatus, epoch_over};
+use blixard_types::lease_watchdog::{
+    ENV_RESERVED, EPOCHS_LEASED, LeaseName, StartUnder, WatchdogStatus, epoch_over,
+};
 use blixard_vm_shim::runner::{self, RunnerError};
 
 use crate::watchdog::now_ms;
+
+/// Makes the runner's QEMU wait for its guest's memory, and stay paused once it has that.
+const INCOMING: &CStr = c"BLIXARD_QEMU_ARGS=-incoming defer -S";
 
 /// Why `blixard-lease run` did not execute a VM's program.
 #[derive(Debug, thiserror::Error)]
@@ -107,7 +113,14 @@ pub(crate) fn run(
     rest: &[&str],
 ) -> Result<ExitCode, GuardError> {
     may_start(status, start)?;
-    Ok(runner::run(program, rest)?)
+    let activation = std::env::var_os(ENV_RESERVED).map(PathBuf::from);
+    let environment = [INCOMING].into_iter().filter(|_| is_reserved(activation.as_deref(), start.epoch));
+    Ok(runner::run(program, rest, &environment.collect::<Vec<_>>())?)
+}
+
+/// Whether the unit was started for a reserved epoch that the host has not marked as assigned.
+fn is_reserved(activation: Option<&Path>, epoch: u64) -> bool {
+    activation.is_some_and(|mark| !newest_ended(mark).is_ok_and(|assigned| assigned == Some(epoch)))
 }
 
 #[cfg(test)]
@@ -119,6 +132,16 @@ mod tests {
         std::fs::write(file.path(), status).unwrap();
         let checked = check(file.path(), &LeaseName(lease.to_owned()));
         checked.map_or_else(|error| error.to_string(), |()| "held".to_owned())
+    }
+
+    #[test]
+    fn reserved_epoch_waits_until_it_is_marked() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        assert!(!is_reserved(None, 2) && is_reserved(Some(&file.path().with_extension("missing")), 2));
+        for (text, waits) in [("1", true), ("damaged", true), ("2", false)] {
+            std::fs::write(file.path(), text).unwrap();
+            assert_eq!(is_reserved(Some(file.path()), 2), waits, "{text}");
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! A QMP socket serves one client at a time, and `microvm-shutdown` needs it too, so each call has its own connection.
 //! The peer is the tenant's code: messages are bounded in size, number and time, and their text is never passed on.
 
+mod migration;
 mod mirror;
 mod socket;
 #[cfg(test)]
@@ -70,6 +71,10 @@ impl Hypervisor for Qmp {
     fn resume(&self, guest: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>> {
         Box::pin(self.call(guest, TIMEOUT, Session::resume))
     }
+
+    fn activate(&self, guest: RunningGuest) -> BoxFuture<'_, Result<bool, HypervisorError>> {
+        Box::pin(self.call(guest, TIMEOUT, Session::activate))
+    }
 }
 
 struct Session {
@@ -105,7 +110,7 @@ impl Session {
             #[serde(rename = "io-status")]
             status: Option<String>,
         }
-        Ok(match self.execute::<Status>("query-status").await?.status.as_str() {
+        Ok(match self.status().await?.as_str() {
             "io-error" => {
                 let disks: Vec<Disk> = self.execute("query-block").await?;
                 let is_full = disks.iter().any(|disk| disk.status.as_deref() == Some("nospace"));

@@ -76,9 +76,11 @@ fn link_commands(links: &[Link], interfaces: &interfaces::Interfaces, routes: &[
     let routes: BTreeSet<_> = routes.iter().map(|route| (text(route, "dst"), text(route, "dev"))).collect();
     let mut commands = String::new();
     for Link { name, address, route, may_be_starting } in links {
-        let Some(found) = interfaces.get(name).filter(|found| found.is_up || !may_be_starting) else {
+        let Some(found) = interfaces.get(name) else { continue };
+        // The address is the unit's last setting before the link goes up. A guest that arrives live stops there.
+        if *may_be_starting && !found.is_up && !found.addresses.contains(address) {
             continue;
-        };
+        }
         if !found.is_up || !found.addresses.contains(address) || !routes.contains(&(route, name)) {
             commands += &format!(
                 "address replace {address}/32 dev {name}\nlink set {name} mtu {GUEST_MTU} up\n\

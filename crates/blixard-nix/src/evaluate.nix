@@ -76,7 +76,7 @@ let
       );
     in
     if output == "microvms" then
-      description vm microvms.${name} (microvms.${name}.blixard or null)
+      description vm microvms.${name} (withMigration microvms.${name} (microvms.${name}.blixard or null))
     else if vm ? guest then
       describeGuest name vm.guest
     else if isHost machine then
@@ -137,7 +137,13 @@ let
       throw "no guest configuration; set its `config`, `evaluatedConfig` or `flake`";
 
   # With Blixard's guest module, the spec is the one of that module.
-  specOf = name: config: config.blixard.vm.spec or (convert name config.microvm);
+  specOf =
+    name: config: withMigration (config.blixard.vm or { }) (config.blixard.vm.spec or (convert name config.microvm));
+
+  # Most guests have this key by default. It is not in their specs, because an older builder would reject it.
+  withMigration =
+    owner: spec:
+    if builtins.isAttrs spec && owner.liveMigration or false == true then spec // { liveMigration = true; } else spec;
 
   isAbsolute = path: builtins.substring 0 1 path == "/";
   isBelow =

@@ -17,7 +17,9 @@ use std::time::Duration;
 
 use blixard_core::fencing::assignment::trace::{TRACE_TARGET, deployment_of};
 use blixard_core::frozen::rollout;
-use blixard_core::model::command::{Command, PlacementCommand, RolloutCommand};
+use blixard_core::model::command::{
+    Command, DataCommand, OperationRequest, PlacementCommand, RolloutCommand,
+};
 use blixard_core::scheduler::preempt::{self, Eviction};
 use blixard_core::scheduler::rebalance::execute;
 use blixard_core::scheduler::rebalance::execute::RebalanceStep;
@@ -144,6 +146,15 @@ async fn drain(server: &Server) -> Option<UnixMillis> {
             Ok(_) => tracing::info!(%vm, %epoch, "moving VM off a draining host"),
             Err(failure) => tracing::info!(%vm, %epoch, %failure, "cannot move VM off a draining host"),
         }
+    }
+    for (vm, request) in plan.operations {
+        let what = format!("moving VM {vm} off a draining host");
+        propose(
+            server,
+            Command::Data(DataCommand::Begin { vm, request: OperationRequest::Move(request) }),
+            &what,
+        )
+        .await;
     }
     join_all(plan.copies.into_iter().map(|copy| standbys::propose(server, copy))).await;
     plan.again_at

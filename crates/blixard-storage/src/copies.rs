@@ -12,6 +12,7 @@ mod chain;
 mod download;
 mod file;
 mod install;
+mod moves;
 mod qemu;
 #[cfg(test)]
 mod tests;
@@ -28,6 +29,7 @@ use blixard_core::model::data::{Images, SnapshotKey};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{Copies, CopyError, ImageReader, Job, ListedBackup, RepositoryAccess};
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
+use blixard_core::ports::migration::Migrations;
 use blixard_core::ports::mirror::Mirrors;
 use blixard_types::{VmId, VolumeName};
 
@@ -41,6 +43,7 @@ use crate::restic::Restic;
 pub struct DiskCopies {
     volumes: DiskVolumes,
     mirrors: Arc<dyn Mirrors>,
+    migrations: Arc<dyn Migrations>,
     /// Runs `qemu-nbd` and `qemu-img`, which read data that a tenant controls.
     programs: Programs,
     restic: Restic,
@@ -54,8 +57,14 @@ fn image_in(dir: &Path, volume: &VolumeName) -> PathBuf {
 impl DiskCopies {
     /// Creates the manager without any I/O. `programs` must run as another user than `restic`.
     #[must_use]
-    pub fn new(volumes: DiskVolumes, mirrors: Arc<dyn Mirrors>, programs: Programs, restic: Restic) -> Self {
-        Self { volumes, mirrors, programs, restic }
+    pub fn new(
+        volumes: DiskVolumes,
+        mirrors: Arc<dyn Mirrors>,
+        migrations: Arc<dyn Migrations>,
+        programs: Programs,
+        restic: Restic,
+    ) -> Self {
+        Self { volumes, mirrors, migrations, programs, restic }
     }
 
     /// The directories that hold the snapshots of the VMs below a state directory.
@@ -132,7 +141,10 @@ impl DiskCopies {
             }
             Some(Step::Install { vm, kept }) => return self.install(&job, vm, kept.as_ref()).await,
             Some(Step::Upload(upload)) => return self.upload(&job, upload).await,
-            Some(Step::Send(_)) | None => return Ok(PhaseResult::default()),
+            Some(Step::Reserve) => return self.reserve(&job).await.map(|()| PhaseResult::default()),
+            Some(Step::Send(_) | Step::Receive(_) | Step::Transfer(_)) | None => {
+                return Ok(PhaseResult::default());
+            }
         }
         let work = self.work_dir(&job);
         blocking(move || file::finish(&work)).await.map(|()| PhaseResult::default())
@@ -144,6 +156,7 @@ impl DiskCopies {
         kept: Option<WorkKey>,
         keeps_backup: bool,
     ) -> Result<(), CopyError> {
+        self.release_guest(vm, kept).await?;
         let (dir, kept) = (self.dir_of(vm), kept.map(|key| key.to_string()));
         let (work, marker) = (dir.join("work"), dir.join(capture::MARKER));
         let has_mirrors = tokio::fs::try_exists(&marker).await.unwrap_or(true);

@@ -19,6 +19,9 @@ pub const WATCHDOG_DAEMON: &str = "/run/blixard-lease/daemon";
 pub const FENCED_CGROUP: &str = "/sys/fs/cgroup/blixard.slice";
 /// Environment variable: the name of the host lease under which a VM's unit was started.
 pub const ENV_LEASE: &str = "BLIXARD_LEASE";
+/// Environment variable of a unit that was started for a reserved epoch: the path of the file to which the host writes
+/// that epoch once it is assigned. Until then, the runner may only receive the guest's memory.
+pub const ENV_RESERVED: &str = "BLIXARD_RESERVED";
 
 /// The directory of epoch tombstones, which prevent late VM starts. It has one file per VM, named like the VM's systemd
 /// unit, with the newest epoch (placement number) that has ended on this host. It is empty after a boot, when nothing

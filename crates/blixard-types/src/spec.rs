@@ -40,7 +40,8 @@ pub use identity::{ENV_IDENTITY, IDENTITY_DISK, Identity};
 pub use network::{Egress, Network, NetworkMode, Port, Protocol};
 pub use parse::{SpecError, SpecProblem};
 pub use placement::{
-    Constraint, ConstraintOperator, LABEL_LAN, LABEL_NODE, LABEL_VM, OnPartition, Placement, Strategy,
+    Constraint, ConstraintOperator, LABEL_LAN, LABEL_NODE, LABEL_VM, MovePolicy, OnPartition, Placement,
+    Strategy,
 };
 pub use protection::{Backup, Keep, Protection};
 pub use rollout::{OnFailure, Promote, REPLICAS_MAX, Rollout, UpdateStrategy};
@@ -85,6 +86,11 @@ pub struct Spec {
     /// Whether the VM's runner package has `bin/microvm-shutdown`, which shuts the guest down gracefully.
     #[serde(default)]
     pub can_shutdown: bool,
+    /// Whether the VM's runner appends the words of `$BLIXARD_QEMU_ARGS` to QEMU's arguments, and gives QEMU a QMP
+    /// socket. Only then can the VM move to another host without a restart.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(extend("default" = false))]
+    pub live_migration: bool,
     /// How long to wait for a graceful shutdown before the VM is killed, in milliseconds.
     #[serde(default = "default_stop_timeout", deserialize_with = "units::milliseconds")]
     #[schemars(range(max = 3_600_000), transform = units::or_duration)]
@@ -313,6 +319,7 @@ impl Spec {
             kvm: KvmUse::default(),
             notify: false,
             can_shutdown: false,
+            live_migration: false,
             stop_timeout_ms: default_stop_timeout(),
             health: Health::default(),
             restart: Restart::default(),

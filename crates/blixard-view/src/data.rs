@@ -1,7 +1,7 @@
 //! Describes operations, snapshots and backups.
 
 use blixard_proto::split_console;
-use blixard_proto::v1::{Operation, OperationStatus, Snapshot, SnapshotReason};
+use blixard_proto::v1::{MoveMethod, Operation, OperationKind, OperationStatus, Snapshot, SnapshotReason};
 
 use crate::{Label as _, size};
 
@@ -26,12 +26,26 @@ pub fn operation_progress(operation: &Operation) -> Option<String> {
         .then(|| format!("{} of {}, {}/s", size(done_bytes), size(total_bytes), size(bytes_per_second)))
 }
 
-/// What a list says about an operation: its problem, or else its progress, or else its snapshot or backup.
+/// What a list says about an operation: its problem, or else its progress, or else its hosts, snapshot or backup.
 pub fn operation_note(operation: &Operation) -> String {
     let problem =
         [split_console(&operation.reason).0, &operation.warning].into_iter().find(|text| !text.is_empty());
-    let subject = || format!("{}{}", operation.snapshot, short_backup_id(&operation.backup));
+    let subject = || match operation.kind() {
+        OperationKind::Move => move_route(operation),
+        _ => format!("{}{}", operation.snapshot, short_backup_id(&operation.backup)),
+    };
     problem.map(str::to_owned).or_else(|| operation_progress(operation)).unwrap_or_else(subject)
+}
+
+/// The hosts and the method of a move, such as "from n1 to n2, live".
+pub fn move_route(operation: &Operation) -> String {
+    let to = if operation.to_node.is_empty() { String::new() } else { format!(" to {}", operation.to_node) };
+    let how = match operation.method() {
+        MoveMethod::Live => "live",
+        MoveMethod::Offline => "while stopped",
+        MoveMethod::Restart | MoveMethod::Unspecified => "with a restart",
+    };
+    format!("from {}{to}, {how}", operation.from_node)
 }
 
 /// Why a snapshot exists, unless a user asked for it.

@@ -84,7 +84,9 @@ labels! {
         Restore: "restore",
         Rehearsal: "rehearsal",
         Verification: "verification",
+        Move: "move",
     }
+    MoveMethod { Live: "live", Restart: "restart", Offline: "offline" }
     OperationPhase {
         Stopping: "stopping",
         Copying: "copying",
@@ -93,6 +95,12 @@ labels! {
         Installing: "installing",
         Booting: "booting",
         Removing: "removing",
+        Preparing: "preparing",
+        Fetching: "fetching",
+        Starting: "starting",
+        Verifying: "verifying",
+        Migrating: "migrating",
+        Switching: "switching",
     }
     OperationStatus { Running: "running", Succeeded: "succeeded", Failed: "failed", Cancelled: "cancelled" }
     PortProtocol { Tcp: "tcp", Udp: "udp" }

@@ -14,11 +14,10 @@ mod client;
 mod guest_reports;
 mod history;
 
-use std::ffi::{CString, NulError};
+use std::ffi::CString;
 use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Read as _, Write as _};
 use std::os::fd::{AsRawFd as _, OwnedFd};
-use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::ExitCode;
@@ -93,7 +92,12 @@ impl Relay {
     }
 
     /// Starts the runner. Unlike `Command`, `posix_spawn` can restore the signal mask without unsafe code.
-    pub(crate) fn spawn(&self, path: &CString, arguments: &[CString]) -> nix::Result<Pid> {
+    pub(crate) fn spawn(
+        &self,
+        path: &CString,
+        arguments: &[CString],
+        environment: &[CString],
+    ) -> nix::Result<Pid> {
         let mut files = PosixSpawnFileActions::init()?;
         files.add_dup2(self.runner_input.as_raw_fd(), 0)?;
         // Both streams share the pipe, which keeps their lines in order.
@@ -102,11 +106,8 @@ impl Relay {
         let mut attributes = PosixSpawnAttr::init()?;
         attributes.set_sigmask(&handled_signals().thread_swap_mask(SigmaskHow::SIG_BLOCK)?)?;
         attributes.set_flags(PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK)?;
-        let environment = std::env::vars_os()
-            .map(|(name, value)| CString::new([name.as_bytes(), b"=", value.as_bytes()].concat()))
-            .chain(self.reports.has_exit_status.then(|| Ok(guest_reports::ENVIRONMENT.to_owned())))
-            .collect::<Result<Vec<_>, NulError>>()
-            .map_err(|_| nix::Error::EINVAL)?;
+        let own = self.reports.has_exit_status.then(|| guest_reports::ENVIRONMENT.to_owned());
+        let environment: Vec<CString> = environment.iter().cloned().chain(own).collect();
         posix_spawn(path.as_c_str(), &files, &attributes, arguments, &environment)
     }
 

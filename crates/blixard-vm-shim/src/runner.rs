@@ -1,6 +1,7 @@
 //! Starts a VM's runner, after writing its identity disk.
 
-use std::ffi::{CString, NulError};
+use std::ffi::{CStr, CString, NulError};
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -21,7 +22,12 @@ pub enum RunnerError {
 }
 
 /// Runs `program` under the console relay, and ends as it did. Without a relay, `program` replaces this process.
-pub fn run(program: &str, arguments: &[&str]) -> Result<ExitCode, RunnerError> {
+/// `variables` are added to its environment.
+pub fn run(program: &str, arguments: &[&str], variables: &[&CStr]) -> Result<ExitCode, RunnerError> {
+    let inherited = std::env::vars_os()
+        .map(|(name, value)| CString::new([name.as_bytes(), b"=", value.as_bytes()].concat()));
+    let environment = inherited.chain(variables.iter().map(|&variable| Ok(variable.to_owned())));
+    let environment = environment.collect::<Result<Vec<_>, _>>()?;
     let path = CString::new(program)?;
     let arguments = std::iter::once(&program).chain(arguments).map(|argument| CString::new(*argument));
     let arguments = arguments.collect::<Result<Vec<_>, _>>()?;
@@ -31,12 +37,12 @@ pub fn run(program: &str, arguments: &[&str]) -> Result<ExitCode, RunnerError> {
         .map(|directory| Relay::new(Path::new(&directory), Path::new(program)))
     {
         Some(Ok(relay)) => {
-            let runner = relay.spawn(&path, &arguments).map_err(failed)?;
+            let runner = relay.spawn(&path, &arguments, &environment).map_err(failed)?;
             return Ok(relay.run(runner));
         }
         Some(Err(error)) => crate::log(&format_args!("starting without an interactive console: {error}")),
         None => {}
     }
-    let Err(cause) = nix::unistd::execv(&path, &arguments);
+    let Err(cause) = nix::unistd::execve(&path, &arguments, &environment);
     Err(failed(cause))
 }

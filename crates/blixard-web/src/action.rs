@@ -1,8 +1,9 @@
 //! The changes that the dashboard can make. Each is one API call, and has an equivalent command.
 
 use blixard_proto::v1::{
-    Admission, CancelTaskRequest, ControlDeploymentRequest, DeployEvent, Desired, RestartVmRequest,
-    RollbackRequest, RollbackVmRequest, RunTaskRequest, SetAdmissionRequest, SetDesiredRequest, deploy_event,
+    Admission, CancelTaskRequest, ControlDeploymentRequest, DeployEvent, Desired, MoveVmRequest,
+    MoveVolumesRequest, RestartVmRequest, RollbackRequest, RollbackVmRequest, RunTaskRequest,
+    SetAdmissionRequest, SetDesiredRequest, deploy_event,
 };
 use blixard_types::{NodeName, VmId};
 use tonic::{Response, Status, Streaming};
@@ -14,12 +15,14 @@ pub(crate) enum Action {
     Start(VmId),
     Stop(VmId),
     Restart(VmId),
+    Move(VmId),
     RollBackVm(VmId, u64),
     RunTask(VmId),
     CancelTask(VmId),
     Cordon(NodeName),
     Uncordon(NodeName),
     Drain(NodeName),
+    MoveVolumes(NodeName),
     Promote(u64),
     Pause(u64),
     Resume(u64),
@@ -37,6 +40,8 @@ impl Action {
             "start" => Self::Start(subject.parse().ok()?),
             "stop" => Self::Stop(subject.parse().ok()?),
             "restart" => Self::Restart(subject.parse().ok()?),
+            "move" => Self::Move(subject.parse().ok()?),
+            "move-volumes" => Self::MoveVolumes(subject.parse().ok()?),
             "rollback-vm" => {
                 let (vm, generation) = subject.rsplit_once('/')?;
                 Self::RollBackVm(vm.parse().ok()?, number(generation)?)
@@ -60,6 +65,8 @@ impl Action {
             Self::Start(vm) => format!("blixard vm start {vm}"),
             Self::Stop(vm) => format!("blixard vm stop {vm}"),
             Self::Restart(vm) => format!("blixard vm restart {vm}"),
+            Self::Move(vm) => format!("blixard vm move {vm}"),
+            Self::MoveVolumes(node) => format!("blixard node drain {node} --move-volumes"),
             Self::RollBackVm(vm, generation) => format!("blixard vm rollback {vm} {generation}"),
             Self::RunTask(vm) => format!("blixard task run {vm}"),
             Self::CancelTask(vm) => format!("blixard task cancel {vm}"),
@@ -94,6 +101,15 @@ impl Action {
             Self::Restart(vm) => {
                 api.vms().restart(RestartVmRequest { vm: vm.to_string(), ..Default::default() }).await?;
             }
+            Self::Move(vm) => {
+                api.operations().r#move(MoveVmRequest { vm: vm.to_string(), ..Default::default() }).await?;
+                return Ok("backups".to_owned());
+            }
+            Self::MoveVolumes(node) => {
+                let request =
+                    MoveVolumesRequest { node: node.to_string(), max_parallel: 1, ..Default::default() };
+                api.operations().move_volumes(request).await?;
+            }
             Self::RunTask(vm) => {
                 api.tasks().run(RunTaskRequest { vm: vm.to_string(), ..Default::default() }).await?;
             }
@@ -125,11 +141,17 @@ impl Action {
 
     pub(crate) fn subject_page(&self) -> String {
         match self {
-            Self::Start(vm) | Self::Stop(vm) | Self::Restart(vm) | Self::RollBackVm(vm, _) => {
+            Self::Start(vm)
+            | Self::Stop(vm)
+            | Self::Restart(vm)
+            | Self::Move(vm)
+            | Self::RollBackVm(vm, _) => {
                 format!("vms/{vm}")
             }
             Self::RunTask(vm) | Self::CancelTask(vm) => format!("vms/{vm}/runs"),
-            Self::Cordon(node) | Self::Uncordon(node) | Self::Drain(node) => format!("nodes/{node}"),
+            Self::Cordon(node) | Self::Uncordon(node) | Self::Drain(node) | Self::MoveVolumes(node) => {
+                format!("nodes/{node}")
+            }
             Self::Promote(number)
             | Self::Pause(number)
             | Self::Resume(number)

@@ -15,10 +15,12 @@ use blixard_core::model::{HostPolicy, NodeFacts, Sharing};
 use blixard_core::ports::BoxFuture;
 use blixard_core::store::disk_reserve::Space;
 use blixard_host::DiskGauge;
+use blixard_types::Sha256Hash;
 use blixard_types::spec::{Hypervisor, LABEL_LAN};
 
 use crate::config::{Config, uses};
 
+const CPU_MODEL_MAX: usize = 80;
 const MIB_IN_KIB: u64 = 1024;
 /// Maximum directory depth when measuring the disk usage of VMs.
 const DEPTH_MAX: usize = 8;
@@ -46,7 +48,29 @@ pub(crate) fn facts(config: &Config) -> NodeFacts {
         shared: config.host.shared(),
         machine_version: SUPPORTED_VERSIONS.newest,
         restart_lease_ms: config.fencing.restart_lease_ms(),
+        cpu: cpu(&fs::read_to_string("/proc/cpuinfo").unwrap_or_default()),
     }
+}
+
+/// The model of the first CPU, and a digest of what a guest with `-cpu host` may depend on. The keys are those of x86-64
+/// and of AArch64.
+fn cpu(cpuinfo: &str) -> String {
+    let value = |key: &str| {
+        let mut fields = cpuinfo.lines().filter_map(|line| line.split_once(':'));
+        fields.find(|(name, _)| name.trim() == key).map(|(_, value)| value.trim())
+    };
+    let Some((model, flags)) =
+        value("model name").or(value("CPU part")).zip(value("flags").or(value("Features")))
+    else {
+        return String::new();
+    };
+    let details = ["vendor_id", "cpu family", "model", "address sizes", "CPU implementer"]
+        .into_iter()
+        .filter_map(value);
+    let parts: Vec<&str> = details.chain(flags.split_whitespace().collect::<BTreeSet<_>>()).collect();
+    let Sha256Hash([first, second, third, fourth, ..]) = Sha256Hash::of(parts.join(" ").as_bytes());
+    let model: String = model.chars().take(CPU_MODEL_MAX).collect();
+    format!("{model} (features {:08x})", u32::from_be_bytes([first, second, third, fourth]))
 }
 
 fn policy(config: &Config) -> HostPolicy {

@@ -42,6 +42,10 @@ impl Hypervisor for FakeHypervisor {
     fn resume(&self, guest: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>> {
         Box::pin(std::future::ready(self.with(&guest.vm, |guest| guest.is_paused = guest.is_disk_full)))
     }
+
+    fn activate(&self, guest: RunningGuest) -> BoxFuture<'_, Result<bool, HypervisorError>> {
+        Box::pin(std::future::ready(self.with(&guest.vm, |guest| std::mem::take(&mut guest.is_paused))))
+    }
 }
 
 #[cfg(test)]

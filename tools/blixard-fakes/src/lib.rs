@@ -9,6 +9,7 @@ pub mod ingress;
 pub mod journal;
 pub mod lease_watchdog;
 pub mod meter;
+pub mod migration;
 pub mod networks;
 pub mod nix;
 pub mod peers;

@@ -82,6 +82,7 @@ fn facts(shared: &Shared) -> NodeFacts {
         policy: HostPolicy::default(),
         shared: [].into(),
         machine_version: SUPPORTED_VERSIONS.newest,
+        cpu: "cpu".to_owned(),
         restart_lease_ms: if shared.profile.has_planned_outages() {
             crate::outages::RESTART_LEASE_MS
         } else {

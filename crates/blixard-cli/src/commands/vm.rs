@@ -9,6 +9,7 @@ mod history;
 mod host_key;
 pub(super) mod list;
 pub(super) mod logs;
+mod moves;
 mod rollback;
 mod scale;
 mod show;
@@ -75,6 +76,15 @@ pub(crate) enum VmCommand {
     /// The replicas of a group restart one at a time. If one does not become healthy, the rest are not restarted.
     #[command(after_help = "Example:\n  blixard vm restart shop/web")]
     Restart(ChangeArgs),
+    /// Move a VM and its local volumes to another host.
+    ///
+    /// The volumes are copied and verified while the guest runs. A live move keeps the guest's memory, its address and
+    /// its connections to other VMs. Otherwise the guest is down for a shutdown and a boot. A VM that is stopped, or does
+    /// not run under QEMU, is copied while it is stopped. If the move fails, the VM stays on its host.
+    #[command(
+        after_help = "Examples:\n  blixard vm move shop/db --dry-run\n  blixard vm move shop/db --to n2 --live"
+    )]
+    Move(moves::MoveArgs),
     /// List a VM's generations with their outcome and deployment, newest first. Up to ten are kept.
     #[command(after_help = "Example:\n  blixard vm history hello")]
     History {
@@ -153,6 +163,7 @@ impl VmCommand {
             | Self::Explain { vm, .. }
             | Self::History { vm }
             | Self::Diff(DiffArgs { vm, .. })
+            | Self::Move(moves::MoveArgs { vm, .. })
             | Self::HostKey { vm }
             | Self::Console { vm, .. } => Some(&vm.vm),
             Self::Start(args) | Self::Stop { change: args, .. } | Self::Restart(args) => args.single(),
@@ -186,6 +197,7 @@ async fn run_on_vms(session: &mut Session<'_>, command: &VmCommand) -> Result {
             change::run(session, change, if *force { Action::Kill } else { Action::Stop }).await
         }
         VmCommand::Restart(args) => change::run(session, args, Action::Restart).await,
+        VmCommand::Move(args) => moves::run(session, args).await,
         VmCommand::History { vm } => history::run(session, &vm.vm).await,
         VmCommand::Diff(args) => diff::run(session, args).await,
         VmCommand::HostKey { vm } => host_key::run(session, &vm.vm).await,
@@ -202,6 +214,7 @@ async fn run_on_vms(session: &mut Session<'_>, command: &VmCommand) -> Result {
 async fn run_on_group(session: &mut Session<'_>, mut command: VmCommand, group: &Group) -> Result {
     match &mut command {
         VmCommand::Show { .. } => return show::run_on_group(session, group),
+        VmCommand::Move(args) => return Err(moves::needs_replica(&args.vm.vm)),
         VmCommand::History { .. } => return history::run_on_group(session, group),
         VmCommand::Explain { stale, .. } => return explain::run_on_group(session, group, stale.stale).await,
         VmCommand::Logs(args) => return logs::run_on_group(session, args, group).await,

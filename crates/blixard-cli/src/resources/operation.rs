@@ -1,7 +1,7 @@
 //! A long operation in JSON output, and its progress and result as text.
 
 use blixard_proto::v1::{self, OperationKind, OperationPhase, OperationStatus};
-use blixard_view::{Label as _, one_line, operation_progress, short_backup_id, size};
+use blixard_view::{Label as _, move_route, one_line, operation_progress, short_backup_id, size};
 use serde::Serialize;
 
 use crate::output::json::some;
@@ -12,7 +12,7 @@ use crate::terminal::progress::{Reporter, bar};
 pub(crate) struct Operation {
     id: u64,
     vm: String,
-    /// `snapshot`, `export`, `backup`, `restore`, `rehearsal` or `verification`.
+    /// `snapshot`, `export`, `backup`, `restore`, `rehearsal`, `verification` or `move`.
     kind: &'static str,
     /// `running`, `succeeded`, `failed` or `cancelled`.
     status: &'static str,
@@ -34,6 +34,11 @@ pub(crate) struct Operation {
     added_bytes: Option<u64>,
     kept_snapshot: Option<String>,
     temporary_vm: Option<String>,
+    from_node: Option<String>,
+    to_node: Option<String>,
+    /// For a move: `live`, `restart` or `offline`.
+    method: Option<&'static str>,
+    hypervisor_downtime_ms: Option<u64>,
 }
 
 impl From<v1::Operation> for Operation {
@@ -42,6 +47,10 @@ impl From<v1::Operation> for Operation {
             kind: operation.kind().label(),
             status: operation.status().label(),
             phase: operation.phase().label(),
+            method: (operation.kind() == OperationKind::Move).then(|| operation.method().label()),
+            hypervisor_downtime_ms: operation.hypervisor_downtime_ms,
+            from_node: some(operation.from_node),
+            to_node: some(operation.to_node),
             id: operation.id,
             vm: operation.vm,
             committed: operation.committed,
@@ -108,6 +117,7 @@ pub(crate) fn outcome(operation: &v1::Operation) -> String {
         (OperationStatus::Cancelled, _) => return format!("{kind} {id} of {vm} was cancelled: {reason}"),
         (OperationStatus::Failed, _) => return format!("{kind} {id} of {vm} has failed: {reason}"),
         (_, OperationKind::Snapshot) => format!("created snapshot {snapshot}"),
+        (_, OperationKind::Move) => format!("moved {}", move_route(operation)),
         (_, OperationKind::Backup) => {
             format!(
                 "created backup {backup} in {repository}, which grew by {}",

@@ -10,6 +10,7 @@ use super::vm::vm;
 
 pub(super) fn nodes() -> ListNodesResponse {
     let facts = NodeFacts {
+        cpu: String::new(),
         cpus: 16,
         memory_mib: 65_536,
         system: "x86_64-linux".to_owned(),

@@ -5,6 +5,7 @@
 
 mod backup;
 mod install;
+mod moves;
 mod operation;
 mod rehearsal;
 mod snapshot;
@@ -13,8 +14,8 @@ mod trial;
 use blixard_types::{DaemonId, NodeId, OperationId, VmId};
 
 use super::ApplyContext;
-use crate::model::command::{DataCommand, DataReport, OperationRequest, Outcome};
-use crate::model::data::OperationResult;
+use crate::model::command::{DataCommand, DataReport, OperationRequest, Outcome, PhaseStatus};
+use crate::model::data::{Operation, OperationPhase, OperationResult};
 use crate::model::rejection::{DataRejection as Refused, Rejection};
 use crate::model::{ClusterState, Feature};
 
@@ -23,6 +24,23 @@ const REASON_MAX_BYTES: usize = 2000;
 
 fn cut(reason: &str) -> String {
     reason.get(..reason.floor_char_boundary(REASON_MAX_BYTES)).unwrap_or_default().to_owned()
+}
+
+/// Whether a host executes this phase of an operation now. Either host of a move may report a failure until the commit.
+fn may_report(operation: &Operation, node: NodeId, phase: OperationPhase, status: &PhaseStatus) -> bool {
+    let is_current = operation.phase == phase;
+    match operation.pending_move() {
+        Some(moved) if matches!(status, PhaseStatus::Failed(_)) => [moved.from, moved.to].contains(&node),
+        Some(moved) if phase == OperationPhase::Preparing => is_current && node == moved.to,
+        Some(moved) => is_current && node == moved.from && moved.method.transfer_phases().contains(&phase),
+        None => {
+            let waits = matches!(
+                phase,
+                OperationPhase::Stopping | OperationPhase::Booting | OperationPhase::Removing
+            );
+            is_current && !waits && operation.node == Some(node)
+        }
+    }
 }
 
 impl ClusterState {
@@ -41,6 +59,9 @@ impl ClusterState {
             DataCommand::Begin { vm, request } => {
                 let operation = self.plan_operation(vm, request)?;
                 self.check_rollback_with_data(&operation, context)?;
+                if operation.as_move().is_some() {
+                    self.take_epoch(vm);
+                }
                 return Ok(self.begin_operation(operation, context));
             }
             DataCommand::Cancel { operation, failure } => {
@@ -99,8 +120,7 @@ impl ClusterState {
             DataReport::SnapshotGone { vm, snapshot } => Ok(self.snapshot_gone(vm, snapshot, node, context)?),
             DataReport::Phase { operation, phase, status } => {
                 let mut open = self.data.operations.values();
-                let found =
-                    open.find(|open| (open.id, open.phase, open.node) == (*operation, *phase, Some(node)));
+                let found = open.find(|open| open.id == *operation && may_report(open, node, *phase, status));
                 let vm = found.ok_or(Refused::Outdated)?.vm.clone();
                 Ok(self.report_phase(&vm, status, context)?)
             }

@@ -52,12 +52,17 @@ impl ClusterState {
                 let before = std::mem::take(&mut self.fencing.quarantine);
                 Ok(if before == Quarantine::Over { Outcome::Unchanged } else { context.changed() })
             }
-            FenceCommand::Drain { node, max_parallel, within_ms } => {
+            FenceCommand::Drain { node, max_parallel, within_ms, moves_volumes } => {
                 let deadline = within_ms.map(|ms| UnixMillis(context.at.0.saturating_add(ms)));
-                self.set_eligibility(node, Eligibility::Draining { max_parallel, deadline }, context)
+                self.set_eligibility(
+                    node,
+                    Eligibility::Draining { max_parallel, deadline },
+                    moves_volumes,
+                    context,
+                )
             }
             FenceCommand::SetEligibility { node, eligibility } => {
-                self.set_eligibility(node, eligibility, context)
+                self.set_eligibility(node, eligibility, false, context)
             }
             FenceCommand::PauseFailover { server } => self.pause_failover(server, context),
             FenceCommand::ResumeFailover { server } => Ok(self.resume_failover(server, context)),
@@ -284,13 +289,14 @@ impl ClusterState {
         &mut self,
         node: NodeId,
         eligibility: Eligibility,
+        moves_volumes: bool,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let host = self.known_node(node)?;
-        if host.eligibility == eligibility {
+        if (host.eligibility, host.moves_volumes) == (eligibility, moves_volumes) {
             return Ok(Outcome::Unchanged);
         }
-        host.eligibility = eligibility;
+        (host.eligibility, host.moves_volumes) = (eligibility, moves_volumes);
         self.note(context, EventKind::EligibilitySet { node, eligibility });
         Ok(context.changed())
     }

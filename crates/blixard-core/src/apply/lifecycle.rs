@@ -37,6 +37,18 @@ impl ClusterState {
         if epoch != vm.last_epoch.next() {
             return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch });
         }
+        self.assign(id, node, epoch, context)
+    }
+
+    /// Places a VM that has no placement, at an epoch that it has never run in.
+    pub(super) fn assign(
+        &mut self,
+        id: &VmId,
+        node: NodeId,
+        epoch: Epoch,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        let vm = self.existing_vm(id)?;
         if let Some(open) = self.held_by(id) {
             return Err(DataRejection::Busy {
                 vm: id.clone(),
@@ -207,6 +219,7 @@ impl ClusterState {
                 self.begin_surge(id, vm.target, Surge::Move { from: node }, context);
                 self.mark_move_started(id);
                 self.note(context, EventKind::MoveRequested { vm: id.clone(), node });
+                self.begin_relocation(id, node, context);
                 return Ok(context.changed());
             }
         }
@@ -215,6 +228,7 @@ impl ClusterState {
         (vm.restart, vm.moves_from, vm.balances) = (vm.restart.requested(), Some(node), !drained);
         self.mark_move_started(id);
         self.note(context, EventKind::MoveRequested { vm: id.clone(), node });
+        self.begin_relocation(id, node, context);
         Ok(context.changed())
     }
 

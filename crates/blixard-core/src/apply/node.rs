@@ -96,6 +96,9 @@ impl ClusterState {
         if !self.has(Feature::HostVersions) {
             (facts.machine_version, facts.restart_lease_ms) = (StateMachineVersion::UNNUMBERED, 0);
         }
+        if !self.has(Feature::Moves) {
+            facts.cpu.clear();
+        }
         let node = self.nodes.get_mut(&id).ok_or(Rejection::UnknownNode { node: id })?;
         let same =
             |session: &Session| session.daemon == daemon && session.boot == boot && session.facts == facts;

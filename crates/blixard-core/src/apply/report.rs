@@ -30,6 +30,9 @@ impl ClusterState {
             _ => {}
         }
         let id = &self.instance_name(id);
+        if let Some(outcome) = self.report_arrival(id, (node, epoch), report, context) {
+            return Ok(outcome);
+        }
         if let VmReport::Prefetched { generation, last_error } = report {
             let result = PrefetchResult { generation: *generation, last_error: last_error.as_deref() };
             return self.record_standby_copy(id, node, epoch, result, context);
@@ -132,6 +135,9 @@ impl ClusterState {
         vm.came_from = None;
         vm.booted = vm.booted.or(adopted_from);
         self.mark_volumes_created(id, node, generation);
+        if *health == HealthStatus::Healthy {
+            self.delete_superseded(id, context);
+        }
         let outcome = self.reach(id, epoch, reached, context);
         match health {
             HealthStatus::Unhealthy { reason } if is_target => {

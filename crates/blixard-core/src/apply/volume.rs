@@ -123,7 +123,7 @@ impl ClusterState {
     pub(super) fn discard_volumes(&mut self, id: &VmId, context: ApplyContext) {
         let mut going = Vec::new();
         for (name, image) in
-            self.images_of_mut(id).filter(|(_, image)| image.disposition == VolumeDisposition::Keep)
+            self.images_of_mut(id).filter(|(_, image)| image.disposition != VolumeDisposition::Delete)
         {
             image.disposition = VolumeDisposition::Delete;
             going.push((name.clone(), image.node));
@@ -158,7 +158,7 @@ impl ClusterState {
     }
 
     /// Removes these volumes of a VM from the cluster state, and returns their records.
-    fn take_volumes(&mut self, id: &VmId, names: &[VolumeName]) -> Vec<(VolumeName, Volume)> {
+    pub(super) fn take_volumes(&mut self, id: &VmId, names: &[VolumeName]) -> Vec<(VolumeName, Volume)> {
         let Some(records) = self.volumes.get_mut(id) else { return Vec::new() };
         let taken = names.iter().filter_map(|name| records.remove_entry(name)).collect();
         if records.is_empty() {

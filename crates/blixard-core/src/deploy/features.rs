@@ -5,6 +5,13 @@ use crate::model::command::DeployRollout;
 use crate::model::{ClusterState, Feature, NamedFlake};
 use crate::rules::upgrade::NeedsUpgrade;
 
+/// Removes `liveMigration`, which most guests have by default, while some server does not know it. Returns whether any
+/// spec was altered.
+pub fn omit_live_migration(state: &ClusterState, vms: &mut [ValidatedVm]) -> bool {
+    let unsupported = vms.iter_mut().filter(|vm| vm.spec.live_migration && !state.has(Feature::MoveKeys));
+    unsupported.map(|vm| vm.spec.live_migration = false).count() > 0
+}
+
 /// Fails with the first key of a VM, or output of the flake, that some server does not support.
 pub fn check(
     state: &ClusterState,

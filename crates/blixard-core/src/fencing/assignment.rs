@@ -5,6 +5,7 @@
 
 pub mod data;
 mod index;
+mod moves;
 mod standby;
 pub mod trace;
 
@@ -12,12 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use blixard_types::network::AddressRange;
-use blixard_types::spec::{Account, NetworkMode};
+use blixard_types::spec::{Account, MovePolicy, NetworkMode};
 use blixard_types::{
     ClosureRef, DeploymentId, Epoch, GenerationNumber, NodeId, Sha256Hash, Spec, VmId, VolumeName,
 };
 
-use crate::model::{ClusterState, Creation, Presence, Run, Vm, Volume, VolumeDisposition};
+use crate::model::data::OperationPhase;
+use crate::model::{ClusterState, Creation, InPartition, Presence, Run, Vm, Volume, VolumeDisposition};
 
 pub use index::{AffectedHosts, Index};
 pub use standby::{StandbyCopy, WantedClosure};
@@ -67,6 +69,9 @@ pub struct Assignment {
 pub enum Intent {
     /// Run the VM.
     Run(Box<RunIntent>),
+    /// Start a hypervisor that receives the guest's memory from another host. The epoch is only reserved, so the guest
+    /// must not execute (lease rule R17).
+    Receive(Box<RunIntent>),
     /// Stop the VM and report the stop, which ends this placement of the VM.
     Stop,
     /// Stop the VM immediately, without a graceful shutdown.
@@ -189,7 +194,9 @@ impl Index {
     }
 
     fn assign(&self, state: &ClusterState, id: &VmId, vm: &Vm, host: NodeId, set: &mut AssignmentSet) {
-        let (name, copy, spare) = (state.instance_name(id), self.copy(state, vm, host), state.spare_name(id));
+        let (name, spare) = (state.instance_name(id), state.spare_name(id));
+        let copy = self.arriving_copy(state, id, host).or_else(|| self.copy(state, vm, host));
+        set.assignments.extend(self.reservation(state, id, host).map(|reserved| (name.clone(), reserved)));
         if [vm.last_host, vm.came_from].contains(&Some(host)) || copy.is_some() && spare.is_some() {
             // A GC root has the name of the instance for which it was made.
             for name in
@@ -212,39 +219,51 @@ impl Index {
     }
 
     fn intent(&self, state: &ClusterState, id: &VmId, vm: &Vm, host: NodeId) -> Intent {
-        if vm.kill_epoch == Some(vm.last_epoch) {
+        let is_sealed =
+            state.data.pending_move(id).is_some_and(|(open, _)| open.phase == OperationPhase::Switching);
+        if is_sealed || vm.kill_epoch == Some(vm.current_epoch()) {
             return Intent::Kill;
         }
         // A withdrawn replica keeps running until its clients have left.
         let runs = vm.should_keep_placement() || state.rollouts.withdrawn.contains_key(id);
-        let run = vm.target_generation().zip(state.target_spec(vm)).filter(|_| runs);
-        let run = run.filter(|(_, spec)| state.has_volumes(id, spec, host) && !state.needs_own_name(id, vm));
-        run.map_or(Intent::Stop, |(generation, spec)| {
-            let (generation, closure) = (vm.target, generation.closure.clone());
-            let sources = self.sources(state, &closure, host);
-            let volumes = volumes(state, id, spec);
-            let network = Attachment::of(state, id, spec);
-            let mut spec = spec.clone();
-            spec.placement.on_partition = vm.in_partition.for_host(&spec);
-            if let Some(run) = vm.task.current().filter(|run| !run.arguments.is_empty()) {
-                spec.arguments = Some(run.arguments.clone());
-            }
-            let owner = state.owner_of(id);
-            if let Some(identity) = spec.identity.as_mut().filter(|_| state.instance_name(id) != *owner) {
-                let (host_name, machine_id) = (identity.host_name_of(owner), identity.machine_id_of(owner));
-                (identity.host_name, identity.machine_id) = (Some(host_name), Some(machine_id));
-            }
-            let continues = state.continued_generation(vm);
-            Intent::Run(Box::new(RunIntent {
-                generation,
-                closure,
-                spec,
-                sources,
-                volumes,
-                network,
-                continues,
-            }))
-        })
+        let has_volumes = state.target_spec(vm).is_some_and(|spec| state.has_volumes(id, spec, host));
+        if !runs || !has_volumes || state.needs_own_name(id, vm) {
+            return Intent::Stop;
+        }
+        self.run_intent(state, id, host, vm.in_partition).map_or(Intent::Stop, Intent::Run)
+    }
+
+    fn run_intent(
+        &self,
+        state: &ClusterState,
+        id: &VmId,
+        host: NodeId,
+        in_partition: InPartition,
+    ) -> Option<Box<RunIntent>> {
+        let vm = state.vms.get(id)?;
+        let (closure, mut spec) = (vm.target_generation()?.closure.clone(), state.target_spec(vm)?.clone());
+        let (volumes, network) = (volumes(state, id, &spec), Attachment::of(state, id, &spec));
+        spec.placement.on_partition = in_partition.for_host(&spec);
+        // Older hosts cannot read these keys, and no host needs them.
+        (spec.live_migration, spec.placement.move_policy) = (false, MovePolicy::Auto);
+        if let Some(run) = vm.task.current().filter(|run| !run.arguments.is_empty()) {
+            spec.arguments = Some(run.arguments.clone());
+        }
+        let owner = state.owner_of(id);
+        if let Some(identity) = spec.identity.as_mut().filter(|_| state.instance_name(id) != *owner) {
+            let (host_name, machine_id) = (identity.host_name_of(owner), identity.machine_id_of(owner));
+            (identity.host_name, identity.machine_id) = (Some(host_name), Some(machine_id));
+        }
+        let (sources, continues) = (self.sources(state, &closure, host), state.continued_generation(vm));
+        Some(Box::new(RunIntent {
+            generation: vm.target,
+            closure,
+            spec,
+            sources,
+            volumes,
+            network,
+            continues,
+        }))
     }
 
     /// The cluster nodes that have or had a closure, most likely first. A builder keeps the closure as long as the

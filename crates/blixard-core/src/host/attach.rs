@@ -17,6 +17,9 @@ use crate::network::plan::link_name;
 use crate::ports::taps::add_tap_arguments;
 use crate::ports::units::GuestNamespace;
 
+/// The host's end of every link has this address, so that a guest's neighbour table stays valid when it moves live.
+const GATEWAY_MAC: &str = "02:62:6c:78:00:02";
+
 /// A VM wants to be on the LAN, and its host does not offer that.
 #[derive(Debug, thiserror::Error)]
 #[error("the VM has `network.mode = \"lan\"`, but this host does not set `network.lan` to an interface")]
@@ -73,7 +76,11 @@ pub fn namespace(
     match attachment {
         Attachment::None => {}
         Attachment::Lan { .. } if spec.isolated => {}
-        Attachment::Cluster { address, range } => setup.extend(routed(&name, address, range, spec.isolated)),
+        Attachment::Cluster { address, range } => {
+            setup.extend(
+                routed(&name, address, range, spec.isolated).into_iter().chain(connection(attachment)),
+            );
+        }
         Attachment::Lan { mac } => setup.extend(on_lan(&name, &mac_text(mac), lan.ok_or(NoLan)?)),
     }
     // The kernel empties a deleted namespace later, so delete the link first: the next start may reuse its name.
@@ -102,15 +109,25 @@ fn routed(namespace: &str, address: Ipv4Addr, range: AddressRange, is_isolated: 
     );
     vec![
         words(&format!(
-            "ip link add {link} mtu {GUEST_MTU} type veth peer name outer mtu {GUEST_MTU} netns {namespace}"
+            "ip link add {link} mtu {GUEST_MTU} address {GATEWAY_MAC} type veth peer name outer mtu {GUEST_MTU} netns {namespace}"
         )),
         join_links(namespace, &filter),
         words(&format!("ip -n {namespace} link set outer addrgenmode none up")),
         // Lets a published port answer on 127.0.0.1.
         words(&format!("sysctl -q -w net.ipv4.conf.{link}.route_localnet=1")),
-        // The daemon may have added the address already, to repair the link.
+        words(&format!("ip link set {link} addrgenmode none")),
+        // The daemon brings a link up once it has this address, and the network map places its VM on this host.
         words(&format!("ip address replace {}/32 dev {link}", range.gateway())),
-        words(&format!("ip link set {link} addrgenmode none up")),
+    ]
+}
+
+/// The commands that connect a VM's namespace to its host. A reserved epoch starts without them.
+#[must_use]
+pub fn connection(attachment: Attachment) -> Vec<Vec<String>> {
+    let Attachment::Cluster { address, .. } = attachment else { return Vec::new() };
+    let link = link_name(address);
+    vec![
+        words(&format!("ip link set {link} up")),
         words(&format!("ip route replace {address}/32 dev {link}")),
     ]
 }

@@ -120,7 +120,8 @@ impl HostLease {
     pub fn allows(&self, action: &Action, now: BootMillis) -> bool {
         let not_yet = *self.lease_status(now) == LeaseStatus::NotYet;
         match action {
-            Action::Start { run, .. } => {
+            Action::Activate { .. } => !is_over(self.term, now),
+            Action::Start { run, .. } | Action::Receive { run, .. } => {
                 !is_over(self.term, now) && (!not_yet || run.spec.keeps_in_partition())
             }
             Action::Stop(StopCause::Ended(ended))

@@ -71,6 +71,11 @@ impl HostLayout {
         format!("{}/{}", self.epochs_dir, RunUnitName::of(vm))
     }
 
+    /// Path of the file that records the reserved epoch of the VM that a grant has assigned last.
+    pub fn activation_mark(&self, vm: &VmId) -> String {
+        format!("{}.active", self.epoch_mark(vm).trim_end_matches(".service"))
+    }
+
     /// The directory for a VM's sockets.
     pub fn vm_runtime_dir(&self, vm: &VmId) -> String {
         format!("{}/{}/{}", self.runtime_dir, vm.tenant(), vm.name())

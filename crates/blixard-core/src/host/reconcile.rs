@@ -6,6 +6,7 @@
 //! The plan is level-triggered. It depends on the current state and never on events, so the next pass repairs a lost
 //! signal, a lost report or a daemon restart.
 
+mod arrival;
 mod cleanup;
 mod ended;
 mod health;
@@ -27,6 +28,7 @@ use crate::model::VmReport;
 use crate::ports::units::{GracefulStop, ObservedUnit};
 use crate::time::BootMillis;
 
+pub use arrival::awaits_activation;
 pub use cleanup::VmFiles;
 pub use ended::{Ended, Exit};
 pub use memory::{ActiveSpell, Started, VmMemory};
@@ -52,6 +54,10 @@ pub enum Action {
     },
     /// Verify the VM's closure, give it a GC root, and start the VM's systemd unit.
     Start { epoch: Epoch, run: Box<RunIntent> },
+    /// Like `Start`, but the hypervisor only waits for the guest's memory, and its link stays down.
+    Receive { epoch: Epoch, run: Box<RunIntent> },
+    /// Let a hypervisor that was started by `Receive` execute its guest.
+    Activate { epoch: Epoch },
     /// Cancel the VM's start, and stop anything that it has launched.
     CancelStart,
     /// Stop the VM's systemd unit, and wait until no process is left.
@@ -148,7 +154,7 @@ pub fn plan(
 
 fn is_wanted(assignment: Option<&Assignment>, epoch: Epoch, generation: GenerationNumber) -> bool {
     assignment.is_some_and(|assignment| match &assignment.intent {
-        Intent::Run(run) => assignment.epoch == epoch && run.generation == generation,
+        Intent::Run(run) | Intent::Receive(run) => assignment.epoch == epoch && run.generation == generation,
         Intent::Stop | Intent::Kill | Intent::Unreadable(_) => false,
     })
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::lease_watchdog::{ENV_LEASE, LeaseName, StartUnder};
+use blixard_types::lease_watchdog::{ENV_LEASE, ENV_RESERVED, LeaseName, StartUnder};
 use blixard_types::spec::{
     Account, ENV_AGENT, ENV_ARGUMENTS, ENV_IDENTITY, Identity, Interface, InterfaceKind, KvmUse, OnPartition,
     VmKind, Volume, encode_arguments,
@@ -129,6 +129,17 @@ pub fn run_unit(
         tap_removals: Vec::new(),
         namespace: None,
     }
+}
+
+/// Turns a VM's unit into that of a reserved epoch. Its runner waits for the guest's memory, and has no network.
+#[must_use]
+pub fn reserved(mut unit: TransientUnit, vm: &VmId, run: &RunIntent, layout: &HostLayout) -> TransientUnit {
+    unit.environment.insert(ENV_RESERVED.to_owned(), layout.activation_mark(vm));
+    if let Some(namespace) = &mut unit.namespace {
+        let connection = attach::connection(run.network);
+        namespace.setup.retain(|command| !connection.contains(command));
+    }
+    unit
 }
 
 fn slice(vm: &VmId, kept: bool) -> String {

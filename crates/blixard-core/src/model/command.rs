@@ -31,7 +31,7 @@ use crate::model::{
 };
 use crate::time::UnixMillis;
 pub use access::AccessCommand;
-pub use data::{DataCommand, DataReport, Download, OperationRequest, PhaseResult, PhaseStatus};
+pub use data::{DataCommand, DataReport, Download, MoveRequest, OperationRequest, PhaseResult, PhaseStatus};
 pub use fence::FenceCommand;
 pub use ingress::IngressCommand;
 pub use network::NetworkCommand;

@@ -2,6 +2,7 @@
 //! with their data. The images themselves stay on the hosts and in the repositories.
 
 mod backup;
+mod moves;
 mod operation;
 mod repository;
 mod snapshot;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::ClusterState;
 
 pub use backup::{BackupFailure, BackupStatus, Protected, StoredBackup, Uploaded};
+pub use moves::{Move, MoveMethod};
 pub use operation::{
     Image, Images, Operation, OperationEnd, OperationKind, OperationPhase, OperationResult, Progress, Source,
 };

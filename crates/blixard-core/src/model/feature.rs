@@ -4,7 +4,7 @@
 //! released feature never changes. Versions 1 and 9 were released, and 2 to 8 occur only in logs of test clusters.
 
 use blixard_types::Spec;
-use blixard_types::spec::{Check, OnPartition};
+use blixard_types::spec::{Check, MovePolicy, OnPartition};
 
 use super::ClusterState;
 use super::command::{
@@ -116,6 +116,8 @@ features! {
         TaskTimeout: "`timeoutMs`",
         TaskArguments: "`arguments`",
         JournalQueries: "reading a journal other than by one unit's name",
+        Moves: "moving a VM with its volumes",
+        MoveKeys: "`placement.move` or `liveMigration`",
     }
 }
 
@@ -123,7 +125,8 @@ features! {
 type UsedBy = fn(&Spec) -> bool;
 
 /// The keys of a spec that older programs cannot decode, newest first.
-const SPEC_KEYS: [(Feature, UsedBy); 11] = [
+const SPEC_KEYS: [(Feature, UsedBy); 12] = [
+    (Feature::MoveKeys, |spec| spec.live_migration || spec.placement.move_policy != MovePolicy::Auto),
     (Feature::TaskArguments, |spec| spec.arguments.is_some()),
     (Feature::TaskTimeout, |spec| spec.timeout_ms.is_some()),
     (Feature::Egress, |spec| !spec.egress().is_all()),
@@ -143,10 +146,12 @@ impl Feature {
         SPEC_KEYS.into_iter().filter(|(_, is_used)| is_used(spec)).map(|(feature, _)| feature)
     }
 
-    /// The version that a host's daemon must support to read this spec. Hosts get `onPartition` only as `stop` or `keep`.
+    /// The version that a host's daemon must support to read this spec. Hosts get `onPartition` only as `stop` or `keep`,
+    /// and no keys for moves.
     #[must_use]
     pub fn host_version(spec: &Spec) -> StateMachineVersion {
-        let newest = Self::of_spec(spec).find(|feature| *feature != Self::ReplaceOnPartition);
+        let newest =
+            Self::of_spec(spec).find(|feature| !matches!(feature, Self::ReplaceOnPartition | Self::MoveKeys));
         newest.map_or(StateMachineVersion::UNNUMBERED, Self::since)
     }
 }
@@ -207,6 +212,7 @@ impl Command {
             {
                 Feature::Surge
             }
+            Self::Fence(FenceCommand::Drain { moves_volumes: true, .. }) => Feature::Moves,
             Self::Data(_) | Self::Rehearse(_) => Feature::Operations,
             Self::Ingress(_) => Feature::Ingress,
             Self::StaleEvaluation { .. } => Feature::StaleEvaluations,

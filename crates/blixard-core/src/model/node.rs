@@ -50,6 +50,9 @@ pub struct Node {
     #[serde(default)]
     #[serde(rename = "admission")]
     pub eligibility: Eligibility,
+    /// Whether the drain of this host also moves volumes. Set only from state machine version 10.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub moves_volumes: bool,
     /// The address that other nodes connect to. `None` if no node needs to connect.
     #[serde(default)]
     pub address: Option<NodeAddress>,
@@ -97,6 +100,7 @@ impl Node {
             fence,
             presence: Presence::default(),
             eligibility: Eligibility::default(),
+            moves_volumes: false,
             address: None,
             certificates: VecDeque::new(),
             departure: Departure::NotRequested,
@@ -159,6 +163,9 @@ pub struct NodeFacts {
     /// only from state machine version 3.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restart_lease_ms: u64,
+    /// The CPU's model, and a digest of its features. Empty if it is unknown. Recorded only from state machine version 10.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub cpu: String,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]

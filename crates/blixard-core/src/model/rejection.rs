@@ -20,7 +20,7 @@ use crate::model::pending::{RefusalReason, WaitingOn};
 use crate::model::{Principal, REQUESTS_MAX, Shortage, SourceId};
 
 pub use access::AccessRejection;
-pub use data::DataRejection;
+pub use data::{DataRejection, Unmovable};
 pub use ingress::IngressRejection;
 pub use membership::MembershipRejection;
 pub use network::NetworkRejection;

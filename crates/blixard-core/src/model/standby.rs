@@ -105,10 +105,10 @@ pub enum ClosurePresence {
 }
 
 impl Vm {
-    /// The epoch that a change of the standby host must name. That of the current placement comes first: a recovery
-    /// raises every VM's last epoch, but a VM with `onPartition = "keep"` continues at its old one.
+    /// The epoch of the current placement, or else the last one. A recovery and a move raise the last epoch of a VM that
+    /// continues at its old one.
     #[must_use]
-    pub fn standby_epoch(&self) -> Epoch {
+    pub fn current_epoch(&self) -> Epoch {
         match self.run {
             Run::Placed { epoch, .. } => epoch,
             Run::Unplaced { .. } => self.last_epoch,

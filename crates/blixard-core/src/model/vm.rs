@@ -142,7 +142,7 @@ impl Vm {
     }
 
     /// Why the VM is down or unhealthy, if its host has reported that.
-    pub(crate) fn failure(&self) -> Option<&str> {
+    pub fn failure(&self) -> Option<&str> {
         match &self.run {
             Run::Unplaced { why: Unplaced::Failed { reason, .. } } if self.tries() > 0 => Some(reason),
             Run::Placed {

@@ -66,6 +66,8 @@ pub enum VolumeDisposition {
     Keep,
     /// The volume's host must delete the disk image and report the deletion.
     Delete,
+    /// The abandoned image is the source of a move. It is deleted once its VM is healthy with the instance `by`.
+    Superseded { by: Epoch },
 }
 
 /// The only host that a VM may run on, because of its volumes.

@@ -83,6 +83,8 @@ pub enum CopyError {
     NoSocket,
     #[error("cannot copy the volumes of the running guest: {reason}; try again")]
     Mirror { reason: String },
+    #[error("{reason}")]
+    Move { reason: String },
     #[error("{program} is not installed on this node; install {package}, and restart blixardd")]
     NotInstalled { program: &'static str, package: &'static str },
     #[error("{program} failed: {reason}")]
@@ -122,13 +124,14 @@ impl From<HypervisorError> for CopyError {
 
 /// Makes and removes the copies of this host's volumes. The calls for one VM's work directory must not overlap.
 pub trait Copies: Send + Sync + 'static {
-    /// Executes any step but `Send`. Dropping the future cancels it, and it can be repeated after any interruption.
+    /// Executes any step but `Send`, `Receive` and `Transfer`. Dropping the future cancels it, and it can be repeated after any interruption.
     fn run(&self, job: Job) -> BoxFuture<'_, Result<PhaseResult, CopyError>>;
 
     /// Opens the image of the step `Send`.
     fn open(&self, job: Job) -> BoxFuture<'_, Result<Box<dyn ImageReader>, CopyError>>;
 
-    /// Removes a VM's work directories except `kept`, with their mirrors. Also removes the files of its last backup,
+    /// Removes a VM's work directories except `kept`, with their mirrors, and resumes a guest that
+    /// another move than `kept` has paused. Also removes the files of its last backup,
     /// unless `keeps_backup`.
     fn tidy(
         &self,

@@ -69,4 +69,8 @@ pub trait Hypervisor: Send + Sync + 'static {
 
     /// Resumes a paused guest. Does nothing if it runs.
     fn resume(&self, guest: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>>;
+
+    /// Resumes a guest that has arrived from another host, and returns whether it did. A hypervisor that still waits for
+    /// its guest has restarted since the transfer. It exits, so that the guest boots.
+    fn activate(&self, guest: RunningGuest) -> BoxFuture<'_, Result<bool, HypervisorError>>;
 }

@@ -2,6 +2,7 @@
 //!
 //! A request becomes the record of its operation here, so that a preview, the leader and `apply` agree.
 
+mod moves;
 mod obstacle;
 mod rehearsal;
 mod restore;
@@ -56,6 +57,7 @@ impl ClusterState {
             }
             OperationRequest::RestoreBackup(download) => self.plan_backup_restore(id, download),
             OperationRequest::Verify(download) => Ok(self.plan_verification(id, download)?.operation),
+            OperationRequest::Move(request) => self.plan_move(id, *request),
         }
     }
 

@@ -13,6 +13,7 @@ pub(crate) fn guest_view(spec: &Spec) -> Spec {
     let mut spec = spec.clone();
     if spec.kind == VmKind::Service {
         spec.labels.clear();
+        spec.live_migration = false;
         // It decides whether the unit depends on the lease.
         spec.placement = Placement { on_partition: spec.placement.on_partition, ..Placement::default() };
         (spec.health, spec.update) = (Health::default(), Update::default());

@@ -105,7 +105,7 @@ impl ClusterState {
             Some(spec) => self.usage_with(other, of, Some(spec)),
             None => self.usage_of(other, of),
         };
-        let used = others.map(then).fold(Usage::default(), Usage::and);
+        let used = others.map(then).fold(self.data.arriving_on(node), Usage::and);
         let others = self.volumes.keys().filter(|&other| other != id);
         let images_mib: u64 = others.map(|other| self.images_then(defined, other, node)).sum();
         let disk_mib = images_mib + self.unattached_on(node);

@@ -9,12 +9,17 @@
 //! A VM leaves once its destination has its closure. It counts as moving until it is healthy, so a VM that fails to
 //! start pauses the drain. After the deadline, all remaining VMs are stopped, whether or not they can run elsewhere.
 
-use std::collections::BTreeMap;
+pub mod volumes;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::{Epoch, NodeId, VmId};
 
+use crate::model::command::MoveRequest;
 use crate::model::pending::WaitingOn;
-use crate::model::{Budgets, ClusterState, Eligibility, Run, Vm};
+use crate::model::rejection::{DataRejection, Rejection, Unmovable};
+use crate::model::{Budgets, ClusterState, Eligibility, Run, Vm, Volume, VolumeDisposition};
+use crate::scheduler::moves::NoTarget;
 use crate::scheduler::standby::moves::Destination;
 use crate::scheduler::{Planner, StandbyChange};
 use crate::time::UnixMillis;
@@ -24,6 +29,8 @@ use crate::time::UnixMillis;
 pub struct DrainPlan {
     /// The VMs to stop on draining hosts, so that they are placed elsewhere.
     pub moves: Vec<(VmId, Epoch)>,
+    /// The moves to begin, for a drain that also moves volumes.
+    pub operations: Vec<(VmId, MoveRequest)>,
     /// The closures that destination hosts must prefetch before the next VMs leave.
     pub copies: Vec<StandbyChange>,
     /// The VMs that stay on draining hosts for now.
@@ -58,6 +65,28 @@ pub enum DrainBlocker {
         "tasks are not moved; the task runs on this host until it finishes or the drain's deadline passes"
     )]
     Task,
+    #[error("the VM is moving")]
+    Moving,
+    #[error(transparent)]
+    NoTarget(NoTarget),
+    #[error("its last move did not succeed, and is retried soon: {reason}")]
+    Retry { reason: String },
+}
+
+impl DrainBlocker {
+    /// Whether the VM stays until an operator acts.
+    #[must_use]
+    pub const fn is_lasting(&self) -> bool {
+        match self {
+            Self::NoTarget(NoTarget::Rejected(Rejection::Data(
+                DataRejection::Busy { .. }
+                | DataRejection::Changing { .. }
+                | DataRejection::Unmovable { reason: Unmovable::Updating | Unmovable::Temporary, .. },
+            ))) => false,
+            Self::NoHost(_) | Self::NoTarget(_) => true,
+            _ => false,
+        }
+    }
 }
 
 fn list(vms: &[VmId]) -> String {
@@ -89,9 +118,37 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> DrainPlan {
             plan.again_at = Some(plan.again_at.map_or(deadline, |at| at.min(deadline)));
         }
         let at_a_time = (!forced).then_some(max_parallel);
-        drain(state, &mut planner, &mut budgets, node, at_a_time, &mut plan);
+        let mut on_the_way = on_the_way(state, node);
+        if !forced {
+            let moving = on_the_way.iter().filter(|id| state.data.pending_move(id).is_some());
+            plan.staying.extend(moving.map(|id| (id.clone(), DrainBlocker::Moving)));
+        }
+        if state.nodes.get(&node).is_some_and(|host| host.moves_volumes) {
+            let limits =
+                volumes::Limits { node, at_a_time: max_parallel.max(1) as usize, is_overdue: forced, now };
+            volumes::plan(state, &mut planner, limits, &mut on_the_way, &mut plan);
+        }
+        drain(state, &mut planner, &mut budgets, (node, at_a_time), on_the_way, &mut plan);
     }
     plan
+}
+
+/// The VMs that have begun to leave a host, and are not healthy elsewhere yet.
+#[must_use]
+pub fn on_the_way(state: &ClusterState, node: NodeId) -> Vec<VmId> {
+    let is_source = |(_, image): (_, &Volume)| {
+        image.node == node && matches!(image.disposition, VolumeDisposition::Superseded { .. })
+    };
+    let has_left =
+        |id, vm: &Vm| vm.moves_from == Some(node) || !state.is_task(vm) && state.images_of(id).any(is_source);
+    let restarting = state.vms.iter().filter(|(id, vm)| vm.wanted() && has_left(id, vm));
+    let moving = state
+        .data
+        .operations
+        .iter()
+        .filter(|(_, open)| open.as_move().is_some_and(|moved| moved.from == node));
+    let all: BTreeSet<&VmId> = restarting.map(|(id, _)| id).chain(moving.map(|(id, _)| id)).collect();
+    all.into_iter().cloned().collect()
 }
 
 /// Plans the VM moves off one draining host: `at_a_time` in parallel, or all if it is `None`.
@@ -99,15 +156,13 @@ fn drain(
     state: &ClusterState,
     planner: &mut Planner,
     budgets: &mut Budgets,
-    node: NodeId,
-    at_a_time: Option<u32>,
+    (node, at_a_time): (NodeId, Option<u32>),
+    mut on_the_way: Vec<VmId>,
     plan: &mut DrainPlan,
 ) {
-    let on_the_way = state.vms.iter().filter(|(_, vm)| vm.moves_from == Some(node) && vm.wanted());
-    let mut on_the_way: Vec<VmId> = on_the_way.map(|(id, _)| id.clone()).collect();
     for (id, vm) in &state.vms {
         let Run::Placed { node: at, epoch, .. } = vm.run else { continue };
-        if at != node {
+        if at != node || plan.staying.contains_key(id) {
             continue;
         }
         if !vm.should_keep_placement() {

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::Agent;
 use super::slot::Task;
+use crate::execute::activate::activate;
 use crate::execute::shutdown::{ShutdownOrder, shutdown};
 use crate::execute::start::{StartOrder, start};
 use crate::execute::stop::stop;
@@ -54,11 +55,14 @@ impl Agent {
 
     pub(super) fn begin(&mut self, vm: &VmId, action: Action, now: BootMillis) {
         self.traces.on_action(vm, &action, self.gate.assignments());
-        if matches!(action, Action::Start { .. } | Action::Stop(_) | Action::Shutdown { .. }) {
+        if matches!(
+            action,
+            Action::Start { .. } | Action::Receive { .. } | Action::Stop(_) | Action::Shutdown { .. }
+        ) {
             self.observation.begin_action(vm.clone());
             self.slot(vm).end_checks();
         }
-        let host = self.host.clone();
+        let (host, is_reserved) = (self.host.clone(), matches!(action, Action::Receive { .. }));
         let slot = self.slot(vm);
         match action {
             Action::Fetch { epoch, run } => {
@@ -79,15 +83,19 @@ impl Agent {
                     unless_cancelled(&cancel, work).await.unwrap_or(Outcome::PrefetchCancelled)
                 });
             }
-            Action::Start { epoch, run } => {
+            Action::Start { epoch, run } | Action::Receive { epoch, run } => {
                 slot.memory.work = Work::Starting { epoch, generation: run.generation };
                 slot.files.generations.insert(run.generation);
                 slot.files.state_dir = true;
                 slot.started_at = Some(host.clock.wall());
                 let cancel = slot.begin(Task::Start);
                 let lease = self.lease_for_start(vm, now);
-                self.spawn(vm, start(host, vm.clone(), StartOrder { epoch, run: *run, lease, cancel }));
+                self.spawn(
+                    vm,
+                    start(host, vm.clone(), StartOrder { epoch, run: *run, lease, cancel, is_reserved }),
+                );
             }
+            Action::Activate { epoch } => self.spawn_busy(vm, activate(host, vm.clone(), epoch)),
             Action::CancelFetch => slot.cancel(Task::Fetch),
             Action::CancelStart => slot.cancel(Task::Start),
             Action::Stop(cause) => {

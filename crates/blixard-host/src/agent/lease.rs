@@ -247,7 +247,7 @@ impl Agent {
 
 fn may_stop(assignment: &Assignment) -> bool {
     match &assignment.intent {
-        Intent::Run(run) => !run.spec.keeps_in_partition(),
+        Intent::Run(run) | Intent::Receive(run) => !run.spec.keeps_in_partition(),
         // A running VM's unit records its own partition policy, so these intents matter only for VMs that exited.
         Intent::Stop | Intent::Kill | Intent::Unreadable(_) => true,
     }

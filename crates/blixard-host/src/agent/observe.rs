@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use blixard_core::host::reconcile::Work;
+use blixard_core::host::reconcile::{Work, awaits_activation};
 use blixard_core::ports::units::{ObservedUnit, UnitChange, UnitError};
 use blixard_types::{VmId, chain};
 
@@ -142,7 +142,7 @@ impl Agent {
                     slot.memory.observe(self.units.get(vm), now);
                 }
                 self.end_obsolete_checks();
-                self.host.guests.sync(&self.units);
+                self.connect_guests();
                 self.observation.is_valid |= !self.observation.began_too_early;
                 for vm in std::mem::take(&mut self.observation.releasing) {
                     let slot = self.slot(&vm);
@@ -157,6 +157,18 @@ impl Agent {
             }
             None => self.observe_later(),
         }
+    }
+
+    /// The agent of a guest that is still arriving would miss that its connection is a new one.
+    fn connect_guests(&self) {
+        let arrives = |(vm, unit): &(&VmId, &ObservedUnit)| {
+            self.slots.get(*vm).is_some_and(|slot| awaits_activation(unit, &slot.memory))
+        };
+        if !self.units.iter().any(|entry| arrives(&entry)) {
+            return self.host.guests.sync(&self.units);
+        }
+        let arrived = self.units.iter().filter(|entry| !arrives(entry));
+        self.host.guests.sync(&arrived.map(|(vm, unit)| (vm.clone(), unit.clone())).collect());
     }
 
     fn observe_later(&mut self) {

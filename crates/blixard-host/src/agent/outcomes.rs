@@ -34,6 +34,10 @@ impl Agent {
                 self.check_lease_after_start(&vm, epoch, lease.as_ref());
                 self.finish(vm);
             }
+            Outcome::Activated { has_resumed } => {
+                slot.memory.record_activation(has_resumed, now);
+                self.finish(vm);
+            }
             Outcome::Lacking { epoch, generation } => {
                 slot.memory.lacking = Some((epoch, generation));
                 self.finish(vm);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_core::host::reconcile::awaits_activation;
 use blixard_core::host::unit::ENV_STATE_DIR;
 use blixard_core::ports::hypervisor::{Hypervisor, HypervisorError, Pause, RunningGuest};
 use blixard_types::VmId;
@@ -44,10 +45,11 @@ impl Agent {
             return;
         }
         self.pauses.at = Instant::now() + POLL_INTERVAL;
-        let suspects = self
-            .units
-            .iter()
-            .filter(|(vm, _)| self.slots.get(*vm).is_some_and(|slot| slot.memory.may_be_paused()));
+        let suspects = self.units.iter().filter(|(vm, unit)| {
+            self.slots
+                .get(*vm)
+                .is_some_and(|slot| slot.memory.may_be_paused() && !awaits_activation(unit, &slot.memory))
+        });
         let guests: Vec<_> = suspects
             .filter_map(|(vm, unit)| {
                 let directory = unit.environment.get(ENV_STATE_DIR)?.clone();

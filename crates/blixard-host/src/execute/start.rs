@@ -7,7 +7,7 @@ mod unit;
 use blixard_core::fencing::assignment::RunIntent;
 use blixard_core::host::reconcile::{Ended, Exit, StopCause};
 use blixard_core::host::shares::with_shares;
-use blixard_core::host::unit::{UnitLease, run_unit};
+use blixard_core::host::unit::{UnitLease, reserved, run_unit};
 use blixard_core::ports::units::UnitError;
 use blixard_types::{Epoch, VmId, VolumeName, chain};
 use tokio_util::sync::CancellationToken;
@@ -27,6 +27,8 @@ pub(crate) struct StartOrder {
     /// The lease that the VM runs under.
     pub(crate) lease: Option<UnitLease>,
     pub(crate) cancel: CancellationToken,
+    /// Whether the hypervisor only waits for the memory of a guest that moves here.
+    pub(crate) is_reserved: bool,
 }
 
 /// The outcome of a VM start that did not fail.
@@ -80,7 +82,7 @@ pub(crate) async fn start(host: Host, vm: VmId, order: StartOrder) -> Outcome {
 }
 
 async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt, Failure> {
-    let StartOrder { epoch, run, lease, cancel } = order;
+    let StartOrder { epoch, run, lease, cancel, is_reserved } = order;
     if closure::prepare(host, vm, run.generation, &run.closure).await? == Rooted::Missing {
         return Ok(Attempt::Lacking);
     }
@@ -94,6 +96,11 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
     let run = &account::prepare(host, vm, run).await?;
     let mut unit = run_unit(vm, *epoch, run, &host.layout, lease.as_ref());
     network::prepare(host, vm, run, &mut unit).await?;
+    if *is_reserved {
+        unit = reserved(unit, vm, run, &host.layout);
+    } else {
+        network::await_rules(host, vm, run).await?;
+    }
     unit = with_shares(unit, vm, run, &host.layout).map_err(HostFailure::of_policy)?;
     unit.devices.extend(devices::prepare(host, vm, &run.spec).await?);
     let new_volumes = volumes::prepare(host, vm, *epoch, run).await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use blixard_core::fencing::assignment::data::{OperationOrder, Step};
 use blixard_core::model::command::{DataReport, PhaseResult, PhaseStatus};
 use blixard_core::model::data::{OperationPhase, Progress};
-use blixard_core::ports::copies::{Job, RepositoryAccess};
+use blixard_core::ports::copies::{Job, ProgressSink, RepositoryAccess};
 use blixard_proto::decode_repository;
 use blixard_proto::hint::hint_of;
 use blixard_proto::v1::OperationRepositoryRequest;
@@ -27,14 +27,8 @@ impl Worker {
         let (operation, phase) = (order.key.operation, order.phase);
         let report = |status| DataReport::Phase { operation, phase, status };
         loop {
-            let (sender, progress) = watch::channel((0, 0));
-            let sink = Arc::new(move |done, total| sender.send_modify(|progress| *progress = (done, total)));
-            let job = Job { vm: vm.clone(), order: order.clone(), repository: None, progress: sink };
-            let result = tokio::select! {
-                biased;
-                result = self.execute(job) => result,
-                never = self.report_progress(progress, report) => match never {},
-            };
+            let job = |progress| Job { vm: vm.clone(), order: order.clone(), repository: None, progress };
+            let result = self.with_progress(&order, phase, |progress| self.execute(job(progress))).await;
             match result {
                 Ok(result) => {
                     tracing::info!(%vm, %operation, ?phase, "finished a phase of an operation");
@@ -52,18 +46,44 @@ impl Worker {
         }
     }
 
+    /// Runs the work of a phase, and reports its progress meanwhile.
+    pub(super) async fn with_progress<F: Future>(
+        &self,
+        order: &OperationOrder,
+        phase: OperationPhase,
+        work: impl FnOnce(ProgressSink) -> F,
+    ) -> F::Output {
+        let (sender, progress) = watch::channel((0, 0));
+        let sink = Arc::new(move |done, total| sender.send_modify(|progress| *progress = (done, total)));
+        let report = |status| DataReport::Phase { operation: order.key.operation, phase, status };
+        tokio::select! {
+            biased;
+            result = work(sink) => result,
+            never = self.report_progress(progress, report) => match never {},
+        }
+    }
+
+    /// A host that was lost may still run a VM that the cluster counts as stopped.
+    pub(super) async fn check_stopped(&self, vm: &VmId) -> Result<(), String> {
+        let units = self.host.units.observe_vms([vm.clone()].into()).await.map_err(|error| chain(&error))?;
+        if units.iter().any(|unit| unit.main_pid.is_some()) {
+            Err(format!("VM {vm} has not stopped yet"))
+        } else {
+            Ok(())
+        }
+    }
+
     async fn execute(&self, mut job: Job) -> Result<PhaseResult, String> {
         match &job.order.step {
             Some(Step::Send(_)) => return self.send(job).await.map(|()| PhaseResult::default()),
             Some(Step::Download(_) | Step::Upload(_)) => {
                 job.repository = Some(self.repository(job.order.key.operation).await?);
             }
-            // A host that was lost may still run a VM that the cluster counts as stopped.
-            Some(Step::Install { vm, .. }) => {
-                let units =
-                    self.host.units.observe_vms([vm.clone()].into()).await.map_err(|error| chain(&error))?;
-                if units.iter().any(|unit| unit.main_pid.is_some()) {
-                    return Err(format!("VM {vm} has not stopped yet"));
+            Some(Step::Install { vm, .. }) => self.check_stopped(vm).await?,
+            // The hypervisor of an aborted move may not have exited yet.
+            Some(Step::Reserve) => {
+                while self.check_stopped(&job.vm).await.is_err() {
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
             _ => {}

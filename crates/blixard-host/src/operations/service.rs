@@ -27,7 +27,7 @@ impl Operations {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
-fn status(error: CopyError) -> Status {
+pub(super) fn status(error: CopyError) -> Status {
     Status::failed_precondition(chain(&error))
 }
 

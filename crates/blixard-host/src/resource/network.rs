@@ -10,8 +10,7 @@ use blixard_types::unit::RunUnitName;
 use super::HostFailure;
 use crate::Host;
 
-/// Creates the VM's taps, and waits until the host's rules cover the VM. Adds the network namespace and the commands
-/// that remove the taps to `unit`.
+/// Creates the VM's taps. Adds the network namespace and the commands that remove the taps to `unit`.
 pub(crate) async fn prepare(
     host: &Host,
     vm: &VmId,
@@ -27,6 +26,11 @@ pub(crate) async fn prepare(
     host.networks.prepare(vm.clone(), taps).await?;
     unit.namespace =
         attach::namespace(vm, &run.spec, run.network, host.network.lan()).map_err(HostFailure::of_policy)?;
+    Ok(())
+}
+
+/// Waits until the host's rules cover the VM.
+pub(crate) async fn await_rules(host: &Host, vm: &VmId, run: &RunIntent) -> Result<(), HostFailure> {
     Ok(host.network.await_rules(vm, &run.spec, run.network).await?)
 }
 

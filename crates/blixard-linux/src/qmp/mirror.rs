@@ -17,7 +17,7 @@ use serde_json::json;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 
-use super::{Qmp, Session, Status};
+use super::{Qmp, Session};
 
 /// The name of a job, its target node and its file descriptor, before the number of the disk.
 const PREFIX: &str = "blixard-copy-";
@@ -249,7 +249,7 @@ impl Session {
     }
 
     async fn is_running(&mut self) -> io::Result<bool> {
-        Ok(self.execute::<Status>("query-status").await?.status == "running")
+        Ok(self.status().await? == "running")
     }
 
     async fn seal_in_pause(&mut self, count: usize, sandbox: &dyn Sandbox) -> io::Result<()> {

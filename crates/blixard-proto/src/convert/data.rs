@@ -2,7 +2,8 @@
 
 use blixard_core::fencing::assignment::data::DataOrders;
 use blixard_core::model::data::{
-    BackupStatus, Operation, OperationKind, OperationPhase, OperationResult, Snapshot, SnapshotReason, Source,
+    BackupStatus, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult, Snapshot,
+    SnapshotReason, Source,
 };
 use blixard_core::model::{ClusterState, DataChange};
 use blixard_core::ports::copies::RepositoryAccess;
@@ -108,6 +109,21 @@ pub fn operation_view(state: &ClusterState, operation: &Operation) -> v1::Operat
         }
         OperationKind::Rehearsal { .. } if view.backup.is_empty() => v1::OperationKind::Rehearsal,
         OperationKind::Rehearsal { .. } => v1::OperationKind::Verification,
+        OperationKind::Move(moved) => {
+            (view.from_node, view.to_node) = (state.name_of(moved.from), state.name_of(moved.to));
+            view.set_method(match moved.method {
+                MoveMethod::Live => v1::MoveMethod::Live,
+                MoveMethod::Offline if !operation.volumes.is_empty() => v1::MoveMethod::Offline,
+                MoveMethod::Restart | MoveMethod::Offline => v1::MoveMethod::Restart,
+            });
+            view.hypervisor_downtime_ms = moved.downtime_ms;
+            v1::OperationKind::Move
+        }
+        OperationKind::Relocation { from } => {
+            (view.from_node, view.to_node) = (state.name_of(*from), view.node.clone());
+            view.set_method(v1::MoveMethod::Restart);
+            v1::OperationKind::Move
+        }
     };
     v1::Operation { kind: kind.into(), ..view }
 }
@@ -121,6 +137,12 @@ const fn phase_view(phase: OperationPhase) -> (v1::OperationPhase, &'static str)
         OperationPhase::Installing => (v1::OperationPhase::Installing, "installing"),
         OperationPhase::Booting => (v1::OperationPhase::Booting, "booting"),
         OperationPhase::Removing => (v1::OperationPhase::Removing, "removing"),
+        OperationPhase::Preparing => (v1::OperationPhase::Preparing, "preparing"),
+        OperationPhase::Fetching => (v1::OperationPhase::Fetching, "fetching"),
+        OperationPhase::Starting => (v1::OperationPhase::Starting, "starting"),
+        OperationPhase::Verifying => (v1::OperationPhase::Verifying, "verifying"),
+        OperationPhase::Migrating => (v1::OperationPhase::Migrating, "migrating"),
+        OperationPhase::Switching => (v1::OperationPhase::Switching, "switching"),
     }
 }
 

@@ -29,6 +29,7 @@ pub(crate) fn facts_to(facts: &NodeFacts) -> v1::NodeFacts {
             .collect(),
         machine_version: facts.machine_version.0,
         restart_lease_ms: facts.restart_lease_ms,
+        cpu: facts.cpu.clone(),
     }
 }
 
@@ -69,6 +70,7 @@ pub(crate) fn facts_from(facts: Option<v1::NodeFacts>) -> Result<NodeFacts, Conv
         shared: facts.shared_volumes.into_iter().map(shared_from).collect::<Result<_, _>>()?,
         machine_version: StateMachineVersion(facts.machine_version),
         restart_lease_ms: facts.restart_lease_ms,
+        cpu: facts.cpu,
     })
 }
 

@@ -48,8 +48,8 @@ pub(crate) fn fence_to(command: &FenceCommand) -> v1::FenceCommand {
             let authority = Some(stamp_to(stamp));
             To::EndExtension(message::EndExtension { node: node.0, since: since.0, authority })
         }
-        FenceCommand::Drain { node, max_parallel, within_ms } => {
-            To::Drain(message::Drain { node: node.0, max_parallel, within_ms })
+        FenceCommand::Drain { node, max_parallel, within_ms, moves_volumes } => {
+            To::Drain(message::Drain { node: node.0, max_parallel, within_ms, moves_volumes })
         }
         FenceCommand::SetEligibility { node, eligibility } => {
             let (eligibility, max_parallel, deadline) = eligibility_to(eligibility);
@@ -106,8 +106,8 @@ pub(crate) fn fence_from(command: v1::FenceCommand) -> Result<FenceCommand, Conv
             since: Revision(end.since),
             stamp: stamp_from(end.authority.as_ref())?,
         },
-        From::Drain(message::Drain { node, max_parallel, within_ms }) => {
-            FenceCommand::Drain { node: NodeId(node), max_parallel, within_ms }
+        From::Drain(message::Drain { node, max_parallel, within_ms, moves_volumes }) => {
+            FenceCommand::Drain { node: NodeId(node), max_parallel, within_ms, moves_volumes }
         }
         From::SetAdmission(set) => FenceCommand::SetEligibility {
             node: NodeId(set.node),
@@ -211,8 +211,8 @@ mod tests {
             FenceCommand::ConfirmPause { node, since: Revision(8) },
             FenceCommand::ExtendLease { node, daemon: DaemonId([9; 16]) },
             FenceCommand::EndExtension { node, since: Revision(8), stamp },
-            FenceCommand::Drain { node, max_parallel: 2, within_ms: None },
-            FenceCommand::Drain { node, max_parallel: 0, within_ms: Some(0) },
+            FenceCommand::Drain { node, max_parallel: 2, within_ms: None, moves_volumes: false },
+            FenceCommand::Drain { node, max_parallel: 0, within_ms: Some(0), moves_volumes: true },
         ];
         commands.extend(
             admissions

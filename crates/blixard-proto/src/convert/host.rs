@@ -191,20 +191,25 @@ fn set_to(set: &AssignmentSet) -> Result<v1::AssignmentSet, ConvertError> {
 
 fn assignment_to((vm, assignment): (&VmId, &Assignment)) -> Result<v1::Assignment, ConvertError> {
     let intent = match &assignment.intent {
-        Intent::Run(run) => Some(assignment::Intent::Run(assignment::Run {
-            generation: run.generation.0,
-            closure: Some(closure_to(&run.closure)),
-            spec: spec_to(&run.spec)?,
-            sources: run.sources.iter().map(|node| node.0).collect(),
-            volumes: run.volumes.iter().map(held_to).collect(),
-            network: attachment_to(run.network),
-            continues: run.continues.map(|generation| generation.0),
-        })),
+        Intent::Run(run) => Some(assignment::Intent::Run(run_to(run)?)),
+        Intent::Receive(run) => Some(assignment::Intent::Receive(run_to(run)?)),
         Intent::Stop => Some(assignment::Intent::Stop(assignment::Stop { force: false })),
         Intent::Kill => Some(assignment::Intent::Stop(assignment::Stop { force: true })),
         Intent::Unreadable(_) => None,
     };
     Ok(v1::Assignment { instance_of: String::new(), vm: vm.to_string(), epoch: assignment.epoch.0, intent })
+}
+
+fn run_to(run: &RunIntent) -> Result<assignment::Run, ConvertError> {
+    Ok(assignment::Run {
+        generation: run.generation.0,
+        closure: Some(closure_to(&run.closure)),
+        spec: spec_to(&run.spec)?,
+        sources: run.sources.iter().map(|node| node.0).collect(),
+        volumes: run.volumes.iter().map(held_to).collect(),
+        network: attachment_to(run.network),
+        continues: run.continues.map(|generation| generation.0),
+    })
 }
 
 fn copy_to((vm, copy): (&VmId, &StandbyCopy)) -> v1::KeptCopy {
@@ -290,14 +295,13 @@ fn assignment_from(assignment: v1::Assignment) -> Result<(VmId, Assignment), Con
     let unreadable = |generation, error: &ConvertError| {
         Intent::Unreadable(Unreadable { generation, reason: error.to_string() })
     };
+    let decode = |run: assignment::Run, intent: fn(Box<RunIntent>) -> Intent| {
+        let generation = GenerationNumber(run.generation);
+        run_from(run).map_or_else(|error| unreadable(Some(generation), &error), |run| intent(Box::new(run)))
+    };
     let intent = match assignment.intent {
-        Some(assignment::Intent::Run(run)) => {
-            let generation = GenerationNumber(run.generation);
-            match run_from(run) {
-                Ok(run) => Intent::Run(Box::new(run)),
-                Err(error) => unreadable(Some(generation), &error),
-            }
-        }
+        Some(assignment::Intent::Run(run)) => decode(run, Intent::Run),
+        Some(assignment::Intent::Receive(run)) => decode(run, Intent::Receive),
         Some(assignment::Intent::Stop(stop)) if stop.force => Intent::Kill,
         Some(assignment::Intent::Stop(_)) => Intent::Stop,
         // Protobuf decodes an unknown variant as `None`.

@@ -67,7 +67,7 @@ pub fn vm_view_at(
         status: status.into(),
         desired: desired_to(vm.desired).into(),
         node: node.map(|node| node.name.to_string()).unwrap_or_default(),
-        epoch: vm.last_epoch.0,
+        epoch: vm.current_epoch().0,
         generation: vm.target.0,
         running_generation: running_generation(vm).map(|generation| generation.0),
         reason,

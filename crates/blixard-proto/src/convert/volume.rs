@@ -45,9 +45,9 @@ pub fn volume_view(state: &ClusterState, id: &VolumeId, volume: &Volume) -> v1::
     let own = state.volumes_of(&id.vm).any(is_same_instance);
     let shown = match (volume.disposition, volume.made) {
         (VolumeDisposition::Delete, _) => v1::VolumeState::Deleting,
-        (VolumeDisposition::Keep, _) if !own => v1::VolumeState::GivenUp,
-        (VolumeDisposition::Keep, Creation::Reserved | Creation::Begun) => v1::VolumeState::Promised,
-        (VolumeDisposition::Keep, Creation::Created) => v1::VolumeState::Made,
+        _ if !own => v1::VolumeState::GivenUp,
+        (_, Creation::Reserved | Creation::Begun) => v1::VolumeState::Promised,
+        (_, Creation::Created) => v1::VolumeState::Made,
     };
     let spec = state.vms.get(&id.vm).and_then(|vm| state.target_spec(vm));
     let wanted = spec.is_some_and(|spec| spec.volumes.iter().any(|volume| volume.name == id.name.as_str()));

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use blixard_core::deploy::cache_key::cache_key;
+use blixard_core::deploy::features::omit_live_migration;
 use blixard_core::deploy::older_commit::commit_of;
 use blixard_core::deploy::partition::keep_former_default;
 use blixard_core::deploy::replicas;
@@ -79,7 +80,10 @@ impl Resolved {
         // This comes before the other checks, whose errors describe the tenant's VMs and secrets.
         self.check_policy(&flake, &vms).await?;
         // A cache entry refers to the deployed specs, so there is none if they differ from the evaluated ones.
-        let is_adjusted = self.server.state.read(|state| keep_former_default(state, &mut vms));
+        let is_adjusted = self
+            .server
+            .state
+            .read(|state| omit_live_migration(state, &mut vms) | keep_former_default(state, &mut vms));
         self.check_vms(&flake, &vms).await?;
         Ok(Evaluated { flake, vms, missing, cache_entry: cache_entry.filter(|_| !is_adjusted) })
     }

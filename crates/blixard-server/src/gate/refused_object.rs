@@ -62,6 +62,8 @@ fn object(record: &Record, path: &str, message: &[u8]) -> Option<String> {
             node(&request.node)
         }
         "VmService/Restart" => vm(&v1::RestartVmRequest::decode(message).ok()?.vm),
+        "OperationService/Move" => vm(&v1::MoveVmRequest::decode(message).ok()?.vm),
+        "OperationService/MoveVolumes" => node(&v1::MoveVolumesRequest::decode(message).ok()?.node),
         "VmService/Delete" => vm(&v1::DeleteVmRequest::decode(message).ok()?.vm),
         "VmService/Logs" => vm(&v1::LogsRequest::decode(message).ok()?.vm),
         "GuestService/Journal" => vm(&v1::GuestJournalRequest::decode(message).ok()?.vm),

@@ -1,6 +1,6 @@
 //! `ClusterService`: the cluster and its nodes.
 
-mod change;
+pub(super) mod change;
 mod eligibility;
 mod last_seen;
 mod rotation;

@@ -2,6 +2,7 @@
 
 mod backup;
 mod export;
+mod moves;
 pub(super) mod peer;
 mod snapshot;
 
@@ -192,6 +193,22 @@ impl OperationService for DataApi {
             .wait(request.wait_ms, |state| state.data.operation(id).is_none_or(|found| found.end.is_some()))
             .await?;
         self.server.operation(&caller, id).map(Response::new)
+    }
+
+    async fn r#move(
+        &self,
+        request: Request<v1::MoveVmRequest>,
+    ) -> Result<Response<v1::MoveVmResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        self.server.move_vm(&caller, request).await.map(Response::new)
+    }
+
+    async fn move_volumes(
+        &self,
+        request: Request<v1::MoveVolumesRequest>,
+    ) -> Result<Response<v1::MoveVolumesResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        self.server.move_volumes(&caller, request).await.map(Response::new)
     }
 
     async fn cancel(

@@ -212,12 +212,14 @@ fn assignments_changed(granted: Option<&Granted>, server: &Server, hello: &Hello
     })
 }
 
-/// Whether the host's session record lacks the state machine version that the host supports, because the session was
-/// opened before the cluster could store that version.
+/// Whether the host's session record lacks the state machine version or the CPU that the host reports, because the
+/// session was opened before the cluster could store them.
 fn lacks_version(state: &ClusterState, hello: &Hello) -> bool {
     let session = state.nodes.get(&hello.node).and_then(|node| node.session.as_ref());
     let is_outdated = |open: &Session| {
-        open.daemon == hello.daemon && open.facts.machine_version != hello.facts.machine_version
+        let lacks_cpu = state.has(Feature::Moves) && open.facts.cpu != hello.facts.cpu;
+        open.daemon == hello.daemon
+            && (open.facts.machine_version != hello.facts.machine_version || lacks_cpu)
     };
     state.has(Feature::HostVersions) && session.is_some_and(is_outdated)
 }

@@ -151,6 +151,7 @@ mod tests {
             shared: [].into(),
             machine_version: SUPPORTED_VERSIONS.newest,
             restart_lease_ms: 0,
+            cpu: "cpu".to_owned(),
         }
     }
 

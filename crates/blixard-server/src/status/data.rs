@@ -1,6 +1,6 @@
 //! Statuses and hints for rejected commands about operations, snapshots and backups.
 
-use blixard_core::model::rejection::DataRejection as Refused;
+use blixard_core::model::rejection::{DataRejection as Refused, Unmovable};
 use blixard_proto::hint::with_hint;
 use tonic::{Code, Status};
 
@@ -52,6 +52,17 @@ fn hint(rejection: &Refused) -> Option<String> {
         Refused::ClusterSecret { .. } => "give the VM and the cluster's repository different secrets".to_owned(),
         Refused::NotIsolable { .. } => "name the other VMs to rehearse only those".to_owned(),
         Refused::CloneExists { .. } => "delete that VM and its volumes, or give it another name".to_owned(),
+        Refused::AlreadyThere { .. } => "name another host, or leave `--to` out".to_owned(),
+        Refused::Target { node, .. } => format!("run `blixard node show {node}`, or leave `--to` out"),
+        Refused::NoLiveMove { .. } => "move it with `--restart`".to_owned(),
+        Refused::Unmovable { vm, reason } => match reason {
+            Unmovable::Never => "change that option, and deploy the VM".to_owned(),
+            Unmovable::Task => format!("wait for it, or end it with `blixard task cancel {vm}`"),
+            Unmovable::Updating => "try again after `blixard deployment wait`".to_owned(),
+            Unmovable::Nowhere => "the scheduler chooses its host when it starts".to_owned(),
+            Unmovable::Volume => "run `blixard volume list`; start the VM once, or delete that volume".to_owned(),
+            Unmovable::Temporary => return None,
+        },
         Refused::UnknownOperation { .. } => "run `blixard operation list` to see the operations".to_owned(),
         Refused::Committed { operation } => format!("wait for it with `blixard operation wait {operation}`"),
         Refused::Ended { .. } | Refused::Outdated => return None,

@@ -42,8 +42,8 @@ pub(super) fn rejection(rejection: &MembershipRejection) -> Status {
         MembershipRejection::LastServer { .. } => precondition("add another server before removing this one"),
         MembershipRejection::HostsVms { .. } => precondition("move the VMs away with `blixard node drain`"),
         MembershipRejection::HasVolumes { .. } => precondition(
-            "list them with `blixard volume list`, and save their data with `blixard vm cp` or by copying the images. \
-             Then `blixard volume delete` destroys each, or `blixard volume forget` leaves its image on the node and \
+            "move them to other hosts with `blixard node drain --move-volumes`. \
+             Otherwise `blixard volume delete` destroys each, or `blixard volume forget` leaves its image on the node and \
              gives the VM an empty one. After a recovery, `blixardd rejoin` keeps the node with its volumes",
         ),
         MembershipRejection::RotationInProgress => {

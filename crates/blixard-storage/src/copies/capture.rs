@@ -126,7 +126,12 @@ impl DiskCopies {
         tokio::try_join!(try_join_all(servers), mirrored).map(drop)
     }
 
-    async fn catch_up(&self, job: &Job, count: usize, report: &ProgressSink) -> Result<(), CopyError> {
+    pub(super) async fn catch_up(
+        &self,
+        job: &Job,
+        count: usize,
+        report: &ProgressSink,
+    ) -> Result<(), CopyError> {
         let (mut delay, mut done_bytes, mut moved) = (POLL_INTERVAL, 0, Instant::now());
         loop {
             let progress = self.mirrors.progress(self.guest(&job.vm), count).await?;

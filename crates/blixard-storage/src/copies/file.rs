@@ -25,9 +25,9 @@ use crate::import::RESERVE_MIB;
 /// A clone locks its source, and takes time for each extent. So a guest's writes wait for at most this much.
 const CLONE_BYTES: u64 = 4 << 20;
 /// A multiple of every file system's block size.
-const CHUNK: usize = 1 << 20;
-const CHUNK_BYTES: u64 = CHUNK as u64;
-const BLOCK_BYTES: usize = 4096;
+pub(super) const CHUNK: usize = 1 << 20;
+pub(super) const CHUNK_BYTES: u64 = CHUNK as u64;
+pub(super) const BLOCK_BYTES: usize = 4096;
 /// A copy is synced after this much, so that a guest's own sync never waits behind much of it.
 const SYNC_BYTES: u64 = 32 << 20;
 const SPACE_INTERVAL: Duration = Duration::from_millis(100);
@@ -90,7 +90,7 @@ fn open_direct(path: &Path) -> Option<File> {
         .map(File::from)
 }
 
-fn reopen_direct(file: &File) -> Option<File> {
+pub(super) fn reopen_direct(file: &File) -> Option<File> {
     open_direct(Path::new(&format!("/proc/self/fd/{}", file.as_raw_fd())))
 }
 
@@ -109,7 +109,7 @@ pub(super) fn finish(dir: &Path) -> Result<(), CopyError> {
 }
 
 /// The first range from `offset` that may have data. It begins at a whole chunk, and has at most `max` bytes.
-fn next_data(file: &File, offset: u64, size: u64, max: u64) -> io::Result<Option<Range<u64>>> {
+pub(super) fn next_data(file: &File, offset: u64, size: u64, max: u64) -> io::Result<Option<Range<u64>>> {
     let start = match rustix::fs::seek(file, SeekFrom::Data(offset)) {
         Err(Errno::NXIO) => return Ok(None),
         found => found? / CHUNK_BYTES * CHUNK_BYTES,
@@ -123,7 +123,7 @@ fn read(file: &File, range: &Range<u64>) -> io::Result<Vec<u8>> {
 }
 
 /// The runs of blocks that are not zero.
-fn runs(bytes: &[u8]) -> Vec<Range<usize>> {
+pub(super) fn runs(bytes: &[u8]) -> Vec<Range<usize>> {
     let mut runs: Vec<Range<usize>> = Vec::new();
     for (index, block) in
         bytes.chunks(BLOCK_BYTES).enumerate().filter(|(_, block)| ![0; BLOCK_BYTES].starts_with(block))

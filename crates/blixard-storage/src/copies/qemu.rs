@@ -1,12 +1,14 @@
 //! Runs `qemu-nbd` and `qemu-img`. Each command names every format, because a guest can make its raw disk look like any
 //! other. The daemon creates the files that they write, so they cannot add or replace one.
 
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::sandbox::{Access, Input, Mount, MountMode, SandboxedProgram};
@@ -22,6 +24,9 @@ const IMG: Program = Program { name: "qemu-img", package: "qemu-utils" };
 pub(super) const INPUT: &str = "/run/blixard-data/input";
 /// Where a program sees the directory of the file that it writes. This is also its working directory.
 const OUTPUT: &str = "/run/blixard-data/output";
+
+const SOCKET: &str = "nbd.sock";
+const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Passes standard input as the listening socket, in the form of systemd's socket activation.
 const ACTIVATE: &str = r#"exec 3<&0 </dev/null; LISTEN_FDS=1 LISTEN_PID=$$ exec "$@""#;
@@ -134,11 +139,72 @@ pub(super) async fn delta(
     run_img(programs, input, output, &argv, progress).await
 }
 
+/// An image in a VM's directory, which an NBD server gets as an open file, because a runner can replace any path there.
+pub(super) struct Served {
+    image: Arc<OwnedFd>,
+    is_direct: bool,
+    /// An empty directory for the server's socket.
+    dir: PathBuf,
+}
+
+impl Served {
+    /// The server opens its file again, as another user. So anyone who can reach the image may write to it, until this
+    /// value is dropped.
+    pub(super) fn new(image: &File, path: &Path, dir: PathBuf) -> Result<Self, CopyError> {
+        image.set_permissions(Permissions::from_mode(0o666)).map_err(failed("change the mode of", path))?;
+        let is_direct = super::file::reopen_direct(image).is_some();
+        Ok(Self { image: Arc::new(image.try_clone().map_err(failed("open", path))?.into()), is_direct, dir })
+    }
+
+    /// Runs until its only client has disconnected. It takes no lock, so the guest need not wait for its exit.
+    pub(super) fn server(&self, programs: Programs) -> Result<Pending<'static, ()>, CopyError> {
+        let argv = [
+            &*programs.find(NBD)?,
+            if self.is_direct { "--cache=none" } else { "--cache=writeback" },
+            "--discard=unmap",
+            "--detect-zeroes=unmap",
+            &format!("--socket={OUTPUT}/{SOCKET}"),
+            "--image-opts",
+            "driver=raw,file.driver=file,file.filename=/proc/self/fd/0,file.locking=off",
+        ];
+        let access = Access { input: Some(Input(Arc::clone(&self.image))), ..access(&self.dir) };
+        let command = programs.command("mirror", argv.map(str::to_owned).into(), access);
+        Ok(Box::pin(async move { run(&programs, NBD, command, |_| ()).await }))
+    }
+
+    /// Returns a connection once the server has opened the image. It has read no tenant's data until then.
+    pub(super) async fn connect(&self) -> Result<OwnedFd, CopyError> {
+        let unusable = failed("connect to a socket in", &self.dir);
+        // A socket's path may have only 107 bytes.
+        let dir = File::open(&self.dir).map_err(&unusable)?;
+        let path = format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd());
+        loop {
+            match tokio::net::UnixStream::connect(&path).await {
+                Ok(stream) => {
+                    return stream
+                        .readable()
+                        .await
+                        .and_then(|()| stream.into_std())
+                        .map(OwnedFd::from)
+                        .map_err(unusable);
+                }
+                Err(_) => tokio::time::sleep(CONNECT_INTERVAL).await,
+            }
+        }
+    }
+}
+
+impl Drop for Served {
+    fn drop(&mut self) {
+        let _ = rustix::fs::fchmod(&*self.image, rustix::fs::Mode::RUSR | rustix::fs::Mode::WUSR);
+    }
+}
+
 /// A listening socket without a name, and a connection to it.
 fn connected_listener(dir: &Path) -> io::Result<(UnixListener, UnixStream)> {
     // A socket's path may have only 107 bytes.
     let dir = File::open(dir)?;
-    let path = format!("/proc/self/fd/{}/nbd.sock", dir.as_raw_fd());
+    let path = format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd());
     let (listener, connection) = (UnixListener::bind(&path)?, UnixStream::connect(&path)?);
     std::fs::remove_file(path)?;
     connection.set_nonblocking(true).map(|()| (listener, connection))

@@ -8,6 +8,7 @@ use blixard_core::model::data::{Image, OperationPhase};
 use blixard_core::ports::mirror::{MirrorProgress, MirrorTarget};
 use blixard_core::ports::volumes::{ImageOrigin, VolumeImage, Volumes as _};
 use blixard_core::time::UnixMillis;
+use blixard_fakes::migration::FakeMigrations;
 use blixard_fakes::sandbox::ChildProcesses;
 use blixard_types::{Epoch, OperationId};
 
@@ -16,7 +17,7 @@ use super::*;
 
 const VOLUMES: [&str; 2] = ["data", "log"];
 
-struct NoHypervisor;
+pub(super) struct NoHypervisor;
 
 impl Mirrors for NoHypervisor {
     fn start(&self, guest: RunningGuest, _: Vec<MirrorTarget>) -> BoxFuture<'_, Result<(), HypervisorError>> {
@@ -41,7 +42,7 @@ struct Disk {
     copies: DiskCopies,
 }
 
-fn vm() -> VmId {
+pub(super) fn vm() -> VmId {
     "shop/db".parse().unwrap()
 }
 
@@ -49,7 +50,7 @@ fn key(name: &str) -> SnapshotKey {
     SnapshotKey { name: name.parse().unwrap(), taken: UnixMillis(1) }
 }
 
-fn job(operation: u64, size_mib: u64, step: Step) -> Job {
+pub(super) fn job(operation: u64, size_mib: u64, step: Step) -> Job {
     let image = |name: &str| {
         (name.parse().unwrap(), Image { image: format!("disks/{name}.img"), size_mib, instance: Epoch(1) })
     };
@@ -85,7 +86,13 @@ impl Disk {
         let programs = Programs::new(Arc::new(ChildProcesses), String::new());
         let restic = Restic::new(programs.clone(), dir.path(), dir.path().join("secrets"));
         let disk = Self {
-            copies: DiskCopies::new(DiskVolumes::new(dir.path()), Arc::new(NoHypervisor), programs, restic),
+            copies: DiskCopies::new(
+                DiskVolumes::new(dir.path()),
+                Arc::new(NoHypervisor),
+                Arc::new(FakeMigrations::default()),
+                programs,
+                restic,
+            ),
             dir,
         };
         disk.start(Creation::Reserved).await;

@@ -36,6 +36,26 @@ pub struct Placement {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("default" = false))]
     pub preempts: bool,
+    /// How `blixard vm move` and `blixard node drain --move-volumes` move the VM while it runs. `auto` moves it live if
+    /// that is possible, and otherwise restarts it. With `live` it stays if it would have to restart.
+    #[serde(rename = "move", skip_serializing_if = "is_default")]
+    #[schemars(extend("default" = "auto"))]
+    pub move_policy: MovePolicy,
+}
+
+/// How a running VM is moved to another host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum MovePolicy {
+    /// Live if that is possible, and otherwise with a restart.
+    #[default]
+    Auto,
+    /// Only live.
+    Live,
+    /// Always with a restart.
+    Restart,
+    /// Not at all, even while the VM is stopped.
+    Never,
 }
 
 /// Whether a value is its type's default. Fields that were added to the schema later are only serialised when set, so

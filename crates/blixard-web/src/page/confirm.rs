@@ -3,7 +3,8 @@
 use axum::extract::{Path, Request};
 use axum::http::StatusCode;
 use axum::response::Redirect;
-use blixard_proto::v1::{GenerationOutcome, GetVmRequest, RollbackRequest};
+use blixard_proto::v1::{GenerationOutcome, GetVmRequest, MoveVmRequest, RollbackRequest};
+use blixard_view::move_route;
 use maud::html;
 use tonic::Status;
 
@@ -17,7 +18,7 @@ pub(super) async fn ask(visit: Context, Path(path): Path<String>) -> PageResult 
     Ok(form(&visit, &action, &warnings(&visit, &action).await.unwrap_or_default(), None))
 }
 
-/// What the user should know before a rollback. If that cannot be read, the action itself reports the error.
+/// What the user should know before a rollback or a move. If that cannot be read, the action itself reports the error.
 async fn warnings(visit: &Visit, action: &Action) -> Option<Vec<String>> {
     match action {
         Action::RollBackVm(vm, number) => {
@@ -35,6 +36,18 @@ async fn warnings(visit: &Visit, action: &Action) -> Option<Vec<String>> {
                 _ => return None,
             };
             Some(vec![format!("Generation {number} {problem}.")])
+        }
+        Action::Move(vm) => {
+            let request = MoveVmRequest { vm: vm.to_string(), dry_run: true, ..MoveVmRequest::default() };
+            let plan = match visit.api().operations().r#move(request).await {
+                Ok(plan) => plan.into_inner(),
+                Err(status) => return Some(vec![status.message().to_owned()]),
+            };
+            let why = Some(plan.why_not_live).filter(|why| !why.is_empty());
+            let why = why.map(|why| format!("It cannot move live, because {why}."));
+            Some(
+                [format!("It would move {}.", move_route(&plan.operation?))].into_iter().chain(why).collect(),
+            )
         }
         Action::RollBackTo(number) => {
             let request = RollbackRequest { to: Some(*number), ..RollbackRequest::default() };
@@ -88,6 +101,16 @@ fn describe(action: &Action) -> (&'static str, String, &'static str) {
             ("Stop", vm.to_string(), "The guest shuts down, and stays stopped until you start it.")
         }
         Action::Restart(vm) => ("Restart", vm.to_string(), "The guest shuts down, and is scheduled again."),
+        Action::Move(vm) => (
+            "Move",
+            vm.to_string(),
+            "The VM and its local volumes move to the best other host. If that fails, it stays where it is.",
+        ),
+        Action::MoveVolumes(node) => (
+            "Drain",
+            format!("{node} with its volumes"),
+            "The node's VMs and their local volumes move to other hosts, one at a time, and live where they can.",
+        ),
         Action::RollBackVm(vm, generation) => (
             "Roll back",
             format!("{vm} to generation {generation}"),

@@ -64,6 +64,7 @@ fn actions(node: &Node) -> Markup {
                     (action("Cordon", "cordon", &node.name))
                 }
                 @if state != NodeState::Draining { (action("Drain", "drain", &node.name)) }
+                (action("Drain with volumes", "move-volumes", &node.name))
             }
         }
     }

@@ -112,6 +112,7 @@ impl VmPage {
                 @else { (action("Cancel run", "cancel", &vm.vm)) }
                 (action("Stop", "stop", &vm.vm))
             }
+            @if self.visit.health.nodes > 1 { (action("Move", "move", &vm.vm)) }
         }
     }
 

@@ -83,3 +83,15 @@ async fn refusal_shows_its_cause_and_hint() {
     assert_eq!(response.status(), 403);
     assert!(response.body().contains("needs a role") && response.body().contains("run <code>x</code>"));
 }
+
+#[tokio::test]
+async fn moves_are_confirmed() {
+    use blixard_proto::v1::{MoveVmRequest, MoveVolumesRequest};
+    let moved = confirm::<MoveVmRequest>("move/a/b", "vm move a/b", "OperationService/Move").await;
+    assert_eq!((&*moved.vm, moved.dry_run), ("a/b", false));
+    let command = "node drain n1 --move-volumes";
+    assert_eq!(
+        confirm::<MoveVolumesRequest>("move-volumes/n1", command, "OperationService/MoveVolumes").await.node,
+        "n1"
+    );
+}

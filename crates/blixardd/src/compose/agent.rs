@@ -6,11 +6,12 @@ use blixard_closure::{Downloads, Fetcher};
 use blixard_core::host::unit::HostLayout;
 use blixard_core::model::NodeFacts;
 use blixard_core::ports::ingress::Proxy;
+use blixard_core::ports::moves::Pace;
 use blixard_core::ports::{Clock, Entropy as _};
 use blixard_host::guest::Guests;
 use blixard_host::network::ClusterNetwork;
 use blixard_host::probe::NetworkProbe;
-use blixard_host::{Host, Offload, ServerAccess};
+use blixard_host::{Host, MoveLinks, Offload, ServerAccess};
 use blixard_linux::pci::VfioDevices;
 use blixard_linux::qmp::Qmp;
 use blixard_linux::tap::IpNetworks;
@@ -42,13 +43,17 @@ pub(super) struct AgentDeps {
     pub(super) clock: Arc<dyn Clock>,
     /// Lets the node's closure server relay what this host is fetching.
     pub(super) downloads: Downloads,
+    /// The limit that moves share with the node's closure server.
+    pub(super) uploads: Arc<dyn Pace>,
     pub(super) restic: Restic,
     pub(super) proxy: Option<Arc<dyn Proxy>>,
 }
 
 pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> {
     let closures = fetcher(config, &deps)?;
-    let AgentDeps { node, servers, systemd, nix, clock, restic, proxy, .. } = deps;
+    let AgentDeps { node, servers, mesh, systemd, nix, clock, uploads, restic, proxy, .. } = deps;
+    let dial = Arc::new(move |node| mesh.dial_bulk(node));
+    let links = MoveLinks::new(dial, crate::net::cluster::caller, uploads, closures.pace());
     let volumes = DiskVolumes::new(&config.host.state_dir);
     let daemon = DaemonId(KernelEntropy.id());
     let facts = facts::facts(config);
@@ -64,7 +69,7 @@ pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> 
         watchdog: Arc::new(SystemdWatchdog::new(&systemd)),
         hypervisor: Arc::new(Qmp::default()),
         sleep_inhibitor: Arc::new(Logind::new(&systemd)),
-        operations: super::copies::operations(config, &systemd, volumes.clone(), restic),
+        operations: super::copies::operations(config, &systemd, volumes.clone(), restic, links),
         units: systemd,
         networks: Arc::new(IpNetworks::new(&config.host.ip_command)),
         devices: Arc::new(VfioDevices::default()),

@@ -132,6 +132,7 @@ pub(super) async fn cluster(
         .add_service(services.audit_peer)
         .add_service(services.operation_peer)
         .add_service(InterceptedService::new(operations.service(), servers_only.clone()))
+        .add_service(operations.move_service())
         .add_service(closures.block_service())
         .add_service(closures.service())
         .add_service(InterceptedService::new(blixard_peer::service(Arc::new(raft)), servers_only.clone()))

@@ -1,8 +1,8 @@
-//! Assembles the components for snapshots and backups.
+//! Assembles the components for snapshots, backups and moves.
 
 use std::sync::Arc;
 
-use blixard_host::Operations;
+use blixard_host::{MoveLinks, Mover, Operations};
 use blixard_linux::qmp::{Qmp, QmpMirrors};
 use blixard_storage::{DiskCopies, DiskVolumes, Programs, Restic};
 use blixard_systemd::{Systemd, SystemdSandbox, UserRecords};
@@ -32,8 +32,11 @@ pub(super) fn operations(
     systemd: &Systemd,
     volumes: DiskVolumes,
     restic: Restic,
+    links: MoveLinks,
 ) -> Operations {
     let sandbox = Arc::new(sandbox(config, systemd, None));
     let mirrors = Arc::new(QmpMirrors::new(Qmp::default(), sandbox.clone()));
-    Operations::new(Arc::new(DiskCopies::new(volumes, mirrors, programs(sandbox), restic)))
+    let copies =
+        Arc::new(DiskCopies::new(volumes, mirrors, Arc::new(Qmp::default()), programs(sandbox), restic));
+    Operations::new(copies.clone()).with_moves(Mover { moves: copies, links })
 }

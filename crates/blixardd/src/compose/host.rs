@@ -122,7 +122,18 @@ async fn serve(config: &Config, member: NodeFile, shutdown: &Shutdown) -> Result
     let proxy = metrics.add_proxy(super::ingress::proxy(config, &systemd).await);
     let host = agent(
         config,
-        AgentDeps { node, servers: access, mesh, systemd, nix, clock, downloads, restic, proxy },
+        AgentDeps {
+            node,
+            servers: access,
+            mesh,
+            systemd,
+            nix,
+            clock,
+            downloads,
+            uploads: services.closures.pace(),
+            restic,
+            proxy,
+        },
     )?;
     let (host, nodes) = (metrics.add_host(host), node_directory.clone());
     parts.spawn(background(metrics.run(node, Arc::new(move || nodes.directory()))));
@@ -208,6 +219,7 @@ async fn peers(
         .add_service(services.closures.block_service())
         .add_service(services.closures.service())
         .add_service(services.store)
+        .add_service(host.operations.move_service())
         .add_service(InterceptedService::new(services.usage, servers_only.clone()))
         .add_service(InterceptedService::new(host.network.service(), servers_only.clone()))
         .add_service(InterceptedService::new(host.operations.service(), servers_only.clone()))

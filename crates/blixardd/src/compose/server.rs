@@ -113,7 +113,11 @@ async fn serve(
     let host = config.node.roles.contains(&Role::Host).then(|| {
         let (mesh, clock, downloads) = (access.mesh, Arc::clone(&server.clock), closures.downloads());
         let (servers, nix, restic) = (hosts.clone(), nix.clone(), restic.clone());
-        agent(config, AgentDeps { node, servers, mesh, systemd, nix, clock, downloads, restic, proxy })
+        let uploads = closures.pace();
+        agent(
+            config,
+            AgentDeps { node, servers, mesh, systemd, nix, clock, downloads, uploads, restic, proxy },
+        )
     });
     let host = host.transpose()?.map(|host| metrics.add_host(host));
     let apis = api::Apis {

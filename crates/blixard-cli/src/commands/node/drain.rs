@@ -1,5 +1,7 @@
 //! `blixard node drain`. The leader carries out the drain; this command starts it and reports its progress.
 
+pub(super) mod volumes;
+
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::time::Duration;
@@ -40,6 +42,9 @@ pub(crate) struct DrainArgs {
     /// Maximum number of VMs to move at a time.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max_parallel: u32,
+    /// Also move the local volumes, including those of stopped and deleted VMs. Guests move live where they can.
+    #[arg(long)]
+    pub(crate) move_volumes: bool,
     /// Show where each VM would move, without changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -109,6 +114,9 @@ pub(super) async fn run(session: &mut Session<'_>, args: DrainArgs) -> Result {
     let left = count(left, "VM");
     let failure = match end {
         End::Blocked => Failure::unfinished(format!("{left} cannot move away from {name}"))
+            .hint(format!(
+                "to move VMs with their local volumes, run `blixard node drain {name} --move-volumes`"
+            ))
             .hint(format!("to stop such VMs anyway, run `blixard node drain {name} --deadline 1m`")),
         _ => Failure::unfinished(format!("timed out with {left} still on {name}")),
     };

@@ -104,7 +104,7 @@ impl ClusterState {
     }
 
     /// Uses up an epoch that no placement of this VM has had or will have.
-    fn take_epoch(&mut self, id: &VmId) -> Epoch {
+    pub(super) fn take_epoch(&mut self, id: &VmId) -> Epoch {
         let last = self.vms.get_mut(id).map_or(&mut self.retired_epoch, |vm| &mut vm.last_epoch);
         *last = last.next();
         *last

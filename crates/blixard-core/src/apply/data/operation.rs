@@ -45,6 +45,9 @@ impl ClusterState {
             (OperationKind::Snapshot { name }, _) if !has_succeeded && operation.is_committed() => {
                 self.discard_snapshots(id, |known, _| known == name, context);
             }
+            (OperationKind::Move(moved), _) if !operation.is_committed() => {
+                self.discard_copy(&operation, moved);
+            }
             _ => {}
         }
         if let Some(clone) = operation.clone_vm() {
@@ -68,12 +71,6 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<(), Refused> {
         let operation = self.data.operations.get_mut(id).ok_or(Refused::Outdated)?;
-        if matches!(
-            operation.phase,
-            OperationPhase::Stopping | OperationPhase::Booting | OperationPhase::Removing
-        ) {
-            return Err(Refused::Outdated);
-        }
         match status {
             PhaseStatus::Running(progress) => operation.progress = *progress,
             PhaseStatus::Failed(reason) if operation.is_committed() => operation.error = Some(cut(reason)),
@@ -95,6 +92,10 @@ impl ClusterState {
             operation.copied = Some(context.at);
         }
         match (operation.phase, &mut operation.kind) {
+            (_, OperationKind::Move(moved)) => {
+                moved.downtime_ms = result.downtime_ms;
+                self.advance_move(id, context);
+            }
             (OperationPhase::Copying, OperationKind::Snapshot { .. }) => self.commit_snapshot(id, context),
             (OperationPhase::Copying, OperationKind::Export) => {
                 self.enter_phase(id, OperationPhase::Sending, context);
@@ -128,6 +129,11 @@ impl ClusterState {
         if let Some(result) = self.obstacle(operation) {
             self.end_operation(id, result, context);
             return true;
+        }
+        match operation.kind {
+            OperationKind::Move(_) => return self.settle_move(id, context),
+            OperationKind::Relocation { from } => return self.settle_relocation(id, from, context),
+            _ => {}
         }
         match operation.phase {
             OperationPhase::Stopping if self.vms.get(id).is_some_and(|vm| vm.run.host().is_some()) => {

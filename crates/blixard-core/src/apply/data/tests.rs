@@ -1,5 +1,6 @@
 //! Operations from their request to their end, with the reports of a host.
 
+mod moves;
 mod rehearsal;
 mod restore;
 mod schedule;
@@ -58,7 +59,7 @@ impl Cluster {
     }
 
     fn halt(&mut self, name: &str) {
-        let (node, epoch) = (self.vm(name).run.host().unwrap().0, self.vm(name).last_epoch.0);
+        let (node, epoch) = (self.vm(name).run.host().unwrap().0, self.vm(name).current_epoch().0);
         self.ok(report(node, name, epoch, VmReport::Stopped));
     }
 

@@ -75,7 +75,9 @@ impl ClusterState {
     }
 
     /// Acts on every second instance. It runs after each command, so that traffic moves with the report of health.
-    pub(in crate::apply) fn settle_surges(&mut self, context: ApplyContext) {
+    /// Returns whether any has taken over or is no longer needed.
+    pub(in crate::apply) fn settle_surges(&mut self, context: ApplyContext) -> bool {
+        let mut has_ended = false;
         let context = ApplyContext { by: None, ..context };
         let open = self.rollouts.surges.iter().filter(|(_, surge)| **surge != Surge::Ending);
         for (id, surge) in open.map(|(id, surge)| (id.clone(), *surge)).collect::<Vec<_>>() {
@@ -95,7 +97,9 @@ impl ClusterState {
             self.rollouts.surges.insert(id, Surge::Ending);
             // This fails only for a VM with a shared volume.
             drop(self.delete_vm(&name, Files::Keep, context));
+            has_ended = true;
         }
+        has_ended
     }
 
     fn judge_second(&self, id: &VmId, (name, second): (&VmId, &Vm), surge: Surge) -> Verdict {

@@ -47,7 +47,7 @@ fn next(spec: Spec) -> Command {
 fn told(cluster: &Cluster) -> Option<u64> {
     match &assignments_of(&cluster.state, NodeId(1)).assignments[&vm("web")].intent {
         Intent::Run(run) => Some(run.generation.0),
-        Intent::Stop | Intent::Kill | Intent::Unreadable(_) => None,
+        Intent::Receive(_) | Intent::Stop | Intent::Kill | Intent::Unreadable(_) => None,
     }
 }
 

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use blixard_types::spec::Keep;
-use blixard_types::{ClusterId, NodeId, OperationId, SnapshotName, VmId, VolumeName};
+use blixard_types::spec::{Keep, Volume, VolumeKind};
+use blixard_types::{ClusterId, Epoch, NodeId, OperationId, SnapshotName, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use crate::model::ClusterState;
-use crate::model::data::{Images, Operation, OperationKind, OperationPhase, SnapshotKey, Source};
+use crate::model::data::{
+    Image, Images, Move, MoveMethod, Operation, OperationKind, OperationPhase, SnapshotKey, Source,
+};
 use crate::time::UnixMillis;
 
 /// What a host must do with the copies of volumes. It removes the working files of everything that is not listed, but
@@ -70,6 +72,26 @@ pub enum Step {
     Upload(Upload),
     /// Streams the only image, from the work directory or else from a snapshot.
     Send(Option<SnapshotKey>),
+    /// Creates the empty images of a VM that moves to this host.
+    Reserve,
+    /// Serves the source of a move until its commit.
+    Receive(Transfer),
+    /// Executes all of the source's phases, because the mirrors must outlast each of them.
+    Transfer(Transfer),
+}
+
+/// One host's part of a move.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Transfer {
+    /// The other host.
+    pub peer: NodeId,
+    pub method: MoveMethod,
+    /// The placement on the source, unless the VM moves offline.
+    pub epoch: Option<Epoch>,
+    /// The volumes that the hypervisor has open.
+    pub attached: BTreeSet<VolumeName>,
+    pub can_shutdown: bool,
 }
 
 /// The snapshot that receives the images that a restore replaces.
@@ -103,13 +125,60 @@ impl DataOrders {
         if has_backups && state.volumes_of(id).any(|(_, volume)| volume.node == host) {
             self.backed_up.insert(id.clone());
         }
-        if let Some(operation) = state.data.operations.get(id).filter(|open| open.node == Some(host)) {
+        if let Some((operation, moved)) = state.data.pending_move(id) {
+            self.operations
+                .extend(move_order(state, operation, moved, host).map(|order| (id.clone(), order)));
+        } else if let Some(operation) = state.data.operations.get(id).filter(|open| open.node == Some(host)) {
             let key = WorkKey { operation: operation.id, started: operation.started };
             let (phase, volumes) = (operation.phase, operation.volumes.clone());
             self.operations
                 .insert(id.clone(), OperationOrder { key, phase, volumes, step: step(state, operation) });
         }
     }
+}
+
+/// The order of a move's source or target. It is the same in all phases that one task executes.
+fn move_order(
+    state: &ClusterState,
+    operation: &Operation,
+    moved: &Move,
+    host: NodeId,
+) -> Option<OperationOrder> {
+    let spec = state.vms.get(&operation.vm).and_then(|vm| state.target_spec(vm));
+    let epoch = if let Source::Running { epoch } = operation.source { Some(epoch) } else { None };
+    let running = spec.filter(|_| epoch.is_some());
+    let mut volumes = operation.volumes.clone();
+    if let Some((spec, instance)) = running.zip(epoch).filter(|_| moved.method == MoveMethod::Live) {
+        volumes.extend(spec.volumes_of(VolumeKind::Ephemeral).map(|(name, volume)| {
+            (name, Image { image: volume.image.clone(), size_mib: volume.size_mib, instance })
+        }));
+    }
+    let attached = running.iter().flat_map(|spec| &spec.volumes).filter_map(Volume::volume_name);
+    let attached = attached.filter(|name| volumes.contains_key(name)).collect();
+    let can_shutdown = running.is_some_and(|spec| spec.can_shutdown);
+    let with = |peer| Transfer { peer, method: moved.method, epoch, attached, can_shutdown };
+    let (phase, step) = if host == moved.from {
+        let transfers = moved.method.transfer_phases().contains(&operation.phase);
+        (OperationPhase::Copying, transfers.then(|| Step::Transfer(with(moved.to))))
+    } else if host != moved.to {
+        return None;
+    } else if operation.phase == OperationPhase::Preparing {
+        volumes.clone_from(&operation.volumes);
+        (OperationPhase::Preparing, Some(Step::Reserve))
+    } else {
+        (OperationPhase::Copying, Some(Step::Receive(with(moved.from))))
+    };
+    if host == moved.to {
+        for image in volumes.values_mut() {
+            image.instance = moved.epoch;
+        }
+    }
+    Some(OperationOrder {
+        key: WorkKey { operation: operation.id, started: operation.started },
+        phase,
+        volumes,
+        step,
+    })
 }
 
 /// The step must not change within a phase, because the host would start it again.

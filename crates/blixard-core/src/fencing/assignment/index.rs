@@ -101,7 +101,8 @@ impl Index {
 impl Known {
     fn of(state: &ClusterState, id: &VmId) -> Self {
         let working = state.data.operations.get(id).and_then(|operation| operation.node);
-        let hosts = state.disk_use_of(id).map(|(node, _)| node).chain(working).collect();
+        let target = state.data.pending_move(id).map(|(_, moved)| moved.to);
+        let hosts = state.disk_use_of(id).map(|(node, _)| node).chain(working).chain(target).collect();
         let mut known = Self { hosts, ..Self::default() };
         if let Some(vm) = state.vms.get(id) {
             known.hosts.extend([vm.run.host(), vm.last_host, vm.came_from].into_iter().flatten());

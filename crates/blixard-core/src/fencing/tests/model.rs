@@ -17,6 +17,7 @@ mod cluster;
 mod event;
 mod fault;
 mod machine;
+mod moves;
 mod outage;
 mod raft;
 mod rng;
@@ -66,4 +67,6 @@ enum Flaw {
     HostInfersKeep,
     /// A VM that must not run twice is treated like one with `onPartition = "replace"`.
     ReplacedWithoutOptIn,
+    /// The target of a live move resumes the guest as soon as it has the memory, as QEMU does by default.
+    ReservedEpochExecutes,
 }

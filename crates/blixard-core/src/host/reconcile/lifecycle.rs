@@ -3,7 +3,9 @@
 use blixard_types::{Epoch, GenerationNumber};
 
 use super::health::{Health, health, restart};
-use super::{Action, Ended, Exit, Step, StopCause, VmMemory, prefetch, report, report_then, unreadable};
+use super::{
+    Action, Ended, Exit, Step, StopCause, VmMemory, arrival, prefetch, report, report_then, unreadable,
+};
 use crate::fencing::assignment::{Assignment, Intent, RunIntent};
 use crate::host::unit::graceful_stop;
 use crate::model::VmReport;
@@ -37,6 +39,14 @@ pub(super) fn step(
             Step::Do(Action::Stop(StopCause::Ended(Ended::lease_expired(epoch))))
         }
         (Intent::Unreadable(what), unit, None) => unreadable::step(epoch, what, unit, memory),
+        (Intent::Receive(run), unit, None) => arrival::step(epoch, run, unit, memory),
+        (Intent::Run(_), Some(unit), None)
+            if unit.epoch == Some(epoch)
+                && unit.state == UnitState::Active
+                && arrival::awaits_activation(unit, memory) =>
+        {
+            Step::Do(Action::Activate { epoch })
+        }
         (Intent::Run(run), None, None) => absent(epoch, run, memory),
         (Intent::Run(run), Some(unit), None) => match (unit.epoch == Some(epoch), unit.generation) {
             (true, Some(generation)) if generation == run.generation || Some(generation) == run.continues => {

@@ -47,6 +47,8 @@ pub struct VmMemory {
     pub recorded: Option<(Epoch, VmReport)>,
     /// Whether the hypervisor has been running since before this daemon started.
     pub is_adopted: bool,
+    /// Whether this daemon has activated the hypervisor of a unit that was started for a reserved epoch.
+    pub is_activated: bool,
     /// Why the hypervisor has paused the guest.
     pub paused: Option<Pause>,
 }
@@ -138,7 +140,7 @@ impl VmMemory {
     /// Forgets everything that was true only of the hypervisor's last process.
     fn forget_hypervisor(&mut self) {
         self.active = None;
-        self.is_adopted = false;
+        (self.is_adopted, self.is_activated) = (false, false);
         self.paused = None;
         (self.checks, self.checked) = (Checks::NotAsked, None);
     }

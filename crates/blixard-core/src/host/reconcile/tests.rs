@@ -1,5 +1,6 @@
 //! Table tests of the next step. [`model`] tests the steps in combination.
 
+mod arrival;
 mod fetching;
 mod health;
 mod model;
@@ -130,6 +131,8 @@ fn shown(plan: &HostPlan) -> String {
         Action::CancelFetch => "fetch no more".to_owned(),
         Action::CancelStart => "start no more".to_owned(),
         Action::Start { epoch, run } => format!("start {} at {epoch}", run.generation),
+        Action::Receive { epoch, run } => format!("receive {} at {epoch}", run.generation),
+        Action::Activate { epoch } => format!("activate {epoch}"),
         Action::Stop(cause) => shown_cause(cause),
         Action::Shutdown { ask, cause } => {
             format!("ask {} for {} ms, {}", ask.main_pid, ask.timeout_ms, shown_cause(cause))

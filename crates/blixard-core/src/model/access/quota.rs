@@ -11,7 +11,7 @@ use blixard_types::{Spec, TenantName, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::number;
-use crate::model::ClusterState;
+use crate::model::{ClusterState, Volume, VolumeDisposition};
 
 /// The part of a VM's `overheadMib` that does not count as memory. It equals the key's default, so that a quota of
 /// 4 GiB fits two guests of 2 GiB. The rest counts, because a runner can use it like guest memory.
@@ -151,7 +151,12 @@ impl ClusterState {
         let owners: BTreeSet<&VmId> = self.disk_owners().filter(|id| selected(id.tenant())).collect();
         for id in owners {
             let size_mib: u64 = self.disk_use_of(id).map(|(_, size_mib)| size_mib).sum();
-            uses.entry(id.tenant().clone()).or_default().disk_mib += size_mib;
+            // A move is no reason to exceed a quota.
+            let is_moved =
+                |image: &&Volume| matches!(image.disposition, VolumeDisposition::Superseded { .. });
+            let moved = self.images_of(id).map(|(_, image)| image).filter(is_moved);
+            let moved_mib: u64 = moved.map(|image| image.size_mib).sum();
+            uses.entry(id.tenant().clone()).or_default().disk_mib += size_mib - moved_mib;
         }
         uses
     }

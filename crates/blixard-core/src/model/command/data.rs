@@ -60,6 +60,16 @@ pub enum OperationRequest {
     },
     RestoreBackup(Download),
     Verify(Download),
+    Move(MoveRequest),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct MoveRequest {
+    pub to: NodeId,
+    /// Whether the move must be live, or must not be. By default, the VM's `placement.move` decides.
+    pub live: Option<bool>,
+    pub is_drain: bool,
 }
 
 /// A backup, its volumes according to the repository, and the host that downloads it.
@@ -102,4 +112,7 @@ pub struct PhaseResult {
     pub missing: Vec<VolumeName>,
     pub uploaded: Option<Uploaded>,
     pub warning: Option<String>,
+    /// How long the guest of a live move was paused, as its hypervisor counts it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub downtime_ms: Option<u64>,
 }

@@ -59,6 +59,8 @@ pub enum FenceCommand {
         max_parallel: u32,
         /// The time, by the leader's clock, after which all VMs that remain on the draining host are stopped.
         within_ms: Option<u64>,
+        /// Whether VMs also leave with their local volumes, and live where they can.
+        moves_volumes: bool,
     },
     /// Sets whether new VMs may be placed on a host.
     SetEligibility { node: NodeId, eligibility: Eligibility },

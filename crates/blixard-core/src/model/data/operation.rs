@@ -7,7 +7,7 @@
 //! restore                  copying ─▶ stopping ─▶ INSTALLING
 //! rehearsal                copying ─────────────▶ INSTALLING ─▶ booting ─▶ REMOVING
 //! ```
-//! The phases in capitals are committed: they cannot be cancelled, and are repeated until they succeed. The host
+//! [`Move`] has the phases of moves. The phases in capitals are committed: they cannot be cancelled, and are repeated until they succeed. The host
 //! executes the phase that its grant names, so an operation survives a new leader and a new daemon.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use blixard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{StoredBackup, Uploaded};
+use super::{Move, MoveMethod, StoredBackup, Uploaded};
 use crate::model::Principal;
 use crate::time::UnixMillis;
 
@@ -87,6 +87,11 @@ pub enum OperationKind {
         /// `None` if a backup is only restored, because its VM cannot be booted in isolation.
         clone: Option<VmId>,
     },
+    Move(Box<Move>),
+    /// A drain or a rebalance restarts the VM on the host that the scheduler chooses. Nothing is copied.
+    Relocation {
+        from: NodeId,
+    },
 }
 
 /// Where an operation's data comes from.
@@ -117,10 +122,22 @@ pub enum OperationPhase {
     Sending,
     /// Renames the copies to their final places.
     Installing,
-    /// Waits for the health of the temporary VM.
+    /// Waits for the health of the temporary VM, or of the VM that has moved.
     Booting,
     /// Waits for the deletion of the temporary VM.
     Removing,
+    /// The target of a move creates empty images.
+    Preparing,
+    /// The target fetches the VM's closure.
+    Fetching,
+    /// The target starts a hypervisor that waits for the guest's memory.
+    Starting,
+    /// Compares the images on both hosts.
+    Verifying,
+    /// Copies the guest's memory.
+    Migrating,
+    /// The copy is complete, and the guest is paused. Waits for the end of its placement.
+    Switching,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -174,11 +191,16 @@ impl Operation {
             (OperationKind::Restore { .. }, _) => "restore",
             (OperationKind::Rehearsal { .. }, Source::Backup(_)) => "verification",
             (OperationKind::Rehearsal { .. }, _) => "rehearsal",
+            (OperationKind::Move(_) | OperationKind::Relocation { .. }, _) => "move",
         }
     }
 
     pub const fn is_committed(&self) -> bool {
-        matches!(self.phase, OperationPhase::Installing | OperationPhase::Removing)
+        match self.kind {
+            OperationKind::Move(_) => matches!(self.phase, OperationPhase::Booting),
+            OperationKind::Relocation { .. } => true,
+            _ => matches!(self.phase, OperationPhase::Installing | OperationPhase::Removing),
+        }
     }
 
     pub const fn is_restore(&self) -> bool {
@@ -214,6 +236,17 @@ impl Operation {
 
     /// Whether `vm` must not be placed now.
     pub(super) fn holds(&self, vm: &VmId) -> bool {
+        match &self.kind {
+            OperationKind::Move(moved) => {
+                let has_stopped = matches!(
+                    self.phase,
+                    OperationPhase::Stopping | OperationPhase::Copying | OperationPhase::Verifying
+                );
+                return self.vm == *vm && moved.method == MoveMethod::Offline && has_stopped;
+            }
+            OperationKind::Relocation { .. } => return false,
+            _ => {}
+        }
         if self.clone_vm() == Some(vm) {
             return self.phase != OperationPhase::Booting;
         }

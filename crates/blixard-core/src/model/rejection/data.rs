@@ -61,6 +61,14 @@ pub enum DataRejection {
     NotIsolable { vm: VmId, resource: String },
     #[error("the name {vm} is needed for the rehearsal, but is in use")]
     CloneExists { vm: VmId },
+    #[error("VM {vm} is already on {node}")]
+    AlreadyThere { vm: VmId, node: NodeName },
+    #[error("cannot move VM {vm} to {node}: {reason}")]
+    Target { vm: VmId, node: NodeName, reason: Box<RefusalReason> },
+    #[error("VM {vm} cannot move live, because {reason}")]
+    NoLiveMove { vm: VmId, reason: String },
+    #[error("VM {vm} cannot move, because {reason}")]
+    Unmovable { vm: VmId, reason: Unmovable },
     #[error("operation {operation} does not exist")]
     UnknownOperation { operation: OperationId },
     #[error("operation {operation} has already ended")]
@@ -69,4 +77,22 @@ pub enum DataRejection {
     Committed { operation: OperationId },
     #[error("the report about an operation or a snapshot is outdated")]
     Outdated,
+}
+
+/// Why a VM cannot move to any host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Unmovable {
+    #[error("it sets `placement.move = \"never\"`")]
+    Never,
+    #[error("it is a task that is running")]
+    Task,
+    #[error("an update of it is in progress")]
+    Updating,
+    #[error("it is a temporary instance")]
+    Temporary,
+    #[error("it does not run, and has no local volume")]
+    Nowhere,
+    #[error("one of its volumes has never been used, or is being deleted")]
+    Volume,
 }

@@ -6,6 +6,12 @@ use crate::model::{ClusterState, Deletion, Desired, Presence, Run, Vm, VolumeDis
 impl ClusterState {
     /// The result of an operation that cannot continue.
     pub(crate) fn obstacle(&self, operation: &Operation) -> Option<OperationResult> {
+        if let Some(moved) = operation.pending_move() {
+            return self.move_conflict(operation, moved);
+        }
+        if matches!(operation.kind, OperationKind::Relocation { .. }) {
+            return None;
+        }
         if let Some(node) = operation.node {
             let Some(host) = self.nodes.get(&node) else {
                 return Some(OperationResult::Failed("its host was removed".to_owned()));
@@ -54,7 +60,7 @@ impl ClusterState {
     }
 
     /// Whether the volumes that the operation reads or installs still have their records.
-    fn has_volumes_of(&self, operation: &Operation) -> bool {
+    pub(super) fn has_volumes_of(&self, operation: &Operation) -> bool {
         let owner = operation.clone_vm().filter(|_| operation.is_committed()).unwrap_or(&operation.vm);
         let records = self.volumes.get(owner);
         operation.volumes.iter().all(|(name, image)| {
@@ -65,7 +71,7 @@ impl ClusterState {
     }
 }
 
-fn why_ending(vm: &Vm) -> &'static str {
+pub(super) fn why_ending(vm: &Vm) -> &'static str {
     match vm.desired {
         Desired::Stopped => "the VM was stopped",
         Desired::Running if vm.moves_from.is_some() => "the VM's host is being drained",

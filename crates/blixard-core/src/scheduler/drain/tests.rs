@@ -236,6 +236,7 @@ fn drain_deadline_uses_leader_clock() {
         node: NodeId(1),
         max_parallel: 1,
         within_ms: Some(5000),
+        moves_volumes: false,
     }));
     assert_eq!(cluster.state.nodes[&NodeId(1)].eligibility, draining(1, Some(75_000)));
 }

@@ -128,7 +128,7 @@ impl Planner {
                 Need::Nothing | Need::Kept { .. } | Need::Release => None,
             };
             if node.is_some() || matches!(need, Need::Release) {
-                plan.changes.push(StandbyChange { vm: id.clone(), epoch: vm.standby_epoch(), node });
+                plan.changes.push(StandbyChange { vm: id.clone(), epoch: vm.current_epoch(), node });
             }
         }
         plan

@@ -3,14 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use blixard_types::spec::Strategy;
 use blixard_types::{NodeId, VmId};
 
-use super::Planner;
+use super::{Host, Planner};
+use crate::model::pending::RefusalReason;
 use crate::model::{ClusterState, Usage};
 use crate::rules::host::Gate;
 use crate::scheduler::affinity::AffinityIndex;
+use crate::scheduler::choose::Rank;
 use crate::scheduler::rebalance::plan::{Share, leaving};
 use crate::scheduler::requirements::VmRequirements;
+use crate::scheduler::{filter, score};
 
 impl Planner {
     pub(in crate::scheduler) fn affinity_index(&self) -> &AffinityIndex {
@@ -68,6 +72,25 @@ impl Planner {
         let chosen = self.aside(id, |planner| planner.choose(state, Gate::of(state), id, &vm));
         let other = chosen.map(|(node, _)| node).filter(|&node| node != from);
         other.inspect(|&node| self.relocate(id, node))
+    }
+
+    /// The rank of a host as the target of a VM's move. The caller has checked the host's capacity.
+    pub(in crate::scheduler) fn merit(
+        &self,
+        state: &ClusterState,
+        id: &VmId,
+        node: NodeId,
+    ) -> Result<Rank, RefusalReason> {
+        let of = state.nodes.get(&node).ok_or(RefusalReason::Role)?;
+        let free_mib = self.hosts.get(&node).and_then(Host::room).map_or(0, |room| room.free_mib());
+        let Some((vm, known)) = state.vms.get(id).zip(self.vms.get(id)) else {
+            return Ok(Rank::new(Strategy::Spread, free_mib, node));
+        };
+        let requirements = &known.requirements;
+        filter::meets(of, &requirements.requirement)?;
+        let points =
+            score::points(state, &self.affinity_index, requirements, vm).remove(&node).unwrap_or_default();
+        Ok(Rank::new(requirements.requirement.strategy, free_mib, node).with(points.total()))
     }
 
     /// Moves a VM to another host in the planner's cached view.

@@ -82,11 +82,13 @@ impl Planner {
             if let Some(host) = self.hosts.get_mut(&node) {
                 host.used = host.used.without(was);
             }
+            self.load_changed(node);
         }
         for (&node, &is) in &taken {
             if let Some(host) = self.hosts.get_mut(&node) {
                 host.used = host.used.and(is);
             }
+            self.load_changed(node);
         }
         if !taken.is_empty() {
             self.volumes.insert(id.clone(), taken);
@@ -136,9 +138,11 @@ impl Planner {
     }
 }
 
-/// The disk usage of a VM's volumes and snapshots per host, including abandoned ones. The VM may have been deleted.
+/// The disk usage of a VM's volumes and snapshots per host, including abandoned ones, and what its move has reserved. The
+/// VM may have been deleted.
 fn volume_usage(state: &ClusterState, id: &VmId) -> BTreeMap<NodeId, Usage> {
-    let mut taken = BTreeMap::<NodeId, Usage>::new();
+    let mut taken: BTreeMap<NodeId, Usage> =
+        state.data.pending_move(id).map(|(_, moved)| (moved.to, moved.reserved)).into_iter().collect();
     for (node, disk_mib) in state.disk_use_of(id) {
         let on = taken.entry(node).or_default();
         *on = on.and(Usage { disk_mib, ..Usage::default() });

@@ -28,7 +28,7 @@ impl Destination {
             return Self::Ready;
         }
         let appointed = vm.standbys.next.as_ref().filter(|next| next.node == to);
-        let ask = StandbyChange { vm: id.clone(), epoch: vm.standby_epoch(), node: Some(to) };
+        let ask = StandbyChange { vm: id.clone(), epoch: vm.current_epoch(), node: Some(to) };
         Self::Lacks {
             ask: appointed.is_none().then_some(ask),
             last_error: appointed.and_then(|appointed| appointed.last_error.clone()),

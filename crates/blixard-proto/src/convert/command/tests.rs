@@ -151,6 +151,7 @@ fn membership() -> Vec<Command> {
 
 fn facts(cpus: u32, kvm: bool) -> NodeFacts {
     NodeFacts {
+        cpu: "cpu".to_owned(),
         cpus,
         memory_mib: u64::MAX,
         system: "aarch64-linux".to_owned(),

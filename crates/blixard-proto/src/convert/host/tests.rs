@@ -16,6 +16,7 @@ fn wire<M: Message + Default>(message: &M) -> M {
 
 fn hello() -> Hello {
     let facts = NodeFacts {
+        cpu: "cpu".to_owned(),
         cpus: 4,
         memory_mib: 16_384,
         system: "x86_64-linux".to_owned(),
@@ -65,7 +66,7 @@ fn unreadable(epoch: u64, generation: Option<u64>, reason: &str) -> Assignment {
 fn copy(of: Option<Assignment>) -> StandbyCopy {
     let lacks = of.and_then(|of| match of.intent {
         Intent::Run(run) => Some(Box::new(run.wanted())),
-        Intent::Stop | Intent::Kill | Intent::Unreadable(_) => None,
+        Intent::Receive(_) | Intent::Stop | Intent::Kill | Intent::Unreadable(_) => None,
     });
     StandbyCopy { epoch: Epoch(8), retained: [6, 7].map(GenerationNumber).into(), lacks }
 }

@@ -31,9 +31,12 @@ impl ClusterApi {
         let command = match eligibility {
             // The leader enforces the drain's deadline, so the deadline is sent as a duration and measured on the
             // leader's clock.
-            model::Eligibility::Draining { max_parallel, .. } => {
-                FenceCommand::Drain { node, max_parallel, within_ms: request.deadline_in_ms }
-            }
+            model::Eligibility::Draining { max_parallel, .. } => FenceCommand::Drain {
+                node,
+                max_parallel,
+                within_ms: request.deadline_in_ms,
+                moves_volumes: false,
+            },
             eligibility => FenceCommand::SetEligibility { node, eligibility },
         };
         self.server.ask_for(id, by, Command::Fence(command)).await?;

@@ -91,6 +91,7 @@ fn facts() -> NodeFacts {
         shared: BTreeMap::new(),
         machine_version: SUPPORTED_VERSIONS.newest,
         restart_lease_ms: 0,
+        cpu: "cpu".to_owned(),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use blixard_core::model::data::MoveMethod;
 use blixard_core::model::rejection::SecretRejection;
 use blixard_core::model::{ClusterState, KeyPurpose};
 use blixard_pki::ClusterKey;
@@ -112,14 +113,19 @@ impl SecretPeerService for SecretPeerApi {
     }
 }
 
-/// Selects the credentials of one generation of a VM, if the VM is placed on `node` and can start that generation.
+/// Selects the credentials of one generation of a VM, if the VM is placed on `node` or moves there live, and can start
+/// that generation.
 pub(super) fn release(
     state: &ClusterState,
     node: NodeId,
     id: &VmId,
     generation: GenerationNumber,
 ) -> Result<Release, Status> {
-    let placed = state.vms.get(id).filter(|vm| vm.run.host() == Some(node));
+    let arrives = state
+        .data
+        .pending_move(id)
+        .is_some_and(|(_, moved)| moved.to == node && moved.method == MoveMethod::Live);
+    let placed = state.vms.get(id).filter(|vm| vm.run.host() == Some(node) || arrives);
     let vm =
         placed.ok_or_else(|| Status::permission_denied(format!("VM {id} is not placed on this host")))?;
     let found =

@@ -53,6 +53,7 @@ fn facts() -> NodeFacts {
         shared: [].into(),
         machine_version: StateMachineVersion::UNNUMBERED,
         restart_lease_ms: 0,
+        cpu: "cpu".to_owned(),
     }
 }
 

@@ -180,6 +180,7 @@ fn facts(node: NodeId) -> NodeFacts {
         shared: [].into(),
         machine_version: SUPPORTED_VERSIONS.newest,
         restart_lease_ms: 0,
+        cpu: "cpu".to_owned(),
     }
 }
 
@@ -188,7 +189,7 @@ fn operations(volumes: DiskVolumes, state_dir: &Path) -> Operations {
     let programs = Programs::new(Arc::new(MountNamespaces), std::env::var("PATH").unwrap());
     let restic = Restic::new(programs.clone(), state_dir, state_dir.join("repository-secrets"));
     let mirrors = Arc::new(QmpMirrors::new(Qmp::default(), Arc::new(MountNamespaces)));
-    Operations::new(Arc::new(DiskCopies::new(volumes, mirrors, programs, restic)))
+    Operations::new(Arc::new(DiskCopies::new(volumes, mirrors, Arc::new(Qmp::default()), programs, restic)))
 }
 
 /// All hosts share the test's network namespace, so only the first one changes it.

@@ -121,6 +121,7 @@ fn hello(node: NodeId) -> Hello {
         shared: [].into(),
         machine_version: SUPPORTED_VERSIONS.newest,
         restart_lease_ms: 0,
+        cpu: "cpu".to_owned(),
     };
     let daemon = DaemonId(u128::from(node.0).to_be_bytes());
     Hello { node, daemon, boot: "11111111-2222-3333-4444-555555555555".to_owned(), facts }

@@ -10,7 +10,7 @@ use blixard_types::{DaemonId, Epoch, GenerationNumber, VmId};
 use super::Flaw;
 use super::cluster::{FaultLevel, MACHINES, Model, SECOND, node_id};
 use super::event::{Event, Message, Order, Outcome, Step};
-use super::machine::{Process, Watchdog};
+use super::machine::{Guest, Process, Watchdog};
 use crate::fencing::assignment::{AssignmentSet, Intent};
 use crate::fencing::grant::{Grant, GrantGate, Heartbeat, LeaseDeadline};
 use crate::model::command::Command;
@@ -227,6 +227,9 @@ impl Model {
         let agent = self.agent(node);
         let pushed = agent.pushed.clone();
         let Some(held) = pushed.as_deref().or(agent.gate.assignments()).cloned() else { return };
+        if self.exceptions == super::outage::Exceptions::Moves {
+            self.work_on_moves(node, &held);
+        }
         let names: BTreeSet<VmId> =
             held.assignments.keys().chain(self.machines[node].processes.keys()).cloned().collect();
         for vm in names {
@@ -240,6 +243,7 @@ impl Model {
         let blind = self.flaw == Some(Flaw::StoppedFromUnitState);
         let process = self.machines[node].processes.get(&vm).filter(|run| !blind || run.dies_at.is_none());
         let epoch = process.map(|process| process.epoch);
+        let is_reserved = process.is_some_and(|process| process.guest == Guest::Reserved);
         let now = self.clock(node);
         let daemon = self.machines[node].daemon.as_ref().unwrap().serial;
         let over = self.machines[node].over.get(&vm).copied();
@@ -253,6 +257,14 @@ impl Model {
         };
         let wanted = assignment.epoch;
         match (&assignment.intent, epoch) {
+            (Intent::Receive(_), Some(epoch)) if epoch == wanted => {
+                self.report(node, vm, wanted, VmReport::Starting { generation: GenerationNumber(1) });
+            }
+            (Intent::Run(_), Some(epoch)) if epoch == wanted && is_reserved => {
+                if agent.gate.may_start(now) {
+                    self.order(node, false, Order::Activate { vm, epoch, daemon });
+                }
+            }
             (Intent::Run(_), Some(epoch)) if epoch == wanted && ended != Some(wanted) => {
                 let (generation, health) = (GenerationNumber(1), HealthStatus::Healthy);
                 self.report(node, vm, wanted, VmReport::Running { generation, health });
@@ -261,14 +273,14 @@ impl Model {
             (_, None) if ended == Some(wanted) => self.report(node, vm, wanted, VmReport::Stopped),
             (Intent::Stop | Intent::Kill, None) => self.end_epoch(node, &vm, wanted),
             // The VM was fenced or has exited, which ends the epoch.
-            (Intent::Run(_), None) if agent.started.get(&vm) == Some(&wanted) => {
+            (Intent::Run(_) | Intent::Receive(_), None) if agent.started.get(&vm) == Some(&wanted) => {
                 self.end_epoch(node, &vm, wanted);
             }
             // A previous daemon ended this epoch.
-            (Intent::Run(_), None) if over.is_some_and(|over| wanted <= over) => {
+            (Intent::Run(_) | Intent::Receive(_), None) if over.is_some_and(|over| wanted <= over) => {
                 self.end_epoch(node, &vm, wanted);
             }
-            (Intent::Run(run), None) => {
+            (Intent::Run(run) | Intent::Receive(run), None) => {
                 let granted = agent.gate.may_start(now) || agent.pushed.is_some();
                 let era = match agent.ready {
                     Ready::Lease(era) => Some(era),
@@ -279,7 +291,12 @@ impl Model {
                     if self.runs_unfenced(vm.name().as_str(), &run.spec) {
                         self.machines[node].unfenced.insert((vm.clone(), wanted));
                     }
-                    self.order(node, era.is_none(), Order::Start { vm, epoch: wanted, era, daemon });
+                    let is_reserved = matches!(assignment.intent, Intent::Receive(_));
+                    self.order(
+                        node,
+                        era.is_none(),
+                        Order::Start { vm, epoch: wanted, era, daemon, is_reserved },
+                    );
                 }
             }
             // In the model, all nodes have the same version.
@@ -299,14 +316,14 @@ impl Model {
 
     fn order(&mut self, node: usize, unleased: bool, order: Order) {
         let vm = match &order {
-            Order::Start { vm, .. } | Order::Stop { vm, .. } => vm.clone(),
+            Order::Start { vm, .. } | Order::Activate { vm, .. } | Order::Stop { vm, .. } => vm.clone(),
         };
         self.agent(node).busy.insert(vm, unleased);
         let delay = self.task();
         self.step(node, delay, Step::Order(order));
     }
 
-    fn report(&mut self, node: usize, vm: VmId, epoch: Epoch, report: VmReport) {
+    pub(super) fn report(&mut self, node: usize, vm: VmId, epoch: Epoch, report: VmReport) {
         let now = self.now;
         let agent = self.agent(node);
         let known = agent.reported.get(&vm).is_some_and(|(at, reported, when)| {
@@ -326,7 +343,15 @@ impl Model {
     /// The service manager executes an order.
     pub(super) fn carry_out(&mut self, node: usize, order: Order) {
         match order {
-            Order::Start { vm, epoch, era, daemon } => {
+            Order::Activate { vm, epoch, daemon } => {
+                if self.machines[node].processes.get(&vm).is_some_and(|run| run.guest == Guest::Reserved) {
+                    self.note("activated");
+                    self.resume(node, &vm, epoch);
+                }
+                self.tell(node, daemon, Step::Done { vm, order: Outcome::Started(epoch) });
+            }
+            Order::Start { vm, epoch, era, daemon, is_reserved } => {
+                let guest = if is_reserved { Guest::Reserved } else { Guest::Executes };
                 let machine = &self.machines[node];
                 let closed = machine.is_over(&vm, epoch) || machine.processes.contains_key(&vm);
                 let started = self.may_execute(node, era) && !closed;
@@ -335,7 +360,7 @@ impl Model {
                     self.log_trace(|| format!("{vm} starts on {} at {epoch}", node + 1));
                     self.machines[node]
                         .processes
-                        .insert(vm.clone(), Process { epoch, serial, dies_at: None });
+                        .insert(vm.clone(), Process { epoch, serial, dies_at: None, guest });
                     self.note("start");
                     self.check(&vm);
                 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::spec::OnPartition;
-use blixard_types::{DaemonId, LogPosition, NodeId, RequestId, VmId};
+use blixard_types::{DaemonId, LogPosition, NodeId, RequestId, Spec, VmId};
 
 use super::Flaw;
 use super::agent::Agent;
@@ -84,7 +84,7 @@ impl Model {
         let mut cluster = Cluster::with_hosts(&[(1, 10_000)]);
         exceptions.prepare(&mut cluster, flaw);
         for name in VMS {
-            cluster.deploy(name, "a", spec(100));
+            cluster.deploy(name, "a", Spec { live_migration: exceptions == Exceptions::Moves, ..spec(100) });
         }
         let mut kept = spec(100);
         kept.placement.on_partition = OnPartition::Keep;
@@ -390,7 +390,12 @@ impl Model {
                 crate::model::Run::Placed { node, epoch, .. } => Some((node_index(node), epoch)),
                 crate::model::Run::Unplaced { .. } => None,
             };
-            let right = if vm.wanted() { placed.is_some_and(|at| runs == [at]) } else { runs.is_empty() };
+            let executes = |(node, _): (usize, _)| self.machines[node].executes(id, self.now);
+            let right = if vm.wanted() {
+                placed.is_some_and(|at| runs == [at] && executes(at))
+            } else {
+                runs.is_empty()
+            };
             if !right {
                 return Some(format!("{id} is {:?}, and runs at {runs:?}", vm.run));
             }

@@ -140,6 +140,7 @@ pub(super) enum Outcome {
 
 #[derive(Debug, Clone)]
 pub(super) enum Order {
-    Start { vm: VmId, epoch: Epoch, era: Option<u64>, daemon: u64 },
+    Start { vm: VmId, epoch: Epoch, era: Option<u64>, daemon: u64, is_reserved: bool },
+    Activate { vm: VmId, epoch: Epoch, daemon: u64 },
     Stop { vm: VmId, epoch: Epoch, daemon: u64 },
 }

@@ -39,6 +39,9 @@ impl Model {
         let next = self.rng.range(SECOND / 10, 3 * SECOND);
         self.at(self.now + next, Event::Fault);
         let node = self.rng.pick(MACHINES);
+        if self.exceptions == Exceptions::Moves && self.rng.one_in(2) {
+            return self.order_move(node);
+        }
         if self.exceptions != Exceptions::None && self.rng.one_in(4) {
             return self.plan_outage(node);
         }

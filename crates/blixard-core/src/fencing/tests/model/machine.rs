@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{Epoch, VmId};
+use blixard_types::{Epoch, OperationId, VmId};
 
 use super::agent::Agent;
 use super::raft::{Disk, Raft};
@@ -58,6 +58,16 @@ pub(super) struct Process {
     pub(super) epoch: Epoch,
     pub(super) serial: u64,
     pub(super) dies_at: Option<u64>,
+    pub(super) guest: Guest,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Guest {
+    Executes,
+    /// The target of a move waits for the grant of its epoch.
+    Reserved,
+    /// The source of this move has paused it.
+    Sealed(OperationId),
 }
 
 /// The daemon: server and host agent in one process.
@@ -104,7 +114,8 @@ impl Machine {
 
     /// Whether the VM executes here at `now`.
     pub(super) fn executes(&self, vm: &VmId, now: u64) -> bool {
-        let alive = |process: &Process| process.dies_at.is_none_or(|at| at > now);
+        let alive =
+            |process: &Process| process.guest == Guest::Executes && process.dies_at.is_none_or(|at| at > now);
         self.up && self.suspended_until <= now && self.processes.get(vm).is_some_and(alive)
     }
 }

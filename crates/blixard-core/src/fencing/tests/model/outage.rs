@@ -29,6 +29,8 @@ pub(super) enum Exceptions {
     /// Also pauses, and the VMs `PINNED` and `REPLACED`. Such a run has no restores and declares no host lost, because
     /// without a deadline both rely on the operator's word that a machine is off.
     All,
+    /// Like `Extensions`, and the fenced VMs are moved.
+    Moves,
 }
 
 impl Exceptions {
@@ -44,6 +46,7 @@ impl Exceptions {
                 | Flaw::HostInfersKeep
                 | Flaw::ReplacedWithoutOptIn,
             ) => Self::All,
+            Some(Flaw::ReservedEpochExecutes) => Self::Moves,
             Some(_) => Self::None,
         }
     }
@@ -104,7 +107,7 @@ pub(super) fn inject(flaw: Option<Flaw>, command: &Command, state: &mut ClusterS
 impl Model {
     /// Stops a daemon on purpose, or pauses or resumes failover.
     pub(super) fn plan_outage(&mut self, node: usize) {
-        if self.exceptions == Exceptions::Extensions || self.rng.one_in(3) {
+        if self.exceptions != Exceptions::All || self.rng.one_in(3) {
             let (lingers, down) = (self.rng.range(SECOND / 2, 4 * SECOND), self.rng.spread(25 * SECOND));
             return self.stop_daemon(node, lingers, down);
         }

@@ -35,7 +35,10 @@ fn new(seed: u64, flaw: Option<Flaw>, fault_level: FaultLevel) -> Model {
 
 /// Runs one seed with all faults, heals the cluster, and returns the result.
 fn chaos_run(seed: u64, flaw: Option<Flaw>) -> (Model, Result<(), String>) {
-    let mut model = new(seed, flaw, FaultLevel::Chaos);
+    run_and_heal(new(seed, flaw, FaultLevel::Chaos))
+}
+
+fn run_and_heal(mut model: Model) -> (Model, Result<(), String>) {
     model.run_until(FAULTS_END);
     model.heal();
     // Long-delayed messages are still delivered.
@@ -82,6 +85,25 @@ fn at_most_one_machine_runs_each_vm_under_faults() {
         }
     }
     println!("{seen:?}");
+}
+
+#[test]
+fn at_most_one_machine_runs_each_vm_while_it_moves() {
+    let mut seen = [("activated", 0), ("resumed", 0)];
+    for seed in seeds() {
+        let mut model = Model::with(Exceptions::Moves, seed, None, FaultLevel::Chaos);
+        model.trace = std::env::var_os("BLIXARD_LEASE_TRACE").is_some();
+        let (model, outcome) = run_and_heal(model);
+        assert_eq!(outcome, Ok(()), "BLIXARD_LEASE_SEED={seed}");
+        seen = seen.map(|(what, count)| (what, count + model.seen.get(what).unwrap_or(&0)));
+    }
+    assert!(seeds().count() == 1 || seen.iter().all(|(_, count)| *count > 3), "{seen:?}");
+    println!("{seen:?}");
+}
+
+#[test]
+fn oracle_detects_execution_of_reserved_epoch() {
+    is_found(Flaw::ReservedEpochExecutes, 0);
 }
 
 /// In this seed a restore leaves a single host, which has no deadline, and the operator declares it lost.

@@ -240,6 +240,7 @@ fn facts() -> NodeFacts {
         shared: std::collections::BTreeMap::new(),
         machine_version: SUPPORTED_VERSIONS.newest,
         restart_lease_ms: 0,
+        cpu: "cpu".to_owned(),
         nix_version: String::new(),
         policy: HostPolicy::default(),
     }

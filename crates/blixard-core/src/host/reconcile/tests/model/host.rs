@@ -97,6 +97,7 @@ impl Host {
             assert!(!busy(memory), "{vm} is busy: {action:?}");
             memory.work = Work::Busy;
             match action {
+                Action::Receive { .. } | Action::Activate { .. } => unreachable!("no VM moves live here"),
                 Action::Report { epoch, report } => {
                     if matches!(
                         report,
@@ -149,6 +150,7 @@ impl Host {
         let at = BootMillis(now);
         let memory = self.memory.entry(vm.clone()).or_default();
         match action {
+            Action::Receive { .. } | Action::Activate { .. } => unreachable!("no VM moves live here"),
             Action::Start { epoch, run } if good => {
                 memory.running = Some(Started { epoch, generation: run.generation, at });
             }

@@ -28,6 +28,20 @@ pub(super) fn cases(objects: &Objects) -> Vec<Case> {
             &v1::CancelOperationRequest { id: 1, ..Default::default() },
         )
         .failing(FailedPrecondition),
+        case(
+            "OperationService/Move",
+            Operator,
+            Object,
+            &v1::MoveVmRequest { vm: vm(), node: missing(), ..Default::default() },
+        )
+        .failing(NotFound),
+        case(
+            "OperationService/MoveVolumes",
+            Level::Admin,
+            Cluster,
+            &v1::MoveVolumesRequest { node: missing(), ..Default::default() },
+        )
+        .failing(NotFound),
         case("SnapshotService/List", Viewer, List, &()),
         case(
             "SnapshotService/List",

@@ -1,0 +1,99 @@
+//! `blixard vm move`.
+
+use std::io::Write as _;
+
+use blixard_core::model::Feature;
+use blixard_proto::v1::{
+    CancelOperationRequest, ListOperationsRequest, MoveMethod, MoveVmRequest, MoveVmResponse, OperationKind,
+};
+use blixard_types::VmId;
+use blixard_view::{mebibytes, move_route, one_line};
+use clap::Args;
+use serde_json::json;
+
+use crate::args::VmArg;
+use crate::compatibility::Requires as _;
+use crate::error::{ErrorKind, Failure, Result};
+use crate::operation::{self, OperationWait};
+use crate::output::json::some;
+use crate::resources::operation::Operation;
+use crate::session::{Session, call, request_id};
+
+#[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
+pub(crate) struct MoveArgs {
+    #[command(flatten)]
+    pub(crate) vm: VmArg,
+    /// The target. By default the scheduler chooses one, and prefers a host that the VM can reach live.
+    #[arg(long, value_name = "NODE")]
+    to: Option<String>,
+    /// Move the guest with its memory, or not at all.
+    #[arg(long, conflicts_with = "restart")]
+    live: bool,
+    /// Shut the guest down, and boot it on the target.
+    #[arg(long)]
+    restart: bool,
+    /// Show where and how the VM would move, without changing anything.
+    #[arg(long)]
+    dry_run: bool,
+    /// End the VM's move in progress. The VM stays on its host.
+    #[arg(long, conflicts_with_all = ["to", "live", "restart", "dry_run", "no_wait", "timeout"])]
+    cancel: bool,
+    #[command(flatten)]
+    wait: OperationWait,
+}
+
+pub(super) async fn run(session: &mut Session<'_>, args: &MoveArgs) -> Result {
+    let vm = &args.vm.vm;
+    if args.cancel {
+        return cancel(session, vm).await;
+    }
+    let request = MoveVmRequest {
+        request_id: request_id()?,
+        vm: vm.to_string(),
+        node: args.to.clone().unwrap_or_default(),
+        live: (args.live || args.restart).then_some(args.live),
+        dry_run: args.dry_run,
+    };
+    let MoveVmResponse { operation, why_not_live, size_mib } =
+        session.operations().r#move(call(request)).await.requires(Feature::Moves)?;
+    let operation = operation.unwrap_or_default();
+    let copied =
+        if size_mib > 0 { format!("; its volumes have {}", mebibytes(size_mib)) } else { String::new() };
+    let route = one_line(&format!("{}{copied}", move_route(&operation)));
+    let explains = operation.method() != MoveMethod::Live && !why_not_live.is_empty() && !args.restart;
+    let why = explains.then(|| format!("it cannot move live, because {}", one_line(&why_not_live)));
+    if args.dry_run {
+        let plan = json!({ "dryRun": true, "operation": Operation::from(operation), "whyNotLive": some(why_not_live) });
+        return session.print(&plan, |out| {
+            writeln!(out, "{vm}: would move {route}")?;
+            why.iter().try_for_each(|why| writeln!(out, "{why}"))
+        });
+    }
+    session.reporter.line(format_args!("{vm}: moving {route}"));
+    if let Some(why) = why {
+        session.reporter.line(why);
+    }
+    operation::finish(session, operation, args.wait).await
+}
+
+async fn cancel(session: &mut Session<'_>, vm: &VmId) -> Result {
+    let request = ListOperationsRequest { vm: vm.to_string(), stale: false };
+    let operations = session.operations().list(call(request)).await.requires(Feature::Moves)?.operations;
+    let open =
+        operations.into_iter().find(|open| open.kind() == OperationKind::Move && open.ended_at_ms.is_none());
+    let id = open.map(|open| open.id).ok_or_else(|| {
+        Failure::new(ErrorKind::NotFound, format!("VM {vm} is not moving"))
+            .hint(format!("run `blixard operation list {vm}` to see its recent moves"))
+    })?;
+    let request = CancelOperationRequest { request_id: request_id()?, id };
+    let ended = session.operations().cancel(call(request)).await.requires(Feature::Moves)?;
+    let line = one_line(&format!("{vm}: cancelled move {id}; it stays on {}", ended.from_node));
+    session.print_line(&Operation::from(ended), line)
+}
+
+/// The error for the name of a group.
+pub(super) fn needs_replica(group: &VmId) -> Failure {
+    Failure::usage(format!("{group} is a group, and its replicas move one by one"))
+        .hint(format!("name one, such as {group}-0"))
+}

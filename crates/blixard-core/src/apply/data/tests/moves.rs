@@ -1,0 +1,314 @@
+//! Moves of `db` from the first host to the second, and what each failure leaves behind.
+
+use blixard_types::Epoch;
+use blixard_types::spec::{MovePolicy, ShareProtocol};
+
+use super::*;
+use crate::fencing::assignment::Intent;
+use crate::fixture::{back, copied, failed, share, volume_gone};
+use crate::model::command::{FenceCommand, MoveRequest};
+use crate::model::data::MoveMethod;
+use crate::model::data::OperationPhase::{
+    Booting, Copying, Fetching, Migrating, Preparing, Starting, Stopping, Switching, Verifying,
+};
+use crate::model::version::StateMachineVersion;
+use crate::model::{Run, VolumeDisposition};
+use crate::scheduler::drain::{self, DrainBlocker};
+
+const LIVE: [OperationPhase; 7] = [Preparing, Fetching, Starting, Copying, Verifying, Migrating, Switching];
+
+fn movable() -> Spec {
+    Spec { live_migration: true, can_shutdown: true, ..database() }
+}
+
+fn running_with(spec: Spec) -> Cluster {
+    let mut cluster = Cluster::with_hosts(&[(1, 1024), (2, 1024)]);
+    cluster.deploy("db", "one", spec);
+    cluster.boot("db", 1, HealthStatus::Healthy);
+    cluster
+}
+
+fn move_to(node: u64, live: Option<bool>) -> Command {
+    begin(OperationRequest::Move(MoveRequest { to: NodeId(node), live, is_drain: false }))
+}
+
+/// A live move that has reached this phase.
+fn in_phase(phase: OperationPhase) -> Cluster {
+    let mut cluster = running_with(movable());
+    cluster.ok(move_to(2, None));
+    cluster.move_until(phase);
+    cluster
+}
+
+fn drain_of_first(moves_volumes: bool) -> Command {
+    Command::Fence(FenceCommand::Drain { node: NodeId(1), max_parallel: 1, within_ms: None, moves_volumes })
+}
+
+impl Cluster {
+    fn move_report(&self, node: u64, status: PhaseStatus) -> Command {
+        let report =
+            DataReport::Phase { operation: self.operation().id, phase: self.operation().phase, status };
+        Command::Data(DataCommand::Report { node: NodeId(node), daemon: daemon(node, 1), report })
+    }
+
+    /// Plays both hosts, and returns the phases that they have completed.
+    fn move_until(&mut self, last: OperationPhase) -> Vec<OperationPhase> {
+        let mut phases = Vec::new();
+        while let Some(open) = self.state.data.operations.get(&vm("db")).filter(|open| open.phase != last) {
+            let (phase, moved) = (open.phase, open.as_move().unwrap().clone());
+            let done = |node: NodeId| self.move_report(node.0, PhaseStatus::Done(PhaseResult::default()));
+            let report = match phase {
+                Preparing => done(moved.to),
+                Fetching => report(moved.to.0, "db", moved.epoch.0, copied(1, None)),
+                Starting => report(moved.to.0, "db", moved.epoch.0, starting(1)),
+                _ if moved.method.transfer_phases().contains(&phase) => done(moved.from),
+                _ => report(moved.from.0, "db", self.vm("db").current_epoch().0, VmReport::Stopped),
+            };
+            self.ok(report);
+            assert!(!phases.contains(&phase), "the move stays in {phase:?}");
+            phases.push(phase);
+        }
+        phases
+    }
+
+    fn intent(&self, node: u64) -> Option<(u64, &'static str)> {
+        let assignment = assignments_of(&self.state, NodeId(node)).assignments.remove(&vm("db"))?;
+        let intent = match assignment.intent {
+            Intent::Run(_) => "run",
+            Intent::Receive(_) => "receive",
+            Intent::Kill => "kill",
+            Intent::Stop | Intent::Unreadable(_) => "stop",
+        };
+        Some((assignment.epoch.0, intent))
+    }
+
+    /// The host and the instance of the current volume `data`.
+    fn current(&self) -> (u64, u64) {
+        let volume = &self.state.volumes[&vm("db")][&"data".parse().unwrap()];
+        (volume.node.0, volume.instance.0)
+    }
+
+    /// The instances that a host must delete.
+    fn deleted(&self, node: u64) -> Vec<u64> {
+        let volumes = assignments_of(&self.state, NodeId(node)).deleted_volumes.remove(&vm("db"));
+        volumes.unwrap_or_default().values().map(|instance| instance.0).collect()
+    }
+
+    fn report_health(&mut self, health: HealthStatus) {
+        self.ok(report(2, "db", self.vm("db").current_epoch().0, running(1, health)));
+    }
+
+    #[track_caller]
+    fn check_aborted(&self, words: &str) {
+        let result = self.result();
+        assert!(result.reason().is_some_and(|reason| reason.contains(words)), "{result:?}");
+        assert_eq!((self.current(), self.deleted(1), self.deleted(2)), ((1, 1), vec![], vec![2, 2]));
+        assert_eq!((self.intent(2), self.state.usage(NodeId(2)).memory_mib), (None, 0));
+    }
+}
+
+#[test]
+fn reserved_epoch_is_assigned_only_when_the_old_one_ends() {
+    let mut cluster = in_phase(Preparing);
+    assert_eq!(cluster.move_until(Switching), LIVE[..6]);
+    assert_eq!((cluster.intent(1), cluster.intent(2)), (Some((1, "kill")), Some((2, "receive"))));
+    assert_eq!((cluster.current(), cluster.state.usage(NodeId(2)).memory_mib), ((1, 1), 64));
+    cluster.halt("db");
+    assert_eq!((cluster.intent(1), cluster.intent(2), cluster.current()), (None, Some((2, "run")), (2, 2)));
+    cluster.refuses(cancel(1), "is committed");
+    assert_eq!(cluster.state.usage(NodeId(2)).disk_mib, 120);
+    assert!(cluster.deleted(1).is_empty(), "the source is deleted before the target has judged the VM");
+    cluster.report_health(HealthStatus::Healthy);
+    assert_eq!((cluster.result(), cluster.deleted(1)), (OperationResult::Succeeded, vec![1, 1]));
+    for name in ["data", "log"] {
+        cluster.ok(volume_gone(1, "db", name, 1));
+    }
+    assert_eq!((cluster.state.usage(NodeId(1)).disk_mib, cluster.current()), (0, (2, 2)));
+}
+
+#[test]
+fn each_method_has_its_phases() {
+    let other = Spec { hypervisor: Hypervisor::Firecracker, live_migration: false, ..movable() };
+    for (spec, phases) in [
+        (movable(), &[Preparing, Fetching, Copying, Verifying, Stopping, Switching][..]),
+        (other, &[Preparing, Fetching, Stopping, Copying, Verifying]),
+    ] {
+        let mut cluster = running_with(spec);
+        cluster.ok(move_to(2, Some(false)));
+        assert_eq!(cluster.move_until(Booting), phases);
+        assert_eq!((cluster.intent(2), cluster.current()), (Some((3, "run")), (2, 2)));
+    }
+}
+
+#[test]
+fn stopped_and_deleted_vms_move_without_a_start() {
+    for command in [desired("db", Desired::Stopped), crate::fixture::delete("db")] {
+        let mut cluster = running_with(movable());
+        cluster.ok(command);
+        cluster.halt("db");
+        cluster.refuses(move_to(2, Some(true)), "it is not running");
+        cluster.ok(move_to(2, None));
+        cluster.move_until(Booting);
+        assert_eq!(
+            (cluster.result(), cluster.current().0, cluster.intent(2)),
+            (OperationResult::Succeeded, 2, None)
+        );
+        assert!(cluster.deleted(1).is_empty());
+    }
+}
+
+#[test]
+fn unfit_target_is_refused_before_any_copy() {
+    let fit = facts(1024);
+    for (facts, live, words) in [
+        (NodeFacts { disk_mib: Some(100), ..fit.clone() }, None, "disk"),
+        (facts(32), None, "memory"),
+        (
+            NodeFacts { machine_version: StateMachineVersion(9), ..fit.clone() },
+            None,
+            "cannot move VM default/db to n2",
+        ),
+        (NodeFacts { system: "aarch64-linux".to_owned(), ..fit.clone() }, None, "aarch64"),
+        (NodeFacts { cpu: "other".to_owned(), ..fit.clone() }, Some(true), "n1 has cpu, and n2 has other"),
+    ] {
+        let mut cluster = running_with(movable());
+        cluster.ok(session(2, 1, facts));
+        cluster.refuses(move_to(2, live), words);
+        assert!(cluster.orders(2).is_empty());
+    }
+    running_with(movable()).refuses(move_to(1, None), "is already on n1");
+}
+
+#[test]
+fn policy_and_devices_decide_the_method() {
+    let with = |policy| {
+        let mut spec = movable();
+        spec.placement.move_policy = policy;
+        spec
+    };
+    let sharing = Spec { shares: vec![share("/nix/store", ShareProtocol::NineP)], ..movable() };
+    for spec in [with(MovePolicy::Restart), sharing.clone(), Spec { live_migration: false, ..movable() }] {
+        let mut cluster = running_with(spec);
+        cluster.ok(move_to(2, None));
+        assert_eq!(cluster.operation().as_move().unwrap().method, MoveMethod::Restart);
+    }
+    running_with(sharing).refuses(move_to(2, Some(true)), "shares directories");
+    running_with(with(MovePolicy::Never)).refuses(move_to(2, Some(false)), "placement.move");
+}
+
+#[test]
+fn failure_before_the_commit_leaves_the_vm_on_its_source() {
+    for phase in LIVE {
+        let broken = || PhaseStatus::Failed("the link is down".to_owned());
+        let reached = in_phase(phase);
+        let mut failures = vec![
+            (reached.move_report(1, broken()), "the link is down"),
+            (reached.move_report(2, broken()), "the link is down"),
+            (report(2, "db", 2, failed(1, "it was killed")), "the hypervisor on n2 has failed"),
+            (cancel(1), "a user cancelled it"),
+        ];
+        if phase != Switching {
+            failures.extend([1, 2].map(|node| (session(node, 2, facts(1024)), "has restarted")));
+        }
+        for (command, words) in failures {
+            let mut cluster = reached.clone();
+            cluster.ok(command);
+            cluster.check_aborted(words);
+            assert_eq!(cluster.intent(1), Some((1, "run")), "{phase:?}: {words}");
+        }
+    }
+}
+
+#[test]
+fn stop_deployment_and_crash_end_a_move() {
+    for (command, words) in [
+        (desired("db", Desired::Stopped), "the VM was stopped"),
+        (restart("db"), "being restarted"),
+        (deploy(vec![definition("db", "two", movable())]), "a deployment changed the VM"),
+        (report(1, "db", 1, failed(1, "it has crashed")), "VM"),
+    ] {
+        let mut cluster = in_phase(Migrating);
+        let late = cluster.move_report(1, PhaseStatus::Done(PhaseResult::default()));
+        cluster.ok(command);
+        cluster.check_aborted(words);
+        cluster.refuses(late, "outdated");
+    }
+}
+
+#[test]
+fn copy_is_never_promoted_when_the_source_is_lost() {
+    for phase in LIVE {
+        let mut cluster = in_phase(phase);
+        cluster.ok(lost(1));
+        cluster.check_aborted("the host n1 is lost");
+        assert!(scheduler::plan(&cluster.state, cluster.at).placements.is_empty());
+    }
+}
+
+#[test]
+fn source_boots_at_a_new_epoch_if_the_target_is_lost_after_the_seal() {
+    let mut cluster = in_phase(Switching);
+    cluster.ok(lost(2));
+    cluster.halt("db");
+    cluster.ok(back(2));
+    cluster.check_aborted("the host n2 is lost");
+    cluster.at.0 += 60_000;
+    let placed = scheduler::plan(&cluster.state, cluster.at).placements.pop().unwrap();
+    assert_eq!((placed.node, placed.epoch), (NodeId(1), Epoch(3)));
+}
+
+#[test]
+fn guest_that_is_killed_before_the_seal_does_not_move() {
+    let mut cluster = running_with(movable());
+    cluster.ok(move_to(2, Some(false)));
+    cluster.move_until(Stopping);
+    assert_eq!(cluster.intent(1), Some((1, "stop")));
+    cluster.halt("db");
+    cluster.check_aborted("did not shut down in time");
+}
+
+#[test]
+fn committed_move_never_returns_to_the_old_images() {
+    for failure in [lost(2), report(2, "db", 2, failed(1, "it has crashed"))] {
+        let mut cluster = in_phase(Booting);
+        cluster.ok(failure);
+        cluster.at.0 += 60_000;
+        let placements = scheduler::plan(&cluster.state, cluster.at).placements;
+        assert!(placements.iter().all(|placed| placed.node == NodeId(2)), "{placements:?}");
+        assert!(matches!(cluster.result(), OperationResult::Failed(_)));
+        assert_eq!((cluster.current(), cluster.deleted(1)), ((2, 2), vec![]));
+        let kept = cluster.state.abandoned[&vm("db")].iter().map(|(_, image)| image.disposition);
+        assert!(kept.eq([VolumeDisposition::Superseded { by: Epoch(2) }; 2]));
+    }
+}
+
+#[test]
+fn drain_moves_volumes_only_on_request_and_retries_later() {
+    let mut cluster = running_with(movable());
+    cluster.ok(drain_of_first(false));
+    assert!(drain::plan(&cluster.state, cluster.at).operations.is_empty());
+    cluster.ok(drain_of_first(true));
+    let requests = |cluster: &Cluster| drain::plan(&cluster.state, cluster.at).operations;
+    let [(_, request)] = requests(&cluster)[..] else { panic!() };
+    assert_eq!(request, MoveRequest { to: NodeId(2), live: None, is_drain: true });
+    cluster.ok(begin(OperationRequest::Move(request)));
+    cluster.move_until(Migrating);
+    assert!(requests(&cluster).is_empty());
+    cluster.ok(cluster.move_report(1, PhaseStatus::Failed("the guest is too busy".to_owned())));
+    let staying = drain::plan(&cluster.state, cluster.at).staying;
+    assert!(matches!(staying[&vm("db")], DrainBlocker::Retry { .. }), "{staying:?}");
+    cluster.at.0 += 60_000;
+    assert_eq!(requests(&cluster)[0].1.live, Some(false));
+}
+
+#[test]
+fn drain_of_a_stateless_vm_is_recorded_as_an_operation() {
+    let mut cluster = running_with(spec(64));
+    cluster.ok(drain_of_first(false));
+    cluster.ok(Command::MoveVm { vm: vm("db"), epoch: Epoch(1) });
+    assert_eq!((cluster.operation().noun(), cluster.operation().phase), ("move", Stopping));
+    cluster.halt("db");
+    assert!(matches!(cluster.vm("db").run, Run::Unplaced { .. }));
+    cluster.boot("db", 2, HealthStatus::Healthy);
+    assert_eq!(cluster.result(), OperationResult::Succeeded);
+}

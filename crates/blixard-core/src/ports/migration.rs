@@ -1,0 +1,54 @@
+//! Stops a guest for a move, and passes its memory from one hypervisor to another.
+//!
+//! QEMU lets both sides of a migration resume, and reports success even if a mirror has failed. The caller prevents both.
+
+use std::os::fd::OwnedFd;
+
+use super::BoxFuture;
+use super::hypervisor::{HypervisorError, RunningGuest};
+
+/// What a hypervisor does with its guest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GuestState {
+    /// It waits for the guest's memory, or is loading it.
+    Incoming,
+    /// The guest is paused, has shut down, or has been sent.
+    Halted,
+    /// The guest executes, or may resume by itself.
+    Active,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct MigrationProgress {
+    pub total_bytes: u64,
+    pub remaining_bytes: u64,
+    /// Includes the pages that were sent again, because the guest had changed them.
+    pub sent_bytes: u64,
+    /// Whether the guest is paused, and the migration waits for [`Migrations::complete`].
+    pub is_paused: bool,
+}
+
+type Pending<'a, T> = BoxFuture<'a, Result<T, HypervisorError>>;
+
+/// Every call returns within a bounded time.
+pub trait Migrations: Send + Sync + 'static {
+    fn state(&self, guest: RunningGuest) -> Pending<'_, GuestState>;
+
+    /// Halts the guest now, or else keeps its hypervisor from exiting when it shuts down.
+    fn halt(&self, guest: RunningGuest, is_immediate: bool) -> Pending<'_, ()>;
+
+    /// Begins to send the guest's memory.
+    fn send(&self, guest: RunningGuest, socket: OwnedFd) -> Pending<'_, ()>;
+
+    /// Returns as soon as the guest is paused, and otherwise after a moment. Fails if the migration has.
+    fn progress(&self, guest: RunningGuest) -> Pending<'_, MigrationProgress>;
+
+    /// Sends the rest. Returns the downtime in milliseconds, as the hypervisor counts it.
+    fn complete(&self, guest: RunningGuest) -> Pending<'_, u64>;
+
+    /// Makes a hypervisor that waits for its guest read the memory from this socket.
+    fn receive(&self, guest: RunningGuest, socket: OwnedFd) -> Pending<'_, ()>;
+
+    /// Undoes `halt` and `send`: the guest resumes, or its hypervisor exits if it has shut down.
+    fn release(&self, guest: RunningGuest) -> Pending<'_, ()>;
+}

@@ -1,0 +1,76 @@
+//! The transfer of a VM's volumes and memory to another host.
+//!
+//! ```text
+//! source: Transfer ── calls and streams ──▶ MoveTarget ── images, and the waiting hypervisor
+//! ```
+
+use std::collections::BTreeMap;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use blixard_types::{Sha256Hash, VolumeName};
+use serde::{Deserialize, Serialize};
+
+use super::BoxFuture;
+use super::copies::{CopyError, Job, ProgressSink};
+use crate::model::command::PhaseResult;
+use crate::model::data::OperationPhase;
+
+/// A request of a move's source to its target. An image is divided into chunks of 1 MiB.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
+pub enum MoveCall {
+    /// Empties the images, and sets their sizes. Fails unless they fit, and the hypervisor of a live move is waiting.
+    Begin { sizes: BTreeMap<VolumeName, u64>, allocated_bytes: u64 },
+    /// Writes the call's data to a chunk that is still empty.
+    Write { volume: VolumeName, chunk: u64 },
+    /// Reads these chunks from the disk, and returns their digests.
+    Digests { volume: VolumeName, chunks: Vec<u64> },
+    /// Succeeds once the images are durable, and the memory of a live move is loaded.
+    Confirm,
+}
+
+/// What a connection to the target carries.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum MoveStream {
+    /// NBD.
+    Volume(VolumeName),
+    Memory,
+}
+
+/// The target of one move. Dropping it closes its connections.
+pub trait MoveTarget: Send + Sync + 'static {
+    fn call(&self, call: MoveCall, data: Vec<u8>) -> BoxFuture<'_, Result<Vec<Sha256Hash>, CopyError>>;
+
+    /// Returns a Unix socket.
+    fn connect(&self, stream: MoveStream) -> BoxFuture<'_, Result<OwnedFd, CopyError>>;
+}
+
+/// The source's side of one move.
+pub trait Transfer: Send {
+    /// Executes the next phase. After the last one, the target has everything, and the guest stays paused.
+    fn run(
+        &mut self,
+        phase: OperationPhase,
+        progress: ProgressSink,
+    ) -> BoxFuture<'_, Result<PhaseResult, CopyError>>;
+
+    /// Fails if the guest has resumed or restarted since the last phase.
+    fn check_sealed(&mut self) -> BoxFuture<'_, Result<(), CopyError>>;
+}
+
+/// A host's part in moves. [`super::copies::Copies::tidy`] resumes the guest of a transfer that has been dropped.
+pub trait Moves: Send + Sync + 'static {
+    /// Begins the step `Transfer`.
+    fn transfer(&self, job: Job, target: Arc<dyn MoveTarget>) -> Box<dyn Transfer>;
+
+    /// Begins the step `Receive`. The future ends if the target must give up, because its disk is nearly full.
+    fn receive(&self, job: Job) -> (Arc<dyn MoveTarget>, BoxFuture<'static, CopyError>);
+}
+
+/// A limit for the rate of transfers, which several of them share.
+pub trait Pace: Send + Sync + 'static {
+    /// Waits until this many more bytes are allowed.
+    fn pace(&self, bytes: usize) -> BoxFuture<'_, ()>;
+}

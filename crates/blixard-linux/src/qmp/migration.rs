@@ -1,0 +1,181 @@
+//! Live migration over a socket that QEMU gets as a file descriptor, and the pause at the end of a move.
+
+use std::io;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::time::Duration;
+
+use blixard_core::ports::BoxFuture;
+use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
+use blixard_core::ports::migration::{GuestState, MigrationProgress, Migrations};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::json;
+
+use super::{Qmp, Session, Status};
+
+const SOCKET_NAME: &str = "blixard-memory";
+/// QEMU pauses the guest once it can send the rest in this time.
+const DOWNTIME_MS: u64 = 100;
+/// The daemons limit the rate, so QEMU's default of 128 MiB/s is lifted.
+const BYTES_PER_S: u64 = 1 << 40;
+/// Pausing a guest waits for its disks, and the last pages may pass a rate limit.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
+/// How often one call asks whether the guest is paused.
+const POLLS: u32 = 40;
+
+type Pending<'a, T> = BoxFuture<'a, Result<T, HypervisorError>>;
+
+#[derive(Deserialize, Default)]
+#[serde(default)]
+struct Migration {
+    status: String,
+    ram: Memory,
+    downtime: u64,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(default)]
+struct Memory {
+    total: u64,
+    remaining: u64,
+    transferred: u64,
+}
+
+impl Migration {
+    fn has_ended(&self) -> bool {
+        matches!(self.status.as_str(), "" | "none" | "completed" | "failed" | "cancelled")
+    }
+}
+
+fn broken() -> io::Error {
+    io::Error::other("the migration has failed, or the VM has restarted")
+}
+
+impl Migrations for Qmp {
+    fn state(&self, guest: RunningGuest) -> Pending<'_, GuestState> {
+        Box::pin(self.call(guest, super::TIMEOUT, async |session| {
+            Ok(match session.status().await?.as_str() {
+                "inmigrate" => GuestState::Incoming,
+                "paused" | "shutdown" | "postmigrate" => GuestState::Halted,
+                _ => GuestState::Active,
+            })
+        }))
+    }
+
+    fn halt(&self, guest: RunningGuest, is_immediate: bool) -> Pending<'_, ()> {
+        Box::pin(self.call(guest, TIMEOUT, async move |session| {
+            if is_immediate {
+                session.order("stop", json!({})).await
+            } else {
+                session.order("set-action", json!({ "shutdown": "pause" })).await
+            }
+        }))
+    }
+
+    fn send(&self, guest: RunningGuest, socket: OwnedFd) -> Pending<'_, ()> {
+        Box::pin(self.call(guest, TIMEOUT, async move |session| {
+            // `auto-converge` slows a guest down that changes its memory faster than it is sent.
+            let enabled = ["pause-before-switchover", "auto-converge"]
+                .map(|name| json!({ "capability": name, "state": true }));
+            session.order("migrate-set-capabilities", json!({ "capabilities": enabled })).await?;
+            let limits = json!({ "max-bandwidth": BYTES_PER_S, "downtime-limit": DOWNTIME_MS });
+            session.order("migrate-set-parameters", limits).await?;
+            session.migrate("migrate", &socket).await
+        }))
+    }
+
+    fn progress(&self, guest: RunningGuest) -> Pending<'_, MigrationProgress> {
+        Box::pin(self.call(guest, TIMEOUT, Session::migration_progress))
+    }
+
+    fn complete(&self, guest: RunningGuest) -> Pending<'_, u64> {
+        Box::pin(self.call(guest, TIMEOUT, async |session| {
+            session.order("migrate-continue", json!({ "state": "pre-switchover" })).await?;
+            let ended = session.ended_migration().await?;
+            if ended.status == "completed" { Ok(ended.downtime) } else { Err(broken()) }
+        }))
+    }
+
+    fn receive(&self, guest: RunningGuest, socket: OwnedFd) -> Pending<'_, ()> {
+        Box::pin(
+            self.call(guest, TIMEOUT, async move |session| {
+                session.migrate("migrate-incoming", &socket).await
+            }),
+        )
+    }
+
+    fn release(&self, guest: RunningGuest) -> Pending<'_, ()> {
+        Box::pin(self.call(guest, TIMEOUT, async |session| {
+            session.order("migrate_cancel", json!({})).await?;
+            session.ended_migration().await?;
+            session.order("set-action", json!({ "shutdown": "poweroff" })).await?;
+            match session.status().await?.as_str() {
+                "shutdown" => session.quit().await,
+                "paused" | "postmigrate" => session.resume().await,
+                _ => Ok(()),
+            }
+        }))
+    }
+}
+
+impl Session {
+    pub(super) async fn status(&mut self) -> io::Result<String> {
+        Ok(self.execute::<Status>("query-status").await?.status)
+    }
+
+    pub(super) async fn activate(&mut self) -> io::Result<bool> {
+        match self.status().await?.as_str() {
+            "inmigrate" => self.quit().await.map(|()| false),
+            "paused" => self.resume().await.map(|()| true),
+            _ => Ok(false),
+        }
+    }
+
+    async fn quit(&mut self) -> io::Result<()> {
+        // QEMU may close the connection before it responds.
+        drop(self.execute::<IgnoredAny>("quit").await);
+        Ok(())
+    }
+
+    async fn migrate(&mut self, command: &'static str, socket: &OwnedFd) -> io::Result<()> {
+        self.request::<IgnoredAny>("getfd", json!({ "fdname": SOCKET_NAME }), Some(socket.as_fd())).await?;
+        self.order(command, json!({ "uri": format!("fd:{SOCKET_NAME}") })).await
+    }
+
+    async fn migration_progress(&mut self) -> io::Result<MigrationProgress> {
+        let mut progress = MigrationProgress::default();
+        for _ in 0..POLLS {
+            let migration: Migration = self.execute("query-migrate").await?;
+            if migration.has_ended() {
+                return Err(broken());
+            }
+            let Memory { total, remaining, transferred } = migration.ram;
+            let is_paused = migration.status == "pre-switchover";
+            progress = MigrationProgress {
+                total_bytes: total,
+                remaining_bytes: remaining,
+                sent_bytes: transferred,
+                is_paused,
+            };
+            if is_paused {
+                break;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(progress)
+    }
+
+    async fn ended_migration(&mut self) -> io::Result<Migration> {
+        let mut delay = POLL_INTERVAL;
+        loop {
+            let migration: Migration = self.execute("query-migrate").await?;
+            if migration.has_ended() {
+                return Ok(migration);
+            }
+            tokio::time::sleep(delay).await;
+            delay = (delay * 9 / 8).min(POLL_INTERVAL_MAX);
+        }
+    }
+}

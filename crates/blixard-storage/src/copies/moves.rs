@@ -1,0 +1,107 @@
+//! A host's part in the move of a VM. The source drives it, and the target answers its calls.
+//!
+//! The target writes to registered images in the VM's directory, so the commit needs no further step on the host.
+
+mod chunks;
+mod source;
+mod target;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use blixard_core::fencing::assignment::data::{Step, WorkKey};
+use blixard_core::model::Creation;
+use blixard_core::ports::BoxFuture;
+use blixard_core::ports::copies::{CopyError, Job};
+use blixard_core::ports::hypervisor::HypervisorError;
+use blixard_core::ports::moves::{MoveTarget, Moves, Transfer};
+use blixard_core::ports::volumes::{IMPORT_SUFFIX, ImageOrigin, VolumeImage};
+use blixard_types::VmId;
+
+use super::DiskCopies;
+use crate::Work;
+use crate::disk::{blocking, remove};
+use crate::format::Formatter;
+use crate::image::VmDir;
+use crate::register::Register;
+
+/// A file in a VM's directory of copies that names the move which may have paused its guest.
+const MARKER: &str = "moving";
+const RELEASE_DELAY: Duration = Duration::from_secs(1);
+
+fn failure(reason: impl Into<String>) -> CopyError {
+    CopyError::Move { reason: reason.into() }
+}
+
+impl Moves for DiskCopies {
+    fn transfer(&self, job: Job, target: Arc<dyn MoveTarget>) -> Box<dyn Transfer> {
+        Box::new(source::Source::new(self.clone(), job, target))
+    }
+
+    fn receive(&self, job: Job) -> (Arc<dyn MoveTarget>, BoxFuture<'static, CopyError>) {
+        let dir = self.guest(&job.vm).directory;
+        let full = async move {
+            let Err(error) =
+                super::file::within_space::<std::convert::Infallible>(dir.as_ref(), std::future::pending())
+                    .await;
+            error
+        };
+        let is_empty = job.order.volumes.is_empty();
+        let full: BoxFuture<'_, _> = if is_empty { Box::pin(std::future::pending()) } else { Box::pin(full) };
+        (Arc::new(target::Target::new(self.clone(), job)), full)
+    }
+}
+
+fn part_of(job: &Job) -> Result<&blixard_core::fencing::assignment::data::Transfer, CopyError> {
+    match &job.order.step {
+        Some(Step::Transfer(part) | Step::Receive(part)) => Ok(part),
+        _ => Err(failure("the operation is not a move")),
+    }
+}
+
+impl DiskCopies {
+    /// Creates the empty images of a VM that moves here. Older images of its volumes are set aside.
+    pub(super) async fn reserve(&self, job: &Job) -> Result<(), CopyError> {
+        let images = job.order.volumes.iter().map(|(name, image)| VolumeImage {
+            name: name.clone(),
+            image: image.image.clone(),
+            size_mib: image.size_mib,
+            origin: ImageOrigin::Local { instance: image.instance, made: Creation::Reserved },
+            fs_type: None,
+            label: None,
+        });
+        let (vm, images): (_, Vec<_>) = (job.vm.clone(), images.collect());
+        let reserved = self.volumes.with_vm_lock(&job.vm, move |state_dir| {
+            let (vm_dir, register) = (VmDir::make(state_dir, &vm)?, Register::read(state_dir, &vm)?);
+            for waiting in images.iter().map(|image| format!("{}{IMPORT_SUFFIX}", image.name)) {
+                if vm_dir.is_there(&waiting)? {
+                    let path = vm_dir.path_of(&waiting);
+                    return Ok(Err(failure(format!(
+                        "the imported disk {path} on the target would replace the volume; remove it"
+                    ))));
+                }
+            }
+            let mut work = Work { vm, vm_dir, register, owner: None, formatter: Formatter::default() };
+            work.clear_conflicts(&images)?;
+            work.prepare(&images).map(|_| Ok(()))
+        });
+        reserved.await?
+    }
+
+    /// Resumes a guest that another move than `kept` has paused. Nothing else may happen to the VM before that.
+    pub(super) async fn release_guest(&self, vm: &VmId, kept: Option<WorkKey>) -> Result<(), CopyError> {
+        let marker = self.dir_of(vm).join(MARKER);
+        let Ok(owner) = tokio::fs::read_to_string(&marker).await else { return Ok(()) };
+        if kept.is_some_and(|key| key.to_string() == owner) {
+            return Ok(());
+        }
+        while let Err(error @ HypervisorError::Failed { .. }) = self.migrations.release(self.guest(vm)).await
+        {
+            tracing::warn!(%vm, %error, "cannot resume the guest of a move that has ended; retrying");
+            tokio::time::sleep(RELEASE_DELAY).await;
+        }
+        blocking(move || remove(&marker)).await
+    }
+}

@@ -1,0 +1,119 @@
+//! Reads and writes an image in chunks.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use blixard_core::model::data::Image;
+use blixard_core::ports::copies::CopyError;
+use blixard_types::{Sha256Hash, VmId, VolumeName};
+
+use crate::copies::file::{BLOCK_BYTES, CHUNK, CHUNK_BYTES, next_data, reopen_direct, runs};
+use crate::disk::{blocking, failed};
+use crate::image::VmDir;
+use crate::register::Register;
+
+/// The digest of a chunk that is all zeros, whether or not it is a hole.
+const ZEROS: Sha256Hash = Sha256Hash([0; 32]);
+
+/// An open image of a VM.
+#[derive(Debug)]
+pub(super) struct Chunks {
+    pub(super) file: File,
+    /// Reads the disk itself, and fills no page cache.
+    direct: Option<File>,
+    pub(super) path: PathBuf,
+}
+
+impl Chunks {
+    /// Fails unless the register has this instance of the volume.
+    pub(super) fn open(
+        state_dir: &Path,
+        vm: &VmId,
+        name: &VolumeName,
+        image: &Image,
+    ) -> Result<Self, CopyError> {
+        let (vm_dir, register) = (VmDir::make(state_dir, vm)?, Register::read(state_dir, vm)?);
+        let is_own = register.get(name).is_some_and(|entry| entry.instance == image.instance);
+        let path = vm_dir.path_of(&image.image);
+        let file = vm_dir.open(&image.image)?.filter(|_| is_own);
+        let file = file.ok_or_else(|| CopyError::Missing { volume: name.clone(), path: path.clone() })?;
+        Ok(Self { direct: reopen_direct(&file), file, path: path.into() })
+    }
+
+    /// The size, and the disk space that the image uses.
+    pub(super) fn sizes(&self) -> Result<(u64, u64), CopyError> {
+        let found = self.file.metadata().map_err(failed("inspect", &self.path))?;
+        Ok((found.len(), found.blocks() * 512))
+    }
+
+    /// Runs blocking I/O.
+    pub(super) async fn with<T: Send + 'static>(
+        self: &Arc<Self>,
+        action: &'static str,
+        work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, CopyError> {
+        let image = Arc::clone(self);
+        blocking(move || work(&image).map_err(failed(action, &image.path))).await
+    }
+
+    /// Calls `read` with the data of a chunk, unless that is all zeros.
+    fn inspect<T>(
+        &self,
+        chunk: u64,
+        memory: &mut Vec<u8>,
+        read: impl FnOnce(&[u8]) -> T,
+    ) -> io::Result<Option<T>> {
+        let (offset, size) = (chunk.saturating_mul(CHUNK_BYTES), self.file.metadata()?.len());
+        let Some(range) =
+            next_data(&self.file, offset, size, CHUNK_BYTES)?.filter(|range| range.start == offset)
+        else {
+            return Ok(None);
+        };
+        memory.resize(CHUNK + BLOCK_BYTES, 0);
+        let aligned = memory.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+        let length = usize::try_from(range.end - range.start).map_err(io::Error::other)?;
+        let bytes = memory.get_mut(aligned..aligned + length).unwrap_or_default();
+        self.direct
+            .as_ref()
+            .filter(|_| length == CHUNK)
+            .unwrap_or(&self.file)
+            .read_exact_at(bytes, offset)?;
+        let is_zero = bytes.chunks(BLOCK_BYTES).all(|block| [0; BLOCK_BYTES].starts_with(block));
+        Ok((!is_zero).then(|| read(bytes)))
+    }
+
+    /// The first chunk from `chunk` on that is not all zeros.
+    pub(super) fn next(&self, mut chunk: u64) -> io::Result<Option<(u64, Vec<u8>)>> {
+        let (size, mut memory) = (self.file.metadata()?.len(), vec![0; CHUNK + BLOCK_BYTES]);
+        while let Some(range) = next_data(&self.file, chunk * CHUNK_BYTES, size, CHUNK_BYTES)? {
+            chunk = range.start / CHUNK_BYTES;
+            if let Some(data) = self.inspect(chunk, &mut memory, <[u8]>::to_vec)? {
+                return Ok(Some((chunk, data)));
+            }
+            chunk += 1;
+        }
+        Ok(None)
+    }
+
+    pub(super) fn digests(&self, chunks: &[u64]) -> io::Result<Vec<Sha256Hash>> {
+        let mut memory = vec![0; CHUNK + BLOCK_BYTES];
+        chunks
+            .iter()
+            .map(|&chunk| Ok(self.inspect(chunk, &mut memory, Sha256Hash::of)?.unwrap_or(ZEROS)))
+            .collect()
+    }
+
+    /// Writes the blocks of a chunk that are not zero.
+    pub(super) fn write(&self, chunk: u64, data: &[u8]) -> io::Result<()> {
+        let (offset, size) = (chunk.saturating_mul(CHUNK_BYTES), self.file.metadata()?.len());
+        if data.len() > CHUNK || offset.saturating_add(data.len() as u64) > size {
+            return Err(io::ErrorKind::InvalidInput.into());
+        }
+        runs(data).into_iter().try_for_each(|run| {
+            self.file.write_all_at(data.get(run.clone()).unwrap_or_default(), offset + run.start as u64)
+        })
+    }
+}
