@@ -8,20 +8,20 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::consensus::SharedConsensus;
 use blixard_core::ports::health::{CheckFailure, HealthProbe};
 use blixard_fakes::devices::FakeDevices;
-use blixard_fakes::hypervisor::FakeHypervisor;
 use blixard_fakes::journal::FakeJournal;
 use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
 use blixard_host::guest::Guests;
-use blixard_host::{AccessError, Host, Offload, ServerAccess};
+use blixard_host::{AccessError, Host, MoveLinks, Offload, Operations, ServerAccess};
 use blixard_proto::Hello;
 use blixard_proto::v1::host_service_client::HostServiceClient;
+use blixard_proto::v1::operation_peer_service_client::OperationPeerServiceClient;
 use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_server::{Server, succession};
 use blixard_types::DaemonId;
 use blixard_types::spec::Check;
 use tonic::transport::Channel;
 
-use crate::machine::{Closures, SimMachine, Systemd, Watchdog};
+use crate::machine::{Closures, Mover, SimMachine, Systemd, Watchdog};
 use crate::rng::SeededRng;
 use crate::server::Channels;
 use crate::shared::Shared;
@@ -35,6 +35,9 @@ pub(crate) fn compose(shared: &Shared, server: &Server, machine: &SimMachine) ->
     let node = server.node;
     let (net, sim_machines) = (shared.net.clone(), Arc::clone(&shared.sim_machines));
     let channels = Channels::new(net.clone(), node);
+    let mover = Arc::new(Mover { machine: machine.clone(), machines: Arc::clone(&sim_machines) });
+    let dialled = Channels::new(net.clone(), node);
+    let links = MoveLinks::new(Arc::new(move |to| dialled.to(to)), |_| None, mover.clone(), mover.clone());
     Host {
         hello: Hello {
             node,
@@ -47,7 +50,7 @@ pub(crate) fn compose(shared: &Shared, server: &Server, machine: &SimMachine) ->
         servers: Arc::new(Leader { log: Arc::clone(&server.log), channels }),
         units: Arc::new(Systemd(machine.clone())),
         watchdog: Arc::new(Watchdog(machine.clone())),
-        hypervisor: Arc::new(FakeHypervisor::default()),
+        hypervisor: mover.clone(),
         sleep_inhibitor: Arc::new(FakeSleepInhibitor::default()),
         accounts: Arc::new(machine.accounts()),
         named_accounts: Vec::new(),
@@ -61,7 +64,7 @@ pub(crate) fn compose(shared: &Shared, server: &Server, machine: &SimMachine) ->
         journal: Arc::new(FakeJournal::new()),
         probe: Arc::new(Probe { machine: machine.clone(), rng: shared.rng.fork() }),
         guests: Guests::default(),
-        operations: blixard_host::Operations::default(),
+        operations: Operations::new(mover.clone()).with_moves(blixard_host::Mover { moves: mover, links }),
         network: blixard_host::network::ClusterNetwork::default(),
         clock: machine.clock(),
         offload: Offload::Inline,
@@ -108,6 +111,11 @@ impl ServerAccess for Leader {
     fn secrets(&self) -> BoxFuture<'_, Result<SecretPeerServiceClient<Channel>, AccessError>> {
         let own = self.channels.to(self.log.raft_status().node);
         Box::pin(std::future::ready(Ok(SecretPeerServiceClient::new(own))))
+    }
+
+    fn operations(&self) -> BoxFuture<'_, Result<OperationPeerServiceClient<Channel>, tonic::Status>> {
+        let own = self.channels.to(self.log.raft_status().node);
+        Box::pin(std::future::ready(Ok(OperationPeerServiceClient::new(own))))
     }
 
     fn moved(&self) -> BoxFuture<'_, ()> {

@@ -69,6 +69,13 @@ pub enum Violation {
     EpochTwice { vm: String, epoch: u64, nodes: [NodeId; 2] },
     /// A placement was started after the log had ended it.
     RunsAfterEpochEnded { vm: String, epoch: u64, node: NodeId },
+    /// A guest runs on a volume that lacks its last record.
+    StaleVolume {
+        vm: String,
+        node: NodeId,
+        /// The record that it found, and the last one.
+        records: [u64; 2],
+    },
     /// More replicas of a group were stopped on purpose at one time than `update.maxParallel` allows.
     OverBudget { replicas: Vec<String> },
     /// All faults were healed, but writes still fail or the nodes do not converge.
@@ -130,6 +137,9 @@ impl fmt::Display for Violation {
             }
             Self::RunsAfterEpochEnded { vm, epoch, node } => {
                 write!(out, "node {node} started VM {vm} at epoch {epoch}, which had ended")
+            }
+            Self::StaleVolume { vm, node, records: [found, last] } => {
+                write!(out, "VM {vm} finds record {found} on node {node}, but has written {last}")
             }
             Self::OverBudget { replicas } => {
                 write!(out, "the replicas {} were stopped together", replicas.join(", "))

@@ -34,6 +34,7 @@ pub mod net;
 mod node;
 mod outages;
 pub mod profile;
+mod records;
 pub mod registers;
 pub mod rng;
 mod server;

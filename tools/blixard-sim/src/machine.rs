@@ -7,8 +7,10 @@
 
 mod closures;
 mod lease_watchdog;
+mod moves;
 mod systemd;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,6 +36,8 @@ use crate::profile::BrokenRule;
 use crate::rng::SeededRng;
 pub(crate) use closures::Closures;
 pub(crate) use lease_watchdog::Watchdog;
+use moves::Halt;
+pub(crate) use moves::Mover;
 pub(crate) use systemd::Systemd;
 use systemd::{Job, Starting};
 
@@ -127,6 +131,9 @@ struct State {
     jobs: Vec<Job>,
     /// Start jobs whose programs have not yet reported readiness.
     starting: Vec<Starting>,
+    halted: BTreeMap<VmId, (Epoch, Halt)>,
+    /// The guests that have resumed since the last step.
+    resumed: Vec<Executed>,
     /// When the kill that follows a lease expiry completes.
     killed_at: Option<Duration>,
     /// Whether the lease watchdog has been sent a deadline.
@@ -146,6 +153,8 @@ impl State {
             clock,
             jobs: Vec::new(),
             starting: Vec::new(),
+            halted: BTreeMap::new(),
+            resumed: Vec::new(),
             killed_at: None,
             had_deadline: false,
             was_paused: false,
@@ -205,8 +214,9 @@ impl SimMachine {
     /// Runs the systemd jobs that are due and the lease watchdog. Returns the new executions.
     pub(crate) fn step(&self) -> Vec<Executed> {
         let now = self.0.now.get();
-        let executed = self.run_due_jobs(now);
+        let mut executed = self.run_due_jobs(now);
         let mut state = self.state();
+        executed.append(&mut state.resumed);
         match state.killed_at {
             None if state.has_lapsed() => {
                 state.killed_at = Some(now + self.0.rng.millis(0, MAX_KILL_MS));
@@ -220,14 +230,16 @@ impl SimMachine {
         executed
     }
 
-    /// Returns the running VMs.
+    /// Returns the VMs whose guests execute.
     pub(crate) fn running(&self) -> Vec<Executed> {
+        let state = self.state();
         let executes = |unit: ObservedUnit| {
             let runs = matches!(unit.state, UnitState::Active | UnitState::Activating);
             let (epoch, generation) = unit.epoch.zip(unit.generation)?;
-            runs.then_some(Executed { vm: unit.vm, epoch, generation })
+            let is_halted = state.halted.get(&unit.vm).is_some_and(|(halted, _)| *halted == epoch);
+            (runs && !is_halted).then_some(Executed { vm: unit.vm, epoch, generation })
         };
-        self.state().observed().into_iter().filter_map(executes).collect()
+        state.observed().into_iter().filter_map(executes).collect()
     }
 
     /// Makes a VM's hypervisor exit.

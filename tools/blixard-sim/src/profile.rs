@@ -49,6 +49,8 @@ pub struct FaultProfile {
     pub has_replicas: bool,
     /// How that group changes.
     pub changes: Changes,
+    /// Whether most VMs have volumes, and are moved.
+    pub has_moves: bool,
     /// A rule that is broken on purpose.
     pub broken: Option<BrokenRule>,
 }
@@ -157,6 +159,8 @@ pub enum BrokenRule {
     ReplacesEveryVm,
     /// A rollout replaces all replicas at once.
     ExceedsBudget,
+    /// A move leaves out the writes since the comparison of its copy.
+    SealsStaleCopy,
 }
 
 impl FaultProfile {
@@ -195,6 +199,7 @@ impl FaultProfile {
             Self::rollouts(),
             Self::changes(),
             Self::surges(),
+            Self::moves(),
         ]
     }
 
@@ -211,6 +216,7 @@ impl FaultProfile {
             program: Program::Registers,
             has_replicas: false,
             changes: Changes::Runners,
+            has_moves: false,
             broken: None,
         }
     }
@@ -292,6 +298,11 @@ impl FaultProfile {
     /// Like `changes`, with second instances.
     pub fn surges() -> Self {
         Self { name: "surges", changes: Changes::Surging, ..Self::rollouts() }
+    }
+
+    /// Like `cluster`, with fewer faults, while VMs move with their volumes and their memory.
+    pub fn moves() -> Self {
+        Self { name: "moves", has_moves: true, pause: (500, 4000), ..Self::cluster() }
     }
 
     /// Members are added and removed, with network faults and crashes.

@@ -175,12 +175,14 @@ pub(crate) async fn serve(server: Server, builds: BuildsInFlight, ends: mpsc::Un
         .add_service(services.deployment)
         .add_service(services.secret)
         .add_service(InterceptedService::new(services.secret_peer, as_local_root))
+        .add_service(services.operation)
+        .add_service(InterceptedService::new(services.operation_peer, as_local_root))
         .add_service(services.vm);
     // Returns when the node leaves the network.
     drop(router.serve_with_incoming(incoming).await);
 }
 
-/// Simulated nodes have no certificates, so each host fetches secrets from its own server.
+/// Simulated nodes have no certificates, so each host fetches secrets from its own server, and reports there.
 #[expect(clippy::unnecessary_wraps, reason = "an interceptor returns a result")]
 fn as_local_root(mut request: Request<()>) -> Result<Request<()>, Status> {
     request.extensions_mut().remove::<CallingNode>();

@@ -79,6 +79,7 @@ pub(crate) struct Shared {
     /// The simulated machines. Empty unless the nodes are hosts.
     pub(crate) sim_machines: Arc<BTreeMap<NodeId, SimMachine>>,
     pub(crate) executions: Executions,
+    pub(crate) records: crate::records::Records,
     pub(crate) stop_signals: crate::outages::StopSignals,
     pub(crate) workload: Progress,
     pub(crate) time: Now,
@@ -119,6 +120,7 @@ impl Shared {
             disks: Arc::new(nodes.map(|node| (node, Disk::default())).collect()),
             sim_machines: Arc::new(sim_machines),
             executions: Executions::default(),
+            records: crate::records::Records::default(),
             stop_signals: crate::outages::StopSignals::default(),
             workload: Progress::default(),
             time,

@@ -71,6 +71,8 @@ pub struct Report {
     pub replica_stops: usize,
     /// How often a second instance took over from its VM.
     pub takeovers: usize,
+    /// How often a VM has moved with its volume, and was healthy then.
+    pub moved_volumes: usize,
     /// Number of workload requests that were accepted.
     pub desired_state_requests: u64,
     /// Duration in simulated time.
@@ -136,6 +138,7 @@ pub fn run(profile: &FaultProfile, seed: u64) -> Report {
         executions: shared.executions.count(),
         hosts_lost: shared.event_history.count("node-lost"),
         replica_stops: shared.event_history.replica_stops(),
+        moved_volumes: shared.event_history.count("volume-deletion-requested"),
         takeovers: shared.event_history.count("instance-replaced"),
         desired_state_requests: shared.workload.granted(),
         elapsed: simulation.sim.elapsed(),
@@ -242,6 +245,7 @@ impl Simulation {
                 self.shared.executions.begun(id, &run, &self.shared);
             }
         }
+        self.shared.records.write(&self.shared);
     }
 
     /// Steps until the condition holds. Records a violation if the time limit is reached first.

@@ -13,11 +13,13 @@ use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::deploy_event::Event;
 use blixard_proto::v1::deploy_service_client::DeployServiceClient;
 use blixard_proto::v1::deployment_service_client::DeploymentServiceClient;
+use blixard_proto::v1::operation_service_client::OperationServiceClient;
 use blixard_proto::v1::secret_service_client::SecretServiceClient;
 use blixard_proto::v1::vm_service_client::VmServiceClient;
 use blixard_proto::v1::{Admission, DeployRequest, Desired, FlakeSource, ScaleRequest, SetSecretRequest};
 use blixard_proto::v1::{CreateTokenRequest, InitRequest, RemoveNodeRequest, SetFailoverRequest};
 use blixard_proto::v1::{DeleteVmRequest, RestartVmRequest, SetAdmissionRequest, SetDesiredRequest};
+use blixard_proto::v1::{MoveVmRequest, MoveVolumesRequest};
 use blixard_types::{NodeId, VmId};
 use bytes::Bytes;
 use tonic::{Code, Status};
@@ -99,6 +101,8 @@ enum UserRequest {
     Stop(u64),
     Run(u64),
     Delete(u64),
+    Move(u64, NodeId, Option<bool>),
+    DrainWithVolumes(NodeId),
     Drain(NodeId),
     Open(NodeId),
     /// Remove a server permanently.
@@ -154,7 +158,7 @@ pub(crate) async fn run(shared: Shared, me: NodeId) -> turmoil::Result {
     }
     shared.workload.0.deployed.store(true, Ordering::Relaxed);
     while shared.phase() < Phase::Healed {
-        tokio::time::sleep(workload.rng.millis(200, 2500)).await;
+        tokio::time::sleep(workload.rng.millis(200, if shared.profile.has_moves { 900 } else { 2500 })).await;
         if shared.phase() == Phase::Chaos
             && let Some(action) = workload.draw()
         {
@@ -205,6 +209,14 @@ impl Workload {
                 UserRequest::PauseFailover
             } else {
                 UserRequest::ResumeFailover
+            });
+        }
+        if profile.has_moves && self.rng.chance(750) {
+            return Some(match self.rng.below(8) {
+                0 => UserRequest::DrainWithVolumes(node),
+                1 => UserRequest::Open(node),
+                2 => UserRequest::Move(vm, node, Some(false)),
+                _ => UserRequest::Move(vm, node, None),
             });
         }
         if profile.changes != Changes::Runners && self.rng.chance(350) {
@@ -318,6 +330,7 @@ impl Workload {
             });
             crate::outages::adapt_spec(&self.shared.profile, *vm, &mut spec);
             budget::adapt_spec(&self.shared.profile, *vm, &mut spec);
+            crate::records::adapt_spec(&self.shared.profile, *vm, &mut spec);
             FakeVm::version(&name(*vm), &runner.to_string(), spec)
         });
         let flake = FakeFlake::Vms(flake.collect());
@@ -387,6 +400,25 @@ impl Workload {
             UserRequest::PauseFailover | UserRequest::ResumeFailover => {
                 let paused = *action == UserRequest::PauseFailover;
                 drop(cluster.set_failover(SetFailoverRequest { request_id, paused }).await?);
+            }
+            UserRequest::Move(vm, node, live) => {
+                let body = MoveVmRequest {
+                    request_id,
+                    vm: name(*vm),
+                    node: node.to_string(),
+                    live: *live,
+                    dry_run: false,
+                };
+                drop(OperationServiceClient::new(channel).r#move(body).await?);
+            }
+            UserRequest::DrainWithVolumes(node) => {
+                let body = MoveVolumesRequest {
+                    request_id,
+                    node: node.to_string(),
+                    max_parallel: 2,
+                    ..Default::default()
+                };
+                drop(OperationServiceClient::new(channel).move_volumes(body).await?);
             }
             UserRequest::Token => return self.make_token(request_id).await,
             UserRequest::Drain(node) => {

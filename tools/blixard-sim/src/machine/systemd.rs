@@ -12,13 +12,13 @@ use blixard_core::ports::units::{
 };
 use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_fakes::units::FakeProgram;
-use blixard_types::lease_watchdog::{EPOCHS_LEASED, StartUnder};
+use blixard_types::lease_watchdog::{ENV_RESERVED, EPOCHS_LEASED, StartUnder};
 use blixard_types::unit::RunUnitName;
 use blixard_types::{Epoch, GenerationNumber, VmId};
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 
-use super::{Executed, SimMachine, State};
+use super::{Executed, Halt, SimMachine, State};
 use crate::profile::BrokenRule;
 
 type Reply<T> = oneshot::Sender<Result<T, UnitError>>;
@@ -187,12 +187,18 @@ impl State {
         unit.argv = program.unwrap_or_else(|| vec![REFUSED.to_owned()]);
         let number = |name: &str| unit.environment.get(name)?.parse().ok();
         let run = RunUnitName::vm(unit.name.as_str()).zip(number(ENV_EPOCH)).zip(number(ENV_GENERATION));
+        let is_reserved = unit.environment.contains_key(ENV_RESERVED);
         let units = self.units.clone();
         let mut start: BoxFuture<'static, _> = Box::pin(async move { units.start(unit).await });
         let started = start.as_mut().now_or_never();
         let runs = allowed && !matches!(started, Some(Err(_)));
         if let Some(((vm, epoch), generation)) = run.filter(|_| runs) {
-            executed.push(Executed { vm, epoch: Epoch(epoch), generation: GenerationNumber(generation) });
+            if is_reserved {
+                self.halted.insert(vm, (Epoch(epoch), Halt::Reserved));
+            } else {
+                self.halted.remove(&vm);
+                executed.push(Executed { vm, epoch: Epoch(epoch), generation: GenerationNumber(generation) });
+            }
         }
         self.reply_or_wait(start, started, reply);
     }

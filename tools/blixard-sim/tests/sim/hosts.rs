@@ -58,3 +58,12 @@ fn surges_stop_no_serving_replica() {
     let exceeded = run(&FaultProfile::surges().breaking(BrokenRule::ExceedsBudget), 1).violations;
     assert!(exceeded.iter().any(|one| matches!(one, Violation::OverBudget { .. })), "{exceeded:?}");
 }
+
+#[test]
+fn moved_vms_find_their_last_record() {
+    let reports = run_clean(&FaultProfile::moves(), 1..=2);
+    let moved: usize = reports.iter().map(|report| report.moved_volumes).sum();
+    assert!(moved >= 3, "too few volumes have moved: {moved}");
+    let stale = run(&FaultProfile::moves().breaking(BrokenRule::SealsStaleCopy), 1).violations;
+    assert!(stale.iter().any(|one| matches!(one, Violation::StaleVolume { .. })), "{stale:?}");
+}
