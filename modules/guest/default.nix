@@ -111,12 +111,13 @@ let
       inherit memoryMib;
     };
     update = only [ "rollback" ] cfg.update;
-    # `auto` is the default. Older builders do not know that value, but accept a missing key.
-    placement =
-      if cfg.placement.onPartition == "auto" then
-        removeAttrs cfg.placement [ "onPartition" ]
-      else
-        cfg.placement;
+    # `auto` is the default of both keys. Older builders do not know it, but accept a missing key.
+    placement = removeAttrs cfg.placement (
+      lib.filter (key: cfg.placement.${key} == "auto") [
+        "onPartition"
+        "move"
+      ]
+    );
     # Unused keys are omitted, so that they change no runner and older builders accept the spec.
     health = removeAttrs (cfg.health // { checks = map withoutNull cfg.health.checks; }) (
       lib.optional (cfg.health.units == [ ]) "units"
@@ -179,12 +180,13 @@ let
   # The runner's copy of a service's spec has the defaults of the keys that the guest cannot see, so that changing them
   # restarts nothing. crates/blixard-core/src/rules/in_place.rs lists the same keys.
   defaultsOf = declared: lib.mapAttrs (name: _: declared.${name}.default);
+  fixedPlacement = removeAttrs spec.placement [ "move" ];
   unseen = lib.optionalAttrs (cfg.kind == "service") (
     {
       labels = { };
       update = defaultsOf options.blixard.vm.update spec.update;
       placement =
-        spec.placement // defaultsOf options.blixard.vm.placement (removeAttrs spec.placement [ "onPartition" ]);
+        fixedPlacement // defaultsOf options.blixard.vm.placement (removeAttrs fixedPlacement [ "onPartition" ]);
       health = defaultsOf options.blixard.vm.health (only [ "activeForMs" "deadlineMs" ] spec.health) // {
         # A command's store paths must stay in the closure.
         checks = lib.filter (check: builtins.hasContext (builtins.toJSON check)) spec.health.checks;
@@ -203,6 +205,7 @@ let
         spec = builtins.toJSON (lib.recursiveUpdate { placement.onPartition = "stop"; } (spec // unseen));
         passthru = plain.passthru or { } // {
           blixard = cfg.spec;
+          inherit (cfg) liveMigration;
         };
         meta.mainProgram = "microvm-run";
       }
@@ -231,6 +234,7 @@ in
     ./host-store.nix
     ./hypervisor.nix
     ./identity.nix
+    ./migration.nix
     ./network.nix
     ./replicas.nix
     ./task.nix

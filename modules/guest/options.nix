@@ -42,8 +42,9 @@ in
       "schema"
       "notify"
       "canShutdown"
-      # host-key.nix declares this option with another default.
+      # host-key.nix and migration.nix declare these options with other defaults.
       "hostKey"
+      "liveMigration"
       # agent.nix, identity.nix and network.nix declare the options from which these keys are derived.
       "agent"
       "identity"
