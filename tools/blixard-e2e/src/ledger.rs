@@ -104,7 +104,13 @@ impl<'a> Ledger<'a> {
 
     /// Waits for a new record, and returns its number.
     pub fn next_acked(self) -> anyhow::Result<u64> {
-        let last = || self.last_line("acked")?.pop().context("no record was acknowledged");
+        self.next_number("acked")
+    }
+
+    /// Waits for a new console line with this word and a number, and returns the number.
+    pub fn next_number(self, word: &str) -> anyhow::Result<u64> {
+        let last =
+            || self.last_line(word)?.pop().with_context(|| format!("the guest has not printed `{word}`"));
         let before = last()?;
         crate::wait::until("a new record", std::time::Duration::from_mins(2), || {
             let now = last()?;

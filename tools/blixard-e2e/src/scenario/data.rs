@@ -3,6 +3,7 @@
 mod backups;
 mod data_rollback;
 mod disaster_recovery;
+mod moves;
 mod rehearsal;
 mod servers;
 mod snapshots;
@@ -21,6 +22,9 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     data_rollback::SCENARIO,
     rehearsal::SCENARIO,
     disaster_recovery::SCENARIO,
+    moves::RESTART,
+    moves::LIVE,
+    moves::DRAIN,
 ];
 
 fn deploy(host: &Host, settings: &Value) -> anyhow::Result<String> {

@@ -1,0 +1,269 @@
+//! Moves of a guest that keeps writing, between the second and the third host. The first is the only server.
+
+use anyhow::{Context as _, ensure};
+use serde_json::{Value, json};
+
+use super::{KILL_DAEMON, await_tidy, deploy, disturb, expect_failure, json};
+use crate::host::Host;
+use crate::ledger::{self, Ledger};
+use crate::scenario::cluster::{Kind, bootstrap_config, join};
+use crate::scenario::guest::Guest;
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+
+pub(super) const RESTART: Scenario = Scenario {
+    name: "move_restart",
+    shows: "a restarting and an offline move keep every record; a cancellation, a killed daemon and a lost source promote no copy",
+    tier: Tier::Long,
+    area: Area::Data,
+    needs: Needs::Blixard,
+    run: restarting,
+};
+
+pub(super) const LIVE: Scenario = Scenario {
+    name: "move_live",
+    shows: "a live move keeps every record and a TCP connection from a third host; the guest resumes after a failure in each phase",
+    tier: Tier::Long,
+    area: Area::Data,
+    needs: Needs::Blixard,
+    run: live,
+};
+
+pub(super) const DRAIN: Scenario = Scenario {
+    name: "drain_with_volumes",
+    shows: "`node drain --move-volumes` moves running, stopped and deleted VMs by their policies, and the host can then be removed",
+    tier: Tier::Long,
+    area: Area::Data,
+    needs: Needs::Blixard,
+    run: drain,
+};
+
+fn cluster(context: &mut Context) -> anyhow::Result<[Host; 3]> {
+    let binaries = context.binaries()?;
+    let hosts: [Host; 3] =
+        context.test_cluster(3)?.hosts().to_vec().try_into().ok().context("expected three hosts")?;
+    let [server, others @ ..] = &hosts;
+    let config = bootstrap_config(server, Kind::AllRoles) + "[host]\ndisk_mib = 100\n";
+    server.install_blixard_with(&binaries, &config)?;
+    server.run_ok(&["blixard", "cluster", "init"])?;
+    others.iter().try_for_each(|host| join(host, &binaries, server, Kind::Host))?;
+    server.await_success("blixard network check")?;
+    Ok(hosts)
+}
+
+/// Deploys a ledger that can move live.
+fn deploy_on(ledger: Ledger<'_>, mut settings: Value) -> anyhow::Result<()> {
+    let each_other = |verb: &str| {
+        ledger.client.shell(&format!(
+            "for node in n1 n2 n3; do [ $node = {} ] || blixard node {verb} $node; done",
+            ledger.host.name()
+        ))
+    };
+    let keys = settings.as_object_mut().context("the settings are no object")?;
+    keys.insert("name".to_owned(), json!(ledger.name));
+    let spec = keys.entry("spec").or_insert(json!({})).as_object_mut().context("the spec is no object")?;
+    spec.insert("liveMigration".to_owned(), json!(true));
+    each_other("cordon")?;
+    deploy(ledger.client, &settings)?;
+    each_other("uncordon").map(drop)
+}
+
+fn command(to: Ledger<'_>, flags: &str) -> String {
+    format!("vm move {} --to {} {flags}", to.name, to.host.name())
+}
+
+/// Begins a move, and runs a script on its target once that has some of the data.
+fn disturb_copy(to: Ledger<'_>, flags: &str, script: &str) -> anyhow::Result<u64> {
+    disturb(
+        to,
+        &command(to, flags),
+        &format!("[ \"$(du -m {} | cut -f1)\" -ge 8 ]", to.image("first")),
+        script,
+    )
+}
+
+/// Waits until a host has nothing of the VM.
+fn await_gone(ledger: Ledger<'_>) -> anyhow::Result<()> {
+    let unit = format!("systemctl list-units --plain --no-legend 'blixard-vm*{}*'", ledger.name);
+    ledger.host.await_success(&format!("! {{ ls {}*; {unit}; }} 2>/dev/null | grep .", ledger.image("*")))?;
+    await_tidy(ledger)
+}
+
+/// Checks that the guest goes on writing, and that its volumes have every record.
+fn check_writes(ledger: Ledger<'_>) -> anyhow::Result<u64> {
+    let acked = ledger.next_acked()?;
+    for volume in ["first", "second"] {
+        let records = ledger::records(ledger.host, &ledger.image(volume))?;
+        ensure!(records >= acked, "{volume} has {records} records, but {acked} were acknowledged");
+    }
+    Ok(acked)
+}
+
+/// Checks that a move has ended with these words, and has left the VM where it was.
+fn check_aborted([from, to]: [Ledger<'_>; 2], id: u64, words: &str) -> anyhow::Result<()> {
+    expect_failure(from.client, &format!("operation wait {id}"), 8, words)?;
+    await_gone(to)?;
+    check_writes(from)?;
+    await_tidy(from)
+}
+
+/// The last record that the guest has acknowledged on this host.
+fn last_acked_on(ledger: Ledger<'_>) -> anyhow::Result<u64> {
+    ledger.host.sync_journal()?;
+    let console = Guest { host: ledger.host, name: "ledger" }.console()?;
+    let mut numbers = console.lines().filter_map(|line| line.split_once("acked ")?.1.trim().parse().ok());
+    numbers.next_back().context("no record was acknowledged")
+}
+
+fn restarting(context: &mut Context) -> anyhow::Result<()> {
+    let [client, source, target] = &cluster(context)?;
+    let [from, to] = [source, target].map(|host| Ledger { client, host, name: "ledger" });
+    deploy_on(from, json!({ "pause": "0.01" }))?;
+    from.fill(200)?;
+    expect_failure(client, "vm move ledger --to n1", 6, "disk")?;
+    expect_failure(client, "vm move ledger --to n2", 6, "already on n2")?;
+    expect_failure(client, "vm move ledger --cancel", 3, "is not moving")?;
+
+    let pid = Guest { host: source, name: "ledger" }.main_pid()?;
+    let id = disturb_copy(to, "--restart", "systemctl kill --signal=STOP 'blixard-confined-mirror-*'")?;
+    client.shell("blixard vm move ledger --cancel")?;
+    check_aborted([from, to], id, "cancelled")?;
+    check_aborted([from, to], disturb_copy(to, "--restart", KILL_DAEMON)?, "has failed")?;
+    ensure!(Guest { host: source, name: "ledger" }.main_pid()? == pid, "the guest was restarted");
+
+    let acked = from.next_acked()?;
+    let id = disturb_copy(to, "--restart", "systemctl kill --signal=STOP 'blixard-confined-mirror-*'")?;
+    source.kill()?;
+    expect_failure(client, &format!("operation wait {id}"), 8, "n2 is lost")?;
+    await_gone(to)?;
+    source.boot()?;
+    Guest { host: client, name: "ledger" }.await_status("healthy")?;
+    from.check_found(acked)?;
+
+    client.shell("blixard snapshot create ledger before")?;
+    let printed = client.shell(&format!("blixard {} 2>&1", command(to, "--restart")))?;
+    ensure!(
+        printed.contains("moved from n2 to n3, with a restart") && printed.contains("snapshots stay on n2"),
+        "{printed}"
+    );
+    to.check_found(last_acked_on(from)?)?;
+    check_writes(to)?;
+    await_gone(from)?;
+
+    client.shell("blixard vm stop ledger")?;
+    let moved = json(client, &command(from, ""))?;
+    ensure!(moved.pointer("/operation/method") == Some(&json!("offline")), "{moved}");
+    let digest = |ledger: Ledger<'_>| ledger.host.shell(&format!("cat {} | sha256sum", ledger.image("*")));
+    ensure!(
+        digest(from)? == digest(to)?,
+        "the images differ, or the source was deleted before a healthy start"
+    );
+    client.shell("blixard vm start ledger")?;
+    from.check_found(last_acked_on(to)?)?;
+    await_gone(to)
+}
+
+/// Sends a signal to the hypervisor of the ledger.
+fn signal_qemu(signal: &str) -> String {
+    format!("pkill -{signal} --ns 1 --nslist pid -f 'qemu-system.*ledger.sock'")
+}
+
+/// Begins a live move that cannot send the guest's memory, because the target's hypervisor is stopped.
+fn stall_migration(to: Ledger<'_>) -> anyhow::Result<u64> {
+    let id = disturb_copy(to, "--live", &signal_qemu("STOP"))?;
+    to.client.await_success("blixard operation list | grep -w migrating")?;
+    Ok(id)
+}
+
+fn live(context: &mut Context) -> anyhow::Result<()> {
+    let [client, source, target] = &cluster(context)?;
+    let [from, to] = [source, target].map(|host| Ledger { client, host, name: "ledger" });
+    deploy_on(from, json!({ "pause": "0.01", "onStart": "nc -ll -p 7 -e cat &" }))?;
+    from.fill(100)?;
+    let shown = Guest { host: client, name: "ledger" }.shown()?;
+    let address =
+        shown.get("address").and_then(Value::as_str).with_context(|| format!("no address in {shown}"))?;
+    let calls =
+        format!("(n=0; while echo echoed $((n += 1)); do sleep 0.1; done | nc {address} 7; echo closed) &");
+    let caller = Ledger { client, host: client, name: "caller" };
+    deploy_on(caller, json!({ "pause": "3600", "sizeMib": 16, "onStart": calls }))?;
+    let planned = client.shell("blixard vm move ledger --dry-run")?;
+    ensure!(planned.contains("would move from n2 to n3, live"), "{planned}");
+
+    let id = disturb_copy(to, "--live", "systemctl kill --signal=KILL 'blixard-confined-mirror-*'")?;
+    check_aborted([from, to], id, "has failed")?;
+    let id = stall_migration(to)?;
+    target.shell(&format!("! ip -br link | grep '^bx.* UP ' && {}", signal_qemu("KILL")))?;
+    check_aborted([from, to], id, "has failed")?;
+    // The guest is sealed while the only server is frozen.
+    let id = stall_migration(to)?;
+    client.shell("systemctl kill --signal=STOP --kill-whom=main blixardd")?;
+    target.shell(&signal_qemu("CONT"))?;
+    source.await_success("journalctl -u blixardd | grep 'had no quorum'")?;
+    client.shell("systemctl kill --signal=CONT --kill-whom=main blixardd")?;
+    check_aborted([from, to], id, "no quorum")?;
+
+    for [from, to] in [[from, to], [to, from], [from, to]] {
+        client.await_success("blixard network check")?;
+        let moved = json(client, &command(to, "--live"))?;
+        ensure!(moved.pointer("/operation/hypervisorDowntimeMs").is_some_and(Value::is_u64), "{moved}");
+        check_writes(to)?;
+        caller.next_number("echoed")?;
+        await_gone(from)?;
+    }
+    let boots = [source, target].map(|host| Guest { host, name: "ledger" }.console_count("found ").ok());
+    ensure!(boots == [Some(1), Some(0)], "the guest has booted again: {boots:?}");
+    let console = Guest { host: client, name: "caller" }.console()?;
+    let echoed = console.lines().filter_map(|line| line.split_once("echoed ")?.1.trim().parse::<u64>().ok());
+    ensure!(
+        echoed.zip(1..).all(|(number, expected)| number == expected) && !console.contains("closed"),
+        "{console}"
+    );
+
+    let acked = to.next_acked()?;
+    target.shell(&signal_qemu("KILL"))?;
+    Guest { host: target, name: "ledger" }.await_boot_after(0)?;
+    to.check_found(acked).map(drop)
+}
+
+fn drain(context: &mut Context) -> anyhow::Result<()> {
+    let [client, source, target] = &cluster(context)?;
+    let on = |host, name| Ledger { client, host, name };
+    for (name, policy) in
+        [("idle", "auto"), ("deleted", "auto"), ("ledger", "auto"), ("cold", "restart"), ("fixed", "never")]
+    {
+        deploy_on(on(source, name), json!({ "sizeMib": 128, "spec": { "placement": { "move": policy } } }))?;
+        match name {
+            "idle" => client.shell("blixard vm stop idle")?,
+            "deleted" => client.shell("blixard vm delete deleted --confirm")?,
+            _ => String::new(),
+        };
+    }
+    expect_failure(client, "node drain n2", 8, "--move-volumes")?;
+    target.shell("! ls /var/lib/blixard/vms/default/*/*.img")?;
+    let planned = client.shell("blixard node drain n2 --move-volumes --dry-run")?;
+    for words in [
+        "ledger would move from n2 to n3, live",
+        "cold would move from n2 to n3, with a restart",
+        "fixed would stay",
+    ] {
+        ensure!(planned.contains(words), "{planned}");
+    }
+    let acked = on(source, "cold").next_acked()?;
+    // The drain goes on under a new daemon of the leader.
+    client.shell(&format!(
+        "blixard node drain n2 --move-volumes --no-wait; until blixard operation list | grep -w running; do sleep 0.05; done; {KILL_DAEMON}"
+    ))?;
+    client.await_success("blixard node list")?;
+    expect_failure(client, "node drain n2 --move-volumes", 8, "placement.move")?;
+    on(target, "cold").check_found(acked)?;
+    check_writes(on(target, "ledger"))?;
+    ensure!(Guest { host: target, name: "ledger" }.boots()?.is_empty(), "the ledger has not moved live");
+    for name in ["idle", "deleted"] {
+        let [old, new] =
+            [source, target].map(|host| ledger::records(host, &on(host, name).image("second")).ok());
+        ensure!(old == new && new > Some(0), "{name} had {old:?} records, and has {new:?}");
+    }
+    client.shell("blixard vm delete fixed --volumes --confirm; blixard node drain n2 --move-volumes; blixard node remove n2")?;
+    client.shell("blixard vm start idle")?;
+    check_writes(on(target, "idle")).map(drop)
+}
