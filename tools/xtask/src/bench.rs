@@ -14,6 +14,7 @@ mod guest_access;
 mod helper;
 mod idle_cost;
 mod ingress;
+mod moves;
 mod network;
 mod observability;
 mod on_host;
@@ -25,6 +26,7 @@ mod schedule;
 mod servers;
 mod start_storm;
 mod vs_nomad;
+mod writes;
 
 use std::process::ExitCode;
 
@@ -64,6 +66,7 @@ const ALL: &[Bench] = &[
     rollout::BENCH,
     observability::BENCH,
     backup::BENCH,
+    moves::BENCH,
     ingress::BENCH,
 ];
 

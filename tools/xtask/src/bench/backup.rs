@@ -6,7 +6,7 @@ use std::fs::OpenOptions;
 use std::io::Read as _;
 use std::os::unix::fs::FileExt as _;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use blixard_e2e::Workspace;
 use blixard_e2e::host::{Binaries, Host};
 use blixard_e2e::image::Image;
@@ -15,6 +15,7 @@ use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 use serde_json::{Value, json};
 
 use super::outcome::{Better, Limit, NO_LIMIT, Rounds, alternate};
+use super::writes::{Writes, refill, writes_during};
 use super::{Bench, Outcome};
 use crate::step;
 
@@ -91,13 +92,6 @@ fn write_blocks(ledger: Ledger<'_>, blocks: impl Iterator<Item = u64>) -> anyhow
     Ok(image.sync_all()?)
 }
 
-fn refill(ledger: Ledger<'_>, mebibytes: u64) -> anyhow::Result<()> {
-    ledger
-        .host
-        .shell(&format!("fallocate --punch-hole --offset 1M --length 1G {}", ledger.image("first")))?;
-    ledger.fill(mebibytes)
-}
-
 /// The CPU seconds of everything on the host while a command runs, and its output. Only a unit is in the host's cgroup.
 fn cpu_seconds(host: &Host, script: &str) -> anyhow::Result<(f64, Value)> {
     let used = "$(awk '/^usage_usec/ { print $2 }' /sys/fs/cgroup/cpu.stat)";
@@ -155,40 +149,9 @@ fn deltas(ledger: Ledger<'_>, file_system: &str, rounds: u32, outcome: &mut Outc
     Ok(())
 }
 
-/// What the guest has acknowledged while a script ran.
-#[derive(Debug, Clone, Copy)]
-struct Writes {
-    longest_gap_ms: f64,
-    per_second: f64,
-}
-
-/// The times are those at which the host has received the console lines, because a paused guest's clock stands still.
-fn writes_during(ledger: Ledger<'_>, script: &str) -> anyhow::Result<Writes> {
-    let output = ledger.host.shell(&format!(
-        "sleep 1; begin=$EPOCHREALTIME; {{ {script}; }} >/dev/null; echo $begin $EPOCHREALTIME; sleep 1; journalctl --sync
-        journalctl --quiet --output=short-unix --since=@$((${{begin%.*}} - 2)) --grep='^acked' | cut -d' ' -f1"
-    ))?;
-    let times = output.split_whitespace().map(str::parse).collect::<Result<Vec<f64>, _>>()?;
-    let [begin, end, ref acked @ ..] = times[..] else { anyhow::bail!("no times in {output}") };
-    ensure!(
-        acked.first().is_some_and(|at| *at < begin) && acked.last().is_some_and(|at| *at > end),
-        "the guest does not write"
-    );
-    let gaps = acked
-        .iter()
-        .zip(acked.iter().skip(1))
-        .filter(|(from, to)| **to > begin && **from < end)
-        .map(|(from, to)| to - from);
-    let count = u32::try_from(acked.iter().filter(|at| (begin..end).contains(at)).count())?;
-    Ok(Writes {
-        longest_gap_ms: gaps.fold(0.0, f64::max) * 1000.0,
-        per_second: f64::from(count) / (end - begin),
-    })
-}
-
 fn snapshot(ledger: Ledger<'_>) -> anyhow::Result<Writes> {
     let acked = ledger.next_acked()?;
-    let writes = writes_during(ledger, "blixard snapshot create ledger bench")?;
+    let writes = writes_during(&[ledger.host], "blixard snapshot create ledger bench")?;
     ledger.check_snapshot("bench", acked)?;
     ledger.host.shell("blixard snapshot delete ledger bench; sync; sleep 2").map(|_| writes)
 }
@@ -202,7 +165,7 @@ fn fragmented(ledger: Ledger<'_>, rounds: u32, outcome: &mut Outcome) -> anyhow:
     write_blocks(ledger, (0..EXTENTS).map(|index| index * 2))?;
     let reflink = || {
         let writes = writes_during(
-            ledger,
+            &[ledger.host],
             &format!("cp --reflink=always {} /var/lib/blixard/clone", ledger.image("first")),
         )?;
         ledger.host.shell("rm /var/lib/blixard/clone; sync; sleep 2").map(|_| writes)
@@ -223,7 +186,7 @@ fn without_reflinks(ledger: Ledger<'_>, rounds: u32, outcome: &mut Outcome) -> a
     let mut rates = Vec::new();
     let large = || {
         refill(ledger, 1024)?;
-        let (idle, during) = (writes_during(ledger, "sleep 5")?, snapshot(ledger)?);
+        let (idle, during) = (writes_during(&[ledger.host], "sleep 5")?, snapshot(ledger)?);
         rates.push((during.per_second, idle.per_second));
         Ok(during)
     };
