@@ -83,6 +83,7 @@ fn with_hosts() -> Cluster {
             machine_version: SUPPORTED_VERSIONS.newest,
             restart_lease_ms: 0,
             cpu: "cpu".to_owned(),
+            has_ceph: false,
         };
         let session =
             Command::OpenSession { node, daemon: daemon(id), boot: String::new(), facts: Box::new(facts) };

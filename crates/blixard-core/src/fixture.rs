@@ -67,6 +67,7 @@ pub(crate) fn facts(memory_mib: u64) -> NodeFacts {
         machine_version: SUPPORTED_VERSIONS.newest,
         restart_lease_ms: 0,
         cpu: "cpu".to_owned(),
+        has_ceph: false,
     }
 }
 

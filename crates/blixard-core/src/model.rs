@@ -95,6 +95,7 @@ pub use vm::{
     Preparing, REASON_MAX_BYTES, Restart, Rollback, Run, Unplaced, Vm, VmReport, cut_reason,
 };
 pub use vms::Vms;
+pub(crate) use volume::managed;
 pub use volume::{Creation, Pin, PinReason, SharedStorage, Volume, VolumeDisposition, Volumes};
 
 /// The cluster state that Raft replicates to all servers.
@@ -280,7 +281,7 @@ impl ClusterState {
         let vms = self.vms.iter().filter_map(|(id, vm)| Some((vm.run.host()?, self.usage_of(id, vm))));
         let abandoned = self.abandoned.values().flatten().map(|(_, image)| image);
         let images = self.volumes.values().flat_map(BTreeMap::values).chain(abandoned);
-        let images = images.map(|image| (image.node, image.size_mib)).chain(self.data.copies());
+        let images = images.map(|image| (image.node, image.disk_mib())).chain(self.data.copies());
         let images = images.map(|(node, disk_mib)| (node, Usage { disk_mib, ..Usage::default() }));
         let mut hosts: BTreeMap<NodeId, Usage> = BTreeMap::new();
         for (host, usage) in vms.chain(images).chain(self.data.arrivals()) {
@@ -294,7 +295,7 @@ impl ClusterState {
         let placed = self.vms.on(host).into_iter();
         let used = placed.map(|(id, vm)| self.usage_of(id, vm)).fold(self.data.arriving_on(host), Usage::and);
         let volumes = self.volumes.values().flat_map(BTreeMap::values).filter(|volume| volume.node == host);
-        let volumes_mib: u64 = volumes.map(|volume| volume.size_mib).sum();
+        let volumes_mib: u64 = volumes.map(Volume::disk_mib).sum();
         used.and(Usage { disk_mib: volumes_mib + self.unattached_on(host), ..Usage::default() })
     }
 }

@@ -25,6 +25,7 @@ pub mod mirror;
 pub mod moves;
 pub mod nix;
 pub mod peer;
+pub mod rbd;
 pub mod sandbox;
 pub mod signer;
 pub mod sleep_inhibitor;

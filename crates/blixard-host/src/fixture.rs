@@ -90,6 +90,7 @@ fn facts() -> NodeFacts {
         machine_version: SUPPORTED_VERSIONS.newest,
         restart_lease_ms: 0,
         cpu: "cpu".to_owned(),
+        has_ceph: false,
     }
 }
 
@@ -127,6 +128,7 @@ pub(crate) fn host(dir: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host
         devices: Arc::new(FakeDevices::new(&FIXTURE)),
         volumes: Arc::new(volumes.clone()),
         gauge: None,
+        rbd: None,
         store: Arc::new(nix),
         new_roots: crate::RootQueue::default(),
         closures: Arc::new(Stub),
@@ -153,7 +155,7 @@ pub(crate) fn order(epoch: u64, instance: u64) -> StartOrder {
     let (name, image) = ("data".to_owned(), "data.img".to_owned());
     let data = Volume { name, image, size_mib: 1, kind: VolumeKind::Local, fs_type: None, label: None };
     let spec = Spec { volumes: vec![data], ..Spec::minimal(1, 128) };
-    let reserved = VolumeInstance { epoch: Epoch(instance), made: Creation::Reserved };
+    let reserved = VolumeInstance { epoch: Epoch(instance), made: Creation::Reserved, rbd: None };
     let volumes = [("data".parse().unwrap(), reserved)].into();
     let run = RunIntent {
         continues: None,

@@ -74,6 +74,8 @@ pub struct Host {
     pub networks: Arc<dyn Networks>,
     pub devices: Arc<dyn Devices>,
     pub volumes: Arc<dyn Volumes>,
+    /// `None` without access to Ceph.
+    pub rbd: Option<Arc<dyn blixard_core::ports::rbd::Rbd>>,
     /// The snapshots, backups and other copies of volumes.
     pub operations: Operations,
     /// Measures the disk capacity. `None` if the capacity is fixed.

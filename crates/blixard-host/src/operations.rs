@@ -21,7 +21,7 @@ use blixard_core::model::data::{OperationPhase, SnapshotKey};
 use blixard_core::ports::copies::Copies;
 use blixard_proto::encode_json;
 use blixard_proto::v1::OperationReport;
-use blixard_types::{VmId, chain};
+use blixard_types::{Epoch, VmId, VolumeId, chain};
 use tokio::sync::{Mutex, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::Status;
@@ -95,6 +95,7 @@ pub(crate) async fn run(host: Host) {
         tasks: JoinSet::new(),
         vms: BTreeMap::new(),
         deletions: BTreeMap::new(),
+        rbd_deletions: BTreeMap::new(),
     };
     loop {
         let orders = changes.borrow_and_update().clone();
@@ -112,6 +113,7 @@ struct Runner {
     tasks: JoinSet<()>,
     vms: BTreeMap<VmId, VmTask>,
     deletions: BTreeMap<(VmId, SnapshotKey), AbortHandle>,
+    rbd_deletions: BTreeMap<String, AbortHandle>,
 }
 
 impl Runner {
@@ -134,6 +136,12 @@ impl Runner {
                 vm.clone(),
                 Wanted { keeps_backup: operation.is_some() || orders.backed_up.contains(&vm), operation },
             );
+        }
+        let ended = self.rbd_deletions.extract_if(.., |image, _| !orders.deleted_rbd.contains_key(image));
+        ended.for_each(|(_, handle)| handle.abort());
+        for (image, volume) in &orders.deleted_rbd {
+            let deletion = self.worker.clone().delete_rbd(image.clone(), volume.clone());
+            self.rbd_deletions.entry(image.clone()).or_insert_with(|| self.tasks.spawn(deletion));
         }
         // An operation may be about to create the snapshot's directory.
         let is_free = |vm: &VmId| {
@@ -183,6 +191,15 @@ impl Worker {
         }
         tracing::info!(%vm, %snapshot, "deleted a snapshot");
         self.report(&DataReport::SnapshotGone { vm, snapshot }).await;
+    }
+
+    async fn delete_rbd(self, image: String, (volume, instance): (VolumeId, Epoch)) {
+        let Some(rbd) = &self.host.rbd else { return };
+        while let Err(error) = rbd.delete(image.clone()).await {
+            tracing::warn!(%volume, error = chain(&error), "cannot delete a volume yet");
+            tokio::time::sleep(REPEAT_DELAY).await;
+        }
+        self.report(&DataReport::RbdGone { volume, instance }).await;
     }
 
     /// Repeats a report until a server has answered it.

@@ -10,10 +10,11 @@
 mod capture;
 mod chain;
 mod download;
-mod file;
+pub(crate) mod file;
 mod install;
 mod moves;
-mod qemu;
+pub(crate) mod qemu;
+mod rbd;
 #[cfg(test)]
 mod tests;
 
@@ -47,6 +48,7 @@ pub struct DiskCopies {
     /// Runs `qemu-nbd` and `qemu-img`, which read data that a tenant controls.
     programs: Programs,
     restic: Restic,
+    ceph: Option<Arc<crate::Ceph>>,
 }
 
 /// The file of a volume in a work directory or a snapshot.
@@ -64,7 +66,12 @@ impl DiskCopies {
         programs: Programs,
         restic: Restic,
     ) -> Self {
-        Self { volumes, mirrors, migrations, programs, restic }
+        Self { volumes, mirrors, migrations, programs, restic, ceph: None }
+    }
+
+    #[must_use]
+    pub fn with_ceph(self, ceph: Option<Arc<crate::Ceph>>) -> Self {
+        Self { ceph, ..self }
     }
 
     /// The directories that hold the snapshots of the VMs below a state directory.

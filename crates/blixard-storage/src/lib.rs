@@ -13,6 +13,7 @@
 //! The entry is written before the image is created, so an image without an entry is foreign. An entry without an image
 //! is an interrupted creation, unless the cluster has recorded the volume as created.
 
+mod ceph;
 mod copies;
 mod disk;
 mod format;
@@ -34,6 +35,7 @@ use blixard_types::spec::{Account, OwnNumber};
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName, chain};
 use tokio::sync::Mutex;
 
+pub use ceph::{Ceph, CephAccess};
 pub use copies::DiskCopies;
 use format::Formatter;
 use image::{Owner, VmDir};

@@ -20,7 +20,8 @@ use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::sandbox::{
-    LimitReached, ProgramEnd, Sandbox, SandboxError, SandboxOutput, SandboxedProgram, StderrSink,
+    LimitReached, ProgramEnd, Sandbox, SandboxError, SandboxOutput, SandboxedProgram, Service, Services,
+    StderrSink,
 };
 use tokio::time::timeout;
 
@@ -168,6 +169,24 @@ impl Sandbox for SystemdSandbox {
         stderr: StderrSink<'a>,
     ) -> BoxFuture<'a, Result<SandboxOutput, SandboxError>> {
         Box::pin(self.run_with_retries(program, stderr))
+    }
+}
+
+impl Services for SystemdSandbox {
+    fn replace(&self, service: Service) -> BoxFuture<'_, Result<(), SandboxError>> {
+        let failed = |reason: String| SandboxError::Start { reason };
+        Box::pin(async move {
+            let link = self.bus.link_soon().await.map_err(|error| failed(error.to_string()))?;
+            crate::stop::stop(&link, &service.unit).await.map_err(|error| failed(error.to_string()))?;
+            let stdin = service.program.access.input.as_ref().map(|input| input.0.try_clone()).transpose();
+            let stdin = stdin.map_err(|error| failed(error.to_string()))?;
+            let settings = properties::service_properties(&service, &self.options, self.memory, stdin);
+            let result = crate::start::run_job(&link, &service.unit, &settings, &[]).await;
+            match result.map_err(|error| failed(error.words()))?.as_str() {
+                crate::start::DONE => Ok(()),
+                other => Err(failed(format!("the job to start {} ended with `{other}`", service.unit))),
+            }
+        })
     }
 }
 

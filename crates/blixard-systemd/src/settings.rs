@@ -55,6 +55,7 @@ pub(crate) fn settings(unit: &TransientUnit) -> Result<Vec<Setting>, BadUnit> {
     let mut all = program(unit)?;
     all.extend(directories(unit)?);
     all.extend(identity_mount(unit));
+    all.extend(rbd_mount(unit));
     all.extend(order(unit));
     all.extend(lifecycle(unit));
     all.extend(restart(unit.restart));
@@ -147,6 +148,12 @@ fn identity_mount(unit: &TransientUnit) -> Option<Setting> {
     // The source, the target, whether the source may be missing, and the mount flags.
     let mount = (unit.runtime_directory.clone(), IDENTITY_DIR.to_owned(), false, 0_u64);
     unit.environment.contains_key(ENV_IDENTITY).then(|| ("BindPaths", vec![mount].into()))
+}
+
+fn rbd_mount(unit: &TransientUnit) -> Option<Setting> {
+    use blixard_core::host::unit::{ENV_RBD, RBD_DIR};
+    let mount = (unit.environment.get(ENV_RBD)?.clone(), RBD_DIR.to_owned(), false, 0_u64);
+    Some(("BindReadOnlyPaths", vec![mount].into()))
 }
 
 /// The part of a directory's path after `/run/`.

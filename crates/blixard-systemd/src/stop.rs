@@ -59,6 +59,7 @@ pub(crate) async fn stop_run(link: &Link, unit: &RunUnitName) -> Result<(), Unit
     if let Some(files) = FilesUnitName::beside(unit) {
         stop(link, files.as_str()).await?;
     }
+    stop(link, &unit.rbd_unit()).await?;
     stop(link, &unit.net_unit()).await?;
     let emptied = async {
         for group in unit.control_groups() {

@@ -26,6 +26,7 @@ const ESCAPED_DASH: &str = r"\x2d";
 const RUN_SUFFIX: &str = "-run.service";
 const STOP_SUFFIX: &str = "-stop.service";
 const NET_SUFFIX: &str = "-net.service";
+const RBD_SUFFIX: &str = "-rbd.service";
 const FILES_SUFFIX: &str = "-fs.service";
 
 /// The unit that runs a VM's hypervisor: `blixard-vm-<tenant>-<name>-run.service`.
@@ -64,6 +65,12 @@ impl RunUnitName {
     #[must_use]
     pub fn net_unit(&self) -> String {
         format!("{}{NET_SUFFIX}", self.0.trim_end_matches(RUN_SUFFIX))
+    }
+
+    /// The systemd unit that serves the VM's RBD volumes: `blixard-vm-<tenant>-<name>-rbd.service`.
+    #[must_use]
+    pub fn rbd_unit(&self) -> String {
+        format!("{}{RBD_SUFFIX}", self.0.trim_end_matches(RUN_SUFFIX))
     }
 
     /// The possible cgroup paths of the VM's run unit and virtiofs unit, relative to the cgroup root. They can be

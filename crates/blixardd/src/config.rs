@@ -100,6 +100,8 @@ pub(crate) struct Host {
     pub(crate) hypervisors: BTreeSet<Hypervisor>,
     /// The volumes on storage that several hosts can access, by volume name.
     pub(crate) shared_volumes: BTreeMap<VolumeName, SharedVolume>,
+    /// The Ceph pool of the volumes of the kind `rbd`.
+    pub(crate) ceph: Option<blixard_storage::CephAccess>,
     /// Host directories that may be shared with guests, by absolute path.
     pub(crate) shared_directories: BTreeMap<String, SharedDirectory>,
     /// Addresses of the PCI devices available for passthrough.
@@ -184,6 +186,7 @@ impl Default for Host {
             ip_command: "ip".into(),
             cpu_overcommit: CPU_OVERCOMMIT,
             shared_volumes: BTreeMap::new(),
+            ceph: None,
             shared_directories: BTreeMap::new(),
             devices: BTreeSet::new(),
             virtiofsd_command: None,

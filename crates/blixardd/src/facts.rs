@@ -48,6 +48,7 @@ pub(crate) fn facts(config: &Config) -> NodeFacts {
         shared: config.host.shared(),
         machine_version: SUPPORTED_VERSIONS.newest,
         restart_lease_ms: config.fencing.restart_lease_ms(),
+        has_ceph: config.host.ceph.is_some(),
         cpu: cpu(&fs::read_to_string("/proc/cpuinfo").unwrap_or_default()),
     }
 }
@@ -186,6 +187,14 @@ mod tests {
     fn memory_is_parsed_in_mib_or_zero() {
         assert_eq!(total_memory_mib("MemTotal:       24689764 kB\nMemFree: 1 kB\n"), 24111);
         assert_eq!(total_memory_mib("nothing"), 0);
+    }
+
+    #[test]
+    fn cpus_differ_in_their_flags_but_not_their_speed() {
+        let of = |speed, flags| cpu(&format!("model name\t: EPYC\ncpu MHz\t: {speed}\nflags\t: {flags}\n"));
+        assert_eq!(of(2000, "fpu avx"), of(3100, "avx fpu"));
+        assert_ne!(of(2000, "fpu avx"), of(2000, "fpu"));
+        assert!(of(2000, "fpu").starts_with("EPYC (features ") && cpu("").is_empty());
     }
 
     #[test]

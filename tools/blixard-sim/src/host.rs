@@ -58,6 +58,7 @@ pub(crate) fn compose(shared: &Shared, server: &Server, machine: &SimMachine) ->
         devices: Arc::new(FakeDevices::default()),
         volumes: Arc::new(machine.volumes()),
         gauge: None,
+        rbd: None,
         store: Arc::new(machine.nix()),
         new_roots: blixard_host::RootQueue::default(),
         closures: Arc::new(Closures { net, node, sim_machines }),
@@ -86,6 +87,7 @@ fn facts(shared: &Shared) -> NodeFacts {
         shared: [].into(),
         machine_version: SUPPORTED_VERSIONS.newest,
         cpu: "cpu".to_owned(),
+        has_ceph: false,
         restart_lease_ms: if shared.profile.has_planned_outages() {
             crate::outages::RESTART_LEASE_MS
         } else {

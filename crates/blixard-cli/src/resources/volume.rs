@@ -45,6 +45,9 @@ pub(crate) struct Volume {
     /// Whether the VM is running with the volume.
     pub(crate) in_use: bool,
     pub(crate) host_lost: bool,
+    /// The name of its image in Ceph. `node` is empty then.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) rbd_image: String,
     #[serde(skip)]
     pub(crate) usage: &'static str,
     /// Only `volume list` has these keys, and only if the guest reports them.
@@ -93,6 +96,7 @@ impl From<v1::Volume> for Volume {
             wanted: volume.wanted,
             in_use: volume.in_use,
             host_lost: volume.host_lost,
+            rbd_image: volume.rbd_image,
             space: None,
         }
     }

@@ -11,6 +11,7 @@ use super::vm::vm;
 pub(super) fn nodes() -> ListNodesResponse {
     let facts = NodeFacts {
         cpu: String::new(),
+        has_ceph: false,
         cpus: 16,
         memory_mib: 65_536,
         system: "x86_64-linux".to_owned(),

@@ -6,6 +6,7 @@ use super::daemon::{Daemon, Script};
 
 fn data() -> Volume {
     Volume {
+        rbd_image: String::new(),
         volume: "shop/db:data".to_owned(),
         node: "a".to_owned(),
         state: VolumeState::Made.into(),

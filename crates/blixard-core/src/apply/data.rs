@@ -117,6 +117,9 @@ impl ClusterState {
             return Err(Rejection::StaleSession { node });
         }
         match report {
+            DataReport::RbdGone { volume, instance } => {
+                self.volume_gone(&volume.vm, &volume.name, node, *instance, context).map(drop)
+            }
             DataReport::SnapshotGone { vm, snapshot } => Ok(self.snapshot_gone(vm, snapshot, node, context)?),
             DataReport::Phase { operation, phase, status } => {
                 let mut open = self.data.operations.values();

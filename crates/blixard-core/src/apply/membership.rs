@@ -150,7 +150,8 @@ impl ClusterState {
         };
         let servers_left = self.nodes.iter().any(stays);
         let vms = self.vms.on(id).len();
-        let on_it = self.volumes.values().flat_map(BTreeMap::values).filter(|volume| volume.node == id);
+        let on_it =
+            self.volumes.values().flat_map(BTreeMap::values).filter(|volume| volume.stored_on() == Some(id));
         let volumes = on_it.count();
         let node = self.known_node(id)?;
         if node.departure == Departure::Requested {
@@ -185,7 +186,7 @@ impl ClusterState {
             // still send its token to that server.
             self.registry.tokens.retain(|_, token| token.used.is_some());
         }
-        self.drop_abandoned(|_, _, image| image.node == id);
+        self.drop_abandoned(|_, _, image| image.stored_on() == Some(id));
         self.leave_files_of(id, context);
         self.forget_snapshots_on(id, context);
         self.review_fencing(context);

@@ -97,7 +97,7 @@ impl ClusterState {
             (facts.machine_version, facts.restart_lease_ms) = (StateMachineVersion::UNNUMBERED, 0);
         }
         if !self.has(Feature::Moves) {
-            facts.cpu.clear();
+            (facts.cpu, facts.has_ceph) = (String::new(), false);
         }
         let node = self.nodes.get_mut(&id).ok_or(Rejection::UnknownNode { node: id })?;
         let same =

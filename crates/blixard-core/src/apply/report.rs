@@ -206,9 +206,9 @@ impl ClusterState {
             return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch });
         }
         if let Some(volumes) = self.volumes.get_mut(id) {
-            volumes.retain(|_, volume| volume.node != node);
+            volumes.retain(|_, volume| volume.stored_on() != Some(node));
         }
-        self.drop_abandoned(|of, _, image| of == id && image.node == node);
+        self.drop_abandoned(|of, _, image| of == id && image.stored_on() == Some(node));
         self.forget(id, context);
         Ok(context.changed())
     }

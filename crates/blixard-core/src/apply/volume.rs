@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::spec::VolumeKind;
 use blixard_types::{Epoch, GenerationNumber, NodeId, Spec, VmId, VolumeId, VolumeName};
 
 use super::ApplyContext;
@@ -10,7 +9,9 @@ use super::lifecycle::reset_for_retry;
 use super::task::await_schedule;
 use crate::model::command::{Outcome, VolumeCommand};
 use crate::model::rejection::Rejection;
-use crate::model::{ClusterState, Creation, EventKind, Phase, Run, Unplaced, Volume, VolumeDisposition};
+use crate::model::{
+    ClusterState, Creation, EventKind, Phase, Run, Unplaced, Volume, VolumeDisposition, managed,
+};
 
 impl ClusterState {
     pub(super) fn change_volume(
@@ -27,24 +28,31 @@ impl ClusterState {
     /// Grows a VM's volume records to its spec. The host resizes the images at the next start.
     pub(super) fn grow_volumes(&mut self, vm: &VmId, spec: &Spec) {
         let Some(records) = self.volumes.get_mut(vm) else { return };
-        for (name, volume) in spec.volumes_of(VolumeKind::Local) {
+        for (name, volume) in managed(spec) {
             if let Some(record) = records.get_mut(&name) {
                 record.size_mib = record.size_mib.max(volume.size_mib);
             }
         }
     }
 
-    /// Reserves the VM's new local volumes on the host of this placement.
+    /// Reserves the VM's new volumes for the host of this placement.
     pub(super) fn reserve_volumes(&mut self, id: &VmId, node: NodeId, epoch: Epoch) {
+        let records = self.volumes.get_mut(id).into_iter().flat_map(BTreeMap::values_mut);
+        for record in
+            records.filter(|record| record.rbd.is_some() && record.disposition == VolumeDisposition::Keep)
+        {
+            record.node = node;
+        }
         let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
         let Some(spec) = spec else { return };
         let new: Vec<(VolumeName, Volume)> = self
-            .local_volumes(id, spec)
+            .managed_volumes(id, spec)
             .filter(|(_, _, record)| record.is_none())
             .map(|(name, wanted, _)| {
                 let (size_mib, image) = (wanted.size_mib, wanted.image.clone());
                 let (made, disposition) = (Creation::Reserved, VolumeDisposition::Keep);
-                (name, Volume { node, instance: epoch, size_mib, image, made, disposition })
+                let rbd = self.new_rbd_name(id, &name, epoch);
+                (name, Volume { node, instance: epoch, size_mib, image, made, disposition, rbd })
             })
             .collect();
         if !new.is_empty() {
@@ -62,7 +70,9 @@ impl ClusterState {
             return;
         }
         let Some(records) = self.volumes.get_mut(id) else { return };
-        records.retain(|_, record| (record.made, record.instance) != (Creation::Reserved, epoch));
+        records.retain(|_, record| {
+            record.rbd.is_some() || (record.made, record.instance) != (Creation::Reserved, epoch)
+        });
         if records.is_empty() {
             self.volumes.remove(id);
         }
@@ -82,7 +92,7 @@ impl ClusterState {
         let spec = self.vms.get(id).and_then(|vm| vm.generations.get(&generation));
         let Some(spec) = spec.and_then(|generation| self.specs.get(&generation.spec)) else { return };
         let Some(records) = self.volumes.get_mut(id) else { return };
-        for (name, _) in spec.volumes_of(VolumeKind::Local) {
+        for (name, _) in managed(spec) {
             if let Some(record) = records.get_mut(&name).filter(|record| record.node == node) {
                 record.made = Creation::Created;
             }
@@ -95,14 +105,16 @@ impl ClusterState {
         instance: Option<Epoch>,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        let Volume { instance, disposition, .. } = *self.check_volume_deletion(id, instance)?;
-        if disposition == VolumeDisposition::Delete {
+        let found = self.check_volume_deletion(id, instance)?;
+        let (instance, keeper) = (found.instance, self.keeper_of(&id.vm, &id.name, found));
+        // A repeated request passes an RBD volume on, if its host has been lost.
+        if (found.disposition, found.node) == (VolumeDisposition::Delete, keeper) {
             return Ok(Outcome::Unchanged);
         }
         let is_meant =
             |(name, image): &(&VolumeName, &mut Volume)| **name == id.name && image.instance == instance;
         let node = self.images_of_mut(&id.vm).find(is_meant).map(|(_, image)| {
-            image.disposition = VolumeDisposition::Delete;
+            (image.disposition, image.node) = (VolumeDisposition::Delete, keeper);
             image.node
         });
         if let Some(node) = node {
@@ -122,10 +134,13 @@ impl ClusterState {
     /// Marks the volumes that a deleted VM has on other hosts for deletion.
     pub(super) fn discard_volumes(&mut self, id: &VmId, context: ApplyContext) {
         let mut going = Vec::new();
-        for (name, image) in
-            self.images_of_mut(id).filter(|(_, image)| image.disposition != VolumeDisposition::Delete)
+        let keepers: Vec<NodeId> =
+            self.images_of(id).map(|(name, image)| self.keeper_of(id, name, image)).collect();
+        let images = self.images_of_mut(id).zip(keepers);
+        for ((name, image), keeper) in
+            images.filter(|((_, image), _)| image.disposition != VolumeDisposition::Delete)
         {
-            image.disposition = VolumeDisposition::Delete;
+            (image.disposition, image.node) = (VolumeDisposition::Delete, keeper);
             going.push((name.clone(), image.node));
         }
         if self.volumes.get(id).is_some_and(BTreeMap::is_empty) {

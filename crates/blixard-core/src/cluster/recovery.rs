@@ -97,7 +97,7 @@ pub fn plan(state: &ClusterState, survivor: NodeId, now: UnixMillis) -> Result<R
     let gone = |id: NodeId| state.nodes.get(&id).filter(|_| id != survivor).map(|node| node.name.clone());
     let volumes = state.volumes.iter().flat_map(|(vm, volumes)| {
         let of = move |name| VolumeId { vm: vm.clone(), name };
-        volumes.iter().filter_map(move |(name, volume)| Some((of(name.clone()), gone(volume.node)?)))
+        volumes.iter().filter_map(move |(name, volume)| Some((of(name.clone()), gone(volume.stored_on()?)?)))
     });
     let kept = state.vms.iter().filter(|(_, vm)| vm.run.host().is_some() && state.outlives_recovery(vm));
     let moves = |vm: &&Vm| vm.run.host().is_some() && !state.outlives_recovery(vm);
@@ -195,7 +195,7 @@ impl Recovery {
     #[must_use]
     pub fn with_backup(self, state: &ClusterState, source: BackupSource) -> Self {
         let own_volumes = state.volumes.iter().flat_map(|(vm, volumes)| {
-            let own = volumes.iter().filter(|(_, volume)| volume.node == self.survivor);
+            let own = volumes.iter().filter(|(_, volume)| volume.stored_on() == Some(self.survivor));
             own.map(|(name, _)| VolumeId { vm: vm.clone(), name: name.clone() })
         });
         Self {

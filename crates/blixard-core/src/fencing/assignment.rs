@@ -153,7 +153,7 @@ impl RunIntent {
 }
 
 /// Identifies one instance of a volume. A volume that is created again under the same name is a new instance.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeInstance {
     /// The epoch for which the volume was created or reserved. It distinguishes this volume from others with the same
     /// name.
@@ -161,6 +161,8 @@ pub struct VolumeInstance {
     /// Whether the volume's disk image was already created. If so, a missing image is an error and is not created
     /// again.
     pub made: Creation,
+    /// The name of its image in Ceph.
+    pub rbd: Option<String>,
 }
 
 /// Computes from the cluster state which VMs a host must run or stop.
@@ -179,7 +181,7 @@ impl Index {
             // A VM may have several disk images with the same volume name, all but one of them abandoned. They are
             // deleted one at a time.
             for (name, image) in state.images_of(id) {
-                if image.disposition == VolumeDisposition::Delete && image.node == host {
+                if image.disposition == VolumeDisposition::Delete && image.stored_on() == Some(host) {
                     deleted.entry(name.clone()).or_insert(image.instance);
                 }
             }
@@ -295,8 +297,12 @@ fn volumes(state: &ClusterState, id: &VmId, spec: &Spec) -> BTreeMap<VolumeName,
     // If the creation of a disk image was interrupted, the image may be missing, and the host must then create it.
     let made =
         |record: &Volume| if record.made == Creation::Begun { Creation::Reserved } else { record.made };
-    let instance = |record: &Volume| VolumeInstance { epoch: record.instance, made: made(record) };
-    let recorded = state.local_volumes(id, spec);
+    let instance = |record: &Volume| VolumeInstance {
+        epoch: record.instance,
+        made: made(record),
+        rbd: record.rbd.clone(),
+    };
+    let recorded = state.managed_volumes(id, spec);
     recorded.filter_map(|(name, _, record)| Some((name, instance(record?)))).collect()
 }
 

@@ -1,10 +1,11 @@
 //! Maps a VM's spec to the disk images that the VM opens on this host.
 
 use blixard_types::spec::{Volume, VolumeKind};
-use blixard_types::{Epoch, VolumeName};
+use blixard_types::{Epoch, VmId, VolumeName};
 
 use crate::fencing::assignment::RunIntent;
 use crate::host::unit::HostLayout;
+use crate::ports::rbd::RbdOrder;
 use crate::ports::volumes::{ImageOrigin, VolumeImage};
 
 /// Why a volume of a VM has no image on this host.
@@ -17,10 +18,27 @@ pub enum NoImage {
     NotShared(VolumeName),
 }
 
-/// The disk images of the volumes that a VM runs with.
+/// The disk images that a VM opens on this host.
 pub fn images(epoch: Epoch, run: &RunIntent, layout: &HostLayout) -> Result<Vec<VolumeImage>, NoImage> {
-    let named = run.spec.volumes.iter().filter_map(|volume| Some((volume.volume_name()?, volume)));
+    let own = run.spec.volumes.iter().filter(|volume| volume.kind != VolumeKind::Rbd);
+    let named = own.filter_map(|volume| Some((volume.volume_name()?, volume)));
     named.map(|(name, volume)| image(name, volume, epoch, run, layout)).collect()
+}
+
+/// The VM's volumes in Ceph, if it has any.
+pub fn rbd_order(
+    (vm, epoch): (&VmId, Epoch),
+    run: &RunIntent,
+    layout: &HostLayout,
+    is_leased: bool,
+) -> Result<Option<RbdOrder>, NoImage> {
+    let volumes = run.spec.volumes_of(VolumeKind::Rbd).map(|(name, volume)| {
+        let rbd = run.volumes.get(&name).and_then(|instance| instance.rbd.clone());
+        Ok((rbd.ok_or_else(|| NoImage::NotGranted(name.clone()))?, image(name, volume, epoch, run, layout)?))
+    });
+    let volumes: Vec<_> = volumes.collect::<Result<_, _>>()?;
+    let directory = layout.rbd_dir(vm);
+    Ok((!volumes.is_empty()).then(|| RbdOrder { vm: vm.clone(), epoch, is_leased, directory, volumes }))
 }
 
 fn image(
@@ -32,7 +50,7 @@ fn image(
 ) -> Result<VolumeImage, NoImage> {
     let origin = match volume.kind {
         VolumeKind::Ephemeral => ImageOrigin::Ephemeral { instance: epoch },
-        VolumeKind::Local => match run.volumes.get(&name) {
+        VolumeKind::Local | VolumeKind::Rbd => match run.volumes.get(&name) {
             Some(instance) => ImageOrigin::Local { instance: instance.epoch, made: instance.made },
             None => return Err(NoImage::NotGranted(name)),
         },
@@ -66,7 +84,7 @@ mod tests {
             volume("scratch", 20, VolumeKind::Ephemeral),
             volume("media", 1, VolumeKind::Shared),
         ];
-        let instance = VolumeInstance { epoch: Epoch(3), made: Creation::Created };
+        let instance = VolumeInstance { epoch: Epoch(3), made: Creation::Created, rbd: None };
         let generation = blixard_types::GenerationNumber(1);
         let volumes = [("data".parse().unwrap(), instance)].into();
         RunIntent {

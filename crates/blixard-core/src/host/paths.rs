@@ -76,6 +76,15 @@ impl HostLayout {
         format!("{}.active", self.epoch_mark(vm).trim_end_matches(".service"))
     }
 
+    /// The directory of the socket through which a VM's hypervisor reaches its RBD volumes.
+    pub fn rbd_dir(&self, vm: &VmId) -> String {
+        std::path::Path::new(&self.secrets_dir)
+            .with_file_name("rbd")
+            .join(vm.to_string())
+            .display()
+            .to_string()
+    }
+
     /// The directory for a VM's sockets.
     pub fn vm_runtime_dir(&self, vm: &VmId) -> String {
         format!("{}/{}/{}", self.runtime_dir, vm.tenant(), vm.name())

@@ -44,6 +44,11 @@ pub const CREDENTIALS_DIR: &str = "/run/blixard-credentials";
 /// path is the same for all VMs.
 pub const IDENTITY_DIR: &str = "/run/blixard-vm";
 
+/// Environment variable: the host's directory that a VM with RBD volumes sees as [`RBD_DIR`].
+pub const ENV_RBD: &str = "BLIXARD_RBD";
+/// Has the socket `nbd.sock`, with an export for each RBD volume.
+pub const RBD_DIR: &str = "/run/blixard-rbd";
+
 /// Environment variable: the program that asks the guest to shut down. Unset if there is none.
 pub const ENV_SHUTDOWN: &str = "BLIXARD_SHUTDOWN";
 /// Environment variable: the shutdown timeout in milliseconds.
@@ -205,6 +210,9 @@ fn environment(
     }
     if let Some(identity) = &run.spec.identity {
         variables.push((ENV_IDENTITY, identity_values(vm, identity, run.network)));
+    }
+    if run.volumes.values().any(|volume| volume.rbd.is_some()) {
+        variables.push((ENV_RBD, layout.rbd_dir(vm)));
     }
     if let Some(arguments) = &run.spec.arguments {
         variables.push((ENV_ARGUMENTS, encode_arguments(arguments)));

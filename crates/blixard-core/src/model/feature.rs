@@ -4,7 +4,7 @@
 //! released feature never changes. Versions 1 and 9 were released, and 2 to 8 occur only in logs of test clusters.
 
 use blixard_types::Spec;
-use blixard_types::spec::{Check, MovePolicy, OnPartition};
+use blixard_types::spec::{Check, MovePolicy, OnPartition, VolumeKind};
 
 use super::ClusterState;
 use super::command::{
@@ -117,6 +117,7 @@ features! {
         TaskArguments: "`arguments`",
         JournalQueries: "reading a journal other than by one unit's name",
         Moves: "moving a VM with its volumes",
+        Rbd: "a volume of the kind `rbd`",
         MoveKeys: "`placement.move` or `liveMigration`",
     }
 }
@@ -125,7 +126,8 @@ features! {
 type UsedBy = fn(&Spec) -> bool;
 
 /// The keys of a spec that older programs cannot decode, newest first.
-const SPEC_KEYS: [(Feature, UsedBy); 12] = [
+const SPEC_KEYS: [(Feature, UsedBy); 13] = [
+    (Feature::Rbd, |spec| spec.volumes_of(VolumeKind::Rbd).next().is_some()),
     (Feature::MoveKeys, |spec| spec.live_migration || spec.placement.move_policy != MovePolicy::Auto),
     (Feature::TaskArguments, |spec| spec.arguments.is_some()),
     (Feature::TaskTimeout, |spec| spec.timeout_ms.is_some()),

@@ -166,6 +166,9 @@ pub struct NodeFacts {
     /// The CPU's model, and a digest of its features. Empty if it is unknown. Recorded only from state machine version 10.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub cpu: String,
+    /// Whether the host can use RBD volumes. Recorded only from state machine version 10.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_ceph: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]

@@ -126,6 +126,8 @@ pub enum RefusalReason {
     VolumeElsewhere { volume: VolumeName, host: String },
     #[error("the host does not have the shared volume {volume}")]
     NotShared { volume: VolumeName },
+    #[error("the host has no `host.ceph` in its configuration, which an RBD volume needs")]
+    NoCeph,
     /// The host's configuration forbids sharing a directory that the VM needs.
     #[error("{0}")]
     Share(NoShare),

@@ -12,6 +12,8 @@
 //! A volume outlives its VM's placements and the VM itself. While its record exists, it is on exactly that host, and a
 //! VM that needs it is placed there or waits. An abandoned volume belongs to no VM, but uses disk space until it is
 //! deleted. Ephemeral volumes belong to a placement and shared ones to the operator, so neither has a record.
+//!
+//! An RBD volume has the same record, but is on no host, and its reservation is never released.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,15 +21,16 @@ use blixard_types::spec::VolumeKind;
 use blixard_types::{Epoch, NodeId, Spec, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, Node, Run, Unplaced, Usage, Vm};
+use super::{ClusterState, Departure, Node, Run, Unplaced, Usage, Vm};
 
 /// The local volumes of all VMs, including deleted ones.
 pub type Volumes = BTreeMap<VmId, BTreeMap<VolumeName, Volume>>;
 
-/// A volume whose disk image is on one host.
+/// A volume whose disk image is on one host, or in Ceph.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Volume {
+    /// For an RBD volume, the host that used it last, or that must delete it. It may have been removed.
     pub node: NodeId,
     /// The epoch that the volume was created for. It distinguishes this image from others with the same name.
     #[serde(rename = "life")]
@@ -41,6 +44,22 @@ pub struct Volume {
     /// Whether the volume is being deleted.
     #[serde(rename = "fate")]
     pub disposition: VolumeDisposition,
+    /// The name of its image in Ceph.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rbd: Option<String>,
+}
+
+impl Volume {
+    /// The host whose disk has the image.
+    #[must_use]
+    pub fn stored_on(&self) -> Option<NodeId> {
+        self.rbd.is_none().then_some(self.node)
+    }
+
+    /// The space that the image takes on the disk of `node`.
+    pub(crate) const fn disk_mib(&self) -> u64 {
+        if self.rbd.is_some() { 0 } else { self.size_mib }
+    }
 }
 
 /// Whether a volume's image has been created.
@@ -101,7 +120,7 @@ impl ClusterState {
 
     /// The total size of the abandoned volumes and the snapshots on a host, in MiB.
     pub(crate) fn unattached_on(&self, host: NodeId) -> u64 {
-        let abandoned = self.abandoned.values().flatten().map(|(_, image)| (image.node, image.size_mib));
+        let abandoned = self.abandoned.values().flatten().map(|(_, image)| (image.node, image.disk_mib()));
         abandoned
             .chain(self.data.copies())
             .filter(|(node, _)| *node == host)
@@ -111,7 +130,7 @@ impl ClusterState {
 
     /// The host and the size in MiB of each volume, abandoned volume and snapshot of a VM.
     pub(crate) fn disk_use_of(&self, vm: &VmId) -> impl Iterator<Item = (NodeId, u64)> {
-        self.images_of(vm).map(|(_, image)| (image.node, image.size_mib)).chain(self.data.copies_of(vm))
+        self.images_of(vm).map(|(_, image)| (image.node, image.disk_mib())).chain(self.data.copies_of(vm))
     }
 
     /// The VMs that have volumes, snapshots or an operation, including deleted ones. Some may be listed twice.
@@ -119,17 +138,47 @@ impl ClusterState {
         self.volumes.keys().chain(self.abandoned.keys()).chain(self.data.owners())
     }
 
-    /// Each local volume of a spec, with its record if it has one.
-    pub(crate) fn local_volumes<'a>(
+    /// Each local or RBD volume of a spec, with its record if it has one.
+    pub(crate) fn managed_volumes<'a>(
         &'a self,
         vm: &'a VmId,
         spec: &'a Spec,
     ) -> impl Iterator<Item = (VolumeName, &'a blixard_types::spec::Volume, Option<&'a Volume>)> {
         let recorded = self.volumes.get(vm);
-        spec.volumes_of(VolumeKind::Local).map(move |(name, wanted)| {
+        managed(spec).map(move |(name, wanted)| {
             let record = recorded.and_then(|recorded| recorded.get(&name));
             (name, wanted, record)
         })
+    }
+
+    pub(crate) fn local_volumes<'a>(
+        &'a self,
+        vm: &'a VmId,
+        spec: &'a Spec,
+    ) -> impl Iterator<Item = (VolumeName, &'a blixard_types::spec::Volume, Option<&'a Volume>)> {
+        self.managed_volumes(vm, spec).filter(|(_, wanted, _)| wanted.kind == VolumeKind::Local)
+    }
+
+    /// The host that copies or deletes a volume. Any host with Ceph can do that for an RBD volume that no VM runs with.
+    pub(crate) fn keeper_of(&self, id: &VmId, name: &VolumeName, volume: &Volume) -> NodeId {
+        let is_able = |node: &NodeId| {
+            let host = self.nodes.get(node).filter(|host| host.departure == Departure::NotRequested);
+            host.and_then(|host| host.session.as_ref()).is_some_and(|session| session.facts.has_ceph)
+                && self.data_host(id, *node).is_ok()
+        };
+        let placed = self.vms.get(id).and_then(|vm| vm.run.host());
+        let others = placed.into_iter().chain([volume.node]).chain(self.nodes.keys().copied());
+        let is_free = volume.rbd.is_some() && !self.uses(id, name);
+        others.take_while(|_| is_free).find(is_able).unwrap_or(volume.node)
+    }
+
+    /// The name in Ceph of a new instance of a volume, if the VM's spec wants it there. Several clusters may share a pool.
+    pub(crate) fn new_rbd_name(&self, id: &VmId, name: &VolumeName, instance: Epoch) -> Option<String> {
+        let spec = self.target_spec(self.vms.get(id)?)?;
+        spec.volumes_of(VolumeKind::Rbd).find(|(wanted, _)| wanted == name)?;
+        let [first, second, third, fourth, ..] = self.identity.map(|own| own.cluster.0).unwrap_or_default();
+        let cluster = u32::from_be_bytes([first, second, third, fourth]);
+        Some(format!("{}.{}.{name}.{instance}.{cluster:08x}", id.tenant(), id.name()))
     }
 
     /// The host that has the local volumes of a spec, if any exist.
@@ -173,7 +222,7 @@ impl ClusterState {
 
     /// Finds a volume that the VM's spec needs but that is still being deleted.
     pub fn volume_being_deleted(&self, id: &VmId, spec: &Spec) -> Option<VolumeName> {
-        self.local_volumes(id, spec)
+        self.managed_volumes(id, spec)
             .find(|(_, _, record)| {
                 record.is_some_and(|record| record.disposition == VolumeDisposition::Delete)
             })
@@ -190,8 +239,11 @@ impl ClusterState {
     /// Whether a host has all local volumes of a spec. If not, the VM must move to them, or be placed again so that
     /// they are created.
     pub fn has_volumes(&self, id: &VmId, spec: &Spec, host: NodeId) -> bool {
-        let there = |record: &Volume| record.node == host && record.disposition == VolumeDisposition::Keep;
-        self.local_volumes(id, spec).all(|(_, _, record)| record.is_some_and(there))
+        let there = |record: &Volume| {
+            record.stored_on().is_none_or(|node| node == host)
+                && record.disposition == VolumeDisposition::Keep
+        };
+        self.managed_volumes(id, spec).all(|(_, _, record)| record.is_some_and(there))
     }
 
     /// Whether a placed VM uses this volume in its running or its target generation.
@@ -202,6 +254,11 @@ impl ClusterState {
             vm.run.generation().and_then(|number| self.specs.get(&vm.generations.get(&number)?.spec));
         vm.run.host().is_some() && running.into_iter().chain(self.target_spec(vm)).any(names)
     }
+}
+
+/// The volumes of a spec that get a record.
+pub(crate) fn managed(spec: &Spec) -> impl Iterator<Item = (VolumeName, &blixard_types::spec::Volume)> {
+    spec.volumes_of(VolumeKind::Local).chain(spec.volumes_of(VolumeKind::Rbd))
 }
 
 /// Whether shared storage accepts writes from a lost host.

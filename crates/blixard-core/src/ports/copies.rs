@@ -85,6 +85,8 @@ pub enum CopyError {
     Mirror { reason: String },
     #[error("{reason}")]
     Move { reason: String },
+    #[error("cannot use the RBD image {image}: {reason}")]
+    Ceph { image: String, reason: String },
     #[error("{program} is not installed on this node; install {package}, and restart blixardd")]
     NotInstalled { program: &'static str, package: &'static str },
     #[error("{program} failed: {reason}")]

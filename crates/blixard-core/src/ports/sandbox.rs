@@ -162,3 +162,20 @@ pub trait Sandbox: fmt::Debug + Send + Sync + 'static {
         stderr: StderrSink<'a>,
     ) -> BoxFuture<'a, Result<SandboxOutput, SandboxError>>;
 }
+
+/// A sandboxed program that outlives the daemon, and logs to the journal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Service {
+    pub unit: String,
+    pub slice: String,
+    /// The unit with which it stops.
+    pub bound_to: Option<&'static str>,
+    /// The unit that stops before it when the host shuts down.
+    pub before: &'static str,
+    pub program: SandboxedProgram,
+}
+
+pub trait Services: fmt::Debug + Send + Sync + 'static {
+    /// Stops a unit of the same name, and returns once the program is executed. It is not restarted.
+    fn replace(&self, service: Service) -> BoxFuture<'_, Result<(), SandboxError>>;
+}

@@ -109,7 +109,8 @@ impl ClusterState {
         });
         let (mut node, mut images) = (None, Images::new());
         for (name, volume) in created {
-            if *node.get_or_insert(volume.node) != volume.node {
+            let keeper = self.keeper_of(id, name, volume);
+            if *node.get_or_insert(keeper) != keeper {
                 return Err(Refused::Apart { vm: id.clone() }.into());
             }
             let image =

@@ -44,6 +44,7 @@ pub(crate) struct HostRequirement {
     tenant: TenantName,
     hypervisor: Hypervisor,
     needs_kvm: bool,
+    needs_ceph: bool,
     constraints: Vec<Constraint>,
     shared: BTreeSet<VolumeName>,
     shares: BTreeSet<ShareRequirement>,
@@ -59,6 +60,7 @@ impl HostRequirement {
             tenant: spec.tenant.clone(),
             hypervisor: spec.hypervisor,
             needs_kvm: spec.kvm == KvmUse::Required,
+            needs_ceph: spec.volumes_of(VolumeKind::Rbd).next().is_some(),
             constraints: spec.placement.constraints.clone(),
             shared: spec.volumes_of(VolumeKind::Shared).map(|(name, _)| name).collect(),
             shares: ShareRequirement::of(spec),
@@ -86,6 +88,9 @@ pub(crate) fn meets(node: &Node, requirement: &HostRequirement) -> Result<(), Re
     }
     if facts.machine_version < requirement.host_version {
         return Err(RefusalReason::Outdated);
+    }
+    if requirement.needs_ceph && !facts.has_ceph {
+        return Err(RefusalReason::NoCeph);
     }
     let policy = &facts.policy;
     if !policy.hypervisors.is_empty() && !policy.hypervisors.contains(&requirement.hypervisor) {

@@ -50,8 +50,10 @@ impl ClusterState {
                     return Err(Refused::ImageTaken { image, owner }.into());
                 }
                 let Some(record) = records.get(&name) else { continue };
-                if volume.kind != VolumeKind::Local {
-                    return Err(Refused::IsLocal { id }.into());
+                match (&record.rbd, volume.kind) {
+                    (None, VolumeKind::Local) | (Some(_), VolumeKind::Rbd) => {}
+                    (None, _) => return Err(Refused::IsLocal { id }.into()),
+                    (Some(_), _) => return Err(Refused::IsRbd { id }.into()),
                 }
                 if volume.image != record.image {
                     let image = record.image.clone();
@@ -69,7 +71,7 @@ impl ClusterState {
             let (size_mib, wanted_mib) = (record?.size_mib, wanted.size_mib);
             (wanted_mib < size_mib).then(|| OversizedVolume { id: named(vm, &name), size_mib, wanted_mib })
         };
-        self.local_volumes(vm, spec).filter_map(kept).collect()
+        self.managed_volumes(vm, spec).filter_map(kept).collect()
     }
 
     fn check_together(&self, vm: &VmId, spec: &Spec) -> Result<(), Rejection> {

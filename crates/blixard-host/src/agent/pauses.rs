@@ -1,17 +1,21 @@
 //! Finds the guests that their hypervisor has paused, and resumes those that wait for their disk.
 
-use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_core::fencing::assignment::{Assignment, Intent};
 use blixard_core::host::reconcile::awaits_activation;
-use blixard_core::host::unit::ENV_STATE_DIR;
-use blixard_core::ports::hypervisor::{Hypervisor, HypervisorError, Pause, RunningGuest};
+use blixard_core::host::unit::{ENV_RBD, ENV_STATE_DIR};
+use blixard_core::ports::hypervisor::{HypervisorError, Pause, RunningGuest};
+use blixard_core::ports::units::ObservedUnit;
 use blixard_types::VmId;
+use blixard_types::lease_watchdog::ENV_LEASE;
 use futures_util::StreamExt as _;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Agent;
+use crate::Host;
+use crate::resource::{HostFailure, volumes};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The time in which a resumed guest repeats its failed write, and pauses again if the cause remains.
@@ -24,6 +28,14 @@ pub(super) struct Polled {
     /// The main PID of the unit that was queried.
     pid: Option<u32>,
     pause: Option<Pause>,
+}
+
+/// A guest that may be paused.
+struct Suspect {
+    guest: RunningGuest,
+    pid: Option<u32>,
+    /// For a guest with RBD volumes: its assignment, and whether it runs under a lease.
+    in_ceph: Option<(Assignment, bool)>,
 }
 
 /// The periodic queries of the hypervisors.
@@ -50,20 +62,24 @@ impl Agent {
                 .get(*vm)
                 .is_some_and(|slot| slot.memory.may_be_paused() && !awaits_activation(unit, &slot.memory))
         });
-        let guests: Vec<_> = suspects
-            .filter_map(|(vm, unit)| {
-                let directory = unit.environment.get(ENV_STATE_DIR)?.clone();
-                Some((RunningGuest { vm: vm.clone(), directory }, unit.main_pid))
-            })
-            .collect();
+        let guests: Vec<_> = suspects.filter_map(|(_, unit)| self.suspect(unit)).collect();
         if guests.is_empty() {
             return;
         }
-        let hypervisor = Arc::clone(&self.host.hypervisor);
-        let queries = futures_util::stream::iter(guests)
-            .map(move |(guest, pid)| query(Arc::clone(&hypervisor), guest, pid));
+        let host = self.host.clone();
+        let queries = futures_util::stream::iter(guests).map(move |suspect| query(host.clone(), suspect));
         let found = queries.buffer_unordered(QUERIES_AT_ONCE).filter_map(std::future::ready);
         self.pauses.polling.spawn(found.collect());
+    }
+
+    fn suspect(&self, unit: &ObservedUnit) -> Option<Suspect> {
+        let guest =
+            RunningGuest { vm: unit.vm.clone(), directory: unit.environment.get(ENV_STATE_DIR)?.clone() };
+        let assigned = self.gate.assignments().and_then(|set| set.assignments.get(&unit.vm));
+        let own =
+            assigned.filter(|own| Some(own.epoch) == unit.epoch && unit.environment.contains_key(ENV_RBD));
+        let in_ceph = own.map(|own| (own.clone(), unit.environment.contains_key(ENV_LEASE)));
+        Some(Suspect { guest, pid: unit.main_pid, in_ceph })
     }
 
     /// Records the result of a round. Returns whether any guest has paused or resumed.
@@ -88,8 +104,9 @@ impl Agent {
 }
 
 /// Returns `None` if the state is unknown, so that the last one stands.
-async fn query(hypervisor: Arc<dyn Hypervisor>, guest: RunningGuest, pid: Option<u32>) -> Option<Polled> {
-    match resume_if_possible(&*hypervisor, &guest).await {
+async fn query(host: Host, suspect: Suspect) -> Option<Polled> {
+    let (found, Suspect { guest, pid, .. }) = (resume_if_possible(&host, &suspect).await, suspect);
+    match found {
         Ok(pause) => Some(Polled { vm: guest.vm, pid, pause }),
         Err(HypervisorError::NoSocket) => Some(Polled { vm: guest.vm, pid, pause: None }),
         Err(error) => {
@@ -100,11 +117,20 @@ async fn query(hypervisor: Arc<dyn Hypervisor>, guest: RunningGuest, pid: Option
 }
 
 async fn resume_if_possible(
-    hypervisor: &dyn Hypervisor,
-    guest: &RunningGuest,
+    host: &Host,
+    Suspect { guest, in_ceph, .. }: &Suspect,
 ) -> Result<Option<Pause>, HypervisorError> {
+    let hypervisor = &host.hypervisor;
     let pause = hypervisor.pause_of(guest.clone()).await?;
     let Some(cause) = pause.filter(|pause| pause.is_retried()) else { return Ok(pause) };
+    // The storage daemon has died, or Ceph has blocklisted it.
+    if let (Pause::DiskError, Some((Assignment { epoch, intent: Intent::Run(run) }, is_leased))) =
+        (cause, in_ceph)
+        && let Err(HostFailure(error)) = volumes::attach(host, &guest.vm, *epoch, run, *is_leased).await
+    {
+        tracing::warn!(vm = %guest.vm, error, "cannot attach the RBD volumes of a paused guest");
+        return Ok(pause);
+    }
     hypervisor.resume(guest.clone()).await?;
     tokio::time::sleep(RETRY_TIME).await;
     let pause = hypervisor.pause_of(guest.clone()).await?;
@@ -124,9 +150,14 @@ mod tests {
     async fn guest_resumes_once_there_is_space() {
         let hypervisor = FakeHypervisor::default();
         let guest = RunningGuest { vm: "web".parse().unwrap(), directory: String::new() };
+        let host = Host {
+            hypervisor: std::sync::Arc::new(hypervisor.clone()),
+            ..crate::fixture::idle_host("/nonexistent".as_ref())
+        };
+        let suspect = Suspect { guest: guest.clone(), pid: None, in_ceph: None };
         for (is_full, expected) in [(true, Some(Pause::DiskFull)), (false, None)] {
             hypervisor.set_disk_full(&guest.vm, is_full);
-            assert_eq!(resume_if_possible(&hypervisor, &guest).await, Ok(expected));
+            assert_eq!(resume_if_possible(&host, &suspect).await, Ok(expected));
         }
     }
 }

@@ -103,6 +103,7 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
     }
     unit = with_shares(unit, vm, run, &host.layout).map_err(HostFailure::of_policy)?;
     unit.devices.extend(devices::prepare(host, vm, &run.spec).await?);
+    volumes::attach(host, vm, *epoch, run, lease.is_some()).await?;
     let new_volumes = volumes::prepare(host, vm, *epoch, run).await?;
     unit::start(host.units.as_ref(), unit, cancel)
         .await

@@ -112,8 +112,11 @@ fn snapshot() -> SnapshotKey {
 
 fn orders(phase: OperationPhase, step: Step) -> DataOrders {
     DataOrders {
-        operations: [(vm(), OperationOrder { key: KEY, phase, volumes: Images::new(), step: Some(step) })]
-            .into(),
+        operations: [(
+            vm(),
+            OperationOrder { key: KEY, phase, volumes: Images::new(), rbd: [].into(), step: Some(step) },
+        )]
+        .into(),
         ..DataOrders::default()
     }
 }

@@ -1,8 +1,9 @@
 //! The images of a VM's volumes. Only ephemeral volumes end with a run.
 
 use blixard_core::fencing::assignment::RunIntent;
-use blixard_core::host::images::images;
+use blixard_core::host::images::{images, rbd_order};
 use blixard_core::model::Creation;
+use blixard_core::model::pending::RefusalReason;
 use blixard_types::{Epoch, VmId, VolumeName, chain};
 
 use super::HostFailure;
@@ -26,12 +27,24 @@ pub(crate) async fn prepare(
     let images = images(epoch, run, &host.layout)?;
     let created = host.volumes.prepare(vm.clone(), run.spec.account.clone(), images).await?;
     // Skip volumes that an earlier placement of the VM reserved. They stay reserved even if this start fails.
-    let new = run
-        .volumes
-        .iter()
-        .filter(|(_, instance)| instance.epoch == epoch && instance.made == Creation::Reserved);
+    let new = run.volumes.iter().filter(|(_, instance)| {
+        instance.rbd.is_none() && instance.epoch == epoch && instance.made == Creation::Reserved
+    });
     let (created, found) = new.map(|(name, _)| name.clone()).partition(|name| created.contains(name));
     Ok(NewVolumes { created, found })
+}
+
+/// Starts a storage daemon for the VM's RBD volumes, in place of any earlier one.
+pub(crate) async fn attach(
+    host: &Host,
+    vm: &VmId,
+    epoch: Epoch,
+    run: &RunIntent,
+    is_leased: bool,
+) -> Result<(), HostFailure> {
+    let Some(order) = rbd_order((vm, epoch), run, &host.layout, is_leased)? else { return Ok(()) };
+    let rbd = host.rbd.as_ref().ok_or_else(|| HostFailure::of_policy(RefusalReason::NoCeph))?;
+    Ok(rbd.attach(order).await?)
 }
 
 /// Removes the VM's ephemeral volumes. A failure is retried at its next start or stop.

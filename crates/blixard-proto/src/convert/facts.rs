@@ -30,6 +30,7 @@ pub(crate) fn facts_to(facts: &NodeFacts) -> v1::NodeFacts {
         machine_version: facts.machine_version.0,
         restart_lease_ms: facts.restart_lease_ms,
         cpu: facts.cpu.clone(),
+        has_ceph: facts.has_ceph,
     }
 }
 
@@ -71,6 +72,7 @@ pub(crate) fn facts_from(facts: Option<v1::NodeFacts>) -> Result<NodeFacts, Conv
         machine_version: StateMachineVersion(facts.machine_version),
         restart_lease_ms: facts.restart_lease_ms,
         cpu: facts.cpu,
+        has_ceph: facts.has_ceph,
     })
 }
 

@@ -243,12 +243,14 @@ fn held_to((name, instance): (&VolumeName, &VolumeInstance)) -> v1::HeldVolume {
         name: name.to_string(),
         epoch: instance.epoch.0,
         made: instance.made == Creation::Created,
+        rbd_image: instance.rbd.clone().unwrap_or_default(),
     }
 }
 
 fn held_from(held: &v1::HeldVolume) -> Result<(VolumeName, VolumeInstance), ConvertError> {
     let made = if held.made { Creation::Created } else { Creation::Reserved };
-    Ok((volume_name(&held.name)?, VolumeInstance { epoch: Epoch(held.epoch), made }))
+    let rbd = Some(held.rbd_image.clone()).filter(|image| !image.is_empty());
+    Ok((volume_name(&held.name)?, VolumeInstance { epoch: Epoch(held.epoch), made, rbd }))
 }
 
 fn set_from(set: v1::AssignmentSet) -> Result<AssignmentSet, ConvertError> {

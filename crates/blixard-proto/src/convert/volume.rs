@@ -51,7 +51,7 @@ pub fn volume_view(state: &ClusterState, id: &VolumeId, volume: &Volume) -> v1::
     };
     let spec = state.vms.get(&id.vm).and_then(|vm| state.target_spec(vm));
     let wanted = spec.is_some_and(|spec| spec.volumes.iter().any(|volume| volume.name == id.name.as_str()));
-    let host = state.nodes.get(&volume.node);
+    let host = volume.stored_on().and_then(|node| state.nodes.get(&node));
     v1::Volume {
         volume: id.to_string(),
         node: host.map(|host| host.name.to_string()).unwrap_or_default(),
@@ -60,7 +60,8 @@ pub fn volume_view(state: &ClusterState, id: &VolumeId, volume: &Volume) -> v1::
         image: volume.image.clone(),
         wanted: own && wanted,
         in_use: own && state.uses(&id.vm, &id.name),
-        host_lost: host.is_none_or(|host| host.presence != Presence::Present),
+        rbd_image: volume.rbd.clone().unwrap_or_default(),
+        host_lost: volume.rbd.is_none() && host.is_none_or(|host| host.presence != Presence::Present),
         life: volume.instance.0,
     }
 }

@@ -123,7 +123,7 @@ impl Server {
             };
             let elsewhere = state
                 .volumes_of(vm)
-                .map(|(_, volume)| volume.node)
+                .filter_map(|(_, volume)| volume.stored_on())
                 .find(|node| Some(*node) != operation.node);
             Ok::<_, Rejection>(v1::Restore {
                 taken_at_ms: taken.0,

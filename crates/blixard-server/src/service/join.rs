@@ -108,5 +108,7 @@ fn volumes_on(state: &ClusterState, node: NodeId) -> Vec<String> {
         .volumes
         .iter()
         .flat_map(|(vm, volumes)| volumes.iter().map(move |(name, volume)| (vm, name, volume)));
-    all.filter(|(.., volume)| volume.node == node).map(|(vm, name, _)| format!("{vm}:{name}")).collect()
+    all.filter(|(.., volume)| volume.stored_on() == Some(node))
+        .map(|(vm, name, _)| format!("{vm}:{name}"))
+        .collect()
 }

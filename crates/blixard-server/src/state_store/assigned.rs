@@ -152,6 +152,7 @@ mod tests {
             machine_version: SUPPORTED_VERSIONS.newest,
             restart_lease_ms: 0,
             cpu: "cpu".to_owned(),
+            has_ceph: false,
         }
     }
 

@@ -21,7 +21,9 @@ pub(super) fn rejection(rejection: &VolumeRejection) -> Status {
         VolumeRejection::OtherImage { .. } => {
             precondition("keep the volume's `image`, or give the new volume a different name")
         }
-        VolumeRejection::IsLocal { .. } | VolumeRejection::ImageTaken { .. } => precondition(
+        VolumeRejection::IsLocal { .. }
+        | VolumeRejection::IsRbd { .. }
+        | VolumeRejection::ImageTaken { .. } => precondition(
             "give the new volume a different name and image, or stop the VM and delete the old volume and \
              its data with `blixard volume delete`",
         ),

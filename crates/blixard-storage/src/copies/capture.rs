@@ -28,7 +28,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The path of an image in its VM's directory, and its copy.
-type Disk = (String, Arc<Pair>);
+pub(super) type Disk = (String, Arc<Pair>);
 
 const CANNOT_CLONE: &str = "clone";
 
@@ -51,12 +51,15 @@ impl DiskCopies {
         may_clone: bool,
     ) -> Result<(), CopyError> {
         let work = self.fresh_work_dir(job).await?;
-        let (vm, volumes, dir, attached) =
+        let in_ceph = self.capture_rbd(job, &work, attached).await?;
+        let (vm, mut volumes, dir, attached) =
             (job.vm.clone(), job.order.volumes.clone(), work.clone(), attached.clone());
+        volumes.retain(|name, _| !job.order.rbd.contains_key(name));
+        let may_clone = may_clone && in_ceph.is_empty();
         let state_dir = self.volumes.state_dir.clone();
         let (live, idle, clones) = blocking(move || {
             let (vm_dir, register) = (VmDir::make(&state_dir, &vm)?, Register::read(&state_dir, &vm)?);
-            let (mut live, mut idle, mut allocated, mut clones) = (Vec::new(), Vec::new(), 0, may_clone);
+            let (mut live, mut idle, mut allocated, mut clones) = (in_ceph, Vec::new(), 0, may_clone);
             for (name, image) in volumes {
                 let is_own = register
                     .get(&name)

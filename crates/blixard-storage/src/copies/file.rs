@@ -71,7 +71,7 @@ pub(super) fn open(dir: &Path, volume: &VolumeName) -> Result<File, CopyError> {
 }
 
 /// Creates a sparse file that a confined program can write.
-pub(super) fn create(path: &Path, size: u64) -> Result<File, CopyError> {
+pub(crate) fn create(path: &Path, size: u64) -> Result<File, CopyError> {
     let file = OpenOptions::new()
         .read(true)
         .write(true)

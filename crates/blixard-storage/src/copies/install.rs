@@ -133,8 +133,10 @@ impl DiskCopies {
         vm: &VmId,
         kept: Option<&Kept>,
     ) -> Result<PhaseResult, CopyError> {
-        let (root, copies, volumes, id) =
+        self.install_rbd(job, kept).await?;
+        let (root, copies, mut volumes, id) =
             (self.root(), self.work_dir(job), job.order.volumes.clone(), vm.clone());
+        volumes.retain(|name, _| !job.order.rbd.contains_key(name));
         let kept = kept.map(|kept| (self.snapshot_dir(vm, &kept.snapshot), kept.clone()));
         let installed = self.volumes.with_vm_lock(vm, move |state_dir| {
             let (vm_dir, register) = (VmDir::make(state_dir, &id)?, Register::read(state_dir, &id)?);

@@ -18,7 +18,7 @@ use crate::disk::failed;
 use crate::program::{Program, Programs};
 
 const NBD: Program = Program { name: "qemu-nbd", package: "qemu-utils" };
-const IMG: Program = Program { name: "qemu-img", package: "qemu-utils" };
+pub(crate) const IMG: Program = Program { name: "qemu-img", package: "qemu-utils" };
 
 /// Where a program sees the directory that it only reads.
 pub(super) const INPUT: &str = "/run/blixard-data/input";
@@ -39,7 +39,7 @@ exec "$0" rebase -p -T "$5" -t unsafe -f qcow2 -b "$3" -F "$4" "$1""#;
 
 type Pending<'a, T> = blixard_core::ports::BoxFuture<'a, Result<T, CopyError>>;
 
-async fn run(
+pub(crate) async fn run(
     programs: &Programs,
     program: Program,
     command: SandboxedProgram,
@@ -58,7 +58,7 @@ async fn run(
     }
 }
 
-fn access(output: &Path) -> Access {
+pub(crate) fn access(output: &Path) -> Access {
     let mounts = vec![Mount { from: output.to_owned(), to: OUTPUT.into(), mode: MountMode::Write }];
     Access { mounts, directory: Some(OUTPUT), merges_output: true, ..Access::default() }
 }
@@ -78,7 +78,7 @@ async fn run_img(
 }
 
 /// The directory of a file, and its name.
-fn split(path: &Path) -> (&Path, String) {
+pub(crate) fn split(path: &Path) -> (&Path, String) {
     (path.parent().unwrap_or(path), path.file_name().unwrap_or_default().display().to_string())
 }
 

@@ -59,6 +59,7 @@ pub(super) fn job(operation: u64, size_mib: u64, step: Step) -> Job {
         key,
         phase: OperationPhase::Copying,
         volumes: VOLUMES.map(image).into(),
+        rbd: [].into(),
         step: Some(step),
     };
     Job { vm: vm(), order, repository: None, progress: Arc::new(|_, _| ()) }

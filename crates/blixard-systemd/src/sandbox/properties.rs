@@ -2,7 +2,7 @@
 //!
 //! See systemd.exec(5), systemd.service(5), systemd.kill(5) and systemd.resource-control(5).
 
-use blixard_core::ports::sandbox::{Access, MountMode, Network, SandboxedProgram};
+use blixard_core::ports::sandbox::{Access, MountMode, Network, SandboxedProgram, Service};
 use zbus::zvariant::{Fd, Value};
 
 use super::memory::MemoryController;
@@ -40,15 +40,45 @@ pub(super) fn properties(
     let mut all = execution(unit, program);
     all.extend(files(program));
     all.extend([
-        ends.stdin.map_or_else(
-            || ("StandardInput", "null".into()),
-            |fd| ("StandardInputFileDescriptor", Value::Fd(Fd::from(fd))),
-        ),
+        input(ends.stdin),
         ("StandardOutputFileDescriptor", Value::Fd(Fd::from(ends.stdout))),
         ("StandardErrorFileDescriptor", Value::Fd(Fd::from(ends.stderr))),
     ]);
     all.extend(lifecycle(program.limits.time_ms));
-    all.extend(limits(program));
+    all.extend(confinement(program, options, memory));
+    all
+}
+
+/// Returns all properties of a service, which differs from a sandboxed program in its slice, priority and lifecycle.
+pub(super) fn service_properties(
+    Service { unit, slice, bound_to, before, program }: &Service,
+    options: &SandboxOptions,
+    memory: MemoryController,
+    stdin: Option<std::os::fd::OwnedFd>,
+) -> Vec<Setting> {
+    let mut all = execution(unit, program);
+    all.extend(files(program).into_iter().chain([input(stdin)]));
+    all.extend(lifecycle(STOP_TIMEOUT_MS).into_iter().chain(confinement(program, options, memory)));
+    all.retain(|(name, _)| !matches!(*name, "Slice" | "Type" | "AddRef" | "Nice"));
+    let list = |unit: &str| Value::from(vec![unit.to_owned()]);
+    all.extend(bound_to.iter().flat_map(|other| [("BindsTo", list(other)), ("After", list(other))]));
+    all.extend([("Slice", slice.clone().into()), ("Type", "exec".into()), ("Before", list(before))]);
+    all
+}
+
+fn input(stdin: Option<std::os::fd::OwnedFd>) -> Setting {
+    stdin.map_or_else(
+        || ("StandardInput", "null".into()),
+        |fd| ("StandardInputFileDescriptor", Value::Fd(Fd::from(fd))),
+    )
+}
+
+fn confinement(
+    program: &SandboxedProgram,
+    options: &SandboxOptions,
+    memory: MemoryController,
+) -> Vec<Setting> {
+    let mut all = limits(program);
     all.extend(program.access.is_background.then(idle_priority).into_iter().flatten());
     all.extend(memory.data_limit(program.limits.memory_max).map(|limit| ("LimitDATA", limit.into())));
     all.extend(identity(program, options));

@@ -172,6 +172,8 @@ pub enum VolumeKind {
     Ephemeral,
     /// The volume is on shared storage that several hosts can access.
     Shared,
+    /// The volume is persistent, and stored in Ceph. The VM can run on every host that has access to it.
+    Rbd,
 }
 
 /// Whether `text` is a PCI address in the kernel's format (domain, bus, device and function), such as `0000:01:00.0`.

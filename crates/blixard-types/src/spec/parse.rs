@@ -96,6 +96,7 @@ impl Spec {
         self.check_secrets()?;
         self.check_schedule()?;
         self.check_task()?;
+        self.check_rbd()?;
         self.check_replace()?;
         self.check_labels()
     }

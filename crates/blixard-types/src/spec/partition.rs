@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::{InterfaceKind, NetworkMode, OnPartition, Spec, SpecError, SpecProblem, VmKind, VolumeKind};
 
 impl Spec {
-    fn has_volume(&self, kind: VolumeKind) -> bool {
+    pub(super) fn has_volume(&self, kind: VolumeKind) -> bool {
         self.volumes.iter().any(|volume| volume.kind == kind)
     }
 
@@ -18,6 +18,23 @@ impl Spec {
             let cannot_move = self.has_volume(VolumeKind::Local) && !self.has_volume(VolumeKind::Shared);
             self.placement.on_partition = if cannot_move { OnPartition::Auto } else { OnPartition::Stop };
         }
+    }
+
+    /// Checks that a VM with an RBD volume can fail over.
+    pub(super) fn check_rbd(&self) -> Result<(), SpecError> {
+        let Some(at) = self.volumes.iter().position(|volume| volume.kind == VolumeKind::Rbd) else {
+            return Ok(());
+        };
+        let rule = if self.hypervisor != super::Hypervisor::Qemu {
+            "only QEMU can use such a volume; set `hypervisor` to `qemu`"
+        } else if self.has_volume(VolumeKind::Local) {
+            "a local volume would keep the VM on one host; give all persistent volumes the same kind"
+        } else if self.placement.on_partition != OnPartition::Stop {
+            "the VM must stop when its host is cut off; remove `placement.onPartition`"
+        } else {
+            return Ok(());
+        };
+        super::parse::rule_broken(format!("volumes[{at}].kind"), &"rbd", rule)
     }
 
     /// Checks that two instances of a VM with `onPartition = "replace"` can run at the same time without harm.
@@ -57,6 +74,23 @@ mod tests {
         }
         spec.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
         Spec::from_json(&spec)
+    }
+
+    #[test]
+    fn vm_with_rbd_volume_must_be_able_to_fail_over() {
+        assert_eq!(
+            parse(None, &["rbd", "ephemeral"], &json!({})).unwrap().placement.on_partition,
+            OnPartition::Stop
+        );
+        for (policy, volumes, extra, words) in [
+            (Some("keep"), &["rbd"][..], json!({}), "must stop"),
+            (Some("replace"), &["rbd"], json!({}), "must stop"),
+            (None, &["local", "rbd"], json!({}), "the same kind"),
+            (None, &["rbd"], json!({ "hypervisor": "firecracker" }), "only QEMU"),
+        ] {
+            let error = parse(policy, volumes, &extra).unwrap_err().to_string();
+            assert!(error.contains(words), "{error}");
+        }
     }
 
     #[test]

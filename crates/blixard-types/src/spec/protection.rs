@@ -85,8 +85,12 @@ impl Protection {
         const NEEDS_VOLUME: &str = "this needs a volume of the kind `local`";
         let has_volume = spec.volumes_of(VolumeKind::Local).next().is_some();
         if let Some(Backup { to, schedule, keep }) = &self.backup {
-            if !has_volume {
-                return rule_broken("backup.to".to_owned(), to, NEEDS_VOLUME);
+            if !has_volume && !spec.has_volume(VolumeKind::Rbd) {
+                return rule_broken(
+                    "backup.to".to_owned(),
+                    to,
+                    "this needs a volume of the kind `local` or `rbd`",
+                );
             }
             for (name, count) in keep.rules() {
                 range(&format!("backup.keep.{name}"), count.into(), 0..=KEEP_MAX)?;

@@ -32,7 +32,11 @@ pub(super) async fn list(visit: Context) -> PageResult {
         let used = widget::optional(
             measured.get(&volume.volume).filter(|_| volume.in_use).map(|usage| meter("Used", usage)),
         );
-        cells![name, status(volume), node_link(&volume.node), mebibytes(volume.size_mib), used, volume.image]
+        let (place, image) = match volume.rbd_image.as_str() {
+            "" => (node_link(&volume.node), volume.image.as_str()),
+            image => (maud::html! { "Ceph" }, image),
+        };
+        cells![name, status(volume), place, mebibytes(volume.size_mib), used, image]
     });
     let table = widget::table(["Volume", "Status", "Node", "Size", "Used", "Image"], rows);
     let empty = widget::empty("No volumes", "Give a VM a disk with `blixard.vm.volumes` in your flake.");

@@ -55,6 +55,7 @@ pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> 
     let dial = Arc::new(move |node| mesh.dial_bulk(node));
     let links = MoveLinks::new(dial, crate::net::cluster::caller, uploads, closures.pace());
     let volumes = DiskVolumes::new(&config.host.state_dir);
+    let ceph = super::copies::ceph(config, &systemd);
     let daemon = DaemonId(KernelEntropy.id());
     let facts = facts::facts(config);
     let layout = layout(config, &facts)?;
@@ -69,7 +70,8 @@ pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> 
         watchdog: Arc::new(SystemdWatchdog::new(&systemd)),
         hypervisor: Arc::new(Qmp::default()),
         sleep_inhibitor: Arc::new(Logind::new(&systemd)),
-        operations: super::copies::operations(config, &systemd, volumes.clone(), restic, links),
+        operations: super::copies::operations(config, &systemd, volumes.clone(), restic, links, ceph.clone()),
+        rbd: ceph.map(|ceph| ceph as _),
         units: systemd,
         networks: Arc::new(IpNetworks::new(&config.host.ip_command)),
         devices: Arc::new(VfioDevices::default()),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use blixard_host::{MoveLinks, Mover, Operations};
 use blixard_linux::qmp::{Qmp, QmpMirrors};
-use blixard_storage::{DiskCopies, DiskVolumes, Programs, Restic};
+use blixard_storage::{Ceph, DiskCopies, DiskVolumes, Programs, Restic};
 use blixard_systemd::{Systemd, SystemdSandbox, UserRecords};
 use blixard_types::chain;
 
@@ -27,16 +27,24 @@ pub(super) fn restic(config: &Config, systemd: &Systemd) -> Restic {
     Restic::new(programs(sandbox), &config.host.state_dir, SECRETS_DIR.into())
 }
 
+pub(super) fn ceph(config: &Config, systemd: &Systemd) -> Option<Arc<Ceph>> {
+    let (access, sandbox) = (config.host.ceph.clone()?, Arc::new(sandbox(config, systemd, None)));
+    Some(Arc::new(Ceph::new(access, programs(sandbox.clone()), sandbox, &config.host.state_dir)))
+}
+
 pub(super) fn operations(
     config: &Config,
     systemd: &Systemd,
     volumes: DiskVolumes,
     restic: Restic,
     links: MoveLinks,
+    ceph: Option<Arc<Ceph>>,
 ) -> Operations {
     let sandbox = Arc::new(sandbox(config, systemd, None));
     let mirrors = Arc::new(QmpMirrors::new(Qmp::default(), sandbox.clone()));
-    let copies =
-        Arc::new(DiskCopies::new(volumes, mirrors, Arc::new(Qmp::default()), programs(sandbox), restic));
+    let copies = Arc::new(
+        DiskCopies::new(volumes, mirrors, Arc::new(Qmp::default()), programs(sandbox), restic)
+            .with_ceph(ceph),
+    );
     Operations::new(copies.clone()).with_moves(Mover { moves: copies, links })
 }

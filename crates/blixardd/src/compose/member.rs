@@ -167,6 +167,7 @@ mod tests {
     #[test]
     fn cluster_with_volume_is_in_use() {
         let volume = || Volume {
+            rbd: None,
             node: FIRST_NODE,
             instance: Epoch(1),
             size_mib: 1,

@@ -70,7 +70,8 @@ impl ClusterState {
         if !operation.is_trial {
             self.data.trials.remove(id);
         }
-        let elsewhere = self.volumes_of(id).filter(|(_, volume)| volume.node != node);
+        let elsewhere =
+            self.volumes_of(id).filter(|(_, volume)| volume.stored_on().is_some_and(|host| host != node));
         let elsewhere: Vec<VolumeName> = elsewhere.map(|(name, _)| name.clone()).collect();
         self.abandon(id, &elsewhere, context);
         self.record_volumes(id, node, &mut operation.volumes);
@@ -88,9 +89,9 @@ impl ClusterState {
     pub(super) fn record_volumes(&mut self, id: &VmId, node: NodeId, images: &mut Images) {
         let is_new = |name: &VolumeName| self.volumes_of(id).all(|(known, _)| known != name);
         let fresh = if images.keys().any(is_new) { self.take_epoch(id) } else { Epoch(0) };
-        let records = self.volumes.entry(id.clone()).or_default();
         for (name, image) in images {
-            image.instance = records.get(name).map_or(fresh, |record| record.instance);
+            let known = self.volumes.get(id).and_then(|records| records.get(name));
+            image.instance = known.map_or(fresh, |record| record.instance);
             let record = Volume {
                 node,
                 instance: image.instance,
@@ -98,8 +99,9 @@ impl ClusterState {
                 image: image.image.clone(),
                 made: Creation::Created,
                 disposition: VolumeDisposition::Keep,
+                rbd: known.map_or_else(|| self.new_rbd_name(id, name, fresh), |record| record.rbd.clone()),
             };
-            records.insert(name.clone(), record);
+            self.volumes.entry(id.clone()).or_default().insert(name.clone(), record);
         }
     }
 

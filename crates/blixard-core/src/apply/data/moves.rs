@@ -196,6 +196,7 @@ impl ClusterState {
                 size_mib: image.size_mib,
                 image: image.image.clone(),
                 made: Creation::Begun,
+                rbd: None,
                 disposition,
             };
             self.abandoned.entry(operation.vm.clone()).or_default().push((name.clone(), copy));

@@ -1,6 +1,7 @@
 //! Operations from their request to their end, with the reports of a host.
 
 mod moves;
+mod rbd;
 mod rehearsal;
 mod restore;
 mod schedule;

@@ -84,7 +84,7 @@ fn placement_reserves_volume_and_first_run_creates_it() {
     assert_eq!((reserved.node, reserved.instance, reserved.made), (NodeId(2), Epoch(1), Creation::Reserved));
     let granted = assignments_of(&cluster.state, NodeId(2));
     let Intent::Run(run) = &granted.assignments[&vm("db")].intent else { panic!("{granted:?}") };
-    let instance = VolumeInstance { epoch: Epoch(1), made: Creation::Reserved };
+    let instance = VolumeInstance { epoch: Epoch(1), made: Creation::Reserved, rbd: None };
     assert_eq!(run.volumes, [("data".parse().unwrap(), instance)].into());
     cluster.ok(report(2, "db", 1, running(1, HealthStatus::Pending)));
     assert_eq!(record(&cluster, "db:data").made, Creation::Created);
@@ -481,6 +481,6 @@ fn next_start_creates_volume_after_interrupted_start() {
     assert_eq!(record(&cluster, "db:data").made, Creation::Begun);
     let granted = assignments_of(&cluster.state, NodeId(1));
     let Intent::Run(run) = &granted.assignments[&vm("db")].intent else { panic!("{granted:?}") };
-    let instance = VolumeInstance { epoch: Epoch(1), made: Creation::Reserved };
+    let instance = VolumeInstance { epoch: Epoch(1), made: Creation::Reserved, rbd: None };
     assert_eq!(run.volumes, [("data".parse().unwrap(), instance)].into());
 }

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use blixard_types::spec::{Keep, Volume, VolumeKind};
-use blixard_types::{ClusterId, Epoch, NodeId, OperationId, SnapshotName, VmId, VolumeName};
+use blixard_types::{ClusterId, Epoch, NodeId, OperationId, SnapshotName, VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 
-use crate::model::ClusterState;
 use crate::model::data::{
     Image, Images, Move, MoveMethod, Operation, OperationKind, OperationPhase, SnapshotKey, Source,
 };
+use crate::model::{ClusterState, VolumeDisposition};
 use crate::time::UnixMillis;
 
 /// What a host must do with the copies of volumes. It removes the working files of everything that is not listed, but
@@ -20,6 +20,9 @@ use crate::time::UnixMillis;
 pub struct DataOrders {
     pub operations: BTreeMap<VmId, OperationOrder>,
     pub deleted_snapshots: BTreeSet<(VmId, SnapshotKey)>,
+    /// The volumes to delete, with their instances, by the names of their images in Ceph.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub deleted_rbd: BTreeMap<String, (VolumeId, Epoch)>,
     /// The VMs whose last backup the host keeps, so that the next one is a delta.
     pub backed_up: BTreeSet<VmId>,
     /// Set if the host could not decode the orders. It then leaves everything as it is.
@@ -34,6 +37,9 @@ pub struct OperationOrder {
     pub key: WorkKey,
     pub phase: OperationPhase,
     pub volumes: Images,
+    /// The names in Ceph of the volumes that are there.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rbd: BTreeMap<VolumeName, String>,
     /// `None` in a phase in which the host only keeps the work directory.
     pub step: Option<Step>,
 }
@@ -121,6 +127,11 @@ impl DataOrders {
         let deleted =
             state.data.snapshots_of(id).filter(|(_, snapshot)| snapshot.deleting && snapshot.node == host);
         self.deleted_snapshots.extend(deleted.map(|(name, snapshot)| (id.clone(), snapshot.key(name))));
+        for (name, image) in state.images_of(id).filter(|(_, image)| image.node == host) {
+            let deleted = image.rbd.clone().filter(|_| image.disposition == VolumeDisposition::Delete);
+            let volume = || (VolumeId { vm: id.clone(), name: name.clone() }, image.instance);
+            self.deleted_rbd.extend(deleted.map(|rbd| (rbd, volume())));
+        }
         let has_backups = state.data.protected.get(id).is_some_and(|own| own.settings.backup.is_some());
         if has_backups && state.volumes_of(id).any(|(_, volume)| volume.node == host) {
             self.backed_up.insert(id.clone());
@@ -131,8 +142,12 @@ impl DataOrders {
         } else if let Some(operation) = state.data.operations.get(id).filter(|open| open.node == Some(host)) {
             let key = WorkKey { operation: operation.id, started: operation.started };
             let (phase, volumes) = (operation.phase, operation.volumes.clone());
-            self.operations
-                .insert(id.clone(), OperationOrder { key, phase, volumes, step: step(state, operation) });
+            let own = state.volumes_of(id).filter(|_| operation.clone_vm().is_none());
+            let rbd = own.filter_map(|(name, volume)| Some((name.clone(), volume.rbd.clone()?))).collect();
+            self.operations.insert(
+                id.clone(),
+                OperationOrder { key, phase, volumes, rbd, step: step(state, operation) },
+            );
         }
     }
 }
@@ -177,6 +192,7 @@ fn move_order(
         key: WorkKey { operation: operation.id, started: operation.started },
         phase,
         volumes,
+        rbd: BTreeMap::new(),
         step,
     })
 }

@@ -116,7 +116,7 @@ impl TenantUse {
         self.memory_mib += resources.memory_mib + resources.overhead_mib.saturating_sub(FREE_OVERHEAD_MIB);
         self.disk_mib +=
             spec.volumes_of(VolumeKind::Ephemeral).map(|(_, volume)| volume.size_mib).sum::<u64>();
-        for (_, wanted, record) in state.local_volumes(id, spec) {
+        for (_, wanted, record) in state.managed_volumes(id, spec) {
             self.disk_mib += wanted.size_mib.saturating_sub(record.map_or(0, |record| record.size_mib));
         }
     }
@@ -150,13 +150,12 @@ impl ClusterState {
         }
         let owners: BTreeSet<&VmId> = self.disk_owners().filter(|id| selected(id.tenant())).collect();
         for id in owners {
-            let size_mib: u64 = self.disk_use_of(id).map(|(_, size_mib)| size_mib).sum();
             // A move is no reason to exceed a quota.
-            let is_moved =
-                |image: &&Volume| matches!(image.disposition, VolumeDisposition::Superseded { .. });
-            let moved = self.images_of(id).map(|(_, image)| image).filter(is_moved);
-            let moved_mib: u64 = moved.map(|image| image.size_mib).sum();
-            uses.entry(id.tenant().clone()).or_default().disk_mib += size_mib - moved_mib;
+            let counts = |image: &&Volume| !matches!(image.disposition, VolumeDisposition::Superseded { .. });
+            let images =
+                self.images_of(id).map(|(_, image)| image).filter(counts).map(|image| image.size_mib);
+            let copies = self.data.copies_of(id).map(|(_, size_mib)| size_mib);
+            uses.entry(id.tenant().clone()).or_default().disk_mib += images.chain(copies).sum::<u64>();
         }
         uses
     }

@@ -91,6 +91,10 @@ pub enum DataReport {
         phase: OperationPhase,
         status: PhaseStatus,
     },
+    RbdGone {
+        volume: blixard_types::VolumeId,
+        instance: blixard_types::Epoch,
+    },
     SnapshotGone {
         vm: VmId,
         snapshot: SnapshotKey,

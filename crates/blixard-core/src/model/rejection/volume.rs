@@ -26,6 +26,8 @@ pub enum VolumeRejection {
     OtherImage { id: VolumeId, image: String },
     #[error("volume {id} is local, and changing its kind would lose its data")]
     IsLocal { id: VolumeId },
+    #[error("volume {id} is in Ceph, and changing its kind would lose its data")]
+    IsRbd { id: VolumeId },
     /// Two volumes name the same image file.
     #[error("the image {image:?} belongs to volume {owner}")]
     ImageTaken { image: String, owner: VolumeId },

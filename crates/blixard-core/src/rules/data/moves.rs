@@ -1,7 +1,7 @@
 //! Whether a VM can move to a host, by which method, and what ends its move early.
 
 use blixard_types::spec::{Hypervisor, MovePolicy, NetworkMode, VolumeKind};
-use blixard_types::{NodeId, Spec, VmId};
+use blixard_types::{NodeId, Spec, VmId, VolumeName};
 
 use crate::model::command::MoveRequest;
 use crate::model::data::{
@@ -27,7 +27,9 @@ impl ClusterState {
         if vm.is_some_and(|vm| placed.is_some() && running_epoch(vm).is_none()) {
             return Err(Refused::Changing { vm: id.clone() }.into());
         }
-        let (from, volumes) = match (self.created_images(id, |_| true), placed) {
+        let is_local =
+            |name: &VolumeName| self.volumes_of(id).any(|(known, own)| known == name && own.rbd.is_none());
+        let (from, volumes) = match (self.created_images(id, is_local), placed) {
             (Err(Rejection::Data(Refused::NoVolumes { .. })), _) => {
                 (placed.ok_or_else(|| refused(Unmovable::Nowhere))?, Images::new())
             }
@@ -244,6 +246,7 @@ fn bound_to_host(spec: &Spec) -> Option<String> {
         (!spec.shares.is_empty(), "it shares directories of its host"),
         (!spec.devices.is_empty(), "it has PCI devices"),
         (spec.volumes_of(VolumeKind::Shared).next().is_some(), "it has a shared volume"),
+        (spec.volumes_of(VolumeKind::Rbd).next().is_some(), "it has an RBD volume"),
         (!spec.interfaces.is_empty(), "it has network interfaces of its own"),
         (spec.network_mode() == Some(NetworkMode::Lan), "it is on its host's LAN"),
         (spec.vsock_cid.is_some() || spec.notify, "it has a vsock device"),

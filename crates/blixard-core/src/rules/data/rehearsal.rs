@@ -133,6 +133,7 @@ fn isolate(id: &VmId, spec: &Spec) -> Result<Spec, &'static str> {
             "its own tap interface",
         ),
         (spec.volumes_of(VolumeKind::Shared).next().is_some(), "a shared volume"),
+        (spec.volumes_of(VolumeKind::Rbd).next().is_some(), "an RBD volume"),
         (!spec.devices.is_empty(), "a PCI device"),
         (spec.vsock_cid.is_some(), "a `vsockCid`"),
     ];

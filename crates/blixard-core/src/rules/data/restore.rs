@@ -6,7 +6,7 @@ use blixard_types::{GenerationNumber, NodeId, SnapshotName, Spec, VmId, VolumeId
 use crate::model::command::Download;
 use crate::model::data::{Image, Images, Operation, OperationKind, SnapshotReason, Source, StoredBackup};
 use crate::model::rejection::{DataRejection as Refused, Rejection, VolumeRejection};
-use crate::model::{ClusterState, Creation, VolumeDisposition};
+use crate::model::{ClusterState, Creation, VolumeDisposition, managed};
 use crate::rules::host;
 
 impl ClusterState {
@@ -82,9 +82,11 @@ impl ClusterState {
         if let Some(lost) = vm.and_then(|vm| self.nodes.get(&self.may_run_on_lost_host(vm)?)) {
             return Err(Refused::MayRun { vm: id.clone(), node: lost.name.clone() }.into());
         }
-        if self.volumes_of(id).all(|(_, volume)| volume.node != node) {
-            let fits =
-                host::admits(host).and_then(|()| vm.map_or(Ok(()), |vm| host::meets_target(self, vm, host)));
+        if self.volumes_of(id).all(|(_, volume)| volume.stored_on() != Some(node)) {
+            // A VM with RBD volumes need not run on the host that restores them.
+            let is_in_ceph = self.volumes_of(id).any(|(_, volume)| volume.rbd.is_some());
+            let admits = if is_in_ceph { Ok(()) } else { host::admits(host) };
+            let fits = admits.and_then(|()| vm.map_or(Ok(()), |vm| host::meets_target(self, vm, host)));
             fits.map_err(|reason| Refused::Host {
                 vm: id.clone(),
                 node: host.name.clone(),
@@ -110,9 +112,7 @@ impl ClusterState {
         stored: &Images,
     ) -> Result<Images, Rejection> {
         let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
-        if spec.is_some_and(|spec| {
-            spec.volumes_of(VolumeKind::Local).all(|(name, _)| !stored.contains_key(&name))
-        }) {
+        if spec.is_some_and(|spec| managed(spec).all(|(name, _)| !stored.contains_key(&name))) {
             let volumes = stored.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             return Err(Refused::OtherVolumes { vm: id.clone(), volumes }.into());
         }
@@ -121,14 +121,16 @@ impl ClusterState {
             let named = |name: &blixard_types::VolumeName| VolumeId { vm: id.clone(), name: name.clone() };
             let wanted = spec.into_iter().flat_map(|spec| &spec.volumes);
             if let Some(wanted) = wanted.clone().find(|volume| volume.name == name.as_str()) {
-                if wanted.kind != VolumeKind::Local {
+                if !matches!(wanted.kind, VolumeKind::Local | VolumeKind::Rbd) {
                     return Err(VolumeRejection::IsLocal { id: named(name) }.into());
                 }
                 (restored.image, restored.size_mib) =
                     (wanted.image.clone(), restored.size_mib.max(wanted.size_mib));
             }
             if let Some((_, record)) = self.volumes_of(id).find(|(known, _)| *known == name) {
-                if record.disposition == VolumeDisposition::Delete && record.node == node {
+                if record.disposition == VolumeDisposition::Delete
+                    && record.stored_on().is_none_or(|host| host == node)
+                {
                     return Err(VolumeRejection::Going { id: named(name) }.into());
                 }
                 let size_mib = restored.size_mib.max(record.size_mib);
@@ -149,7 +151,7 @@ impl ClusterState {
     /// The images that a restore replaces, and keeps as a snapshot.
     pub fn replaced_images(&self, operation: &Operation) -> Images {
         let replaced = self.volumes_of(&operation.vm).filter(|(name, volume)| {
-            Some(volume.node) == operation.node
+            volume.stored_on().is_none_or(|host| Some(host) == operation.node)
                 && volume.made == Creation::Created
                 && operation.volumes.contains_key(*name)
         });

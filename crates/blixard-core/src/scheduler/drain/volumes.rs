@@ -21,8 +21,10 @@ const RETRY_DELAY_MS: u64 = 30_000;
 /// The VMs that are placed on a host or have local volumes there, including stopped and deleted ones.
 #[must_use]
 pub fn residents(state: &ClusterState, node: NodeId) -> BTreeSet<&VmId> {
-    let stored =
-        state.volumes.iter().filter(|(_, volumes)| volumes.values().any(|volume| volume.node == node));
+    let stored = state
+        .volumes
+        .iter()
+        .filter(|(_, volumes)| volumes.values().any(|volume| volume.stored_on() == Some(node)));
     stored.map(|(id, _)| id).chain(state.vms.on(node).into_iter().map(|(id, _)| id)).collect()
 }
 
@@ -49,7 +51,7 @@ pub fn request(
         planned
             .is_ok_and(|operation| operation.as_move().is_some_and(|moved| moved.method == MoveMethod::Live))
     };
-    let needs_move = state.volumes_of(id).any(|(_, volume)| volume.node == node)
+    let needs_move = state.volumes_of(id).any(|(_, volume)| volume.stored_on() == Some(node))
         || matches!(policy, MovePolicy::Live | MovePolicy::Never);
     // A VM that surges moves without downtime anyway.
     let surges = vm.is_some_and(|vm| state.moves_by_surge(id, vm));

@@ -152,6 +152,7 @@ fn membership() -> Vec<Command> {
 fn facts(cpus: u32, kvm: bool) -> NodeFacts {
     NodeFacts {
         cpu: "cpu".to_owned(),
+        has_ceph: true,
         cpus,
         memory_mib: u64::MAX,
         system: "aarch64-linux".to_owned(),

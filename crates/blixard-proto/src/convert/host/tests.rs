@@ -17,6 +17,7 @@ fn wire<M: Message + Default>(message: &M) -> M {
 fn hello() -> Hello {
     let facts = NodeFacts {
         cpu: "cpu".to_owned(),
+        has_ceph: true,
         cpus: 4,
         memory_mib: 16_384,
         system: "x86_64-linux".to_owned(),
@@ -39,7 +40,7 @@ fn vm(text: &str) -> VmId {
 }
 
 fn volume(name: &str, epoch: u64, made: Creation) -> (VolumeName, VolumeInstance) {
-    (name.parse().unwrap(), VolumeInstance { epoch: Epoch(epoch), made })
+    (name.parse().unwrap(), VolumeInstance { epoch: Epoch(epoch), made, rbd: None })
 }
 
 fn run(epoch: u64) -> Assignment {

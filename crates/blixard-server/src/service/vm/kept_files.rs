@@ -19,7 +19,7 @@ const STATE_DIR_TIMEOUT: Duration = Duration::from_secs(2);
 /// too.
 pub(super) fn hosts(state: &ClusterState, vm: &VmId, files: Files) -> BTreeSet<NodeId> {
     let last_host = state.vms.get(vm).and_then(|vm| vm.last_host);
-    let volume_hosts = state.images_of(vm).map(|(_, image)| image.node);
+    let volume_hosts = state.images_of(vm).filter_map(|(_, image)| image.stored_on());
     volume_hosts.chain(last_host).filter(|_| files == Files::Keep).collect()
 }
 

@@ -54,6 +54,7 @@ fn facts() -> NodeFacts {
         machine_version: StateMachineVersion::UNNUMBERED,
         restart_lease_ms: 0,
         cpu: "cpu".to_owned(),
+        has_ceph: false,
     }
 }
 

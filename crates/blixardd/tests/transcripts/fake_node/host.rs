@@ -91,6 +91,7 @@ impl FakeHost {
             volumes: Arc::new(volumes.clone()),
             operations: operations(volumes, &state_dir),
             gauge: None,
+            rbd: None,
             store: Arc::new(store.clone()),
             new_roots: blixard_host::RootQueue::default(),
             closures: Arc::new(Copier { from: builder.clone(), to: store }),
@@ -181,6 +182,7 @@ fn facts(node: NodeId) -> NodeFacts {
         machine_version: SUPPORTED_VERSIONS.newest,
         restart_lease_ms: 0,
         cpu: "cpu".to_owned(),
+        has_ceph: false,
     }
 }
 

@@ -122,6 +122,7 @@ fn hello(node: NodeId) -> Hello {
         machine_version: SUPPORTED_VERSIONS.newest,
         restart_lease_ms: 0,
         cpu: "cpu".to_owned(),
+        has_ceph: false,
     };
     let daemon = DaemonId(u128::from(node.0).to_be_bytes());
     Hello { node, daemon, boot: "11111111-2222-3333-4444-555555555555".to_owned(), facts }

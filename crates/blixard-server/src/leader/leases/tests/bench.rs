@@ -241,6 +241,7 @@ fn facts() -> NodeFacts {
         machine_version: SUPPORTED_VERSIONS.newest,
         restart_lease_ms: 0,
         cpu: "cpu".to_owned(),
+        has_ceph: false,
         nix_version: String::new(),
         policy: HostPolicy::default(),
     }

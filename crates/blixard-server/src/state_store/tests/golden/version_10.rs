@@ -203,6 +203,71 @@ fn version_10_operations_match_golden_digests() {
     insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-wQoU+vmrF/Rraxv20ccKpmLRQSrbVSHUzRtoAlhofS4=");
 }
 
+/// A cancelled and a successful live move, a drain with volumes, and a volume in Ceph.
+#[test]
+fn version_10_moves_match_golden_digests() {
+    use blixard_core::model::command::{
+        DataCommand, DataReport, MoveRequest, OperationRequest, PhaseResult, PhaseStatus,
+    };
+    use blixard_core::model::data::OperationPhase::{Copying, Migrating, Preparing, Verifying};
+    use blixard_types::OperationId;
+
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V10 };
+    let session = |node| {
+        let facts =
+            Box::new(NodeFacts { machine_version: StateMachineVersion::V10, has_ceph: true, ..facts() });
+        Command::OpenSession { node: NodeId(node), daemon: daemon(node), boot: "boot".to_owned(), facts }
+    };
+    let with_volume = |name, kind| {
+        let (image, size_mib) = ("data.img".to_owned(), 100);
+        let data = Volume { name: "data".to_owned(), image, size_mib, kind, fs_type: None, label: None };
+        deploy(name, name, |spec| (spec.volumes, spec.live_migration) = (vec![data], true))
+    };
+    let request = OperationRequest::Move(MoveRequest { to: NodeId(2), live: Some(true), is_drain: false });
+    let begin = || Command::Data(DataCommand::Begin { vm: "db".parse().unwrap(), request: request.clone() });
+    let done = |node, phase| {
+        let report = DataReport::Phase {
+            operation: OperationId(2),
+            phase,
+            status: PhaseStatus::Done(PhaseResult::default()),
+        };
+        Command::Data(DataCommand::Report { node: NodeId(node), daemon: daemon(node), report })
+    };
+    let generation = GenerationNumber(1);
+    let healthy = || VmReport::Running { generation, health: HealthStatus::Healthy };
+    let log = vec![
+        with_volume("db", VolumeKind::Local),
+        place("db", 1, 1),
+        report(1, 1, "db", 1, healthy()),
+        begin(),
+        Command::Data(DataCommand::Cancel { operation: OperationId(1), failure: None }),
+        begin(),
+        done(2, Preparing),
+        report(2, 1, "db", 3, VmReport::Prefetched { generation, last_error: None }),
+        report(2, 2, "db", 3, VmReport::Starting { generation }),
+        done(1, Copying),
+        done(1, Verifying),
+        done(1, Migrating),
+        report(1, 2, "db", 1, VmReport::Stopped),
+        report(2, 3, "db", 3, healthy()),
+        with_volume("wiki", VolumeKind::Rbd),
+        place("wiki", 1, 1),
+        Command::Fence(FenceCommand::Drain {
+            node: NodeId(2),
+            max_parallel: 1,
+            within_ms: None,
+            moves_volumes: true,
+        }),
+    ];
+    let (setup, count) =
+        ([members(), vec![announce(1), announce(2), session(1), session(2)]].concat(), log.len());
+    let digests = made_of([setup, log].concat());
+    let is_accepted =
+        |line: &str| ["Changed", "Begun", "Deployed"].iter().any(|outcome| line.contains(outcome));
+    assert!(digests.lines().rev().take(count).all(is_accepted), "{digests}");
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"");
+}
+
 /// A domain, a failed and a successful order, and a requested renewal.
 #[test]
 fn version_10_ingress_matches_golden_digests() {
