@@ -26,6 +26,14 @@ in
   imports = [ ./minimal.nix ];
 
   options.blixard.profiles.database = {
+    volumeKind = lib.mkOption {
+      type = lib.types.enum [
+        "local"
+        "rbd"
+      ];
+      default = "local";
+      description = "Where the data is: on the disk of the VM's host, or in Ceph.";
+    };
     sizeMib = lib.mkOption {
       type = (import ../modules/units.nix { inherit lib; }).size lib.types.ints.positive;
       default = 4096;
@@ -50,6 +58,7 @@ in
         {
           name = "postgresql";
           inherit (cfg) sizeMib;
+          kind = cfg.volumeKind;
           mountPoint = dataMount;
         }
       ];

@@ -41,6 +41,22 @@ let
   };
 in
 {
+  rbd-beside-local = ofGuest {
+    volumes = [
+      volume
+      {
+        name = "other";
+        kind = "rbd";
+        sizeMib = 1;
+        mountPoint = "/other";
+      }
+    ];
+  } "a VM with an RBD volume needs QEMU";
+  live-without-qemu = ofGuest {
+    hypervisor = "cloud-hypervisor";
+    liveMigration = true;
+  } "blixard.vm.liveMigration: only QEMU";
+
   # Invalid node settings.
   role = ofNode { roles = [ "cook" ]; } "services.blixard.roles";
   no-roles = ofNode { roles = [ ]; } "services.blixard.roles";

@@ -48,6 +48,7 @@ in
     ./options.nix
     ./assertions.nix
     ./bridge.nix
+    ./ceph.nix
     ./drain.nix
     ./fencing.nix
     ./ingress.nix

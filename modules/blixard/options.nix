@@ -187,6 +187,7 @@ in
             disk_mib = key (size types.ints.unsigned) "Disk space for volumes, in MiB. If null, the size of the file system of `state_dir`, less a reserve of 5 % or at least 2 GiB.";
             tenants = key (types.listOf types.str) "Tenants whose VMs this host accepts. All tenants if null or empty.";
             hypervisors = key (types.listOf hypervisor) "Hypervisors that this host accepts. All if null or empty. Blixard cannot run guests under `crosvm` yet.";
+            ceph = key (types.attrsOf types.str) "The keys `pool`, `user`, `keyring` and `config` for volumes of the kind `rbd`. `services.blixard.ceph.enable` sets it, and adds the programs.";
             shared_volumes = mkOption {
               default = { };
               example = {

@@ -15,12 +15,15 @@ let
     option: key: needsHost:
     let
       wanted = lib.catAttrs key (lib.filter needsHost config.microvm.${option});
-      unknown = lib.subtractLists (lib.catAttrs key cfg.${option}) wanted;
+      unknown = lib.subtractLists (if option == "volumes" then images else lib.catAttrs key cfg.${option}) wanted;
     in
     {
       assertion = unknown == [ ];
       message = "microvm.${option}: no host would provide ${toString unknown}; move that to blixard.vm.${option}.";
     };
+
+  images = map (import ./image.nix) cfg.volumes;
+  hasKind = kind: lib.any (volume: volume.kind == kind) cfg.volumes;
 
   # Hosts reserve and limit resources by the spec, so the hypervisor must get the same values.
   agrees =
@@ -50,7 +53,10 @@ in
     (agrees "vcpu" config.microvm.vcpu "vcpus" cfg.resources.vcpus)
     (agrees "vsock.cid" config.microvm.vsock.cid "vsockCid" cfg.vsockCid)
     (keeps "interfaces" "id" (lib.catAttrs "id" cfg.interfaces))
-    (keeps "volumes" "image" (lib.catAttrs "image" cfg.volumes))
+    (keeps "volumes" "image" images)
+    (check (hasKind "rbd" -> cfg.hypervisor == "qemu" && !hasKind "local" && cfg.placement.onPartition != "keep")
+      "blixard.vm.volumes: a VM with an RBD volume needs QEMU, and must be able to fail over; give it no local volume, and do not set placement.onPartition."
+    )
     (check (cfg.identity.enable -> lib.any ({ image, ... }: image == ".identity.tar") config.microvm.volumes)
       "microvm.volumes: an override drops the identity disk; remove the override, or set blixard.vm.identity.enable = false."
     )

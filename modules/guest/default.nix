@@ -313,8 +313,7 @@ in
         }
       ) cfg.interfaces;
       volumes = map (
-        {
-          image,
+        volume@{
           sizeMib,
           mountPoint,
           fsType,
@@ -322,8 +321,8 @@ in
           ...
         }:
         {
+          image = import ./image.nix volume;
           inherit
-            image
             mountPoint
             fsType
             direct

@@ -1,0 +1,36 @@
+# Facts about moves and volumes in Ceph, in the format of expected.nix.
+inputs:
+let
+  inherit (import ./machines.nix inputs) lib node guest settingsOf;
+  is = expected: expr: { inherit expr expected; };
+  configOf = module: (guest [ module ]).config;
+  runnerOf = module: (configOf module).blixard.vm.runner;
+
+  plain = runnerOf { };
+  fixed = runnerOf { blixard.vm.placement.move = "never"; };
+  inCeph = configOf {
+    system.stateVersion = "26.05";
+    blixard.vm.volumes = [
+      {
+        name = "data";
+        kind = "rbd";
+        sizeMib = 16;
+        mountPoint = "/data";
+      }
+    ];
+  };
+in
+lib.runTests {
+  testPolicyKeepsTheRunner = is plain.outPath fixed.outPath;
+  testPolicyReachesTheSpec = is "never" fixed.blixard.placement.move;
+  # Older builders refuse these keys.
+  testUnusedKeysAreOmitted = is false (plain.blixard ? liveMigration || plain.blixard.placement ? move);
+  testOnlyQemuMovesLive = is [ true false ] [
+    plain.liveMigration
+    (runnerOf { blixard.vm.hypervisor = "cloud-hypervisor"; }).liveMigration
+  ];
+  testRbdVolumeIsASocket = is "nbd+unix:///data?socket=/run/blixard-rbd/nbd.sock,werror=stop,rerror=stop" (lib.head inCeph.microvm.volumes).image;
+  testRbdVolumeBuilds = is "rbd" (lib.head inCeph.blixard.vm.runner.blixard.volumes).kind;
+  testCephIsOffByDefault = is false ((settingsOf (node { })).host or { } ? ceph);
+  testCephReachesTheDaemon = is { pool = "blixard"; } (settingsOf (node { ceph.enable = true; })).host.ceph;
+}
