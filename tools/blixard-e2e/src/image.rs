@@ -45,6 +45,21 @@ impl Image {
         Ok(Self { dir, inits: Vec::new() })
     }
 
+    /// This image with Ceph's servers and clients. It is built at its first use, and is removed with this image.
+    pub(crate) fn with_ceph(&self) -> anyhow::Result<Self> {
+        let dir = self.dir.with_extension("ceph");
+        let mut log = File::options().append(true).create(true).open(dir.with_extension("ceph.log"))?;
+        rustix::fs::flock(&log, FlockOperation::LockExclusive).context("cannot lock the image")?;
+        if !dir.exists() {
+            let unfinished = dir.with_extension("ceph.unfinished");
+            process::run(&["rm", "-rf", "--one-file-system", &unfinished.display().to_string()])?;
+            bootstrap(recipe::mmdebstrap_ceph(), &unfinished, &mut log)?;
+            recipe::finish(&unfinished)?;
+            fs::rename(&unfinished, &dir).context("cannot rename the finished image")?;
+        }
+        Ok(Self { dir, inits: Vec::new() })
+    }
+
     /// An image whose hosts each start with their own program.
     pub(crate) fn with_inits(dir: PathBuf, inits: Vec<String>) -> Self {
         Self { dir, inits }

@@ -81,6 +81,7 @@ use crate::image::Image;
 use crate::test_cluster::{Lifetime, TestCluster};
 
 pub use cluster::grow;
+pub use data::rbd::time_failovers;
 pub use runner::{Skipped, Tally, Verdict, run};
 pub use selection::{Area, Shard, Tier};
 

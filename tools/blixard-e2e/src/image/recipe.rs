@@ -171,6 +171,13 @@ pub(super) fn mmdebstrap() -> Vec<String> {
     argv
 }
 
+/// Like [`mmdebstrap`], with Ceph. It is too large for the image that every scenario and the demo need.
+pub(super) fn mmdebstrap_ceph() -> Vec<String> {
+    let mut argv = mmdebstrap();
+    argv.insert(2, "--include=ceph-mon,ceph-osd,ceph-common,qemu-block-extra".to_owned());
+    argv
+}
+
 /// Adds the files and symlinks after the packages are installed.
 pub(super) fn finish(root: &Path) -> anyhow::Result<()> {
     for (path, text) in FILES {

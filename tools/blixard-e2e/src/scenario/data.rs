@@ -4,6 +4,7 @@ mod backups;
 mod data_rollback;
 mod disaster_recovery;
 mod moves;
+pub(super) mod rbd;
 mod rehearsal;
 mod servers;
 mod snapshots;
@@ -25,6 +26,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     moves::RESTART,
     moves::LIVE,
     moves::DRAIN,
+    rbd::SCENARIO,
 ];
 
 fn deploy(host: &Host, settings: &Value) -> anyhow::Result<String> {

@@ -5,7 +5,7 @@ use blixard_e2e::Workspace;
 use blixard_e2e::host::{Binaries, Host};
 use blixard_e2e::image::Image;
 use blixard_e2e::ledger::{self, Ledger};
-use blixard_e2e::scenario::grow;
+use blixard_e2e::scenario::{Context, grow, time_failovers};
 use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 use serde_json::json;
 
@@ -16,7 +16,7 @@ use crate::step;
 
 pub(super) const BENCH: Bench = Bench {
     name: "move",
-    measures: "a guest's pause in live and restarting moves compared with a restart; the copy compared with qemu-img",
+    measures: "a guest's pause in live and restarting moves compared with a restart; the copy compared with qemu-img; failover on Ceph",
     run,
 };
 
@@ -82,6 +82,19 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     });
     add("move of 1 GiB / qemu-img", "s", [4.0, 1.2], |round| (round.large.seconds, round.convert_s));
     test_cluster.end()?;
+    if rounds == ROUNDS {
+        let mut context = Context::released(workspace, &image);
+        let pairs = step::step("failovers", || time_failovers(&mut context, rounds))?;
+        step::say(&format!("{pairs:.1?}"));
+        outcome.add_rounds(&Rounds {
+            metric: "failover, RBD / no volume",
+            unit: "s",
+            pairs,
+            must: 1.4,
+            goal: 1.1,
+        });
+        context.end_clusters()?;
+    }
     Ok(outcome)
 }
 
