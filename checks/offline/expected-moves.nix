@@ -29,7 +29,7 @@ lib.runTests {
     plain.liveMigration
     (runnerOf { blixard.vm.hypervisor = "cloud-hypervisor"; }).liveMigration
   ];
-  testRbdVolumeIsASocket = is "nbd+unix:///data?socket=/run/blixard-rbd/nbd.sock,werror=stop,rerror=stop" (lib.head inCeph.microvm.volumes).image;
+  testRbdVolumeIsASocket = is "nbd+unix:///data?socket=/run/blixard-rbd/nbd.sock,werror=stop,rerror=stop,file.reconnect-delay=2" (lib.head inCeph.microvm.volumes).image;
   testRbdVolumeBuilds = is "rbd" (lib.head inCeph.blixard.vm.runner.blixard.volumes).kind;
   testCephIsOffByDefault = is false ((settingsOf (node { })).host or { } ? ceph);
   testCephReachesTheDaemon = is { pool = "blixard"; } (settingsOf (node { ceph.enable = true; })).host.ceph;

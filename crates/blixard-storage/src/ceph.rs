@@ -98,11 +98,8 @@ impl Ceph {
     fn command(&self, argv: Vec<String>, access: Access) -> SandboxedProgram {
         let mut command = self.programs.command("ceph", argv, access);
         let CephAccess { config, user, keyring, .. } = self.access.clone();
-        // A client that breaks a lock blocklists its owner again, which must not shorten the entry.
-        let options = format!(
-            "--id={user} --log-file= --admin-socket= --rbd-blocklist-expire-seconds={}",
-            clients::BLOCKED_SECONDS
-        );
+        // Breaking a lock would blocklist its owner again, which shortens the entry to an hour.
+        let options = format!("--id={user} --log-file= --admin-socket= --rbd-blocklist-on-break-lock=false");
         command.environment.insert("CEPH_ARGS".to_owned(), options);
         command.files = [("CEPH_CONF".to_owned(), config), ("CEPH_KEYRING".to_owned(), keyring)].into();
         SandboxedProgram { network: Network::Host, ..command }

@@ -20,6 +20,10 @@ use crate::resource::{HostFailure, volumes};
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The time in which a resumed guest repeats its failed write, and pauses again if the cause remains.
 const RETRY_TIME: Duration = Duration::from_millis(500);
+/// A request that fails makes QEMU connect to its NBD server again, and the next one uses that connection.
+const NBD_RETRIES: u32 = 3;
+/// QEMU waits up to 16 s between its attempts to connect.
+const NBD_RETRIES_AFTER_ATTACH: u32 = 40;
 const QUERIES_AT_ONCE: usize = 16;
 
 /// The state of a VM's hypervisor.
@@ -123,17 +127,30 @@ async fn resume_if_possible(
     let hypervisor = &host.hypervisor;
     let pause = hypervisor.pause_of(guest.clone()).await?;
     let Some(cause) = pause.filter(|pause| pause.is_retried()) else { return Ok(pause) };
+    let retries = async |count: u32| {
+        let mut pause = pause;
+        for _ in 0..count {
+            hypervisor.resume(guest.clone()).await?;
+            tokio::time::sleep(RETRY_TIME).await;
+            pause = hypervisor.pause_of(guest.clone()).await?;
+            if pause != Some(Pause::DiskError) {
+                break;
+            }
+        }
+        Ok(pause)
+    };
+    let mut pause = retries(if in_ceph.is_some() { NBD_RETRIES } else { 1 }).await?;
     // The storage daemon has died, or Ceph has blocklisted it.
-    if let (Pause::DiskError, Some((Assignment { epoch, intent: Intent::Run(run) }, is_leased))) =
-        (cause, in_ceph)
-        && let Err(HostFailure(error)) = volumes::attach(host, &guest.vm, *epoch, run, *is_leased).await
+    if let (Some(Pause::DiskError), Some((Assignment { epoch, intent: Intent::Run(run) }, is_leased))) =
+        (pause, in_ceph)
     {
-        tracing::warn!(vm = %guest.vm, error, "cannot attach the RBD volumes of a paused guest");
-        return Ok(pause);
+        match volumes::attach(host, &guest.vm, *epoch, run, *is_leased).await {
+            Ok(()) => pause = retries(NBD_RETRIES_AFTER_ATTACH).await?,
+            Err(HostFailure(error)) => {
+                tracing::warn!(vm = %guest.vm, error, "cannot attach the RBD volumes of a paused guest")
+            }
+        }
     }
-    hypervisor.resume(guest.clone()).await?;
-    tokio::time::sleep(RETRY_TIME).await;
-    let pause = hypervisor.pause_of(guest.clone()).await?;
     if pause.is_none() {
         tracing::warn!(vm = %guest.vm, ?cause, "resumed a guest that was paused by a disk error");
     }

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use super::{CEPH, Ceph, RADOS, RBD, unusable};
 
 /// A year. A frozen host could write again after that time.
-pub(super) const BLOCKED_SECONDS: &str = "31536000";
+const BLOCKED_SECONDS: &str = "31536000";
 
 /// A key: `EPOCH`, or `EPOCH ADDRESS`.
 struct Client {
