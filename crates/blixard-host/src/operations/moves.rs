@@ -102,7 +102,7 @@ impl Worker {
     ) -> Result<(), String> {
         let Some(epoch) = part.epoch else { return Ok(()) };
         // Once the last phase is reported as done, the guest must stay paused until the servers respond.
-        if !matches!(timeout(QUORUM_TIMEOUT, self.try_report(&probe)).await, Ok(Ok(()))) {
+        if timeout(QUORUM_TIMEOUT, self.report(&probe)).await.is_err() {
             return Err("the cluster had no quorum when the copy was complete".to_owned());
         }
         // Otherwise systemd would boot the guest again if its hypervisor crashed before the kill.

@@ -122,7 +122,9 @@ fn remaining(state: &ClusterState, node: NodeId, now: UnixMillis) -> MoveVolumes
                 "it has left, but is not healthy yet".clone_into(&mut entry.reason);
                 entry.blocked = state.vms.get(id).is_some_and(|vm| vm.failure().is_some());
             }
-            (None, Some(blocker)) if *blocker != DrainBlocker::Moving => {
+            (None, Some(blocker))
+                if !matches!(blocker, DrainBlocker::Moving | DrainBlocker::Retry { .. }) =>
+            {
                 (entry.reason, entry.blocked) = (blocker.to_string(), blocker.is_lasting());
             }
             (None, _) => {

@@ -21,7 +21,7 @@ use super::chunks::Chunks;
 use super::{MARKER, failure, part_of};
 use crate::copies::file::CHUNK_BYTES;
 use crate::copies::{DiskCopies, capture};
-use crate::disk::{blocking, failed, make_dir};
+use crate::disk::{blocking, failed, make_dir, remove};
 
 const WRITES_AT_ONCE: usize = 4;
 /// The chunks of one comparison. The longer it takes, the more of them the guest changes meanwhile.
@@ -216,6 +216,8 @@ impl Source {
     async fn seal(&self) -> Result<(), CopyError> {
         if let count @ 1.. = part_of(&self.job)?.attached.len() {
             self.copies.mirrors.seal(self.guest(), count).await?;
+            let marker = self.copies.dir_of(&self.job.vm).join(capture::MARKER);
+            blocking(move || remove(&marker)).await?;
         }
         for (name, chunks) in &self.changing {
             if !self.differing(name, chunks).await?.is_empty() {

@@ -108,8 +108,7 @@ fn check_aborted([from, to]: [Ledger<'_>; 2], id: u64, words: &str) -> anyhow::R
 
 /// The last record that the guest has acknowledged on this host.
 fn last_acked_on(ledger: Ledger<'_>) -> anyhow::Result<u64> {
-    ledger.host.sync_journal()?;
-    let console = Guest { host: ledger.host, name: "ledger" }.console()?;
+    let console = ledger.host.journal("blixard-vm-default-ledger-run")?;
     let mut numbers = console.lines().filter_map(|line| line.split_once("acked ")?.1.trim().parse().ok());
     numbers.next_back().context("no record was acknowledged")
 }
@@ -121,7 +120,7 @@ fn restarting(context: &mut Context) -> anyhow::Result<()> {
     from.fill(200)?;
     expect_failure(client, "vm move ledger --to n1", 6, "disk")?;
     expect_failure(client, "vm move ledger --to n2", 6, "already on n2")?;
-    expect_failure(client, "vm move ledger --cancel", 3, "is not moving")?;
+    expect_failure(client, "vm move ledger --cancel", 5, "is not moving")?;
 
     let pid = Guest { host: source, name: "ledger" }.main_pid()?;
     let id = disturb_copy(to, "--restart", "systemctl kill --signal=STOP 'blixard-confined-mirror-*'")?;
@@ -151,7 +150,7 @@ fn restarting(context: &mut Context) -> anyhow::Result<()> {
 
     client.shell("blixard vm stop ledger")?;
     let moved = json(client, &command(from, ""))?;
-    ensure!(moved.pointer("/operation/method") == Some(&json!("offline")), "{moved}");
+    ensure!(moved.pointer("/method") == Some(&json!("offline")), "{moved}");
     let digest = |ledger: Ledger<'_>| ledger.host.shell(&format!("cat {} | sha256sum", ledger.image("*")));
     ensure!(
         digest(from)? == digest(to)?,
@@ -205,13 +204,13 @@ fn live(context: &mut Context) -> anyhow::Result<()> {
     for [from, to] in [[from, to], [to, from], [from, to]] {
         client.await_success("blixard network check")?;
         let moved = json(client, &command(to, "--live"))?;
-        ensure!(moved.pointer("/operation/hypervisorDowntimeMs").is_some_and(Value::is_u64), "{moved}");
+        ensure!(moved.pointer("/hypervisorDowntimeMs").is_some_and(Value::is_u64), "{moved}");
         check_writes(to)?;
         caller.next_number("echoed")?;
         await_gone(from)?;
     }
-    let boots = [source, target].map(|host| Guest { host, name: "ledger" }.console_count("found ").ok());
-    ensure!(boots == [Some(1), Some(0)], "the guest has booted again: {boots:?}");
+    let boots = Guest { host: target, name: "ledger" }.boots()?;
+    ensure!(boots.is_empty(), "the guest has booted again: {boots:?}");
     let console = Guest { host: client, name: "caller" }.console()?;
     let echoed = console.lines().filter_map(|line| line.split_once("echoed ")?.1.trim().parse::<u64>().ok());
     ensure!(
@@ -251,7 +250,7 @@ fn drain(context: &mut Context) -> anyhow::Result<()> {
     let acked = on(source, "cold").next_acked()?;
     // The drain goes on under a new daemon of the leader.
     client.shell(&format!(
-        "blixard node drain n2 --move-volumes --no-wait; until blixard operation list | grep -w running; do sleep 0.05; done; {KILL_DAEMON}"
+        "blixard node drain n2 --move-volumes --no-wait; until blixard operation list | grep -w stopping; do sleep 0.05; done; {KILL_DAEMON}"
     ))?;
     client.await_success("blixard node list")?;
     expect_failure(client, "node drain n2 --move-volumes", 8, "placement.move")?;

@@ -137,7 +137,7 @@ fn copies(hosts: &[Host; 3]) -> anyhow::Result<()> {
     expect_failure(client, "vm move ledger --live", 6, "it has an RBD volume")?;
     let acked = from.next_acked()?;
     let moved = json(client, "vm move ledger")?;
-    ensure!(moved.pointer("/operation/volumes") == Some(&json!([])), "{moved}");
+    ensure!(moved.pointer("/volumes") == Some(&json!([])), "{moved}");
     to.check_found(acked)?;
 
     let acked = to.next_acked()?;
