@@ -15,17 +15,26 @@ pub struct FakeHypervisor(Arc<Mutex<BTreeMap<VmId, Guest>>>);
 
 #[derive(Debug, Default)]
 struct Guest {
-    is_disk_full: bool,
-    is_paused: bool,
+    /// What its disk does to a write.
+    fault: Option<Pause>,
+    pause: Option<Pause>,
 }
 
 impl FakeHypervisor {
     /// Fills or frees the disk of a VM's volumes. A full disk pauses the guest, and a freed one does not resume it.
     pub fn set_disk_full(&self, vm: &VmId, is_full: bool) {
+        self.set_fault(vm, is_full.then_some(Pause::DiskFull));
+    }
+
+    /// Like [`Self::set_disk_full`], for a disk that fails every request.
+    pub fn set_disk_broken(&self, vm: &VmId, is_broken: bool) {
+        self.set_fault(vm, is_broken.then_some(Pause::DiskError));
+    }
+
+    fn set_fault(&self, vm: &VmId, fault: Option<Pause>) {
         let mut guests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let guest = guests.entry(vm.clone()).or_default();
-        guest.is_disk_full = is_full;
-        guest.is_paused |= is_full;
+        (guest.fault, guest.pause) = (fault, fault.or(guest.pause));
     }
 
     fn with<T>(&self, vm: &VmId, work: impl FnOnce(&mut Guest) -> T) -> Result<T, HypervisorError> {
@@ -36,15 +45,15 @@ impl FakeHypervisor {
 
 impl Hypervisor for FakeHypervisor {
     fn pause_of(&self, guest: RunningGuest) -> BoxFuture<'_, Result<Option<Pause>, HypervisorError>> {
-        Box::pin(std::future::ready(self.with(&guest.vm, |guest| guest.is_paused.then_some(Pause::DiskFull))))
+        Box::pin(std::future::ready(self.with(&guest.vm, |guest| guest.pause)))
     }
 
     fn resume(&self, guest: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>> {
-        Box::pin(std::future::ready(self.with(&guest.vm, |guest| guest.is_paused = guest.is_disk_full)))
+        Box::pin(std::future::ready(self.with(&guest.vm, |guest| guest.pause = guest.fault)))
     }
 
     fn activate(&self, guest: RunningGuest) -> BoxFuture<'_, Result<bool, HypervisorError>> {
-        Box::pin(std::future::ready(self.with(&guest.vm, |guest| std::mem::take(&mut guest.is_paused))))
+        Box::pin(std::future::ready(self.with(&guest.vm, |guest| guest.pause.take().is_some())))
     }
 }
 

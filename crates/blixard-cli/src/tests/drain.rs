@@ -64,6 +64,7 @@ async fn drain_stops_when_only_unmovable_vms_remain() {
     waiting up to 30m for 1 VM to leave a
     shop/db stays for now: its volume is on a
     error: 1 VM cannot move away from a
+    hint: to move VMs with their local volumes, run `blixard node drain a --move-volumes`
     hint: to stop such VMs anyway, run `blixard node drain a --deadline 1m`
     hint: the drain continues in the background; cancel it with `blixard node uncordon a`
     --- exit 8

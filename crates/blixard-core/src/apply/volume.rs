@@ -106,15 +106,15 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let found = self.check_volume_deletion(id, instance)?;
-        let (instance, keeper) = (found.instance, self.keeper_of(&id.vm, &id.name, found));
+        let (instance, host) = (found.instance, self.host_for(&id.vm, &id.name, found));
         // A repeated request passes an RBD volume on, if its host has been lost.
-        if (found.disposition, found.node) == (VolumeDisposition::Delete, keeper) {
+        if (found.disposition, found.node) == (VolumeDisposition::Delete, host) {
             return Ok(Outcome::Unchanged);
         }
         let is_meant =
             |(name, image): &(&VolumeName, &mut Volume)| **name == id.name && image.instance == instance;
         let node = self.images_of_mut(&id.vm).find(is_meant).map(|(_, image)| {
-            (image.disposition, image.node) = (VolumeDisposition::Delete, keeper);
+            (image.disposition, image.node) = (VolumeDisposition::Delete, host);
             image.node
         });
         if let Some(node) = node {
@@ -134,13 +134,13 @@ impl ClusterState {
     /// Marks the volumes that a deleted VM has on other hosts for deletion.
     pub(super) fn discard_volumes(&mut self, id: &VmId, context: ApplyContext) {
         let mut going = Vec::new();
-        let keepers: Vec<NodeId> =
-            self.images_of(id).map(|(name, image)| self.keeper_of(id, name, image)).collect();
-        let images = self.images_of_mut(id).zip(keepers);
-        for ((name, image), keeper) in
+        let hosts: Vec<NodeId> =
+            self.images_of(id).map(|(name, image)| self.host_for(id, name, image)).collect();
+        let images = self.images_of_mut(id).zip(hosts);
+        for ((name, image), host) in
             images.filter(|((_, image), _)| image.disposition != VolumeDisposition::Delete)
         {
-            (image.disposition, image.node) = (VolumeDisposition::Delete, keeper);
+            (image.disposition, image.node) = (VolumeDisposition::Delete, host);
             going.push((name.clone(), image.node));
         }
         if self.volumes.get(id).is_some_and(BTreeMap::is_empty) {

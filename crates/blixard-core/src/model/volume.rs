@@ -160,7 +160,7 @@ impl ClusterState {
     }
 
     /// The host that copies or deletes a volume. Any host with Ceph can do that for an RBD volume that no VM runs with.
-    pub(crate) fn keeper_of(&self, id: &VmId, name: &VolumeName, volume: &Volume) -> NodeId {
+    pub(crate) fn host_for(&self, id: &VmId, name: &VolumeName, volume: &Volume) -> NodeId {
         let is_able = |node: &NodeId| {
             let host = self.nodes.get(node).filter(|host| host.departure == Departure::NotRequested);
             host.and_then(|host| host.session.as_ref()).is_some_and(|session| session.facts.has_ceph)

@@ -65,7 +65,7 @@ pub trait Moves: Send + Sync + 'static {
     /// Begins the step `Transfer`.
     fn transfer(&self, job: Job, target: Arc<dyn MoveTarget>) -> Box<dyn Transfer>;
 
-    /// Begins the step `Receive`. The future ends if the target must give up, because its disk is nearly full.
+    /// Begins the step `Receive`. The future ends if the target must fail the move, because its disk is nearly full.
     fn receive(&self, job: Job) -> (Arc<dyn MoveTarget>, BoxFuture<'static, CopyError>);
 }
 

@@ -109,8 +109,8 @@ impl ClusterState {
         });
         let (mut node, mut images) = (None, Images::new());
         for (name, volume) in created {
-            let keeper = self.keeper_of(id, name, volume);
-            if *node.get_or_insert(keeper) != keeper {
+            let host = self.host_for(id, name, volume);
+            if *node.get_or_insert(host) != host {
                 return Err(Refused::Apart { vm: id.clone() }.into());
             }
             let image =

@@ -159,16 +159,53 @@ async fn resume_if_possible(
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use blixard_core::ports::BoxFuture;
+    use blixard_core::ports::copies::CopyError;
+    use blixard_core::ports::rbd::{Rbd, RbdOrder};
     use blixard_fakes::hypervisor::FakeHypervisor;
 
     use super::*;
+
+    /// An attachment repairs the disk.
+    struct Ceph(FakeHypervisor);
+
+    impl Rbd for Ceph {
+        fn attach(&self, order: RbdOrder) -> BoxFuture<'_, Result<(), CopyError>> {
+            self.0.set_disk_broken(&order.vm, false);
+            Box::pin(async { Ok(()) })
+        }
+
+        fn delete(&self, _: String) -> BoxFuture<'_, Result<(), CopyError>> {
+            unreachable!()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn guest_resumes_with_a_new_storage_daemon() {
+        let (hypervisor, mut run) = (FakeHypervisor::default(), crate::fixture::order(1, 1).run);
+        run.spec.volumes[0].kind = blixard_types::spec::VolumeKind::Rbd;
+        run.volumes.values_mut().next().unwrap().rbd = Some("image".to_owned());
+        let guest = RunningGuest { vm: "web".parse().unwrap(), directory: String::new() };
+        hypervisor.set_disk_broken(&guest.vm, true);
+        let assignment = Assignment { epoch: blixard_types::Epoch(1), intent: Intent::Run(Box::new(run)) };
+        let suspect = Suspect { guest, pid: None, in_ceph: Some((assignment, true)) };
+        let mut host = Host {
+            hypervisor: Arc::new(hypervisor.clone()),
+            ..crate::fixture::idle_host("/nonexistent".as_ref())
+        };
+        assert_eq!(resume_if_possible(&host, &suspect).await, Ok(Some(Pause::DiskError)));
+        host.rbd = Some(Arc::new(Ceph(hypervisor)));
+        assert_eq!(resume_if_possible(&host, &suspect).await, Ok(None));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn guest_resumes_once_there_is_space() {
         let hypervisor = FakeHypervisor::default();
         let guest = RunningGuest { vm: "web".parse().unwrap(), directory: String::new() };
         let host = Host {
-            hypervisor: std::sync::Arc::new(hypervisor.clone()),
+            hypervisor: Arc::new(hypervisor.clone()),
             ..crate::fixture::idle_host("/nonexistent".as_ref())
         };
         let suspect = Suspect { guest: guest.clone(), pid: None, in_ceph: None };

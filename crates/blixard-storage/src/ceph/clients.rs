@@ -2,7 +2,7 @@
 //!
 //! An object beside the image lists the epoch and the address of each client, as keys. Every host first adds a key, and
 //! then reads the list. So of two hosts, either the later one blocklists the other's client, or the earlier one sees the
-//! later epoch and gives up before its guest can use the image.
+//! later epoch and stops before its guest can use the image.
 
 use blixard_core::ports::copies::CopyError;
 use blixard_types::Epoch;

@@ -83,7 +83,7 @@ fn invalid_value_is_reported_with_key_and_rule() {
     schema = "1"
         schema: schema "1" is not supported, this version reads schema 1
     memory = 1
-        memory: unknown field `memory`, expected one of `schema`, `tenant`, `kind`, `resources`, `hypervisor`, `kvm`, `notify`, `canShutdown`, `stopTimeoutMs`, `health`, `restart`, `placement`, `update`, `account`, `interfaces`, `volumes`, `shares`, `vsockCid`, `devices`, `credentials`, `labels`, `agent`, `identity`, `network`, `ports`, `secrets`, `hostKey`, `schedule`, `timeoutMs`, `arguments`, `isolated`
+        memory: unknown field `memory`, expected one of `schema`, `tenant`, `kind`, `resources`, `hypervisor`, `kvm`, `notify`, `canShutdown`, `liveMigration`, `stopTimeoutMs`, `health`, `restart`, `placement`, `update`, `account`, `interfaces`, `volumes`, `shares`, `vsockCid`, `devices`, `credentials`, `labels`, `agent`, `identity`, `network`, `ports`, `secrets`, `hostKey`, `schedule`, `timeoutMs`, `arguments`, `isolated`
     resources = {"vcpus":1}
         resources: missing field `memoryMib`
     resources.vcpus = 0

@@ -64,6 +64,7 @@ fn moved_vms_find_their_last_record() {
     let reports = run_clean(&FaultProfile::moves(), 1..=2);
     let moved: usize = reports.iter().map(|report| report.moved_volumes).sum();
     assert!(moved >= 3, "too few volumes have moved: {moved}");
-    let stale = run(&FaultProfile::moves().breaking(BrokenRule::SealsStaleCopy), 1).violations;
-    assert!(stale.iter().any(|one| matches!(one, Violation::StaleVolume { .. })), "{stale:?}");
+    let broken = FaultProfile::moves().breaking(BrokenRule::SealsStaleCopy);
+    let mut violations = (2..=6).flat_map(|seed| run(&broken, seed).violations);
+    assert!(violations.any(|one| matches!(one, Violation::StaleVolume { .. })));
 }

@@ -1,4 +1,4 @@
-//! The source of a move: copies the images, compares them with the target's, and pauses the guest for good.
+//! The source of a move: copies the images, compares them with the target's, and pauses the guest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -149,7 +149,12 @@ fn restarting(context: &mut Context) -> anyhow::Result<()> {
     await_gone(from)?;
 
     client.shell("blixard vm stop ledger")?;
-    let moved = json(client, &command(from, ""))?;
+    target.shell("printf '[transfer]\\nsend_bytes_per_s = 25000000\\n' >> /etc/blixard/blixardd.toml; systemctl restart blixardd")?;
+    target.await_success("blixard vm list")?;
+    let (moved, elapsed) =
+        crate::wait::timed(|| client.await_success(&format!("blixard {} --json", command(from, ""))));
+    ensure!(elapsed.as_secs() >= 6, "200 MiB were sent at 25 MB/s in {elapsed:?}");
+    let moved: Value = serde_json::from_str(&moved?)?;
     ensure!(moved.pointer("/method") == Some(&json!("offline")), "{moved}");
     let digest = |ledger: Ledger<'_>| ledger.host.shell(&format!("cat {} | sha256sum", ledger.image("*")));
     ensure!(

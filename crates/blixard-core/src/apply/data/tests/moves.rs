@@ -221,13 +221,14 @@ fn failure_before_the_commit_leaves_the_vm_on_its_source() {
 
 #[test]
 fn stop_deployment_and_crash_end_a_move() {
+    let reached = in_phase(Migrating);
     for (command, words) in [
         (desired("db", Desired::Stopped), "the VM was stopped"),
         (restart("db"), "being restarted"),
         (deploy(vec![definition("db", "two", movable())]), "a deployment changed the VM"),
-        (report(1, "db", 1, failed(1, "it has crashed")), "VM"),
+        (report(1, "db", 1, failed(1, "it has crashed")), "the VM has exited"),
     ] {
-        let mut cluster = in_phase(Migrating);
+        let mut cluster = reached.clone();
         let late = cluster.move_report(1, PhaseStatus::Done(PhaseResult::default()));
         cluster.ok(command);
         cluster.check_aborted(words);

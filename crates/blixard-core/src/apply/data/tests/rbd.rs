@@ -57,6 +57,7 @@ fn another_host_copies_and_deletes_the_volume_of_a_lost_one() {
     cluster.ok(desired("db", Desired::Stopped));
     cluster.halt("db");
     let mut deleting = cluster.clone();
+    cluster.ok(crate::fixture::register(4, &[crate::model::Role::Server]));
     cluster.ok(Command::Membership(MembershipCommand::RemoveNode { node: NodeId(1) }));
     cluster.ok(snapshot("a"));
     assert_eq!(cluster.orders(2).operations[&vm("db")].rbd.len(), 1);

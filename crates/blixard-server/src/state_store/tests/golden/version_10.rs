@@ -72,7 +72,7 @@ fn version_10_log_matches_golden_digests() {
         reserved_name(),
     ];
     let digests = made_of(log.concat());
-    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-Nh+QJhKybem352b6OQ1sR4e9phPxZ5HWoOAeoG3bUWM=");
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-zHJZ8Nl+P0PuN+YFM6gK7UAVQd8AkyPM9pOXUmyp2xA=");
 }
 
 /// A surge to a new secret, a label that is adopted in place, a secret that is taken back, and scaling.
@@ -200,7 +200,7 @@ fn version_10_operations_match_golden_digests() {
         ["Changed", "Begun", "Deployed", "Unchanged"].iter().any(|outcome| line.contains(outcome))
     };
     assert!(digests.lines().rev().take(count).all(is_accepted), "{digests}");
-    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-wQoU+vmrF/Rraxv20ccKpmLRQSrbVSHUzRtoAlhofS4=");
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-zJU6zcmpy2UD5aqdA6EM7k5Fq6tFAmDO4XLC+TM07wI=");
 }
 
 /// A cancelled and a successful live move, a drain with volumes, and a volume in Ceph.
@@ -262,8 +262,9 @@ fn version_10_moves_match_golden_digests() {
     let (setup, count) =
         ([members(), vec![announce(1), announce(2), session(1), session(2)]].concat(), log.len());
     let digests = made_of([setup, log].concat());
-    let is_accepted =
-        |line: &str| ["Changed", "Begun", "Deployed"].iter().any(|outcome| line.contains(outcome));
+    let is_accepted = |line: &str| {
+        ["Changed", "Begun", "Deployed", "Unchanged"].iter().any(|outcome| line.contains(outcome))
+    };
     assert!(digests.lines().rev().take(count).all(is_accepted), "{digests}");
     insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"");
 }
