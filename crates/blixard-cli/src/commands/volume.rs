@@ -268,7 +268,7 @@ fn write_table(out: &mut Out<'_>, volumes: &[Volume]) -> io::Result<()> {
         let lost = if volume.host_lost { " (lost)" } else { "" };
         table.row([
             volume.volume.clone(),
-            if volume.rbd_image.is_empty() { format!("{}{lost}", volume.node) } else { "(Ceph)".to_owned() },
+            format!("{}{lost}", volume.node),
             mebibytes(volume.size_mib),
             or_nothing(volume.space.map(|space| format!("{}%", space.percent_full))),
             state,

@@ -20,7 +20,10 @@ pub(crate) struct Volumes {
     pub(crate) read: ReadAt,
 }
 
-/// A VM volume on a host's local disk, in the JSON output.
+/// Stands for the host of a volume in Ceph. No node can have this name.
+pub(crate) const CEPH: &str = "Ceph";
+
+/// A VM's volume, in the JSON output.
 #[expect(clippy::struct_field_names, reason = "field names are JSON keys")]
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -45,7 +48,7 @@ pub(crate) struct Volume {
     /// Whether the VM is running with the volume.
     pub(crate) in_use: bool,
     pub(crate) host_lost: bool,
-    /// The name of its image in Ceph. `node` is empty then.
+    /// The name of its image in Ceph. `node` is [`CEPH`] then.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) rbd_image: String,
     #[serde(skip)]
@@ -87,7 +90,7 @@ impl From<v1::Volume> for Volume {
             status: volume.state().label(),
             usage: volume_use(&volume),
             volume: volume.volume,
-            node: volume.node,
+            node: if volume.rbd_image.is_empty() { volume.node } else { CEPH.to_owned() },
             state,
             instance: volume.life,
             life: volume.life,
@@ -123,7 +126,9 @@ impl Volumes {
             return;
         }
         let tenant = tenant.map(ToString::to_string).unwrap_or_default();
-        let request = UsageRequest { nodes: nodes.into_iter().collect(), tenant };
+        // A volume in Ceph names no host, so all are asked.
+        let is_local = in_use.iter().all(|volume| volume.rbd_image.is_empty());
+        let request = UsageRequest { nodes: nodes.into_iter().filter(|_| is_local).collect(), tenant };
         let Ok(usage) = session.monitoring().usage(call(request)).await else { return };
         let measured = volume_usage(usage.into_inner());
         for volume in in_use {

@@ -51,7 +51,8 @@ pub fn volume_view(state: &ClusterState, id: &VolumeId, volume: &Volume) -> v1::
     };
     let spec = state.vms.get(&id.vm).and_then(|vm| state.target_spec(vm));
     let wanted = spec.is_some_and(|spec| spec.volumes.iter().any(|volume| volume.name == id.name.as_str()));
-    let host = volume.stored_on().and_then(|node| state.nodes.get(&node));
+    let in_use = own && state.uses(&id.vm, &id.name);
+    let host = state.nodes.get(&volume.node).filter(|_| in_use || volume.rbd.is_none());
     v1::Volume {
         volume: id.to_string(),
         node: host.map(|host| host.name.to_string()).unwrap_or_default(),
@@ -59,7 +60,7 @@ pub fn volume_view(state: &ClusterState, id: &VolumeId, volume: &Volume) -> v1::
         size_mib: volume.size_mib,
         image: volume.image.clone(),
         wanted: own && wanted,
-        in_use: own && state.uses(&id.vm, &id.name),
+        in_use,
         rbd_image: volume.rbd.clone().unwrap_or_default(),
         host_lost: volume.rbd.is_none() && host.is_none_or(|host| host.presence != Presence::Present),
         life: volume.instance.0,

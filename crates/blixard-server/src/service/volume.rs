@@ -29,6 +29,7 @@ fn forgotten(state: &ClusterState, vm: &VmId, name: VolumeName, node: NodeId) ->
     let node = state.nodes.get(&node).map(|node| node.name.to_string()).unwrap_or_default();
     // Shared volumes have no record in the cluster state.
     let record = state.volumes_of(vm).find(|(known, _)| **known == name);
+    let node = if record.is_some_and(|(_, record)| record.rbd.is_some()) { "Ceph".to_owned() } else { node };
     let (size_mib, instance) =
         record.map(|(_, record)| (record.size_mib, record.instance.0)).unwrap_or_default();
     ForgottenVolume { volume: VolumeId { vm: vm.clone(), name }.to_string(), node, size_mib, life: instance }

@@ -13,7 +13,7 @@ use super::targets::{self, ChangeArgs, Target};
 use crate::error::{Failure, Result};
 use crate::output::{Format, NOTHING, Out, json};
 use crate::resources::vm::{self, Vm};
-use crate::resources::volume::{self, Volume};
+use crate::resources::volume::{self, CEPH, Volume};
 use crate::session::{Session, millis, request_id, unconfirmed, waiting_call};
 
 #[derive(Debug, Args)]
@@ -94,7 +94,7 @@ fn outcome(vm: &VmId, response: DeleteVmResponse, volumes: &[Volume]) -> Deleted
     let file = |volume: &Volume| VolumeFile {
         volume: volume.volume.clone(),
         node: volume.node.clone(),
-        image: volume.image.clone(),
+        image: if volume.rbd_image.is_empty() { volume.image.clone() } else { volume.rbd_image.clone() },
         path: state_dirs.get(&volume.node).map(|dir| format!("{dir}/{}", volume.image)),
     };
     Deleted {
@@ -117,7 +117,14 @@ fn report_kept(session: &mut Session<'_>, deleted: &Deleted) {
         session.reporter.line(format_args!("kept on {node}: any files in {}", one_line(&dir)));
     }
     for VolumeFile { volume, node, image, path } in &deleted.kept_volume_files {
-        let path = path.clone().unwrap_or_else(|| format!("vms/{vm}/{image} of the state directory"));
+        let unknown = || {
+            if node == CEPH {
+                format!("the image {image}")
+            } else {
+                format!("vms/{vm}/{image} of the state directory")
+            }
+        };
+        let path = path.clone().unwrap_or_else(unknown);
         session.reporter.line(format_args!(
             "kept volume {volume} on {node}: {}; delete it with `blixard volume delete {volume} --confirm`, which destroys its data",
             one_line(&path)

@@ -189,7 +189,7 @@ fn stopped_vm_starts_only_after_its_copy() {
 fn only_qemu_is_copied_while_it_runs() {
     let mut cluster = Cluster::with_hosts(&[(1, 1024)]);
     cluster.deploy("db", "one", Spec { hypervisor: Hypervisor::Firecracker, ..database() });
-    cluster.refuses(snapshot("a"), "no local volume with data");
+    cluster.refuses(snapshot("a"), "no local or RBD volume with data");
     cluster.boot("db", 1, HealthStatus::Healthy);
     cluster.refuses(snapshot("a"), "firecracker does not support that");
     cluster.ok(desired("db", Desired::Stopped));

@@ -15,7 +15,7 @@ pub enum DataRejection {
     Unsupported,
     #[error("VM {vm} already has an operation in progress: {kind} {operation}")]
     Busy { vm: VmId, operation: OperationId, kind: String },
-    #[error("VM {vm} has no local volume with data")]
+    #[error("VM {vm} has no local or RBD volume with data")]
     NoVolumes { vm: VmId },
     #[error("VM {vm} is starting or stopping")]
     Changing { vm: VmId },

@@ -62,7 +62,7 @@ fn size_in_spec(spec: &Spec, id: &VolumeId) -> Result<u64> {
     };
     match spec.volumes.iter().find(|volume| volume.name == id.name.as_str()) {
         Some(volume) if volume.kind == VolumeKind::Local => Ok(volume.size_mib),
-        Some(_) => Err(refused(format!("volume {id} is shared or ephemeral, and cannot be imported"), hint)),
+        Some(_) => Err(refused(format!("volume {id} is not local, and cannot be imported"), hint)),
         None => {
             Err(Failure::new(ErrorKind::NotFound, format!("{} has no volume {}", id.vm, id.name)).hint(hint))
         }
@@ -186,8 +186,6 @@ mod tests {
     fn only_local_volumes_of_the_spec_are_accepted() {
         let cluster = deployed(VmStatus::Stopped, VolumeState::Made);
         assert_eq!(outcome(&cluster, "db:dta", false), "error: default/db has no volume dta");
-        assert!(
-            outcome(&cluster, "db:tmp", false).ends_with("is shared or ephemeral, and cannot be imported")
-        );
+        assert!(outcome(&cluster, "db:tmp", false).ends_with("is not local, and cannot be imported"));
     }
 }
