@@ -31,7 +31,7 @@ pub(crate) struct OperationWait {
     pub(crate) timeout: Option<Duration>,
 }
 
-async fn next(channel: &Channel, id: u64, retry_delay: Duration) -> Result<v1::Operation> {
+pub(crate) async fn next(channel: &Channel, id: u64, retry_delay: Duration) -> Result<v1::Operation> {
     let mut retries = 0;
     loop {
         let request = waiting_call(GetOperationRequest { id, wait_ms: millis(ROUND) }, ROUND);

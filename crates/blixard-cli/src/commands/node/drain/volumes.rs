@@ -14,7 +14,6 @@ use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::output::json::some;
 use crate::resources::operation::{self, OperationProgress};
-use crate::rollout::wait::Deadline;
 use crate::session::{Session, call, millis, request_id};
 
 async fn submit(session: &Session<'_>, request: MoveVolumesRequest) -> Result<MoveVolumesResponse> {
@@ -84,12 +83,7 @@ impl Progress {
         let open: BTreeMap<u64, Operation> = open.map(|open| (open.id, open.clone())).collect();
         let before = std::mem::replace(&mut self.moves, open);
         for ended in before.values().filter(|earlier| !self.moves.contains_key(&earlier.id)) {
-            let ended = crate::operation::follow(
-                session,
-                Operation { ended_at_ms: None, ..ended.clone() },
-                Deadline::after(None),
-            )
-            .await?;
+            let ended = crate::operation::next(&session.channel, ended.id, session.poll_interval).await?;
             if crate::operation::check(&ended).is_err() {
                 *self.failures.entry(ended.vm.clone()).or_default() += 1;
             }
