@@ -24,10 +24,7 @@ let
     };
 in
 {
-  nodes.beta = {
-    imports = [ common ];
-    services.blixard.roles = [ "host" ];
-  };
+  nodes.beta = common;
   nodes.alpha = {
     imports = [ common ];
     environment.etc."infra/flake.nix".source =

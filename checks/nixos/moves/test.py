@@ -10,7 +10,7 @@ def boot():
 alpha.wait_for_unit("blixardd.service")
 alpha.succeed("mkdir /root/infra && cp -L /etc/infra/flake.nix /root/infra/ && nix flake lock /root/infra")
 alpha.succeed("blixard cluster init && blixard deploy /root/infra", timeout=1200)
-token = alpha.succeed("blixard cluster token create --role host").strip()
+token = alpha.succeed("blixard cluster token create").strip()
 beta.wait_for_unit("blixardd.service")
 beta.succeed(f"blixard cluster join '{token}'")
 alpha.wait_until_succeeds("blixard node list | grep -w '^beta' | grep -w ready", timeout=120)
