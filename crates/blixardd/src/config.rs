@@ -1,6 +1,7 @@
 //! The daemon's configuration: keys, defaults and validation.
 
 mod cache;
+mod ceph;
 mod cluster;
 mod directories;
 mod excerpt;
@@ -316,6 +317,7 @@ impl Config {
         self.tracing.check()?;
         self.storage.check()?;
         directories::check(self)?;
+        self.host.ceph.as_ref().map_or(Ok(()), ceph::check)?;
         metrics::check(self)?;
         if let Some(device) = host.devices.iter().find(|device| !is_pci_address(device)) {
             return invalid("host.devices", format!("{device:?} is not a PCI address such as 0000:01:00.0"));

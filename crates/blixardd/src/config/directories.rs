@@ -49,20 +49,6 @@ pub(super) fn check(config: &Config) -> Result<(), InvalidKey> {
     if let Some(reason) = host.shared_directories.keys().find_map(wrong) {
         return invalid("host.shared_directories", reason);
     }
-    if let Some(ceph) = &host.ceph {
-        ensure_absolute("host.ceph.config", Some(&ceph.config))?;
-        ensure_absolute("host.ceph.keyring", Some(&ceph.keyring))?;
-        // Both become part of option strings.
-        let is_plain = |name: &str| {
-            !name.is_empty() && name.chars().all(|one| one.is_ascii_alphanumeric() || "_-.".contains(one))
-        };
-        if let Some((key, _)) = [("host.ceph.user", &ceph.user), ("host.ceph.pool", &ceph.pool)]
-            .into_iter()
-            .find(|(_, name)| !is_plain(name))
-        {
-            return invalid(key, "must have only letters, digits, `_`, `-` and `.`".to_owned());
-        }
-    }
     volume_problem(host).map_or(Ok(()), |reason| invalid("host.shared_volumes", reason))
 }
 
