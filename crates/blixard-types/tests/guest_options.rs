@@ -192,6 +192,8 @@ mod guest_options {
         // The option is null where the spec has no `network`. The spec's own key must not be nullable.
         let mode = schema.get_mut("network.mode").unwrap().as_object_mut().unwrap();
         assert_eq!(mode.insert("nullable".to_owned(), json!(true)), None);
+        // The module gives its runners this ability. A runner that does not declare it lacks it.
+        schema.get_mut("liveMigration").unwrap()["default"] = json!(true);
         let mut wrong = Vec::new();
         for (path, shape) in &schema {
             match options.get(path) {

@@ -266,7 +266,7 @@ fn version_10_moves_match_golden_digests() {
         ["Changed", "Begun", "Deployed", "Unchanged"].iter().any(|outcome| line.contains(outcome))
     };
     assert!(digests.lines().rev().take(count).all(is_accepted), "{digests}");
-    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"");
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-GkouRI3dg76oNMcwcO1STiulm955UoTFwbYYCe+AMVs=");
 }
 
 /// A domain, a failed and a successful order, and a requested renewal.
