@@ -204,12 +204,13 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         "blixard vm start ledger; rbd ls -l blixard | grep 'first.*96 MiB'; blixard volume list | grep Ceph",
     )?;
     // The manual's way to change the kind of a volume.
-    let acked = find(&hosts, "ledger")?[0].next_acked()?;
-    client.shell(
+    let [last, _] = find(&hosts, "ledger")?;
+    let (acked, node) = (last.next_acked()?, last.host.name());
+    client.shell(&format!(
         "blixard vm stop ledger; blixard backup create ledger
         for name in first second; do blixard volume delete ledger:$name --confirm; done
-        blixard backup restore ledger --confirm; blixard vm start ledger; blixard volume list | grep Ceph",
-    )?;
+        blixard backup restore ledger --node {node} --confirm; blixard vm start ledger; blixard volume list | grep Ceph"
+    ))?;
     find(&hosts, "ledger")?[0].check_found(acked)?;
     client.shell("blixard vm delete ledger --volumes --confirm")?;
     client.await_success("! { rbd ls blixard; rados -p blixard ls | grep blixard_clients; blixard volume list -q; } | grep ledger").map(drop)
