@@ -147,7 +147,7 @@ async fn resume_if_possible(
         match volumes::attach(host, &guest.vm, *epoch, run, *is_leased).await {
             Ok(()) => pause = retries(NBD_RETRIES_AFTER_ATTACH).await?,
             Err(HostFailure(error)) => {
-                tracing::warn!(vm = %guest.vm, error, "cannot attach the RBD volumes of a paused guest")
+                tracing::warn!(vm = %guest.vm, error, "cannot attach the RBD volumes of a paused guest");
             }
         }
     }

@@ -1,4 +1,6 @@
-# Starts a Ceph cluster of one monitor and one OSD, with cephx, on the address $address.
+#!/bin/bash
+# Starts a Ceph cluster of one monitor and one OSD, with cephx. The caller sets `address`.
+: "${address:?}"
 fsid=$(cat /proc/sys/kernel/random/uuid)
 cat > /etc/ceph/ceph.conf <<END
 [global]
