@@ -318,8 +318,9 @@ fn admin(objects: &Objects) -> Vec<Case> {
 
 /// Methods for other daemons, or for root on the socket. No API token opens them.
 fn daemon() -> Vec<Case> {
-    let services: [(&str, &[&str]); 16] = [
+    let services: [(&str, &[&str]); 17] = [
         ("HostDataService", &["ListBackups", "ReadBackup", "Read"]),
+        ("MoveTargetService", &["Call", "Connect"]),
         ("OperationPeerService", &["Report", "Repository"]),
         ("AuditPeerService", &["Follow"]),
         ("BlockService", &["Read"]),
