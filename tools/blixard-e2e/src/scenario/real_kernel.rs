@@ -23,7 +23,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 /// Needs more memory than its limit once the file `grow` exists. With swap, it would survive.
 const GREEDY: &str = "until [ -e grow ]; do sleep 1; done; rm -f grow; \
-                      head -c 128M /dev/zero | tail -c 128M >/dev/null; touch survived; exec sleep infinity";
+                      head -c 128M /dev/zero | tail -c 128M >/dev/null && touch survived; exec sleep infinity";
 const GREEDY_UNIT: &str = "blixard-vm-default-greedy-run.service";
 
 /// The emulated host, to which `via` sends commands.
@@ -122,5 +122,9 @@ fn memory_is_limited_without_swap(machine: &Machine<'_>) -> anyhow::Result<()> {
     machine.await_success(&format!(
         "[ -e {directory}/survived ] || dmesg | grep 'Memory cgroup out of memory'"
     ))?;
-    machine.shell(&format!("[ ! -e {directory}/survived ]; grep -x 'pswpout 0' /proc/vmstat")).map(drop)
+    machine.shell(&format!("[ ! -e {directory}/survived ]"))?;
+    // The host's other processes may swap.
+    let swapped = machine.shell("cat /sys/fs/cgroup/blixard.slice/memory.swap.peak")?;
+    ensure!(swapped == "0", "the VMs used {swapped} bytes of swap");
+    Ok(())
 }
