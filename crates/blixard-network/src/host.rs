@@ -112,6 +112,7 @@ impl LinuxNetwork {
         }
         let tunnel = applied.tunnel.apply(&self.settings, self.services.as_ref(), map, &underlay).await;
         let routes = routes::apply(map, node, range).await;
+        applied.tunnel.greet_new_peers();
         let flows = applied.flows.apply(ports, own).await;
         let dns = self.services.ensure(self.dns_service(range)).await;
         let steps = [listed, tunnel, routes, flows, dns.map_err(|error| HostNetworkError(chain(&error)))];

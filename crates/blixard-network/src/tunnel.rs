@@ -3,6 +3,7 @@
 mod peers;
 
 use std::io::ErrorKind;
+use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
 use blixard_core::network::map::NetworkMap;
@@ -17,6 +18,7 @@ use crate::host::{NetworkSettings, set_kernel_parameter, write_file};
 const UNIT: &str = "blixard-wireguard.service";
 const START_POLLS: u32 = 60;
 const START_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const DISCARD_PORT: u16 = 9;
 
 /// What has been applied to the link.
 #[derive(Default)]
@@ -25,6 +27,8 @@ pub(crate) struct Tunnel {
     /// The index of the link whose kernel settings are made. A link that was created again has another index.
     index: Option<String>,
     peers: Peers,
+    /// The hosts' addresses of the peers that the link has just gained.
+    new_peers: Vec<Ipv4Addr>,
 }
 
 impl Tunnel {
@@ -69,6 +73,10 @@ impl Tunnel {
             peer.endpoint = peer.endpoint.and(self.peers.get(key).and_then(|set| set.endpoint));
         }
         let wanted = map.peers(settings.node, underlay);
+        let tunnels = map.nodes.values().filter_map(|node| node.tunnel.as_ref());
+        let new =
+            tunnels.filter(|peer| wanted.contains_key(&peer.key) && !device.peers.contains_key(&peer.key));
+        self.new_peers.extend(new.map(|peer| peer.address));
         peers::update(PeerChanges::between(&device.peers, &wanted)).await?;
         self.peers = wanted;
         if self.index.as_ref() != Some(&index) {
@@ -77,6 +85,17 @@ impl Tunnel {
             self.index = Some(index);
         }
         Ok(())
+    }
+
+    /// Starts a handshake with each new peer. After this host's reboot, a peer would otherwise send with its old session
+    /// key for 15 s. The link must have its routes.
+    pub(crate) fn greet_new_peers(&mut self) {
+        for address in std::mem::take(&mut self.new_peers) {
+            let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0));
+            if let Err(error) = socket.and_then(|socket| socket.send_to(&[], (address, DISCARD_PORT))) {
+                tracing::debug!(%address, %error, "cannot start a handshake");
+            }
+        }
     }
 
     pub(crate) async fn remove(&mut self, services: &dyn NetworkServices) -> Result<(), HostNetworkError> {
