@@ -5,6 +5,7 @@ mod excerpts;
 mod outcome;
 pub(crate) mod progress;
 pub(crate) mod promotion;
+pub(crate) mod record;
 pub(crate) mod rollback;
 pub(crate) mod stopwatch;
 pub(crate) mod unlisted;

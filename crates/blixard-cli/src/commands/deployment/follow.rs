@@ -2,15 +2,12 @@
 //!
 //! Both poll, because a step's reason changes without an event.
 
-use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_core::model::Feature;
-use blixard_proto::v1::{
-    DeploymentRecord, DeploymentStatus, DeploymentStep, DeploymentStepStatus, GetDeploymentRequest,
-};
-use blixard_view::{Label as _, duration, one_line};
+use blixard_proto::v1::{DeploymentRecord, DeploymentStatus, GetDeploymentRequest};
+use blixard_view::duration;
 use clap::Args;
 
 use super::{next_command, record_json, write_record};
@@ -18,7 +15,7 @@ use crate::args::{deployment_number, time};
 use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::output::{Format, json};
-use crate::rollout::promotion::{self, Unfinished};
+use crate::rollout::record::{awaits_promotion, changes, status_line};
 use crate::rollout::wait::Deadline;
 use crate::session::{Session, call};
 
@@ -56,27 +53,6 @@ async fn next(session: &Session<'_>, known: &DeploymentRecord, stale: bool) -> R
     }
 }
 
-/// A line for each VM whose step has changed, and one for a new status of a deployment that is still in progress.
-fn changes(before: &DeploymentRecord, record: &DeploymentRecord) -> Vec<String> {
-    let known: BTreeMap<_, _> = before.steps.iter().map(|step| (&step.vm, step)).collect();
-    let is_changed = |step: &&DeploymentStep| {
-        known.get(&step.vm).is_none_or(|old| (old.status, &old.reason) != (step.status, &step.reason))
-    };
-    let steps = record.steps.iter().filter(is_changed);
-    let steps =
-        steps.map(|step| with_reason(&format!("{}: {}", step.vm, step.status().label()), &step.reason));
-    let has_news = record.status != before.status && record.ended_at_ms.is_none();
-    steps.chain(has_news.then(|| status_line(record))).collect()
-}
-
-fn with_reason(text: &str, reason: &str) -> String {
-    one_line(&if reason.is_empty() { text.to_owned() } else { format!("{text}: {reason}") })
-}
-
-fn status_line(record: &DeploymentRecord) -> String {
-    with_reason(&format!("deployment {}: {}", record.number, record.status().label()), &record.reason)
-}
-
 /// Prints the record, and then its changes until it ends. The result of the deployment does not affect the exit code.
 pub(super) async fn watch(session: &mut Session<'_>, mut record: DeploymentRecord, stale: bool) -> Result {
     match session.format {
@@ -97,22 +73,6 @@ pub(super) async fn watch(session: &mut Session<'_>, mut record: DeploymentRecor
         record = next;
     }
     Ok(())
-}
-
-fn awaits_promotion(record: &DeploymentRecord) -> bool {
-    let unfinished = record.steps.iter().filter_map(|step| {
-        let wait = match step.status() {
-            DeploymentStepStatus::Waiting => Some(step.reason.as_str()),
-            DeploymentStepStatus::Done
-            | DeploymentStepStatus::Failed
-            | DeploymentStepStatus::Skipped
-            | DeploymentStepStatus::Superseded
-            | DeploymentStepStatus::Reverted => return None,
-            _ => None,
-        };
-        Some(Unfinished { vm: &step.vm, wait })
-    });
-    promotion::awaited(&unfinished.collect::<Vec<_>>()).is_some()
 }
 
 pub(super) async fn wait(session: &mut Session<'_>, args: &WaitArgs) -> Result {
