@@ -64,21 +64,65 @@ enum End {
     Cancelled(&'static str),
 }
 
+/// A drain for which the command has stopped waiting.
+pub(super) struct Drained {
+    pub(super) result: SetAdmissionResponse,
+    /// Whether none of the remaining VMs can move.
+    pub(super) is_blocked: bool,
+}
+
+impl Drained {
+    fn print(self, session: &mut Session<'_>) -> Result {
+        let verdict = self.check();
+        cordon::write_eligibility(session, self.result).and(verdict)
+    }
+
+    /// Fails unless the node is empty, and other hosts have its closures.
+    pub(super) fn check(&self) -> Result {
+        let Self { result, is_blocked } = self;
+        let (name, left) = (&result.node, count(result.vms, "VM"));
+        let failure = match (result.vms, is_blocked) {
+            (0, _) if result.copying => {
+                let failure =
+                    Failure::unfinished(format!("timed out while copying closures away from {name}"));
+                return Err(failure
+                    .hint("the copies continue in the background; run the command again to wait for them"));
+            }
+            (0, _) => return Ok(()),
+            (_, true) => Failure::unfinished(format!("{left} cannot move away from {name}"))
+                .hint(format!(
+                    "to move VMs with their local volumes, run `blixard node drain {name} --move-volumes`"
+                ))
+                .hint(format!("to stop such VMs anyway, run `blixard node drain {name} --deadline 1m`")),
+            (_, false) => Failure::unfinished(format!("timed out with {left} still on {name}")),
+        };
+        let background =
+            format!("the drain continues in the background; cancel it with `blixard node uncordon {name}`");
+        Err(if result.state() == NodeState::Draining { failure.hint(background) } else { failure })
+    }
+}
+
 pub(super) async fn run(session: &mut Session<'_>, args: DrainArgs) -> Result {
     let request = SetAdmissionRequest {
         max_parallel: args.max_parallel,
         deadline_in_ms: args.deadline.map(millis),
         ..cordon::request(args.node.node, Admission::Draining)?
     };
-    let started = cordon::submit(session, &request).await?;
     if args.no_wait {
+        let started = cordon::submit(session, &request).await?;
         return cordon::write_eligibility(session, started);
     }
+    drain(session, request).await?.print(session)
+}
+
+/// Starts a drain, and reports its progress until it has ended or cannot go on.
+pub(super) async fn drain(session: &mut Session<'_>, request: SetAdmissionRequest) -> Result<Drained> {
+    let started = cordon::submit(session, &request).await?;
     if started.vms == 0 {
         return await_copies(session, request, started).await;
     }
-    let name = started.node.clone();
-    let wait = args.deadline.map_or(WAIT, |deadline| deadline.saturating_add(AFTER_DEADLINE));
+    let (name, deadline) = (started.node.clone(), request.deadline_in_ms.map(Duration::from_millis));
+    let wait = deadline.map_or(WAIT, |deadline| deadline.saturating_add(AFTER_DEADLINE));
     session.reporter.line(format_args!(
         "waiting up to {} for {} to leave {name}",
         duration(wait),
@@ -87,12 +131,8 @@ pub(super) async fn run(session: &mut Session<'_>, args: DrainArgs) -> Result {
     for staying in &started.staying {
         session.reporter.line(format_args!("{} stays for now: {}", staying.vm, cell(&staying.reason)));
     }
-    let mut progress = Progress {
-        node: &name,
-        has_deadline: args.deadline.is_some(),
-        lines: BTreeMap::new(),
-        blocked_polls: 0,
-    };
+    let mut progress =
+        Progress { node: &name, has_deadline: deadline.is_some(), lines: BTreeMap::new(), blocked_polls: 0 };
     let end = tokio::time::timeout(wait, progress.follow(session)).await.unwrap_or(Ok(End::TimedOut))?;
     let result = match end {
         End::Empty => {
@@ -108,29 +148,15 @@ pub(super) async fn run(session: &mut Session<'_>, args: DrainArgs) -> Result {
     if result.vms == 0 {
         return await_copies(session, request, result).await;
     }
-    let left = result.vms;
-    let is_draining = result.state() == NodeState::Draining;
-    cordon::write_eligibility(session, result)?;
-    let left = count(left, "VM");
-    let failure = match end {
-        End::Blocked => Failure::unfinished(format!("{left} cannot move away from {name}"))
-            .hint(format!(
-                "to move VMs with their local volumes, run `blixard node drain {name} --move-volumes`"
-            ))
-            .hint(format!("to stop such VMs anyway, run `blixard node drain {name} --deadline 1m`")),
-        _ => Failure::unfinished(format!("timed out with {left} still on {name}")),
-    };
-    let background =
-        format!("the drain continues in the background; cancel it with `blixard node uncordon {name}`");
-    Err(if is_draining { failure.hint(background) } else { failure })
+    Ok(Drained { result, is_blocked: matches!(end, End::Blocked) })
 }
 
-/// Waits until other hosts have the closures that only the emptied node has, and prints the result of the drain.
+/// Waits until other hosts have the closures that only the emptied node has.
 async fn await_copies(
     session: &mut Session<'_>,
     request: SetAdmissionRequest,
     mut result: SetAdmissionResponse,
-) -> Result {
+) -> Result<Drained> {
     let request = SetAdmissionRequest { wait_ms: millis(COPY_POLL), ..request };
     let deadline = Instant::now() + WAIT;
     let mut shown = Vec::new();
@@ -146,16 +172,7 @@ async fn await_copies(
         shown.clone_from(&result.sole_copies);
         result = cordon::submit(session, &request).await?;
     }
-    let name = result.node.clone();
-    let is_copying = result.copying;
-    cordon::write_eligibility(session, result)?;
-    if is_copying {
-        let failure = Failure::unfinished(format!("timed out while copying closures away from {name}"));
-        return Err(
-            failure.hint("the copies continue in the background; run the command again to wait for them")
-        );
-    }
-    Ok(())
+    Ok(Drained { result, is_blocked: false })
 }
 
 struct Progress<'a> {

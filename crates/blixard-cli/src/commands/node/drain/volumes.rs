@@ -61,7 +61,7 @@ pub(in crate::commands::node) async fn run(session: &mut Session<'_>, args: Drai
     let request = cordon::request(node, Admission::Draining)?;
     let request = blixard_proto::v1::SetAdmissionRequest { max_parallel: args.max_parallel, ..request };
     let emptied = cordon::submit(session, &request).await?;
-    await_copies(session, request, emptied).await
+    await_copies(session, request, emptied).await?.print(session)
 }
 
 /// The command stops waiting once the move of one VM has failed this often.
