@@ -31,8 +31,8 @@ pub use ids::{
 };
 pub use ids::{LogPosition, NodeId, OperationId, RequestId, Revision, UploadId};
 pub use name::{
-    DEFAULT_TENANT, NAME_MAX, NAME_RULE, NameError, NodeName, RepositoryName, SnapshotName, TenantName, VmId,
-    VmName, VolumeId, VolumeName,
+    DEFAULT_TENANT, GitopsName, NAME_MAX, NAME_RULE, NameError, NodeName, ReceiverName, RepositoryName,
+    SnapshotName, TenantName, VmId, VmName, VolumeId, VolumeName,
 };
 pub use nix::{derivation_name, nix_string};
 pub use secret::{HOST_KEY_CREDENTIAL, SECRET_MAX_BYTES, SECRETS_PER_VM_MAX, SecretId, SecretIdError};

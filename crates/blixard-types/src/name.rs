@@ -169,6 +169,17 @@ name!(
     "repository name"
 );
 
+name!(
+    /// The name of a Git repository that the cluster deploys from.
+    GitopsName,
+    "repository name"
+);
+name!(
+    /// The name of a receiver of notifications.
+    ReceiverName,
+    "receiver name"
+);
+
 /// The tenant of a VM that specifies none.
 pub const DEFAULT_TENANT: &str = "default";
 
