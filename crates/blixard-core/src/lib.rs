@@ -17,6 +17,7 @@
 //! | [`network`] | the network map, and each host's routes, rules and DNS names |
 //! | [`store`] | closure transfers, GC roots and the disk reserve of the Nix store |
 //! | [`access`] | the permission table, and the preview of a policy |
+//! | [`notify`] | which problems a receiver is told of, when, and in what words |
 //! | [`ports`] | the traits through which other crates provide effects |
 //! | [`host`] | a host's lease and reconcile plan, and its systemd units, shares and images |
 //! | [`cluster`] | Raft membership, the node directory and recovery |
@@ -33,6 +34,7 @@ pub mod frozen;
 pub mod host;
 pub mod model;
 pub mod network;
+pub mod notify;
 pub mod ports;
 pub mod rules;
 pub mod schedule;

@@ -18,6 +18,7 @@ mod flake_name;
 pub mod ingress;
 mod network;
 mod node;
+pub mod notification;
 pub mod pending;
 mod principal;
 mod rebalance;

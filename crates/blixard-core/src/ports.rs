@@ -33,6 +33,7 @@ pub mod sources;
 pub mod taps;
 pub mod units;
 pub mod volumes;
+pub mod webhook;
 
 pub use clock::{Clock, Entropy};
 pub use futures_core::future::BoxFuture;

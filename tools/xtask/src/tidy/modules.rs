@@ -15,7 +15,7 @@ const CORE: &[&[&str]] = &[
     &["rules"],
     &["frozen"],
     // One layer, so that `apply` runs no current planner, and no planner changes the state.
-    &["apply", "schedule", "scheduler", "fencing", "network", "store", "access"],
+    &["apply", "schedule", "scheduler", "fencing", "network", "store", "access", "notify"],
     &["ports"],
     &["host", "cluster"],
     &["deploy"],

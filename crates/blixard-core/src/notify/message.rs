@@ -1,0 +1,130 @@
+//! Renders a batch as text, in Slack's format or as JSON.
+//!
+//! Summaries quote guests, commits and users. Chat services differ in what they take for a mention or markup, so each
+//! character that could begin a mention or end a code block is replaced with a similar one.
+
+use blixard_types::text::{count, one_line};
+use serde_json::json;
+
+use super::{Batch, Notice};
+use crate::model::notification::{MessageFormat, Topic, TopicKind};
+
+const SUMMARY_MAX_CHARS: usize = 400;
+/// Discord takes 2,000 characters, and ntfy 4,096 bytes.
+const TEXT_MAX_BYTES: usize = 1800;
+const JSON_MAX_ENTRIES: usize = 200;
+
+/// The body of a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Message {
+    pub content_type: &'static str,
+    pub body: String,
+}
+
+fn recovery(Topic { kind, subject }: &Topic) -> String {
+    match kind {
+        TopicKind::Node => format!("node {subject} is no longer down"),
+        TopicKind::StrandedVms => format!("no VM of node {subject} waits for a host any more"),
+        TopicKind::Disk => format!("node {subject} is no longer short of disk space"),
+        TopicKind::Repository => format!("fetching repository {subject} no longer fails"),
+        TopicKind::Commit => format!("repository {subject} no longer has a failed or refused commit"),
+        TopicKind::Deployment => format!("{subject} no longer has a failed deployment"),
+        TopicKind::Promotion => format!("deployment {subject} no longer awaits promotion"),
+        TopicKind::Certificate => format!("the certificate for {subject} no longer has a problem"),
+        TopicKind::ClusterBackup => "the cluster's own backup no longer fails".to_owned(),
+        TopicKind::Backup => format!("the backups of VM {subject} no longer fail"),
+        TopicKind::Task => format!("task {subject} no longer fails"),
+        TopicKind::Volume => format!("VM {subject} no longer has a full volume"),
+        TopicKind::Vm => format!("VM {subject} is no longer unhealthy"),
+    }
+}
+
+/// One line of limited length, without controls for the writing direction.
+fn plain(text: &str) -> String {
+    let is_shown = |char: &char| !matches!(char, '\u{61c}' | '\u{200e}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let line = one_line(text);
+    let mut shown = line.chars().filter(is_shown);
+    let kept: String = shown.by_ref().take(SUMMARY_MAX_CHARS).collect();
+    if shown.next().is_some() { kept + "…" } else { kept }
+}
+
+fn inert(text: &str) -> String {
+    let replace = |char| match char {
+        '@' => '＠',
+        '<' => '‹',
+        '>' => '›',
+        '`' => '\'',
+        other => other,
+    };
+    plain(text).chars().map(replace).collect()
+}
+
+fn title(batch: &Batch) -> String {
+    let problems = (!batch.problems.is_empty()).then(|| count(batch.problems.len(), "problem"));
+    let recoveries = (!batch.recoveries.is_empty()).then(|| format!("{} resolved", batch.recoveries.len()));
+    format!("Blixard: {}", problems.into_iter().chain(recoveries).collect::<Vec<_>>().join(", "))
+}
+
+fn entries(batch: &Batch) -> String {
+    let problems = batch.problems.iter().map(|Notice { problem, has_ended, .. }| {
+        let label = if *has_ended { "PROBLEM, since resolved" } else { "PROBLEM" };
+        format!("{label}: {}\n  run: {}\n", inert(&problem.summary), problem.command)
+    });
+    let recoveries = batch.recoveries.iter().map(|topic| format!("RESOLVED: {}\n", inert(&recovery(topic))));
+    let (mut text, mut left) = (String::new(), batch.problems.len() + batch.recoveries.len());
+    for entry in problems.chain(recoveries) {
+        if text.len() + entry.len() > TEXT_MAX_BYTES {
+            return format!("{text}and {left} more\n  run: blixard status\n");
+        }
+        text += &entry;
+        left -= 1;
+    }
+    text
+}
+
+fn render_text(format: MessageFormat, title: &str, entries: &str) -> Message {
+    if format == MessageFormat::Slack {
+        let text = format!("{title}\n```\n{}```", entries.replace('&', "&amp;"));
+        let body = json!({ "text": text, "parse": "none", "unfurl_links": false, "unfurl_media": false });
+        return Message { content_type: "application/json", body: body.to_string() };
+    }
+    Message { content_type: "text/plain; charset=utf-8", body: format!("{title}\n{entries}") }
+}
+
+fn render_json(cluster: &str, title: &str, batch: &Batch) -> Message {
+    let problems = batch.problems.iter().map(|Notice { topic, problem, has_ended }| {
+        json!({
+            "kind": topic.kind, "subject": plain(&topic.subject), "summary": inert(&problem.summary),
+            "command": problem.command, "ended": has_ended,
+        })
+    });
+    let resolved = batch.recoveries.iter().map(|topic| {
+        json!({ "kind": topic.kind, "subject": plain(&topic.subject), "summary": inert(&recovery(topic)) })
+    });
+    let omitted = |all: usize| all.saturating_sub(JSON_MAX_ENTRIES);
+    let body = json!({
+        "cluster": cluster,
+        "title": title,
+        "problems": problems.take(JSON_MAX_ENTRIES).collect::<Vec<_>>(),
+        "resolved": resolved.take(JSON_MAX_ENTRIES).collect::<Vec<_>>(),
+        "omitted": omitted(batch.problems.len()) + omitted(batch.recoveries.len()),
+    });
+    Message { content_type: "application/json", body: body.to_string() }
+}
+
+/// `cluster` is the cluster's ID.
+pub fn render(format: MessageFormat, cluster: &str, batch: &Batch) -> Message {
+    match format {
+        MessageFormat::Json => render_json(cluster, &title(batch), batch),
+        _ => render_text(format, &title(batch), &entries(batch)),
+    }
+}
+
+/// The message of `blixard notification test`.
+pub fn render_test(format: MessageFormat, cluster: &str) -> Message {
+    let title = "Blixard: test";
+    match format {
+        MessageFormat::Json => render_json(cluster, title, &Batch::default()),
+        _ => render_text(format, title, "This receiver gets the cluster's problems and their recoveries.\n"),
+    }
+}
