@@ -1,5 +1,5 @@
 //! A host's part of the cluster network: the nftables table, the WireGuard tunnel and the DNS server for guests.
-//! It also runs the programs of the ingress, HAProxy and lego.
+//! It also runs the programs of the ingress, HAProxy and lego, and curl for notifications.
 //!
 //! Out of scope: deciding the rules, which `blixard_core::network` does, and each VM's own links, which a systemd unit
 //! of the VM creates. See docs/design/network.md.
@@ -17,11 +17,13 @@ mod netlink;
 mod proxy;
 mod routes;
 mod tunnel;
+mod webhook;
 
 pub use host::{LinuxNetwork, NetworkSettings};
 pub use interfaces::own_addresses;
 pub use lego::Lego;
 pub use proxy::HaProxy;
+pub use webhook::Curl;
 
 /// The current network map as JSON. The DNS server reads it, and so does a daemon that restarts without a quorum.
 const MAP_FILE: &str = "/run/blixard/network.json";

@@ -17,3 +17,4 @@ pub mod sandbox;
 pub mod sleep_inhibitor;
 pub mod units;
 pub mod volumes;
+pub mod webhook;

@@ -1,0 +1,30 @@
+//! A fake receiver of notifications.
+
+use std::sync::{Mutex, PoisonError};
+
+use blixard_core::notify::message::Message;
+use blixard_core::ports::BoxFuture;
+use blixard_core::ports::webhook::Webhook;
+
+/// Accepts every request, unless its URL ends in `/down`.
+#[derive(Debug, Default)]
+pub struct FakeWebhook(Mutex<Vec<String>>);
+
+impl FakeWebhook {
+    /// The bodies of the accepted messages since the last call.
+    pub fn take(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl Webhook for FakeWebhook {
+    fn send<'a>(&'a self, url: &'a str, message: Option<&'a Message>) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            if url.ends_with("/down") {
+                return Err("cannot connect to the receiver".to_owned());
+            }
+            self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(message.map(|one| one.body.clone()));
+            Ok(())
+        })
+    }
+}
