@@ -6,12 +6,14 @@
 
 pub mod accounts;
 pub mod backoff;
+pub mod build_logs;
 pub mod changes;
 pub mod clock;
 pub mod closure;
 pub mod consensus;
 pub mod copies;
 pub mod devices;
+pub mod git;
 pub mod health;
 pub mod host_network;
 pub mod hypervisor;

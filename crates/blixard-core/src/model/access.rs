@@ -7,7 +7,7 @@
 mod allow;
 mod grants;
 mod nodes;
-mod number;
+pub(super) mod number;
 mod policy;
 mod quota;
 mod user_name;

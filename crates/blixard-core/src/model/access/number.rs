@@ -38,6 +38,21 @@ pub(super) fn token_lifetime<'de, D: Deserializer<'de>>(from: D) -> Result<Optio
     Option::<Value>::deserialize(from)?.map(duration).transpose()
 }
 
+pub(in crate::model) fn poll_interval<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+    let value = Value::deserialize(from)?;
+    let ms = value.as_u64().or_else(|| Unit::Milliseconds.parse(value.as_str()?));
+    ms.filter(|ms| (1000..=super::DAY_MS).contains(ms)).ok_or_else(|| {
+        expected(r#"1 second to 1 day, in milliseconds or as a duration such as "5m""#, &value)
+    })
+}
+
+pub(in crate::model) fn repository_size<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+    let value = Value::deserialize(from)?;
+    let mib = value.as_u64().or_else(|| Unit::Mebibytes.parse(value.as_str()?));
+    mib.filter(|mib| (1..=2048).contains(mib))
+        .ok_or_else(|| expected(r#"1 to 2048 MiB, as a number or a size such as "1GiB""#, &value))
+}
+
 pub(super) fn rate<'de, D: Deserializer<'de>>(from: D) -> Result<NonZeroU32, D::Error> {
     let value = Value::deserialize(from)?;
     let rate = value.as_u64().and_then(|rate| u32::try_from(rate).ok()).filter(|rate| *rate <= RATE_MAX);

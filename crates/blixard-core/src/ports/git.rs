@@ -1,0 +1,40 @@
+//! Fetches and verifies the newest commit of a branch.
+
+use blixard_types::GitopsName;
+
+use super::BoxFuture;
+use super::nix::LockedSource;
+use crate::model::gitops::{CommitId, GitopsPolicy, Obstacle};
+
+#[derive(Clone, PartialEq, Eq)]
+pub struct FetchOrder {
+    pub name: GitopsName,
+    pub policy: GitopsPolicy,
+    /// The value of `credentialSecret`.
+    pub credential: Option<Vec<u8>>,
+    /// The commits that need no verification and no copy.
+    pub known: Vec<CommitId>,
+    /// Whether a known commit is likely, so that asking for the branch's hash first saves a download.
+    pub expects_known: bool,
+    /// A commit that must be in the branch's history.
+    pub ancestor: Option<CommitId>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Fetched {
+    Known(CommitId),
+    /// The commit's files are in the Nix store, without a GC root.
+    New {
+        commit: CommitId,
+        subject: String,
+        source: Box<LockedSource>,
+    },
+}
+
+pub trait GitFetcher: Send + Sync + 'static {
+    /// The obstacle's texts contain no credential. Dropping the future ends the fetch.
+    fn fetch(&self, order: FetchOrder) -> BoxFuture<'_, Result<Fetched, Obstacle>>;
+
+    /// Fails, with Nix's message, unless the flake is valid and its lock file has each of its inputs.
+    fn check_lock<'a>(&'a self, source: &'a LockedSource) -> BoxFuture<'a, Result<(), String>>;
+}
