@@ -3,6 +3,7 @@
 pub mod accounts;
 pub mod devices;
 pub mod garbage;
+pub mod git;
 pub mod host_network;
 pub mod hypervisor;
 pub mod ingress;

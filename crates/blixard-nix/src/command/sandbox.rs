@@ -79,7 +79,10 @@ impl NixCommand {
         Ok(Finished { status, stdout: output.stdout })
     }
 
-    fn sandboxed_program(&self, cell: &SandboxProfile) -> Result<SandboxedProgram, NixCommandError> {
+    pub(crate) fn sandboxed_program(
+        &self,
+        cell: &SandboxProfile,
+    ) -> Result<SandboxedProgram, NixCommandError> {
         let program = absolute(&self.program).ok_or_else(|| NixCommandError::Start {
             program: self.program_name(),
             cause: std::io::ErrorKind::NotFound.into(),

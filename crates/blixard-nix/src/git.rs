@@ -1,0 +1,269 @@
+//! Fetches a branch with git in a sandbox, and checks the lock file of its flake.
+//!
+//! Each fetch starts from an empty repository in the sandbox's own `/tmp`, so nothing is left to repair or to clean up.
+
+mod failure;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use blixard_core::model::gitops::{CommitId, Obstacle, Remote, public_key};
+use blixard_core::ports::BoxFuture;
+use blixard_core::ports::git::{FetchOrder, Fetched, GitFetcher};
+use blixard_core::ports::nix::{GitTree, LockedSource};
+use blixard_core::ports::sandbox::{Limits, ProgramEnd, SandboxError};
+use blixard_types::chain;
+use blixard_types::text::one_line;
+use serde::Deserialize;
+
+use self::failure::unfetched;
+use crate::command::{NixCommand, SandboxProfile};
+use crate::internal_json::Interpreter;
+
+/// In memory, and only for root.
+const CREDENTIALS_DIR: &str = "/run/blixard/git";
+
+/// The shell expands the variables, which name the unit's credentials.
+const SSH: &str = "ssh -F /dev/null -o IdentityFile=\"$KEY\" -o IdentitiesOnly=yes -o UserKnownHostsFile=\"$HOSTS\" \
+    -o GlobalKnownHostsFile=/dev/null -o HostKeyAlias=repository -o StrictHostKeyChecking=yes -o UpdateHostKeys=no \
+    -o BatchMode=yes -o ConnectTimeout=15 -o ServerAliveInterval=10";
+const CREDENTIAL_HELPER: &str = "!helper() { cat \"$LOGIN\"; }; helper";
+
+#[derive(Debug)]
+pub struct Git {
+    nix: PathBuf,
+    fetching: SandboxProfile,
+    evaluation: SandboxProfile,
+}
+
+impl Git {
+    /// Deletes any credential that an earlier daemon has left.
+    pub(crate) fn new(nix: PathBuf, fetching: SandboxProfile, evaluation: SandboxProfile) -> Self {
+        drop(Credentials(CREDENTIALS_DIR.into()));
+        Self { nix, fetching, evaluation }
+    }
+}
+
+impl GitFetcher for Git {
+    fn fetch(&self, order: FetchOrder) -> BoxFuture<'_, Result<Fetched, Obstacle>> {
+        Box::pin(fetch(&self.nix, &self.fetching, Path::new(CREDENTIALS_DIR), order))
+    }
+
+    fn check_lock<'a>(&'a self, source: &'a LockedSource) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(check_lock(&self.nix, &self.evaluation, source))
+    }
+}
+
+/// The script's output.
+struct Printed<'a>(&'a str);
+
+impl Printed<'_> {
+    fn value(&self, key: &str) -> Option<&str> {
+        self.0.lines().rev().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '))
+    }
+
+    fn commit(&self) -> Option<CommitId> {
+        self.value("commit")?.to_owned().try_into().ok()
+    }
+
+    fn fetched(&self, order: &FetchOrder) -> Option<Fetched> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Tree {
+            store_path: String,
+            hash: String,
+        }
+        let commit = self.commit()?;
+        if order.known.contains(&commit) {
+            return Some(Fetched::Known(commit));
+        }
+        let tree: Tree = serde_json::from_str(self.value("tree")?).ok()?;
+        let source = LockedSource {
+            path: tree.store_path.parse().ok()?,
+            nar_hash: tree.hash.parse().ok()?,
+            rev: Some(commit.to_string()),
+            rev_count: self.value("count")?.parse().ok(),
+            last_modified: self.value("time")?.parse().ok(),
+            subdir: order.policy.directory.clone(),
+            lock: None,
+            git: Some(GitTree { dirty_rev: None, submodules: false }),
+        };
+        let subject = one_line(self.value("subject").unwrap_or_default().trim()).chars().take(200).collect();
+        Some(Fetched::New { commit, subject, source: Box::new(source) })
+    }
+}
+
+/// A directory of files for a sandbox, which is deleted with this value.
+struct Credentials(PathBuf);
+
+impl Credentials {
+    fn new(parent: &Path) -> Self {
+        static COUNT: AtomicU64 = AtomicU64::new(0);
+        Self(parent.join(COUNT.fetch_add(1, Ordering::Relaxed).to_string()))
+    }
+
+    fn write(&self, files: Vec<(&str, String)>) -> io::Result<BTreeMap<String, PathBuf>> {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
+        let write = |(name, text): (&str, String)| {
+            let path = self.0.join(name);
+            let mut file =
+                fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
+            file.write_all(text.as_bytes())?;
+            Ok((name.to_owned(), path))
+        };
+        files.into_iter().map(write).collect()
+    }
+}
+
+impl Drop for Credentials {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// The user and the token of an HTTPS credential. Forges accept any user with a token.
+fn login(credential: &str) -> (&str, &str) {
+    credential.split_once(':').unwrap_or(("git", credential))
+}
+
+/// The files of the script, by the variable that names each.
+fn files(
+    order: &FetchOrder,
+    is_ssh: bool,
+    credential: Option<&str>,
+) -> Result<Vec<(&'static str, String)>, Obstacle> {
+    let keys = |owner: &str, keys: &[String]| {
+        let lines = keys.iter().filter_map(|key| Some(format!("{owner} {}\n", public_key(key)?)));
+        Some(lines.collect::<String>()).filter(|text| !text.is_empty())
+    };
+    let credential = match credential {
+        None => None,
+        Some(key) if is_ssh => Some(("KEY", format!("{}\n", key.replace("\r\n", "\n")))),
+        Some(text) if text.is_empty() || text.contains(char::is_control) => {
+            let secret = order.policy.credential_secret.as_ref().map(ToString::to_string).unwrap_or_default();
+            let hint = format!("run `blixard secret set {secret}` with `USER:TOKEN`");
+            return Err(unfetched("the credential for HTTPS must be one line", hint));
+        }
+        Some(text) => Some(("LOGIN", format!("username={}\npassword={}\n", login(text).0, login(text).1))),
+    };
+    let hosts = keys("repository", &order.policy.known_hosts).map(|text| ("HOSTS", text));
+    let signers = keys("signer", &order.policy.signers).map(|text| ("SIGNERS", text));
+    Ok([credential, hosts, signers].into_iter().flatten().collect())
+}
+
+fn git_environment(Remote { authority, .. }: Remote<'_>, has_login: bool) -> BTreeMap<String, String> {
+    let mut settings = vec![("http.lowSpeedLimit".to_owned(), "1"), ("http.lowSpeedTime".to_owned(), "60")];
+    // Only this server gets the token, also after a redirect.
+    settings.extend(has_login.then(|| (format!("credential.https://{authority}.helper"), CREDENTIAL_HELPER)));
+    let fixed = [
+        ("GIT_SSH_COMMAND", SSH),
+        ("GIT_TERMINAL_PROMPT", "0"),
+        ("GIT_CONFIG_NOSYSTEM", "1"),
+        ("GIT_ALLOW_PROTOCOL", "ssh:https"),
+        ("LC_ALL", "C"),
+    ];
+    let mut all = BTreeMap::from(fixed.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    all.insert("GIT_CONFIG_COUNT".to_owned(), settings.len().to_string());
+    for (number, (key, value)) in settings.into_iter().enumerate() {
+        all.insert(format!("GIT_CONFIG_KEY_{number}"), key);
+        all.insert(format!("GIT_CONFIG_VALUE_{number}"), value.to_owned());
+    }
+    all
+}
+
+/// `cell` has a network. The credential is written below `dir`.
+async fn fetch(
+    nix: &Path,
+    cell: &SandboxProfile,
+    dir: &Path,
+    order: FetchOrder,
+) -> Result<Fetched, Obstacle> {
+    let internal = |reason: String| {
+        unfetched(format!("cannot run git: {reason}"), "see `journalctl -u blixardd` on the builder")
+    };
+    let policy = &order.policy;
+    let remote = policy.remote().ok_or_else(|| internal("the URL is invalid".to_owned()))?;
+    let credential = order
+        .credential
+        .as_ref()
+        .map(|bytes| String::from_utf8_lossy(bytes).trim_start_matches('\u{feff}').trim().to_owned());
+    let known: Vec<String> = order.known.iter().map(ToString::to_string).collect();
+    let arguments = [
+        "-c".to_owned(),
+        include_str!("git/fetch.sh").to_owned(),
+        "sh".to_owned(),
+        nix.display().to_string(),
+        policy.url.clone(),
+        policy.branch.clone(),
+        order.ancestor.as_ref().map(ToString::to_string).unwrap_or_default(),
+        (policy.max_size_mib << 20).to_string(),
+        known.join(" "),
+        // Over HTTPS, only the probe has a short timeout for a server that does not respond.
+        if order.expects_known || !remote.is_ssh { "probes" } else { "" }.to_owned(),
+    ];
+    // `/tmp` may be in memory.
+    let limits = Limits { memory_max: cell.limits.memory_max + (policy.max_size_mib << 21), ..cell.limits };
+    let cell = SandboxProfile { purpose: "git", conf: None, limits, ..cell.clone() };
+    let program = NixCommand::new(Path::new("/bin/sh"), "git").args(arguments).sandboxed_program(&cell);
+    let mut program = program.map_err(|error| internal(chain(&error)))?;
+    let credentials = Credentials::new(dir);
+    let files = credentials.write(files(&order, remote.is_ssh, credential.as_deref())?);
+    program.files = files.map_err(|error| internal(format!("cannot write to {}: {error}", dir.display())))?;
+    program.environment.extend(git_environment(remote, program.files.contains_key("LOGIN")));
+    let mut stderr = Vec::new();
+    let output = cell.sandbox.run(program, &mut |bytes| stderr.extend_from_slice(bytes)).await;
+    let output = output.map_err(|error| match error {
+        SandboxError::Limit(limit) => unfetched(
+            format!("the fetch was stopped: {limit}"),
+            "check the server; `sources.fetch_time_limit_s` in the builder's blixardd.toml sets the time",
+        ),
+        other => internal(other.to_string()),
+    })?;
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let mut stderr = String::from_utf8_lossy(&stderr).into_owned();
+    // A server may quote the token in its message.
+    if let Some((_, token)) = credential.as_deref().map(login).filter(|(_, token)| !token.is_empty()) {
+        stderr = stderr.replace(token, "[hidden]");
+    }
+    match output.end {
+        ProgramEnd::Exited(0) => {
+            Printed(&stdout).fetched(&order).ok_or_else(|| internal("unexpected output".to_owned()))
+        }
+        ProgramEnd::Exited(status) => Err(failure::of(&order, status, &Printed(&stdout), &stderr)),
+        ProgramEnd::Killed(signal) => Err(internal(format!("it was killed by signal {signal}"))),
+    }
+}
+
+/// `cell` is that of evaluations. Nix reads the inputs of `flake.nix`, and fetches none that is locked.
+async fn check_lock(nix: &Path, cell: &SandboxProfile, source: &LockedSource) -> Result<(), String> {
+    let dir = if source.subdir.is_empty() { String::new() } else { format!("?dir={}", source.subdir) };
+    let command = NixCommand::new(nix, "flake metadata")
+        .args(["flake", "metadata", "--json", "--offline", "--no-update-lock-file"])
+        .args([format!("path:{}{dir}", source.path)])
+        .args(["--extra-experimental-features", "nix-command flakes", "--option", "flake-registry", ""])
+        .args(["--log-format", "internal-json"]);
+    let mut log = Interpreter::default();
+    let finished =
+        command.run_sandboxed(cell, |line| drop(log.line(line))).await.map_err(|error| chain(&error))?;
+    if finished.status.success() {
+        return Ok(());
+    }
+    let message = match log.faults().first() {
+        Some(fault)
+            if fault.trace.contains("while updating the lock file")
+                || fault.message.contains("lock file") =>
+        {
+            "flake.lock does not match the inputs in flake.nix".to_owned()
+        }
+        Some(fault) => fault.message.clone(),
+        None => log.stderr_tail(),
+    };
+    Err(message.replace(&format!("{}/", source.path), ""))
+}
+
+#[cfg(test)]
+mod tests;
