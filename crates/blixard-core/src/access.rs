@@ -2,5 +2,6 @@
 //!
 //! [`crate::model::access`] has the policy itself.
 
+mod automation;
 pub mod changes;
 pub mod methods;

@@ -7,11 +7,13 @@
 
 mod access;
 mod admission;
+mod automation;
 mod data;
 mod deploy;
 mod evaluation;
 mod failover;
 mod fence;
+mod gitops;
 mod ingress;
 mod key_rotation;
 mod lifecycle;
@@ -89,7 +91,10 @@ impl ClusterState {
                 self.open_session(*node, *daemon, boot, facts, context)
             }
             Command::SetNodeKey { node, key } => self.set_node_key(*node, *key, context),
-            Command::Deploy(deploy) => self.deploy(deploy, context),
+            Command::Deploy(deploy) => match &deploy.rollout.gitops {
+                Some(round) => self.deploy_commit(deploy, round, context),
+                None => self.deploy(deploy, context),
+            },
             Command::Place { vm, node, epoch } => self.place(vm, *node, *epoch, context),
             Command::Report { node, daemon, sequence, vm, epoch, report } => {
                 let reporter = report::Reporter { node: *node, daemon: *daemon, sequence: *sequence };
@@ -120,6 +125,7 @@ impl ClusterState {
             Command::Rollout(command) => self.change_rollout(command, context),
             Command::Data(command) => self.change_data(command, context),
             Command::Ingress(command) => self.change_ingress(command, context),
+            Command::Automation(command) => self.change_automation(command, context),
             Command::Rehearse(deploy) => self.rehearse(deploy, context),
             Command::AnnounceVersion { node, newest } => self.announce_version(*node, *newest, context),
             // Each server compares the hash of its state outside `apply`, so this command changes nothing here.

@@ -46,8 +46,8 @@ use std::collections::BTreeMap;
 
 use blixard_types::spec::{VmKind, VolumeKind};
 use blixard_types::{
-    ClusterId, Epoch, Incarnation, LogPosition, NodeId, NodeName, Revision, Sha256Hash, Spec, VmId,
-    VolumeName,
+    ClusterId, Epoch, GitopsName, Incarnation, LogPosition, NodeId, NodeName, ReceiverName, Revision,
+    Sha256Hash, Spec, VmId, VolumeName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -159,6 +159,14 @@ pub struct ClusterState {
     /// Domains and certificates. Set only from state machine version 10.
     #[serde(default, skip_serializing_if = "Ingress::is_default")]
     pub ingress: Ingress,
+    /// The repositories that the cluster deploys from. Set only from state machine version 10, like the next two.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub gitops: BTreeMap<GitopsName, gitops::Tracker>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub receivers: BTreeMap<ReceiverName, notification::Receiver>,
+    /// The recent failed evaluations and builds by number. Numbers start at 1.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failed_builds: BTreeMap<u64, FailedBuild>,
     /// The VM specs that generations and cached evaluations refer to, keyed by their hash.
     pub specs: BTreeMap<Sha256Hash, Spec>,
     /// Cached results of recent flake evaluations.

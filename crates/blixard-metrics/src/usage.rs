@@ -12,7 +12,7 @@ use std::time::Duration;
 use blixard_core::ports::meter::{GuestMeter, Meter};
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_proto::v1::host_monitoring_service_server::{HostMonitoringService, HostMonitoringServiceServer};
-use blixard_proto::v1::{HostUsageRequest, HostUsageResponse, UsageHistory, UsageHistoryRequest};
+use blixard_proto::v1::{DiskUsage, HostUsageRequest, HostUsageResponse, UsageHistory, UsageHistoryRequest};
 use blixard_types::VmId;
 use tonic::{Request, Response, Status};
 
@@ -27,11 +27,16 @@ const INTERVAL_MAX_MS: u64 = 6000;
 /// The time between the two measurements of a call that has no recent predecessor.
 const FIRST_INTERVAL: Duration = Duration::from_millis(250);
 
+/// A hung disk must not hide the other measurements.
+const DISK_TIMEOUT: Duration = Duration::from_millis(300);
+
 /// Measures a node.
 pub struct UsageMonitor {
     meter: Arc<dyn Meter>,
     /// Unset on a node that is not a host.
     guests: OnceLock<Arc<dyn GuestMeter>>,
+    /// The directories whose free space is reported.
+    directories: Vec<String>,
     units: Arc<MeteredUnits>,
     clock: Arc<dyn Clock>,
     latest: tokio::sync::Mutex<Option<(Measurement, HostUsageResponse)>>,
@@ -41,7 +46,29 @@ pub struct UsageMonitor {
 impl UsageMonitor {
     pub fn new(meter: Arc<dyn Meter>, units: Arc<MeteredUnits>, clock: Arc<dyn Clock>) -> Self {
         let (guests, latest, history) = Default::default();
-        Self { meter, guests, units, clock, latest, history }
+        Self { meter, guests, directories: Vec::new(), units, clock, latest, history }
+    }
+
+    #[must_use]
+    pub fn with_directories(self, directories: Vec<String>) -> Self {
+        Self { directories, ..self }
+    }
+
+    async fn disks(&self) -> Vec<DiskUsage> {
+        let mut disks = Vec::new();
+        for directory in self.directories.iter().cloned() {
+            let Ok(Some(space)) =
+                tokio::time::timeout(DISK_TIMEOUT, self.meter.space(directory.clone())).await
+            else {
+                continue;
+            };
+            disks.push(DiskUsage {
+                directory,
+                available_bytes: space.available_bytes,
+                size_bytes: space.size_bytes,
+            });
+        }
+        disks
     }
 
     /// Adds the figures that a host's guests report.
@@ -86,7 +113,8 @@ impl UsageMonitor {
             }
         };
         let to = self.measure().await;
-        let response = Interval { from: &from, to: &to }.response();
+        let response =
+            HostUsageResponse { disks: self.disks().await, ..Interval { from: &from, to: &to }.response() };
         *latest = Some((to, response.clone()));
         response
     }

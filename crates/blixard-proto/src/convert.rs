@@ -11,6 +11,7 @@ pub(crate) mod directory;
 pub(crate) mod event;
 mod facts;
 pub(crate) mod fence;
+pub(crate) mod gitops;
 pub(crate) mod host;
 pub(crate) mod ingress;
 pub(crate) mod membership;

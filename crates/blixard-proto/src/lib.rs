@@ -46,6 +46,7 @@ pub use convert::diff::{closure_diff, spec_changes};
 pub use convert::directory::{directory_from, directory_to};
 pub use convert::event::event_view;
 pub use convert::fence::eligibility_from;
+pub use convert::gitops::{failed_build_view, gitops_view};
 pub use convert::host::{
     Hello, HostReport, SESSION_TAKEN, decode_grant, decode_heartbeat, decode_hello, decode_host_report,
     encode_grant, encode_heartbeat, encode_hello, encode_host_report,

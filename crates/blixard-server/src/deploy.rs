@@ -14,6 +14,7 @@ mod define;
 mod early_build;
 mod error;
 mod evaluate;
+pub(crate) mod failure;
 pub(crate) mod prune;
 mod rehearse;
 mod size;
@@ -24,7 +25,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use blixard_core::model::access::Grants;
-use blixard_core::model::command::{DeployRollout, DeployedVm, TakeOver};
+use blixard_core::model::command::{DeployRollout, DeployedVm, GitopsRound, TakeOver};
 use blixard_core::model::{FlakeIdentity, NamedFlake, Principal, SourceId};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::{LockedSource, NixProgress, ProgressSink, Selection};
@@ -36,6 +37,7 @@ pub(crate) use self::checks::setting_changes;
 pub(crate) use self::commit::Committed;
 pub(crate) use self::error::DeployError;
 pub(crate) use self::evaluate::Evaluated;
+use self::failure::Log;
 pub(crate) use self::size::VMS_MAX;
 use self::trace::Stage;
 use crate::roots::{BuildsInFlight, UploadGuard};
@@ -59,6 +61,8 @@ pub(crate) struct Order {
     pub(crate) uses_cache: bool,
     /// Whether the client stops before the commit. A preview is not traced.
     pub(crate) is_preview: bool,
+    /// The attempt of the repository that the source comes from. Nothing has locked such a flake.
+    pub(crate) gitops: Option<GitopsRound>,
 }
 
 /// A step of a deployment that its client may show.
@@ -71,6 +75,11 @@ pub(crate) enum Progress {
     },
     Message(String),
     Committed(Committed),
+    /// The failure that follows is recorded under this number. With `has_more`, its log has more than the error.
+    Failed {
+        build: u64,
+        has_more: bool,
+    },
 }
 
 /// The client of a deployment.
@@ -95,6 +104,7 @@ pub(crate) struct Resolved {
     builds: BuildsInFlight,
     pub(crate) order: Order,
     observer: Arc<dyn Observer>,
+    log: Arc<Log>,
     _input_roots: Option<UploadGuard>,
 }
 
@@ -141,6 +151,7 @@ pub(crate) async fn resolve(
         builds: builds.clone(),
         order,
         observer,
+        log: Arc::default(),
         _input_roots: input_roots,
     })
 }
@@ -153,13 +164,21 @@ impl Resolved {
         let prepared = async {
             self.server.consensus.linearize().await?;
             let base_revision = self.server.state.read(|state| state.applied.revision());
-            let built = self.build(DeploymentId(self.order.request.0)).await?;
+            let building = async { Ok(self.build(DeploymentId(self.order.request.0)).await) };
+            // A wrong lock file explains any other error, so its check has the last word.
+            let built = tokio::try_join!(self.check_lock(), building)?.1?;
             if let Some(plan) = plan {
                 self.check_plan(&built, plan).await?;
             }
             Ok((built, base_revision))
         };
-        let (mut built, base_revision) = root.check(prepared.await)?;
+        let (mut built, base_revision) = match root.check(prepared.await) {
+            Ok(prepared) => prepared,
+            Err(error) => {
+                self.record_failure(&error).await;
+                return Err(error);
+            }
+        };
 
         let cache_entry = built.cache_entry.take();
         let this = Arc::new(self);
@@ -185,9 +204,19 @@ impl Resolved {
         Ok(vms)
     }
 
+    async fn check_lock(&self) -> Result<(), DeployError> {
+        if self.order.gitops.is_none() {
+            return Ok(());
+        }
+        self.builder.git.check_lock(&self.order.source).await.map_err(DeployError::Lock)
+    }
+
     fn nix_progress(&self) -> ProgressSink {
-        let observer = Arc::clone(&self.observer);
-        Arc::new(move |progress| observer.nix_progress(progress))
+        let (observer, log) = (Arc::clone(&self.observer), Arc::clone(&self.log));
+        Arc::new(move |progress| {
+            log.add(&progress);
+            observer.nix_progress(progress);
+        })
     }
 }
 

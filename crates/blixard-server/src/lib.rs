@@ -12,6 +12,7 @@ mod deploy;
 mod election;
 mod forward;
 mod gate;
+mod gitops;
 mod keyring;
 pub mod leader;
 mod principal;
@@ -25,7 +26,9 @@ mod upload;
 use std::sync::Arc;
 
 use blixard_core::model::Role;
+use blixard_core::ports::build_logs::BuildLogs;
 use blixard_core::ports::consensus::SharedConsensus;
+use blixard_core::ports::git::GitFetcher;
 use blixard_core::ports::members::Membership;
 use blixard_core::ports::nix::{FlakeEvaluator, NixStore};
 use blixard_core::ports::signer::Signer;
@@ -52,8 +55,8 @@ pub use service::console::ConsoleAccess;
 pub use service::failover::{pause_before_shutdown, resume_after_restart};
 pub use service::network::report::report_addresses;
 pub use service::{
-    Bounded, CallingNode, DownNodes, PeerCertificate, Services, StoreApi, StoreService, access_service,
-    host_store_service, network_service, services, store_service,
+    Bounded, CallingNode, DownNodes, NotificationService, PeerCertificate, Services, StoreApi, StoreService,
+    access_service, host_store_service, network_service, notification_service, services, store_service,
 };
 
 /// The components of a server.
@@ -98,6 +101,8 @@ pub struct Builder {
     pub store: Arc<dyn NixStore>,
     /// Signs the results of this node's builds with the node's key.
     pub signer: Arc<dyn Signer>,
+    pub git: Arc<dyn GitFetcher>,
+    pub logs: Arc<dyn BuildLogs>,
 }
 
 impl Server {

@@ -2,17 +2,20 @@
 
 mod access;
 mod bounded;
+mod build;
 mod cluster;
 pub(crate) mod console;
 mod data;
 mod deploy;
 mod deployment;
 pub(crate) mod failover;
+mod gitops;
 mod guest;
 mod host;
 mod join;
 mod monitoring;
 pub(crate) mod network;
+mod notification;
 mod peer;
 mod placement;
 mod secret;
@@ -31,9 +34,12 @@ use blixard_core::model::ClusterState;
 use blixard_proto::v1::access_service_server::AccessServiceServer;
 use blixard_proto::v1::audit_peer_service_server::AuditPeerServiceServer;
 use blixard_proto::v1::audit_service_server::AuditServiceServer;
+use blixard_proto::v1::build_service_server::BuildServiceServer;
 use blixard_proto::v1::cluster_service_server::ClusterServiceServer;
 use blixard_proto::v1::deploy_service_server::DeployServiceServer;
 use blixard_proto::v1::deployment_service_server::DeploymentServiceServer;
+use blixard_proto::v1::gitops_peer_service_server::GitopsPeerServiceServer;
+use blixard_proto::v1::gitops_service_server::GitopsServiceServer;
 use blixard_proto::v1::guest_service_server::GuestServiceServer;
 use blixard_proto::v1::host_service_server::HostServiceServer;
 use blixard_proto::v1::join_service_server::JoinServiceServer;
@@ -64,8 +70,11 @@ use crate::{Server, status};
 
 pub use bounded::Bounded;
 pub(crate) use cluster::admission_action;
+pub(crate) use deploy::LastBuilder;
 pub(crate) use guest::session_action;
 pub use monitoring::DownNodes;
+pub(crate) use monitoring::findings::Inspector;
+pub use notification::{NotificationService, notification_service};
 pub use peer::{CallingNode, PeerCertificate};
 pub(crate) use peer::{answer_rotation, certify, no_key};
 pub use store::{StoreApi, host_store_service, store_service};
@@ -83,9 +92,13 @@ pub struct Services {
     pub audit: Bounded<AuditServiceServer<AuditApi>>,
     /// The gRPC service from which other servers copy the audit log.
     pub audit_peer: Bounded<AuditPeerServiceServer<AuditPeerApi>>,
+    pub build: Bounded<BuildServiceServer<build::BuildApi>>,
     pub cluster: Bounded<ClusterServiceServer<cluster::ClusterApi>>,
     pub deploy: Bounded<DeployServiceServer<deploy::DeployApi>>,
     pub deployment: Bounded<DeploymentServiceServer<deployment::DeploymentApi>>,
+    pub gitops: Bounded<GitopsServiceServer<gitops::GitopsApi>>,
+    /// The gRPC service through which the leader has a builder poll a repository.
+    pub gitops_peer: Bounded<GitopsPeerServiceServer<gitops::GitopsApi>>,
     pub guest: Bounded<GuestServiceServer<guest::GuestApi>>,
     /// The gRPC service that host agents call.
     pub host: HostServiceServer<host::HostApi>,
@@ -135,7 +148,11 @@ pub type StoreService = Bounded<StoreServiceServer<StoreApi>>;
 pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn ConsoleAccess>) -> Services {
     let server = server.clone();
     let data = data::DataApi { server: server.clone(), hosts: Arc::clone(&consoles), tasks: builds.clone() };
+    let gitops = gitops::GitopsApi { server: server.clone(), builds: builds.clone() };
     Services {
+        build: Bounded(BuildServiceServer::new(build::BuildApi { server: server.clone() })),
+        gitops: Bounded(GitopsServiceServer::new(gitops.clone())),
+        gitops_peer: Bounded(GitopsPeerServiceServer::new(gitops)),
         access: access_service(&server, None),
         audit: Bounded(AuditServiceServer::new(AuditApi { server: server.clone() })),
         audit_peer: Bounded(AuditPeerServiceServer::new(AuditPeerApi { server: server.clone() })),

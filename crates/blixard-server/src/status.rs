@@ -3,6 +3,7 @@
 mod access;
 mod data;
 mod deploy;
+mod gitops;
 mod ingress;
 mod membership;
 mod network;
@@ -54,6 +55,7 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         Rejection::Access(rejection) => access::rejection(rejection),
         Rejection::Data(rejection) => data::rejection(rejection),
         Rejection::Ingress(rejection) => ingress::rejection(rejection),
+        Rejection::Gitops(rejection) => gitops::rejection(rejection),
         Rejection::Task(rejection) => task::rejection(rejection),
         Rejection::Rollout(rejection) => rollout::rejection(rejection),
         Rejection::Volume(rejection) => volume::rejection(rejection),

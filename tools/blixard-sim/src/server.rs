@@ -22,6 +22,7 @@ use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{ClusterState, EVENTS_KEPT, Role, Roles};
 use blixard_core::ports::Clock;
 use blixard_core::ports::consensus::SharedConsensus;
+use blixard_fakes::git::{FakeGit, FakeLogs};
 use blixard_pki::{ClusterKey, KeyFiles};
 use blixard_raft::RaftNode;
 use blixard_server::leader::leases::LeaseRequests;
@@ -113,7 +114,8 @@ fn builder(machine: &SimMachine, outside: &Outside) -> Option<Builder> {
     let (spool, evaluator, store) =
         (Arc::new(machine.nix()), Arc::new(machine.nix()), Arc::new(machine.nix()));
     let signer = Arc::new(FileSigner::open(&machine.dir(), outside).ok()?);
-    Some(Builder { spool, evaluator, store, signer })
+    let (git, logs) = (Arc::new(FakeGit::default()), Arc::new(FakeLogs::default()));
+    Some(Builder { spool, evaluator, store, signer, git, logs })
 }
 
 /// Starts a server's background tasks, as `blixardd` does.

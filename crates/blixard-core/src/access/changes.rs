@@ -6,6 +6,7 @@ use std::fmt::Display;
 use blixard_types::Sha256Hash;
 use blixard_types::text::count;
 
+use super::automation;
 use crate::model::ClusterState;
 use crate::model::access::{
     HostResource, Policy, QuotaResource, RateLimit, Tenant, TenantRole, User, UserName,
@@ -38,7 +39,7 @@ impl Policy {
     }
 }
 
-/// The lines of [`Policy::changes`], and those for the backup repositories and the ingress.
+/// The lines of [`Policy::changes`], and those for the keys that are stored apart.
 pub fn policy_changes(state: &ClusterState, new: &Policy) -> Vec<String> {
     let access = state.access_policy_after(new);
     let mut lines =
@@ -55,6 +56,10 @@ pub fn policy_changes(state: &ClusterState, new: &Policy) -> Vec<String> {
     lines.extend(diff("repository", &facts(&state.data.policy), &facts(&new.backups()), |_, facts| {
         facts.clone()
     }));
+    let old = state.gitops.iter().map(|(name, own)| (name.clone(), own.policy.clone())).collect();
+    lines.extend(diff("gitops", &old, &new.gitops, |_, own| automation::repository_facts(own)));
+    let old = state.receivers.iter().map(|(name, own)| (name.clone(), own.policy.clone())).collect();
+    lines.extend(diff("notifications", &old, &new.notifications, |_, own| automation::receiver_facts(own)));
     let (old, new) = (ingress_facts(&state.ingress.policy), ingress_facts(&new.ingress));
     lines.extend(diff("ingress", &old, &new, |_, facts| facts.clone()));
     lines
@@ -228,6 +233,7 @@ pub fn policy_warnings(state: &ClusterState, new: &Policy) -> Vec<String> {
              a user's `logins` names them; root on a server stays an admin";
     let mut warnings = backup_warnings(state, &new.backups());
     warnings.extend(ingress_warnings(state, new));
+    warnings.extend(automation::warnings(state, new));
     if state.access_policy_after(new).is_none() {
         return warnings;
     }

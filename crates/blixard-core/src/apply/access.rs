@@ -100,6 +100,8 @@ impl ClusterState {
         self.access.policy = self.access_policy_after(policy);
         self.set_backup_policy(policy.backups(), context);
         self.set_ingress_policy(&policy.ingress, context);
+        self.set_gitops_policy(&policy.gitops, context);
+        self.set_receivers(&policy.notifications);
         self.note(context, EventKind::PolicyApplied);
         let nodes: Vec<_> = self.nodes.iter().map(|(id, node)| (*id, node.name.clone())).collect();
         for (node, name) in nodes {

@@ -9,6 +9,7 @@ mod devices;
 mod discard;
 mod evaluation;
 mod event_history;
+mod gitops;
 mod host_policy;
 mod key_rotation;
 mod lifecycle;

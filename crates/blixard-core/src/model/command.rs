@@ -4,6 +4,7 @@
 //! the encoding.
 
 mod access;
+mod automation;
 mod data;
 mod fence;
 mod ingress;
@@ -31,6 +32,7 @@ use crate::model::{
 };
 use crate::time::UnixMillis;
 pub use access::AccessCommand;
+pub use automation::{AutomationCommand, GitopsControl, GitopsReport, GitopsRound};
 pub use data::{DataCommand, DataReport, Download, MoveRequest, OperationRequest, PhaseResult, PhaseStatus};
 pub use fence::FenceCommand;
 pub use ingress::IngressCommand;
@@ -157,6 +159,8 @@ pub enum Command {
     Data(DataCommand),
     /// A command that obtains or renews a certificate.
     Ingress(IngressCommand),
+    /// A command for GitOps, notifications or a failed build.
+    Automation(AutomationCommand),
     /// Boots the only VM of this deployment on a copy of its data, and deploys nothing. The outcome is `Begun`.
     Rehearse(Deploy),
     /// Carries the hash of the replicated state at an earlier log entry. A server whose own hash differs stops.
@@ -209,6 +213,11 @@ impl Command {
                 | DataCommand::EndClusterBackup(_),
             )
             | Self::Ingress(IngressCommand::Begin { .. } | IngressCommand::End { .. })
+            | Self::Automation(
+                AutomationCommand::Report { .. }
+                | AutomationCommand::Delivered { .. }
+                | AutomationCommand::DeliveryStatus { .. },
+            )
             | Self::CheckDigest { .. }
             | Self::AnnounceVersion { .. } => Caller::Cluster,
             Self::InitCluster { .. }
@@ -231,6 +240,7 @@ impl Command {
             | Self::Rollout(_)
             | Self::Data(_)
             | Self::Ingress(IngressCommand::Renew { .. })
+            | Self::Automation(AutomationCommand::Control { .. } | AutomationCommand::BuildFailed(_))
             | Self::Rehearse(_)
             | Self::Membership(_) => Caller::Caller,
         }

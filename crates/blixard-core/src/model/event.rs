@@ -3,14 +3,15 @@
 use std::collections::VecDeque;
 
 use blixard_types::{
-    Epoch, GenerationNumber, Incarnation, NodeId, NodeName, OperationId, Revision, SecretId, SnapshotName,
-    VmId, VolumeName,
+    Epoch, GenerationNumber, GitopsName, Incarnation, NodeId, NodeName, OperationId, ReceiverName, Revision,
+    SecretId, SnapshotName, VmId, VolumeName,
 };
 use serde::{Deserialize, Serialize};
 
 use super::{Desired, Eligibility, HealthStatus, Phase, Preemption, Roles, RolloutChange, TaskChange};
 use crate::model::access::UserName;
 use crate::model::data::{OperationPhase, OperationResult};
+use crate::model::gitops::GitopsChange;
 use crate::model::ingress::IngressChange;
 use crate::model::timings::LeaseTimings;
 use crate::model::{PortConflict, Principal};
@@ -170,6 +171,12 @@ pub enum EventKind {
     ClusterBackedUp { has_failed: bool },
     /// The domains or the certificates of a VM, or of its group, have changed.
     Ingress { vm: VmId, change: IngressChange },
+    /// A repository has a new commit, outcome or problem.
+    Gitops { name: GitopsName, change: GitopsChange },
+    /// The evaluation or the build of a deployment has failed.
+    BuildFailed { number: u64, reason: String },
+    /// A receiver has begun to fail, or accepts messages again.
+    Delivery { name: ReceiverName, error: Option<String> },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -265,6 +272,9 @@ impl EventKind {
             | Self::SecretDeleted { .. }
             | Self::PolicyApplied
             | Self::ClusterBackedUp { .. }
+            | Self::Gitops { .. }
+            | Self::BuildFailed { .. }
+            | Self::Delivery { .. }
             | Self::ApiTokenCreated { .. }
             | Self::ApiTokenRenewed { .. }
             | Self::ApiTokenRevoked { .. }

@@ -8,7 +8,8 @@ use blixard_types::spec::{Check, MovePolicy, OnPartition, VolumeKind};
 
 use super::ClusterState;
 use super::command::{
-    AccessCommand, AdmitNode, Command, NetworkCommand, RolloutCommand, SecretCommand, TaskCommand,
+    AccessCommand, AdmitNode, AutomationCommand, Command, NetworkCommand, RolloutCommand, SecretCommand,
+    TaskCommand,
 };
 use super::version::StateMachineVersion;
 use crate::model::command::{FenceCommand, MembershipCommand};
@@ -116,6 +117,9 @@ features! {
         TaskTimeout: "`timeoutMs`",
         TaskArguments: "`arguments`",
         JournalQueries: "reading a journal other than by one unit's name",
+        Gitops: "GitOps",
+        Notifications: "sending notifications",
+        FailedBuilds: "recording failed builds",
         Moves: "moving a VM with its volumes",
         Rbd: "a volume of the kind `rbd`",
         MoveKeys: "`placement.move` or `liveMigration`",
@@ -217,6 +221,14 @@ impl Command {
             Self::Fence(FenceCommand::Drain { moves_volumes: true, .. }) => Feature::Moves,
             Self::Data(_) | Self::Rehearse(_) => Feature::Operations,
             Self::Ingress(_) => Feature::Ingress,
+            Self::Automation(command) => command.feature(),
+            Self::Deploy(deploy) if deploy.rollout.gitops.is_some() => Feature::Gitops,
+            Self::Access(AccessCommand::ApplyPolicy { policy }) if !policy.gitops.is_empty() => {
+                Feature::Gitops
+            }
+            Self::Access(AccessCommand::ApplyPolicy { policy }) if !policy.notifications.is_empty() => {
+                Feature::Notifications
+            }
             Self::StaleEvaluation { .. } => Feature::StaleEvaluations,
             Self::CacheEvaluation(cached) if cached.vms.iter().any(|vm| !vm.rollout.routes.is_empty()) => {
                 Feature::Ingress
@@ -249,6 +261,16 @@ impl Command {
             Self::Rollout(_) => Feature::Rollouts,
             _ => return None,
         })
+    }
+}
+
+impl AutomationCommand {
+    pub(crate) const fn feature(&self) -> Feature {
+        match self {
+            Self::Control { .. } | Self::Report { .. } => Feature::Gitops,
+            Self::Delivered { .. } | Self::DeliveryStatus { .. } => Feature::Notifications,
+            Self::BuildFailed(_) => Feature::FailedBuilds,
+        }
     }
 }
 

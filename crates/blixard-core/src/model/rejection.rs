@@ -5,6 +5,7 @@
 
 mod access;
 mod data;
+mod gitops;
 mod ingress;
 mod membership;
 mod network;
@@ -21,6 +22,7 @@ use crate::model::{Principal, REQUESTS_MAX, Shortage, SourceId};
 
 pub use access::AccessRejection;
 pub use data::{DataRejection, Unmovable};
+pub use gitops::GitopsRejection;
 pub use ingress::IngressRejection;
 pub use membership::MembershipRejection;
 pub use network::NetworkRejection;
@@ -154,6 +156,8 @@ pub enum Rejection {
     Data(#[from] DataRejection),
     #[error(transparent)]
     Ingress(#[from] IngressRejection),
+    #[error(transparent)]
+    Gitops(#[from] GitopsRejection),
     #[error("the deployment is not signed by its builder")]
     NotSigned,
     #[error("the deployment is signed by node {node}, which is not a builder with a known key")]

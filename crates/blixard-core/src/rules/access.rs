@@ -13,12 +13,19 @@ use crate::model::rejection::AccessRejection;
 use crate::model::{ClusterState, Principal, StepPhase, first_name};
 
 impl ClusterState {
-    /// The access control that results from a policy. One that concerns only backups and the ingress does not turn it on.
+    /// The access control that results from a policy. One that concerns only other features does not turn it on.
     pub fn access_policy_after(&self, policy: &Policy) -> Option<Policy> {
-        let ingress = IngressPolicy::default();
-        let access = Policy { backup_repositories: BTreeMap::new(), backup: None, ingress, ..policy.clone() };
-        let concerns_others =
-            access != *policy || !self.data.policy.is_empty() || !self.ingress.policy.is_empty();
+        let access = Policy {
+            backup_repositories: BTreeMap::new(),
+            backup: None,
+            ingress: IngressPolicy::default(),
+            gitops: BTreeMap::new(),
+            notifications: BTreeMap::new(),
+            ..policy.clone()
+        };
+        let concerns_others = access != *policy
+            || !(self.data.policy.is_empty() && self.ingress.policy.is_empty())
+            || !(self.gitops.is_empty() && self.receivers.is_empty());
         let stays_off = self.access.policy.is_none() && concerns_others && access == Policy::default();
         (!stays_off).then_some(access)
     }
@@ -28,6 +35,8 @@ impl ClusterState {
         self.access.policy == self.access_policy_after(policy)
             && self.data.policy == policy.backups()
             && self.ingress.policy == policy.ingress
+            && self.gitops.iter().map(|(name, own)| (name, &own.policy)).eq(&policy.gitops)
+            && self.receivers.iter().map(|(name, own)| (name, &own.policy)).eq(&policy.notifications)
     }
 
     /// Whether a node needs an admin's approval to take this name, because rights come with it.

@@ -73,7 +73,7 @@ impl<'a> Interval<'a> {
                 available_bytes: volume.available_bytes,
             })
         });
-        HostUsageResponse { host: Some(host), vms, volumes: volumes.collect() }
+        HostUsageResponse { host: Some(host), vms, volumes: volumes.collect(), disks: Vec::new() }
     }
 }
 

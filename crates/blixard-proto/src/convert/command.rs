@@ -159,6 +159,7 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
         Command::Task(command) => task_to(command),
         Command::Rollout(command) => To::Rollout(encode_json("rollout", command)?),
         Command::Data(command) => To::Data(encode_json("data", command)?),
+        Command::Automation(command) => To::Automation(encode_json("automation", command)?),
         Command::Ingress(command) => To::Ingress(encode_json("ingress", command)?),
         Command::StaleEvaluation { stale, is_resolved } => {
             To::StaleEvaluation(encode_json("stale_evaluation", &(stale, is_resolved))?)
@@ -254,6 +255,7 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
         }
         From::Rollout(json) => Command::Rollout(decode_json("rollout", &json)?),
         From::Data(json) => Command::Data(decode_json("data", &json)?),
+        From::Automation(json) => Command::Automation(decode_json("automation", &json)?),
         From::Ingress(json) => Command::Ingress(decode_json("ingress", &json)?),
         From::StaleEvaluation(json) => {
             let (stale, is_resolved) = decode_json("stale_evaluation", &json)?;

@@ -132,6 +132,17 @@ fn base_view(event: &Event) -> v1::Event {
             let (kind, detail) = super::data::change_view(change);
             with(vm(kind, id), detail)
         }
+        EventKind::Gitops { name, change } => {
+            let (kind, detail) = super::gitops::change_view(change);
+            with(of(kind), if detail.is_empty() { name.to_string() } else { format!("{name}: {detail}") })
+        }
+        EventKind::BuildFailed { number, reason } => {
+            with(of("build-failed"), format!("build {number}: {reason}"))
+        }
+        EventKind::Delivery { name, error: Some(error) } => {
+            with(of("notification-failed"), format!("{name}: {error}"))
+        }
+        EventKind::Delivery { name, error: None } => with(of("notification-recovered"), name.to_string()),
         EventKind::ClusterBackedUp { has_failed: false } => of("cluster-backed-up"),
         EventKind::ClusterBackedUp { has_failed: true } => of("cluster-backup-failed"),
         EventKind::PolicyApplied => of("policy-applied"),

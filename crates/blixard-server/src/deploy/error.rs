@@ -25,6 +25,8 @@ pub(crate) enum DeployError {
     SourceHash { path: StorePath, found: Sha256Hash, locked: Sha256Hash },
     #[error(transparent)]
     Evaluate(#[from] EvaluateError),
+    #[error("cannot use the flake: {0}")]
+    Lock(String),
     #[error("the flake's `microvms` is empty")]
     NoVms,
     #[error("{}", describe(.0))]

@@ -63,6 +63,7 @@ impl Resolved {
             commit,
             protection: replicas::protection(&vms),
             routes: replicas::routes(&vms),
+            gitops: self.order.gitops.clone(),
         };
         // This comes before the expansion, which a small flake could otherwise use to allocate millions of VMs.
         size::check_count(replicas::count(&vms))?;

@@ -9,6 +9,7 @@ use blixard_core::model::signature::NodeKey;
 use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::ports::nix::{EvaluatedVm, FlakeEvaluator as _, NixStore as _};
 use blixard_core::ports::signer::Signer;
+use blixard_fakes::git::{FakeGit, FakeLogs};
 use blixard_fakes::nix::{FakeFlake, FakeNix, FakeVm, fake_store_path};
 use blixard_types::spec::Rollout;
 use blixard_types::{ClusterId, Spec};
@@ -45,6 +46,7 @@ impl Observer for Steps {
             Progress::Building { .. } => "building",
             Progress::Message(_) => "message",
             Progress::Committed(_) => "committed",
+            Progress::Failed { .. } => "failed",
         });
         Box::pin(async {})
     }
@@ -65,6 +67,7 @@ pub(super) fn order(source: LockedSource) -> Order {
         show_trace: false,
         uses_cache: true,
         is_preview: false,
+        gitops: None,
     }
 }
 
@@ -93,7 +96,9 @@ impl Scene {
             roles: [Role::Builder].into(),
         });
         log.append(Command::SetNodeKey { node, key: signer.key() });
-        let builder = Builder { spool: nix.clone(), evaluator: nix.clone(), store: nix.clone(), signer };
+        let (git, logs) = (Arc::new(FakeGit::default()), Arc::new(FakeLogs::default()));
+        let builder =
+            Builder { spool: nix.clone(), evaluator: nix.clone(), store: nix.clone(), signer, git, logs };
         let server =
             Server { builder: Some(builder), state: Arc::clone(&log.state_store), ..bench.server.clone() };
         Self { bench, server, nix, steps: Arc::default() }

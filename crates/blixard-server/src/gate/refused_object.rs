@@ -5,7 +5,7 @@ use std::time::Duration;
 use blixard_core::access::methods::Method;
 use blixard_proto::v1::{self, guest_input::Input};
 use blixard_proto::{secret_id, vm_id, volume_id};
-use blixard_types::NodeName;
+use blixard_types::{GitopsName, NodeName};
 use http_body_util::BodyExt as _;
 use prost::Message as _;
 use tonic::body::Body;
@@ -60,6 +60,10 @@ fn object(record: &Record, path: &str, message: &[u8]) -> Option<String> {
             let request = v1::SetAdmissionRequest::decode(message).ok()?;
             record.describe(admission_action(&request), "");
             node(&request.node)
+        }
+        "GitopsService/Sync" | "GitopsService/Pause" | "GitopsService/Resume" => {
+            let name: GitopsName = v1::ControlGitopsRequest::decode(message).ok()?.name.parse().ok()?;
+            Some(format!("repository {name}"))
         }
         "VmService/Restart" => vm(&v1::RestartVmRequest::decode(message).ok()?.vm),
         "OperationService/Move" => vm(&v1::MoveVmRequest::decode(message).ok()?.vm),

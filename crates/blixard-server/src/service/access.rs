@@ -69,6 +69,12 @@ impl AccessService for AccessApi {
             if policy.has_ingress_keys() {
                 status::require(state, Feature::Ingress)?;
             }
+            if !policy.gitops.is_empty() {
+                status::require(state, Feature::Gitops)?;
+            }
+            if !policy.notifications.is_empty() {
+                status::require(state, Feature::Notifications)?;
+            }
             if policy.has_renewal_keys() {
                 status::require(state, Feature::TokenRenewal)?;
             }

@@ -27,8 +27,8 @@ use self::diff::diff;
 use self::events::Call;
 pub(super) use self::events::redact;
 pub(super) use self::follow::follow;
-pub(super) use self::forward::LastBuilder;
-use self::forward::{builder_lost, on_behalf_of};
+pub(crate) use self::forward::LastBuilder;
+pub(super) use self::forward::{builder_lost, on_behalf_of};
 use super::{ResponseStream, answers};
 use crate::deploy::{Order, resolve};
 use crate::gate::Caller;
@@ -110,7 +110,7 @@ impl DeployService for DeployApi {
         caller.require_on(&vm, TenantRole::Viewer)?;
         // If no builder responds, this server still compares the specs and the sizes.
         if self.server.builder.is_none()
-            && let Ok((name, channel)) = self.remote_builder().await
+            && let Ok((name, channel)) = self.builders.find(&self.server).await
         {
             let mut client = DeployServiceClient::new(channel).max_decoding_message_size(EVENT_MAX);
             let response = client.diff(on_behalf_of(caller.principal(), request)).await;
@@ -128,7 +128,7 @@ impl DeployService for DeployApi {
         let caller = self.server.caller(&request)?;
         let (parts, by) = self.server.with_principal(request)?;
         if self.server.builder.is_none() {
-            let (name, channel) = self.remote_builder().await?;
+            let (name, channel) = self.builders.find(&self.server).await?;
             let failed = move |status: Status| builder_lost(&name, status);
             // If the caller's upload stream fails, the forwarded stream just ends. The builder notices the missing end
             // marker.
@@ -214,5 +214,6 @@ fn order(server: &Server, request: DeployRequest, effect: &Effect, caller: &Call
         show_trace: request.show_trace,
         uses_cache: !request.no_eval_cache,
         is_preview: matches!(effect, Effect::DryRun | Effect::Plan | Effect::Rehearse),
+        gitops: None,
     })
 }

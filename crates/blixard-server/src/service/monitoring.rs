@@ -4,6 +4,7 @@
 //! copy of the state, so no method needs a quorum.
 
 mod events;
+pub(super) mod findings;
 mod groups;
 mod health;
 mod liveness;

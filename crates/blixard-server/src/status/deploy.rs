@@ -22,6 +22,10 @@ pub(crate) fn deploy(error: &DeployError, caller: &Caller) -> Status {
             hinted(Code::FailedPrecondition, "run `blixard deploy` again to upload the missing path")
         }
         DeployError::SourceHash { .. } => Status::failed_precondition(text),
+        DeployError::Lock(_) => hinted(
+            Code::InvalidArgument,
+            "run `nix flake lock` in a checkout, and commit flake.nix and flake.lock",
+        ),
         DeployError::NoVms => hinted(
             Code::InvalidArgument,
             "define at least one `microvms.<name>` output (the README has an example); to remove the last VM, run \

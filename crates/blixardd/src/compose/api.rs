@@ -10,7 +10,7 @@ use blixard_proto::v1::host_service_server::HostServiceServer;
 use blixard_proto::v1::join_service_server::{JoinService, JoinServiceServer};
 use blixard_proto::v1::local_service_server::LocalServiceServer;
 use blixard_raft::RaftNode;
-use blixard_server::{Gate, Listener, Server, Services, StoreService};
+use blixard_server::{Gate, Listener, NotificationService, Server, Services, StoreService};
 use blixard_systemd::Journalctl;
 use blixard_transport::socket_listener::incoming;
 use blixard_types::NodeAddress;
@@ -38,6 +38,7 @@ pub(super) struct Apis {
     pub(super) standard: Routes,
     pub(super) services: Services,
     pub(super) stores: StoreService,
+    pub(super) notifications: NotificationService,
     pub(super) agent: Option<Host>,
     pub(super) state_dir: PathBuf,
     pub(super) usage: UsageService,
@@ -47,7 +48,7 @@ pub(super) struct Apis {
 impl Apis {
     /// The services for users that every listener has.
     fn for_users(&self) -> Routes {
-        let Self { standard, services, stores, .. } = self.clone();
+        let Self { standard, services, stores, notifications, .. } = self.clone();
         standard
             .add_service(services.vm)
             .add_service(services.guest)
@@ -59,6 +60,9 @@ impl Apis {
             .add_service(services.placement)
             .add_service(services.deploy)
             .add_service(services.deployment)
+            .add_service(services.build)
+            .add_service(services.gitops)
+            .add_service(notifications)
             .add_service(services.cluster)
             .add_service(services.secret)
             .add_service(services.task)
@@ -130,6 +134,7 @@ pub(super) async fn cluster(
         .add_service(services.peer)
         .add_service(services.secret_peer)
         .add_service(services.audit_peer)
+        .add_service(services.gitops_peer)
         .add_service(services.operation_peer)
         .add_service(InterceptedService::new(operations.service(), servers_only.clone()))
         .add_service(operations.move_service())

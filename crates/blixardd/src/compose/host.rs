@@ -9,13 +9,16 @@ use blixard_host::{Host, console, guest, import};
 use blixard_pki::KeyFiles;
 use blixard_proto::v1::access_service_server::AccessServiceServer;
 use blixard_proto::v1::audit_service_server::AuditServiceServer;
+use blixard_proto::v1::build_service_server::BuildServiceServer;
 use blixard_proto::v1::cluster_service_server::ClusterServiceServer;
 use blixard_proto::v1::deploy_service_server::DeployServiceServer;
 use blixard_proto::v1::deployment_service_server::DeploymentServiceServer;
+use blixard_proto::v1::gitops_service_server::GitopsServiceServer;
 use blixard_proto::v1::guest_service_server::GuestServiceServer;
 use blixard_proto::v1::local_service_server::LocalServiceServer;
 use blixard_proto::v1::monitoring_service_server::MonitoringServiceServer;
 use blixard_proto::v1::network_service_server::NetworkServiceServer;
+use blixard_proto::v1::notification_service_server::NotificationServiceServer;
 use blixard_proto::v1::operation_service_server::OperationServiceServer;
 use blixard_proto::v1::placement_service_server::PlacementServiceServer;
 use blixard_proto::v1::secret_service_server::SecretServiceServer;
@@ -171,6 +174,9 @@ async fn local(
         .add_service(Forwarded::<PlacementServiceServer<()>>::to(servers))
         .add_service(Forwarded::<DeployServiceServer<()>>::to(servers))
         .add_service(Forwarded::<DeploymentServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<BuildServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<GitopsServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<NotificationServiceServer<()>>::to(servers))
         .add_service(Forwarded::<ClusterServiceServer<()>>::to(servers))
         .add_service(Forwarded::<SecretServiceServer<()>>::to(servers))
         .add_service(Forwarded::<TaskServiceServer<()>>::to(servers))

@@ -1,9 +1,10 @@
-//! Assembles the programs of the ingress.
+//! Assembles the programs of the ingress and of notifications.
 
 use std::sync::Arc;
 
 use blixard_core::ports::ingress::{AcmeClient, Proxy};
-use blixard_network::{HaProxy, Lego};
+use blixard_core::ports::webhook::Webhook;
+use blixard_network::{Curl, HaProxy, Lego};
 use blixard_systemd::{Systemd, UNIT_PATH};
 
 use super::nix::sandbox;
@@ -22,4 +23,8 @@ pub(super) async fn proxy(config: &Config, systemd: &Arc<Systemd>) -> Option<Arc
 
 pub(super) fn acme_client(config: &Config, systemd: &Systemd) -> Arc<dyn AcmeClient> {
     Arc::new(Lego::new(Arc::new(sandbox(config, systemd, None)), std::env::var("PATH").unwrap_or_default()))
+}
+
+pub(super) fn webhook(config: &Config, systemd: &Systemd) -> Arc<dyn Webhook> {
+    Arc::new(Curl::new(Arc::new(sandbox(config, systemd, None)), std::env::var("PATH").unwrap_or_default()))
 }

@@ -43,12 +43,13 @@ impl<'a> NodeMetrics<'a> {
     ) -> Self {
         let (meter, clock) = (Arc::new(KernelMeter::default()), Arc::new(SystemClock));
         let units = Arc::new(MeteredUnits::new(systemd.clone(), clock.clone()));
-        let usage = Arc::new(UsageMonitor::new(meter.clone(), units.clone(), clock));
         let directories = vec![
             ("store", STORE_DIR.to_owned()),
             ("data", config.storage.data_dir.display().to_string()),
             ("state", config.host.state_dir.display().to_string()),
         ];
+        let paths = directories.iter().map(|(_, path)| path.clone()).collect();
+        let usage = Arc::new(UsageMonitor::new(meter.clone(), units.clone(), clock).with_directories(paths));
         let mut sources = Sources::new(name.clone());
         sources.local = vec![
             Arc::new(DaemonSource(Arc::clone(keyring))),

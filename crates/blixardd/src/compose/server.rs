@@ -5,7 +5,7 @@ use std::sync::Arc;
 use blixard_closure::{ClosureServer, FileSigner};
 use blixard_core::cluster::directory::Directory;
 use blixard_core::model::Role;
-use blixard_nix::NixCli;
+use blixard_nix::{LogFiles, NixCli};
 use blixard_pki::KeyFiles;
 use blixard_raft::{NodeStopped, RaftNode};
 use blixard_server::roots::BuildsInFlight;
@@ -98,6 +98,7 @@ async fn serve(
         ClusterAccess { node, socket: config.api.socket.clone(), log: Arc::clone(&server.log), mesh };
     let builds = BuildsInFlight::default();
     let (hosts, acme) = (Arc::new(access.clone()), super::ingress::acme_client(config, &systemd));
+    let webhook = super::ingress::webhook(config, &systemd);
     let made = Services {
         network: blixard_server::network_service(&server, hosts.clone(), Some(Arc::clone(&acme))),
         access: access_service(&server, config.token_address()),
@@ -125,6 +126,7 @@ async fn serve(
         standard: standard_services::create(Arc::clone(&server.consensus))?,
         services: made,
         stores: store_service(&server, nix.clone()),
+        notifications: blixard_server::notification_service(&server, Arc::clone(&webhook)),
         agent: host.clone(),
         state_dir: config.host.state_dir.clone(),
         usage: metrics.usage_service(),
@@ -165,12 +167,12 @@ async fn serve(
         lease_requests,
         config.fencing.timings(),
     )));
-    spawn_duties(&mut parts, &server);
-    parts.spawn(background(leader::certificates::run(server.clone(), hosts, acme)));
+    spawn_duties(&mut parts, &server, &builds);
+    parts.spawn(background(leader::certificates::run(server.clone(), hosts.clone(), acme)));
+    parts.spawn(background(leader::notifications::run(server.clone(), hosts, webhook)));
     parts.spawn(background(leader::retention::run(server.clone(), config.storage.keep_generations)));
     parts.spawn(background(auto_gc::run(nix.clone(), nix.clone(), config.storage.gc_below_bytes())));
     parts.spawn(background(bootstrap::announce(server.clone(), name, roles)));
-    parts.spawn(background(blixard_server::check_evaluations(server.clone())));
     // The task that removes unneeded GC roots returns immediately on a node that is not a builder, which must not stop
     // the daemon.
     parts.spawn(background(roots::run(server, builds)));
@@ -183,7 +185,7 @@ async fn serve(
 }
 
 /// Starts the tasks that depend only on the server.
-fn spawn_duties(parts: &mut JoinSet<Result<(), RunError>>, server: &Server) {
+fn spawn_duties(parts: &mut JoinSet<Result<(), RunError>>, server: &Server, builds: &BuildsInFlight) {
     parts.spawn(run_until_stopped(leader::run(server.clone())));
     parts.spawn(run_until_stopped(leader::members::run(server.clone())));
     parts.spawn(run_until_stopped(leader::digest_check::run(server.clone())));
@@ -192,6 +194,8 @@ fn spawn_duties(parts: &mut JoinSet<Result<(), RunError>>, server: &Server) {
     parts.spawn(run_until_stopped(stopped(Arc::clone(&server.log))));
     parts.spawn(background(run_certificate_renewal(server.clone())));
     parts.spawn(background(fetch_authority(server.clone())));
+    parts.spawn(background(leader::gitops::run(server.clone(), builds.clone())));
+    parts.spawn(background(blixard_server::check_evaluations(server.clone())));
 }
 
 fn make_server(
@@ -204,7 +208,9 @@ fn make_server(
     let &Opened { raft, node, .. } = opened;
     let peers = Arc::new(MeshChannels(opened.mesh.clone()));
     let (spool, evaluator, store) = (nix.clone(), nix.clone(), nix.clone());
-    let builder = Builder { spool, evaluator, store, signer: signer.clone() };
+    let (git, logs) =
+        (Arc::new(nix.git()), Arc::new(LogFiles(config.storage.data_dir.join("failed-builds"))));
+    let builder = Builder { spool, evaluator, store, signer: signer.clone(), git, logs };
     let log: Arc<RaftNode> = Arc::new(raft.clone());
     let data_dir = &config.storage.data_dir;
     let dir = data_dir.join("audit");

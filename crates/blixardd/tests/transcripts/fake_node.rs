@@ -20,9 +20,12 @@ use blixard_core::model::timings::Profile;
 use blixard_core::model::{Role, Roles};
 use blixard_core::ports::consensus::{Consensus as _, SharedConsensus};
 use blixard_core::ports::{BoxFuture, Clock as _};
+use blixard_fakes::git::FakeGit;
 use blixard_fakes::nix::FakeNix;
 use blixard_fakes::units::FakeProgram;
+use blixard_fakes::webhook::FakeWebhook;
 use blixard_network::Lego;
+use blixard_nix::LogFiles;
 use blixard_pki::KeyFiles;
 use blixard_raft::{RaftNode, RaftOptions};
 use blixard_server::roots::{self, BuildsInFlight};
@@ -49,6 +52,8 @@ pub(crate) struct FakeNode {
     gate: Gate,
     routes: Routes,
     nix: FakeNix,
+    git: Arc<FakeGit>,
+    webhook: Arc<FakeWebhook>,
     hosts: BTreeMap<NodeId, FakeHost>,
 }
 
@@ -70,7 +75,10 @@ impl FakeNode {
         raft.raft_statuses().any(|status| std::future::ready(status.leads())).await;
         let log: SharedConsensus = raft.clone();
         let (leases, lease_requests) = LeaseManagerHandle::new();
+        let (git, webhook) = (Arc::new(FakeGit::default()), Arc::new(FakeWebhook::default()));
         let builder = Builder {
+            git: git.clone(),
+            logs: Arc::new(LogFiles(dir.join("failed-builds"))),
             spool: Arc::new(nix.clone()),
             evaluator: Arc::new(flakes::Evaluator(nix.clone())),
             store: Arc::new(nix.clone()),
@@ -98,8 +106,8 @@ impl FakeNode {
         bootstrap::announce(server.clone(), name, roles).await;
         // No lease may expire because the machine is busy.
         tokio::spawn(leader::leases::run(server.clone(), lease_requests, Some(Profile::Relaxed.timings())));
-        let (gate, routes) = (Gate::new(server.clone()), start_services(&server));
-        let mut node = Self { server, gate, routes, nix, hosts: BTreeMap::new() };
+        let (gate, routes) = (Gate::new(server.clone()), start_services(&server, webhook.clone()));
+        let mut node = Self { server, gate, routes, nix, git, webhook, hosts: BTreeMap::new() };
         let mut alice = Extensions::new();
         alice.insert(LocalUser(1000));
         alice.insert(LocalLogin("alice".to_owned()));
@@ -160,6 +168,14 @@ impl FakeNode {
                 first.journal.print(&RunUnitName::of(&vm(name)), SystemClock.wall(), &text.join(" "));
             }
             ["console", name] => first.serve_console(&vm(name)),
+            [verb @ ("push" | "force-push"), digit, ref json @ ..] => {
+                self.git.push(
+                    digit.parse().unwrap(),
+                    flakes::commit(&self.nix, &json.join(" ")),
+                    verb != "push",
+                );
+            }
+            ["messages"] => return self.webhook.take().concat(),
             ["units", name] => return self.hosts[&node(name)].running().await,
             _ => panic!("unknown control: {words:?}"),
         }
@@ -168,12 +184,14 @@ impl FakeNode {
 }
 
 /// Starts the server's tasks, and returns its services.
-fn start_services(server: &Server) -> Routes {
+fn start_services(server: &Server, webhook: Arc<FakeWebhook>) -> Routes {
     let (builds, hosts) = (BuildsInFlight::default(), Arc::new(Sockets(FIRST)));
     let acme = Arc::new(Lego::new(Arc::new(programs::MountNamespaces), std::env::var("PATH").unwrap()));
     tokio::spawn(leader::run(server.clone()));
     tokio::spawn(leader::members::run(server.clone()));
     tokio::spawn(leader::certificates::run(server.clone(), hosts.clone(), acme.clone()));
+    tokio::spawn(leader::gitops::run(server.clone(), builds.clone()));
+    tokio::spawn(leader::notifications::run(server.clone(), hosts.clone(), webhook.clone()));
     tokio::spawn(leader::retention::run(server.clone(), 10));
     tokio::spawn(blixard_server::follow_cluster_key(server.clone()));
     tokio::spawn(blixard_server::follow_audit(server.clone()));
@@ -182,6 +200,9 @@ fn start_services(server: &Server) -> Routes {
     let services = Services { network, ..blixard_server::services(server, builds, hosts) };
     Routes::new(services.access)
         .add_service(services.audit)
+        .add_service(services.build)
+        .add_service(services.gitops)
+        .add_service(blixard_server::notification_service(server, webhook))
         .add_service(services.cluster)
         .add_service(services.deploy)
         .add_service(services.deployment)

@@ -152,6 +152,7 @@ impl ClusterState {
                 self.note_rollout(id, RolloutChange::Queued, context);
             }
         }
+        self.pause_after_rollback(number, &deployment, context);
         self.rollouts.deployments.insert(number, deployment);
         self.drop_old_deployments();
         if waits {
@@ -198,5 +199,6 @@ impl ClusterState {
             (deployment.end, deployment.paused) = (Some(DeploymentEnd { at: context.at, result }), false);
         }
         self.settle_retiring(number, context);
+        self.settle_attempts(context);
     }
 }

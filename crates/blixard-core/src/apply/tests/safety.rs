@@ -202,7 +202,7 @@ impl Oracle {
                 }
             }
             Command::Deploy(_) => self.deployed(outcome, after),
-            Command::Data(_) | Command::Rehearse(_) | Command::Ingress(_) => {
+            Command::Data(_) | Command::Rehearse(_) | Command::Ingress(_) | Command::Automation(_) => {
                 unreachable!("no such command is generated")
             }
             Command::Membership(command) => self.joined(command, outcome),

@@ -50,6 +50,13 @@ impl Grants {
         self.admin || self.roles.get(tenant).is_some_and(|held| *held >= role)
     }
 
+    /// Whether the caller has at least this role in every tenant to which `other` can deploy.
+    pub fn covers(&self, other: &Self, role: TenantRole) -> bool {
+        let mut tenants = other.roles.iter().filter(|(_, held)| **held == TenantRole::Deployer).peekable();
+        self.admin
+            || !other.admin && tenants.peek().is_some() && tenants.all(|(tenant, _)| self.has(tenant, role))
+    }
+
     /// Whether the caller has at least this role in some tenant.
     pub fn has_anywhere(&self, role: TenantRole) -> bool {
         self.admin || self.roles.values().any(|held| *held >= role)

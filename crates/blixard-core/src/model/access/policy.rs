@@ -4,18 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
 use blixard_types::text::one_line;
-use blixard_types::{NodeName, TenantName};
+use blixard_types::{GitopsName, NodeName, ReceiverName, TenantName};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{Allow, NodePolicy, Quota, TenantRole, UserName, number};
 use crate::model::data::{BackupPolicy, CLUSTER_TENANT, ClusterBackup, Repositories};
+use crate::model::gitops::{GitopsPolicy, REPOSITORIES_MAX};
 use crate::model::ingress::IngressPolicy;
+use crate::model::notification::{RECEIVERS_MAX, ReceiverPolicy};
 
 /// Maximum size of a policy's canonical JSON. It fits a few thousand users, and one Raft log entry.
 pub const POLICY_MAX_BYTES: usize = 512 << 10;
 
-/// The tenants, users, nodes, rate limit, backup repositories and certificates of a cluster.
+/// The tenants, users, nodes, rate limit, repositories, certificates and notifications of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default, expecting = "an attribute set")]
 pub struct Policy {
@@ -31,7 +33,7 @@ pub struct Policy {
     /// state machine version 10.
     #[serde(deserialize_with = "number::token_lifetime", skip_serializing_if = "Option::is_none")]
     pub token_renewal_limit_ms: Option<u64>,
-    /// Each tenant's repositories, which need no declared tenant. Like `backup` and `ingress`, they require state machine
+    /// Each tenant's repositories, which need no declared tenant. Like the following keys, they require state machine
     /// version 10, and are stored apart from the rest.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub backup_repositories: Repositories,
@@ -39,6 +41,10 @@ pub struct Policy {
     pub backup: Option<ClusterBackup>,
     #[serde(skip_serializing_if = "IngressPolicy::is_empty")]
     pub ingress: IngressPolicy,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub gitops: BTreeMap<GitopsName, GitopsPolicy>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub notifications: BTreeMap<ReceiverName, ReceiverPolicy>,
 }
 
 /// The limits of a declared tenant. They apply to every deployer, including admins.
@@ -180,8 +186,37 @@ impl Policy {
         self.ingress
             .validate()
             .map_err(|(key, problem)| PolicyError::at(&format!("ingress.{key}"), problem))?;
+        if self.notifications.len() > RECEIVERS_MAX {
+            return Err(PolicyError::at("notifications", format!("the limit is {RECEIVERS_MAX} entries")));
+        }
+        self.validate_gitops()?;
         self.validate_nodes()?;
         self.validate_logins()
+    }
+
+    fn validate_gitops(&self) -> Result<(), PolicyError> {
+        if self.gitops.len() > REPOSITORIES_MAX {
+            return Err(PolicyError::at("gitops", format!("the limit is {REPOSITORIES_MAX} entries")));
+        }
+        let mut locations = BTreeMap::new();
+        for (name, repository) in &self.gitops {
+            let invalid = |key, problem: &str| Err(PolicyError::at(&format!("gitops.{name}.{key}"), problem));
+            if let Some((key, problem)) = repository.problem() {
+                return invalid(key, problem);
+            }
+            let user = repository.user;
+            let deploys =
+                |own: &User| own.admin || own.roles.values().any(|role| *role == TenantRole::Deployer);
+            if user != UserName::ADMIN && !self.users.get(&user).is_some_and(deploys) {
+                let fix =
+                    format!("add `users.{user}.roles.TENANT = \"deployer\";`, or choose the built-in admin");
+                return invalid("user", &format!("user {user} cannot deploy; {fix}"));
+            }
+            if let Some(other) = locations.insert(repository.location(), name) {
+                return invalid("url", &format!("gitops.{other} has the same URL, branch and directory"));
+            }
+        }
+        Ok(())
     }
 
     fn validate_logins(&self) -> Result<(), PolicyError> {

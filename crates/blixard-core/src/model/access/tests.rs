@@ -55,7 +55,7 @@ fn error_names_key_and_problem() {
     let errors = invalid.map(|json| Policy::parse(json).unwrap_err().to_string());
     insta::assert_snapshot!(errors.join("\n"), @r#"
     blixard.cluster: expected an attribute set
-    blixard.cluster.user: unknown field `user`, expected one of `tenants`, `users`, `nodes`, `rateLimit`, `tokenRenewalLimitMs`, `backupRepositories`, `backup`, `ingress`
+    blixard.cluster.user: unknown field `user`, expected one of `tenants`, `users`, `nodes`, `rateLimit`, `tokenRenewalLimitMs`, `backupRepositories`, `backup`, `ingress`, `gitops`, `notifications`
     blixard.cluster.tokenRenewalLimitMs: expected at most 5 years, in milliseconds or as a duration such as "365d", got "6years"
     blixard.cluster.tenants.Shop: the tenant name "Shop" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
     blixard.cluster.tenants.shop: invalid type: boolean `true`, expected an attribute set

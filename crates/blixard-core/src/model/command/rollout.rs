@@ -22,6 +22,9 @@ pub struct DeployRollout {
     /// The domains and other settings of the ports, by the same names. Needs state machine version 10.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub routes: BTreeMap<VmId, Routes>,
+    /// The attempt of a repository that the deployment belongs to. Needs state machine version 10.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gitops: Option<super::GitopsRound>,
 }
 
 /// A command that advances, controls or undoes a deployment.

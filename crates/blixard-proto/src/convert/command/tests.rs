@@ -300,6 +300,10 @@ fn version_10_commands(others: &[Command]) -> Vec<Command> {
     let others = [
         Command::Data(failed),
         Command::Ingress(renew),
+        Command::Automation(blixard_core::model::command::AutomationCommand::Control {
+            name: "infra".parse().unwrap(),
+            control: blixard_core::model::command::GitopsControl::Pause,
+        }),
         Command::StaleEvaluation { stale, is_resolved: true },
     ];
     deploys.cloned().map(Command::Rehearse).chain(others).collect()
@@ -335,6 +339,7 @@ fn kind(command: &Command) -> usize {
         Command::Data(_) => 1200,
         Command::Rehearse(_) => 1201,
         Command::Ingress(_) => 1300,
+        Command::Automation(_) => 1500,
         Command::StaleEvaluation { .. } => 1400,
         Command::Fence(_) => 18,
         Command::MoveVm { .. } => 19,
@@ -361,7 +366,7 @@ fn kind(command: &Command) -> usize {
 fn every_command_round_trips() {
     let commands = commands();
     let kinds: std::collections::BTreeSet<_> = commands.iter().map(kind).collect();
-    assert_eq!(kinds.len(), 40);
+    assert_eq!(kinds.len(), 41);
     for command in commands {
         let envelope = envelope(command);
         let bytes = encode_envelope(&envelope).unwrap();

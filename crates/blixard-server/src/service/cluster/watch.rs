@@ -1,6 +1,7 @@
 //! Streams events in order, starting after a revision. Events are part of the replicated state, so a watcher can resume
 //! on another server without gaps or duplicates.
 
+use blixard_core::model::access::TenantRole;
 use blixard_core::model::{self, ClusterState, Compacted};
 use blixard_proto::event_view;
 use blixard_proto::v1::watch_response::Answer;
@@ -9,6 +10,8 @@ use blixard_types::{Incarnation, Revision};
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use crate::deploy::failure::failed_build_at;
+use crate::service::{build, gitops};
 use crate::{Caller, Server};
 
 /// Number of cluster events read per batch, while holding the lock that blocks `apply`.
@@ -159,6 +162,16 @@ fn batch<'a>(
 pub(in crate::service) fn visible(state: &ClusterState, caller: &Caller, event: Event) -> Option<Event> {
     if caller.grants().admin {
         return Some(event);
+    }
+    if event.kind == "build-failed" {
+        let build =
+            state.failed_builds.get(&failed_build_at(state, blixard_types::Revision(event.revision))?)?;
+        return build::may_read(state, caller, build, TenantRole::Viewer).then_some(event);
+    }
+    if event.kind.starts_with("gitops-") {
+        let tracker = state.gitops.get(&event.detail.split(':').next()?.parse().ok()?)?;
+        let detail = gitops::sees(state, caller, tracker).then(|| caller.redact(state, &event.detail))?;
+        return Some(Event { detail, ..event });
     }
     let object = if event.kind.starts_with("secret-") { &event.detail } else { &event.vm };
     let detail = if let Some((tenant, _)) = object.split_once('/') {

@@ -76,6 +76,10 @@ impl Observer for Call {
                 Event::Building(deploy_event::Building { done: 0, expected: runners as u64 })
             }
             Progress::Message(text) => Event::Message(Message { text }),
+            Progress::Failed { has_more: false, .. } => return Box::pin(async {}),
+            Progress::Failed { build, .. } => {
+                Event::Message(Message { text: format!("the log is kept: `blixard build log {build}`") })
+            }
             Progress::Committed(committed) => return Box::pin(self.emit_committed(committed)),
         };
         Box::pin(emit(&self.events, event))

@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 use super::{DeployApi, EVENT_MAX, Effect};
 use crate::gate::Caller;
 use crate::service::ResponseStream;
-use crate::status;
+use crate::{Server, status};
 
 /// Timeout for probing another builder. A probe takes about a millisecond within a data centre.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,7 +29,7 @@ const PREFERRED_PROBES: u32 = 3;
 
 /// The builder node that the last deployment request was forwarded to.
 #[derive(Debug, Clone, Default)]
-pub(in crate::service) struct LastBuilder(Arc<Mutex<Option<NodeId>>>);
+pub(crate) struct LastBuilder(Arc<Mutex<Option<NodeId>>>);
 
 impl LastBuilder {
     fn last(&self) -> MutexGuard<'_, Option<NodeId>> {
@@ -47,7 +47,7 @@ impl DeployApi {
         effect: Effect,
     ) -> Result<Response<ResponseStream<DeployEvent>>, Status> {
         let by = caller.principal();
-        let (name, channel) = self.remote_builder().await?;
+        let (name, channel) = self.builders.find(&self.server).await?;
         caller.delegate();
         let failed = move |status: Status| builder_lost(&name, status);
         let mut client = DeployServiceClient::new(channel).max_decoding_message_size(EVENT_MAX);
@@ -63,26 +63,28 @@ impl DeployApi {
         let events = events.into_inner().map(move |event| event.map_err(&failed));
         Ok(Response::new(Box::pin(events)))
     }
+}
 
+impl LastBuilder {
     /// Returns the first builder node that responds. Prefers the builder that was used last, so that an upload and its
     /// deployment reach the same builder.
-    pub(super) async fn remote_builder(&self) -> Result<(NodeName, Channel), Status> {
-        self.server.linearize().await?;
-        let last = *self.builders.last();
-        let builders = self.server.state.read(|state| builders(state, self.server.node, last));
+    pub(crate) async fn find(&self, server: &Server) -> Result<(NodeName, Channel), Status> {
+        server.linearize().await?;
+        let last = *self.last();
+        let builders = server.state.read(|state| builders(state, server.node, last));
         let mut failures = Vec::new();
         for (node, name) in builders {
             // The previously used builder may hold the caller's uploaded sources, so do not switch to another builder
             // after only a short stall.
-            let mut probed = self.probe(node).await;
+            let mut probed = probe(server, node).await;
             for _ in 1..PREFERRED_PROBES {
                 if probed.is_err() && failures.is_empty() {
-                    probed = self.probe(node).await;
+                    probed = probe(server, node).await;
                 }
             }
             match probed {
                 Ok(channel) => {
-                    *self.builders.last() = Some(node);
+                    *self.last() = Some(node);
                     return Ok((name, channel));
                 }
                 Err(reason) => failures.push(format!("{name}: {reason}")),
@@ -95,20 +97,20 @@ impl DeployApi {
         let status = Status::unavailable(format!("no builder responds: {}", failures.join("; ")));
         Err(with_hint(status, "run `systemctl status blixardd` on the builders"))
     }
+}
 
-    async fn probe(&self, node: NodeId) -> Result<Channel, String> {
-        let text = |status: Status| status::first_line(&status);
-        let channel = self.server.peers.bulk_channel(node).await.map_err(text)?;
-        let mut client = PeerServiceClient::new(channel.clone());
-        match timeout(PROBE_TIMEOUT, client.leader(LeaderRequest {})).await {
-            Ok(answer) => answer.map(|_| channel).map_err(text),
-            Err(_) => Err("the request timed out".to_owned()),
-        }
+async fn probe(server: &Server, node: NodeId) -> Result<Channel, String> {
+    let text = |status: Status| status::first_line(&status);
+    let channel = server.peers.bulk_channel(node).await.map_err(text)?;
+    let mut client = PeerServiceClient::new(channel.clone());
+    match timeout(PROBE_TIMEOUT, client.leader(LeaderRequest {})).await {
+        Ok(answer) => answer.map(|_| channel).map_err(text),
+        Err(_) => Err("the request timed out".to_owned()),
     }
 }
 
 /// A request that names its original caller, so that the builder checks that caller's roles instead of this server's.
-pub(super) fn on_behalf_of<T>(by: Option<Principal>, message: T) -> Request<T> {
+pub(in crate::service) fn on_behalf_of<T>(by: Option<Principal>, message: T) -> Request<T> {
     let mut request = Request::new(message);
     if let Some(by) = by.and_then(principal_value) {
         request.metadata_mut().insert(PRINCIPAL, by);
@@ -118,7 +120,7 @@ pub(super) fn on_behalf_of<T>(by: Option<Principal>, message: T) -> Request<T> {
 
 /// Converts the error of a call that was forwarded to a builder node. Passes on the builder's own errors, and reports
 /// transport errors as a lost connection.
-pub(super) fn builder_lost(builder: &NodeName, status: Status) -> Status {
+pub(in crate::service) fn builder_lost(builder: &NodeName, status: Status) -> Status {
     if status::is_remote(&status) {
         return status;
     }

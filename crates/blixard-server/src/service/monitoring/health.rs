@@ -5,18 +5,19 @@ use std::cmp::Reverse;
 
 use blixard_core::frozen::rollout;
 use blixard_core::model::data::OperationPhase;
-use blixard_core::model::{Deployment, FlakeIdentity, Node};
+use blixard_core::model::gitops::Tracker;
+use blixard_core::model::{ClusterState, Deployment, DeploymentKind, FlakeIdentity, Node};
 use blixard_core::network::map::NetworkMap;
 use blixard_proto::v1::problem::Subject;
 use blixard_proto::v1::{
-    BackupHealth, ClusterHealth, ClusterHealthRequest, DeploymentRecord, DeploymentStatus, Problem, Severity,
-    VmStatus,
+    BackupHealth, ClusterHealth, ClusterHealthRequest, DeploymentRecord, DeploymentStatus, GitopsRepository,
+    GitopsStatus, Problem, Severity, VmStatus,
 };
 use blixard_proto::{backup_status_view, certificate_problem, ingress_problems};
 use blixard_types::NodeId;
 
 use super::view::{Allocations, ClusterView, VmRow, is_lost};
-use crate::service::deployment;
+use crate::service::{deployment, gitops};
 
 const PROBLEMS_MAX: usize = 50;
 /// A failed deployment stops being a problem after a day. Deploying the previous flake after a revert changes nothing
@@ -60,6 +61,7 @@ fn problems(view: &ClusterView<'_>, vms: &[VmRow<'_>], max: usize) -> (Vec<Probl
     problems.extend(view.state.nodes.iter().filter_map(|(id, node)| node_problem(view, *id, node)));
     problems.extend(port_problems(view));
     problems.extend(domain_problems(view));
+    problems.extend(gitops_problems(view).chain(receiver_problems(view)));
     problems.extend(deployment_problems(view));
     problems.extend(evaluation_problems(view));
     problems.extend(backup_problems(view).chain(operation_problems(view)));
@@ -139,6 +141,33 @@ fn domain_problems(view: &ClusterView<'_>) -> impl Iterator<Item = Problem> {
     all.map(|summary| problem(Severity::Warning, None, summary, "ingress list"))
 }
 
+fn gitops_problems(view: &ClusterView<'_>) -> impl Iterator<Item = Problem> {
+    let repositories = gitops::views(view.state, view.caller, view.now);
+    // An operator has aborted or superseded a deployment on purpose.
+    let has_problem = |one: &GitopsRepository| {
+        !one.error.is_empty() && !matches!(one.status(), GitopsStatus::Aborted | GitopsStatus::Superseded)
+    };
+    let summaries =
+        repositories.filter(has_problem).map(|one| format!("repository {}: {}", one.name, one.error));
+    summaries.map(|summary| problem(Severity::Warning, None, summary, "gitops list"))
+}
+
+fn receiver_problems(view: &ClusterView<'_>) -> impl Iterator<Item = Problem> {
+    view.state.receivers.iter().filter(|_| view.caller.grants().admin).filter_map(|(name, receiver)| {
+        let summary = match (&receiver.error, &receiver.heartbeat_error) {
+            (Some(error), _) => format!("cannot send notifications to {name}: {error}"),
+            (None, error) => format!("cannot send the heartbeat of {name}: {}", error.as_ref()?),
+        };
+        Some(problem(Severity::Warning, None, summary, &format!("notification test {name}")))
+    })
+}
+
+/// Whether a repository has made the deployment. Its failure then lasts as long as the repository's.
+pub(super) fn is_of_repository(state: &ClusterState, record: &Deployment) -> bool {
+    let is_own = |tracker: &Tracker| tracker.policy.location().as_ref() == Some(&record.source);
+    record.kind == DeploymentKind::Deploy && state.gitops.values().any(is_own)
+}
+
 fn vm_problem(view: &ClusterView<'_>, severity: Severity, row: &VmRow<'_>) -> Problem {
     let (summary, command) = match row.status {
         VmStatus::Failed => ("has failed", "show"),
@@ -200,6 +229,7 @@ fn deployment_problems(view: &ClusterView<'_>) -> Vec<Problem> {
         record.failure.is_some()
             && record.end.is_some_and(|end| view.now.since(end.at) < FAILURE_SHOWN_MS)
             && record.steps.values().any(|step| !step.deleted)
+            && !is_of_repository(state, record)
     };
     let (mut newer, mut problems) = (Vec::<FlakeIdentity<'_>>::new(), Vec::new());
     for (number, record) in deployment::visible(state, caller) {

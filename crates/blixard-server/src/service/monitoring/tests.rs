@@ -1,6 +1,7 @@
 //! Tests of the health summary and the lists, on a cluster with the server n1 and the hosts n2 and n3.
 
 mod console;
+mod findings;
 mod groups;
 mod hosts;
 

@@ -8,7 +8,8 @@ use blixard_core::model::Role;
 use blixard_proto::hint::with_hint;
 use blixard_proto::host_loads;
 use blixard_proto::v1::{
-    HostUsageRequest, NodeUsage, UsageHistory, UsageHistoryRequest, UsageRequest, UsageResponse, VmUsage,
+    HostUsageRequest, HostUsageResponse, NodeUsage, UsageHistory, UsageHistoryRequest, UsageRequest,
+    UsageResponse, VmUsage,
 };
 use blixard_types::{NodeId, TenantName, VmId};
 use futures_util::{StreamExt as _, stream};
@@ -47,7 +48,7 @@ pub(super) struct Host {
 }
 
 impl Host {
-    fn of(view: &ClusterView<'_>, id: NodeId) -> Self {
+    pub(super) fn of(view: &ClusterView<'_>, id: NodeId) -> Self {
         Self { id, name: view.state.name_of(id), is_down: view.is_down(id) }
     }
 
@@ -153,6 +154,24 @@ async fn measure_host(hosts: &dyn ConsoleAccess, mut rows: HostRows, deadline: I
         Err(error) => rows.node.error = error.to_string(),
     }
     rows
+}
+
+/// The raw measurements of each node that responds.
+pub(super) async fn of_nodes(
+    hosts: &dyn ConsoleAccess,
+    nodes: Vec<Host>,
+) -> BTreeMap<NodeId, HostUsageResponse> {
+    let ask = |host: Host| async move {
+        let usage =
+            host.ask(async { hosts.monitoring_of(host.id).await?.usage(HostUsageRequest {}).await }).await;
+        usage.ok().map(|usage| (host.id, HostUsageResponse { vms: BTreeMap::new(), ..usage }))
+    };
+    stream::iter(nodes)
+        .map(ask)
+        .buffer_unordered(CONCURRENT_HOSTS)
+        .filter_map(std::future::ready)
+        .collect()
+        .await
 }
 
 pub(super) fn host_of(view: &ClusterView<'_>, id: &VmId) -> Result<Option<Host>, Status> {

@@ -47,7 +47,12 @@ impl HostMonitoringService for Meter {
         let volume =
             |name: &str| blixard_proto::v1::VolumeUsage { volume: name.to_owned(), ..Default::default() };
         let volumes = vec![volume("blog/web:data"), volume("shop/db:data")];
-        Ok(Response::new(HostUsageResponse { host: Some(UsageSample::default()), vms: vms.into(), volumes }))
+        Ok(Response::new(HostUsageResponse {
+            host: Some(UsageSample::default()),
+            vms: vms.into(),
+            volumes,
+            disks: Vec::new(),
+        }))
     }
 
     async fn history(&self, _: Request<UsageHistoryRequest>) -> Result<Response<UsageHistory>, Status> {

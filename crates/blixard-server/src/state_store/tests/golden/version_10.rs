@@ -324,3 +324,39 @@ fn version_10_stale_evaluation_matches_golden_digests() {
     assert!(digests.lines().rev().take(3).all(|line| line.contains("Changed")), "{digests}");
     insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-B4Ih7S9JpknHvoWOxZJecJzH/m0Dx030fG+qSTdlEDo=");
 }
+
+/// A repository's refused and failed commits, its pause, and a receiver's deliveries.
+#[test]
+fn version_10_automation_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V10 };
+    let policy = r#"{"gitops": {"infra": {"url": "https://a.test/infra", "user": "admin"}}, "notifications": {"ops": {"urlSecret": "url"}}}"#;
+    let apply =
+        Command::Access(AccessCommand::ApplyPolicy { policy: Box::new(Policy::parse(policy).unwrap()) });
+    let setup = [members(), vec![announce(1), announce(2), apply]].concat();
+    let (commit, first) = ("a".repeat(40), setup.len());
+    let report = |round: usize, report| serde_json::json!({ "report": { "round": { "name": "infra", "round": round }, "report": report } });
+    let alert = serde_json::json!({ "topic": { "kind": "commit", "subject": "infra" }, "episode": "a" });
+    let log = [
+        serde_json::json!({ "control": { "name": "infra", "control": { "sync": { "force": true, "take_over": false } } } }),
+        report(
+            first,
+            serde_json::json!({ "checked": { "serves": 1, "obstacle": { "commit": commit, "reason": "r", "hint": "h" } } }),
+        ),
+        report(
+            first,
+            serde_json::json!({ "accepted": { "serves": 1, "commit": commit, "subject": "s", "builder": 1 } }),
+        ),
+        serde_json::json!({ "buildFailed": { "source": "path:/a", "at": 7, "builder": 1, "log": "0".repeat(32), "reason": "r" } }),
+        report(
+            first + 3,
+            serde_json::json!({ "failed": { "reason": "r", "hint": "h", "build": 1, "mayRetry": true } }),
+        ),
+        serde_json::json!({ "control": { "name": "infra", "control": "pause" } }),
+        serde_json::json!({ "deliveryStatus": { "name": "ops", "error": "e" } }),
+        serde_json::json!({ "delivered": { "name": "ops", "raised": [alert], "cleared": [] } }),
+    ];
+    let log = log.map(|json| Command::Automation(serde_json::from_value(json).unwrap()));
+    let digests = made_of([setup, log.to_vec()].concat());
+    assert!(digests.lines().rev().take(log.len()).all(|line| line.contains("Changed")), "{digests}");
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-6Wl2Nkhm0JosJooqhb3rpNQ8h/ck7rDzQrQ/fJC99gY=");
+}

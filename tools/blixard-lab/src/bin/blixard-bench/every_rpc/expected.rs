@@ -86,6 +86,7 @@ pub(super) fn cases(objects: &Objects) -> Vec<Case> {
         monitoring(),
         tasks(),
         data::cases(objects),
+        automation(),
         deployments(),
         admin(objects),
         daemon(),
@@ -94,6 +95,40 @@ pub(super) fn cases(objects: &Objects) -> Vec<Case> {
         changes(objects),
     ];
     groups.into_iter().flatten().collect()
+}
+
+fn automation() -> Vec<Case> {
+    let name = || "infra".to_owned();
+    let unknown = |method, level, request: Vec<u8>| Case {
+        request,
+        ..case(method, level, Scope::Unknown, &()).failing(Code::NotFound)
+    };
+    let control = v1::ControlGitopsRequest { name: name(), ..Default::default() }.encode_to_vec();
+    vec![
+        case("GitopsService/List", Level::Viewer, Scope::Cluster, &()),
+        unknown(
+            "GitopsService/Get",
+            Level::Viewer,
+            v1::GetGitopsRequest { name: name(), ..Default::default() }.encode_to_vec(),
+        ),
+        unknown(
+            "GitopsService/Sync",
+            Level::Deployer,
+            v1::SyncGitopsRequest { name: name(), ..Default::default() }.encode_to_vec(),
+        ),
+        unknown("GitopsService/Pause", Level::Deployer, control.clone()),
+        unknown("GitopsService/Resume", Level::Deployer, control),
+        case("BuildService/List", Level::Viewer, Scope::Cluster, &()),
+        unknown("BuildService/Log", Level::Operator, v1::BuildLogRequest { number: 999 }.encode_to_vec()),
+        case("NotificationService/List", Level::Admin, Scope::Cluster, &()),
+        case(
+            "NotificationService/Test",
+            Level::Admin,
+            Scope::Cluster,
+            &v1::TestReceiverRequest { name: name() },
+        )
+        .failing(Code::NotFound),
+    ]
 }
 
 fn secrets() -> Vec<Case> {
@@ -318,7 +353,8 @@ fn admin(objects: &Objects) -> Vec<Case> {
 
 /// Methods for other daemons, or for root on the socket. No API token opens them.
 fn daemon() -> Vec<Case> {
-    let services: [(&str, &[&str]); 17] = [
+    let services: [(&str, &[&str]); 18] = [
+        ("GitopsPeerService", &["Poll"]),
         ("HostDataService", &["ListBackups", "ReadBackup", "Read"]),
         ("MoveTargetService", &["Call", "Connect"]),
         ("OperationPeerService", &["Report", "Repository"]),

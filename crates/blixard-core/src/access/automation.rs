@@ -1,0 +1,60 @@
+//! Describes the repositories and receivers of a policy, for `blixard cluster apply`.
+
+use std::collections::BTreeSet;
+
+use blixard_types::Sha256Hash;
+
+use crate::model::ClusterState;
+use crate::model::access::{Policy, TenantRole};
+use crate::model::gitops::GitopsPolicy;
+use crate::model::notification::ReceiverPolicy;
+
+pub(super) fn repository_facts(policy: &GitopsPolicy) -> Vec<String> {
+    let keys = |what: &str, keys: &[String]| {
+        let hash = Sha256Hash::of(keys.join("\n").as_bytes()).to_string();
+        (!keys.is_empty()).then(|| format!("{} ({hash:.15})", blixard_types::text::count(keys.len(), what)))
+    };
+    let facts = [
+        Some(policy.url.clone()),
+        Some(format!("branch {}", policy.branch)),
+        (!policy.directory.is_empty()).then(|| format!("directory {}", policy.directory)),
+        Some(format!("as user {}", policy.user)),
+        policy.prune.then(|| "prunes".to_owned()),
+        policy.credential_secret.as_ref().map(|secret| format!("credential in secret {secret}")),
+        keys("host key", &policy.known_hosts),
+        keys("signer", &policy.signers),
+        Some(format!("every {} ms", policy.interval_ms)).filter(|_| policy.interval_ms != 60_000),
+        Some(format!("at most {} MiB", policy.max_size_mib)),
+    ];
+    facts.into_iter().flatten().collect()
+}
+
+pub(super) fn receiver_facts(policy: &ReceiverPolicy) -> Vec<String> {
+    let heartbeat =
+        policy.heartbeat_url_secret.as_ref().map(|secret| format!("heartbeat in secret {secret}"));
+    let own = [format!("format {}", policy.format.name()), format!("URL in secret {}", policy.url_secret)];
+    own.into_iter().chain(heartbeat).collect()
+}
+
+pub(super) fn warnings(state: &ClusterState, new: &Policy) -> Vec<String> {
+    let credentials = new
+        .gitops
+        .iter()
+        .filter_map(|(name, own)| Some((format!("gitops.{name}"), own.credential_secret.as_ref()?)));
+    let urls = new
+        .notifications
+        .iter()
+        .flat_map(|(name, own)| own.secrets().map(move |secret| (format!("notifications.{name}"), secret)));
+    let mut warnings = BTreeSet::new();
+    for (key, secret) in credentials.chain(urls) {
+        if !state.secrets.values.contains_key(secret) {
+            warnings.insert(format!("`{key}` needs the secret {secret}; run `blixard secret set {secret}`"));
+        }
+        let tenant = secret.tenant();
+        if new.users.values().any(|user| user.roles.get(tenant) == Some(&TenantRole::Deployer)) {
+            warnings
+                .insert(format!("the deployers of tenant {tenant} can read and replace the secret {secret}"));
+        }
+    }
+    warnings.into_iter().collect()
+}

@@ -1,0 +1,258 @@
+//! Applies the policy, requests, polls and deployments of Git repositories.
+//!
+//! A deployment names its round, so a commit cannot overwrite a rollback that paused the repository during its build.
+
+use std::collections::BTreeMap;
+
+use blixard_types::GitopsName;
+
+use super::ApplyContext;
+use crate::model::access::TenantRole;
+use crate::model::command::{Deploy, GitopsControl, GitopsReport, GitopsRound, Outcome};
+use crate::model::gitops::{
+    Attempt, AttemptStage, GitopsChange, GitopsPause, GitopsPolicy, Obstacle, SyncRequests, Tracker,
+};
+use crate::model::rejection::{GitopsRejection as Refused, Rejection};
+use crate::model::{ClusterState, Deployment, DeploymentKind, DeploymentResult, EventKind, FlakeIdentity};
+
+/// Outdates the poll or the build in progress.
+fn begin_round(tracker: &mut Tracker, context: ApplyContext) {
+    (tracker.round, tracker.revision) = (context.revision, context.revision);
+    if let Some(attempt) = tracker.attempt.as_mut().filter(|attempt| attempt.stage == AttemptStage::Building)
+    {
+        attempt.stage = AttemptStage::Cancelled;
+    }
+}
+
+fn set_obstacle(tracker: &mut Tracker, obstacle: Option<&Obstacle>) -> Option<GitopsChange> {
+    let before = std::mem::replace(&mut tracker.obstacle, obstacle.cloned());
+    match obstacle {
+        Some(obstacle) if before.as_ref().is_some_and(|before| before.is_like(obstacle)) => None,
+        Some(Obstacle { commit: Some(_), reason, .. }) => {
+            Some(GitopsChange::Refused { reason: reason.clone() })
+        }
+        Some(Obstacle { reason, .. }) => Some(GitopsChange::FetchFailed { reason: reason.clone() }),
+        None => before.map(|_| GitopsChange::Recovered),
+    }
+}
+
+impl ClusterState {
+    pub(super) fn set_gitops_policy(
+        &mut self,
+        declared: &BTreeMap<GitopsName, GitopsPolicy>,
+        context: ApplyContext,
+    ) {
+        let mut before = std::mem::take(&mut self.gitops);
+        for (name, policy) in declared {
+            let mut tracker = before.remove(name).unwrap_or_else(|| Tracker {
+                policy: policy.clone(),
+                round: context.revision,
+                revision: context.revision,
+                attempt: None,
+                obstacle: None,
+                pause: None,
+                requests: SyncRequests::default(),
+                named: None,
+            });
+            if tracker.policy != *policy {
+                begin_round(&mut tracker, context);
+                if tracker.policy.location() != policy.location() {
+                    tracker.attempt = None;
+                }
+                // The new policy may remove the cause.
+                let failed =
+                    tracker.attempt.as_mut().filter(|last| matches!(last.stage, AttemptStage::Failed(_)));
+                if let Some(attempt) = failed {
+                    attempt.stage = AttemptStage::Cancelled;
+                }
+                (tracker.policy, tracker.obstacle) = (policy.clone(), None);
+            }
+            self.gitops.insert(name.clone(), tracker);
+        }
+    }
+
+    pub(super) fn control_gitops(
+        &mut self,
+        name: &GitopsName,
+        control: GitopsControl,
+        context: ApplyContext,
+    ) -> Result<Outcome, Refused> {
+        let unknown = || Refused::Unknown { name: name.clone() };
+        let deployer = self.grants(self.gitops.get(name).ok_or_else(unknown)?.principal());
+        if context.by.is_some_and(|by| !self.grants(by).covers(&deployer, TenantRole::Deployer)) {
+            return Err(Refused::NotDeployer { name: name.clone() });
+        }
+        let tracker = self.gitops.get_mut(name).ok_or_else(unknown)?;
+        match (control, tracker.pause) {
+            (GitopsControl::Sync { .. }, Some(_)) => return Err(Refused::Paused { name: name.clone() }),
+            (GitopsControl::Sync { force, take_over }, None) => {
+                let requests = &mut tracker.requests;
+                requests.last += 1;
+                requests.last_forced = if force { requests.last } else { requests.last_forced };
+                requests.last_take_over = if take_over { requests.last } else { requests.last_take_over };
+                tracker.revision = context.revision;
+            }
+            (GitopsControl::Pause, None) => self.pause_gitops(name, None, context),
+            (GitopsControl::Resume, Some(_)) => {
+                tracker.pause = None;
+                begin_round(tracker, context);
+                self.note_gitops(name, GitopsChange::Resumed, context);
+            }
+            (GitopsControl::Pause, Some(_)) | (GitopsControl::Resume, None) => return Ok(Outcome::Unchanged),
+        }
+        Ok(context.changed())
+    }
+
+    fn pause_gitops(&mut self, name: &GitopsName, rollback: Option<u64>, context: ApplyContext) {
+        let Some(tracker) = self.gitops.get_mut(name) else { return };
+        tracker.pause = Some(GitopsPause { by: context.by, at: context.at, rollback });
+        tracker.requests.served = tracker.requests.last;
+        begin_round(tracker, context);
+        self.note_gitops(name, GitopsChange::Paused, context);
+    }
+
+    /// Pauses the repositories whose next commit would undo this record, if it is a manual rollback.
+    pub(super) fn pause_after_rollback(&mut self, number: u64, record: &Deployment, context: ApplyContext) {
+        if !matches!(record.kind, DeploymentKind::Rollback { .. } | DeploymentKind::VmRollback) {
+            return;
+        }
+        let is_affected = |tracker: &Tracker| {
+            let Some(source) = &tracker.policy.location() else { return false };
+            // Another tenant may have given its flake the same name.
+            let grants = self.grants(tracker.principal());
+            FlakeIdentity { source, named: tracker.named.as_ref() }.matches(record.flake())
+                && record.vms().any(|vm| grants.has(vm.tenant(), TenantRole::Deployer))
+        };
+        let affected = self.gitops.iter().filter(|(_, tracker)| is_affected(tracker));
+        for name in affected.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            let Some(tracker) = self.gitops.get_mut(&name) else { continue };
+            if let Some(attempt) = tracker.attempt.as_mut().filter(|attempt| attempt.is_deployed()) {
+                attempt.stage =
+                    AttemptStage::Ended { number, result: DeploymentResult::Superseded, failure: None };
+                tracker.revision = context.revision;
+            }
+            if tracker.pause.is_none() {
+                self.pause_gitops(&name, Some(number), context);
+            }
+        }
+    }
+
+    fn current_tracker(
+        &mut self,
+        GitopsRound { name, round }: &GitopsRound,
+    ) -> Result<&mut Tracker, Refused> {
+        let tracker =
+            self.gitops.get_mut(name).filter(|tracker| tracker.round == *round && tracker.pause.is_none());
+        tracker.ok_or_else(|| Refused::Outdated { name: name.clone() })
+    }
+
+    pub(super) fn report_poll(
+        &mut self,
+        round: &GitopsRound,
+        report: &GitopsReport,
+        context: ApplyContext,
+    ) -> Result<(), Refused> {
+        let outdated = || Refused::Outdated { name: round.name.clone() };
+        let tracker = self.current_tracker(round)?;
+        let change = match report {
+            GitopsReport::Checked { serves, obstacle } => {
+                tracker.requests.served = tracker.requests.served.max(*serves);
+                set_obstacle(tracker, obstacle.as_ref())
+            }
+            GitopsReport::Accepted { .. } if tracker.is_deploying() => return Err(outdated()),
+            GitopsReport::Accepted { serves, commit, subject, builder } => {
+                let requests = tracker.requests;
+                let repeated = tracker.attempt.as_ref().filter(|last| {
+                    last.commit == *commit
+                        && last.stage != AttemptStage::Cancelled
+                        && *serves <= requests.served
+                });
+                let is_take_over = requests.last_take_over > requests.served;
+                tracker.attempt = Some(Attempt {
+                    commit: commit.clone(),
+                    subject: subject.clone(),
+                    builder: *builder,
+                    started: context.at,
+                    tries: repeated.map_or(1, |last| last.tries + 1),
+                    takes_over: is_take_over || repeated.is_some_and(|last| last.takes_over),
+                    stage: AttemptStage::Building,
+                });
+                (tracker.round, tracker.obstacle) = (context.revision, None);
+                tracker.requests.served = requests.served.max(*serves);
+                Some(GitopsChange::Accepted { commit: commit.clone() })
+            }
+            GitopsReport::Failed(failure) => {
+                let attempt =
+                    tracker.attempt.as_mut().filter(|attempt| attempt.stage == AttemptStage::Building);
+                let attempt = attempt.ok_or_else(outdated)?;
+                attempt.stage = AttemptStage::Failed(failure.clone());
+                Some(GitopsChange::Failed { commit: attempt.commit.clone(), reason: failure.reason.clone() })
+            }
+        };
+        tracker.revision = context.revision;
+        if let Some(change) = change {
+            self.note_gitops(&round.name, change, context);
+        }
+        Ok(())
+    }
+
+    /// Applies the deployment of a repository's commit.
+    pub(super) fn deploy_commit(
+        &mut self,
+        deploy: &Deploy,
+        round: &GitopsRound,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        if self.current_tracker(round)?.stage() != Some(&AttemptStage::Building) {
+            return Err(Refused::Outdated { name: round.name.clone() }.into());
+        }
+        let outcome = self.deploy(deploy, context)?;
+        let newest = self.rollouts.deployments.last_key_value();
+        let number =
+            newest.filter(|(_, record)| record.revision == context.revision).map(|(number, _)| *number);
+        let Some(tracker) = self.gitops.get_mut(&round.name) else { return Ok(outcome) };
+        (tracker.named, tracker.revision) = (deploy.named.clone(), context.revision);
+        if let Some(attempt) = &mut tracker.attempt {
+            attempt.stage =
+                number.map_or(AttemptStage::Unchanged, |number| AttemptStage::Deploying { number });
+            if number.is_none() {
+                let change = GitopsChange::Deployed { commit: attempt.commit.clone() };
+                self.note_gitops(&round.name, change, context);
+            }
+        }
+        // A deployment can end in the command that creates it.
+        self.settle_attempts(context);
+        Ok(outcome)
+    }
+
+    /// Copies the results of the deployments that have ended.
+    pub(super) fn settle_attempts(&mut self, context: ApplyContext) {
+        let mut changes = Vec::new();
+        for (name, tracker) in &mut self.gitops {
+            let Some(attempt) = &mut tracker.attempt else { continue };
+            let AttemptStage::Deploying { number } = attempt.stage else { continue };
+            let Some(Deployment { end: Some(end), failure, .. }) = self.rollouts.deployments.get(&number)
+            else {
+                continue;
+            };
+            attempt.stage = AttemptStage::Ended { number, result: end.result, failure: failure.clone() };
+            tracker.revision = context.revision;
+            let commit = attempt.commit.clone();
+            let change = match end.result {
+                DeploymentResult::Succeeded => GitopsChange::Deployed { commit },
+                DeploymentResult::Failed | DeploymentResult::Reverted => {
+                    GitopsChange::RolloutFailed { commit, number }
+                }
+                DeploymentResult::Aborted | DeploymentResult::Superseded => continue,
+            };
+            changes.push((name.clone(), change));
+        }
+        for (name, change) in changes {
+            self.note_gitops(&name, change, context);
+        }
+    }
+
+    fn note_gitops(&mut self, name: &GitopsName, change: GitopsChange, context: ApplyContext) {
+        self.note(context, EventKind::Gitops { name: name.clone(), change });
+    }
+}

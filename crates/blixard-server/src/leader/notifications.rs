@@ -1,0 +1,117 @@
+//! The leader sends the cluster's problems, their recoveries and a heartbeat to each receiver.
+//!
+//! Nothing else waits for this task, so a receiver that hangs delays only messages.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use blixard_core::model::command::{AutomationCommand, Command};
+use blixard_core::model::notification::Receiver;
+use blixard_core::notify::message::{Message, render};
+use blixard_core::notify::{Findings, Outbox};
+use blixard_core::ports::webhook::Webhook;
+use blixard_types::{ReceiverName, SecretId};
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use crate::service::Inspector;
+use crate::{ConsoleAccess, Server};
+
+const ROUND_INTERVAL: Duration = Duration::from_secs(2);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Runs until the server stops.
+pub async fn run(server: Server, hosts: Arc<dyn ConsoleAccess>, webhook: Arc<dyn Webhook>) {
+    let duty = || notify(&server, Inspector::new(server.clone(), Arc::clone(&hosts)), webhook.as_ref());
+    super::while_leading(&server, |state| !state.receivers.is_empty(), duty).await;
+}
+
+async fn notify(server: &Server, mut inspector: Inspector, webhook: &dyn Webhook) {
+    let mut senders: BTreeMap<ReceiverName, Sender> = BTreeMap::new();
+    loop {
+        // Without a quorum there are no findings, and the heartbeat stops.
+        if let Some(findings) = inspector.findings().await {
+            let receivers = server.state.read(|state| state.receivers.clone());
+            senders.retain(|name, _| receivers.contains_key(name));
+            for name in receivers.keys() {
+                senders.entry(name.clone()).or_default();
+            }
+            let pairs = senders.values_mut().zip(&receivers);
+            join_all(
+                pairs.map(|(sender, (name, receiver))| {
+                    sender.serve(server, webhook, name, receiver, &findings)
+                }),
+            )
+            .await;
+        }
+        sleep(ROUND_INTERVAL).await;
+    }
+}
+
+/// Sends a request to the URL in a secret.
+pub(crate) async fn send(
+    server: &Server,
+    webhook: &dyn Webhook,
+    secret: &SecretId,
+    message: Option<&Message>,
+) -> Result<(), String> {
+    let (url, _) = server.secret_value(secret).await?;
+    webhook.send(String::from_utf8_lossy(&url).trim_start_matches('\u{feff}').trim(), message).await
+}
+
+pub(crate) fn cluster_id(server: &Server) -> String {
+    server.state.read(|state| state.identity.map(|identity| identity.cluster.to_string())).unwrap_or_default()
+}
+
+#[derive(Default)]
+struct Sender {
+    outbox: Outbox,
+    heartbeat_at: Option<Instant>,
+}
+
+impl Sender {
+    async fn serve(
+        &mut self,
+        server: &Server,
+        webhook: &dyn Webhook,
+        name: &ReceiverName,
+        Receiver { policy, reported, error: known, heartbeat_error: known_of_heartbeat }: &Receiver,
+        findings: &Findings,
+    ) {
+        let batch = self.outbox.observe(findings, reported, server.clock.boot());
+        let mut error = known.clone().filter(|_| !self.outbox.is_empty());
+        if let Some(batch) = batch {
+            let message = render(policy.format, &cluster_id(server), &batch);
+            error = send(server, webhook, &policy.url_secret, Some(&message)).await.err();
+            if error.is_none() {
+                self.outbox.delivered(&batch);
+                let (raised, cleared) = batch.effect();
+                record(server, AutomationCommand::Delivered { name: name.clone(), raised, cleared }).await;
+            } else {
+                self.outbox.failed(server.clock.boot());
+            }
+        }
+        // The outside monitor is the only way to report a receiver that fails.
+        let is_due = error.is_none() && self.heartbeat_at.is_none_or(|at| at.elapsed() >= HEARTBEAT_INTERVAL);
+        let mut heartbeat_error = known_of_heartbeat.clone();
+        if let Some(secret) = policy.heartbeat_url_secret.as_ref().filter(|_| is_due) {
+            self.heartbeat_at = Some(Instant::now());
+            heartbeat_error = send(server, webhook, secret, None).await.err();
+        }
+        if (&error, &heartbeat_error) != (known, known_of_heartbeat) {
+            if let Some(reason) = error.as_ref().or(heartbeat_error.as_ref()) {
+                tracing::warn!(receiver = %name, reason, "cannot send a notification or a heartbeat");
+            }
+            record(server, AutomationCommand::DeliveryStatus { name: name.clone(), error, heartbeat_error })
+                .await;
+        }
+    }
+}
+
+/// If this fails, the next round repeats the message.
+async fn record(server: &Server, command: AutomationCommand) {
+    if let Err(failure) = server.proposer_here().submit(Command::Automation(command)).await {
+        tracing::info!(%failure, "cannot record a notification");
+    }
+}
