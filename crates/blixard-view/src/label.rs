@@ -68,6 +68,21 @@ labels! {
         Failed: "failed",
         Reverted: "reverted",
     }
+    GitopsStatus {
+        Waiting: "waiting",
+        Building: "building",
+        Deploying: "deploying",
+        AwaitingPromotion: "awaiting-promotion",
+        Deployed: "deployed",
+        BuildFailed: "build-failed",
+        Failed: "failed",
+        Reverted: "reverted",
+        Aborted: "aborted",
+        Superseded: "superseded",
+        Refused: "refused",
+        FetchFailed: "fetch-failed",
+        Paused: "paused",
+    }
     MemberRole { Voter: "voter", Learner: "learner" }
     NodeState {
         Joining: "joining",

@@ -54,6 +54,8 @@ impl Api {
         cluster: cluster_service_client::ClusterServiceClient,
         deploy: deploy_service_client::DeployServiceClient,
         deployments: deployment_service_client::DeploymentServiceClient,
+        builds: build_service_client::BuildServiceClient,
+        gitops: gitops_service_client::GitopsServiceClient,
         guests: guest_service_client::GuestServiceClient,
         monitoring: monitoring_service_client::MonitoringServiceClient,
         network: network_service_client::NetworkServiceClient,

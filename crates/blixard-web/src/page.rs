@@ -5,6 +5,7 @@ mod confirm;
 mod data;
 mod deployment;
 mod domain;
+mod gitops;
 mod group;
 mod node;
 mod overview;
@@ -109,6 +110,8 @@ pub(crate) fn routes() -> Router {
         .route("/groups/{tenant}/{name}/logs", get(group::logs::show))
         .route("/deployments", get(deployment::list))
         .route("/deployments/{number}", get(deployment::show))
+        .route("/gitops", get(gitops::list))
+        .route("/builds/{number}", get(gitops::log))
         .route("/nodes", get(node::list))
         .route("/nodes/{name}", get(node::show))
         .route("/domains", get(domain::list))

@@ -72,6 +72,12 @@ fn fill_with(api: &FakeApi, text: &str) {
         "NetworkService/ListDomains",
         &message!(ListDomainsResponse { domains, problems: [text.to_owned()] }),
     );
+    let repository =
+        message!(GitopsRepository { name: text, url: text, subject: text, error: text, hint: text });
+    api.returns("GitopsService/List", &ListGitopsResponse { repositories: vec![repository] });
+    let build = message!(FailedBuild { source: text, by: text, reason: text });
+    api.returns("BuildService/Log", &BuildLogResponse { build: Some(build.clone()), log: text.to_owned() });
+    api.returns("BuildService/List", &ListFailedBuildsResponse { builds: vec![build] });
     let vms = [message!(BackupStatus { vm: "a/b", repository: text, reason: text })];
     api.returns("VolumeBackupService/Status", &message!(BackupStatusResponse { vms }));
     api.returns(
@@ -105,6 +111,8 @@ async fn untrusted_text_stays_text_on_every_page() {
         "volumes",
         "backups",
         "domains",
+        "gitops",
+        "builds/1",
         "tasks",
         "events",
         "audit",

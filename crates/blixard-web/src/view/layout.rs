@@ -13,11 +13,16 @@ use crate::PublicUrl;
 use crate::page::{Page, Visit};
 
 /// The path, name and icon of each section.
-const SECTIONS: [(&str, &str, &str); 12] = [
+const SECTIONS: [(&str, &str, &str); 13] = [
     ("", "Overview", "M4 4h7v9H4zM15 4h5v5h-5zM15 13h5v7h-5zM4 17h7v3H4z"),
     ("vms", "VMs", "M12 3l8 4.5v9L12 21l-8-4.5v-9zM4 7.5l8 4.5 8-4.5M12 12v9"),
     ("groups", "Groups", "M12 3l9 5-9 5-9-5zM3 12l9 5 9-5M3 16l9 5 9-5"),
     ("deployments", "Deployments", "M12 15V4M7 9l5-5 5 5M4 15v5h16v-5"),
+    (
+        "gitops",
+        "GitOps",
+        "M7 3v12M4 18a3 3 0 1 0 6 0a3 3 0 1 0-6 0M14 6a3 3 0 1 0 6 0a3 3 0 1 0-6 0M17 9q0 7-7 9",
+    ),
     ("nodes", "Nodes", "M4 4h16v6H4zM4 14h16v6H4zM7 7h1M7 17h1"),
     ("domains", "Domains", "M3 12a9 9 0 1 0 18 0a9 9 0 1 0-18 0h18M12 3q7 9 0 18-7-9 0-18"),
     ("volumes", "Volumes", "M5 6a7 3 0 1 0 14 0a7 3 0 1 0-14 0v12a7 3 0 0 0 14 0V6M5 12a7 3 0 0 0 14 0"),

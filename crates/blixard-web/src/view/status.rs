@@ -29,14 +29,14 @@ pub(crate) fn badge(tone: &'static str, text: impl Into<String>) -> Badge {
 /// The badge of a status. As in the CLI, its colour follows from its name.
 fn named(status: &str) -> Badge {
     let tone = match status {
-        "healthy" | "ready" | "succeeded" | "done" | "added" | "current" => GOOD,
+        "healthy" | "ready" | "succeeded" | "done" | "added" | "current" | "deployed" => GOOD,
         "fetching" | "starting" | "running" | "checking" | "stopping" | "deleting" | "joining"
-        | "leaving" | "changed" => BUSY,
+        | "leaving" | "changed" | "building" | "deploying" => BUSY,
         "pending" | "cordoned" | "draining" | "drained" | "awaiting-promotion" | "reverting" | "warning" => {
             WARNING
         }
         "failed" | "unhealthy" | "paused" | "reverted" | "aborted" | "removed" | "lost" | "unreachable"
-        | "critical" | "overdue" | HOST_DOWN => BAD,
+        | "critical" | "overdue" | "build-failed" | "fetch-failed" | "refused" | HOST_DOWN => BAD,
         _ => IDLE,
     };
     badge(tone, status)

@@ -66,6 +66,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     test.group_has_a_page_with_merged_logs()?;
     test.search_finds_labels_ports_and_domains()?;
     test.teams_have_pages()?;
+    test.failed_fetches_and_builds_are_shown()?;
     test.killed_host_turns_red(third)?;
     test.page_recovers_from_outages()?;
     test.tokens_have_their_roles()?;
@@ -277,6 +278,23 @@ impl Test<'_> {
                 "[...document.querySelectorAll('tbody td:first-child')].map(one => one.innerText).join() \
                  == 'shop/web-0,shop/web-1,shop/web-2'",
             )?;
+        }
+        Ok(())
+    }
+
+    fn failed_fetches_and_builds_are_shown(&self) -> anyhow::Result<()> {
+        let repository =
+            r#"gitops.infra = { url = "https://127.0.0.1:1/infra.git"; user = "deployer"; }; users ="#;
+        self.server.write("/srv/policy/flake.nix", POLICY.replace("users =", repository), 0o644)?;
+        let build = format!("echo '{HOSTILE}'; exit 2");
+        let broken = runners::write(self.server, &[Runner { build: &build, ..Runner::sleeper("broken") }])?;
+        self.server.shell(&format!("blixard cluster apply /srv/policy; ! blixard deploy {broken}"))?;
+        for (page, expected, name) in
+            [("gitops", "cannot reach 127.0.0.1", "gitops"), ("builds/1", HOSTILE, "build")]
+        {
+            self.visit(page, expected)?;
+            self.browser.await_true("!window.injected")?;
+            self.capture(name)?;
         }
         Ok(())
     }
