@@ -5,6 +5,7 @@ mod drain;
 mod list;
 mod lost;
 mod remove;
+mod update;
 
 use blixard_proto::v1::RenameNodeRequest;
 use blixard_types::NodeName;
@@ -18,6 +19,7 @@ use blixard_proto::v1::Admission;
 use drain::DrainArgs;
 use lost::LostArgs;
 use remove::RemoveArgs;
+use update::UpdateArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
@@ -50,6 +52,13 @@ pub(crate) enum NodeCommand {
     /// Without `--deadline`, the command exits with code 8 as soon as only such VMs are left.
     #[command(after_help = "Example:\n  blixard node drain beta --deadline 30m --max-parallel 2")]
     Drain(DrainArgs),
+    /// Run a command for one node after another, such as `nixos-rebuild`, and stop at the first failure.
+    ///
+    /// The command runs on this machine, with `{node}` replaced by the node's name. Before each node, the other servers
+    /// must be able to keep the quorum. After it, the node must be back, and every VM that was healthy must be healthy
+    /// again. The leader goes last.
+    #[command(after_help = update::EXAMPLES)]
+    Update(UpdateArgs),
     /// Declare that a node is powered off, so that its VMs are rescheduled.
     ///
     /// A host is declared lost automatically when its lease expires. Use this command for what a lease does not cover:
@@ -92,6 +101,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: NodeCommand) -> Resu
         NodeCommand::Drain(args) if args.move_volumes => drain::volumes::run(session, args).await,
         NodeCommand::Drain(args) if args.dry_run => drain::preview(session, &args.node.node).await,
         NodeCommand::Drain(args) => drain::run(session, args).await,
+        NodeCommand::Update(args) => Box::pin(update::run(session, &args)).await,
         NodeCommand::Rename { node, name } => rename(session, node.node, &name).await,
         NodeCommand::Lost(args) => lost::run(session, args).await,
         NodeCommand::Remove(args) if args.dry_run => remove::preview(session, &args.node).await,

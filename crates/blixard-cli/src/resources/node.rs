@@ -46,6 +46,8 @@ pub(crate) struct Node {
     pub(crate) raft_role: Option<&'static str>,
     /// Time of the last heartbeat, in milliseconds since the Unix epoch. Only hosts send heartbeats.
     pub(crate) last_seen_ms: Option<u64>,
+    /// Changes when the machine reboots. Only hosts report it.
+    pub(crate) boot_id: Option<String>,
 }
 
 impl Node {
@@ -76,6 +78,7 @@ impl From<v1::Node> for Node {
             address: some(node.address),
             raft_role,
             last_seen_ms: node.last_seen_ms,
+            boot_id: some(node.boot_id),
         }
     }
 }
@@ -161,13 +164,19 @@ pub(crate) async fn find(session: &Session<'_>, name: &str, stale: bool) -> Resu
     take(&mut read_all(session, stale).await?.nodes, name)
 }
 
-/// Removes the node with the given name or ID from `nodes`, and returns it. Names are matched before IDs, because a
-/// name may be a number.
+/// Removes the node with the given name or ID from `nodes`, and returns it.
 pub(crate) fn take(nodes: &mut Vec<Node>, name: &str) -> Result<Node> {
-    let by_name = nodes.iter().position(|node| node.node == name);
-    let index = by_name.or_else(|| nodes.iter().position(|node| node.node_id.to_string() == name));
-    index.map(|index| nodes.remove(index)).ok_or_else(|| {
-        let message = format!("node {} not found", truncate(name, 64));
-        Failure::new(ErrorKind::NotFound, message).hint("list the nodes with `blixard node list`")
-    })
+    let (index, _) = position(nodes, name)?;
+    Ok(nodes.remove(index))
+}
+
+/// Names are matched before IDs, because a name may be a number.
+pub(crate) fn position<'a>(nodes: &'a [Node], name: &str) -> Result<(usize, &'a Node)> {
+    let by_name = nodes.iter().enumerate().find(|(_, node)| node.node == name);
+    by_name
+        .or_else(|| nodes.iter().enumerate().find(|(_, node)| node.node_id.to_string() == name))
+        .ok_or_else(|| {
+            let message = format!("node {} not found", truncate(name, 64));
+            Failure::new(ErrorKind::NotFound, message).hint("list the nodes with `blixard node list`")
+        })
 }

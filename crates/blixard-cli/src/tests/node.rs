@@ -166,7 +166,8 @@ async fn node_list_json_has_all_fields() {
           },
           "address": null,
           "raftRole": null,
-          "lastSeenMs": 1763942398000
+          "lastSeenMs": 1763942398000,
+          "bootId": null
         },
         {
           "node": "witness",
@@ -184,7 +185,8 @@ async fn node_list_json_has_all_fields() {
           "facts": null,
           "address": null,
           "raftRole": null,
-          "lastSeenMs": null
+          "lastSeenMs": null,
+          "bootId": null
         }
       ],
       "revision": 42,
