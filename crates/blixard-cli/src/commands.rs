@@ -4,6 +4,7 @@
 
 mod audit;
 mod backup;
+mod build;
 mod cluster;
 mod context;
 mod deploy;
@@ -11,9 +12,11 @@ mod deployment;
 mod doctor;
 mod events;
 mod gc;
+mod gitops;
 mod ingress;
 mod network;
 mod node;
+mod notification;
 mod operation;
 mod packaging;
 mod proxy;
@@ -49,6 +52,7 @@ use crate::terminal::progress::Reporter;
 use crate::terminal::screen::Screen;
 use audit::AuditArgs;
 use backup::BackupCommand;
+use build::BuildCommand;
 use cluster::ClusterCommand;
 use context::ContextCommand;
 use deploy::DeployArgs;
@@ -56,9 +60,11 @@ use deploy::plan::PlanArgs;
 use deployment::DeploymentCommand;
 use events::{EventFilter, EventsArgs};
 use gc::GcArgs;
+use gitops::GitopsCommand;
 use ingress::IngressCommand;
 use network::NetworkCommand;
 use node::NodeCommand;
+use notification::NotificationCommand;
 use operation::OperationCommand;
 use packaging::Shell;
 use rebalance::RebalanceArgs;
@@ -136,6 +142,12 @@ pub(crate) enum Command {
         after_help = "Examples:\n  blixard rollback --dry-run\n  blixard rollback\n  blixard rollback --to 7"
     )]
     Rollback(RollbackArgs),
+    /// List, sync, pause and resume the Git repositories that the cluster deploys from.
+    #[command(subcommand)]
+    Gitops(GitopsCommand),
+    /// List the evaluations and builds that have failed, and read their logs.
+    #[command(subcommand)]
+    Build(BuildCommand),
     /// Inspect, access, start, stop, restart and delete VMs.
     #[command(subcommand)]
     Vm(VmCommand),
@@ -165,7 +177,7 @@ pub(crate) enum Command {
     /// Set, list and delete the secrets of VMs.
     #[command(subcommand)]
     Secret(SecretCommand),
-    /// Inspect, cordon, drain and remove nodes.
+    /// Inspect, cordon, drain, update and remove nodes.
     #[command(subcommand)]
     Node(NodeCommand),
     /// Set up the cluster and inspect its servers.
@@ -192,6 +204,9 @@ pub(crate) enum Command {
     /// Stream new cluster events until interrupted.
     #[command(after_help = "Example:\n  blixard watch --node beta")]
     Watch(EventFilter),
+    /// List and test the receivers of notifications.
+    #[command(subcommand)]
+    Notification(NotificationCommand),
     /// Collect garbage in each node's whole Nix store.
     ///
     /// This also removes unrooted paths that Blixard did not add, unless you pass `--only-blixard`. The closures of kept
@@ -382,6 +397,9 @@ async fn dispatch(session: &mut Session<'_>, command: Command) -> Result {
         Command::Plan(args) => deploy::run(session, args.into()).await,
         Command::Deployment(command) => deployment::run(session, command).await,
         Command::Rollback(args) => rollback::run(session, &args).await,
+        Command::Gitops(command) => gitops::run(session, command).await,
+        Command::Build(command) => build::run(session, command).await,
+        Command::Notification(command) => notification::run(session, command).await,
         Command::Vm(command) => vm::run(session, command).await,
         Command::Ps(args) => vm::run(session, VmCommand::List(args)).await,
         Command::Logs(args) => vm::run(session, VmCommand::Logs(args)).await,
