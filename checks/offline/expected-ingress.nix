@@ -28,6 +28,8 @@ let
   };
   keysOf = policy: lib.attrNames policy ++ lib.attrNames (policy.tenants.shop.allow // policy.users.ci);
   newKeys = lib.intersectLists [
+    "gitops"
+    "notifications"
     "ingress"
     "domains"
     "egress"

@@ -112,13 +112,15 @@ in
       path = [
         config.nix.package
         pkgs.gitMinimal
+        # Notifications.
+        pkgs.curl
         pkgs.iproute2
         # mkfs for new volumes.
         pkgs.e2fsprogs
         pkgs.xfsprogs
         pkgs.btrfs-progs
         pkgs.dosfstools
-        # Snapshots and backups. restic reaches an SFTP server through ssh.
+        # Snapshots and backups. restic and git reach their servers through ssh.
         pkgs.qemu-utils
         pkgs.restic
         pkgs.openssh

@@ -41,6 +41,8 @@ let
         backupRepositories = { };
         backup = null;
         ingress = null;
+        gitops = { };
+        notifications = { };
         tokenRenewalLimitMs = null;
       }
       (

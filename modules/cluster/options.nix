@@ -128,6 +128,7 @@ let
 in
 {
   imports = [
+    ./automation.nix
     ./backups.nix
     ./ingress.nix
   ];

@@ -347,6 +347,7 @@ lib.fix (
   }
   // lib.genAttrs [
     "bubblewrap"
+    "curl"
     "erofs-utils"
     "gitMinimal"
     "haproxy"
