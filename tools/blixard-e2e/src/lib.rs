@@ -11,6 +11,7 @@
 //! | [`fixture`] | flakes whose VMs need neither nixpkgs nor a network |
 //! | [`runners`] | generated flakes whose VMs are shell scripts |
 //! | [`tap_guest`] | a web server on the cluster network that needs no hypervisor, and a client for it |
+//! | [`forge`] | a Git server and a receiver of webhooks |
 //! | [`ledger`] | a guest that writes numbered records to two volumes, and the checks of its copies |
 //! | [`checkouts`] | third-party repositories on a host, and a stand-in for nixpkgs |
 //! | `harness` | systems that real NixOS generates, built with Debian's programs |
@@ -22,6 +23,7 @@
 mod browser;
 pub mod checkouts;
 pub mod fixture;
+pub mod forge;
 mod harness;
 pub mod host;
 pub mod image;

@@ -6,7 +6,7 @@ use crate::host::Host;
 
 const DIRECTORY: &str = "/root/runners";
 
-const FUNCTION: &str = r#"name: build: script: spec:
+pub(crate) const FUNCTION: &str = r#"name: build: script: spec:
   let
     blixard = {
       schema = 1;

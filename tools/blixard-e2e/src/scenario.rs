@@ -4,6 +4,7 @@
 //! fails by returning an error or panicking. It needs no cleanup, because the context owns its test clusters.
 
 mod accounts;
+mod automation;
 mod bad_input;
 mod canary_revert;
 mod closures;
@@ -196,6 +197,7 @@ pub fn all() -> impl Iterator<Item = Scenario> {
         cluster::SCENARIOS,
         failover::SCENARIOS,
         data::SCENARIOS,
+        automation::SCENARIOS,
     ];
     groups.into_iter().flatten().copied()
 }
