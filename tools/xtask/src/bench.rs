@@ -9,6 +9,7 @@ mod deploy_overhead;
 mod edit_loop;
 mod evaluation;
 mod failover;
+mod gitops;
 mod grants;
 mod guest_access;
 mod helper;
@@ -68,6 +69,7 @@ const ALL: &[Bench] = &[
     backup::BENCH,
     moves::BENCH,
     ingress::BENCH,
+    gitops::BENCH,
 ];
 
 /// Runs a benchmark, and exits with a failure if it misses a required value.
