@@ -142,7 +142,8 @@ fn files(
     };
     let credential = match credential {
         None => None,
-        Some(key) if is_ssh => Some(("KEY", format!("{}\n", key.replace("\r\n", "\n")))),
+        // ssh rejects a key that a terminal has padded, or that has Windows' line endings.
+        Some(key) if is_ssh => Some(("KEY", key.lines().flat_map(|line| [line.trim(), "\n"]).collect())),
         Some(text) if text.is_empty() || text.contains(char::is_control) => {
             let secret = order.policy.credential_secret.as_ref().map(ToString::to_string).unwrap_or_default();
             let hint = format!("run `blixard secret set {secret}` with `USER:TOKEN`");

@@ -22,6 +22,13 @@ fn credential_for_https_cannot_add_a_line() {
 }
 
 #[test]
+fn ssh_key_loses_padding_and_carriage_returns() {
+    let files =
+        files(&order("git@a.test:x"), true, Some("-----BEGIN KEY-----  \r\n  b3Blbg==\r\n-----END KEY-----"));
+    assert_eq!(files.unwrap()[0].1, "-----BEGIN KEY-----\nb3Blbg==\n-----END KEY-----\n");
+}
+
+#[test]
 fn commit_with_a_tree_becomes_a_locked_source() {
     let (commit, path) = ("a".repeat(40), "/nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source");
     let tree =
