@@ -4,7 +4,7 @@ let
   policy = ''
     blixard.cluster = blixard.lib.mkCluster {
       gitops.infra = {
-        url = "ssh://root@127.0.0.1:2222/srv/infra.git";
+        url = "ssh://git@127.0.0.1:2222/srv/infra.git";
         user = "admin";
         credentialSecret = "admin/key";
         knownHosts = [ (builtins.readFile ./host.pub) ];
@@ -26,6 +26,13 @@ in
       services.openssh = {
         enable = true;
         ports = [ 2222 ];
+        # The PAM modules of checks/harness cannot check an account.
+        settings.UsePAM = false;
+        extraConfig = "SetEnv PATH=/run/current-system/sw/bin";
+      };
+      users.users.git = {
+        isNormalUser = true;
+        hashedPassword = "*";
       };
       environment.systemPackages = [
         pkgs.gitMinimal

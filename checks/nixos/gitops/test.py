@@ -2,10 +2,12 @@ import shlex
 
 HOOK = r"printf 'HTTP/1.1 204 No Content\r\n\r\n'; timeout 2 cat >> /root/messages"
 GIT = "git -C /root/infra -c user.name=Tester -c user.email=tester@example.test -c gpg.format=ssh"
+SSH = "ssh -i /root/key -o StrictHostKeyChecking=accept-new -o BatchMode=yes"
 
 
 def push(flags):
-    machine.succeed(f"{GIT} commit --allow-empty {flags} && {GIT} push /srv/infra.git main")
+    machine.succeed(f"{GIT} commit --allow-empty {flags}")
+    machine.succeed(f"{GIT} -c core.sshCommand='{SSH}' push ssh://git@127.0.0.1:2222/srv/infra.git main")
 
 
 machine.wait_for_unit("blixardd.service")
@@ -13,7 +15,8 @@ machine.wait_for_open_port(2222)
 for command in [
     "git init --bare -b main /srv/infra.git && git init -b main /root/infra && cp -L /etc/infra/flake.nix /root/infra/",
     "ssh-keygen -t ed25519 -N '' -f /root/signer && ssh-keygen -t ed25519 -N '' -f /root/key",
-    "install -D -m 600 /root/key.pub /root/.ssh/authorized_keys && cp /root/signer.pub /root/infra/",
+    "install -D -m 644 /root/key.pub /home/git/.ssh/authorized_keys && cp /root/signer.pub /root/infra/",
+    f"chown -R git /srv/infra.git && {SSH} -p 2222 git@127.0.0.1 git --version",
     "ssh-keyscan -p 2222 -t ed25519 127.0.0.1 | grep -v '^#' > /root/infra/host.pub",
     f"{GIT} add . && nix flake lock /root/infra && {GIT} add .",
     f"echo {shlex.quote(HOOK)} > /root/hook",
