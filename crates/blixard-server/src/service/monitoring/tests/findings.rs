@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use blixard_core::model::Eligibility;
 use blixard_core::model::access::Policy;
+use blixard_core::model::data::BackupFailure;
 use blixard_core::model::exit::CONSOLE_TAIL;
 use blixard_core::model::ingress::Certificate;
-use blixard_proto::v1::{DiskUsage, HostUsageResponse};
+use blixard_proto::v1::{DiskUsage, HostUsageResponse, VolumeUsage};
 
 use super::*;
 use crate::service::monitoring::findings::find;
@@ -48,12 +49,14 @@ async fn drained_node_may_reboot_without_a_message() {
 async fn console_output_stays_out_of_a_problem() {
     let bench = cluster();
     let reason = format!("exited with status 3{CONSOLE_TAIL}password");
-    run(&bench, "web", 2, VmReport::Failed { generation: FIRST, reason });
-    let found = problems(&Inputs::of(&bench), &[].into()).join("\n");
-    assert!(
-        found.contains("60 VM default/web has failed: exited with status 3") && !found.contains("password"),
-        "{found}"
-    );
+    run(&bench, "web", 2, VmReport::Failed { generation: FIRST, reason: reason.clone() });
+    let mut inputs = Inputs::of(&bench);
+    let record = inputs.state.rollouts.deployments.values_mut().next().unwrap();
+    record.failure = Some(Failure::Vm { vm: "web".parse().unwrap(), cause: Cause::Reported(reason) });
+    record.end = Some(DeploymentEnd { at: inputs.now, result: DeploymentResult::Failed });
+    let found = problems(&inputs, &[].into());
+    let is_clean = |line: &String| line.contains("exited with status 3") && !line.contains("password");
+    assert!(found.len() == 2 && found.iter().all(is_clean), "{found:?}");
 }
 
 #[tokio::test]
@@ -70,6 +73,46 @@ async fn disk_without_a_measurement_has_not_recovered() {
     );
     let subjects: Vec<_> = find(&inputs.view(), &measured).into_keys().map(|topic| topic.subject).collect();
     assert_eq!(subjects, ["n2", "n3"]);
+}
+
+#[tokio::test]
+async fn only_the_host_of_a_vm_can_report_its_full_volume() {
+    let bench = cluster();
+    let mut spec = blixard_types::Spec::minimal(1, 32);
+    spec.volumes =
+        serde_json::from_str(r#"[{"name": "data", "image": "data.img", "sizeMib": 100}]"#).unwrap();
+    let vm = bench.deployed_with("db", spec);
+    bench.log.append(Command::Place { vm, node: NodeId(2), epoch: Epoch(1) });
+    let reported = |host, volume: &str, free_mib: u64| {
+        let (used_bytes, available_bytes) = ((100 - free_mib) << 20, free_mib << 20);
+        let volumes = vec![VolumeUsage { volume: volume.to_owned(), used_bytes, available_bytes }];
+        let measured = [(NodeId(host), HostUsageResponse { volumes, ..Default::default() })].into();
+        problems(&Inputs::of(&bench), &measured)
+    };
+    let full = "0 volume default/db:data has only 9 MiB free (blixard volume list)";
+    assert_eq!(reported(2, "default/db:data", 9), [full]);
+    for (host, volume, free_mib) in
+        [(2, "default/db:data", 10), (3, "default/db:data", 9), (2, "default/db2:data", 9)]
+    {
+        assert_eq!(reported(host, volume, free_mib), [""; 0], "{host} {volume}");
+    }
+}
+
+#[tokio::test]
+async fn own_backup_is_a_problem_when_overdue_or_failed() {
+    let mut inputs = Inputs::of(&cluster());
+    let own = r#"{"repository": {"url": "/srv/backups", "secret": "own"}}"#;
+    inputs.state.data.policy.cluster = Some(serde_json::from_str(own).unwrap());
+    assert_eq!(problems(&inputs, &[].into()), [""; 0]);
+    inputs.now.0 += 48 * 3_600_000;
+    assert_eq!(
+        problems(&inputs, &[].into()),
+        ["0 the cluster's own backup is overdue (blixard backup list)"]
+    );
+    let failure = BackupFailure { at: inputs.now, reason: "no space".to_owned() };
+    inputs.state.data.cluster_backup.failure = Some(failure);
+    let failed = "0 the cluster's own backup has failed: no space (blixard backup list)";
+    assert_eq!(problems(&inputs, &[].into()), [failed]);
 }
 
 #[tokio::test]

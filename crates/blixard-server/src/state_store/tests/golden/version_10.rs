@@ -360,3 +360,39 @@ fn version_10_automation_matches_golden_digests() {
     assert!(digests.lines().rev().take(log.len()).all(|line| line.contains("Changed")), "{digests}");
     insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-6Wl2Nkhm0JosJooqhb3rpNQ8h/ck7rDzQrQ/fJC99gY=");
 }
+
+/// A repository's commits succeed, change nothing and roll out, and a manual rollback pauses it.
+#[test]
+fn version_10_commits_match_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V10 };
+    let policy = r#"{"gitops": {"infra": {"url": "https://example.org/machines", "user": "admin"}}}"#;
+    let policy = Box::new(Policy::parse(policy).unwrap());
+    let source = policy.gitops.values().find_map(|repository| repository.location()).unwrap();
+    let mut log = members();
+    log.extend([announce(1), announce(2), Command::Access(AccessCommand::ApplyPolicy { policy })]);
+    let round = |round: usize| serde_json::json!({ "name": "infra", "round": round });
+    let mut current = log.len();
+    for (commit, runner, generation) in [("a", "a", 1), ("b", "a", 1), ("c", "c", 2)] {
+        let accepted =
+            serde_json::json!({ "serves": 0, "commit": commit.repeat(40), "subject": "s", "builder": 1 });
+        let poll =
+            serde_json::json!({ "report": { "round": round(current), "report": { "accepted": accepted } } });
+        log.push(Command::Automation(serde_json::from_value(poll).unwrap()));
+        current = log.len();
+        let Command::Deploy(mut deployment) = deploy("app", runner, |_| {}) else { panic!() };
+        deployment.source = source.clone();
+        deployment.rollout.gitops = Some(serde_json::from_value(round(current)).unwrap());
+        let running =
+            VmReport::Running { generation: GenerationNumber(generation), health: HealthStatus::Healthy };
+        log.extend([Command::Deploy(deployment), place("app", 1, 1)]);
+        log.extend([
+            report(1, log.len() as u64, "app", 1, running),
+            Command::Rollout(RolloutCommand::Advance),
+        ]);
+    }
+    let outdated = log.iter().rfind(|command| matches!(command, Command::Deploy(_))).unwrap().clone();
+    log.extend([Command::Rollout(RolloutCommand::Rollback { to: None }), outdated]);
+    let digests = made_of(log);
+    assert!(digests.matches("Deployed").count() == 4 && digests.ends_with("Gitops(Outdated\n"), "{digests}");
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-yV7G0ZED/Y6XJ+Tls756nckBUfCYUyjN36lOThutpa4=");
+}
