@@ -175,6 +175,7 @@ const ATTEMPTS: [(&str, &str, bool); 24] = [
 ];
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn every_way_to_depend_on_the_source_is_noticed() {
     for (value, change, is_reusable) in ATTEMPTS {
         let mut workshop = Workshop::new([("g", value)]);
@@ -191,6 +192,7 @@ async fn every_way_to_depend_on_the_source_is_noticed() {
 
 /// The one dependence that two evaluations can miss.
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn wrong_reuse_of_one_bit_of_the_path_is_reported_and_ends() {
     let mut workshop = Workshop::new([("g", r#"builtins.substring 0 1 pathHash < "8""#)]);
     // Each round has a chance of one in four. The sources are the same in every run.
@@ -212,6 +214,7 @@ async fn wrong_reuse_of_one_bit_of_the_path_is_reported_and_ends() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn random_edits_give_the_results_of_fresh_evaluations() {
     const SEED: &str = "1";
     let guests = [
@@ -247,6 +250,7 @@ async fn random_edits_give_the_results_of_fresh_evaluations() {
 }
 
 #[tokio::test]
+#[ignore = "needs a test host"]
 async fn results_outlast_a_restart_and_stay_with_their_flake() {
     let mut workshop = Workshop::new([
         ("a", "builtins.trace (toString ./v.nix) (builtins.readFile ./d/a)"),

@@ -17,6 +17,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let tests = context.tests("real_nix")?;
     let host = &context.host()?;
     host.copy_in(&tests, PROGRAM, 0o755)?;
+    // `nix flake check` runs the tests that are not ignored, and has no Nix in its sandbox.
+    host.run_ok(&["env", "PATH=/nonexistent", PROGRAM])?;
     // Creates the store's directories, including `gcroots`.
     host.run_ok(&["nix-store", "--init"])?;
     // The host has neither sources nor cargo, so snapshots cannot be updated. Tests run sequentially, because Nix warns
