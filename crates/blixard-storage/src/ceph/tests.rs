@@ -14,12 +14,14 @@ use blixard_types::Epoch;
 use super::*;
 
 /// The file `keys` is the list of clients, and `calls` has the blocklist and the starts of the storage daemon.
+/// Nix's sandbox has neither `/usr/bin` nor `flock`.
 const PROGRAM: &str = r#"#!/bin/sh
-PATH=/usr/bin:/bin; cd "$(dirname "$0")"
+PATH='@path@'; cd "$(dirname "$0")"
+until mkdir lock 2>/dev/null; do [ -e keys ] || exit 1; sleep 0.01; done; trap 'rmdir lock' EXIT
 case "$(basename "$0") $2" in
   'rados setomapval') echo "$4" >> keys ;;
-  'rados listomapkeys') flock . sort -u keys ;;
-  'rados rmomapkey') flock . sed -i "\\,^$4\$,d" keys ;;
+  'rados listomapkeys') sort -u keys ;;
+  'rados rmomapkey') sed -i "\\,^$4\$,d" keys ;;
   'ceph blocklist') if [ -e denied ]; then echo 'access denied' >&2; exit 13; fi; echo "blocklist $4" >> calls ;;
   'rbd info') [ -e missing ] && exit 2; echo '{"size":1048576}' ;;
   'rbd status') [ -e overtaken ] && echo 9 >> keys; echo '{"watchers":[{"address":"old:0/1"},{"address":"new:0/2"}]}' ;;
@@ -41,7 +43,7 @@ impl Services for Daemons {
 async fn attach(keys: &str, fault: &str) -> (String, String, String, bool) {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name);
-    fs::write(path("program"), PROGRAM).unwrap();
+    fs::write(path("program"), PROGRAM.replace("@path@", &std::env::var("PATH").unwrap())).unwrap();
     fs::set_permissions(path("program"), fs::Permissions::from_mode(0o755)).unwrap();
     for name in ["ceph", "rados", "rbd", "qemu-storage-daemon"] {
         std::os::unix::fs::symlink("program", path(name)).unwrap();
