@@ -113,6 +113,8 @@ fn prepare(context: &mut Context) -> anyhow::Result<Host> {
     let nixpkgs = context.beside("BLIXARD_NIXPKGS", "nixpkgs")?;
     let host = context.host()?;
     checkouts::prepare_ours(&host)?;
+    // Git ignores these remains of failed tests. insta would append to them, which the sandbox forbids.
+    host.run_ok(&["find", checkouts::DIR, "-name", ".*.pending-snap", "-delete"])?;
     checkouts::copy_tree(&host, &nixpkgs.canonicalize()?, "/root/nixpkgs")?;
     host.write(
         EXPRESSION,
