@@ -4,6 +4,8 @@ blixard: {
   blixard.profiles.minimal.volumesWithFixedOwners = [ "data" ];
   blixard.vm = {
     placement.move = "live";
+    # A restarting move needs a clean shutdown, which takes an emulated guest about the default of 30 seconds.
+    stopTimeoutMs = "3m";
     volumes = [
       {
         name = "data";
