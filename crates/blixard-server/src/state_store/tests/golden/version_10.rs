@@ -367,7 +367,7 @@ fn version_10_commits_match_golden_digests() {
     let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V10 };
     let policy = r#"{"gitops": {"infra": {"url": "https://example.org/machines", "user": "admin"}}}"#;
     let policy = Box::new(Policy::parse(policy).unwrap());
-    let source = policy.gitops.values().find_map(|repository| repository.location()).unwrap();
+    let source = policy.gitops.values().next().unwrap().location().unwrap();
     let mut log = members();
     log.extend([announce(1), announce(2), Command::Access(AccessCommand::ApplyPolicy { policy })]);
     let round = |round: usize| serde_json::json!({ "name": "infra", "round": round });
