@@ -13,8 +13,11 @@ use crate::{Workspace, process};
 /// The commit of the first release.
 pub const FIRST: &str = "538a8f1aae360bfc177952eb535af4e4701df484";
 
+/// The commit of the second release.
+pub const SECOND: &str = "316d61b7478668acacfcf887fe4940870d4ba61b";
+
 /// The commits of all releases, newest first.
-pub const COMMITS: [&str; 2] = ["316d61b7478668acacfcf887fe4940870d4ba61b", FIRST];
+pub const COMMITS: [&str; 3] = ["f7c70ac6976b3139ced022221b15b358d39d280d", SECOND, FIRST];
 
 const PROGRAMS: [&str; 3] = ["blixardd", "blixard", "blixard-lease"];
 

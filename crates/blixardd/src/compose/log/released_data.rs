@@ -1,6 +1,7 @@
 //! Opens the data directories in `testdata`, which released versions wrote, and the same data marked as newer.
 
 mod second_release;
+mod third_release;
 
 use std::os::unix::fs::FileExt as _;
 
