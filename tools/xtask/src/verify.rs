@@ -1,5 +1,6 @@
 //! `verify`, `fix` and `tidy`: static checks of the source.
 
+mod api;
 mod documented_tests;
 mod linters;
 
@@ -17,6 +18,7 @@ pub(crate) fn verify() -> anyhow::Result<ExitCode> {
         step::step("tidy", || tidy::check_workspace(workspace.root())),
         cargo(&["fmt", "--all", "--check"]),
         step::step("Python, shell and workflow linters", || linters::check(&workspace)),
+        step::step("compatibility of the proto files", || api::check(&workspace)),
         cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]),
         step::step("tests named in the docs", || documented_tests::check(&workspace)),
     ]

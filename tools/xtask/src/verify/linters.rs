@@ -83,22 +83,22 @@ pub(super) fn check(workspace: &Workspace) -> anyhow::Result<()> {
         let paths: Vec<&str> = own.map(|(path, _)| path.as_str()).collect();
         println!("{}: {} to check", linter.program, paths.len());
         if !paths.is_empty() {
-            failures.extend(run(workspace, &linter, &paths).err().map(|error| format!("{error:#}")));
+            let result = run(workspace, linter.program, &[linter.arguments, &paths].concat());
+            failures.extend(result.err().map(|error| format!("{error:#}")));
         }
     }
     anyhow::ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
 
-fn run(workspace: &Workspace, linter: &Linter, paths: &[&str]) -> anyhow::Result<()> {
-    let Linter { program, arguments, .. } = linter;
+pub(super) fn run(workspace: &Workspace, program: &str, arguments: &[&str]) -> anyhow::Result<()> {
     // `.ci/install-linters` puts the pinned versions there.
     let prefix = workspace.target().join("linters");
     let pinned = prefix.join("bin");
     let inherited = std::env::var_os("PATH").unwrap_or_default();
     let search_path = std::env::join_paths([pinned].into_iter().chain(std::env::split_paths(&inherited)))?;
     let mut command = Command::new(program);
-    command.args(*arguments).args(paths).env("PATH", search_path).current_dir(workspace.root());
+    command.args(arguments).env("PATH", search_path).current_dir(workspace.root());
     if prefix.exists() {
         // conda-forge's `tsc` finds its files through this variable.
         command.env("CONDA_PREFIX", prefix);
