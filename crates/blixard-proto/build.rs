@@ -18,10 +18,26 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for file in &mut reflected.file {
         file.source_code_info = None;
     }
-    std::fs::write(
-        PathBuf::from(std::env::var("OUT_DIR")?).join("descriptors.bin"),
-        reflected.encode_to_vec(),
-    )?;
+    let out_dir = PathBuf::from(std::env::var("OUT_DIR")?);
+    std::fs::write(out_dir.join("descriptors.bin"), reflected.encode_to_vec())?;
     tonic_prost_build::configure().bytes(".").btree_map(".").compile_fds(descriptors)?;
+    let generated = out_dir.join("blixard.v1.rs");
+    std::fs::write(&generated, with_default_stubs(&std::fs::read_to_string(&generated)?))?;
     Ok(())
+}
+
+/// Gives each method of the server traits a default body, so that a new method breaks no implementation.
+///
+/// tonic's `generate_default_stubs` also removes the associated stream types, which released implementations define.
+fn with_default_stubs(code: &str) -> String {
+    const METHOD: &str = "\n        async fn ";
+    const BODY: &str =
+        r#"{ drop(request); Err(tonic::Status::unimplemented("this server lacks the method")) }"#;
+    let mut parts = code.split(METHOD);
+    let mut stubbed = parts.next().unwrap_or_default().to_owned();
+    for method in parts {
+        stubbed += METHOD;
+        stubbed += &method.replacen(';', BODY, 1);
+    }
+    stubbed
 }

@@ -12,5 +12,6 @@ mod fixture;
 mod deploy;
 mod history;
 mod placement;
+mod stubs;
 mod task;
 mod volume;
