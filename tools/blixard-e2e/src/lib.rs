@@ -14,6 +14,7 @@
 //! | [`forge`] | a Git server and a receiver of webhooks |
 //! | [`ledger`] | a guest that writes numbered records to two volumes, and the checks of its copies |
 //! | [`checkouts`] | third-party repositories on a host, and a stand-in for nixpkgs |
+//! | [`conda`] | programs from conda-forge |
 //! | `harness` | systems that real NixOS generates, built with Debian's programs |
 //! | [`package`] | the Debian package |
 //! | [`scenario`] | the end-to-end scenarios and their runner |
@@ -22,6 +23,7 @@
 
 mod browser;
 pub mod checkouts;
+pub mod conda;
 pub mod fixture;
 pub mod forge;
 mod harness;

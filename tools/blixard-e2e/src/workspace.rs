@@ -50,6 +50,9 @@ impl Workspace {
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
         command.current_dir(&self.root);
+        let mut search_path = std::env::var_os("PATH").unwrap_or_default();
+        search_path.extend([OsStr::new(":"), self.programs().as_os_str()]);
+        command.env("PATH", search_path);
         for (name, _) in std::env::vars_os() {
             if ["CARGO_PKG_", "CARGO_MANIFEST_"]
                 .iter()
@@ -59,6 +62,12 @@ impl Workspace {
             }
         }
         command
+    }
+
+    /// The programs that the tests have installed. It is last in the `PATH` of [`Self::command`].
+    #[must_use]
+    pub fn programs(&self) -> PathBuf {
+        self.target.join("bin")
     }
 
     /// The directory for images and test clusters.

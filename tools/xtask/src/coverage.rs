@@ -86,7 +86,8 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         anyhow::Ok(command.status()?.success())
     };
     let mut tests = step::cargo_command(&workspace);
-    let mut passed = tests.args(suite::nextest_arguments()?).envs(environment.clone()).status()?.success();
+    let mut passed =
+        tests.args(suite::nextest_arguments(&workspace)?).envs(environment.clone()).status()?.success();
 
     // The test host starts the daemon once when it is installed. That is not a test, so its profile is discarded.
     let of_adapters = profiles.join("adapters");

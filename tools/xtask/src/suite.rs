@@ -2,13 +2,13 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 use anyhow::Context as _;
-use blixard_e2e::Workspace;
 use blixard_e2e::image::Image;
 use blixard_e2e::release::{self, Release};
 use blixard_e2e::scenario::{self, Area, Needs, Scenario, Shard, Tier};
+use blixard_e2e::{Workspace, conda};
 
 use crate::{lanes, step};
 
@@ -19,7 +19,7 @@ const MAX_LANES: usize = 4;
 pub(crate) fn test(shard: Option<Shard>, jobs: Option<usize>) -> anyhow::Result<ExitCode> {
     let workspace = Workspace::here()?;
     let partition = shard.map(|shard| format!("--partition=hash:{shard}"));
-    let mut nextest = nextest_arguments()?;
+    let mut nextest = nextest_arguments(&workspace)?;
     nextest.extend(partition.as_deref());
     if is_root() {
         install_for_root(&workspace)?;
@@ -122,17 +122,30 @@ fn run_scenarios(workspace: &Workspace, scenarios: &[Scenario], lanes: usize) ->
 ///
 /// A test with a requirement is marked as ignored, so that a run without it reports the test as skipped. Root runs
 /// them all, except for those that scenarios run on test hosts.
-pub(crate) fn nextest_arguments() -> anyhow::Result<Vec<&'static str>> {
-    let version = Command::new("cargo-nextest").args(["nextest", "--version"]).output();
-    anyhow::ensure!(
-        version.is_ok_and(|output| output.status.success()),
-        "cargo-nextest is not installed; run `cargo install --locked cargo-nextest`"
-    );
+pub(crate) fn nextest_arguments(workspace: &Workspace) -> anyhow::Result<Vec<&'static str>> {
+    install_nextest(workspace)?;
     let mut arguments = vec!["nextest", "run", "--workspace"];
     if is_root() {
         arguments.extend(["--run-ignored=all", "--filterset=not (binary(real_nix) or binary(real_systemd))"]);
     }
     Ok(arguments)
+}
+
+/// Installs cargo-nextest below the target directory, unless cargo finds it.
+fn install_nextest(workspace: &Workspace) -> anyhow::Result<()> {
+    const VERSION: &str = "=0.9.132";
+    let found = step::cargo_command(workspace).args(["nextest", "--version"]).output();
+    if found.is_ok_and(|output| output.status.success()) {
+        return Ok(());
+    }
+    step::say("installing cargo-nextest");
+    // A download takes seconds and a compilation takes minutes, but only the latter works without micromamba.
+    if conda::program(workspace, "cargo-nextest", VERSION).is_ok() {
+        return Ok(());
+    }
+    let root = workspace.target().display().to_string();
+    let install = ["install", "--locked", "--debug", "--root", &root, "cargo-nextest", "--version", VERSION];
+    step::cargo(workspace, &install, &[])
 }
 
 pub(crate) fn is_root() -> bool {

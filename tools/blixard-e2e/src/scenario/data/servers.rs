@@ -1,45 +1,19 @@
 //! The S3 and SFTP servers that hold repositories. They run on a test host without Blixard.
 
-use std::path::PathBuf;
-
-use anyhow::Context as _;
 use serde_json::{Value, json};
 
 use crate::host::Host;
-use crate::{Workspace, process};
+use crate::{Workspace, conda};
 
 pub(super) const S3_LOGIN: &str = "tester:s3-key-of-the-test";
 /// The directory of the S3 server's buckets.
 pub(super) const BUCKETS: &str = "/srv/s3";
 
-/// Installs conda-forge's rclone into the target directory, once. Debian's is too old to serve S3.
-fn rclone() -> anyhow::Result<PathBuf> {
-    let target = Workspace::here()?.target().to_owned();
-    let program = target.join("rclone");
-    if !program.exists() {
-        let dir = tempfile::tempdir_in(target)?;
-        let prefix = dir.path().join("prefix");
-        let shown = prefix.display().to_string();
-        process::run(&[
-            "micromamba",
-            "create",
-            "--yes",
-            "--quiet",
-            "--prefix",
-            &shown,
-            "--channel",
-            "conda-forge",
-            "rclone>=1.68",
-        ])
-        .context("cannot install rclone from conda-forge; install micromamba")?;
-        std::fs::rename(prefix.join("bin/rclone"), &program)?;
-    }
-    Ok(program)
-}
-
 /// Starts the S3 server as the unit `s3`. Returns the declaration of a repository in one of its buckets.
 pub(super) fn s3(host: &Host) -> anyhow::Result<impl Fn(&str) -> Value + use<>> {
-    host.copy_in(&rclone()?, "/usr/local/bin/rclone", 0o755)?;
+    // Debian's rclone is too old to serve S3.
+    let rclone = conda::program(&Workspace::here()?, "rclone", ">=1.68")?;
+    host.copy_in(&rclone, "/usr/local/bin/rclone", 0o755)?;
     let (address, key) = (format!("{}:9000", host.address()), S3_LOGIN.replace(':', ","));
     let command = format!(
         "/usr/local/bin/rclone serve s3 --addr {address} --auth-key {key} --dir-cache-time 0s {BUCKETS}"
