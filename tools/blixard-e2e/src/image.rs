@@ -98,6 +98,8 @@ pub(crate) fn bootstrap(mut argv: Vec<String>, target: &Path, log: &mut File) ->
     let mirror = machine::debian_mirror()?;
     argv.extend(machine::expiry_option()?);
     argv.extend([target.display().to_string(), mirror.clone()]);
+    // An interrupted run would otherwise leave its mounts in the directory that the next run deletes.
+    argv.splice(..0, ["unshare", "--mount"].map(str::to_owned));
     let output = process::capture(&argv, "mmdebstrap", &[])?;
     write!(log, "{}{}", output.stdout, output.stderr)?;
     output
