@@ -24,7 +24,7 @@ use self::queue::{Job, Queue};
 use crate::evaluate::Wanted;
 
 /// The most bytes of messages that a result keeps.
-const MESSAGES_MAX: usize = 8 << 10;
+const MESSAGES_MAX: usize = 32 << 10;
 
 /// Stands for the source's store path in a stored message. Nix's strings cannot contain it.
 const SOURCE_MARK: &str = "\0";

@@ -1,6 +1,8 @@
 //! The evaluate stage: finds a flake's VMs in the cache or with Nix, and validates them.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use blixard_core::deploy::cache_key::cache_key;
 use blixard_core::deploy::features::omit_live_migration;
@@ -10,7 +12,9 @@ use blixard_core::deploy::replicas;
 use blixard_core::deploy::validate::{ValidatedVm, admit};
 use blixard_core::model::NamedFlake;
 use blixard_core::model::command::{CacheEvaluation, DeployRollout};
-use blixard_core::ports::nix::{self, EvaluateError, EvaluationOptions, PartialResult};
+use blixard_core::ports::nix::{
+    self, EvaluateError, EvaluationOptions, NixProgress, PartialResult, ProgressSink,
+};
 use blixard_types::StorePath;
 use tokio::sync::mpsc;
 
@@ -51,8 +55,11 @@ impl Resolved {
             self.observer.progress(Progress::Cached).await;
             (found, None)
         } else {
-            let found = self.run_evaluator(batches).await?;
-            let entry = cache::entry(key, &found);
+            let has_warned = Arc::default();
+            let found =
+                self.run_evaluator(batches, noting_warnings(self.nix_progress(), &has_warned)).await?;
+            // The replicated cache holds no messages. Without an entry there, the builder's own cache repeats them.
+            let entry = cache::entry(key, &found).filter(|_| !has_warned.load(Ordering::Relaxed));
             (found, entry)
         };
         let Validated { vms, missing, configurations, name, on_failure } = found;
@@ -89,7 +96,11 @@ impl Resolved {
         Ok(Evaluated { flake, vms, missing, cache_entry: cache_entry.filter(|_| !is_adjusted) })
     }
 
-    async fn run_evaluator(&self, batches: Option<Batches>) -> Result<Validated, DeployError> {
+    async fn run_evaluator(
+        &self,
+        batches: Option<Batches>,
+        progress: ProgressSink,
+    ) -> Result<Validated, DeployError> {
         self.check_source().await?;
         self.observer.progress(Progress::Evaluating).await;
         let (refuse, mut refusal) = mpsc::channel(1);
@@ -110,7 +121,7 @@ impl Resolved {
             },
             self.order.source.clone(),
             self.order.selection.clone(),
-            self.nix_progress(),
+            progress,
             &partial,
         );
         let evaluated = tokio::select! {
@@ -145,4 +156,17 @@ impl Resolved {
         let missing = self.builder.store.missing(source.lock.iter().cloned().collect()).await?.pop();
         missing.map_or(Ok(()), |path| Err(DeployError::NotUploaded { what: "lock file", path }))
     }
+}
+
+/// Sets `has_warned` if the flake's code warns: with `builtins.warn`, or with a trace, as older versions of `lib.warn` do.
+fn noting_warnings(progress: ProgressSink, has_warned: &Arc<AtomicBool>) -> ProgressSink {
+    let has_warned = Arc::clone(has_warned);
+    Arc::new(move |event| {
+        if let NixProgress::Message { text } = &event
+            && (text.contains("evaluation warning:") || text.starts_with("trace: warning:"))
+        {
+            has_warned.store(true, Ordering::Relaxed);
+        }
+        progress(event);
+    })
 }

@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
+use crate::runners::{self, Runner};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -113,7 +114,20 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let vms = one_guest_changes(host, flake, &vms)?;
     unrelated_file_changes(host, flake, &vms)?;
     everything_has_been_collected(host, flake)?;
-    derivations_are_collected_before_their_build(host, flake)
+    derivations_are_collected_before_their_build(host, flake)?;
+    reused_evaluation_repeats_its_warning(host)
+}
+
+fn reused_evaluation_repeats_its_warning(host: &Host) -> anyhow::Result<()> {
+    let warns =
+        Runner::sleeper("sleeper-warns").with_spec(r#"labels = builtins.warn "data is in memory" { };"#);
+    let flake = runners::write(host, &[warns])?;
+    for evaluations in [1, 0] {
+        let deployed = deploy(host, flake)?;
+        ensure!(deployed.printed.contains("warning: data is in memory"), "{}", deployed.printed);
+        ensure!(deployed.evaluations() == evaluations, "{:#?}", deployed.calls);
+    }
+    host.shell(&format!("blixard plan {flake} 2>&1 | grep 'warning: data is in memory'")).map(drop)
 }
 
 fn plan_queries_runners(host: &Host, flake: &str) -> anyhow::Result<bool> {
