@@ -24,6 +24,12 @@ pub(crate) fn is_task(spec: &Value) -> bool {
     text(spec, "kind") == "task"
 }
 
+pub(crate) fn health_deadline(spec: &Value) -> Duration {
+    Duration::from_millis(
+        spec.get("health").and_then(|health| number(health, "deadlineMs")).unwrap_or_default(),
+    )
+}
+
 pub(crate) fn stop_timeout(spec: &Value) -> Duration {
     Duration::from_millis(number(spec, "stopTimeoutMs").unwrap_or_default())
 }
@@ -74,6 +80,12 @@ pub(crate) fn health(spec: &Value) -> Option<String> {
         let port = number(check, "port").map(|port| format!(":{port}")).unwrap_or_default();
         format!("{} {}{port}{}", text(check, "kind"), text(check, "address"), text(check, "path"))
     });
-    let conditions: Vec<String> = up.into_iter().chain(checks).collect();
+    let units = each(health, "units", |unit| format!("{} must be active", unit.as_str().unwrap_or_default()));
+    let is_default = checks.is_none()
+        && units.is_none()
+        && !is_task(spec)
+        && spec.get("agent").is_some_and(Value::is_object);
+    let default = is_default.then(|| "must boot with no failed or crashing unit".to_owned());
+    let conditions: Vec<String> = up.into_iter().chain(default).chain(units).chain(checks).collect();
     (!conditions.is_empty()).then(|| conditions.join(", then "))
 }

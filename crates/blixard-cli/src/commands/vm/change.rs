@@ -32,7 +32,7 @@ impl Action {
         match self {
             Self::Start => START_WAIT,
             Self::Stop | Self::Kill => target.stop_wait(),
-            Self::Restart => target.stop_wait().saturating_add(START_WAIT),
+            Self::Restart => target.stop_wait().saturating_add(START_WAIT.max(target.health_deadline)),
         }
     }
 

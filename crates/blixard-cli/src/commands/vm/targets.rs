@@ -55,12 +55,19 @@ pub(super) struct Target {
     pub(super) group: Option<String>,
     /// The VM's graceful shutdown timeout (`stopTimeoutMs` in its spec); zero if the VM was not looked up.
     stop_timeout: Duration,
+    /// `health.deadlineMs` in its spec; zero if the VM was not looked up.
+    pub(super) health_deadline: Duration,
 }
 
 impl Target {
     fn of(vm: &Vm) -> Result<Self> {
         let id = vm.vm.parse::<VmId>().map_err(Failure::internal)?;
-        Ok(Self { id, group: vm.group.clone(), stop_timeout: spec::stop_timeout(&vm.spec) })
+        Ok(Self {
+            id,
+            group: vm.group.clone(),
+            stop_timeout: spec::stop_timeout(&vm.spec),
+            health_deadline: spec::health_deadline(&vm.spec),
+        })
     }
 
     pub(super) fn stop_wait(&self) -> Duration {
@@ -76,7 +83,12 @@ pub(super) async fn resolve(
     waits_for_stop: bool,
 ) -> Result<Vec<Target>> {
     if let Some(id) = args.single().filter(|_| !waits_for_stop) {
-        return Ok(vec![Target { id: id.clone(), group: None, stop_timeout: Duration::ZERO }]);
+        return Ok(vec![Target {
+            id: id.clone(),
+            group: None,
+            stop_timeout: Duration::ZERO,
+            health_deadline: Duration::ZERO,
+        }]);
     }
     let mut targets: Vec<Target> = Vec::new();
     for id in &args.vms {
