@@ -40,7 +40,10 @@ in
           modules =
             locate "mkMicrovms" [
               self.nixosModules.guest
-              { networking.hostName = lib.mkDefault name; }
+              {
+                networking.hostName = lib.mkDefault name;
+                _module.args.blixardVmName = name;
+              }
             ]
             ++ locate "microvms.${name}" ownModules
             ++ locate "the modules of mkMicrovms" modules;

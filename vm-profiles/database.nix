@@ -20,7 +20,7 @@ let
   isChecked = cfg.address != null || (servesCluster && config.services.postgresql.enableTCPIP);
   target = if cfg.address == null then { port = 5432; } else { address = "${cfg.address}:5432"; };
   dataMount = "/var/lib/postgresql";
-  stateMounts = import ../modules/guest/state-mounts.nix { inherit config lib; };
+  stateMounts = import ../modules/guest/state/mounts.nix { inherit config lib; };
 in
 {
   imports = [ ./minimal.nix ];
@@ -69,7 +69,7 @@ in
       lib.mkOverride 1400 lib.trivial.release
     );
     # NixOS gives the user postgres a fixed uid.
-    blixard.profiles.minimal.volumesWithFixedOwners = [ "postgresql" ];
+    blixard.vm.volumesWithFixedOwners = [ "postgresql" ];
     services.postgresql = {
       enable = true;
       # The data belongs to one major version, so a nixpkgs update must not change it; use `pg_upgrade`. nixpkgs sets

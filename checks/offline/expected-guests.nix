@@ -98,6 +98,8 @@ lib.runTests {
   });
   testKeptUserIdsDoNotWarn = is [ ] (casesThatWarn {
     volume = withVolumes [ (volume "ids" ids) ];
+    state.blixard.vm.state = 16;
+    formerOption.blixard.profiles.minimal.volumesWithFixedOwners = [ "data" ];
     parentVolume = withVolumes [ (volume "var" "/var") ];
     bindMount.fileSystems."/var/lib" = {
       device = "/data/lib";
@@ -110,6 +112,7 @@ lib.runTests {
       preserveAt."/data".directories = [ { directory = "/var/lib"; } ];
     };
   });
+  testLostUserIdsWarnWithoutAProfile = is true (warnsAboutIds [ (withVolumes [ data ]) ]);
   testDatabaseHasFixedOwners = is false (warnsAboutIds [ vmProfiles.database ]);
 
   testOnlyGuestOnHostStoreRefersToItsRegistration = is [ [ false ] [ false ] [ true ] ] (

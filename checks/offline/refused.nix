@@ -41,6 +41,19 @@ let
   };
 in
 {
+  state-beside-a-volume-at-var = ofGuest {
+    state = "1GiB";
+    volumes = [ (volume // { mountPoint = "/var"; }) ];
+  } "blixard.vm.state: it declares the volume `state` at /var";
+  state-with-unknown-unit = ofGuest { state = "20 gigs"; } "blixard.vm.state: invalid value";
+  volume-at-a-dynamic-users-directory = ofGuestModule {
+    services.uptime-kuma.enable = true;
+    blixard.vm.volumes = [ (volume // { mountPoint = "/var/lib/uptime-kuma"; }) ];
+  } "set the mountPoint to /var/lib/private/uptime-kuma";
+  secret-file-of-an-unknown-user = ofGuest { secretFiles.key.owner = "grafanna"; } "has no user grafanna";
+  secret-files-with-one-path = ofGuest {
+    secretFiles = lib.genAttrs [ "first" "second" ] (_: { path = "/etc/key"; });
+  } "another secret has the path /etc/key too";
   rbd-beside-local = ofGuest {
     volumes = [
       volume

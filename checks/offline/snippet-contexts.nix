@@ -10,6 +10,7 @@ let
   plain.system.stateVersion = "26.05";
 in
 {
+  "docs/manual/applications.md".guest = plain;
   # The certificate for the proxy.
   "docs/manual/dashboard.md".host.security.acme.acceptTerms = true;
   # With dhcpcd, NixOS warns about the bridge.

@@ -237,6 +237,8 @@ in
     ./migration.nix
     ./network.nix
     ./replicas.nix
+    ./secret-files.nix
+    ./state
     ./task.nix
   ];
 
@@ -285,7 +287,7 @@ in
     boot.initrd.kernelModules = lib.mkIf (firmwareCredentials != { }) [ "qemu_fw_cfg" ];
 
     # Only a guest without state can follow nixpkgs. For any other, NixOS warns until the user sets the option.
-    system.stateVersion = lib.mkIf (import ./state-mounts.nix { inherit config lib; } == [ ]) (
+    system.stateVersion = lib.mkIf (import ./state/mounts.nix { inherit config lib; } == [ ]) (
       lib.mkOverride 1400 lib.trivial.release
     );
 

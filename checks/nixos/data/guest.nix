@@ -2,7 +2,7 @@ blixard: version: {
   imports = [ blixard.vmProfiles.minimal ];
   environment.etc."version".text = version;
   system.stateVersion = "26.05";
-  blixard.profiles.minimal.volumesWithFixedOwners = [
+  blixard.vm.volumesWithFixedOwners = [
     "first"
     "second"
   ];

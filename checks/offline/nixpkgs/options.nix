@@ -112,6 +112,7 @@ in
       services = named {
         after = strings;
         description = withDefault types.str "";
+        enable = flag true;
         serviceConfig = freeform;
         unitConfig = freeform;
         wantedBy = strings;

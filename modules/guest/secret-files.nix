@@ -1,0 +1,106 @@
+# Copies of secrets that a service's own user can read, for modules that take the path of a file.
+{
+  config,
+  lib,
+  pkgs,
+  ...
+}:
+let
+  cfg = config.blixard.vm;
+  directory = "/run/blixard-secrets";
+
+  file =
+    { name, ... }:
+    {
+      options = {
+        owner = lib.mkOption {
+          type = lib.types.str;
+          default = "root";
+          description = "The user who owns the file.";
+        };
+        group = lib.mkOption {
+          type = lib.types.str;
+          default = "root";
+          description = "The group of the file.";
+        };
+        mode = lib.mkOption {
+          type = lib.types.strMatching "0?[0-7]{3}";
+          default = "0400";
+          description = "The permissions of the file.";
+        };
+        path = lib.mkOption {
+          type = lib.types.strMatching "/.*[^/]";
+          default = "${directory}/${name}";
+          defaultText = lib.literalMD "`${directory}/NAME`";
+          description = "Where services read the file. Any other path is a symlink to the default, so that the value reaches no volume or backup.";
+        };
+      };
+    };
+
+  install =
+    name: own:
+    let
+      copy = lib.escapeShellArg "${directory}/${name}";
+      path = lib.escapeShellArg own.path;
+    in
+    ''
+      install -D -m ${own.mode} -o ${lib.escapeShellArg own.owner} -g ${lib.escapeShellArg own.group} \
+        /run/credentials/@system/${lib.escapeShellArg name} ${copy}
+    ''
+    + lib.optionalString (own.path != "${directory}/${name}") ''
+      if [ -e ${path} ] && [ ! -L ${path} ]; then
+        echo ${path} "exists already; remove it, or choose another path in blixard.vm.secretFiles" >&2
+        exit 1
+      fi
+      mkdir -p ${lib.escapeShellArg (dirOf own.path)}
+      ln -sfT ${copy} ${path}
+    '';
+
+  exists = accounts: name: lib.elem name (lib.catAttrs "name" (lib.attrValues accounts));
+  checks = name: own: [
+    {
+      assertion = exists config.users.users own.owner;
+      message = "blixard.vm.secretFiles.${name}.owner: users.users has no user ${own.owner}; correct the name, or give a DynamicUser service the secret with ImportCredential.";
+    }
+    {
+      assertion = exists config.users.groups own.group;
+      message = "blixard.vm.secretFiles.${name}.group: users.groups has no group ${own.group}; correct the name.";
+    }
+    {
+      assertion = lib.count (other: other.path == own.path) (lib.attrValues cfg.secretFiles) == 1;
+      message = "blixard.vm.secretFiles.${name}.path: another secret has the path ${own.path} too; give each its own.";
+    }
+  ];
+in
+{
+  options.blixard.vm = {
+    secretFiles = lib.mkOption {
+      type = lib.types.attrsOf (lib.types.submodule file);
+      default = { };
+      example.grafana-key.owner = "grafana";
+      description = "Secrets that the guest gets as files with an owner and a path. Each name is added to `secrets`, unless `credentials` has it.";
+    };
+    # A secret may be in both options.
+    secrets = lib.mkOption { apply = lib.unique; };
+  };
+
+  config = lib.mkIf (cfg.secretFiles != { }) {
+    blixard.vm.secrets = lib.subtractLists (lib.attrNames cfg.credentials) (lib.attrNames cfg.secretFiles);
+    assertions = lib.concatLists (lib.mapAttrsToList checks cfg.secretFiles);
+
+    systemd.services.blixard-secret-files = {
+      description = "Install Blixard's secrets as files";
+      wantedBy = [ "sysinit.target" ];
+      before = [ "sysinit.target" ];
+      # By then, the users, the mounts and the services' directories exist.
+      after = [ "systemd-tmpfiles-setup.service" ];
+      unitConfig.DefaultDependencies = false;
+      path = [ pkgs.coreutils ];
+      script = lib.concatStrings (lib.mapAttrsToList install cfg.secretFiles);
+      serviceConfig = {
+        Type = "oneshot";
+        RemainAfterExit = true;
+      };
+    };
+  };
+}

@@ -1,0 +1,101 @@
+# The directories in which a guest's services keep state, as far as their NixOS modules declare them.
+{ config, lib }:
+let
+  inherit (import ./paths.nix { inherit lib; }) normalize coveredBy;
+
+  services = lib.mapAttrs' (name: unit: lib.nameValuePair "${name}.service" unit.serviceConfig) (
+    lib.filterAttrs (name: unit: unit.enable && !lib.hasPrefix "systemd-" name) config.systemd.services
+  );
+  directory = owner: path: { inherit owner path; };
+  # The part before the first colon of `NAME:LINK`, or of a container's `SOURCE:TARGET`.
+  sourceOf = text: lib.head (lib.splitString ":" text);
+
+  # The directories that systemd creates below `base`. With `DynamicUser`, `link` is a symlink to `path`.
+  managed =
+    setting: base:
+    lib.concatLists (
+      lib.mapAttrsToList (
+        owner: settings:
+        let
+          isDynamic = lib.elem (toString (settings.DynamicUser or false)) [
+            "1"
+            "on"
+            "true"
+            "yes"
+          ];
+        in
+        map (word: {
+          inherit owner;
+          link = normalize "${base}/${sourceOf word}";
+          path = normalize "${base}/${lib.optionalString isDynamic "private"}/${sourceOf word}";
+        }) (lib.remove "" (lib.splitString " " (toString (settings.${setting} or ""))))
+      ) services
+    );
+  stateDirectories = managed "StateDirectory" "/var/lib";
+
+  servicesOf = user: lib.attrNames (lib.filterAttrs (_: settings: settings.User or null == user) services);
+  # A module's main service usually has the shortest name.
+  ownerFor = user: lib.head (lib.sortOn lib.stringLength (servicesOf user) ++ [ "the user ${user}" ]);
+  usersWithHome = lib.filter (user: user.createHome) (lib.attrValues config.users.users);
+  serviceHomes = map (user: directory (ownerFor user.name) user.home) (
+    lib.filter (user: user.uid != 0 && (user.isNormalUser -> servicesOf user.name != [ ])) usersWithHome
+  );
+  ownedDirectories = map ({ user, path, ... }: directory (ownerFor user) path) (
+    lib.filter (
+      { type, user, ... }: builtins.match "[dvqQ].*" type != null && builtins.match "-|0|root|" user == null
+    ) (import ./tmpfiles.nix { inherit config lib; })
+  );
+
+  # Scripts create these, or units that come from a package, which evaluation cannot read.
+  undeclared =
+    let
+      inherit (config.services) mongodb postgresql tailscale;
+      inherit (config.virtualisation) docker oci-containers podman;
+      ofContainer =
+        name: container:
+        map (volume: directory "the container ${name}" (sourceOf volume)) (
+          lib.filter (volume: builtins.match "[^:]*|.*[:,]ro(,.*)?" volume == null) container.volumes
+        );
+    in
+    lib.optional mongodb.enable (directory "mongodb.service" mongodb.dbpath)
+    ++ lib.optional postgresql.enable (directory "postgresql.service" postgresql.dataDir)
+    ++ lib.optional tailscale.enable (directory "tailscaled.service" "/var/lib/tailscale")
+    ++ lib.optional docker.enable (directory "docker.service" docker.daemon.settings.data-root or "/var/lib/docker")
+    ++ lib.optional podman.enable (
+      directory "Podman" config.virtualisation.containers.storage.settings.storage.graphroot or "/var/lib/containers"
+    )
+    ++ lib.concatLists (lib.mapAttrsToList ofContainer oci-containers.containers);
+
+  dynamic = lib.filter ({ link, path, ... }: link != path) (
+    stateDirectories ++ managed "CacheDirectory" "/var/cache" ++ managed "LogsDirectory" "/var/log"
+  );
+  # These hold nothing that a guest misses after a restart. The targets of the links are listed by themselves.
+  ignored = lib.catAttrs "link" dynamic ++ [
+    "/dev"
+    "/etc"
+    "/nix"
+    "/proc"
+    "/run"
+    "/sys"
+    "/tmp"
+    "/var/cache"
+    "/var/empty"
+    "/var/lib/chrony"
+    "/var/lib/dhcpcd"
+    "/var/lib/lastlog"
+    "/var/lib/systemd"
+    "/var/lock"
+    "/var/log"
+    "/var/run"
+    "/var/tmp"
+  ];
+  isState = { path, ... }: builtins.match "/.+" (toString path) != null && !coveredBy ignored path;
+in
+{
+  inherit dynamic;
+  homes = lib.catAttrs "home" usersWithHome;
+  # Each is `{ owner, path }`. A path may occur more than once.
+  state = map ({ owner, path, ... }: directory owner (normalize path)) (
+    lib.filter isState (stateDirectories ++ undeclared ++ serviceHomes ++ ownedDirectories)
+  );
+}
