@@ -1,6 +1,7 @@
 //! What a host does with the VMs assigned to it: the plan that reconciles them with the running units, and the systemd
 //! units, shares and disk images that they need.
 
+pub mod assessment;
 pub mod attach;
 pub mod failure;
 pub mod images;

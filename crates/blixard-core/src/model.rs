@@ -8,6 +8,7 @@ pub mod command;
 pub mod data;
 mod deployment;
 mod device;
+mod diagnosis;
 mod evaluation;
 mod event;
 pub mod exit;
@@ -61,6 +62,7 @@ pub use deployment::{
     STEPS_KEPT, Step, StepPhase,
 };
 pub use device::{NoDevice, offers};
+pub use diagnosis::{Diagnosis, PORTS_CHECKED_MAX, RunDiagnosis};
 pub use evaluation::{
     CachedVm, EVALUATIONS_KEPT, EVALUATIONS_MAX_BYTES, Evaluation, EvaluationCache, EvaluationKey,
     StaleEvaluation,

@@ -1,10 +1,14 @@
 //! Serves the operations that the host requests on one connection.
 
 pub(crate) mod channel;
+mod crashes;
 mod descriptor;
 pub(crate) mod exec;
 mod health;
 mod journal;
+mod listeners;
+mod root_usage;
+mod systemd;
 pub(crate) mod terminal;
 mod transfer;
 mod usage;
@@ -15,7 +19,7 @@ use std::sync::Arc;
 use blixard_guest::handshake;
 use blixard_guest::stream::{Receiver, Sender};
 use blixard_guest::wire::{Control, Frame, Request};
-use health::Systemd;
+use systemd::Systemd;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinSet;
 

@@ -1,6 +1,7 @@
 //! The messages of one operation. Each is a frame: a kind byte, a 32-bit big-endian length, and the payload.
 
 use std::io;
+use std::net::SocketAddr;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,8 @@ pub const PAYLOAD_MAX: usize = 256 << 10;
 pub const JOURNAL_TEXT_MAX: usize = 4096;
 /// How long a health check's command may run, in seconds.
 pub const COMMAND_TIMEOUT_S: u64 = 5;
+/// A service that has run for this long before it fails is not in a crash loop.
+pub const STABLE_RUN_MS: u64 = 120_000;
 
 const HEADER: usize = 5;
 const DATA: u8 = 0;
@@ -105,6 +108,9 @@ pub struct HealthQuery {
     /// Whether `system` also excludes units that wait for an automatic restart. Older agents ignore this.
     #[serde(default)]
     pub restarts: bool,
+    /// Whether to report `crashes` and `listeners`. Older agents ignore this.
+    #[serde(default)]
+    pub details: bool,
 }
 
 /// The conditions of a [`HealthQuery`] that do not hold. The default value means healthy.
@@ -114,6 +120,23 @@ pub struct HealthReport {
     pub booting: bool,
     pub units: Vec<UnitProblem>,
     pub commands: Vec<CommandProblem>,
+    /// The services that have failed recently, even if they are active again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub crashes: Vec<Crash>,
+    /// The listening TCP sockets, if they are known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listeners: Option<Vec<SocketAddr>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Crash {
+    pub unit: String,
+    /// Consecutive failures. 0 if the service was restarted before the agent could see why.
+    pub failures: u32,
+    /// How long its main process ran before the last failure.
+    pub ran_ms: u64,
+    /// How long it has been active again. `None` while it is not.
+    pub active_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,6 +163,16 @@ pub struct UsageReport {
     pub load_hundredths: u32,
     /// The writable virtio disks, in the order of their names.
     pub disks: Vec<Disk>,
+    /// The root file system, if it is in memory. Older agents do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub root: Option<RootUsage>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RootUsage {
+    pub space: DiskSpace,
+    /// The largest directories with their bytes, largest first. Empty unless [`DiskSpace::is_filling`].
+    pub largest: Vec<(String, u64)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,6 +188,13 @@ pub struct DiskSpace {
     pub used_bytes: u64,
     /// The space that users other than root can fill.
     pub available_bytes: u64,
+}
+
+impl DiskSpace {
+    /// Whether more than three quarters are used.
+    pub const fn is_filling(self) -> bool {
+        self.used_bytes / 3 > self.available_bytes
+    }
 }
 
 /// One entry of the guest's journal.

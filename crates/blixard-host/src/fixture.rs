@@ -159,6 +159,7 @@ pub(crate) fn order(epoch: u64, instance: u64) -> StartOrder {
     let volumes = [("data".parse().unwrap(), reserved)].into();
     let run = RunIntent {
         continues: None,
+        expectations: None,
         generation: GenerationNumber(1),
         closure,
         spec,

@@ -128,6 +128,11 @@ impl Guests {
         }
     }
 
+    /// The state of a guest's root file system, once its agent has reported it.
+    pub(crate) fn root(&self, vm: &VmId) -> Option<usage::RootState> {
+        self.running().get(vm)?.usage.root()
+    }
+
     fn link_to(&self, unit: &ObservedUnit) -> Option<Link> {
         Some(Link {
             vm: unit.vm.clone(),
@@ -170,10 +175,15 @@ fn guest_text(text: &str) -> String {
 /// Bounds a report. A problem with invalid details remains a problem.
 fn sanitized(mut report: HealthReport, commands: usize) -> HealthReport {
     report.units.truncate(64);
-    for unit in &mut report.units {
-        if !failed_units::is_unit_name(&unit.name) {
-            "(invalid name)".clone_into(&mut unit.name);
+    report.crashes.truncate(64);
+    let crashed = report.crashes.iter_mut().map(|crash| &mut crash.unit);
+    for name in report.units.iter_mut().map(|unit| &mut unit.name).chain(crashed) {
+        if !failed_units::is_unit_name(name) {
+            "(invalid name)".clone_into(name);
         }
+    }
+    report.listeners.take_if(|listeners| listeners.len() > 1024);
+    for unit in &mut report.units {
         unit.state = unit.state.chars().filter(char::is_ascii_lowercase).take(16).collect();
     }
     report.commands.truncate(commands);

@@ -16,7 +16,8 @@ use blixard_core::ports::host_network::{HostNetwork, HostNetworkError};
 use blixard_core::ports::ingress::Proxy;
 use blixard_proto::v1::host_network_service_server::{HostNetworkService, HostNetworkServiceServer};
 use blixard_proto::v1::{
-    AnnounceTunnelRequest, InspectNetworkRequest, InspectNetworkResponse, PeerProbe, WatchNetworkRequest,
+    AnnounceTunnelRequest, AwaitRoutesRequest, AwaitRoutesResponse, InspectNetworkRequest,
+    InspectNetworkResponse, PeerProbe, WatchNetworkRequest,
 };
 use blixard_proto::{decode_map_change, encode_network_report};
 use blixard_types::network::GUEST_MTU;
@@ -39,6 +40,8 @@ const OLD_CLUSTER_DELAY: Duration = Duration::from_secs(30);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a VM's start waits for the rules that cover it.
 const READY_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long `AwaitRoutes` waits. The caller then repeats it with its current state.
+const ROUTES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The newest map that the host tried to apply, and the result.
 #[derive(Default, Clone)]
@@ -231,6 +234,36 @@ async fn receive(
 
 #[tonic::async_trait]
 impl HostNetworkService for ClusterNetwork {
+    async fn await_routes(
+        &self,
+        request: Request<AwaitRoutesRequest>,
+    ) -> Result<Response<AwaitRoutesResponse>, Status> {
+        let Some(shared) = &self.0 else { return Ok(Response::new(AwaitRoutesResponse { ready: true })) };
+        let AwaitRoutesRequest { expected, hosts } = request.into_inner();
+        let expected = decode_map_change(expected.unwrap_or_default())?;
+        let is_current = |map: &NetworkMap| {
+            map.proxy.revision >= expected.proxy.revision
+                && expected.vms.iter().all(|(id, entry)| map.vms.get(id) == entry.as_ref())
+                && (!map.needs_tunnel() || hosts.iter().all(|host| map.tunnel_of(NodeId(*host)).is_some()))
+        };
+        let wait = async {
+            // `shared` owns the senders, so neither wait fails.
+            drop(
+                shared.applied.subscribe().wait_for(|own| own.error.is_none() && is_current(&own.map)).await,
+            );
+            if shared.proxy.is_some() {
+                drop(
+                    shared
+                        .serving
+                        .subscribe()
+                        .wait_for(|own| own.as_ref().is_some_and(|own| is_current(&own.map)))
+                        .await,
+                );
+            }
+        };
+        Ok(Response::new(AwaitRoutesResponse { ready: timeout(ROUTES_TIMEOUT, wait).await.is_ok() }))
+    }
+
     async fn inspect(
         &self,
         request: Request<InspectNetworkRequest>,
@@ -249,7 +282,9 @@ impl HostNetworkService for ClusterNetwork {
         Ok(Response::new(InspectNetworkResponse {
             routes: found.routes,
             problems: error.map(|error| error.0).into_iter().chain(found.problems).chain(of_proxy).collect(),
-            proxy_revision: serving.filter(|own| own.report.ports.contains(&80)).map(|own| own.revision.0),
+            proxy_revision: serving
+                .filter(|own| own.report.ports.contains(&80))
+                .map(|own| own.map.proxy.revision.0),
             peers: peers.collect(),
             active: map.active_range().is_some(),
         }))

@@ -1,6 +1,7 @@
 //! Runs a VM's health checks over the host's network.
 
-pub(crate) mod round;
+pub(crate) mod examiner;
+mod round;
 
 use std::time::Duration;
 

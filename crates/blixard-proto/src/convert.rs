@@ -6,6 +6,7 @@ pub(crate) mod command;
 pub(crate) mod data;
 pub(crate) mod deploy;
 pub(crate) mod deployment;
+mod diagnosis;
 pub(crate) mod diff;
 pub(crate) mod directory;
 pub(crate) mod event;
@@ -187,6 +188,9 @@ pub(crate) fn report_to(report: &VmReport) -> v1::VmReport {
             let (health, reason) = health_to(health);
             Report::Running(Running { generation: generation.0, health: health.into(), reason })
         }
+        VmReport::Diagnosed { generation, diagnosis } => {
+            Report::Diagnosed(diagnosis::diagnosed_to(*generation, diagnosis))
+        }
         VmReport::Stopped => Report::Stopped(Stopped {}),
         VmReport::FilesGone => Report::FilesGone(FilesGone {}),
         VmReport::VolumeGone { volume } => Report::VolumeGone(VolumeGone { name: volume.to_string() }),
@@ -223,6 +227,7 @@ pub(crate) fn report_from(report: Option<v1::VmReport>) -> Result<VmReport, Conv
             generation: GenerationNumber(running.generation),
             health: health_from(running.health, running.reason)?,
         },
+        Report::Diagnosed(report) => diagnosis::diagnosed_from(report)?,
         Report::Stopped(_) => VmReport::Stopped,
         Report::FilesGone(_) => VmReport::FilesGone,
         Report::VolumeGone(gone) => VmReport::VolumeGone { volume: volume_name(&gone.name)? },

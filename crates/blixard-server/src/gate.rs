@@ -13,7 +13,7 @@ mod record;
 mod redact;
 mod refused_object;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod token_use;
 mod watched;
 

@@ -161,9 +161,11 @@ pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn Conso
             server: server.clone(),
             builds,
             builders: deploy::LastBuilder::default(),
+            hosts: Arc::clone(&consoles),
         })),
         deployment: Bounded(DeploymentServiceServer::new(deployment::DeploymentApi {
             server: server.clone(),
+            hosts: Arc::clone(&consoles),
         })),
         guest: Bounded(GuestServiceServer::new(guest::GuestApi {
             server: server.clone(),

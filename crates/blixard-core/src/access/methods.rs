@@ -94,6 +94,7 @@ pub static METHODS: &[Method] = &[
     internal("/blixard.v1.HostGuestService/Journal"),
     internal("/blixard.v1.HostGuestService/QueryJournal"),
     internal("/blixard.v1.HostNetworkService/Inspect"),
+    internal("/blixard.v1.HostNetworkService/AwaitRoutes"),
     internal("/blixard.v1.HostMonitoringService/Usage"),
     internal("/blixard.v1.HostMonitoringService/History"),
     internal("/blixard.v1.HostDataService/ListBackups"),

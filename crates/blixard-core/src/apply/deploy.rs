@@ -285,6 +285,7 @@ impl ClusterState {
             return DeployedVm { vm: id, generation: number, change };
         }
         let generation = Generation {
+            answered: [].into(),
             closure: definition.closure.clone(),
             spec,
             drv: definition.drv.clone(),
@@ -358,6 +359,7 @@ fn spec_digests(vms: &[VmDefinition]) -> Result<Vec<Sha256Hash>, Rejection> {
 
 pub(super) fn new_vm(source: SourceId, last_epoch: Epoch) -> Vm {
     Vm {
+        last_diagnosis: None,
         source,
         named: None,
         desired: Desired::Running,

@@ -7,8 +7,8 @@ use super::standby::PrefetchResult;
 use crate::model::command::Outcome;
 use crate::model::rejection::Rejection;
 use crate::model::{
-    ClusterState, EventKind, Feature, HealthHistory, HealthStatus, Phase, Preparing, Restart, Run, Unplaced,
-    Vm, VmReport, cut_reason,
+    ClusterState, Diagnosis, EventKind, Feature, HealthHistory, HealthStatus, PORTS_CHECKED_MAX, Phase,
+    Preparing, Restart, Run, RunDiagnosis, Unplaced, Vm, VmReport, cut_reason,
 };
 
 impl ClusterState {
@@ -67,6 +67,10 @@ impl ClusterState {
             }
             VmReport::Running { generation, health } => {
                 Ok(self.record_running(id, (node, epoch), *generation, health, context))
+            }
+            VmReport::Diagnosed { generation, diagnosis } => {
+                let found = RunDiagnosis { epoch, generation: *generation, diagnosis: diagnosis.bounded() };
+                Ok(self.record_diagnosis(id, found, context))
             }
             VmReport::Stopped => Ok(self.end(id, epoch, Unplaced::Stopped, context)),
             // These kinds of VM reports were already handled earlier in this function.
@@ -145,6 +149,25 @@ impl ClusterState {
             }
             _ => outcome,
         }
+    }
+
+    fn record_diagnosis(&mut self, id: &VmId, found: RunDiagnosis, context: ApplyContext) -> Outcome {
+        let Some(vm) = self.vms.get_mut(id) else { return Outcome::Unchanged };
+        if let Some(generation) = vm.generations.get_mut(&found.generation) {
+            let answered = generation.answered.union(&found.diagnosis.open_ports);
+            generation.answered = answered.copied().take(PORTS_CHECKED_MAX).collect();
+        }
+        let before = vm.diagnosis().and_then(Diagnosis::summary);
+        let summary = found.diagnosis.summary();
+        let epoch = found.epoch;
+        vm.last_diagnosis = Some(Box::new(found));
+        if summary != before {
+            self.note(
+                context,
+                EventKind::GuestProblems { vm: id.clone(), epoch, summary: summary.as_deref().map(cut) },
+            );
+        }
+        context.changed()
     }
 
     /// Records that the host is prefetching the closure of a VM's next generation. The phase of the running generation

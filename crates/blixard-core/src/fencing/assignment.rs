@@ -4,6 +4,7 @@
 //! The [`Index`] finds the VMs that may concern a host. The assignments themselves are read from the state.
 
 pub mod data;
+mod expectations;
 mod index;
 mod moves;
 mod standby;
@@ -21,6 +22,7 @@ use blixard_types::{
 use crate::model::data::OperationPhase;
 use crate::model::{ClusterState, Creation, InPartition, Presence, Run, Vm, Volume, VolumeDisposition};
 
+pub use expectations::Expectations;
 pub use index::{AffectedHosts, Index};
 pub use standby::{StandbyCopy, WantedClosure};
 
@@ -104,6 +106,7 @@ pub struct RunIntent {
     pub network: Attachment,
     /// If the VM's unit was started with this generation, it goes on as `generation` without a restart.
     pub continues: Option<GenerationNumber>,
+    pub expectations: Option<Expectations>,
 }
 
 /// How a host connects a VM to a network. Within an epoch, it changes only together with the generation.
@@ -265,6 +268,7 @@ impl Index {
             volumes,
             network,
             continues,
+            expectations: Expectations::of(state, id),
         }))
     }
 

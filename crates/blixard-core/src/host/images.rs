@@ -89,6 +89,7 @@ mod tests {
         let volumes = [("data".parse().unwrap(), instance)].into();
         RunIntent {
             continues: None,
+            expectations: None,
             generation,
             closure: closure("a"),
             spec,

@@ -8,6 +8,7 @@
 
 mod arrival;
 mod cleanup;
+mod diagnosis;
 mod ended;
 mod health;
 mod lifecycle;
@@ -30,6 +31,7 @@ use crate::time::BootMillis;
 
 pub use arrival::awaits_activation;
 pub use cleanup::VmFiles;
+pub use diagnosis::ReportedDiagnosis;
 pub use ended::{Ended, Exit};
 pub use memory::{ActiveSpell, Started, VmMemory};
 pub use monitor::{Checks, Monitor, Round};

@@ -68,6 +68,7 @@ mod tests {
         let (closure, volumes) = (closure("a"), [].into());
         let run = RunIntent {
             continues: None,
+            expectations: None,
             generation: GenerationNumber(1),
             closure,
             spec,

@@ -90,6 +90,8 @@ pub enum EventKind {
     },
     /// A VM reached another phase of starting on its host.
     PhaseReached { vm: VmId, epoch: Epoch, phase: Phase },
+    /// The problems of a running guest have changed, or ended. Recorded from state machine version 11.
+    GuestProblems { vm: VmId, epoch: Epoch, summary: Option<String> },
     /// A host has stopped a VM.
     Stopped { vm: VmId, epoch: Epoch },
     /// A task has finished successfully.
@@ -245,6 +247,7 @@ impl EventKind {
             | Self::StandbySet { vm, .. }
             | Self::Prefetched { vm, .. }
             | Self::PhaseReached { vm, .. }
+            | Self::GuestProblems { vm, .. }
             | Self::Stopped { vm, .. }
             | Self::Failed { vm, .. }
             | Self::Succeeded { vm, .. }

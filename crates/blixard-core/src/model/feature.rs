@@ -1,17 +1,17 @@
 //! The features of Blixard, each with the state machine version that introduced it.
 //!
 //! This table is the only place that compares versions with numbers. Replaying a log depends on it, so the version of a
-//! released feature never changes. Versions 1 and 9 were released, and 2 to 8 occur only in logs of test clusters.
+//! released feature never changes. Versions 1, 9 and 10 were released, and 2 to 8 occur only in logs of test clusters.
 
 use blixard_types::Spec;
 use blixard_types::spec::{Check, MovePolicy, OnPartition, VolumeKind};
 
-use super::ClusterState;
 use super::command::{
     AccessCommand, AdmitNode, AutomationCommand, Command, NetworkCommand, RolloutCommand, SecretCommand,
     TaskCommand,
 };
 use super::version::StateMachineVersion;
+use super::{ClusterState, VmReport};
 use crate::model::command::{FenceCommand, MembershipCommand};
 
 macro_rules! features {
@@ -124,6 +124,9 @@ features! {
         Rbd: "a volume of the kind `rbd`",
         MoveKeys: "`placement.move` or `liveMigration`",
     }
+    11 => {
+        Diagnoses: "checking ports and reporting a guest's problems",
+    }
 }
 
 /// Whether a spec has the keys of a feature.
@@ -183,6 +186,7 @@ impl Command {
     #[must_use]
     pub fn feature(&self) -> Option<Feature> {
         Some(match self {
+            Self::Report { report: VmReport::Diagnosed { .. }, .. } => Feature::Diagnoses,
             Self::KillVm { .. } => Feature::ForcedStop,
             Self::Membership(MembershipCommand::RevokeToken { .. }) => Feature::JoinTokenRevocation,
             Self::Membership(

@@ -19,7 +19,7 @@ use blixard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Standbys, TaskState, VmRollout};
+use super::{Diagnosis, RunDiagnosis, Standbys, TaskState, VmRollout};
 use crate::model::Principal;
 use crate::time::UnixMillis;
 
@@ -117,6 +117,9 @@ pub struct Vm {
     /// The VM's group and its latest deployment. Set only from state machine version 9.
     #[serde(default, skip_serializing_if = "VmRollout::is_default")]
     pub rollout: VmRollout,
+    /// May describe an earlier run; see [`Vm::diagnosis`]. Set only from state machine version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_diagnosis: Option<Box<RunDiagnosis>>,
 }
 
 /// A rollback from a generation that never became healthy.
@@ -327,6 +330,9 @@ pub struct Generation {
     /// The revision of the latest change of secrets that this generation includes. Set only from state machine version 10.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub secrets_at: Revision,
+    /// The guest's ports that have ever answered. Set only from state machine version 11.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub answered: BTreeSet<u16>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
@@ -473,6 +479,8 @@ pub enum VmReport {
     Starting { generation: GenerationNumber },
     /// The hypervisor is running.
     Running { generation: GenerationNumber, health: HealthStatus },
+    /// The guest's ports or problems have changed. This precedes the report of the health that was found with them.
+    Diagnosed { generation: GenerationNumber, diagnosis: Box<Diagnosis> },
     /// The VM was stopped on request, and no process is left.
     Stopped,
     /// The host has removed the files of a deleted VM. The report carries the VM's last epoch.

@@ -14,8 +14,8 @@ use tokio::io::unix::AsyncFd;
 use tokio::net::UnixListener;
 
 use super::descriptor::Descriptor;
-use super::health::Systemd;
 use super::serve_connection;
+use super::systemd::Systemd;
 
 const SERIAL_PORT_NAME: &str = "blixard.agent";
 const RETRY_DELAY: Duration = Duration::from_millis(200);

@@ -3,7 +3,9 @@
 use std::path::Path;
 use std::{fs, io};
 
-use blixard_guest::wire::{Disk, DiskSpace, UsageReport};
+use blixard_guest::wire::{Disk, DiskSpace, RootUsage, UsageReport};
+
+use super::root_usage::largest_directories;
 
 /// Reads `proc`, `sys` and `dev` below `root`. It blocks while a disk hangs.
 pub(super) fn measure(root: &Path) -> io::Result<UsageReport> {
@@ -16,6 +18,16 @@ pub(super) fn measure(root: &Path) -> io::Result<UsageReport> {
         memory_used_bytes: memory_used(&read("proc/meminfo")?).ok_or_else(|| invalid("proc/meminfo"))?,
         load_hundredths: load(&read("proc/loadavg")?).ok_or_else(|| invalid("proc/loadavg"))?,
         disks: disks.map(|name| Disk { label: label(root, &name), space: space(&mounts, &name) }).collect(),
+        root: root_usage(root, &mounts),
+    })
+}
+
+fn root_usage(root: &Path, mounts: &str) -> Option<RootUsage> {
+    let kind = mounts.lines().rev().find_map(|line| line.split_once(" / ")?.1.split(' ').next())?;
+    let space = space_at(root).filter(|_| matches!(kind, "tmpfs" | "rootfs"))?;
+    Some(RootUsage {
+        space,
+        largest: if space.is_filling() { largest_directories(root) } else { Vec::new() },
     })
 }
 
@@ -53,7 +65,11 @@ fn label(root: &Path, disk: &str) -> Option<String> {
 fn space(mounts: &str, disk: &str) -> Option<DiskSpace> {
     let device = format!("/dev/{disk} ");
     let escaped = mounts.lines().find_map(|line| line.strip_prefix(&device)?.split(' ').next())?;
-    let stats = rustix::fs::statvfs(escaped.replace("\\040", " ")).ok()?;
+    space_at(escaped.replace("\\040", " ").as_ref())
+}
+
+fn space_at(mount_point: &Path) -> Option<DiskSpace> {
+    let stats = rustix::fs::statvfs(mount_point).ok()?;
     Some(DiskSpace {
         used_bytes: stats.f_blocks.saturating_sub(stats.f_bfree).saturating_mul(stats.f_frsize),
         available_bytes: stats.f_bavail.saturating_mul(stats.f_frsize),

@@ -15,7 +15,6 @@ use crate::execute::shutdown::{ShutdownOrder, shutdown};
 use crate::execute::start::{StartOrder, start};
 use crate::execute::stop::stop;
 use crate::execute::{Outcome, cleanup, fetch, unless_cancelled};
-use crate::probe::round::CheckSet;
 
 impl Agent {
     /// Computes the next actions with `blixard-core` and starts them.
@@ -30,10 +29,19 @@ impl Agent {
         self.plan_at = plan.again_at.map(|at| Instant::now() + Duration::from_millis(at.since(now)));
         let mut cleanups = Vec::new();
         self.slots.retain(|vm, slot| {
-            if granted.assignments.get(vm).is_some_and(|assignment| assignment.intent == Intent::Kill) {
-                slot.cancel(Task::Shutdown);
-            }
             let unit = self.units.get(vm);
+            match granted.assignments.get(vm).map(|assignment| &assignment.intent) {
+                Some(Intent::Kill) => slot.cancel(Task::Shutdown),
+                // A guest that is about to be replaced keeps its own expectations.
+                Some(Intent::Run(run))
+                    if unit
+                        .and_then(|unit| unit.generation)
+                        .is_some_and(|own| own == run.generation || Some(own) == run.continues) =>
+                {
+                    slot.expectations.send_replace(run.expectations.clone());
+                }
+                _ => {}
+            }
             let unneeded = slot.files.unneeded(vm, granted, unit, &slot.memory);
             if !unneeded.is_empty() && !plan.actions.contains_key(vm) {
                 cleanups.push((vm.clone(), unneeded));
@@ -107,10 +115,7 @@ impl Agent {
                 let order = ShutdownOrder { ask: *ask, cause, since: self.running_since(vm, now), cancel };
                 self.spawn_busy(vm, shutdown(host, vm.clone(), order));
             }
-            Action::Probe(run) => {
-                self.start_checks(vm, CheckSet::of(&run.spec.health).at(run.network));
-                self.slot(vm).memory.checked = Some(run.spec.health);
-            }
+            Action::Probe(run) => self.start_checks(vm, &run),
             Action::Discard { epoch } => self.spawn_busy(vm, cleanup::discard(host, vm.clone(), epoch)),
             Action::DeleteVolume { volume, instance } => {
                 self.spawn_busy(vm, cleanup::delete_volume(host, vm.clone(), volume, instance));

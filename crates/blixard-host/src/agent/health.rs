@@ -1,11 +1,16 @@
-//! Runs the health checks of each VM in its own task, which wakes the agent only when the verdict changes.
+//! Runs the health checks of each VM in its own task, which wakes the agent only when the verdict or the diagnosis
+//! changes.
 //!
 //! The checks do not make a VM busy, so a hung guest delays no action. They end with the hypervisor's process.
 
 use std::time::Duration;
 
+use blixard_core::fencing::assignment::{Expectations, RunIntent};
 use blixard_core::host::reconcile::{Checks, Monitor};
+use blixard_core::model::Diagnosis;
+use blixard_core::network::report::ReportBudget;
 use blixard_types::VmId;
+use tokio::sync::watch;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
@@ -13,13 +18,20 @@ use super::Agent;
 use super::slot::{Task, VmSlot};
 use crate::Host;
 use crate::execute::unless_cancelled;
-use crate::probe::round::CheckSet;
+use crate::probe::examiner::Examiner;
 
 /// The checks of one VM. A task returns them when the verdict changes, and the agent passes them to the next task.
 pub(super) struct Monitored {
     vm: VmId,
-    checks: CheckSet,
+    examiner: Examiner,
+    /// These change while the guest runs, such as with a new domain.
+    expectations: watch::Receiver<Option<Expectations>>,
     monitor: Monitor,
+    /// The diagnosis that the agent may report. The guest controls its changes, so they have a budget.
+    diagnosis: Option<Diagnosis>,
+    budget: ReportBudget,
+    /// The time since boot at which the budget allows the next change.
+    next_diagnosis: Duration,
     /// Once this is cancelled, the verdict is about an earlier process.
     cancel: CancellationToken,
 }
@@ -31,11 +43,26 @@ impl Monitored {
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
-            let round = self.checks.run(&host, &self.vm).await;
-            if self.monitor.record(&round, host.clock.boot()) {
+            let expectations = self.expectations.borrow().clone();
+            let round = self.examiner.run(&host, &self.vm, expectations).await;
+            let now = host.clock.boot();
+            let has_new_verdict = self.monitor.record(&round, now);
+            let became_healthy = has_new_verdict && *self.monitor.verdict() == Checks::Passed;
+            if self.update_diagnosis(Duration::from_millis(now.0), became_healthy) || has_new_verdict {
                 return self;
             }
         }
+    }
+
+    /// Returns whether it has changed. A VM becomes healthy with its current diagnosis, regardless of the budget.
+    fn update_diagnosis(&mut self, now: Duration, became_healthy: bool) -> bool {
+        let current = Some(self.examiner.diagnosis());
+        let is_due = current != self.diagnosis.as_ref() && (became_healthy || now >= self.next_diagnosis);
+        if is_due {
+            self.diagnosis = current.cloned();
+            self.next_diagnosis = now + self.budget.spend(now);
+        }
+        is_due
     }
 }
 
@@ -51,19 +78,30 @@ impl VmSlot {
 }
 
 impl Agent {
-    pub(super) fn start_checks(&mut self, vm: &VmId, checks: CheckSet) {
+    pub(super) fn start_checks(&mut self, vm: &VmId, run: &RunIntent) {
         let now = self.host.clock.boot();
         let slot = self.slot(vm);
         slot.end_checks();
-        let monitor = slot.memory.first_monitor(now);
-        let cancel = slot.begin(Task::Checks);
-        self.continue_checks(Monitored { vm: vm.clone(), checks, monitor, cancel });
+        let monitored = Monitored {
+            vm: vm.clone(),
+            examiner: Examiner::new(run, &slot.memory, now),
+            expectations: slot.expectations.subscribe(),
+            monitor: slot.memory.first_monitor(now),
+            diagnosis: None,
+            budget: ReportBudget::default(),
+            next_diagnosis: Duration::ZERO,
+            cancel: slot.begin(Task::Checks),
+        };
+        slot.memory.record_checks(run);
+        self.continue_checks(monitored);
         // An inherited verdict can be reported at once.
         self.plan_at = Some(tokio::time::Instant::now());
     }
 
     fn continue_checks(&mut self, monitored: Monitored) {
-        self.slot(&monitored.vm).memory.checks = monitored.monitor.verdict().clone();
+        let memory = &mut self.slot(&monitored.vm).memory;
+        memory.checks = monitored.monitor.verdict().clone();
+        memory.diagnosis.clone_from(&monitored.diagnosis);
         let cancel = monitored.cancel.clone();
         let work = monitored.until_change(self.host.clone());
         self.checks.spawn(async move { unless_cancelled(&cancel, work).await });
@@ -134,7 +172,9 @@ mod tests {
         let host = Host { probe: Arc::<Service>::clone(service), ..idle_host(dir.path()) };
         let mut agent = Agent::new(host, Arc::default());
         let checks = vec![Check::Tcp { address: "192.0.2.1:80".to_owned() }];
-        agent.start_checks(&web(), CheckSet::of(&Health { checks, ..Health::default() }));
+        let mut run = crate::fixture::order(1, 1).run;
+        run.spec.health = Health { checks, ..Health::default() };
+        agent.start_checks(&web(), &run);
         agent
     }
 

@@ -2,7 +2,7 @@
 
 use blixard_core::fencing::assignment::Intent;
 use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat, RunningVm};
-use blixard_core::host::reconcile::Work;
+use blixard_core::host::reconcile::{ReportedDiagnosis, Work};
 use blixard_core::model::VmReport;
 use blixard_core::ports::units::ObservedUnit;
 use blixard_proto::v1::{HostMessage, host_message, server_message};
@@ -26,7 +26,10 @@ impl Agent {
                 for HostReport { vm, epoch, report, .. } in
                     recorded.filter_map(|report| decode_host_report(report).ok())
                 {
-                    self.slot(&vm).memory.recorded = Some((epoch, report));
+                    let memory = &mut self.slot(&vm).memory;
+                    if let Some(report) = memory.accept_diagnosis(epoch, report) {
+                        memory.recorded = Some((epoch, report));
+                    }
                 }
                 match decode_grant(grant) {
                     Ok(mut grant) => {
@@ -50,7 +53,9 @@ impl Agent {
                 }
                 let memory = &mut self.slot(&vm).memory;
                 memory.work = Work::Idle;
-                memory.acknowledged = Some((epoch, report));
+                if let Some(report) = memory.accept_diagnosis(epoch, report) {
+                    memory.acknowledged = Some((epoch, report));
+                }
             }
             // `on_links` has already handled the takeover of this node's session by another daemon.
             LinkEvent::Replaced => {}
@@ -69,7 +74,11 @@ impl Agent {
         let sequence = self.reports.sequence;
         let message = HostReport { sequence, vm: vm.clone(), epoch, report: report.clone() };
         if self.send(host_message::Message::Report(encode_host_report(&message))) {
-            self.slot(vm).memory.work = Work::Busy;
+            let memory = &mut self.slot(vm).memory;
+            memory.work = Work::Busy;
+            if matches!(report, VmReport::Diagnosed { .. }) {
+                memory.reported_diagnosis = ReportedDiagnosis::Unknown;
+            }
             self.reports.open.insert(sequence, (vm.clone(), epoch, report));
         }
     }

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use blixard_core::fencing::assignment::Expectations;
 use blixard_core::host::reconcile::{VmFiles, VmMemory};
 use blixard_core::time::UnixMillis;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// A kind of task that can be cancelled. A VM has at most one of each kind. A cancellation is only a request: the task
@@ -34,6 +36,8 @@ pub(super) struct VmSlot {
     pub(super) is_leaseless: bool,
     /// Whether the leader rejected the last report. The VM then stays busy until the next grant.
     pub(super) awaits_grant: bool,
+    /// The expectations of the current assignment, for the health checks.
+    pub(super) expectations: watch::Sender<Option<Expectations>>,
     tasks: BTreeMap<Task, CancellationToken>,
 }
 

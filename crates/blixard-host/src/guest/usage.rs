@@ -9,8 +9,9 @@ use std::time::Duration;
 use blixard_core::ports::meter::{GuestReading, VolumeReading};
 use blixard_guest::handshake::Client;
 use blixard_guest::stream;
-use blixard_guest::wire::{Control, Disk, Frame, Request, UsageReport};
+use blixard_guest::wire::{Control, Disk, Frame, Request, RootUsage, UsageReport};
 use blixard_types::VolumeName;
+use blixard_types::text::one_line;
 use tokio::time::{Instant, sleep};
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -26,6 +27,32 @@ pub(super) struct Usage {
     /// The name and the label of each volume, in the order of the spec. A missing label is empty.
     volumes: Vec<(VolumeName, String)>,
     latest: Mutex<Option<(Instant, GuestReading)>>,
+    root: Mutex<Option<RootState>>,
+}
+
+/// A root file system that is in memory.
+#[derive(Clone, Default)]
+pub(crate) struct RootState {
+    /// Set while it is filling.
+    pub(crate) problem: Option<String>,
+}
+
+impl RootState {
+    /// The problem begins at three quarters and ends at two thirds, so that it does not flap.
+    fn update(&mut self, RootUsage { space, largest }: &RootUsage) {
+        if space.is_filling() {
+            let listed = largest.iter().take(3).filter(|(_, bytes)| bytes >> 20 > 0).map(|(path, bytes)| {
+                format!(", {} has {} MiB", one_line(&path.chars().take(60).collect::<String>()), bytes >> 20)
+            });
+            self.problem = Some(format!(
+                "the root file system of {} MiB is over 75 % full{}; it is in memory, so move data to `blixard.vm.state` or a volume",
+                space.used_bytes.saturating_add(space.available_bytes) >> 20,
+                listed.collect::<Vec<_>>().concat()
+            ));
+        } else if space.used_bytes / 2 <= space.available_bytes {
+            self.problem = None;
+        }
+    }
 }
 
 impl Usage {
@@ -34,12 +61,16 @@ impl Usage {
         let pairs = volumes.split(' ').filter_map(|pair| pair.split_once('='));
         let volumes =
             pairs.filter_map(|(name, label)| Some((name.parse().ok()?, label.to_owned()))).collect();
-        Self { volumes, latest: Mutex::default() }
+        Self { volumes, latest: Mutex::default(), root: Mutex::default() }
     }
 
     pub(super) fn latest(&self) -> Option<GuestReading> {
         let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         latest.as_ref().filter(|(at, _)| at.elapsed() < AGE_MAX).map(|(_, reading)| reading.clone())
+    }
+
+    pub(super) fn root(&self) -> Option<RootState> {
+        self.root.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Runs until it is dropped. It has no timeout, so that requests cannot pile up in a guest whose disk hangs.
@@ -54,6 +85,9 @@ impl Usage {
     }
 
     fn record(&self, report: &UsageReport) {
+        if let Some(root) = &report.root {
+            self.root.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_default().update(root);
+        }
         let volumes = self.volumes.iter().enumerate().filter_map(|(position, (name, label))| {
             let space = self.disk_of(position, label, &report.disks)?.space?;
             let [used_bytes, available_bytes] =
@@ -106,6 +140,19 @@ mod tests {
     }
 
     #[test]
+    fn filling_root_is_described_until_it_has_room() {
+        let mut root = RootState::default();
+        let problems = [70, 80, 70, 60].map(|used: u64| {
+            let space = DiskSpace { used_bytes: used << 20, available_bytes: (100 - used) << 20 };
+            root.update(&RootUsage { space, largest: vec![("/srv/\u{1b}[2J".to_owned(), 50 << 20)] });
+            root.problem.clone()
+        });
+        assert_eq!(problems.each_ref().map(Option::is_some), [false, true, true, false]);
+        let text = problems[1].as_ref().unwrap();
+        assert!(text.contains("[2J has 50 MiB") && !text.contains('\u{1b}'), "{text}");
+    }
+
+    #[test]
     fn disks_match_by_label_before_position() {
         assert_eq!(matches("a=x b=y", &["y", "other", "x"]), "a:2 b:0");
         assert_eq!(matches("a=x b=", &["x", "foreign"]), "a:0 b:1");
@@ -120,6 +167,7 @@ mod tests {
             memory_used_bytes: u64::MAX,
             load_hundredths: u32::MAX,
             disks: Vec::new(),
+            root: None,
         });
         let reading = usage.latest().unwrap();
         assert_eq!((reading.memory_used_bytes, reading.load_hundredths), (MEMORY_MAX, LOAD_MAX));

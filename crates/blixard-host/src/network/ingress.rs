@@ -1,12 +1,14 @@
 //! Keeps an ingress host's proxy in line with the network map, and fetches its certificates.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::model::ProxyReport;
+use blixard_core::network::map::NetworkMap;
 use blixard_core::ports::ingress::{Bundle, Proxy};
 use blixard_proto::v1::FetchCertificatesRequest;
-use blixard_types::{Domain, Revision, Sha256Hash};
+use blixard_types::{Domain, Sha256Hash};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -21,8 +23,7 @@ const NAMES_PER_CALL: usize = 100;
 #[derive(Clone)]
 pub(super) struct Serving {
     pub(super) report: ProxyReport,
-    /// The revision of the map's domains.
-    pub(super) revision: Revision,
+    pub(super) map: Arc<NetworkMap>,
 }
 
 impl Shared {
@@ -40,7 +41,7 @@ impl Shared {
             }
             let report = proxy.apply(&map, received).await;
             let problem = report.problem.clone();
-            let before = self.serving.send_replace(Some(Serving { report, revision: map.proxy.revision }));
+            let before = self.serving.send_replace(Some(Serving { report, map }));
             if problem.is_some() && before.and_then(|before| before.report.problem) != problem {
                 tracing::warn!(problem, "the ingress is incomplete on this host; retrying");
             }

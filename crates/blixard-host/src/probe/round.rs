@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use blixard_core::fencing::assignment::Attachment;
+use blixard_core::host::assessment::uses_default_check;
 use blixard_core::host::reconcile::Round;
 use blixard_guest::wire::{HealthQuery, HealthReport};
 use blixard_types::VmId;
@@ -27,10 +28,12 @@ pub(crate) struct CheckSet {
     /// The guest's failed units, as last seen since the checks passed. A unit in a restart loop is not seen in every
     /// round.
     failed_units: Option<String>,
+    /// The last round's report about the guest's systemd.
+    report: Option<HealthReport>,
 }
 
 impl CheckSet {
-    /// The checks of a VM that has any. If it declares none, it has an agent and is judged by its systemd.
+    /// A VM that declares no checks is judged by its systemd.
     pub(crate) fn of(health: &Health) -> Self {
         let (mut commands, mut network) = (Vec::new(), Vec::new());
         for check in &health.checks {
@@ -39,8 +42,16 @@ impl CheckSet {
                 Check::Tcp { .. } | Check::Http { .. } => network.push(check.clone()),
             }
         }
-        let system = health.checks.is_empty() && health.units.is_empty();
-        Self { system, units: health.units.clone(), commands, network, address: None, failed_units: None }
+        let system = uses_default_check(health);
+        Self {
+            system,
+            units: health.units.clone(),
+            commands,
+            network,
+            address: None,
+            failed_units: None,
+            report: None,
+        }
     }
 
     /// Gives the checks that name only a port the VM's own address.
@@ -51,6 +62,15 @@ impl CheckSet {
         self
     }
 
+    /// Only an agent can report on the guest's systemd.
+    pub(crate) fn with_agent(self, has_agent: bool) -> Self {
+        Self { system: self.system && has_agent, ..self }
+    }
+
+    pub(crate) fn take_report(&mut self) -> Option<HealthReport> {
+        self.report.take()
+    }
+
     /// Runs one round. The reason for a failed check also names the guest's failed units, which are the likely cause.
     pub(crate) async fn run(&mut self, host: &Host, vm: &VmId) -> Round {
         if self.uses_systemd() || !self.commands.is_empty() {
@@ -59,11 +79,13 @@ impl CheckSet {
                 units: self.units.clone(),
                 commands: self.commands.clone(),
                 restarts: false,
+                details: self.uses_systemd(),
             };
             let report = match host.guests.health(vm, query).await {
                 Ok(report) => report,
                 Err(error) => return Round::Failed(error.to_string()),
             };
+            self.report = self.uses_systemd().then(|| report.clone());
             let round = self.judge_units(&report);
             if round != Round::Passed {
                 return round;
@@ -139,7 +161,7 @@ mod tests {
 
     fn report(booting: bool, state: Option<&str>) -> HealthReport {
         let unit = |state: &str| UnitProblem { name: "nginx.service".to_owned(), state: state.to_owned() };
-        HealthReport { booting, units: state.map(unit).into_iter().collect(), commands: Vec::new() }
+        HealthReport { booting, units: state.map(unit).into_iter().collect(), ..HealthReport::default() }
     }
 
     fn command() -> Health {

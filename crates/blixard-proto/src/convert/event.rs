@@ -64,6 +64,10 @@ fn base_view(event: &Event) -> v1::Event {
             detail: last_error.clone().unwrap_or_default(),
             ..run("preparing", id, *epoch)
         },
+        EventKind::GuestProblems { vm: id, epoch, summary } => v1::Event {
+            detail: summary.clone().unwrap_or_default(),
+            ..run(if summary.is_some() { "guest-problem" } else { "guest-recovered" }, id, *epoch)
+        },
         EventKind::StandbySet { vm: id, node } => {
             v1::Event { node: node.map(|node| node.0), ..vm("standby-set", id) }
         }

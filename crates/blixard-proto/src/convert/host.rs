@@ -13,6 +13,7 @@ use blixard_types::{
     DaemonId, DeploymentId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, VmId, VolumeName,
 };
 
+use super::diagnosis::{expectations_from, expectations_to};
 use super::{
     ConvertError, closure_from, closure_to, facts_from, facts_to, random_id, report_from, report_to,
     spec_from, spec_to, vm_id, volume_name,
@@ -209,6 +210,7 @@ fn run_to(run: &RunIntent) -> Result<assignment::Run, ConvertError> {
         volumes: run.volumes.iter().map(held_to).collect(),
         network: attachment_to(run.network),
         continues: run.continues.map(|generation| generation.0),
+        expectations: run.expectations.as_ref().map(expectations_to),
     })
 }
 
@@ -321,6 +323,7 @@ fn run_from(run: assignment::Run) -> Result<RunIntent, ConvertError> {
         volumes: run.volumes.iter().map(held_from).collect::<Result<_, _>>()?,
         network: run.network.map(attachment_from).transpose()?.unwrap_or_default(),
         continues: run.continues.map(GenerationNumber),
+        expectations: run.expectations.map(expectations_from).transpose()?,
     })
 }
 

@@ -1,7 +1,7 @@
 //! Converts domains and the state of their certificates to their client API form.
 
 use blixard_core::model::ingress::{IngressChange, Site, Source};
-use blixard_core::model::{ClusterState, Deletion};
+use blixard_core::model::{ClusterState, Deletion, Vm};
 use blixard_core::network::map::MapVm;
 use blixard_core::time::UnixMillis;
 use blixard_types::Domain;
@@ -54,7 +54,14 @@ pub fn domain_view(state: &ClusterState, site: Site<'_>, now: UnixMillis) -> v1:
     let Site { domain, unit, port, route } = site;
     let source = state.ingress.policy.source_of(domain);
     let replicas: Vec<_> = state.vms_of_unit(unit).filter(|(_, vm)| vm.deletion == Deletion::Keep).collect();
-    let serves = |id| MapVm::of(state, id).is_some_and(|vm| vm.healthy && vm.served.contains_key(port));
+    let serves = |id, vm: &Vm| {
+        let served = MapVm::of(state, id)
+            .filter(|entry| entry.healthy)
+            .and_then(|entry| entry.served.get(port).copied());
+        served.is_some_and(|port| {
+            vm.diagnosis().is_none_or(|diagnosis| !diagnosis.closed_ports.contains_key(&port))
+        })
+    };
     let due = source.and_then(|(name, source)| state.certificate_due(name, source));
     v1::IngressDomain {
         domain: domain.to_string(),
@@ -62,7 +69,7 @@ pub fn domain_view(state: &ClusterState, site: Site<'_>, now: UnixMillis) -> v1:
         vm: unit.to_string(),
         port: port.to_owned(),
         replicas: replicas.len() as u64,
-        healthy_replicas: replicas.iter().filter(|(id, _)| serves(id)).count() as u64,
+        healthy_replicas: replicas.iter().filter(|(id, vm)| serves(id, vm)).count() as u64,
         allow_clients: route.allow_clients.iter().map(ToString::to_string).collect(),
         source: match source {
             None => CertificateSource::None,

@@ -5,8 +5,8 @@ use blixard_core::deploy::progress::runs_on;
 use blixard_core::host::failure::describe_failure;
 use blixard_core::model::pending::WaitingOn;
 use blixard_core::model::{
-    ClosurePresence, ClusterState, Deletion, DeploymentKind, Desired, Generation, HealthStatus, Phase, Run,
-    Unplaced, Vm,
+    ClosurePresence, ClusterState, Deletion, DeploymentKind, Desired, Diagnosis, Generation, HealthStatus,
+    Phase, Run, Unplaced, Vm,
 };
 use blixard_core::scheduler::explain::{Explanation, Verdict};
 use blixard_core::scheduler::standby::locations::closure_locations;
@@ -309,7 +309,9 @@ fn reported_status(
             }
             HealthStatus::Healthy => {
                 let rollback = vm.rollback.as_ref().map(|rollback| rollback.describe(vm.target));
-                (VmStatus::Healthy, rollback.unwrap_or_default())
+                let problems = vm.diagnosis().and_then(Diagnosis::summary);
+                // The rollback is last, because it may end with console lines.
+                (VmStatus::Healthy, problems.into_iter().chain(rollback).collect::<Vec<_>>().join("; "))
             }
             HealthStatus::Unhealthy { reason } => match health.pause_cause() {
                 Some(cause) => (VmStatus::Paused, cause.to_owned()),

@@ -35,7 +35,7 @@ const POLICY: &str = r#"{
     "rateLimit": { "perSecond": 1, "burst": 5 }
 }"#;
 
-struct NoHosts;
+pub(crate) struct NoHosts;
 
 impl ConsoleAccess for NoHosts {
     fn of(&self, _: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {

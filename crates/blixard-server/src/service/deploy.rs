@@ -7,6 +7,7 @@ mod follow;
 mod forward;
 mod preview;
 mod rehearse;
+mod serving;
 mod unresponsive_hosts;
 
 use std::sync::Arc;
@@ -33,7 +34,7 @@ use super::{ResponseStream, answers};
 use crate::deploy::{Order, resolve};
 use crate::gate::Caller;
 use crate::roots::BuildsInFlight;
-use crate::{Server, status, upload};
+use crate::{ConsoleAccess, Server, status, upload};
 
 /// Number of deployment progress events buffered for a slow caller. Only build logs are dropped when the buffer is
 /// full.
@@ -59,6 +60,7 @@ pub struct DeployApi {
     pub(super) server: Server,
     pub(super) builds: BuildsInFlight,
     pub(super) builders: LastBuilder,
+    pub(super) hosts: Arc<dyn ConsoleAccess>,
 }
 
 #[tonic::async_trait]
@@ -161,7 +163,7 @@ impl DeployApi {
         let order = order(&self.server, request, &effect, &caller)?;
         let stream = answers(EVENTS_QUEUED, |events| {
             let call = Call { server: self.server.clone(), caller: caller.clone(), events };
-            run(Arc::new(call), self.builds.clone(), order, effect)
+            run(Arc::new(call), self.clone(), order, effect)
         });
         if caller.grants().admin {
             return Ok(Response::new(stream));
@@ -172,7 +174,12 @@ impl DeployApi {
     }
 }
 
-async fn run(call: Arc<Call>, builds: BuildsInFlight, order: Order, effect: Effect) -> Result<(), Status> {
+async fn run(
+    call: Arc<Call>,
+    DeployApi { builds, hosts, .. }: DeployApi,
+    order: Order,
+    effect: Effect,
+) -> Result<(), Status> {
     if matches!(effect, Effect::DryRun | Effect::Plan) {
         call.caller.only_reads();
     }
@@ -185,7 +192,7 @@ async fn run(call: Arc<Call>, builds: BuildsInFlight, order: Order, effect: Effe
         Effect::Real => resolved.deploy(None).await,
         Effect::ApplyPlan(id) => resolved.deploy(Some(&id)).await,
     };
-    follow(&call.server, &deployed.map_err(failed)?, &call.events).await
+    follow(&call.server, &*hosts, &deployed.map_err(failed)?, &call.events).await
 }
 
 fn order(server: &Server, request: DeployRequest, effect: &Effect, caller: &Caller) -> Result<Order, Status> {

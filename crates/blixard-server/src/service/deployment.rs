@@ -2,6 +2,8 @@
 
 mod preview;
 
+use std::sync::Arc;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::deploy::rollback::Undone;
@@ -24,7 +26,7 @@ use futures_util::StreamExt as _;
 use tonic::{Code, Request, Response, Status};
 
 use super::{ResponseStream, answers, deploy};
-use crate::{Caller, Server, status};
+use crate::{Caller, ConsoleAccess, Server, status};
 
 /// Number of progress events buffered for a slow caller.
 const EVENTS_QUEUED: usize = 1024;
@@ -34,6 +36,7 @@ const LIST_HINT: &str = "run `blixard deployment list` to see the recent deploym
 #[derive(Clone)]
 pub struct DeploymentApi {
     pub(super) server: Server,
+    pub(super) hosts: Arc<dyn ConsoleAccess>,
 }
 
 #[tonic::async_trait]
@@ -240,13 +243,14 @@ impl DeploymentApi {
             accepted.number = number;
         }
         let server = self.server.clone();
+        let hosts = Arc::clone(&self.hosts);
         let events = answers(EVENTS_QUEUED, move |events| async move {
             // Ignore a failed send: a caller that disconnects also drops this future.
             let _ = events.send(accepted).await;
             for text in notes {
                 let _ = events.send(DeployEvent { event: Some(Event::Message(Message { text })) }).await;
             }
-            deploy::follow(&server, &vms, &events).await
+            deploy::follow(&server, &*hosts, &vms, &events).await
         });
         let server = self.server.clone();
         let redacted = events.map(move |event| event.map(|event| deploy::redact(&server, &caller, event)));

@@ -11,7 +11,7 @@ use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::fencing::grant::{Grant, GrantContent};
 use blixard_core::model::command::Command;
 use blixard_core::model::rejection::Rejection;
-use blixard_core::model::{ClusterState, Feature, Phase, Run, Session, Vm, VmReport};
+use blixard_core::model::{ClusterState, Feature, Phase, Run, Session, VmReport};
 use blixard_core::ports::consensus::LinearizeError;
 use blixard_proto::v1::host_service_server::HostService;
 use blixard_proto::v1::{
@@ -22,7 +22,7 @@ use blixard_proto::{
     Hello, HostReport, SESSION_TAKEN, decode_heartbeat, decode_hello, decode_host_report, encode_grant,
     encode_host_report,
 };
-use blixard_types::{Incarnation, NodeId, Revision, VmId};
+use blixard_types::{Incarnation, NodeId, Revision};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
@@ -168,21 +168,35 @@ async fn attend(
 
 /// The last reports about a host's running VMs, from which a restarted daemon continues.
 fn recorded_health(state: &ClusterState, host: NodeId) -> Vec<Report> {
-    let report = |(id, vm): (&VmId, &Vm)| match &vm.run {
-        Run::Placed { epoch, phase: Phase::Running { generation, health }, .. } => {
-            // The host knows the unit by the generation with which it was started.
-            let report =
-                VmReport::Running { generation: vm.booted.unwrap_or(*generation), health: health.clone() };
-            Some(encode_host_report(&HostReport {
+    let mut reports = Vec::new();
+    for (id, vm) in state.vms.on(host) {
+        let mut add = |epoch, report| {
+            reports.push(encode_host_report(&HostReport {
                 sequence: 0,
                 vm: state.instance_name(id),
-                epoch: *epoch,
+                epoch,
                 report,
-            }))
+            }));
+        };
+        if let Run::Placed { epoch, phase: Phase::Running { generation, health }, .. } = &vm.run {
+            // The host knows the unit by the generation with which it was started.
+            add(
+                *epoch,
+                VmReport::Running { generation: vm.booted.unwrap_or(*generation), health: health.clone() },
+            );
         }
-        _ => None,
-    };
-    state.vms.on(host).into_iter().filter_map(report).collect()
+        // An older host skips this report.
+        if let Some(last) = &vm.last_diagnosis {
+            add(
+                last.epoch,
+                VmReport::Diagnosed {
+                    generation: last.generation,
+                    diagnosis: Box::new(last.diagnosis.clone()),
+                },
+            );
+        }
+    }
+    reports
 }
 
 /// The last heartbeat reply, with the lease and VM assignments, that was sent on this host's stream.

@@ -57,6 +57,7 @@ impl ClusterState {
         let spec = definition.spec.digest().map_err(|_| invalid())?;
         let source = format!("rehearsal:{}", operation.vm).parse().map_err(|_| invalid())?;
         let generation = Generation {
+            answered: [].into(),
             closure: definition.closure,
             spec,
             drv: definition.drv,

@@ -153,6 +153,7 @@ impl ClusterState {
             return;
         };
         let goal = old.target;
+        let answered = old.target_generation().map(|generation| generation.answered.clone());
         exchange_placements(&mut vm, &mut old);
         (old.generations, old.target) = (vm.generations.clone(), old.run.generation().unwrap_or(vm.target));
         if std::mem::replace(&mut vm.target, goal) != goal {
@@ -160,6 +161,7 @@ impl ClusterState {
         }
         if let Some(generation) = vm.generations.get_mut(&goal) {
             generation.health_history = HealthHistory::EverHealthy;
+            generation.answered.extend(answered.into_iter().flatten());
         }
         vm.reset_failures();
         if let Run::Placed { node, epoch, .. } = vm.run {
@@ -225,6 +227,7 @@ const REMOVED: &str = "its second instance was stopped or deleted";
 
 fn exchange_placements(first: &mut Vm, second: &mut Vm) {
     swap(&mut first.run, &mut second.run);
+    swap(&mut first.last_diagnosis, &mut second.last_diagnosis);
     swap(&mut first.booted, &mut second.booted);
     swap(&mut first.last_epoch, &mut second.last_epoch);
     swap(&mut first.last_host, &mut second.last_host);

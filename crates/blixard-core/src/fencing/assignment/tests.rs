@@ -7,6 +7,7 @@ use crate::model::{Desired, HealthStatus, VmReport};
 fn run(generation: u64, runner: &str, memory_mib: u64) -> Intent {
     Intent::Run(Box::new(RunIntent {
         continues: None,
+        expectations: None,
         generation: GenerationNumber(generation),
         closure: closure(runner),
         spec: spec(memory_mib),

@@ -86,7 +86,9 @@ impl Planner<'_> {
                 if !is_healthy || vm.started.is_some_and(|started| started > since) {
                     return Some(Verdict::Failed(Cause::Unstable));
                 }
-                if self.has_passed(since, self.min_healthy(id, step)) { DONE } else { None }
+                // No log before version 11 has a diagnosis.
+                let is_recovering = vm.diagnosis().is_some_and(|diagnosis| diagnosis.is_recovering);
+                if self.has_passed(since, self.min_healthy(id, step)) && !is_recovering { DONE } else { None }
             }
             // The VM was moved, restarted or lost with its host. That is not the fault of its generation.
             StepPhase::Healthy { .. } => {

@@ -1,5 +1,6 @@
 //! Tests of rollouts, through `apply`, with hosts that do what their assignments say.
 
+mod expectations;
 mod failures;
 mod groups;
 mod history;

@@ -117,6 +117,7 @@ fn failures_are_deferred_while_lease_is_expired() {
     let ended = |generation| Ended::failed(Epoch(1), GenerationNumber(generation), String::new());
     let run = || RunIntent {
         continues: None,
+        expectations: None,
         generation: GenerationNumber(1),
         closure: closure("a"),
         spec: spec(100),
@@ -141,6 +142,7 @@ fn keep_vm_needs_grant_but_no_watchdog() {
     spec.placement.on_partition = blixard_types::spec::OnPartition::Keep;
     let run = RunIntent {
         continues: None,
+        expectations: None,
         generation: GenerationNumber(1),
         closure: closure("a"),
         spec,

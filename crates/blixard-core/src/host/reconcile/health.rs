@@ -6,6 +6,7 @@ use blixard_types::spec::VmKind;
 use super::lifecycle::stop;
 use super::{ActiveSpell, Checks, Ended, Exit, Started, Step, StopCause, VmMemory};
 use crate::fencing::assignment::RunIntent;
+use crate::host::assessment::uses_default_check;
 use crate::model::{HealthStatus, VmReport};
 use crate::ports::units::{ObservedUnit, UnitState};
 use crate::time::BootMillis;
@@ -59,7 +60,7 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
         }
         return not_yet("did not stay up long enough before the health deadline", Some(steady));
     }
-    if policy.checks.is_empty() && policy.units.is_empty() && run.spec.agent.is_none() {
+    if !has_checks(run) && run.expectations.is_none() {
         return Health::Known(HealthStatus::Healthy, None);
     }
     match &memory.checks {
@@ -67,6 +68,16 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
         // The guest has booted long ago, so new checks get no time to begin passing.
         Checks::Failed { reason } if memory.is_unproven(run) => {
             Health::Known(HealthStatus::Unhealthy { reason: reason.clone() }, None)
+        }
+        Checks::Passed if memory.is_unproven(run) && uses_default_check(policy) => {
+            required_ports(run, memory)
+        }
+        Checks::Waiting => {
+            let missed = reported_reason(run, unit, memory).map(str::to_owned);
+            Health::Known(
+                missed.map_or(HealthStatus::Pending, |reason| HealthStatus::Unhealthy { reason }),
+                None,
+            )
         }
         Checks::Passed => Health::Known(HealthStatus::Healthy, None),
         Checks::NotAsked => Health::RunChecks,
@@ -76,6 +87,25 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
             Health::Known(HealthStatus::Unhealthy { reason: reason.clone() }, None)
         }
     }
+}
+
+/// Whether anything but its ports can make a running VM unhealthy.
+pub(super) fn has_checks(run: &RunIntent) -> bool {
+    !uses_default_check(&run.spec.health) || run.spec.agent.is_some()
+}
+
+/// The health of a generation that replaces a healthy one in place.
+fn required_ports(run: &RunIntent, memory: &VmMemory) -> Health {
+    for &port in run.expectations.iter().flat_map(|expected| &expected.required) {
+        let Some(diagnosis) = memory.diagnosis.as_ref().filter(|diagnosis| diagnosis.has_checked(port))
+        else {
+            return Health::Unknown(None);
+        };
+        if let Some(reason) = diagnosis.port_problem(port) {
+            return Health::Known(HealthStatus::Unhealthy { reason }, None);
+        }
+    }
+    Health::Known(HealthStatus::Healthy, None)
 }
 
 /// The reason that the servers have recorded, if they know this run as unhealthy. A VM that has missed its deadline

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::fencing::assignment::{Assignment, Intent, RunIntent};
 use crate::host::unit::graceful_stop;
-use crate::model::VmReport;
+use crate::model::{HealthStatus, VmReport};
 use crate::ports::hypervisor::Pause;
 use crate::ports::units::{ObservedUnit, UnitState};
 use crate::time::BootMillis;
@@ -95,6 +95,12 @@ fn present(epoch: Epoch, run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory
     }
     match health(run, unit, memory, now) {
         Health::Known(health, again) => {
+            // A deployment ends with the report of health, and must know the guest's problems by then.
+            if let Some(report) =
+                memory.diagnosis_report(epoch, run).filter(|_| health != HealthStatus::Pending)
+            {
+                return Step::Do(Action::Report { epoch, report });
+            }
             // The status is reported first, so a host that cannot reach the servers restarts nothing.
             match report(memory, epoch, VmReport::Running { generation, health }, again) {
                 // A restart would lose the writes that a paused guest waits to repeat.

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use blixard_types::spec::Health;
 use blixard_types::{Epoch, GenerationNumber, VolumeName};
 
-use super::{Checks, Ended, Monitor, Prefetch, Work};
+use super::health::has_checks;
+use super::{Checks, Ended, Monitor, Prefetch, ReportedDiagnosis, Work};
 use crate::fencing::assignment::RunIntent;
 use crate::model::exit::ProcessExit;
-use crate::model::{HealthStatus, VmReport};
+use crate::model::{Diagnosis, HealthStatus, VmReport};
 use crate::ports::hypervisor::Pause;
 use crate::ports::units::{ObservedUnit, UnitState};
 use crate::time::BootMillis;
@@ -31,6 +32,11 @@ pub struct VmMemory {
     pub checks: Checks,
     /// The settings with which the checks were last started.
     pub checked: Option<Health>,
+    /// Whether the checks pass regardless of the guest's state, because it has only ports to check.
+    pub checks_only_ports: bool,
+    /// The diagnosis that the checks have made. `None` before their first round.
+    pub diagnosis: Option<Diagnosis>,
+    pub reported_diagnosis: ReportedDiagnosis,
     /// The epoch in which the VM was killed when the host's lease expired.
     pub fenced: Option<Epoch>,
     /// The VM's last epoch, once its files have been deleted.
@@ -94,6 +100,21 @@ impl VmMemory {
         }
     }
 
+    /// Whether the guest is healthy already when its checks start: it was adopted, or has received other checks in place.
+    pub(crate) fn has_passed_gate(&self, run: &RunIntent) -> bool {
+        let is_same_guest = self.checked.is_some() || !has_checks(run);
+        let is_new = run.expectations.as_ref().is_some_and(|expected| !expected.is_proven);
+        self.lacks_record() && !is_new
+            || self.inherited_health() == Some(&HealthStatus::Healthy)
+            || is_same_guest && self.was_reported_healthy()
+    }
+
+    /// Records the settings with which the checks have started.
+    pub fn record_checks(&mut self, run: &RunIntent) {
+        self.checked = Some(run.spec.health.clone());
+        self.checks_only_ports = !has_checks(run);
+    }
+
     /// Whether the host is performing an operation on the VM, or prefetching a closure for it.
     #[must_use]
     pub fn is_busy(&self) -> bool {
@@ -142,6 +163,7 @@ impl VmMemory {
         self.active = None;
         (self.is_adopted, self.is_activated) = (false, false);
         self.paused = None;
+        self.diagnosis = None;
         (self.checks, self.checked) = (Checks::NotAsked, None);
     }
 

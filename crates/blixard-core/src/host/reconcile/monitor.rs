@@ -27,6 +27,8 @@ pub enum Checks {
     Started,
     /// The checks have not passed yet. The VM is pending until its health deadline.
     Failed { reason: String },
+    /// The checks pass, but a unit or a port gets more time. The VM is pending, also after its health deadline.
+    Waiting,
     /// The VM is healthy.
     Passed,
     /// The VM is unhealthy, regardless of its health deadline.
@@ -42,6 +44,8 @@ pub enum Checks {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Round {
     Passed,
+    /// Nothing has failed in this round, but it is too early to pass.
+    Waiting,
     /// A check failed, which is normal while the guest boots.
     Failed(String),
     /// The guest has finished booting and a unit has failed, so there is no reason to wait for the health deadline.
@@ -116,7 +120,9 @@ impl Monitor {
         self.age = self.age.saturating_add(1);
         let next = match self.verdict {
             Checks::Started if *round != Round::Passed && self.age <= self.ignored_failures => None,
-            Checks::NotAsked | Checks::Started | Checks::Failed { .. } => Some(self.starting(round, now)),
+            Checks::NotAsked | Checks::Started | Checks::Failed { .. } | Checks::Waiting => {
+                Some(self.starting(round, now))
+            }
             Checks::Passed => self.healthy(round, now),
             Checks::Unhealthy { .. } => self.unhealthy(round),
         };
@@ -133,6 +139,7 @@ impl Monitor {
         let streak = self.count(matches!(round, Round::UnitFailed(_)));
         match round {
             Round::Passed => Checks::Passed,
+            Round::Waiting => Checks::Waiting,
             Round::UnitFailed(reason) if streak >= FAILURE_THRESHOLD => self.failure(reason, now),
             Round::UnitFailed(reason) | Round::Failed(reason) => {
                 Checks::Failed { reason: cut_reason(reason).to_owned() }

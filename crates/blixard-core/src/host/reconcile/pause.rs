@@ -30,7 +30,7 @@ impl VmMemory {
     /// Whether the hypervisor must be asked. A guest that passes its checks runs, so an idle host asks few of them.
     #[must_use]
     pub fn may_be_paused(&self) -> bool {
-        let is_in_doubt = self.paused.is_some() || self.checks != Checks::Passed;
+        let is_in_doubt = self.paused.is_some() || self.checks != Checks::Passed || self.checks_only_ports;
         self.active.is_some() && self.work == Work::Idle && is_in_doubt
     }
 

@@ -23,6 +23,7 @@ fn run(epoch: u64, generation: u64) -> Assignment {
     let (generation, sources) = (GenerationNumber(generation), vec![]);
     let run = RunIntent {
         continues: None,
+        expectations: None,
         generation,
         closure: closure("a"),
         spec: spec(100),
@@ -85,6 +86,7 @@ fn shown_report(report: &VmReport) -> String {
         VmReport::Preparing { generation, last_error: Some(reason) } => {
             format!("preparing {generation}, failed: {reason}")
         }
+        VmReport::Diagnosed { diagnosis, .. } => format!("open ports {:?}", diagnosis.open_ports),
         VmReport::Prefetched { generation, last_error: None } => format!("copied {generation}"),
         VmReport::Prefetched { generation, last_error: Some(reason) } => {
             format!("no copy of {generation}: {reason}")

@@ -12,6 +12,7 @@ fn intent(spec: Spec) -> RunIntent {
     let closure = Manifest::new(root, vec![record]).unwrap().closure_ref().unwrap();
     RunIntent {
         continues: None,
+        expectations: None,
         generation: GenerationNumber(3),
         closure,
         spec,

@@ -7,6 +7,9 @@ use prost::Message;
 
 use blixard_core::fencing::assignment::data::DataOrders;
 
+use blixard_core::fencing::assignment::Expectations;
+use blixard_core::model::Diagnosis;
+
 use super::*;
 
 /// Encodes a message to bytes and decodes it again.
@@ -49,6 +52,7 @@ fn run(epoch: u64) -> Assignment {
     let closure = ClosureRef { root, nar_hash, closure_digest, path_count: 3, nar_size: 0 };
     let run = RunIntent {
         continues: None,
+        expectations: Some(Expectations { ports: [80, 443].into(), required: [80].into(), is_proven: true }),
         generation: GenerationNumber(7),
         closure,
         spec: Spec::minimal(2, 512),
@@ -160,6 +164,16 @@ fn report_round_trips() {
         VmReport::VolumeGone { volume: "data".parse().unwrap() },
         VmReport::Failed { generation, reason: "boom".to_owned() },
         VmReport::HostFailed { generation, reason: "boom".to_owned() },
+        VmReport::Diagnosed {
+            generation,
+            diagnosis: Box::new(Diagnosis {
+                open_ports: [80].into(),
+                closed_ports: [(81, "refused".to_owned())].into(),
+                units: Some("units".to_owned()),
+                root: Some("root".to_owned()),
+                is_recovering: true,
+            }),
+        },
         VmReport::Prefetched { generation, last_error: None },
         VmReport::Prefetched { generation, last_error: Some("n2 is unreachable".to_owned()) },
         VmReport::Preparing { generation, last_error: None },

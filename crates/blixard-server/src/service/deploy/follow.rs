@@ -15,7 +15,7 @@ use tonic::Status;
 
 use super::events::{Events, emit, emit_messages, emit_unlisted, send};
 use super::unresponsive_hosts::{StageSince, UnresponsiveHosts};
-use crate::Server;
+use crate::{ConsoleAccess, Server};
 
 /// How long a VM may wait to be placed on a host before the deployment is reported as failed. Only the caller stops
 /// waiting: the VM stays in the state and is placed when there is capacity.
@@ -39,11 +39,16 @@ struct Waiting {
     still: StageSince,
 }
 
-pub(crate) async fn follow(server: &Server, vms: &[DeployedVm], events: &Events) -> Result<(), Status> {
+pub(crate) async fn follow(
+    server: &Server,
+    access: &dyn ConsoleAccess,
+    vms: &[DeployedVm],
+    events: &Events,
+) -> Result<(), Status> {
     let hosts = UnresponsiveHosts::default();
     tokio::select! {
         biased;
-        ended = until_final(server, vms, &hosts, events) => ended,
+        ended = until_final(server, access, vms, &hosts, events) => ended,
         error = server.quorum_lost() => Err(error),
         () = hosts.watch(server, vms, events) => Err(Status::cancelled("the caller disconnected")),
     }
@@ -60,6 +65,7 @@ async fn emit_addresses(server: &Server, vms: &[DeployedVm], events: &Events) {
 
 async fn until_final(
     server: &Server,
+    access: &dyn ConsoleAccess,
     vms: &[DeployedVm],
     hosts: &UnresponsiveHosts,
     events: &Events,
@@ -88,6 +94,7 @@ async fn until_final(
             if good {
                 super::domains::report(server, vms, events).await;
             }
+            super::serving::report(server, access, vms, events).await;
             emit_addresses(server, vms, events).await;
             emit(events, Event::Finished(Finished { good })).await;
             return Ok(());
@@ -213,6 +220,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
+    use crate::gate::tests::NoHosts;
     use crate::leader::leases::tests::bench::{Bench, OPEN};
 
     /// Places a VM on a host that never reports on it.
@@ -236,7 +244,7 @@ mod tests {
             DeployedVm { vm, generation: GenerationNumber(1), change: VmChange::Added }
         });
         let (events, mut received) = mpsc::channel(8);
-        follow(&bench.server, &vms, &events).await.unwrap();
+        follow(&bench.server, &NoHosts, &vms, &events).await.unwrap();
         let sent: Vec<_> = std::iter::from_fn(|| received.try_recv().ok()?.event).collect();
         let [.., Event::Addresses(addresses), Event::Finished(_)] = &sent[..] else { panic!("{sent:?}") };
         let [web] = &addresses.vms[..] else { panic!("{addresses:?}") };
@@ -253,7 +261,7 @@ mod tests {
             bench.pass(20_000).await;
             bench.elsewhere.end_round(Err(LinearizeError::NoQuorum)).await;
         };
-        let (ended, ()) = tokio::join!(follow(&bench.server, &vms, &events), quorum_lost);
+        let (ended, ()) = tokio::join!(follow(&bench.server, &NoHosts, &vms, &events), quorum_lost);
         assert_eq!(ended.unwrap_err().code(), tonic::Code::Unavailable);
     }
 
@@ -264,7 +272,7 @@ mod tests {
         let address = "n2:7440".parse().unwrap();
         bench.log.append(Command::Membership(MembershipCommand::SetAddress { node: NodeId(OPEN), address }));
         let (events, mut reached) = mpsc::channel(8);
-        let (ended, ()) = tokio::join!(follow(&bench.server, &vms, &events), bench.pass(150_000));
+        let (ended, ()) = tokio::join!(follow(&bench.server, &NoHosts, &vms, &events), bench.pass(150_000));
         ended.unwrap();
         drop(events);
         let mut heard = Vec::new();
@@ -298,7 +306,7 @@ mod tests {
             assert_eq!((waits.stage(), reached.is_empty()), (v1::Stage::Placing, true));
             bench.pass(30_000).await;
         };
-        let (ended, ()) = tokio::join!(follow(&bench.server, &vms, &events), later);
+        let (ended, ()) = tokio::join!(follow(&bench.server, &NoHosts, &vms, &events), later);
         ended.unwrap();
     }
 
@@ -309,7 +317,7 @@ mod tests {
         let (events, mut reached) = mpsc::channel(8);
         let for_long = async {
             tokio::select! {
-                ended = follow(&bench.server, &vms, &events) => panic!("{ended:?}"),
+                ended = follow(&bench.server, &NoHosts, &vms, &events) => panic!("{ended:?}"),
                 () = bench.pass(150_000) => {}
             }
         };

@@ -127,7 +127,7 @@ fn vms(view: &ClusterView<'_>, found: &mut Found) {
             continue;
         }
         let is_idle = matches!(status, VmStatus::Stopped | VmStatus::Deleting) || !vm.wanted();
-        if is_idle || status == VmStatus::Healthy {
+        if is_idle || status == VmStatus::Healthy && row.problem.is_none() {
             continue;
         }
         let host = vm.run.host().or(vm.last_host);
@@ -140,6 +140,7 @@ fn vms(view: &ClusterView<'_>, found: &mut Found) {
                 VmStatus::Failed => ("has failed", "show"),
                 VmStatus::Paused => ("is paused", "show"),
                 VmStatus::Pending => ("cannot be placed", "explain"),
+                VmStatus::Healthy => ("has a problem", "show"),
                 _ => ("is unhealthy", "show"),
             };
             let summary = because(&format!("VM {id} {summary}"), &view.reason(&row));

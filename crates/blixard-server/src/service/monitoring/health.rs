@@ -173,10 +173,13 @@ fn vm_problem(view: &ClusterView<'_>, severity: Severity, row: &VmRow<'_>) -> Pr
         VmStatus::Failed => ("has failed", "show"),
         VmStatus::Unhealthy => ("is unhealthy", "show"),
         VmStatus::Paused => ("is paused", "show"),
+        VmStatus::Healthy => ("has a problem", "show"),
         _ => ("cannot be placed", "explain"),
     };
     let (subject, command) = (Subject::Vm(row.id.to_string()), format!("vm {command} {}", row.id));
-    problem(severity, Some(subject), with_reason(summary, &view.reason(row)), &command)
+    let own = (row.status != VmStatus::Healthy).then(|| view.reason(row));
+    let reasons: Vec<_> = own.into_iter().chain(view.guest_problems(row)).collect();
+    problem(severity, Some(subject), with_reason(summary, &reasons.join("; ")), &command)
 }
 
 /// The backups that have failed or are overdue. Only admins see the cluster's own.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use blixard_core::model::pending::WaitingOn;
-use blixard_core::model::{ClusterState, Node, Presence, Role, Usage, Vm};
+use blixard_core::model::{ClusterState, Diagnosis, Node, Presence, Role, Usage, Vm};
 use blixard_core::ports::consensus::RaftStatus;
 use blixard_core::time::UnixMillis;
 use blixard_proto::v1::{Allocation, Severity, VmStatus, VmSummary};
@@ -60,6 +60,9 @@ impl ClusterView<'_> {
                 VmStatus::Failed if !self.state.is_task(vm) => Some(Severity::Critical),
                 VmStatus::Failed | VmStatus::Unhealthy | VmStatus::Paused => Some(Severity::Warning),
                 VmStatus::Pending if self.waiting.contains_key(id) => Some(Severity::Warning),
+                VmStatus::Healthy => {
+                    vm.diagnosis().and_then(|own| own.problems().next()).map(|_| Severity::Warning)
+                }
                 _ => None,
             };
             VmRow { id, vm, status, host_down: vm.run.host().is_some_and(|host| self.is_down(host)), problem }
@@ -94,6 +97,14 @@ impl ClusterView<'_> {
             address: state.address_in_use(id).map(|address| address.to_string()).unwrap_or_default(),
             host_down,
         }
+    }
+
+    /// The problems that the guest's host has found, except those that are the reason for its ill health.
+    pub(super) fn guest_problems(&self, row: &VmRow<'_>) -> Vec<String> {
+        let problems = row.vm.diagnosis().into_iter().flat_map(Diagnosis::problems);
+        let others =
+            problems.filter(|problem| row.vm.failure().is_none_or(|reason| !reason.contains(problem)));
+        others.map(|problem| self.caller.redact(self.state, &problem)).collect()
     }
 
     /// The cause without the console lines, which viewers may not read and lists have no room for.

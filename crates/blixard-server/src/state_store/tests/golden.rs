@@ -6,6 +6,7 @@
 //! docs/design/consensus.md).
 
 mod version_10;
+mod version_11;
 mod version_8;
 mod version_9;
 

@@ -24,6 +24,7 @@ fn wanted(epoch: u64, generation: u64) -> AssignmentSet {
     let (generation, sources) = (GenerationNumber(generation), vec![]);
     let run = RunIntent {
         continues: None,
+        expectations: None,
         generation,
         closure: closure("a"),
         spec: spec(100),

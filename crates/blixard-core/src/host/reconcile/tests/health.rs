@@ -4,10 +4,10 @@ use blixard_types::spec::Check;
 use blixard_types::{Epoch, GenerationNumber};
 
 use super::{active, run, started, unit};
-use crate::fencing::assignment::{Assignment, Intent};
+use crate::fencing::assignment::{Assignment, Expectations, Intent};
 use crate::fixture::running;
 use crate::host::reconcile::{ActiveSpell, Checks, Started, VmMemory};
-use crate::model::HealthStatus;
+use crate::model::{Diagnosis, HealthStatus, VmReport};
 use crate::ports::hypervisor::Pause;
 use crate::ports::units::{ObservedUnit, UnitState};
 use crate::time::BootMillis;
@@ -290,4 +290,27 @@ fn continued_unit_is_judged_by_the_new_checks_alone() {
     check(old, Checks::Passed, "probe 2");
     check(new, Checks::Passed, "report at 1: running 2, healthy");
     check(new, Checks::Failed { reason: "refused".to_owned() }, "report at 1: running 2, unhealthy: refused");
+}
+
+#[test]
+fn watch_of_a_unit_outlasts_the_deadline() {
+    let waiting = VmMemory { checks: Checks::Waiting, ..memory(Some(2000)) };
+    check_at(20_000, assigned(true, true), Some(active(1, 1)), waiting, PENDING);
+}
+
+#[test]
+fn diagnosis_precedes_health_if_the_leader_expects_one() {
+    let diagnosis = Diagnosis { open_ports: [80].into(), ..Diagnosis::default() };
+    let mut memory =
+        VmMemory { checks: Checks::Passed, diagnosis: Some(diagnosis.clone()), ..memory(Some(2000)) };
+    let mut assignment = assigned(true, true);
+    check_at(3000, assignment.clone(), Some(active(1, 1)), memory.clone(), HEALTHY);
+    let Intent::Run(run) = &mut assignment.intent else { panic!() };
+    run.expectations = Some(Expectations::default());
+    check_at(3000, assignment.clone(), Some(active(1, 1)), memory.clone(), "report at 1: open ports {80}");
+    memory.accept_diagnosis(
+        Epoch(1),
+        VmReport::Diagnosed { generation: GenerationNumber(1), diagnosis: diagnosis.into() },
+    );
+    check_at(3000, assignment, Some(active(1, 1)), memory, HEALTHY);
 }

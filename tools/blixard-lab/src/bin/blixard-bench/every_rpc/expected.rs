@@ -364,7 +364,7 @@ fn daemon() -> Vec<Case> {
         ("ConsoleService", &["Lines", "StateDir"]),
         ("HostGuestService", &["Session", "Journal", "QueryJournal"]),
         ("HostMonitoringService", &["Usage", "History"]),
-        ("HostNetworkService", &["Inspect"]),
+        ("HostNetworkService", &["Inspect", "AwaitRoutes"]),
         ("HostService", &["Attend", "WatchNetwork", "AnnounceTunnel"]),
         ("JoinService", &["Join"]),
         ("LocalService", &["JoinCluster"]),

@@ -1,0 +1,66 @@
+//! Converts a guest's diagnosis, and the expectations with which its host makes it.
+
+use std::collections::BTreeSet;
+
+use blixard_core::fencing::assignment::Expectations;
+use blixard_core::model::{Diagnosis, VmReport};
+use blixard_types::GenerationNumber;
+
+use super::ConvertError;
+use super::network::port_number;
+use crate::v1::assignment;
+use crate::v1::vm_report::Diagnosed;
+
+pub(super) fn diagnosed_to(generation: GenerationNumber, diagnosis: &Diagnosis) -> Diagnosed {
+    Diagnosed {
+        generation: generation.0,
+        open_ports: ports_to(&diagnosis.open_ports),
+        closed_ports: diagnosis
+            .closed_ports
+            .iter()
+            .map(|(port, cause)| (u32::from(*port), cause.clone()))
+            .collect(),
+        units: diagnosis.units.clone(),
+        root: diagnosis.root.clone(),
+        is_recovering: diagnosis.is_recovering,
+    }
+}
+
+pub(super) fn diagnosed_from(report: Diagnosed) -> Result<VmReport, ConvertError> {
+    let closed = report.closed_ports.into_iter().map(|(port, cause)| Ok((port_number(port)?, cause)));
+    let diagnosis = Diagnosis {
+        open_ports: ports_from(report.open_ports)?,
+        closed_ports: closed.collect::<Result<_, ConvertError>>()?,
+        units: report.units,
+        root: report.root,
+        is_recovering: report.is_recovering,
+    };
+    Ok(VmReport::Diagnosed {
+        generation: GenerationNumber(report.generation),
+        diagnosis: Box::new(diagnosis),
+    })
+}
+
+pub(super) fn expectations_to(expected: &Expectations) -> assignment::Expectations {
+    assignment::Expectations {
+        ports: ports_to(&expected.ports),
+        required: ports_to(&expected.required),
+        is_proven: expected.is_proven,
+    }
+}
+
+pub(super) fn expectations_from(expected: assignment::Expectations) -> Result<Expectations, ConvertError> {
+    Ok(Expectations {
+        ports: ports_from(expected.ports)?,
+        required: ports_from(expected.required)?,
+        is_proven: expected.is_proven,
+    })
+}
+
+fn ports_to(ports: &BTreeSet<u16>) -> Vec<u32> {
+    ports.iter().copied().map(u32::from).collect()
+}
+
+fn ports_from(ports: Vec<u32>) -> Result<BTreeSet<u16>, ConvertError> {
+    ports.into_iter().map(port_number).collect()
+}

@@ -1,0 +1,111 @@
+//! Ends a deployment's call only when a request would reach its VMs, and warns of each reason why it would not.
+
+use std::time::Duration;
+
+use blixard_core::fencing::assignment::Expectations;
+use blixard_core::model::command::DeployedVm;
+use blixard_core::model::{ClusterState, Diagnosis, Feature, Node, Presence, Role};
+use blixard_core::network::map::{MapChange, MapVm};
+use blixard_proto::encode_map_change;
+use blixard_proto::v1::AwaitRoutesRequest;
+use blixard_types::{NodeId, VmId};
+use futures_util::future::join_all;
+use tokio::time::{Instant, timeout, timeout_at};
+use tonic::Code;
+
+use super::events::{Events, emit_messages};
+use crate::{ConsoleAccess, Server};
+
+/// A port that is published without a restart is checked in the VM's next round.
+const CHECK_WAIT: Duration = Duration::from_secs(10);
+const ROUTES_WAIT: Duration = Duration::from_secs(5);
+const WARNINGS_MAX: usize = 20;
+
+pub(super) async fn report(server: &Server, hosts: &dyn ConsoleAccess, vms: &[DeployedVm], events: &Events) {
+    let mut changes = server.state.changes();
+    let is_waiting =
+        || server.state.read(|state| vms.iter().any(|own| unchecked_port(state, &own.vm).is_some()));
+    let _ = timeout(CHECK_WAIT, async { while is_waiting() && changes.changed().await.is_ok() {} }).await;
+    let late = await_routes(server, hosts, vms).await;
+    let mut warnings: Vec<_> = server.state.read(|state| {
+        let of_hosts = late.iter().map(|node| {
+            format!(
+                "warning: the ports may not answer on {} yet; run `blixard network check`",
+                state.name_of(*node)
+            )
+        });
+        vms.iter().flat_map(|own| guest_warnings(state, &own.vm)).chain(of_hosts).collect()
+    });
+    if warnings.len() > WARNINGS_MAX {
+        let more = warnings.split_off(WARNINGS_MAX).len();
+        warnings.push(format!("warning: and {more} more; run `blixard status`"));
+    }
+    emit_messages(events, warnings).await;
+}
+
+/// A VM that is not healthy has its own error.
+fn guest_warnings(state: &ClusterState, id: &VmId) -> impl Iterator<Item = String> {
+    let diagnosis = state.vms.get(id).filter(|vm| state.is_up(vm)).and_then(|vm| vm.diagnosis());
+    let unchecked = unchecked_port(state, id).map(|port| format!("its host has not checked port {port} yet"));
+    let problems = diagnosis.into_iter().flat_map(Diagnosis::problems).chain(unchecked);
+    problems.map(move |problem| format!("warning: {id}: {problem}"))
+}
+
+/// A port that has become public since the VM's last diagnosis, or a closed one that no longer is.
+fn unchecked_port(state: &ClusterState, id: &VmId) -> Option<u16> {
+    let vm = state.vms.get(id).filter(|vm| state.is_up(vm))?;
+    state.nodes.get(&vm.run.host()?).filter(|host| checks_ports(host))?;
+    let ports = Expectations::of(state, id).unwrap_or_default().ports;
+    let Some(diagnosis) = vm.diagnosis() else { return ports.first().copied() };
+    let former = diagnosis.closed_ports.keys().filter(|port| !ports.contains(port));
+    ports.iter().filter(|port| !diagnosis.has_checked(**port)).chain(former).next().copied()
+}
+
+fn checks_ports(node: &Node) -> bool {
+    node.roles.contains(&Role::Host)
+        && node.presence == Presence::Present
+        && node.session.as_ref().is_some_and(|session| session.facts.machine_version.has(Feature::Diagnoses))
+}
+
+/// Returns the hosts that have not confirmed their routes in time.
+async fn await_routes(server: &Server, hosts: &dyn ConsoleAccess, vms: &[DeployedVm]) -> Vec<NodeId> {
+    let deadline = Instant::now() + ROUTES_WAIT;
+    let mut pending: Vec<NodeId> = server
+        .state
+        .read(|state| state.nodes.iter().filter(|(_, node)| checks_ports(node)).map(|(id, _)| *id).collect());
+    let all: Vec<u64> = pending.iter().map(|node| node.0).collect();
+    let mut late = Vec::new();
+    while !pending.is_empty() {
+        let expected = server.state.read(|state| expected_routes(state, vms));
+        if expected.vms.is_empty() {
+            break;
+        }
+        let request =
+            &AwaitRoutesRequest { expected: Some(encode_map_change(&expected)), hosts: all.clone() };
+        let ask = |node| async move {
+            let call = async { hosts.network_of(node).await?.await_routes(request.clone()).await };
+            (node, timeout_at(deadline, call).await)
+        };
+        for (node, result) in join_all(std::mem::take(&mut pending).into_iter().map(ask)).await {
+            match result {
+                Ok(Ok(response)) if response.get_ref().ready => {}
+                Ok(Ok(_)) if Instant::now() < deadline => pending.push(node),
+                Ok(Err(status)) if status.code() == Code::Unimplemented => {}
+                _ => late.push(node),
+            }
+        }
+    }
+    late
+}
+
+/// The entries of the healthy VMs that have a published port or a domain.
+fn expected_routes(state: &ClusterState, vms: &[DeployedVm]) -> MapChange {
+    let is_reachable =
+        |entry: &MapVm| entry.healthy && !(entry.published.is_empty() && entry.served.is_empty());
+    let entries = vms.iter().filter_map(|own| {
+        Some((state.instance_name(&own.vm), Some(MapVm::of(state, &own.vm).filter(is_reachable)?)))
+    });
+    let mut expected = MapChange { vms: entries.collect(), ..MapChange::default() };
+    expected.proxy.revision = state.ingress.revision;
+    expected
+}
