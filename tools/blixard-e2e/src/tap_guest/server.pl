@@ -38,6 +38,8 @@ sub send_ip {
 sub handle_tcp {
     my ($peer, $segment) = @_;
     my ($peer_port, $port, $sequence, $acknowledged, $offset, $flags) = unpack("nnNNCC", $segment);
+    # For tests of a port that does not answer.
+    return if $port == 81;
     my $data = substr($segment, ($offset >> 4) * 4);
     my $reply = sub {
         my ($own_sequence, $received, $own_flags, $text) = @_;

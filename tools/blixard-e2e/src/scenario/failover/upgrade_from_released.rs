@@ -1,5 +1,6 @@
 //! A cluster of each release is upgraded node by node under running guests.
 
+mod data;
 mod features;
 
 use std::time::Duration;
@@ -10,6 +11,7 @@ use serde_json::Value;
 use super::runners::{self, LOCAL_VOLUME, REPLACE, Runner};
 use super::{GUESTS, LIMIT, Trio, await_healthy, await_ready, await_renewed, lease_of, status};
 use crate::fixture::{self, Fixture};
+use crate::forge::Forge;
 use crate::host::{Binaries, Host};
 use crate::release::{self, Release};
 use crate::scenario::cluster::{Kind, await_equal_states, await_voters, bootstrap_config, config, token};
@@ -49,6 +51,7 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
     let (hosts, old_host) = released_cluster(context, release)?;
     let trio = Trio::watching(hosts.clone(), &[])?;
     let first = trio.host("n1")?;
+    crate::tap_guest::install(&old_host)?;
     for fixture in [Fixture::ThreeGuests, Fixture::Volumes] {
         first.run_ok(&[OLD_CLI, "deploy", &fixture::prepare(first, fixture)?])?;
     }
@@ -58,8 +61,13 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
         Guest { host: first, name }.await_boot_after(0)?;
     }
     let marker = await_disk_marker(first, 1)?;
-    let features = if is_first { None } else { Some(Features::set_up(&hosts)?) };
-    guests.extend(features.iter().flat_map(|_| features::VMS));
+    if !is_first {
+        Features::set_up(&hosts)?;
+        guests.extend(features::VMS);
+    }
+    let forge = has_data_features(release).then(|| Forge::start(&old_host)).transpose()?;
+    forge.map(|forge| data::set_up(first, forge)).transpose()?;
+    let features = (!is_first).then(|| Features::record(first)).transpose()?;
     let records = stored_records(first, &guests)?;
     let leases = || hosts.iter().map(lease_of).collect::<anyhow::Result<Vec<_>>>();
     let leases_before = leases()?;
@@ -82,6 +90,7 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
             new_rules_are_off(host, first, upgraded)?;
         }
         features.iter().try_for_each(|features| features.check(host))?;
+        forge.map(|_| data::check(first)).transpose()?;
         await_equal_states(&hosts)?;
         let now = stored_records(host, &guests)?;
         ensure!(now == records, "records changed when {} was upgraded:\n{records:#?}\n{now:#?}", host.name());
@@ -95,12 +104,13 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
     ensure!(leases()? == leases_before, "a lease expired during the upgrade");
     if is_first {
         new_rules_are_on(&trio, first, hosts.len() - 1)?;
-    } else {
+    } else if release.commit == release::SECOND {
         old_watchdog_keeps_extension(&hosts, first)?;
     }
     trio.check_never_twice()?;
     upgrade_host_only_node(&hosts, &old_host, &binaries, is_first)?;
     features.iter().try_for_each(|_| Features::use_after_upgrade(first))?;
+    forge.map(|forge| data::use_after_upgrade(first, forge)).transpose()?;
 
     // The new daemon stops a guest that the old one started, and starts it with its old disk.
     first.run_ok(&[OLD_CLI, "vm", "restart", VOLUME_GUEST])?;
@@ -118,7 +128,11 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The lease watchdog survives the upgrade and cannot shorten a deadline, so the leader must wait for all of it.
+fn has_data_features(release: &Release) -> bool {
+    ![release::FIRST, release::SECOND].contains(&release.commit)
+}
+
+/// The second release's lease watchdog survives the upgrade and cannot shorten a deadline, so the leader must wait for all of it.
 fn old_watchdog_keeps_extension(hosts: &[Host], host: &Host) -> anyhow::Result<()> {
     host.run_ok(&["systemctl", "restart", "blixardd"])?;
     await_voters(host, 3)?;
@@ -207,7 +221,8 @@ fn released_cluster(context: &mut Context, release: &Release) -> anyhow::Result<
     let mut hosts = context.test_cluster(4)?.hosts().to_vec();
     let host_only = hosts.pop().context("no hosts")?;
     let [first, others @ ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };
-    release.install(first, &bootstrap_config(first, Kind::AllRoles))?;
+    let ingress = if has_data_features(release) { "[ingress]\nenable = true\n" } else { "" };
+    release.install(first, &(bootstrap_config(first, Kind::AllRoles) + ingress))?;
     first.run_ok(&["blixard", "cluster", "init"])?;
     for other in others {
         other.write("/etc/blixard/join", token(first, &[])?, 0o600)?;

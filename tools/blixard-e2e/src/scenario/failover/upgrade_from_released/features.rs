@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::{OLD_CLI, old_cli_json};
 use crate::host::Host;
+use crate::ingress;
 use crate::runners::{self, Runner};
 use crate::scenario::failover::LIMIT;
 use crate::tap_guest::{self, PORT, Web};
@@ -12,10 +13,10 @@ use crate::tap_guest::{self, PORT, Web};
 /// The VMs that must keep running.
 pub(super) const VMS: [&str; 3] = ["web-0", "web-1", "vault"];
 
-const POLICY: &str = r#"{ outputs = _: { blixard.cluster = {
-  tenants = { default.allow.ports = [ 8080 ]; shop.quota.vms = 20; };
-  users.ci = { roles.shop = "deployer"; logins = [ "nobody" ]; };
-}; }; }"#;
+pub(super) const POLICY: &str = r#"
+  tenants.default.allow.ports = [ 8080 8081 ];
+  tenants.shop.quota.vms = 20;
+  users.ci = { roles.shop = "deployer"; logins = [ "nobody" ]; };"#;
 const SECRET: &str = "correct horse";
 const WEB: Web<'_> = Web { version: "one", replicas: 2, boot_seconds: 0, update: "" };
 const VAULT: Runner<'_> = Runner {
@@ -36,17 +37,19 @@ pub(super) struct Features(Vec<Value>);
 
 impl Features {
     /// Uses each feature on a cluster of the release.
-    pub(super) fn set_up(hosts: &[Host]) -> anyhow::Result<Self> {
+    pub(super) fn set_up(hosts: &[Host]) -> anyhow::Result<()> {
         let first = hosts.first().context("no hosts")?;
         hosts.iter().try_for_each(tap_guest::install)?;
-        first.write("/root/policy/flake.nix", POLICY, 0o644)?;
-        first.run_ok(&[OLD_CLI, "cluster", "apply", "/root/policy"])?;
+        ingress::apply(first, POLICY)?;
         first.run_ok(&[OLD_CLI, "token", "create", "ci", "--address", "n1:7443"])?;
         set_secret(first)?;
         first.run_ok(&[OLD_CLI, "deploy", "--take-over", WEB.write(first)?])?;
         runners::deploy(first, &[VAULT, LEAP_DAY])?;
-        await_page(first, WEB)?;
-        records(first).map(Self)
+        await_page(first, WEB)
+    }
+
+    pub(super) fn record(host: &Host) -> anyhow::Result<Self> {
+        records(host).map(Self)
     }
 
     /// Checks that an upgraded server has the same records, can decrypt the secret, and serves the published port.
@@ -88,7 +91,7 @@ fn records(host: &Host) -> anyhow::Result<Vec<Value>> {
     let sources = [
         ("tenant list", "/tenants/1"),
         ("token list", "/tokens/0"),
-        ("secret list", "/secrets/0"),
+        ("secret list", "/secrets"),
         ("task list", "/tasks/0"),
         ("vm show web-0", "/address"),
         ("vm show web-1", "/address"),
