@@ -30,6 +30,7 @@ FLAKE = """{{
   inputs.nixpkgs = {{ {nixpkgs} }};
   inputs.microvm = {{ {microvm} inputs.nixpkgs.follows = "nixpkgs"; inputs.spectrum.follows = "nixpkgs"; }};
   inputs.blixard = {{ {blixard} inputs.nixpkgs.follows = "nixpkgs"; inputs.microvm.follows = "microvm"; }};
+  {optional}
   outputs = inputs: {{ systems = import (inputs.blixard + "/checks/harness/systems.nix") inputs; }};
 }}"""
 
@@ -113,7 +114,9 @@ def evaluate(names: list[str]) -> dict[str, dict[str, str]]:
     """Returns the derivations in these attributes of systems.nix."""
     with tempfile.TemporaryDirectory() as directory:
         inputs = {name: add_source(name) for name in ("nixpkgs", "microvm", "blixard")}
-        Path(directory, "flake.nix").write_text(FLAKE.format(**inputs), encoding="utf-8")
+        others = sorted({path.name for path in SOURCES.iterdir()} - inputs.keys())
+        optional = " ".join(f"inputs.{name} = {{ {add_source(name)} flake = false; }};" for name in others)
+        Path(directory, "flake.nix").write_text(FLAKE.format(**inputs, optional=optional), encoding="utf-8")
         paths = "builtins.mapAttrs (_: derivation: derivation.drvPath)"
         command = ["nix", "eval", "--json", "--quiet", "--no-allow-import-from-derivation", "--apply", paths]
         return {name: json.loads("".join(run(*command, f"path:{directory}#systems.{name}"))) for name in names}

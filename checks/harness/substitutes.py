@@ -15,13 +15,14 @@ from files import Directory, Files, Link, Text, files_of, programs, script, stub
 Recipe = Callable[[Output], Files]
 
 OWN_PROGRAMS = Path(__file__).parent / "programs"
-# The caller mounts Blixard's compiled programs here.
-BLIXARD_PROGRAMS = Path("/mnt/blixard")
+# The caller mounts Blixard's compiled programs here, and those of applications that Debian lacks.
+MOUNTED_PROGRAMS = Path("/mnt/programs")
 PAM_MODULES = f"{runtime.LIBRARIES}/security"
 
 # Packages that need only the programs of these Debian packages. `*` also matches the version.
 PROGRAMS = {
     "acl-*": ["acl"],
+    "age-[0-9]*": ["age"],
     "attr-*": ["attr"],
     "bind-*": ["bind9-host"],
     "bubblewrap-*": ["bubblewrap"],
@@ -245,14 +246,29 @@ def nginx_formatter() -> Files:
     return {"bin/nginxfmt": script(f"exec sed 's|^http {{|& {settings}|'")}
 
 
-def blixard(*names: str) -> Recipe:
-    return fixed(lambda: {f"bin/{name}": BLIXARD_PROGRAMS / name for name in names})
+def replace_secret(output: Output) -> Files:
+    """nixpkgs' own script. It needs a substitute only because its derivation has a compiler."""
+    [source] = re.findall(r"/nix/store/\S+\.py", output.derivation.text("installPhase"))
+    text = Path(source).read_text(encoding="utf-8")
+    return {"bin/replace-secret": Text(f"#!/usr/libexec/python3\n{text}", executable=True)}
+
+
+def remarshal() -> Files:
+    return own("json2x.py") | {"bin/json2yaml": script('exec "${0%/*}/json2x" yaml "$@"')}
+
+
+def mounted(*names: str) -> Recipe:
+    return fixed(lambda: {f"bin/{name}": MOUNTED_PROGRAMS / name for name in names})
 
 
 RECIPES: dict[str, Recipe] = {
-    "blixard-guest-*": blixard("blixard-guest"),
-    "blixard-client-*": blixard("blixard"),
-    "blixard-[0-9]*": blixard("blixard", "blixardd", "blixard-lease"),
+    "blixard-guest-*": mounted("blixard-guest"),
+    "blixard-client-*": mounted("blixard"),
+    "blixard-[0-9]*": mounted("blixard", "blixardd", "blixard-lease"),
+    "gitea-[0-9]*": lambda output: mounted("gitea")(output) if output.name == "out" else {},
+    "ntfy-sh-[0-9]*": mounted("ntfy"),
+    "replace-secret": replace_secret,
+    "*remarshal-*": fixed(remarshal),
     "systemd-*[0-9]": systemd,
     "linux-[0-9]*": kernel,
     "linux-config-*": fixed(lambda: {"": next(Path("/usr/lib/modules").glob("*/config"))}),

@@ -9,6 +9,7 @@ let
 in
 {
   firstHour = import ./first-hour.nix inputs;
+  apps = import ./apps inputs;
   tutorial = import ./tutorial.nix inputs;
   # The machines of each test in checks/nixos.
   tests = lib.mapAttrs' (

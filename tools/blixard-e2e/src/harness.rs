@@ -39,6 +39,10 @@ pub(crate) struct Sources {
     pub(crate) nixpkgs: PathBuf,
     pub(crate) microvm: PathBuf,
     pub(crate) binaries: Binaries,
+    /// Further checkouts, by the name of their flake input.
+    pub(crate) inputs: Vec<(&'static str, PathBuf)>,
+    /// The programs of applications that Debian lacks.
+    pub(crate) programs: Vec<PathBuf>,
 }
 
 /// The results of a build.
@@ -131,6 +135,9 @@ fn enter(workspace: &Workspace, dir: &Path, sources: &Sources) -> Vec<String> {
     }
     argv.extend(mount("--ro-bind", &sources.nixpkgs, "/mnt/sources/nixpkgs"));
     argv.extend(mount("--ro-bind", &sources.microvm, "/mnt/sources/microvm"));
+    for (name, checkout) in &sources.inputs {
+        argv.extend(mount("--ro-bind", checkout, &format!("/mnt/sources/{name}")));
+    }
     for name in checkouts::OURS {
         argv.extend(mount(
             "--ro-bind",
@@ -139,9 +146,9 @@ fn enter(workspace: &Workspace, dir: &Path, sources: &Sources) -> Vec<String> {
         ));
     }
     let Binaries { blixard, blixardd, lease, guest, .. } = &sources.binaries;
-    for program in [blixard, blixardd, lease, guest] {
+    for program in [blixard, blixardd, lease, guest].into_iter().chain(&sources.programs) {
         let name = program.file_name().unwrap_or_default().display();
-        argv.extend(mount("--ro-bind", program, &format!("/mnt/blixard/{name}")));
+        argv.extend(mount("--ro-bind", program, &format!("/mnt/programs/{name}")));
     }
     // Nix needs root's capabilities for its own sandbox.
     argv.extend(

@@ -4,6 +4,7 @@
 //! fails by returning an error or panicking. It needs no cleanup, because the context owns its test clusters.
 
 mod accounts;
+mod app_health;
 mod automation;
 mod bad_input;
 mod canary_revert;
@@ -51,6 +52,7 @@ mod plain_microvm_nix;
 mod plan;
 mod profiles_boot;
 mod quotas;
+mod real_apps;
 mod real_guest;
 mod real_kernel;
 mod real_nixos;
@@ -132,6 +134,8 @@ const UNGROUPED: &[Scenario] = &[
     guest_console::SCENARIO,
     remote_access::SCENARIO,
     guest_health::SCENARIO,
+    app_health::PORTS,
+    app_health::UNITS,
     guest_shutdown::SCENARIO,
     guest_identity::SCENARIO,
     network_repair::SCENARIO,
@@ -163,6 +167,7 @@ const UNGROUPED: &[Scenario] = &[
     nixos_tests::SCENARIO,
     nixos_tests::ON_REAL_NIXOS,
     real_nixos::SCENARIO,
+    real_apps::SCENARIO,
     tutorial::SCENARIO,
     nix_package::BUILDS,
     nix_package::TESTS,
@@ -263,9 +268,13 @@ impl Context {
     /// # Errors
     /// [`Skipped`] without checkouts of nixpkgs and microvm.nix.
     fn build_nixos(&self, names: &[&str]) -> anyhow::Result<Systems> {
+        harness::build(&self.workspace, &self.nixos_sources()?, names)
+    }
+
+    fn nixos_sources(&self) -> anyhow::Result<Sources> {
         let nixpkgs = self.beside("BLIXARD_NIXPKGS", "NixOS/nixpkgs")?;
         let microvm = self.beside("BLIXARD_MICROVM_NIX", "microvm-nix/microvm.nix")?;
-        harness::build(&self.workspace, &Sources { nixpkgs, microvm, binaries: self.binaries()? }, names)
+        Ok(Sources { nixpkgs, microvm, binaries: self.binaries()?, inputs: Vec::new(), programs: Vec::new() })
     }
 
     /// Boots a new test cluster of NixOS machines, which are members of `systems`.

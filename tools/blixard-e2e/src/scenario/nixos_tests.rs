@@ -25,7 +25,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 pub(super) const ON_REAL_NIXOS: Scenario = Scenario {
     name: "real_nixos_tests",
-    shows: "the tests `single-host`, `network`, `data`, `moves`, `ingress` and `gitops` pass on machines and guests that real NixOS generated",
+    shows: "the tests `single-host`, `network`, `data`, `moves`, `ingress`, `gitops` and `apps` pass on machines and guests that real NixOS generated",
     tier: Tier::Long,
     area: Area::Nix,
     needs: Needs::Blixard,
@@ -33,7 +33,7 @@ pub(super) const ON_REAL_NIXOS: Scenario = Scenario {
 };
 
 /// The tests that `real_nixos_tests` runs by default, and that `nixos_tests` therefore leaves out.
-const REAL: [&str; 6] = ["network", "single-host", "data", "moves", "ingress", "gitops"];
+const REAL: [&str; 7] = ["network", "single-host", "data", "moves", "ingress", "gitops", "apps"];
 
 /// A test and its machines.
 struct Test {
@@ -41,7 +41,8 @@ struct Test {
     machines: &'static [&'static str],
 }
 
-const TESTS: [Test; 15] = [
+const TESTS: [Test; 16] = [
+    Test { name: "apps", machines: &["machine"] },
     Test { name: "gitops", machines: &["machine"] },
     Test { name: "moves", machines: &["alpha", "beta"] },
     Test { name: "ingress", machines: &["machine"] },

@@ -105,7 +105,7 @@ fn example_deploys(host: &Host, systems: &Systems) -> anyhow::Result<()> {
     ensure!(!deployment.contains("evaluation warning"), "{deployment}");
     await_page(host, 8080, "Welcome to nginx")?;
     for name in ["hello", "site"] {
-        // Neither guest has a check, so any failed unit makes it unhealthy, also one that a timer starts later.
+        // Neither guest has a check, so any failed unit is a problem, also one that a timer starts later.
         in_guest(host, name, &["systemctl", "is-active", "getty@tty1.service"])?;
         in_guest(host, name, &["systemctl", "start", "logrotate.service", "systemd-tmpfiles-clean.service"])?;
         ensure_no_failed_unit(&in_guest(host, name, &FAILED_UNITS)?, name)?;
