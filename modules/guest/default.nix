@@ -270,6 +270,7 @@ in
           fsType,
           kind,
           label,
+          sizeMib,
           ...
         }:
         lib.nameValuePair mountPoint {
@@ -277,8 +278,8 @@ in
           device = lib.mkIf (label != null) (lib.mkOverride 90 "/dev/disk/by-label/${label}");
           # Lets assertions.nix report a volume that an override has removed from `microvm.volumes`.
           fsType = lib.mkDefault fsType;
-          # Grow the file system when the volume grows.
-          autoResize = lib.mkIf (fsType == "ext4" && kind != "shared") (lib.mkDefault true);
+          # Grow the file system when the volume grows. systemd-growfs fails below 32 MiB, which would fail the VM.
+          autoResize = lib.mkIf (fsType == "ext4" && kind != "shared" && sizeMib >= 32) (lib.mkDefault true);
         }
       ) cfg.volumes
     );
