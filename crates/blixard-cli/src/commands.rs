@@ -166,7 +166,7 @@ pub(crate) enum Command {
     /// Create, list, delete and restore snapshots of a VM's volumes.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
-    /// Create, list, verify and restore backups of a VM's volumes.
+    /// Create, list, verify, restore and delete backups of a VM's volumes.
     ///
     /// `blixard cluster backup` backs up the cluster's own state.
     #[command(subcommand)]

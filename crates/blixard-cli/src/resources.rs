@@ -1,6 +1,7 @@
 //! The objects of the cluster that several commands read or print, with their JSON form.
 
 pub(crate) mod api_token;
+pub(crate) mod copies;
 pub(crate) mod deployment;
 pub(crate) mod diff;
 pub(crate) mod event;

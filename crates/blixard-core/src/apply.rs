@@ -65,9 +65,16 @@ impl ClusterState {
         }
         let (revision, term) = (position.revision(), position.term);
         let context = ApplyContext { revision, term, at: envelope.at, by: envelope.by };
+        let had_identities = self.has(Feature::DataIdentity);
         let outcome = self.change(&envelope.command, context);
         if outcome.is_ok() {
+            if !had_identities && self.has(Feature::DataIdentity) {
+                self.identify_original_data();
+            }
             self.settle_operations(context);
+            while self.settle_names(context) {
+                self.settle_operations(context);
+            }
             self.settle_secrets(context);
             if self.settle_surges(context) {
                 self.settle_operations(context);

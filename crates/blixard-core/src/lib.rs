@@ -25,6 +25,7 @@
 
 pub mod access;
 pub mod apply;
+pub mod backups;
 pub mod cluster;
 pub mod deploy;
 pub mod fencing;

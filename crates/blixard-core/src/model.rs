@@ -18,6 +18,7 @@ mod feature;
 mod fencing;
 mod flake_name;
 pub mod gitops;
+mod handover;
 pub mod ingress;
 mod network;
 mod node;
@@ -74,6 +75,7 @@ pub use failover::{LeaseExtension, Pause};
 pub use feature::Feature;
 pub use fencing::{Deadlines, Eligibility, Fence, Fencing, LeaderStamp, Presence, Quarantine};
 pub use flake_name::{FlakeCommit, FlakeIdentity, FlakeName, FlakeNameError, FlakeScope, NamedFlake};
+pub use handover::{Handover, HandoverStage};
 pub use network::{
     ClusterNetwork, NodeReport, PROXY_PORTS, PortConflict, ProxyReport, REPORT_ENTRIES_MAX, Tunnel,
 };

@@ -5,6 +5,7 @@
 
 mod access;
 pub mod admission;
+mod blocker;
 mod claims;
 pub(crate) mod data;
 mod failover;
@@ -17,6 +18,7 @@ pub(crate) mod order;
 pub(crate) mod pinning;
 mod placement;
 mod relocation;
+mod rename;
 pub mod retention;
 pub mod retry;
 mod rollback;

@@ -18,6 +18,7 @@ mod planner;
 pub mod preempt;
 pub mod rebalance;
 mod requirements;
+pub mod room;
 mod score;
 pub mod standby;
 

@@ -76,10 +76,20 @@ async fn receive(
     check_stopped(host, &volume.vm).await?;
     let path = writer.commit().await.map_err(|error| status(&error))?;
     tracing::info!(%volume, path, size, "imported a disk");
+    crate::operations::report_import(host, &volume).await;
     Ok(path)
 }
 
 async fn check_stopped(host: &Host, vm: &VmId) -> Result<(), Status> {
+    if host.operations.is_busy_with(vm) {
+        let status = Status::failed_precondition(format!(
+            "cannot import a disk while an operation uses the volumes of {vm}"
+        ));
+        return Err(with_hint(
+            status,
+            &format!("try again when `blixard operation list {vm}` shows that it has ended"),
+        ));
+    }
     let units = host.units.observe_vms([vm.clone()].into()).await;
     if units.map_err(|error| Status::unavailable(chain(&error)))?.is_empty() {
         return Ok(());

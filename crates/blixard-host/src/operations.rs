@@ -4,6 +4,7 @@
 //! repeated, so nothing here has to survive the daemon.
 
 mod export;
+mod inventory;
 mod link;
 mod moves;
 mod phase;
@@ -27,6 +28,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tonic::Status;
 
 use crate::Host;
+pub(crate) use inventory::report_import;
 pub use link::MoveLinks;
 pub use moves::Mover;
 
@@ -44,6 +46,7 @@ pub struct Operations {
     orders: watch::Sender<Option<DataOrders>>,
     exports: export::Exports,
     mover: Option<Mover>,
+    portable: Option<inventory::Portable>,
 }
 
 impl Operations {
@@ -55,6 +58,16 @@ impl Operations {
     #[must_use]
     pub fn with_moves(self, mover: Mover) -> Self {
         Self { mover: Some(mover), ..self }
+    }
+
+    /// Whether an operation reads or replaces the VM's images.
+    pub(crate) fn is_busy_with(&self, vm: &VmId) -> bool {
+        let orders = self.orders.borrow();
+        orders.iter().flat_map(|orders| &orders.operations).any(|(id, order)| match &order.step {
+            Some(Step::Upload(_) | Step::Send(_)) => false,
+            Some(Step::Rename(rename)) => [id, &rename.from].contains(&vm),
+            _ => id == vm,
+        })
     }
 
     pub(crate) fn assign(&self, orders: &DataOrders) {
@@ -97,6 +110,7 @@ pub(crate) async fn run(host: Host) {
         deletions: BTreeMap::new(),
         rbd_deletions: BTreeMap::new(),
     };
+    runner.tasks.spawn(runner.worker.clone().report_inventory());
     loop {
         let orders = changes.borrow_and_update().clone();
         if let Some(orders) = orders {

@@ -76,7 +76,7 @@ let
       );
     in
     if output == "microvms" then
-      description vm microvms.${name} (withMigration microvms.${name} (microvms.${name}.blixard or null))
+      description vm microvms.${name} (withNewerKeys microvms.${name} (microvms.${name}.blixard or null))
     else if vm ? guest then
       describeGuest name vm.guest
     else if isHost machine then
@@ -138,12 +138,20 @@ let
 
   # With Blixard's guest module, the spec is the one of that module.
   specOf =
-    name: config: withMigration (config.blixard.vm or { }) (config.blixard.vm.spec or (convert name config.microvm));
+    name: config: withNewerKeys (config.blixard.vm or { }) (config.blixard.vm.spec or (convert name config.microvm));
 
-  # Most guests have this key by default. It is not in their specs, because an older builder would reject it.
-  withMigration =
+  # Most guests have these keys by default. They are not in their specs, because an older builder would reject them.
+  withNewerKeys =
     owner: spec:
-    if builtins.isAttrs spec && owner.liveMigration or false == true then spec // { liveMigration = true; } else spec;
+    let
+      mounted = volume: { mountPoint = owner.mountPoints.${volume.name or ""} or null; } // volume;
+    in
+    if builtins.isAttrs spec then
+      spec
+      // (if owner.liveMigration or false == true then { liveMigration = true; } else { })
+      // (if owner ? mountPoints && spec ? volumes then { volumes = map mounted spec.volumes; } else { })
+    else
+      spec;
 
   isAbsolute = path: builtins.substring 0 1 path == "/";
   isBelow =
@@ -196,6 +204,7 @@ let
           autoCreate ? true,
           fsType ? "ext4",
           label ? null,
+          mountPoint ? null,
           ...
         }@volume:
         {
@@ -207,6 +216,7 @@ let
             {
               inherit label fsType;
               sizeMib = volume.size;
+              mountPoint = if mountPoint == null then null else normalize mountPoint;
             }
           else
             # microvm.nix does not create this image, so the operator of the hosts provides it.

@@ -10,6 +10,7 @@ mod build;
 mod cache;
 mod checks;
 mod commit;
+mod data;
 mod define;
 mod early_build;
 mod error;
@@ -41,7 +42,7 @@ use self::failure::Log;
 pub(crate) use self::size::VMS_MAX;
 use self::trace::Stage;
 use crate::roots::{BuildsInFlight, UploadGuard};
-use crate::{Builder, Server};
+use crate::{Builder, ConsoleAccess, Server};
 
 /// What to deploy, and for whom.
 #[expect(clippy::struct_excessive_bools, reason = "each is an independent option")]
@@ -102,6 +103,7 @@ pub(crate) struct Resolved {
     server: Server,
     builder: Builder,
     builds: BuildsInFlight,
+    hosts: Arc<dyn ConsoleAccess>,
     pub(crate) order: Order,
     observer: Arc<dyn Observer>,
     log: Arc<Log>,
@@ -131,6 +133,7 @@ impl Flake {
 pub(crate) async fn resolve(
     server: &Server,
     builds: &BuildsInFlight,
+    hosts: &Arc<dyn ConsoleAccess>,
     order: Order,
     observer: Arc<dyn Observer>,
 ) -> Result<Resolved, DeployError> {
@@ -149,6 +152,7 @@ pub(crate) async fn resolve(
         server: server.clone(),
         builder,
         builds: builds.clone(),
+        hosts: Arc::clone(hosts),
         order,
         observer,
         log: Arc::default(),

@@ -21,7 +21,7 @@ use crate::deploy::failure::summary;
 use crate::deploy::prune::Fate;
 use crate::deploy::{DeployError, Observer, Order, Progress, resolve};
 use crate::roots::BuildsInFlight;
-use crate::{Builder, Caller, ProposeFailure, Server, status};
+use crate::{Builder, Caller, ConsoleAccess, ProposeFailure, Server, status};
 
 /// Remembers the number of the failed build.
 #[derive(Default)]
@@ -75,7 +75,12 @@ pub(crate) async fn report_check(
 }
 
 /// Returns once a new commit's deployment is committed or has failed. An error means that the poll must be repeated.
-pub(crate) async fn poll(server: &Server, builds: &BuildsInFlight, name: &GitopsName) -> Result<(), Status> {
+pub(crate) async fn poll(
+    server: &Server,
+    builds: &BuildsInFlight,
+    hosts: &Arc<dyn ConsoleAccess>,
+    name: &GitopsName,
+) -> Result<(), Status> {
     let builder = server.builder.as_ref().ok_or_else(status::not_a_builder)?;
     server.linearize().await?;
     let tracker = server.state.read(|state| state.gitops.get(name).cloned());
@@ -111,7 +116,7 @@ pub(crate) async fn poll(server: &Server, builds: &BuildsInFlight, name: &Gitops
     let (_, outcome) = tokio::join!(builder.store.reserve_roots(roots), report(server, &round, accepted));
     let Outcome::Changed { revision } = outcome? else { return Ok(()) };
     let round = GitopsRound { round: revision, ..round };
-    while_current(server, &round, deploy(server, builds, &round, source)).await?
+    while_current(server, &round, deploy(server, builds, hosts, &round, source)).await?
 }
 
 async fn fetch(
@@ -158,6 +163,7 @@ async fn while_current<T>(
 async fn deploy(
     server: &Server,
     builds: &BuildsInFlight,
+    hosts: &Arc<dyn ConsoleAccess>,
     round: &GitopsRound,
     source: LockedSource,
 ) -> Result<(), Status> {
@@ -181,7 +187,8 @@ async fn deploy(
     let Some(order) = order else { return Ok(()) };
     let (caller, observer) =
         (Caller::unaudited(order.by, order.grants.clone()), Arc::new(Unattended::default()));
-    let deployed = async { resolve(server, builds, order, observer.clone()).await?.deploy(None).await };
+    let deployed =
+        async { resolve(server, builds, hosts, order, observer.clone()).await?.deploy(None).await };
     let Err(error) = Box::pin(deployed).await else { return Ok(()) };
     let failure = failure(&round.name, &error, &status::deploy(&error, &caller), observer.0.get().copied());
     tracing::warn!(repository = %round.name, reason = failure.reason, "cannot deploy the commit");

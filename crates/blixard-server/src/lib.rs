@@ -7,6 +7,7 @@
 
 mod audit;
 pub mod auto_gc;
+mod backups;
 pub mod bootstrap;
 mod deploy;
 mod election;

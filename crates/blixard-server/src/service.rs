@@ -148,7 +148,8 @@ pub type StoreService = Bounded<StoreServiceServer<StoreApi>>;
 pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn ConsoleAccess>) -> Services {
     let server = server.clone();
     let data = data::DataApi { server: server.clone(), hosts: Arc::clone(&consoles), tasks: builds.clone() };
-    let gitops = gitops::GitopsApi { server: server.clone(), builds: builds.clone() };
+    let gitops =
+        gitops::GitopsApi { server: server.clone(), builds: builds.clone(), hosts: Arc::clone(&consoles) };
     Services {
         build: Bounded(BuildServiceServer::new(build::BuildApi { server: server.clone() })),
         gitops: Bounded(GitopsServiceServer::new(gitops.clone())),

@@ -132,7 +132,7 @@ impl Ceph {
 
     pub(crate) fn missing(&self, image: &str) -> CopyError {
         let reason = format!(
-            "it is missing from the pool {}; restore a backup, or run `blixard volume forget` to start with an empty volume",
+            "it is missing from the pool {}; run `blixard backup restore`, or `blixard volume forget` to start with an empty volume",
             self.access.pool
         );
         unusable(image, reason)
@@ -159,11 +159,20 @@ impl Ceph {
         format!("rbd:{}/{image}:id={}", self.access.pool, self.access.user)
     }
 
-    /// Creates an image from a raw file. It gets its name only when it is complete.
-    pub(crate) async fn upload(&self, file: &Path, image: &str, attempt: u64) -> Result<(), CopyError> {
+    /// Creates an image from a raw file. It gets its name only when it is complete, and only then replaces another.
+    pub(crate) async fn upload(
+        &self,
+        file: &Path,
+        image: &str,
+        attempt: u64,
+        replaces: bool,
+    ) -> Result<(), CopyError> {
         let (new, (dir, name)) = (format!("{image}.new-{attempt}"), qemu::split(file));
         self.try_run(image, RBD, &["rm", "--no-progress", &new]).await?;
         self.convert(dir, &[&name, &self.address(&new)], |_| ()).await?;
+        if replaces {
+            self.remove(image).await?;
+        }
         let destination = format!("{}/{image}", self.access.pool);
         self.run(image, RBD, &["rename", &new, &destination]).await.map(drop)
     }

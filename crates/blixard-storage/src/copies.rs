@@ -15,6 +15,7 @@ mod install;
 mod moves;
 pub(crate) mod qemu;
 mod rbd;
+mod rename;
 #[cfg(test)]
 mod tests;
 
@@ -24,15 +25,16 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use blixard_core::backups::ListedBackup;
 use blixard_core::fencing::assignment::data::{Step, Upload, WorkKey};
 use blixard_core::model::command::PhaseResult;
-use blixard_core::model::data::{Images, SnapshotKey};
+use blixard_core::model::data::{Image, Images, SnapshotKey};
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::copies::{Copies, CopyError, ImageReader, Job, ListedBackup, RepositoryAccess};
+use blixard_core::ports::copies::{BackupQuery, Copies, CopyError, ImageReader, Job, RepositoryAccess};
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::migration::Migrations;
 use blixard_core::ports::mirror::Mirrors;
-use blixard_types::{VmId, VolumeName};
+use blixard_types::{VmId, VolumeId, VolumeName};
 
 use crate::DiskVolumes;
 use crate::disk::{blocking, failed, make_dir, names, remove, sync};
@@ -93,7 +95,7 @@ impl DiskCopies {
     }
 
     fn snapshot_dir(&self, vm: &VmId, snapshot: &SnapshotKey) -> PathBuf {
-        self.dir_of(vm).join("snapshots").join(snapshot.to_string())
+        self.dir_of(snapshot.origin.as_ref().unwrap_or(vm)).join("snapshots").join(snapshot.to_string())
     }
 
     fn guest(&self, vm: &VmId) -> RunningGuest {
@@ -109,11 +111,14 @@ impl DiskCopies {
 
     async fn copy_snapshot(&self, job: &Job, snapshot: &SnapshotKey) -> Result<(), CopyError> {
         let (from, work) = (self.snapshot_dir(&job.vm, snapshot), self.fresh_work_dir(job).await?);
-        let volumes: Vec<_> = job.order.volumes.keys().cloned().collect();
+        let order = job.order.clone();
         let open = move || {
-            volumes
-                .iter()
-                .map(|name| file::Pair::new(file::open(&from, name)?, &image_in(&work, name)))
+            order
+                .volumes
+                .keys()
+                .map(|name| {
+                    file::Pair::new(file::open(&from, order.stored_name(name))?, &image_in(&work, name))
+                })
                 .collect()
         };
         file::copy_all(blocking(open).await?, Arc::clone(&job.progress)).await
@@ -138,9 +143,27 @@ impl DiskCopies {
         self.restic.back_up(repository, &job.vm.to_string(), &dir, upload, &job.progress).await
     }
 
+    /// Fails if a volume's image is not the data that the VM will start with.
+    async fn check_no_import(&self, job: &Job) -> Result<(), CopyError> {
+        let files = job.order.volumes.keys().map(crate::import::import_name);
+        for file in files.filter(|file| job.order.volumes.values().all(|own| own.image != *file)) {
+            let path = format!("{}/{file}", self.guest(&job.vm).directory);
+            if tokio::fs::symlink_metadata(&path).await.is_ok() {
+                return Err(CopyError::PendingImport { path });
+            }
+        }
+        Ok(())
+    }
+
     async fn run_step(&self, job: Job) -> Result<PhaseResult, CopyError> {
         match &job.order.step {
-            Some(Step::Capture { attached }) => self.capture(&job, attached).await?,
+            Some(Step::Capture { attached }) => {
+                self.check_no_import(&job).await?;
+                self.capture(&job, attached).await?;
+            }
+            Some(Step::Rename(rename)) => {
+                return self.rename(&job, rename).await.map(|()| PhaseResult::default());
+            }
             Some(Step::CopySnapshot(snapshot)) => self.copy_snapshot(&job, snapshot).await?,
             Some(Step::Download(id)) => self.download(&job, id).await?,
             Some(Step::Keep(snapshot)) => {
@@ -260,12 +283,19 @@ impl Copies for DiskCopies {
         })
     }
 
-    fn list_backups(
+    fn inventory(&self) -> BoxFuture<'_, Vec<(VolumeId, Image)>> {
+        let volumes = self.volumes.clone();
+        let present =
+            move || Ok(volumes.local_volumes().into_iter().filter(|(_, image)| image.size_mib > 0).collect());
+        Box::pin(async { blocking(present).await.unwrap_or_default() })
+    }
+
+    fn query_backups(
         &self,
         repository: RepositoryAccess,
-        vm: VmId,
+        query: BackupQuery,
     ) -> BoxFuture<'_, Result<Vec<ListedBackup>, CopyError>> {
-        Box::pin(async move { self.restic.list(&repository, &vm.to_string()).await })
+        Box::pin(async move { self.restic.query(&repository, &query).await })
     }
 
     fn read_backup(

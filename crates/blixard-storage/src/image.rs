@@ -215,6 +215,7 @@ impl VmDir {
         renameat_with(&dir, new.as_str(), &dir, name, RenameFlags::NOREPLACE).map_err(&refused)?;
         fsync(&dir).map_err(&refused)?;
         fsync(&self.dir).map_err(&refused)?;
+        self.sync_parents(image)?;
         tracing::info!(image = self.path_of(image), size_mib = wanted.size_mib, "created image");
         Ok(())
     }
@@ -281,7 +282,7 @@ impl VmDir {
     }
 
     /// The VM's directory, its tenant's directory and the directory of all VMs may be new.
-    fn sync_parents(&self, name: &str) -> Result<(), VolumeError> {
+    pub(crate) fn sync_parents(&self, name: &str) -> Result<(), VolumeError> {
         for above in Path::new(&self.path).ancestors().skip(1).take(3) {
             let synced =
                 openat(CWD, above, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).and_then(fsync);
@@ -292,9 +293,20 @@ impl VmDir {
 
     /// Renames a file, and creates the directories of its new name. Fails if that name is taken.
     pub(crate) fn rename(&self, from: &str, to: &str, owner: Option<Owner>) -> Result<(), VolumeError> {
+        self.rename_into(from, self, to, owner)
+    }
+
+    /// Like [`Self::rename`], but the new name may be in another VM's directory.
+    pub(crate) fn rename_into(
+        &self,
+        from: &str,
+        other: &Self,
+        to: &str,
+        owner: Option<Owner>,
+    ) -> Result<(), VolumeError> {
         let refused = self.refused("rename", from);
         let (Some(old_dir), old_name) = self.place(from)? else { return Err(refused(Errno::NOENT)) };
-        let (dir, name) = self.make_place(to, owner)?;
+        let (dir, name) = other.make_place(to, owner)?;
         renameat_with(&old_dir, old_name, &dir, name, RenameFlags::NOREPLACE).map_err(&refused)?;
         fsync(&dir).and_then(|()| fsync(&old_dir)).map_err(&refused)
     }

@@ -24,7 +24,7 @@ use crate::{DiskVolumes, Work};
 /// Disk space that an import or a copy leaves free for the Raft log and for running VMs.
 pub(crate) const RESERVE_MIB: u64 = 256;
 
-fn import_name(volume: &VolumeName) -> String {
+pub(crate) fn import_name(volume: &VolumeName) -> String {
     format!("{volume}{IMPORT_SUFFIX}")
 }
 

@@ -29,6 +29,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use blixard_core::model::Creation;
+use blixard_core::model::data::Image;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
 use blixard_types::spec::{Account, OwnNumber};
@@ -66,9 +67,9 @@ impl DiskVolumes {
         Self { formatter: Formatter::new(dir.into(), limit), ..self }
     }
 
-    /// The local volumes in the register. Entries that cannot be read are left out.
+    /// The local volumes in the register. Entries that cannot be read are left out, and a missing image has the size 0.
     #[must_use]
-    pub fn local_volumes(&self) -> Vec<VolumeId> {
+    pub fn local_volumes(&self) -> Vec<(VolumeId, Image)> {
         let below = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten();
         let tenants = below(self.state_dir.join("volumes"));
         let vms = tenants.flat_map(|tenant| {
@@ -80,7 +81,12 @@ impl DiskVolumes {
             let entries =
                 Register::read(&self.state_dir, &vm).map(|register| register.all()).unwrap_or_default();
             let local = entries.into_iter().filter(|(_, entry)| entry.kind == Kind::Local);
-            local.map(move |(name, _)| VolumeId { vm: vm.clone(), name })
+            local.map(move |(name, Entry { image, instance, .. })| {
+                let file =
+                    std::fs::symlink_metadata(self.state_dir.join("vms").join(vm.to_string()).join(&image));
+                let size_mib = file.map_or(0, |file| file.len().div_ceil(1 << 20));
+                (VolumeId { vm: vm.clone(), name }, Image { image, size_mib, instance })
+            })
         };
         vms.flat_map(volumes).collect()
     }

@@ -128,7 +128,7 @@ impl Register {
         });
         written.map_err(refused("write", &path))?;
         self.entries.insert(name.clone(), entry);
-        Ok(())
+        self.sync()
     }
 
     pub(crate) fn drop_entry(&mut self, name: &VolumeName) -> Result<(), VolumeError> {

@@ -4,8 +4,11 @@
 //! <state>/repositories/<hash of the URL>/cache     restic's cache
 //! <state>/repositories/<hash of the URL>/used      exists once a backup has succeeded
 //! <state>/repositories/<hash of the URL>/pruned    has the time of the last prune
+//! <state>/repositories/host-name                   the host name in this node's locks
 //! ```
 
+mod history;
+mod locks;
 mod output;
 mod session;
 
@@ -18,20 +21,19 @@ use std::time::{Duration, UNIX_EPOCH};
 use blixard_core::fencing::assignment::data::Upload;
 use blixard_core::model::command::PhaseResult;
 use blixard_core::model::data::Uploaded;
-use blixard_core::ports::copies::{CopyError, ListedBackup, ProgressSink, RepositoryAccess};
+use blixard_core::ports::copies::{CopyError, ProgressSink, RepositoryAccess};
 use blixard_core::ports::sandbox::{Mount, MountMode};
-use blixard_core::time::UnixMillis;
 use blixard_types::chain;
-use serde::Deserialize;
 use tokio::sync::{Mutex, Semaphore};
+use tokio::task::JoinSet;
 
-use crate::disk::{failed, names};
+use crate::disk::{failed, make_dir, names};
 use crate::program::Programs;
 use output::Summary;
 use session::{Call, FILES, Session};
 
-/// Pruning reads the whole index and locks the repository, so it is rarer than a backup.
-const PRUNE_INTERVAL_MS: u64 = 23 * 3_600_000;
+/// How long a backup or a restore waits for a lock.
+const LOCK_WAIT: Duration = Duration::from_hours(2);
 /// Each call derives a key with scrypt, and any viewer can cause one.
 const QUERIES_AT_ONCE: usize = 2;
 
@@ -46,16 +48,31 @@ pub struct Restic {
     /// Two simultaneous `restic init` would leave a repository with two master keys.
     creating: Arc<Mutex<()>>,
     queries: Arc<Semaphore>,
+    /// The command, with its arguments, that gives restic its host name.
+    wrapper: Vec<String>,
+    left_locked: Vec<RepositoryAccess>,
+    unlocking: Arc<std::sync::Mutex<JoinSet<()>>>,
 }
 
 impl Restic {
     /// Removes the secrets that an earlier daemon has left in `secrets_dir`.
     #[must_use]
     pub fn new(programs: Programs, state_dir: &Path, secrets_dir: PathBuf) -> Self {
+        let left_locked = locks::left_in(&secrets_dir);
         drop(fs::remove_dir_all(&secrets_dir));
         let (state_dir, queries) =
             (state_dir.join("repositories"), Arc::new(Semaphore::new(QUERIES_AT_ONCE)));
-        Self { programs, state_dir, secrets_dir, sessions: Arc::default(), creating: Arc::default(), queries }
+        Self {
+            programs,
+            state_dir,
+            secrets_dir,
+            sessions: Arc::default(),
+            creating: Arc::default(),
+            queries,
+            wrapper: Vec::new(),
+            left_locked,
+            unlocking: Arc::default(),
+        }
     }
 
     /// Backs up one file that must not touch the disk. `host` is restic's name for a series of backups.
@@ -81,24 +98,26 @@ impl Restic {
         progress: &ProgressSink,
     ) -> Result<PhaseResult, CopyError> {
         let session = Session::open(self, repository)?;
-        let (tag, used) = (format!("cluster:{}", upload.cluster), session.dir.join("used"));
+        let (tag, used) = (history::tags(upload), session.dir.join("used"));
         let time =
             humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(upload.taken.0)).to_string();
         let time = time.replace('T', " ").replace('Z', "");
         let arguments = ["backup", ".", "--json", "--host", host, "--tag", &tag, "--time", &time];
         let files = Mount { from: dir.to_owned(), to: FILES.into(), mode: MountMode::Read };
         let call = Call { files: Some(files), progress: Some(progress), ..Call::of(&arguments) };
-        let summary = match session.run_locked(&call, "2h").await {
+        let summary = match session.run_locked(&call, LOCK_WAIT).await {
             // A repository that has vanished is more likely unmounted than new.
-            Err(CopyError::NoRepository { .. }) if upload.initializes || !used.exists() => {
+            Err(CopyError::NoRepository { .. })
+                if upload.initializes || !upload.history.has_backups && !used.exists() =>
+            {
                 self.create(&session).await?;
-                session.run_locked(&call, "2h").await?
+                session.run_locked(&call, LOCK_WAIT).await?
             }
             result => result?,
         };
         let uploaded = uploaded(summary, dir)?;
         fs::write(&used, "").map_err(failed("write", &used))?;
-        let warning = forget(&session, host, &tag, upload).await.err();
+        let warning = history::expire(&session, host, upload).await.err();
         let warning = warning.map(|error| format!("older backups were not removed: {}", chain(&error)));
         Ok(PhaseResult { uploaded: Some(uploaded), warning, ..PhaseResult::default() })
     }
@@ -112,37 +131,12 @@ impl Restic {
         session.run(&Call::query(&["cat", "config", "--no-lock"])).await.map(drop).map_err(|_| error)
     }
 
-    /// The backups of one series, oldest first.
-    pub(crate) async fn list(
-        &self,
-        repository: &RepositoryAccess,
-        host: &str,
-    ) -> Result<Vec<ListedBackup>, CopyError> {
-        #[derive(Deserialize)]
-        struct Listed {
-            id: String,
-            time: jiff::Timestamp,
-            #[serde(default)]
-            summary: Summary,
-        }
-        let session = Session::open(self, repository)?;
-        let _turn = self.queries.acquire().await;
-        let output =
-            match session.run(&Call::query(&["snapshots", "--json", "--no-lock", "--host", host])).await {
-                Err(CopyError::NoRepository { .. }) if !session.dir.join("used").exists() => {
-                    return Ok(Vec::new());
-                }
-                output => output?.stdout,
-            };
-        let mut listed: Vec<Listed> = serde_json::from_slice(&output)
-            .map_err(|_| session::RESTIC.failed("its list of snapshots is invalid"))?;
-        listed.sort_by_key(|backup| (backup.time, backup.summary.backup_start));
-        let backup = |Listed { id, time, summary }| ListedBackup {
-            id,
-            taken: UnixMillis(time.as_millisecond().try_into().unwrap_or_default()),
-            added_bytes: summary.data_added_packed,
-        };
-        Ok(listed.into_iter().map(backup).collect())
+    /// Creates a directory in memory that only root can enter.
+    fn new_secrets_dir(&self) -> Result<PathBuf, CopyError> {
+        let dir = self
+            .secrets_dir
+            .join(self.sessions.fetch_add(1, std::sync::atomic::Ordering::Relaxed).to_string());
+        make_dir(&self.secrets_dir, &dir).map(|()| dir)
     }
 
     /// Reads a small file of a backup.
@@ -160,7 +154,7 @@ impl Restic {
             .stdout)
     }
 
-    /// Restores a backup into a directory that everyone can write. It takes no lock, which a full repository would refuse.
+    /// Restores a backup into a directory that everyone can write. Its lock keeps a prune from moving the data.
     pub(crate) async fn restore(
         &self,
         repository: &RepositoryAccess,
@@ -168,10 +162,21 @@ impl Restic {
         dir: &Path,
         progress: &ProgressSink,
     ) -> Result<(), CopyError> {
-        let arguments = ["restore", "--json", "--no-lock", "--sparse", "--target", FILES, "--", id];
+        let arguments = ["restore", "--json", "--sparse", "--target", FILES, "--", id];
         let files = Some(Mount { from: dir.to_owned(), to: FILES.into(), mode: MountMode::Write });
         let call = Call { files, progress: Some(progress), reads_backup: true, ..Call::of(&arguments) };
-        Session::open(self, repository)?.run(&call).await.map(drop)
+        let session = Session::open(self, repository)?;
+        match session.run_locked(&call, LOCK_WAIT).await {
+            // A full or read-only repository must still be restorable.
+            Err(error) if session.refuses_locks() && !matches!(error, CopyError::Locked { .. }) => {}
+            result => return result.map(drop),
+        }
+        let call = Call { arguments: [&["--no-lock"], &arguments[..]].concat(), ..call };
+        match session.run(&call).await {
+            // A prune may have moved the data meanwhile.
+            Err(CopyError::Damaged { .. }) => session.run(&call).await.map(drop),
+            result => result.map(drop),
+        }
     }
 }
 
@@ -185,24 +190,4 @@ fn uploaded(summary: Summary, dir: &Path) -> Result<Uploaded, CopyError> {
         return Err(session::RESTIC.failed("it has not stored every file; try again"));
     }
     Ok(Uploaded { id: summary.snapshot_id, added_bytes: summary.data_added_packed })
-}
-
-async fn forget(session: &Session<'_>, host: &str, tag: &str, upload: &Upload) -> Result<(), CopyError> {
-    let rules: Vec<String> =
-        upload.keep.rules().map(|(rule, count)| format!("--keep-{rule}={count}")).collect();
-    if rules.is_empty() {
-        return Ok(());
-    }
-    let marker = session.dir.join("pruned");
-    let pruned = fs::read_to_string(&marker).ok().and_then(|text| text.parse().ok());
-    let prunes = pruned.is_none_or(|at| upload.taken.0.abs_diff(at) >= PRUNE_INTERVAL_MS);
-    let mut arguments = vec!["forget", "--quiet", "--host", host, "--tag", tag, "--group-by", "host"];
-    arguments.extend(rules.iter().map(String::as_str));
-    session.run_locked(&Call::of(&arguments), "5m").await?;
-    if prunes {
-        // The marker comes first, so that the other VMs of this host do not queue for the same work.
-        fs::write(&marker, upload.taken.0.to_string()).map_err(failed("write", &marker))?;
-        session.run_locked(&Call::of(&["prune", "--quiet"]), "5m").await?;
-    }
-    Ok(())
 }

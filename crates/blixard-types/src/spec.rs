@@ -7,6 +7,7 @@
 mod account;
 mod agent;
 mod claim;
+mod data;
 mod device;
 pub mod failed_units;
 mod health;
@@ -32,6 +33,7 @@ use serde::{Deserialize, Serialize};
 pub use account::{Account, NoAccount, OwnNumber};
 pub use agent::{Agent, AgentTransport, ENV_AGENT};
 pub use claim::Claim;
+pub use data::DataSettings;
 pub use device::{
     FileSystem, Interface, InterfaceKind, Macvtap, MacvtapMode, Volume, VolumeKind, is_pci_address,
 };

@@ -33,7 +33,7 @@ mod guest_options {
     const ENABLED_BY_OPTION: [&str; 3] = ["agent", "identity", "network"];
 
     /// Options that are shorthands for others, or that have no spec key.
-    const OF_THE_MODULE: [&str; 30] = [
+    const OF_THE_MODULE: [&str; 31] = [
         "agent.enable",
         "agent.package",
         "identity.enable",
@@ -62,7 +62,8 @@ mod guest_options {
         "runner",
         "network.vhost",
         "volumes[].direct",
-        "volumes[].mountPoint",
+        "mountPoints",
+        "mountPoints.*",
         "shares[].mountPoint",
     ];
 
@@ -207,6 +208,8 @@ mod guest_options {
         assert_eq!(mode.insert("nullable".to_owned(), json!(true)), None);
         // The module gives its runners this ability. A runner that does not declare it lacks it.
         schema.get_mut("liveMigration").unwrap()["default"] = json!(true);
+        // A NixOS guest mounts each volume.
+        schema.insert("volumes[].mountPoint".to_owned(), json!({ "type": "string" })).unwrap();
         let mut wrong = Vec::new();
         for (path, shape) in &schema {
             match options.get(path) {

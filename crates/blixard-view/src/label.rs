@@ -100,6 +100,7 @@ labels! {
         Rehearsal: "rehearsal",
         Verification: "verification",
         Move: "move",
+        Rename: "rename",
     }
     MoveMethod { Live: "live", Restart: "restart", Offline: "offline" }
     OperationPhase {

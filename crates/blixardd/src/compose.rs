@@ -41,6 +41,7 @@ use crate::net::cluster::ClusterError;
 use crate::net::join::JoinError;
 use crate::net::servers::NodeDirectoryError;
 use crate::net::socket::SocketError;
+use crate::state_dir::{self, StateDirError};
 
 /// Why the daemon failed to start or stopped.
 #[derive(Debug, thiserror::Error)]
@@ -69,6 +70,8 @@ pub(crate) enum RunError {
         #[source]
         cause: std::io::Error,
     },
+    #[error(transparent)]
+    StateDir(#[from] StateDirError),
     #[error("cannot join the cluster")]
     Join(#[from] JoinError),
     #[error("cannot use this node's keys")]
@@ -124,7 +127,11 @@ impl RunError {
     /// Whether this error is permanent: restarting the daemon cannot help until the operator intervenes.
     pub(crate) fn is_final(&self) -> bool {
         match self {
-            Self::Token(_) | Self::TokenInFile { .. } | Self::Damaged { .. } | Self::Newer(_) => true,
+            Self::Token(_)
+            | Self::TokenInFile { .. }
+            | Self::Damaged { .. }
+            | Self::Newer(_)
+            | Self::StateDir(StateDirError::LeftBehind { .. }) => true,
             Self::TokenFile { cause, .. } => cause.kind() == std::io::ErrorKind::FileTooLarge,
             Self::Join(error) => error.is_final(),
             Self::Identity(error) => error.is_final(),
@@ -147,6 +154,7 @@ pub(crate) async fn run(config: Config, token: Option<String>) -> Result<Next, R
     let mut interrupt = signal(SignalKind::interrupt())?;
     raise_open_file_limit();
     prepare_data_dir(&config.storage.data_dir)?;
+    state_dir::check(&config.storage.data_dir, &config.host.state_dir)?;
     let member = tokio::select! {
         member = member::membership(&config, token) => member?,
         _ = terminate.recv() => return Ok(Next::Exit),

@@ -3,7 +3,7 @@
 mod cache;
 mod ceph;
 mod cluster;
-mod directories;
+pub(crate) mod directories;
 mod excerpt;
 mod fencing;
 mod limits;

@@ -8,12 +8,14 @@ mod config;
 mod drain;
 mod facts;
 mod file;
+mod host_name;
 mod identity;
 mod importer;
 mod net;
 mod notify;
 mod recover;
 mod rejoin;
+mod state_dir;
 mod system;
 mod traces;
 
@@ -60,6 +62,9 @@ enum Part {
         /// The address to listen on
         gateway: std::net::Ipv4Addr,
     },
+    /// Run a program under another host name (run in restic's sandbox)
+    #[command(hide = true)]
+    WithHostName(host_name::HostNameArguments),
     /// Make this server the only member of its cluster
     ///
     /// Use this when the other servers are permanently lost, or with --from to restore a backup. Stop the daemon
@@ -80,6 +85,7 @@ fn main() -> ExitCode {
     match &arguments.part {
         Some(Part::Import(arguments)) => return importer::main(arguments),
         Some(Part::Drain(arguments)) => return drain::main(arguments),
+        Some(Part::WithHostName(arguments)) => return fail(&host_name::exec(arguments), 1),
         Some(Part::Dns { gateway }) => return serve_dns(*gateway),
         Some(Part::Recover(_) | Part::Rejoin(_)) | None => {}
     }

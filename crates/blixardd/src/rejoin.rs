@@ -73,8 +73,8 @@ impl fmt::Display for Volumes {
         self.present.difference(&self.recorded).try_for_each(|volume| {
             writeln!(
                 out,
-                "Warning: the cluster does not use volume {volume} of this node, so its VM would get an empty one. The image \
-                 stays below {}. To use it, deploy the VM, stop it, and run `blixard volume import`.",
+                "Warning: the cluster has no record of volume {volume} below {}. The daemon reports it when it starts. If the VM \
+                 has other images too, it waits for your choice; see `blixard status`.",
                 self.images.display()
             )
         })
@@ -135,7 +135,7 @@ async fn join_into(staging: &Path, config: &Config, token: &JoinToken) -> Result
     let present = DiskVolumes::new(&config.host.state_dir).local_volumes();
     Ok(Volumes {
         recorded: response.volumes.into_iter().collect(),
-        present: present.iter().map(ToString::to_string).collect(),
+        present: present.iter().map(|(volume, _)| volume.to_string()).collect(),
         images: config.host.state_dir.join("vms"),
     })
 }

@@ -1,5 +1,7 @@
 //! `blixard backup`: the backups of VMs' volumes.
 
+mod history;
+
 use std::io;
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use blixard_proto::v1::{
     VerifyBackupRequest,
 };
 use blixard_types::{NodeName, RepositoryName, VmId};
-use blixard_view::{Label as _, one_line, short_backup_id, size, utc};
+use blixard_view::{Label as _, one_line, utc};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
@@ -21,7 +23,7 @@ use crate::operation::{self, OperationWait};
 use crate::output::json::some;
 use crate::output::table::Table;
 use crate::output::{Out, or_nothing};
-use crate::session::{Session, call, request_id, waiting_call};
+use crate::session::{Session, call, request_id, unconfirmed, waiting_call};
 
 /// How long a host may take to read a repository's list, and then a backup's.
 const REPOSITORY_WAIT: Duration = Duration::from_mins(4);
@@ -42,6 +44,9 @@ pub(crate) enum BackupCommand {
         /// Create the repository again if it has vanished.
         #[arg(long)]
         init: bool,
+        /// Keep this backup until it is unpinned or deleted, whatever `backup.keep` says.
+        #[arg(long)]
+        pin: bool,
         #[command(flatten)]
         wait: OperationWait,
     },
@@ -83,6 +88,40 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         restore: RestoreArgs,
     },
+    /// Let `backup.keep` remove a pinned backup.
+    ///
+    /// The backup gets another ID.
+    #[command(after_help = "Example:\n  blixard backup unpin shop/db 4f2a9c1e")]
+    Unpin(NamedBackup),
+    /// Remove a backup from its repository.
+    ///
+    /// Its space is freed when the repository is next pruned.
+    #[command(
+        visible_alias = "rm",
+        after_help = "Example:\n  blixard backup delete shop/db 4f2a9c1e --confirm"
+    )]
+    Delete {
+        #[command(flatten)]
+        backup: NamedBackup,
+        /// Show what would be deleted, without deleting it.
+        #[arg(long)]
+        dry_run: bool,
+        /// Confirm the deletion. Otherwise only a preview is shown.
+        #[arg(short = 'y', long, visible_alias = "yes")]
+        confirm: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NamedBackup {
+    /// The VM that was backed up. It need not exist any more.
+    #[arg(value_name = "VM")]
+    vm: VmId,
+    /// An ID from `blixard backup list VM`.
+    #[arg(value_name = "ID", value_parser = backup_id)]
+    id: String,
+    #[command(flatten)]
+    place: Place,
 }
 
 #[derive(Debug, Args)]
@@ -100,7 +139,7 @@ pub(crate) struct BackupArg {
     /// The VM that was backed up. It need not exist any more.
     #[arg(value_name = "VM")]
     vm: VmId,
-    /// An ID from `blixard backup list VM`. Defaults to the newest backup.
+    /// An ID from `blixard backup list VM`. Defaults to the newest backup; a restore needs one if their data differs.
     #[arg(value_name = "ID", value_parser = backup_id)]
     id: Option<String>,
     #[command(flatten)]
@@ -131,18 +170,27 @@ impl Place {
 pub(super) async fn run(session: &mut Session<'_>, command: BackupCommand) -> Result {
     let mut client = session.volume_backups();
     match command {
-        BackupCommand::Create { vm, repository, init, wait } => {
+        BackupCommand::Create { vm, repository, init, pin, wait } => {
             let request = CreateVolumeBackupRequest {
                 request_id: request_id()?,
                 vm: vm.to_string(),
                 repository: text(repository.as_ref()),
                 init,
             };
-            let begun = client.create(call(request)).await.requires(Feature::Operations)?;
+            let begun = if pin {
+                client.create_pinned(call(request)).await.requires(Feature::DataIdentity)?
+            } else {
+                client.create(call(request)).await.requires(Feature::Operations)?
+            };
             operation::finish(session, begun, wait).await
         }
         BackupCommand::List { vm: None, .. } => statuses(session).await,
-        BackupCommand::List { vm: Some(vm), place } => list(session, &vm, &place).await,
+        BackupCommand::List { vm: Some(vm), place } => history::list(session, &vm, &place).await,
+        BackupCommand::Unpin(backup) => history::unpin(session, &backup).await,
+        BackupCommand::Delete { backup, dry_run, confirm } => {
+            history::delete(session, &backup, dry_run || !confirm).await?;
+            if dry_run || confirm { Ok(()) } else { Err(unconfirmed()) }
+        }
         BackupCommand::Verify { backup: BackupArg { vm, id, place }, wait } => {
             let request = VerifyBackupRequest {
                 request_id: request_id()?,
@@ -174,32 +222,6 @@ pub(super) async fn run(session: &mut Session<'_>, command: BackupCommand) -> Re
             restore::conclude(session, &to_vm, begun, restore).await
         }
     }
-}
-
-async fn list(session: &mut Session<'_>, vm: &VmId, place: &Place) -> Result {
-    let listed = session
-        .volume_backups()
-        .list(waiting_call(place.of(vm), REPOSITORY_WAIT))
-        .await
-        .requires(Feature::Operations)?;
-    let v1::ListVolumeBackupsResponse { backups, repository, node } = listed;
-    let all = backups.iter().map(|backup| json!({ "id": backup.id, "takenAtMs": backup.taken_at_ms, "addedBytes": backup.added_bytes }));
-    let json =
-        json!({ "vm": vm, "repository": repository, "node": node, "backups": all.collect::<Vec<_>>() });
-    let none = format!("{node} finds no backups of {vm} in the repository {repository}");
-    session.print_list(&json, backups.iter().map(|backup| &backup.id), &none, |out| {
-        let mut table = Table::new(["ID", "TAKEN", "AGE", "ADDED"]);
-        for backup in &backups {
-            let id = if out.wide { &backup.id } else { short_backup_id(&backup.id) };
-            table.row([
-                id.to_owned(),
-                utc(backup.taken_at_ms),
-                out.age(backup.taken_at_ms),
-                size(backup.added_bytes),
-            ]);
-        }
-        table.write(out)
-    })
 }
 
 /// The settings and the latest result of a VM's backups, or of the cluster's, in the JSON output.

@@ -98,7 +98,10 @@ pub(super) async fn run(session: &mut Session<'_>, command: NodeCommand) -> Resu
         NodeCommand::Show { node, stale } => list::show(session, &node.node, stale.stale).await,
         NodeCommand::Cordon(args) => cordon::run(session, args.node, Admission::Cordoned).await,
         NodeCommand::Uncordon(args) => cordon::run(session, args.node, Admission::Open).await,
-        NodeCommand::Drain(args) if args.move_volumes => drain::volumes::run(session, args).await,
+        NodeCommand::Drain(args) if args.move_volumes => {
+            remove::warn_of_copies(session, &args.node.node).await;
+            drain::volumes::run(session, args).await
+        }
         NodeCommand::Drain(args) if args.dry_run => drain::preview(session, &args.node.node).await,
         NodeCommand::Drain(args) => drain::run(session, args).await,
         NodeCommand::Update(args) => Box::pin(update::run(session, &args)).await,

@@ -22,6 +22,7 @@ use crate::operation::{self, OperationWait};
 use crate::output::json::some;
 use crate::output::table::Table;
 use crate::output::{Out, list, or_nothing};
+use crate::resources::copies::Identities;
 use crate::session::{Session, call, millis, request_id, waiting_call};
 
 /// How long `snapshot delete` waits for the host.
@@ -104,10 +105,11 @@ pub(super) async fn run(session: &mut Session<'_>, command: SnapshotCommand) -> 
                 stale: stale.stale,
             };
             let snapshots = client.list(call(request)).await.requires(Feature::Operations)?.snapshots;
-            let all: Vec<_> = snapshots.iter().cloned().map(Snapshot::from).collect();
+            let identities = Identities::read(session).await;
+            let all: Vec<_> = snapshots.iter().map(|own| Snapshot::of(own.clone(), &identities)).collect();
             let names = snapshots.iter().map(|snapshot| &snapshot.name);
             session.print_list(&json!({ "snapshots": all }), names, "no snapshots", |out| {
-                write_table(out, &snapshots)
+                write_table(out, &snapshots, &identities)
             })
         }
         SnapshotCommand::Delete { snapshot, no_wait } => delete(session, &snapshot, no_wait).await,
@@ -163,19 +165,47 @@ struct Snapshot {
     reason: &'static str,
     by: Option<String>,
     deleting: bool,
+    /// The identities of its data.
+    data: Vec<String>,
+    cluster: Option<String>,
 }
 
-impl From<v1::Snapshot> for Snapshot {
-    fn from(snapshot: v1::Snapshot) -> Self {
+impl Snapshot {
+    fn of(snapshot: v1::Snapshot, identities: &Identities) -> Self {
+        let (data, cluster) = (identities.of_snapshot(&snapshot), some(identities.0.cluster.clone()));
         let reason = snapshot.reason().label();
         let v1::Snapshot { vm, name, node, taken_at_ms, generation, volumes, size_mib, by, deleting, .. } =
             snapshot;
-        Self { vm, name, node, taken_at_ms, generation, volumes, size_mib, reason, by: some(by), deleting }
+        Self {
+            vm,
+            name,
+            node,
+            taken_at_ms,
+            generation,
+            volumes,
+            size_mib,
+            reason,
+            by: some(by),
+            deleting,
+            data,
+            cluster,
+        }
     }
 }
 
-fn write_table(out: &mut Out<'_>, snapshots: &[v1::Snapshot]) -> io::Result<()> {
-    let mut table = Table::new(["VM", "SNAPSHOT", "TAKEN", "GENERATION", "SIZE", "NODE", "VOLUMES", "NOTE"]);
+fn write_table(out: &mut Out<'_>, snapshots: &[v1::Snapshot], identities: &Identities) -> io::Result<()> {
+    let mut table = Table::new([
+        "VM",
+        "SNAPSHOT",
+        "TAKEN",
+        "GENERATION",
+        "SIZE",
+        "NODE",
+        "VOLUMES",
+        "DATA",
+        "CLUSTER",
+        "NOTE",
+    ]);
     for snapshot in snapshots {
         table.row([
             snapshot.vm.clone(),
@@ -185,11 +215,13 @@ fn write_table(out: &mut Out<'_>, snapshots: &[v1::Snapshot]) -> io::Result<()> 
             mebibytes(snapshot.size_mib),
             snapshot.node.clone(),
             list(&snapshot.volumes, ","),
+            list(&identities.of_snapshot(snapshot), ","),
+            "this".to_owned(),
             snapshot_note(snapshot).to_owned(),
         ]);
     }
     if !out.wide {
-        table.hide(&["VOLUMES"]);
+        table.hide(&["VOLUMES", "CLUSTER"]);
     }
     table.write(out)
 }

@@ -1,5 +1,6 @@
 //! `blixard volume`.
 
+mod choose;
 mod export;
 mod import;
 
@@ -17,6 +18,7 @@ use crate::args::StaleArg;
 use crate::error::{Failure, Result};
 use crate::output::table::Table;
 use crate::output::{Format, Out, or_nothing};
+use crate::resources::copies::Identities;
 use crate::resources::volume::{Volume, read_all};
 use crate::session::{Session, call, millis, request_id, unconfirmed, waiting_call};
 use import::ImportVolumeArgs;
@@ -65,13 +67,23 @@ pub(crate) enum VolumeCommand {
     Delete(DeleteVolumeArgs),
     /// Abandon a VM's volumes, so that it can run on another host with new ones.
     ///
-    /// Use this when a host is permanently lost. The images are not deleted, and the VM never uses them again. If the
+    /// Use this when a host is permanently lost, and `backup restore` has nothing to restore.
+    ///
+    /// The images are not deleted, and the VM never uses them again. If the
     /// host comes back, they use disk space until `volume delete --instance` removes them. For a shared volume, this
     /// declares that the lost host can no longer write to it.
     #[command(
         after_help = "Examples:\n  blixard volume forget shop/db --dry-run\n  blixard volume forget shop/db:data --confirm"
     )]
     Forget(ForgetVolumesArgs),
+    /// Decide on which data a waiting VM starts.
+    ///
+    /// A VM waits if only another cluster has backups of it, or if a recovery or an unfinished update has left its data in
+    /// doubt. `vm explain` names the choices, and a restore is one too. No image is deleted.
+    #[command(
+        after_help = "Examples:\n  blixard volume choose shop/db --empty\n  blixard volume choose shop/db --node beta"
+    )]
+    Choose(choose::ChooseArgs),
 }
 
 #[derive(Debug, Args)]
@@ -131,6 +143,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: VolumeCommand) -> Re
         VolumeCommand::Import(args) => import::run(session, &args).await,
         VolumeCommand::Export(args) => export::run(session, &args).await,
         VolumeCommand::Delete(args) => delete(session, &args).await,
+        VolumeCommand::Choose(args) => choose::run(session, &args).await,
         VolumeCommand::Forget(args) => forget(session, &args).await,
     }
 }
@@ -147,6 +160,10 @@ async fn list(session: &mut Session<'_>, tenant: Option<TenantName>, stale: bool
     let mut volumes = read_all(session, tenant.as_ref(), stale).await?;
     if !session.quiet || session.format == Format::Json {
         volumes.measure(session, tenant.as_ref()).await;
+        let identities = Identities::read(session).await;
+        for volume in &mut volumes.volumes {
+            volume.data = identities.of_volume(&volume.volume, volume.instance);
+        }
     }
     let names = volumes.volumes.iter().map(|volume| &volume.volume);
     session.print_list(&volumes, names, "no volumes", |out| write_table(out, &volumes.volumes))
@@ -258,7 +275,10 @@ impl Forgotten {
 }
 
 fn write_table(out: &mut Out<'_>, volumes: &[Volume]) -> io::Result<()> {
-    let mut table = Table::new(["VOLUME", "NODE", "SIZE", "FULL", "STATE", "USE", "IMAGE"]);
+    let mut table = Table::new(["VOLUME", "NODE", "SIZE", "FULL", "STATE", "USE", "IMAGE", "DATA"]);
+    if !out.wide {
+        table.hide(&["DATA"]);
+    }
     if volumes.iter().all(|volume| volume.space.is_none()) {
         table.hide(&["FULL"]);
     }
@@ -274,6 +294,7 @@ fn write_table(out: &mut Out<'_>, volumes: &[Volume]) -> io::Result<()> {
             state,
             volume.usage.to_owned(),
             one_line(&volume.image),
+            or_nothing(volume.data.as_deref().map(one_line)),
         ]);
     }
     table.write(out)

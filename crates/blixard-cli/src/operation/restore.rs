@@ -80,6 +80,7 @@ fn preview(restore: &v1::Restore, operation: &v1::Operation) -> Vec<String> {
             restore.abandoned_on
         ));
     }
+    lines.extend(operation.warning.split_terminator("; ").map(|warning| format!("  warning: {warning}")));
     if restore.restarts {
         lines.push("  the VM restarts once the data is copied".to_owned());
     } else if !restore.deployed {

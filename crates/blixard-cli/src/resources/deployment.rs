@@ -1,10 +1,11 @@
 //! The summary of a deployment's record.
 
 use blixard_proto::v1::DeploymentRecord;
-use blixard_view::Label as _;
+use blixard_view::{Label as _, one_line};
 use serde_json::{Value, json};
 
 use crate::output::json::some;
+use crate::session::{Session, call};
 
 pub(crate) const fn on_failure(record: &DeploymentRecord) -> &'static str {
     if record.revert_all { "revert-all" } else { "revert-vm" }
@@ -30,4 +31,16 @@ pub(crate) fn summary_json(record: &DeploymentRecord) -> Value {
         "vmCount": record.vms,
         "vmsDone": record.vms_done,
     })
+}
+
+/// Prints what a deployment means for data. An older daemon does not know that.
+pub(crate) async fn report_notes(session: &mut Session<'_>, number: u64) {
+    let request = blixard_proto::v1::GetDeploymentRequest { number, stale: true };
+    let Ok(notes) = session.deployments().notes(call(request)).await else { return };
+    for line in notes.into_inner().lines {
+        match line.strip_prefix("warning: ") {
+            Some(warning) => session.reporter.warning(format_args!("{}", one_line(warning))),
+            None => session.reporter.line(one_line(&line)),
+        }
+    }
 }

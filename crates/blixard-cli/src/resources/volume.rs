@@ -51,6 +51,9 @@ pub(crate) struct Volume {
     /// The name of its image in Ceph. `node` is [`CEPH`] then.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) rbd_image: String,
+    /// The identity of its data. Only `volume list` has this key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) data: Option<String>,
     #[serde(skip)]
     pub(crate) usage: &'static str,
     /// Only `volume list` has these keys, and only if the guest reports them.
@@ -101,6 +104,7 @@ impl From<v1::Volume> for Volume {
             host_lost: volume.host_lost,
             rbd_image: volume.rbd_image,
             space: None,
+            data: None,
         }
     }
 }

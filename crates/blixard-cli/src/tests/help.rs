@@ -29,7 +29,7 @@ async fn help_lists_commands_and_exit_codes() {
       task          Run, list, wait for and cancel tasks
       volume        List, import, export, delete and abandon volumes
       snapshot      Create, list, delete and restore snapshots of a VM's volumes
-      backup        Create, list, verify and restore backups of a VM's volumes
+      backup        Create, list, verify, restore and delete backups of a VM's volumes
       operation     List, follow and cancel long operations, such as snapshots and backups
       secret        Set, list and delete the secrets of VMs
       node          Inspect, cordon, drain, update and remove nodes

@@ -4,10 +4,14 @@
 //! [`ClusterState::settle_operations`] derives the consequences from the state after every accepted command.
 
 mod backup;
+mod choice;
 mod install;
 mod moves;
 mod operation;
+mod recovery;
 mod rehearsal;
+mod rename;
+mod shares;
 mod snapshot;
 mod trial;
 
@@ -17,7 +21,7 @@ use super::ApplyContext;
 use crate::model::command::{DataCommand, DataReport, OperationRequest, Outcome, PhaseStatus};
 use crate::model::data::{Operation, OperationPhase, OperationResult};
 use crate::model::rejection::{DataRejection as Refused, Rejection};
-use crate::model::{ClusterState, Feature};
+use crate::model::{ClusterState, DataChange, EventKind, Feature};
 
 /// Maximum length of a reason from a host, in bytes.
 const REASON_MAX_BYTES: usize = 2000;
@@ -67,6 +71,8 @@ impl ClusterState {
             DataCommand::Cancel { operation, failure } => {
                 self.cancel(*operation, failure.as_deref(), context)?;
             }
+            DataCommand::Choose { vm, choice } => self.choose_data(vm, *choice, context)?,
+            DataCommand::ReleaseShares { vm, to } => self.release_shares(vm, *to, context)?,
             DataCommand::DeleteSnapshot { vm, name } => return self.delete_snapshot(vm, name, context),
             DataCommand::Report { node, daemon, report } => {
                 self.report_data(*node, *daemon, report, context)?;
@@ -117,6 +123,18 @@ impl ClusterState {
             return Err(Rejection::StaleSession { node });
         }
         match report {
+            DataReport::Inventory(images) => {
+                self.record_inventory(node, images, context);
+                Ok(())
+            }
+            DataReport::Portable(directories) => {
+                self.record_portable(node, directories, context);
+                Ok(())
+            }
+            DataReport::Imported(volume) => {
+                self.record_import(node, volume, context);
+                Ok(())
+            }
             DataReport::RbdGone { volume, instance } => {
                 self.volume_gone(&volume.vm, &volume.name, node, *instance, context).map(drop)
             }
@@ -128,6 +146,10 @@ impl ClusterState {
                 Ok(self.report_phase(&vm, status, context)?)
             }
         }
+    }
+
+    pub(super) fn note_data(&mut self, id: &VmId, change: DataChange, context: ApplyContext) {
+        self.note(context, EventKind::Data { vm: id.clone(), change });
     }
 
     /// Takes every step of an operation or a trial that needs no host. They are the cluster's own decisions.

@@ -20,9 +20,11 @@ impl ClusterState {
         self.check_deployer(deploy.vms.iter().map(|definition| &definition.vm), context.by)?;
         self.check_builder(deploy)?;
         self.check_deploy(deploy)?;
+        let mut prepared = self.with_outgoing(deploy, context)?;
         let has_rollouts = self.has(Feature::Rollouts);
-        let regrouped = has_rollouts.then(|| self.regrouped(deploy, context)).transpose()?.flatten();
-        let Some((mut next, removed)) = regrouped else {
+        let base = prepared.as_ref().unwrap_or(self);
+        let regrouped = has_rollouts.then(|| base.regrouped(deploy, context)).transpose()?.flatten();
+        let Some((mut next, removed)) = regrouped.or_else(|| Some((prepared.take()?, Vec::new()))) else {
             return self.deploy_vms(deploy, Vec::new(), context);
         };
         let outcome = next.deploy_vms(deploy, removed, context)?;
@@ -55,7 +57,9 @@ impl ClusterState {
         }
         let before = self.starting_points(deploy);
         self.protect(deploy, context);
+        self.set_data_settings(deploy, context);
         let vms = self.define_all(deploy, &digests, context);
+        self.inherit_desired(&deploy.rollout.data, context);
         self.set_routes(deploy, context);
         for entry in &vms {
             let unit = self.unit_of(&entry.vm).clone();

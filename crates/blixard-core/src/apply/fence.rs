@@ -8,8 +8,8 @@ use crate::model::command::{FenceCommand, Outcome};
 use crate::model::rejection::Rejection;
 use crate::model::timings::LeaseTimings;
 use crate::model::{
-    ClusterState, Deadlines, Eligibility, EventKind, Fence, InPartition, LeaderStamp, Node, Presence,
-    Quarantine, Role, Run, Unplaced, Vm,
+    ClusterState, Deadlines, Eligibility, EventKind, Feature, Fence, InPartition, LeaderStamp, Node,
+    Presence, Quarantine, Role, Run, Unplaced, Vm,
 };
 use crate::time::UnixMillis;
 
@@ -18,7 +18,7 @@ use crate::time::UnixMillis;
 const NUMBERS_PER_INCARNATION: u64 = 1 << 24;
 
 /// The numbers that a cluster incarnation issues, such as epochs, are all above this value.
-fn floor_of(incarnation: Incarnation) -> u64 {
+pub(super) fn floor_of(incarnation: Incarnation) -> u64 {
     incarnation.0.saturating_sub(1).saturating_mul(NUMBERS_PER_INCARNATION)
 }
 
@@ -258,6 +258,9 @@ impl ClusterState {
             self.cut_off_all_but(survivor, incarnation);
             self.review_version();
             self.review_pause(context);
+        }
+        if self.has(Feature::DataIdentity) {
+            self.end_open_work(context);
         }
         Ok(context.changed())
     }

@@ -1,6 +1,6 @@
 //! Applies the routes of a deployment, the ingress's policy, and the commands for certificates.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::spec::DOMAINS_MAX;
 use blixard_types::{Domain, SecretId, Sha256Hash, VmId};
@@ -8,7 +8,7 @@ use blixard_types::{Domain, SecretId, Sha256Hash, VmId};
 use super::ApplyContext;
 use crate::model::command::{Deploy, IngressCommand, Outcome};
 use crate::model::ingress::{
-    CHAIN_MAX_BYTES, IngressChange, IngressPolicy, Issued, OrderFailure, Origin, Source,
+    CHAIN_MAX_BYTES, IngressChange, IngressPolicy, Issued, OrderFailure, Origin, Source, sites,
 };
 use crate::model::rejection::{IngressRejection as Refused, Rejection};
 use crate::model::{ClusterState, EventKind, Feature};
@@ -133,12 +133,46 @@ impl ClusterState {
     /// Stores the routes of a deployment whose VMs exist.
     pub(super) fn set_routes(&mut self, deploy: &Deploy, context: ApplyContext) {
         let after = self.routes_after(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout);
+        let served: BTreeMap<_, _> = self.ingress.sites().map(|site| (site.domain, site.unit)).collect();
+        let mut seen = BTreeSet::new();
+        let twice = sites(&after).filter(|site| !seen.insert(site.domain));
+        let contested = twice
+            .map(|site| (site.domain.clone(), served.get(site.domain).copied().unwrap_or(site.unit).clone()));
+        self.ingress.contested = contested.collect();
         let before = std::mem::replace(&mut self.ingress.routes, after);
         let units: BTreeSet<&VmId> = before.keys().chain(deploy.rollout.routes.keys()).collect();
         for unit in units {
             if before.get(unit) != self.ingress.routes.get(unit) {
                 self.ingress.revision = context.revision;
                 self.note_ingress(unit, IngressChange::RoutesSet, context);
+            }
+        }
+    }
+
+    /// Passes each contested domain on once its next unit serves, or its current one no longer runs.
+    pub(super) fn settle_domains(&mut self, context: ApplyContext) {
+        for (domain, current) in self.ingress.contested.clone() {
+            let units: Vec<&VmId> = sites(&self.ingress.routes)
+                .filter(|site| *site.domain == domain)
+                .map(|site| site.unit)
+                .collect();
+            let serves = |unit| self.vms_of_unit(unit).any(|(id, vm)| self.serves(id, vm));
+            let is_gone =
+                !units.contains(&&current) || self.vms_of_unit(&current).all(|(_, vm)| !vm.wanted());
+            let is_next = |unit| {
+                serves(unit) && (is_gone || self.is_unit_outgoing(&current) && !self.is_unit_outgoing(unit))
+            };
+            let next = units.iter().copied().find(|unit| is_next(*unit));
+            let next =
+                next.or_else(|| units.first().copied().filter(|_| !units.contains(&&current))).cloned();
+            let is_decided = units.len() <= 1;
+            if let Some(unit) = next {
+                self.ingress.revision = context.revision;
+                self.note_ingress(&unit, IngressChange::RoutesSet, context);
+                self.ingress.contested.insert(domain.clone(), unit);
+            }
+            if is_decided {
+                self.ingress.contested.remove(&domain);
             }
         }
     }

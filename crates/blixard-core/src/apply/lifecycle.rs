@@ -57,10 +57,14 @@ impl ClusterState {
             }
             .into());
         }
+        if self.blocker(id).is_some() {
+            return Err(DataRejection::Blocked { vm: id.clone() }.into());
+        }
         self.check_capacity(id, vm, node)?;
         self.check_pin(id, vm, node)?;
         self.check_policy(id, vm, node)?;
-        let rule = self.target_spec(vm).map(|spec| self.partition_rule(spec, Some(node))).unwrap_or_default();
+        let rule =
+            self.target_spec(vm).map(|spec| self.partition_rule(id, spec, Some(node))).unwrap_or_default();
         let vm = self.known_vm(id)?;
         vm.in_partition = in_partition(vm, rule);
         vm.run = Run::Placed { node, epoch, phase: Phase::Assigned };
@@ -251,6 +255,9 @@ impl ClusterState {
         // Refuse while a lost host may still write to the VM's shared volumes. A new VM with this name would not know
         // about those writes.
         self.check_no_lost_writer(id)?;
+        if files == Files::Discard {
+            self.check_not_renaming(id)?;
+        }
         let vm = self.known_vm(id)?;
         (vm.deletion, vm.files) = (Deletion::Requested, files);
         let runs_nowhere = vm.run.host().is_none() && vm.discards().is_none();
@@ -265,11 +272,14 @@ impl ClusterState {
     pub(super) fn forget(&mut self, id: &VmId, context: ApplyContext) {
         if let Some(vm) = self.vms.remove(id) {
             self.data.protected.remove(id);
+            self.data.settings.remove(id);
+            self.rollouts.pruned.remove(id);
             self.forget_routes(vm.rollout.group.as_ref().unwrap_or(id), context);
             self.forget_rollout(id, vm.rollout.group.as_ref().unwrap_or(id));
             self.retired_epoch = self.retired_epoch.max(vm.last_epoch);
             self.forget_instance(id, context);
             if vm.files == Files::Discard {
+                self.data.share_hosts.remove(id);
                 self.discard_volumes(id, context);
                 self.discard_snapshots(id, |_, _| true, context);
             }

@@ -212,6 +212,14 @@ impl ClusterState {
         {
             self.mark_volumes_begun(id);
         }
+        if let Some(node) = self
+            .vms
+            .get(id)
+            .and_then(|vm| vm.run.host())
+            .filter(|_| !matches!(reached, Phase::Fetching { .. }))
+        {
+            self.record_share_host(id, node, context);
+        }
         self.note(context, EventKind::PhaseReached { vm: id.clone(), epoch, phase: reached });
         context.changed()
     }

@@ -1,6 +1,9 @@
 //! Executes the plan of [`crate::frozen::rollout`], and an operator's requests for a deployment in progress.
 
 mod groups;
+mod handover;
+mod outgoing;
+mod prune;
 mod record;
 mod retire;
 mod revert;
@@ -39,6 +42,7 @@ impl ClusterState {
         }
         match command {
             RolloutCommand::Advance => Ok(self.advance(context)),
+            RolloutCommand::MakeRoom { vms, successor } => Ok(self.make_room(vms, successor, context)),
             RolloutCommand::Control { deployment, control } => self.control(*deployment, *control, context),
             RolloutCommand::Rollback { to } => self.undo_deployments(*to, context),
             RolloutCommand::RollbackVm { vm, generation } => self.undo_generation(vm, *generation, context),

@@ -8,7 +8,7 @@ use super::ApplyContext;
 use super::lifecycle::reset_for_retry;
 use super::task::await_schedule;
 use crate::model::command::{Outcome, VolumeCommand};
-use crate::model::rejection::Rejection;
+use crate::model::rejection::{DataRejection, Rejection};
 use crate::model::{
     ClusterState, Creation, EventKind, Phase, Run, Unplaced, Volume, VolumeDisposition, managed,
 };
@@ -52,7 +52,19 @@ impl ClusterState {
                 let (size_mib, image) = (wanted.size_mib, wanted.image.clone());
                 let (made, disposition) = (Creation::Reserved, VolumeDisposition::Keep);
                 let rbd = self.new_rbd_name(id, &name, epoch);
-                (name, Volume { node, instance: epoch, size_mib, image, made, disposition, rbd })
+                (
+                    name,
+                    Volume {
+                        node,
+                        instance: epoch,
+                        size_mib,
+                        image,
+                        made,
+                        disposition,
+                        rbd,
+                        identity: self.new_identity(id),
+                    },
+                )
             })
             .collect();
         if !new.is_empty() {
@@ -214,6 +226,11 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let abandoned = self.volumes_to_abandon(id, only)?;
+        if self.held_by(id).is_some_and(|open| {
+            open.is_rename() && open.node.is_some_and(|node| self.data_host(id, node).is_ok())
+        }) {
+            return Err(DataRejection::Renaming { vm: id.clone() }.into());
+        }
         if let Some((node, epoch)) = self.placement_ended_by_forget(id)
             && abandoned.keys().any(|name| self.uses(id, name))
         {

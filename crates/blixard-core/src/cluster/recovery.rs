@@ -12,7 +12,8 @@ use blixard_types::{Incarnation, NodeId, NodeName, RequestId, VmId, VolumeId};
 
 pub use self::tokens::RecoveredTokens;
 use crate::model::command::{Command, Envelope, FenceCommand, MembershipCommand};
-use crate::model::{ClusterState, Deletion, SourceId, Vm};
+use crate::model::version::SUPPORTED_VERSIONS;
+use crate::model::{ClusterState, Deletion, Feature, SourceId, Vm};
 use crate::time::UnixMillis;
 
 /// The date 2020-01-01, in minutes since 1970. Incarnation numbers that are derived from the time count from this date.
@@ -51,6 +52,12 @@ pub struct Recovery {
     pub tokens: RecoveredTokens,
     /// Whether the state has a policy, which may be older than the last one that was applied.
     pub has_policy: bool,
+    /// The operations and the updates with `rollbackData` that the recovery ends.
+    pub ended: Vec<String>,
+    /// The age of each VM's last backup, as far as the state knows.
+    pub backup_ages_ms: BTreeMap<VmId, u64>,
+    /// Whether the state has a version whose recovery would leave them open.
+    pub is_outdated: bool,
 }
 
 /// A node that the operator confirms to be powered off, during a recovery.
@@ -117,7 +124,20 @@ pub fn plan(state: &ClusterState, survivor: NodeId, now: UnixMillis) -> Result<R
         flakes: flakes(state, |vm| !has_closure(survivor, vm)),
         tokens: RecoveredTokens::of(state, now),
         has_policy: state.access.policy.is_some(),
+        ended: open_work(state),
+        backup_ages_ms: state
+            .volumes
+            .keys()
+            .filter_map(|id| Some((id.clone(), state.backup_age_ms(id, now)?)))
+            .collect(),
+        is_outdated: !state.has(Feature::DataIdentity),
     })
+}
+
+fn open_work(state: &ClusterState) -> Vec<String> {
+    let operations = state.data.operations.values().filter(|open| !open.is_rename());
+    let operations = operations.map(|open| format!("{} {} of {}", open.noun(), open.id, open.vm));
+    operations.chain(state.data.trials.keys().map(|id| format!("the update of {id}"))).collect()
 }
 
 /// Whether the cluster state records that the node has the Nix closure of the generation that the VM should run.
@@ -157,7 +177,16 @@ impl Recovery {
     pub fn commands(&self) -> Vec<Command> {
         let lost = self.off.iter().map(|off| Command::Fence(FenceCommand::DeclareLost { node: off.node }));
         let removed = self.off.iter().filter(|off| off.removed).map(|off| remove(off.node));
-        std::iter::once(self.command()).chain(lost).chain(removed).chain(self.tokens.commands()).collect()
+        let upgrade = self
+            .is_outdated
+            .then_some(Command::AnnounceVersion { node: self.survivor, newest: SUPPORTED_VERSIONS.newest });
+        upgrade
+            .into_iter()
+            .chain([self.command()])
+            .chain(lost)
+            .chain(removed)
+            .chain(self.tokens.commands())
+            .collect()
     }
 
     /// Adds the operator's confirmation that these nodes are off. Fails if a name is unknown, or is the survivor's.

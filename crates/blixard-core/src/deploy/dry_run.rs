@@ -126,6 +126,7 @@ pub fn preview_built<'a>(
         .filter(|record| record.revision == position.revision());
     let positions = record.map(|record| waves::positions(&after, record)).unwrap_or_default();
     after.vms.retain(|vm, _| !removed.contains(vm));
+    after.skip_handovers();
     after.skip_turns(deployed.iter().map(|entry| &entry.vm));
     let mut planner = Planner::of(&after);
     let plan = planner.plan(&after, now);

@@ -24,6 +24,13 @@ pub fn check(
             state.require(feature).map_err(|error| error.about(format!("VM {vm}: {}", feature.label())))?;
         }
     }
+    if let Some(own) =
+        vms.iter().find(|own| own.data.renamed_from.is_some() || !own.data.renamed_volumes.is_empty())
+    {
+        state
+            .require(Feature::Handovers)
+            .map_err(|error| error.about(format!("VM {}: `renamedFrom`", own.vm)))?;
+    }
     if named.is_some() {
         state.require(Feature::FlakeName)?;
     }
@@ -49,6 +56,7 @@ pub fn check(
 
 #[cfg(test)]
 mod tests {
+    use blixard_types::spec::DataSettings;
     use blixard_types::spec::{Network, OnFailure, Rollout};
 
     use super::*;
@@ -92,6 +100,7 @@ mod tests {
         let mut spec = spec(64);
         spec.network = Some(Network::default());
         let web = ValidatedVm {
+            data: DataSettings::default(),
             vm: vm("web"),
             drv: store_path("web.drv"),
             out: store_path("web"),

@@ -25,7 +25,7 @@ pub(super) fn rollback_obstacles(state: &ClusterState, id: &VmId) -> Vec<String>
     let defined = BTreeMap::from([(id, then)]);
     // Several checks visit every VM. Skip them in the common case that only the runner changes.
     let differs = spec != then;
-    let same_volumes = spec.volumes == then.volumes;
+    let same_volumes = state.has_same_volumes(id, spec, then);
     // A new volume also ends the placement, but the VM may then return to the same host.
     let moves = vm.restart == Restart::Leaves;
     let obstacles = [

@@ -27,6 +27,7 @@ pub fn keep_former_default(state: &ClusterState, vms: &mut [ValidatedVm]) -> boo
 
 #[cfg(test)]
 mod tests {
+    use blixard_types::spec::DataSettings;
     use blixard_types::spec::Rollout;
 
     use super::*;
@@ -37,7 +38,15 @@ mod tests {
         let mut spec = spec(100);
         spec.placement.on_partition = OnPartition::Auto;
         let (drv, out, system) = (store_path("a.drv"), store_path(runner), SYSTEM.to_owned());
-        let mut vms = [ValidatedVm { vm: vm("db"), drv, out, system, spec, rollout: Rollout::default() }];
+        let mut vms = [ValidatedVm {
+            data: DataSettings::default(),
+            vm: vm("db"),
+            drv,
+            out,
+            system,
+            spec,
+            rollout: Rollout::default(),
+        }];
         let altered = keep_former_default(state, &mut vms);
         assert_eq!(altered, vms[0].spec.placement.on_partition == OnPartition::Stop);
         vms[0].spec.placement.on_partition

@@ -55,6 +55,7 @@ pub fn plan_id(
     } else {
         json!(["blixard-plan-v1", vms, rollout.settings, rollout.on_failure])
     };
+    let plan = if rollout.data.settings.is_empty() { plan } else { json!([plan, rollout.data.settings]) };
     let hash = Sha256Hash::of(plan.to_string().as_bytes());
     format!("{:016x}", u64::from_be_bytes(hash.0.first_chunk().copied().unwrap_or_default()))
 }

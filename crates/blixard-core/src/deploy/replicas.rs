@@ -59,9 +59,11 @@ pub fn expand(vms: Vec<ValidatedVm>) -> Vec<ValidatedVm> {
 mod tests {
     use super::*;
     use crate::fixture::{SYSTEM, spec, store_path, vm};
+    use blixard_types::spec::DataSettings;
 
     fn flake() -> Vec<ValidatedVm> {
         let one = |(name, replicas)| ValidatedVm {
+            data: DataSettings::default(),
             vm: vm(name),
             drv: store_path("runner.drv"),
             out: store_path(name),

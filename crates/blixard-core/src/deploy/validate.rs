@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use blixard_types::spec::{Claim, Hypervisor, Interface, InterfaceKind, Rollout, Share, ShareProtocol};
+use blixard_types::spec::{
+    Claim, DataSettings, Hypervisor, Interface, InterfaceKind, Rollout, Share, ShareProtocol,
+};
 use blixard_types::{NameError, Spec, SpecError, StorePath, VmId, VmName};
 use serde_json::Value;
 
@@ -34,6 +36,7 @@ pub struct ValidatedVm {
     pub spec: Spec,
     /// The rollout settings of the VM, or of its group.
     pub rollout: Rollout,
+    pub data: DataSettings,
 }
 
 /// Why a VM cannot be deployed.
@@ -277,7 +280,7 @@ fn admit_one(evaluated: EvaluatedVm) -> Result<ValidatedVm, Vec<ValidationProble
     let name = name.map_err(ValidationProblem::from);
     let spec = admit_spec(&spec);
     match (name, spec) {
-        (Ok(name), Ok((spec, rollout))) => {
+        (Ok(name), Ok((spec, rollout, data))) => {
             let vm = VmId::new(spec.tenant.clone(), name).map_err(|error| vec![error.into()])?;
             if let Some(replicas) = rollout.replicas {
                 let last = vm.replica(replicas.saturating_sub(1));
@@ -287,20 +290,21 @@ fn admit_one(evaluated: EvaluatedVm) -> Result<ValidatedVm, Vec<ValidationProble
             if !rollout.strategy.is_default() && second_name(longest.as_ref().unwrap_or(&vm)).is_none() {
                 return Err(vec![ValidationProblem::SurgeName]);
             }
-            Ok(ValidatedVm { vm, drv, out, system, spec, rollout })
+            Ok(ValidatedVm { vm, drv, out, system, spec, rollout, data })
         }
         (name, spec) => Err(name.err().into_iter().chain(spec.err().into_iter().flatten()).collect()),
     }
 }
 
-fn admit_spec(json: &Value) -> Result<(Spec, Rollout), Vec<ValidationProblem>> {
+fn admit_spec(json: &Value) -> Result<(Spec, Rollout, DataSettings), Vec<ValidationProblem>> {
     if json.is_null() {
         return Err(vec![ValidationProblem::NoSpec]);
     }
     let (spec, rollout) = Rollout::parse_with_spec(json).map_err(|error| vec![error.into()])?;
+    let data = DataSettings::parse(json, &spec).map_err(|error| vec![error.into()])?;
     let mut problems = unsupported(&spec);
     problems.extend(too_large(json));
-    if problems.is_empty() { Ok((spec, rollout)) } else { Err(problems) }
+    if problems.is_empty() { Ok((spec, rollout, data)) } else { Err(problems) }
 }
 
 /// Reports a spec that exceeds the size limit. This check is not part of spec parsing, because existing Raft logs may

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use blixard_types::network::AddressRange;
-use blixard_types::spec::{Account, MovePolicy, NetworkMode};
+use blixard_types::spec::{Account, MovePolicy, NetworkMode, Routes};
 use blixard_types::{
     ClosureRef, DeploymentId, Epoch, GenerationNumber, NodeId, Sha256Hash, Spec, VmId, VolumeName,
 };
@@ -132,8 +132,12 @@ impl Attachment {
             }
             Some(NetworkMode::Lan) => state.identity.map(|identity| {
                 // DHCP reservations depend on this address, so its derivation must never change.
-                let seed =
-                    [&b"blixard lan mac "[..], &identity.cluster.0[..], id.to_string().as_bytes()].concat();
+                let seed = [
+                    &b"blixard lan mac "[..],
+                    &identity.cluster.0[..],
+                    state.key_name(id).to_string().as_bytes(),
+                ]
+                .concat();
                 let Sha256Hash([first, second, third, fourth, fifth, sixth, ..]) = Sha256Hash::of(&seed);
                 // The two low bits of the first byte mark a locally administered unicast address.
                 Self::Lan { mac: [(first & 0xfc) | 0x02, second, third, fourth, fifth, sixth] }
@@ -230,7 +234,8 @@ impl Index {
             return Intent::Kill;
         }
         // A withdrawn replica keeps running until its clients have left.
-        let runs = vm.should_keep_placement() || state.rollouts.withdrawn.contains_key(id);
+        let runs = vm.should_keep_placement()
+            || state.rollouts.withdrawn.contains_key(id) && state.blocker(id).is_none();
         let has_volumes = state.target_spec(vm).is_some_and(|spec| state.has_volumes(id, spec, host));
         if !runs || !has_volumes || state.needs_own_name(id, vm) {
             return Intent::Stop;
@@ -255,10 +260,16 @@ impl Index {
             spec.arguments = Some(run.arguments.clone());
         }
         let owner = state.owner_of(id);
-        if let Some(identity) = spec.identity.as_mut().filter(|_| state.instance_name(id) != *owner) {
-            let (host_name, machine_id) = (identity.host_name_of(owner), identity.machine_id_of(owner));
+        if let Some(identity) = spec
+            .identity
+            .as_mut()
+            .filter(|_| state.instance_name(id) != *owner || state.key_name(owner) != owner)
+        {
+            let (host_name, machine_id) =
+                (identity.host_name_of(owner), identity.machine_id_of(state.key_name(owner)));
             (identity.host_name, identity.machine_id) = (Some(host_name), Some(machine_id));
         }
+        name_contested_hosts(state, owner, host, &mut spec);
         let (sources, continues) = (self.sources(state, &closure, host), state.continued_generation(vm));
         Some(Box::new(RunIntent {
             generation: vm.target,
@@ -294,6 +305,22 @@ impl Index {
         // Lost nodes are the last sources to fetch from, because connecting to them times out slowly.
         sources.sort_by_key(|node| state.nodes.get(node).is_some_and(|node| node.presence == Presence::Lost));
         sources
+    }
+}
+
+/// Gives HTTP checks their `Host` header while another VM still serves the domain, so that the network map lacks it.
+fn name_contested_hosts(state: &ClusterState, id: &VmId, host: NodeId, spec: &mut Spec) {
+    let is_contested = |routes: &&Routes| {
+        routes
+            .values()
+            .flat_map(|route| &route.domains)
+            .any(|domain| state.ingress.contested.contains_key(domain))
+    };
+    let routes = state.ingress.routes.get(state.unit_of(id)).filter(is_contested);
+    let Some(routes) = routes.filter(|_| state.check_host_version(host).is_ok()) else { return };
+    let own = spec.clone();
+    for check in &mut spec.health.checks {
+        check.default_host(|port| ClusterState::host_name_of(routes, &own, port));
     }
 }
 

@@ -33,12 +33,14 @@ use crate::model::{
 use crate::time::UnixMillis;
 pub use access::AccessCommand;
 pub use automation::{AutomationCommand, GitopsControl, GitopsReport, GitopsRound};
-pub use data::{DataCommand, DataReport, Download, MoveRequest, OperationRequest, PhaseResult, PhaseStatus};
+pub use data::{
+    DataChoice, DataCommand, DataReport, Download, MoveRequest, OperationRequest, PhaseResult, PhaseStatus,
+};
 pub use fence::FenceCommand;
 pub use ingress::IngressCommand;
 pub use network::NetworkCommand;
 pub use placement::PlacementCommand;
-pub use rollout::{Control, DeployRollout, RolloutCommand};
+pub use rollout::{Control, DeployData, DeployRollout, Note, RolloutCommand};
 pub use secret::{SecretCommand, ValueCommand};
 pub use task::TaskCommand;
 pub use volume::VolumeCommand;
@@ -206,7 +208,7 @@ impl Command {
             | Self::Fence(_)
             | Self::Network(NetworkCommand::AnnounceTunnel { .. } | NetworkCommand::Report { .. })
             | Self::Task(TaskCommand::Fire { .. } | TaskCommand::TimeOut { .. })
-            | Self::Rollout(RolloutCommand::Advance)
+            | Self::Rollout(RolloutCommand::Advance | RolloutCommand::MakeRoom { .. })
             | Self::Data(
                 DataCommand::Report { .. }
                 | DataCommand::MissBackup { .. }

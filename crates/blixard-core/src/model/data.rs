@@ -2,22 +2,28 @@
 //! with their data. The images themselves stay on the hosts and in the repositories.
 
 mod backup;
+mod identity;
 mod moves;
 mod operation;
 mod repository;
 mod snapshot;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use blixard_types::{GenerationNumber, NodeId, OperationId, SnapshotName, VmId};
+use blixard_types::spec::DataSettings;
+use blixard_types::{GenerationNumber, NodeId, OperationId, SnapshotName, VmId, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
+use crate::time::UnixMillis;
 
 pub use backup::{BackupFailure, BackupStatus, Protected, StoredBackup, Uploaded};
+pub(crate) use identity::declares;
+pub use identity::{DataId, Hold, Identities, Lineage, NameSpan};
 pub use moves::{Move, MoveMethod};
 pub use operation::{
-    Image, Images, Operation, OperationEnd, OperationKind, OperationPhase, OperationResult, Progress, Source,
+    Image, Images, Operation, OperationEnd, OperationKind, OperationPhase, OperationResult, Progress, Rename,
+    Source,
 };
 pub use repository::{Backend, BackupPolicy, CLUSTER_TENANT, ClusterBackup, Repositories, Repository};
 pub use snapshot::{SNAPSHOTS_MAX, Snapshot, SnapshotKey, SnapshotReason, Trial, TrialStage};
@@ -42,6 +48,25 @@ pub struct Data {
     pub policy: BackupPolicy,
     /// The status of the backups that [`BackupPolicy::cluster`] schedules.
     pub cluster_backup: BackupStatus,
+    /// From each VM's latest deployment. This and the following are set only from state machine version 11.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<VmId, DataSettings>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub lineages: BTreeMap<VmId, Lineage>,
+    /// See [`ClusterState::key_name`]. A rename exchanges two entries, so that no two VMs have the same key.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub key_names: BTreeMap<VmId, VmId>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub holds: BTreeMap<VmId, Hold>,
+    /// The volumes that a deployment has left unused, each with a volume that it has started empty.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub displaced: BTreeMap<VolumeId, VolumeId>,
+    /// The host on which each VM has last written to its shares. It outlives the VM.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub share_hosts: BTreeMap<VmId, NodeId>,
+    /// The shared directories that are the same on all hosts, for each host that has reported them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub portable: BTreeMap<NodeId, BTreeSet<String>>,
 }
 
 impl Data {
@@ -95,6 +120,11 @@ impl Data {
 }
 
 impl ClusterState {
+    /// The age of the data in a VM's last backup to the repository that it names.
+    pub fn backup_age_ms(&self, vm: &VmId, now: UnixMillis) -> Option<u64> {
+        Some(now.since(self.data.protected.get(vm)?.backups.last?))
+    }
+
     /// The operation that a VM must wait for before it is placed, because it reads or replaces the VM's images.
     pub fn held_by(&self, vm: &VmId) -> Option<&Operation> {
         let mut operations = self.data.operations.values();

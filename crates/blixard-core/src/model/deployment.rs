@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{FlakeIdentity, NamedFlake, SourceId};
 use crate::model::Principal;
+use crate::model::command::Note;
 use crate::model::rejection::Rejection;
 use crate::time::UnixMillis;
 
@@ -47,11 +48,14 @@ pub struct Deployment {
     pub end: Option<DeploymentEnd>,
     /// The VMs that the deployment adds or changes.
     pub steps: BTreeMap<VmId, Step>,
-    /// The VMs that were deleted because the number of replicas changed, or that will be if the deployment succeeds.
+    /// The VMs that were deleted by scaling, pruning or a rename, or that will be if the deployment succeeds.
     pub removed: Vec<VmId>,
     /// The VMs that would have been deleted if the deployment had succeeded. Set only from state machine version 10.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<VmId>,
+    /// What the deployment means for data. Set only from state machine version 11.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<Note>,
 }
 
 /// What created a record.

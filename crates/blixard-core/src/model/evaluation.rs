@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use blixard_types::spec::{OnFailure, Rollout};
+use blixard_types::spec::{DataSettings, OnFailure, Rollout};
 use blixard_types::{Sha256Hash, StorePath};
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +64,9 @@ pub struct CachedVm {
     /// The VM's rollout settings. Set only from state machine version 9.
     #[serde(default, skip_serializing_if = "Rollout::is_default")]
     pub rollout: Rollout,
+    /// Set only from state machine version 11.
+    #[serde(default, skip_serializing_if = "DataSettings::is_default")]
+    pub data: DataSettings,
 }
 
 impl CachedVm {
@@ -72,7 +75,8 @@ impl CachedVm {
     pub(crate) fn bytes(&self, spec: usize) -> usize {
         let texts = [self.attribute.as_str(), self.drv.as_str(), self.out.as_str(), &self.system];
         let after = self.rollout.after.iter().map(|vm| vm.tenant().as_str().len() + vm.name().as_str().len());
-        texts.iter().map(|text| text.len()).chain(after).sum::<usize>() + spec + VM_OVERHEAD
+        let paths = self.data.mount_points.values().chain(&self.data.disposable).map(String::len);
+        texts.iter().map(|text| text.len()).chain(after).chain(paths).sum::<usize>() + spec + VM_OVERHEAD
     }
 }
 

@@ -209,6 +209,30 @@ pub enum DataChange {
         reason: String,
     },
     TrialEnded,
+    /// This and the following are recorded from state machine version 11.
+    Renamed {
+        from: VmId,
+        to: VmId,
+    },
+    /// The VM must stay on its host because of these shared directories.
+    Pinned {
+        directories: Vec<String>,
+    },
+    Unpinned,
+    /// The VM waits for a decision about its data.
+    Held,
+    Chosen,
+    /// A host has reported an image that the recovered cluster did not know.
+    Found {
+        volume: VolumeName,
+    },
+    Imported {
+        volume: VolumeName,
+    },
+    /// A warning of a deployment.
+    Warning {
+        text: String,
+    },
 }
 
 /// What an event is about.

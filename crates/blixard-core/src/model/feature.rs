@@ -126,6 +126,8 @@ features! {
     }
     11 => {
         Diagnoses: "checking ports and reporting a guest's problems",
+        DataIdentity: "identities of data, pinned backups, `volume choose` and `vm move --leave-directories`",
+        Handovers: "`renamedFrom`, and pruning at the end of a deployment",
     }
 }
 
@@ -187,6 +189,14 @@ impl Command {
     pub fn feature(&self) -> Option<Feature> {
         Some(match self {
             Self::Report { report: VmReport::Diagnosed { .. }, .. } => Feature::Diagnoses,
+            Self::Data(command) if command.needs_identities() => Feature::DataIdentity,
+            Self::CacheEvaluation(cached) if cached.vms.iter().any(|vm| !vm.data.is_default()) => {
+                Feature::DataIdentity
+            }
+            Self::Deploy(deploy) | Self::Rehearse(deploy) if !deploy.rollout.data.is_empty() => {
+                Feature::Handovers
+            }
+            Self::Rollout(RolloutCommand::MakeRoom { .. }) => Feature::Handovers,
             Self::KillVm { .. } => Feature::ForcedStop,
             Self::Membership(MembershipCommand::RevokeToken { .. }) => Feature::JoinTokenRevocation,
             Self::Membership(

@@ -17,7 +17,7 @@ use super::{ClusterState, Deletion, Presence, ProxyReport, Role, Vm};
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Ingress {
     pub policy: IngressPolicy,
-    /// The settings of the ports, by the name of the VM or group. No domain occurs twice.
+    /// The settings of the ports, by the name of the VM or group. Only a contested domain occurs twice.
     pub routes: BTreeMap<VmId, Routes>,
     /// By the name for which they are issued. One that no domain uses stays until it expires.
     pub certificates: BTreeMap<Domain, Certificate>,
@@ -25,6 +25,9 @@ pub struct Ingress {
     pub thumbprint: Option<Sha256Hash>,
     /// The revision that last changed what the proxies serve.
     pub revision: Revision,
+    /// The unit that serves each domain that an outgoing unit shares with its successor. Set only from version 11.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub contested: BTreeMap<Domain, VmId>,
 }
 
 /// A domain, and where it leads.
@@ -54,6 +57,7 @@ impl Ingress {
 
     pub fn sites(&self) -> impl Iterator<Item = Site<'_>> {
         sites(&self.routes)
+            .filter(|site| self.contested.get(site.domain).is_none_or(|unit| unit == site.unit))
     }
 
     /// The names of the certificates that some domain needs, and where each comes from.

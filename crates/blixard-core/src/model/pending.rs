@@ -25,8 +25,20 @@ pub enum WaitingOn {
         /// Number of ineligible hosts that `refusals` omits.
         others: usize,
     },
-    #[error("the VM's {} on {host}, which is not eligible: {reason}{}", count(.volumes), hint(.vm, .volumes, .reason))]
-    Volume { vm: VmId, host: String, volumes: Vec<VolumeName>, reason: RefusalReason },
+    #[error("the VM's {} on {host}, which is not eligible: {reason}{}", count(.volumes), hint(.vm, .volumes, .reason, *.backup_age_ms))]
+    Volume {
+        vm: VmId,
+        host: String,
+        /// Empty if only its shares keep the VM there.
+        volumes: Vec<VolumeName>,
+        reason: RefusalReason,
+        /// `apply` never sets this.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        backup_age_ms: Option<u64>,
+    },
+    /// `apply` never returns this.
+    #[error("{reason}")]
+    Blocked { reason: String, needs_operator: bool },
     #[error("the VM is waiting for lower-priority {} to stop and free capacity", names(.vms))]
     #[serde(rename = "room")]
     FreeCapacity {
@@ -147,6 +159,8 @@ pub enum RefusalReason {
     /// The host has no interface for guests on the LAN. `apply` never returns this.
     #[error("the host has no interface for `network.mode = \"lan\"`: set `network.lan` in its blixardd.toml")]
     NoLan,
+    #[error("the VM has data in shared directories of {host}")]
+    SharesElsewhere { host: String },
 }
 
 impl WaitingOn {
@@ -162,6 +176,7 @@ impl WaitingOn {
             Self::FreeCapacity { .. }
             | Self::Address { .. }
             | Self::Operation { .. }
+            | Self::Blocked { .. }
             | Self::Backoff { .. }
             | Self::Operator { .. } => false,
         }
@@ -174,6 +189,7 @@ fn names(vms: &[VmId]) -> String {
 
 fn count(volumes: &[VolumeName]) -> String {
     match volumes {
+        [] => "writable shares are".to_owned(),
         [one] => format!("volume {one} is"),
         more => {
             let names: Vec<_> = more.iter().map(VolumeName::as_str).collect();
@@ -182,31 +198,46 @@ fn count(volumes: &[VolumeName]) -> String {
     }
 }
 
-/// Suggests `volume forget` for a VM that is pinned to a host that may never return. The hint names each volume,
-/// because without a name `volume forget` would abandon all volumes of the VM on every host.
-fn hint(vm: &VmId, volumes: &[VolumeName], reason: &RefusalReason) -> String {
+/// A duration in its largest unit that is not too coarse, such as `26 hours`.
+pub fn rough_age(ms: u64) -> String {
+    let (number, unit) = match ms / 60_000 {
+        0 => return "less than a minute".to_owned(),
+        minutes @ ..120 => (minutes, "minute"),
+        minutes @ ..2880 => (minutes / 60, "hour"),
+        minutes => (minutes / 1440, "day"),
+    };
+    blixard_types::text::count(number, unit)
+}
+
+/// What the cluster knows of a VM's last backup.
+pub fn backup_note(age_ms: Option<u64>) -> String {
+    age_ms.map_or_else(
+        || "if it has a backup".to_owned(),
+        |ms| format!("its last backup is {} old", rough_age(ms)),
+    )
+}
+
+/// The first advice for a lost volume.
+pub fn restore_hint(vm: &VmId, backup_age_ms: Option<u64>) -> String {
+    format!("run `blixard backup restore {vm}` ({})", backup_note(backup_age_ms))
+}
+
+/// The advice for a VM that is pinned to a host that may never return. It names each volume, because without a name
+/// `volume forget` would abandon all volumes of the VM on every host.
+fn hint(vm: &VmId, volumes: &[VolumeName], reason: &RefusalReason, backup_age_ms: Option<u64>) -> String {
     let forget = |volume: &VolumeName| format!("`blixard volume forget {vm}:{volume}`");
     match reason {
-        RefusalReason::Lost => {
-            let each: Vec<String> = volumes.iter().map(forget).collect();
-            let them = if volumes.len() == 1 { "the volume" } else { "the volumes" };
-            format!(
-                "; wait for that host to return, or abandon {them} with {} and start without the data",
-                each.join(" and ")
-            )
-        }
-        // The host may be about to connect, or may never return, so the hint is conditional.
-        RefusalReason::NoSession | RefusalReason::Role => {
-            let each: Vec<String> = volumes.iter().map(forget).collect();
-            let them = if volumes.len() == 1 { "the volume" } else { "the volumes" };
-            format!(
-                "; if that host does not return, abandon {them} with {} and start without the data",
-                each.join(" and ")
-            )
-        }
         RefusalReason::VolumeGoing { volume } => {
             format!("; if that host does not return, run {} to stop waiting", forget(volume))
         }
+        _ if volumes.is_empty() => format!(
+            "; to start elsewhere without their files, run `blixard vm move {vm} --leave-directories`"
+        ),
+        RefusalReason::Lost | RefusalReason::NoSession | RefusalReason::Role => format!(
+            "; if that host does not return, {}, or start without the data after {}",
+            restore_hint(vm, backup_age_ms),
+            volumes.iter().map(forget).collect::<Vec<_>>().join(" and ")
+        ),
         _ => String::new(),
     }
 }

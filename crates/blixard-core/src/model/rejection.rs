@@ -21,7 +21,7 @@ use crate::model::pending::{RefusalReason, WaitingOn};
 use crate::model::{Principal, REQUESTS_MAX, Shortage, SourceId};
 
 pub use access::AccessRejection;
-pub use data::{DataRejection, Unmovable};
+pub use data::{DataRejection, RenameObstacle, Unmovable};
 pub use gitops::GitopsRejection;
 pub use ingress::IngressRejection;
 pub use membership::MembershipRejection;

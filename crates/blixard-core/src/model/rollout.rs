@@ -13,6 +13,7 @@ use super::{
     ClusterState, Deletion, Deployment, Generation, HealthStatus, Phase, Presence, Run, Step, StepPhase,
     Surge, Unplaced, Vm,
 };
+use crate::model::Handover;
 use crate::time::UnixMillis;
 
 /// The replicated state of rollouts. Set only from state machine version 9.
@@ -37,6 +38,12 @@ pub struct Rollouts {
     /// The groups that were scaled since their last deployment.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub scaled: BTreeSet<VmId>,
+    /// The deployment that prunes each VM if it succeeds. This and the next are set only from state machine version 11.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub pruned: BTreeMap<VmId, u64>,
+    /// By the name of the old VM.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub handovers: BTreeMap<VmId, Handover>,
 }
 
 /// The part of a VM's record that rollouts use. Set only from state machine version 9.
@@ -77,6 +84,10 @@ pub enum RolloutChange {
     SurgeEnded,
     /// `vm scale` has started or stopped the replica.
     Scaled,
+    /// The VM stops for its successors.
+    GaveWay,
+    /// The VM stays, because the deployment that would have removed it has not succeeded.
+    Kept,
 }
 
 impl RolloutChange {
@@ -92,6 +103,8 @@ impl RolloutChange {
             Self::TookOver => "instance-replaced",
             Self::SurgeEnded => "surge-ended",
             Self::Scaled => "scaled",
+            Self::GaveWay => "stopped-for-successor",
+            Self::Kept => "not-pruned",
         }
     }
 }

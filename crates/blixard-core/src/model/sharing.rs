@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use blixard_types::spec::{Share, ShareProtocol};
-use blixard_types::{STORE_DIR, Spec};
+use blixard_types::spec::{OnPartition, Share, ShareProtocol};
+use blixard_types::{NodeId, STORE_DIR, Spec, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
@@ -69,6 +69,31 @@ impl ShareRequirement {
 }
 
 impl ClusterState {
+    /// The host directories in which a VM keeps data.
+    pub fn data_shares<'a>(&'a self, id: &VmId, spec: &'a Spec) -> impl Iterator<Item = &'a str> + use<'a> {
+        let settings = self.data.settings.get(self.owner_of(id));
+        let sources = spec.writable_shares().map(|share| share.source.as_str());
+        sources.filter(move |source| settings.is_none_or(|own| !own.disposable.contains(*source)))
+    }
+
+    /// The [data shares](Self::data_shares) whose files only this host has. An older host does not report that.
+    pub fn local_shares<'a>(&'a self, id: &VmId, spec: &'a Spec, host: NodeId) -> Vec<&'a str> {
+        let Some(portable) = self.data.portable.get(&host) else { return Vec::new() };
+        self.data_shares(id, spec).filter(|source| !portable.contains(*source)).collect()
+    }
+
+    /// The host that a VM must stay on because of its shares.
+    pub fn share_pin(&self, id: &VmId, spec: &Spec) -> Option<NodeId> {
+        let host =
+            *self.data.share_hosts.get(id).filter(|_| spec.placement.on_partition != OnPartition::Replace)?;
+        (!self.local_shares(id, spec, host).is_empty()).then_some(host)
+    }
+
+    /// The [`Self::share_pin`] of a VM's target generation.
+    pub fn target_share_pin(&self, id: &VmId) -> Option<NodeId> {
+        self.share_pin(id, self.target_spec(self.vms.get(id)?)?)
+    }
+
     /// A share of a directory inside the Nix store that no host lists. Listing it is rarely the fix, because its path
     /// changes with its content.
     #[must_use]

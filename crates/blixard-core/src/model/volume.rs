@@ -22,6 +22,7 @@ use blixard_types::{Epoch, NodeId, Spec, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Departure, Node, Run, Unplaced, Usage, Vm};
+use crate::model::data::DataId;
 
 /// The local volumes of all VMs, including deleted ones.
 pub type Volumes = BTreeMap<VmId, BTreeMap<VolumeName, Volume>>;
@@ -47,6 +48,9 @@ pub struct Volume {
     /// The name of its image in Ceph.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rbd: Option<String>,
+    /// Set from state machine version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<DataId>,
 }
 
 impl Volume {
@@ -87,6 +91,8 @@ pub enum VolumeDisposition {
     Delete,
     /// The abandoned image is the source of a move. It is deleted once its VM is healthy with the instance `by`.
     Superseded { by: Epoch },
+    /// A host has reported the abandoned image after a recovery, and it may be newer than the VM's volume.
+    Rival,
 }
 
 /// The only host that a VM may run on, because of its volumes.
@@ -105,6 +111,8 @@ pub enum PinReason {
     Has,
     /// The VM's previous host is lost, and may still write to the VM's shared volumes.
     MayWrite,
+    /// The VM has written to shared directories of this host.
+    Shares,
 }
 
 impl ClusterState {
@@ -144,9 +152,8 @@ impl ClusterState {
         vm: &'a VmId,
         spec: &'a Spec,
     ) -> impl Iterator<Item = (VolumeName, &'a blixard_types::spec::Volume, Option<&'a Volume>)> {
-        let recorded = self.volumes.get(vm);
         managed(spec).map(move |(name, wanted)| {
-            let record = recorded.and_then(|recorded| recorded.get(&name));
+            let record = self.record_for(vm, spec, &name).map(|(_, record)| record);
             (name, wanted, record)
         })
     }
@@ -194,6 +201,9 @@ impl ClusterState {
         if let Some(&(_, node)) = recorded.first() {
             let volumes = recorded.into_iter().filter(|(_, on)| *on == node).map(|(name, _)| name).collect();
             return Some(Pin { node, volumes, hold: PinReason::Has });
+        }
+        if let Some(node) = self.share_pin(id, spec) {
+            return Some(Pin { node, volumes: BTreeSet::new(), hold: PinReason::Shares });
         }
         let (node, volumes) = self.lost_writer(vm, spec)?;
         Some(Pin { node, volumes, hold: PinReason::MayWrite })

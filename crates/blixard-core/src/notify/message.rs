@@ -35,7 +35,7 @@ fn recovery(Topic { kind, subject }: &Topic) -> String {
         TopicKind::Backup => format!("the backups of VM {subject} no longer fail"),
         TopicKind::Task => format!("task {subject} no longer fails"),
         TopicKind::Volume => format!("VM {subject} no longer has a full volume"),
-        TopicKind::Vm => format!("VM {subject} is no longer unhealthy"),
+        TopicKind::Vm => format!("VM {subject} no longer has a problem"),
     }
 }
 

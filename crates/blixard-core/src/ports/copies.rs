@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use blixard_types::{VmId, VolumeName};
+use blixard_types::{VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::BoxFuture;
 use super::hypervisor::HypervisorError;
 use super::volumes::VolumeError;
+use crate::backups::ListedBackup;
 use crate::fencing::assignment::data::{OperationOrder, WorkKey};
 use crate::model::command::PhaseResult;
-use crate::model::data::{Images, Repository, SnapshotKey};
-use crate::time::UnixMillis;
+use crate::model::data::{Image, Images, Repository, SnapshotKey};
 
 /// Receives the bytes that are done, and their total. It must not block.
 pub type ProgressSink = Arc<dyn Fn(u64, u64) + Send + Sync>;
@@ -43,13 +43,15 @@ pub struct Job {
     pub progress: ProgressSink,
 }
 
-/// A backup as its repository lists it.
+/// A request for a repository that is no part of an operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListedBackup {
-    pub id: String,
-    pub taken: UnixMillis,
-    /// How much it added to the repository.
-    pub added_bytes: u64,
+#[serde(rename_all = "kebab-case")]
+pub enum BackupQuery {
+    /// Lists the backups that were made under these names, oldest first. Empty if the repository does not exist yet.
+    List(BTreeSet<VmId>),
+    /// Lets retention remove the backup with this ID, which gives it another ID.
+    Unpin(String),
+    Delete(String),
 }
 
 /// A range of an image that is not a hole.
@@ -81,6 +83,10 @@ pub enum CopyError {
         "the VM's hypervisor has no QMP socket, so its volumes cannot be copied while it runs; stop the VM first"
     )]
     NoSocket,
+    #[error(
+        "the imported disk {path} has not replaced its volume yet; start the VM once, or remove that file"
+    )]
+    PendingImport { path: String },
     #[error("cannot copy the volumes of the running guest: {reason}; try again")]
     Mirror { reason: String },
     #[error("{reason}")]
@@ -103,7 +109,9 @@ pub enum CopyError {
     NoRepository { url: String },
     #[error("the repository {url} is full; free some space there, or keep fewer backups")]
     RepositoryFull { url: String },
-    #[error("another program has locked the repository {url}; wait for it, or run `restic unlock`")]
+    #[error(
+        "another program has locked the repository {url}; try again when it has finished, or in 30 minutes if it has died"
+    )]
     Locked { url: String },
     #[error("the backup has format version {version}, which is newer than this host's; upgrade blixardd")]
     NewerBackup { version: u32 },
@@ -148,11 +156,14 @@ pub trait Copies: Send + Sync + 'static {
     /// The VMs that have any files here.
     fn vms(&self) -> BoxFuture<'_, BTreeSet<VmId>>;
 
-    /// A VM's backups, oldest first. Empty if the repository does not exist yet.
-    fn list_backups(
+    /// The local volumes on this host.
+    fn inventory(&self) -> BoxFuture<'_, Vec<(VolumeId, Image)>>;
+
+    /// Only a list has a result.
+    fn query_backups(
         &self,
         repository: RepositoryAccess,
-        vm: VmId,
+        query: BackupQuery,
     ) -> BoxFuture<'_, Result<Vec<ListedBackup>, CopyError>>;
 
     /// The volumes in a backup.

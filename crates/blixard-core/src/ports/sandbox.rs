@@ -69,6 +69,8 @@ pub struct Access {
     pub merges_output: bool,
     /// Whether the program gets only the processor and disk time that nothing else wants.
     pub is_background: bool,
+    /// Whether the program is a trusted wrapper that gives itself a host name, and then drops the capability for that.
+    pub sets_host_name: bool,
 }
 
 /// A directory of the host that the program sees at another path. The permissions of its files still apply.

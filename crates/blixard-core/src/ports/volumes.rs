@@ -66,9 +66,9 @@ pub enum ImageOrigin {
 pub enum VolumeError {
     /// The volume's disk image was created, and has since disappeared.
     #[error(
-        "the image {image} of volume {volume} is missing: restore it (and its record under `volumes` in \
-         the state directory, if that is missing too), or run `blixard volume forget` to start the VM with \
-         an empty volume"
+        "the image {image} of volume {volume} is missing: if its disk is lost, run `blixard backup restore`; otherwise put \
+         it back (and its record under `volumes` in the state directory), or run `blixard volume forget` to start the \
+         VM with an empty volume"
     )]
     Missing { volume: VolumeName, image: String },
     #[error(

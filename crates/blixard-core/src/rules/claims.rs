@@ -9,7 +9,7 @@ use blixard_types::spec::Claim;
 use blixard_types::{Spec, VmId};
 
 use crate::model::rejection::Rejection;
-use crate::model::{ClusterState, Deletion, Vm};
+use crate::model::{ClusterState, Deletion, Feature, Vm};
 
 impl ClusterState {
     /// Checks that no other VM holds the exclusive resources (claims) of these specs, such as MAC addresses.
@@ -29,8 +29,9 @@ impl ClusterState {
                 let owner = *owners.get(claim).filter(|owner| **owner != id)?;
                 // The replicas of a group share its published ports.
                 let is_shared = matches!(claim, Claim::Port(..))
-                    && self.future_unit(self.owner_of(owner)) == self.future_unit(id);
-                (!is_shared).then_some((claim, owner))
+                    && (self.future_unit(self.owner_of(owner)) == self.future_unit(id)
+                        || self.passes_port(owner, id, claim));
+                (!is_shared && !self.take_turns(owner, id)).then_some((claim, owner))
             }) {
                 let (vm, claim, owner) = (id.clone(), claim.stored_text(), owner.clone());
                 return Err(Rejection::Claimed { vm, claim, owner });
@@ -52,6 +53,19 @@ impl ClusterState {
         let mut theirs = others.filter_map(|(_, vm)| self.running_spec(vm));
         let free = claims.is_subset(&now.claims()) && theirs.all(|spec| spec.claims().is_disjoint(&claims));
         free || self.check_claims(&BTreeMap::from([(id, then)])).is_ok()
+    }
+
+    /// Whether a published port passes from an outgoing VM to another. Both keep it if the deployment fails.
+    fn passes_port(&self, from: &VmId, to: &VmId, claim: &Claim) -> bool {
+        let has_it = |id| {
+            self.vms
+                .get(id)
+                .and_then(|vm| self.target_spec(vm))
+                .is_some_and(|spec| spec.claims().contains(claim))
+        };
+        self.has(Feature::Handovers)
+            && from.tenant() == to.tenant()
+            && (self.is_outgoing(from) || has_it(from) && has_it(to))
     }
 
     fn wanted_spec(&self, vm: &Vm) -> Option<&Spec> {

@@ -15,8 +15,8 @@ use blixard_types::{NodeId, RepositoryName, SnapshotName, TenantName, VmId, Volu
 use crate::model::access::QuotaResource;
 use crate::model::command::{DeployRollout, OperationRequest};
 use crate::model::data::{
-    Image, Images, Operation, OperationKind, OperationPhase, Progress, Repository, SNAPSHOTS_MAX, Snapshot,
-    Source,
+    Identities, Image, Images, Operation, OperationKind, OperationPhase, Progress, Repository, SNAPSHOTS_MAX,
+    Snapshot, Source,
 };
 use crate::model::pending::RefusalReason;
 use crate::model::rejection::{AccessRejection, DataRejection as Refused, Rejection, VolumeRejection};
@@ -43,21 +43,34 @@ impl ClusterState {
                 Ok(operation)
             }
             OperationRequest::Export { volume, snapshot } => self.plan_export(id, volume, snapshot.as_ref()),
-            OperationRequest::Backup { repository, initializes } => {
+            OperationRequest::Backup { repository, initializes }
+            | OperationRequest::PinnedBackup { repository, initializes } => {
                 self.usable_repository(id.tenant(), repository)?;
                 let (repository, initializes) = (repository.clone(), *initializes);
-                self.plan_capture(
-                    id,
-                    OperationKind::Backup { repository, initializes, uploaded: None },
-                    |_| true,
-                )
+                if self.volumes.contains_key(id) && self.doubt(id).is_some() {
+                    // The backup would count as the newest data.
+                    return Err(Refused::Blocked { vm: id.clone() }.into());
+                }
+                let is_pinned = matches!(request, OperationRequest::PinnedBackup { .. });
+                let kind = OperationKind::Backup { repository, initializes, uploaded: None, is_pinned };
+                let operation = self.plan_capture(id, kind, |_| true)?;
+                operation
+                    .node
+                    .filter(|_| is_pinned)
+                    .map(|node| self.check_host_has_identities(node))
+                    .transpose()?;
+                Ok(operation)
             }
             OperationRequest::RestoreSnapshot { name, generation } => {
                 self.plan_snapshot_restore(id, name, *generation)
             }
             OperationRequest::RestoreBackup(download) => self.plan_backup_restore(id, download),
             OperationRequest::Verify(download) => Ok(self.plan_verification(id, download)?.operation),
-            OperationRequest::Move(request) => self.plan_move(id, *request),
+            OperationRequest::Move(request) => {
+                self.check_shares_on(id, Some(request.to))?;
+                self.plan_move(id, *request)
+            }
+            OperationRequest::MoveWithoutShares(request) => self.plan_move(id, *request),
         }
     }
 
@@ -73,7 +86,7 @@ impl ClusterState {
         if self.vms.get(id).is_some_and(|vm| vm.deletion == Deletion::Requested) {
             return Err(Rejection::BeingDeleted { vm: id.clone() });
         }
-        Ok(())
+        Ok(self.check_has_own_data(id)?)
     }
 
     /// A record in its first phase, without a host or volumes.
@@ -95,6 +108,8 @@ impl ClusterState {
             error: None,
             warning: None,
             end: None,
+            identities: Identities::new(),
+            stored_as: BTreeMap::new(),
         }
     }
 
@@ -147,7 +162,8 @@ impl ClusterState {
             }
             Some(_) => return Err(Refused::Changing { vm: id.clone() }.into()),
         };
-        Ok(Operation { node: Some(node), volumes, ..self.new_operation(id, kind, source) })
+        let identities = self.identities_of(id, &volumes);
+        Ok(Operation { node: Some(node), volumes, identities, ..self.new_operation(id, kind, source) })
     }
 
     fn plan_export(

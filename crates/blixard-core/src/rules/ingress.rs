@@ -9,7 +9,7 @@ use crate::model::access::HostResource;
 use crate::model::command::DeployRollout;
 use crate::model::ingress::{Certificate, Origin, Site, Source, sites};
 use crate::model::rejection::{AccessRejection, IngressRejection as Refused, Rejection};
-use crate::model::{ClusterState, Feature, PROXY_PORTS};
+use crate::model::{ClusterState, Deletion, Feature, PROXY_PORTS};
 use crate::rules::groups::units_of;
 use crate::time::UnixMillis;
 
@@ -51,9 +51,10 @@ impl ClusterState {
         if wanted > DOMAINS_MAX {
             return Err(Refused::TooMany { wanted }.into());
         }
-        let held: BTreeSet<_> = self.ingress.sites().map(|site| (site.domain, site.unit)).collect();
+        let held: BTreeSet<_> = sites(&self.ingress.routes).map(|site| (site.domain, site.unit)).collect();
+        let staying = sites(&after).filter(|site| !self.is_unit_outgoing(site.unit));
         let (old, new): (Vec<Site<'_>>, Vec<_>) =
-            sites(&after).partition(|site| held.contains(&(site.domain, site.unit)));
+            staying.partition(|site| held.contains(&(site.domain, site.unit)));
         let mut owners: BTreeMap<&Domain, &VmId> = old.iter().map(|site| (site.domain, site.unit)).collect();
         // The tenants of the names that each wildcard matches.
         let mut below: BTreeSet<_> =
@@ -80,6 +81,11 @@ impl ClusterState {
             below.insert((wildcard, tenant));
         }
         Ok(())
+    }
+
+    pub(crate) fn is_unit_outgoing(&self, unit: &VmId) -> bool {
+        let mut members = self.vms_of_unit(unit).filter(|(_, vm)| vm.deletion == Deletion::Keep).peekable();
+        members.peek().is_some() && members.all(|(id, _)| self.is_outgoing(id))
     }
 
     /// Checks that no VM takes a port from the ingress. A VM that has the port already keeps it, and so does its group.

@@ -24,7 +24,9 @@ impl Pinning {
         let takes_back =
             |&id: &NodeId| state.nodes.get(&id).is_some_and(|node| host::takes_back(id, node, vm));
         let previous_host = vm.last_host.filter(takes_back);
-        let Some(spec) = state.target_spec(vm).filter(|spec| !spec.volumes.is_empty()) else {
+        let Some(spec) =
+            state.target_spec(vm).filter(|spec| !spec.volumes.is_empty() || !spec.shares.is_empty())
+        else {
             return Self { previous_host, ..Self::default() };
         };
         let deleting = state.volume_being_deleted(id, spec);
@@ -42,10 +44,12 @@ impl Pinning {
             return Err(deleting.clone());
         }
         let Some(pin) = self.pin.as_ref().filter(|pin| pin.node != node) else { return Ok(()) };
-        let Some(volume) = pin.volumes.first().cloned() else { return Ok(()) };
         let host = stored_name(state, pin.node);
+        let Some(volume) = pin.volumes.first().cloned() else {
+            return Err(RefusalReason::SharesElsewhere { host });
+        };
         Err(match pin.hold {
-            PinReason::Has => RefusalReason::VolumeElsewhere { volume, host },
+            PinReason::Has | PinReason::Shares => RefusalReason::VolumeElsewhere { volume, host },
             PinReason::MayWrite => RefusalReason::MayBeWritten { volume, host },
         })
     }

@@ -58,13 +58,14 @@ impl ClusterState {
         let (to, before) = self.fallback(id, vm)?;
         let then = self.specs.get(&before.spec)?;
         // Tasks have no health checks, and volumes do not shrink.
-        let alike =
-            spec.kind == VmKind::Service && then.kind == VmKind::Service && spec.volumes == then.volumes;
+        let alike = spec.kind == VmKind::Service
+            && then.kind == VmKind::Service
+            && self.has_same_volumes(id, spec, then);
         let defined = BTreeMap::from([(id, then)]);
         let fits =
             alike && self.can_reclaim(id, spec, then) && self.stays(&defined, id, &before.system, then);
         // The tenant may have used the quota that the failed generation freed.
         let fits = fits && self.check_tenant_limits(&defined).is_ok();
-        fits.then(|| (to, self.partition_rule(then, vm.run.host())))
+        fits.then(|| (to, self.partition_rule(id, then, vm.run.host())))
     }
 }

@@ -14,9 +14,13 @@ impl ClusterState {
     /// Whether the VM serves, and may have a second instance with this spec beside it.
     pub(crate) fn may_surge(&self, id: &VmId, vm: &Vm, spec: &Spec) -> bool {
         let specs = [self.target_spec(vm), Some(spec)];
+        let has_no_data =
+            |spec| vm.run.host().is_none_or(|host| self.local_shares(id, spec, host).is_empty());
         self.has_surge_strategy(id)
             && self.is_up(vm)
-            && specs.into_iter().all(|spec| spec.is_some_and(|spec| spec.surge_obstacle().is_none()))
+            && specs
+                .into_iter()
+                .all(|spec| spec.is_some_and(|spec| spec.surge_obstacle().is_none() && has_no_data(spec)))
             && self.spare_name(id).is_some()
     }
 

@@ -7,8 +7,9 @@ use blixard_types::spec::VolumeKind;
 use blixard_types::{Epoch, NodeId, Spec, VmId, VolumeId, VolumeName};
 
 use crate::model::command::VmDefinition;
-use crate::model::rejection::{Rejection, VolumeRejection as Refused};
+use crate::model::rejection::{DataRejection, Rejection, VolumeRejection as Refused};
 use crate::model::{ClusterState, Feature, PinReason, Run, Vm, Volume};
+use crate::rules::pinning::stored_name;
 
 /// A volume that is larger than its flake specifies, for example after a reverted commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,24 +39,27 @@ impl ClusterState {
     /// Rejects a deployment that would lose the data of an existing volume.
     pub(crate) fn check_volumes(&self, vms: &[VmDefinition]) -> Result<(), Rejection> {
         for VmDefinition { vm, spec, .. } in vms {
-            let Some(records) = self.volumes.get(vm) else { continue };
+            // A rename may change the image.
+            let owner = self.data_owner(vm);
+            let Some(records) = self.volumes.get(owner) else { continue };
             for volume in &spec.volumes {
                 let Some(name) = volume.volume_name() else { continue };
                 let id = named(vm, &name);
-                let same_image = |(other, record): &(&VolumeName, &Volume)| {
-                    **other != name && record.image == volume.image
-                };
+                let found = self.record_for(owner, spec, &name);
+                let own = found.map_or(&name, |(own, _)| own);
+                let same_image =
+                    |(other, record): &(&VolumeName, &Volume)| *other != own && record.image == volume.image;
                 if let Some((other, _)) = records.iter().find(same_image) {
                     let (image, owner) = (volume.image.clone(), named(vm, other));
                     return Err(Refused::ImageTaken { image, owner }.into());
                 }
-                let Some(record) = records.get(&name) else { continue };
+                let Some((_, record)) = found else { continue };
                 match (&record.rbd, volume.kind) {
                     (None, VolumeKind::Local) | (Some(_), VolumeKind::Rbd) => {}
                     (None, _) => return Err(Refused::IsLocal { id }.into()),
                     (Some(_), _) => return Err(Refused::IsRbd { id }.into()),
                 }
-                if volume.image != record.image {
+                if volume.image != record.image && (owner, own) == (vm, &name) {
                     let image = record.image.clone();
                     return Err(Refused::OtherImage { id, image }.into());
                 }
@@ -105,10 +109,22 @@ impl ClusterState {
         }
         let Some(pin) = self.pin(id, vm, spec).filter(|pin| pin.node != node) else { return Ok(()) };
         let host = pin.node;
-        let Some(name) = pin.volumes.into_iter().next() else { return Ok(()) };
+        let Some(name) = pin.volumes.into_iter().next() else {
+            return Ok(self.check_shares_on(id, Some(node))?);
+        };
         Err(match pin.hold {
-            PinReason::Has => Refused::Elsewhere { id: named(id, &name), host, node }.into(),
+            PinReason::Has | PinReason::Shares => {
+                Refused::Elsewhere { id: named(id, &name), host, node }.into()
+            }
             PinReason::MayWrite => Refused::MayBeWritten { host, name }.into(),
+        })
+    }
+
+    /// Fails if the VM's shares keep it on another host than `node`.
+    pub(crate) fn check_shares_on(&self, id: &VmId, node: Option<NodeId>) -> Result<(), DataRejection> {
+        let other = self.target_share_pin(id).filter(|host| Some(*host) != node);
+        other.map_or(Ok(()), |host| {
+            Err(DataRejection::SharesElsewhere { vm: id.clone(), host: stored_name(self, host) })
         })
     }
 
@@ -134,6 +150,8 @@ impl ClusterState {
         else {
             return self.find_abandoned(id, instance).map_err(Rejection::from);
         };
+        self.check_not_renaming(&id.vm)?;
+        self.check_has_own_data(&id.vm)?;
         let placed = self.uses(&id.vm, &id.name);
         let wanted = self.vms.get(&id.vm).filter(|vm| vm.wanted()).and_then(|vm| self.target_spec(vm));
         let wanted =

@@ -118,6 +118,7 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> Vec<DataCommand> {
                 | Rejection::Data(
                     DataRejection::Busy { .. }
                     | DataRejection::Changing { .. }
+                    | DataRejection::Renaming { .. }
                     | DataRejection::NoVolumes { .. }
                     | DataRejection::NotLive { .. },
                 ),

@@ -28,12 +28,22 @@ pub fn choose(
     id: &VmId,
     live: Option<bool>,
 ) -> Result<MoveRequest, NoTarget> {
+    choose_for(state, planner, id, live, OperationRequest::Move)
+}
+
+/// Like [`choose`], for this kind of move.
+pub fn choose_for(
+    state: &ClusterState,
+    planner: &mut Planner,
+    id: &VmId,
+    live: Option<bool>,
+    kind: fn(MoveRequest) -> OperationRequest,
+) -> Result<MoveRequest, NoTarget> {
     let (from, _) = state.move_source(id).map_err(NoTarget::Rejected)?;
     let (mut refusals, mut not_live) = (Vec::new(), None);
     let mut eligible: Vec<(bool, NodeId)> = Vec::new();
     for to in state.hosts().filter(|to| *to != from) {
-        let planned =
-            state.plan_operation(id, &OperationRequest::Move(MoveRequest { to, live, is_drain: false }));
+        let planned = state.plan_operation(id, &kind(MoveRequest { to, live, is_drain: false }));
         match planned {
             Ok(operation) => {
                 eligible

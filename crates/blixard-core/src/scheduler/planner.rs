@@ -130,7 +130,8 @@ impl Planner {
             next = self.pending.range((Bound::Excluded(&key), Bound::Unbounded)).next().cloned();
             let (_, _, id) = key;
             let Some(vm) = state.vms.get(&id).filter(|vm| !state.needs_own_name(&id, vm)) else { continue };
-            let held = state.held_by(&id).map(WaitingOn::operation);
+            let held =
+                state.held_by(&id).map(WaitingOn::operation).or_else(|| state.blocked_reason(&id, now));
             let waiting = if let Some(waiting) = held.or_else(|| backoff(state, vm, now)) {
                 Some(waiting)
             } else if let Some((node, new)) = self.choose(state, gate, &id, vm) {
@@ -142,7 +143,10 @@ impl Planner {
                 let victims = victims.get_or_insert_with(|| preemption_victims(state)).get(&id);
                 let victims = victims.map(Vec::as_slice).unwrap_or_default();
                 let given = reasons == Reasons::Given;
-                let waiting = given.then(|| self.refusals_given(state, &id, victims)).flatten();
+                let mut waiting = given.then(|| self.refusals_given(state, &id, victims)).flatten();
+                if let Some(WaitingOn::Volume { backup_age_ms, .. }) = &mut waiting {
+                    *backup_age_ms = state.backup_age_ms(&id, now);
+                }
                 self.reserve_capacity(state, &id, vm, victims);
                 waiting
             };
@@ -305,6 +309,7 @@ impl Planner {
                 host: stored_name(state, pin.node),
                 volumes,
                 reason,
+                backup_age_ms: None,
             });
         }
         let refusal = |(&node, of): (&NodeId, &Node)| {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use blixard_core::fencing::assignment::data::{OperationOrder, Step};
 use blixard_core::model::command::{DataReport, PhaseResult, PhaseStatus};
-use blixard_core::model::data::{OperationPhase, Progress};
+use blixard_core::model::data::{OperationPhase, Progress, Rename};
 use blixard_core::ports::copies::{Job, ProgressSink, RepositoryAccess};
 use blixard_proto::decode_repository;
 use blixard_proto::hint::hint_of;
@@ -79,7 +79,9 @@ impl Worker {
             Some(Step::Download(_) | Step::Upload(_)) => {
                 job.repository = Some(self.repository(job.order.key.operation).await?);
             }
-            Some(Step::Install { vm, .. }) => self.check_stopped(vm).await?,
+            Some(Step::Install { vm, .. } | Step::Rename(Rename { from: vm, .. })) => {
+                self.check_stopped(vm).await?;
+            }
             // The hypervisor of an aborted move may not have exited yet.
             Some(Step::Reserve) => {
                 while self.check_stopped(&job.vm).await.is_err() {

@@ -1,13 +1,14 @@
 //! `HostDataService`: reads repositories and exported images for a server.
 
+use blixard_core::backups::ListedBackup;
 use blixard_core::model::data::StoredBackup;
-use blixard_core::ports::copies::{Copies, CopyError, ListedBackup};
+use blixard_core::ports::copies::{BackupQuery, Copies, CopyError};
 use blixard_proto::v1::host_data_service_server::{HostDataService, HostDataServiceServer};
 use blixard_proto::v1::{
-    ExportVolumeResponse, HostBackupRequest, HostBackupResponse, HostBackupsRequest,
-    ListVolumeBackupsResponse, ReadExportRequest, VolumeBackup,
+    ExportVolumeResponse, HostBackupQuery, HostBackupQueryResponse, HostBackupRequest, HostBackupResponse,
+    HostBackupsRequest, ListVolumeBackupsResponse, ReadExportRequest, VolumeBackup,
 };
-use blixard_proto::{decode_repository, encode_json, vm_id};
+use blixard_proto::{decode_json, decode_repository, encode_json, vm_id};
 use blixard_types::{OperationId, chain};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -38,13 +39,31 @@ impl HostDataService for Operations {
         request: Request<HostBackupsRequest>,
     ) -> Result<Response<ListVolumeBackupsResponse>, Status> {
         let HostBackupsRequest { repository, vm } = request.into_inner();
-        let listed =
-            self.copies()?.list_backups(decode_repository(repository)?, vm_id(&vm)?).await.map_err(status)?;
-        let backup =
-            |ListedBackup { id, taken, added_bytes }| VolumeBackup { id, taken_at_ms: taken.0, added_bytes };
+        let listed = self
+            .copies()?
+            .query_backups(decode_repository(repository)?, BackupQuery::List([vm_id(&vm)?].into()))
+            .await
+            .map_err(status)?;
+        let backup = |ListedBackup { id, taken, added_bytes, .. }| VolumeBackup {
+            id,
+            taken_at_ms: taken.0,
+            added_bytes,
+        };
         Ok(Response::new(ListVolumeBackupsResponse {
             backups: listed.into_iter().map(backup).collect(),
             ..Default::default()
+        }))
+    }
+
+    async fn query_backups(
+        &self,
+        request: Request<HostBackupQuery>,
+    ) -> Result<Response<HostBackupQueryResponse>, Status> {
+        let HostBackupQuery { repository, query } = request.into_inner();
+        let listed =
+            self.copies()?.query_backups(decode_repository(repository)?, decode_json("query", &query)?).await;
+        Ok(Response::new(HostBackupQueryResponse {
+            backups: encode_json("backups", &listed.map_err(status)?)?,
         }))
     }
 

@@ -1,10 +1,11 @@
 //! The runner between scripted copies and a server that records its reports.
 
+use blixard_core::backups::ListedBackup;
 use blixard_core::fencing::assignment::data::{Step, WorkKey};
 use blixard_core::model::command::{PhaseResult, PhaseStatus};
-use blixard_core::model::data::Images;
+use blixard_core::model::data::{Image, Images};
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::copies::{CopyError, ImageReader, Job, ListedBackup, RepositoryAccess};
+use blixard_core::ports::copies::{BackupQuery, CopyError, ImageReader, Job, RepositoryAccess};
 use blixard_core::time::UnixMillis;
 use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_proto::v1::operation_peer_service_client::OperationPeerServiceClient;
@@ -57,10 +58,14 @@ impl Copies for Recorder {
         Box::pin(async { [vm()].into() })
     }
 
-    fn list_backups(
+    fn inventory(&self) -> BoxFuture<'_, Vec<(VolumeId, Image)>> {
+        Box::pin(async { Vec::new() })
+    }
+
+    fn query_backups(
         &self,
         _: RepositoryAccess,
-        _: VmId,
+        _: BackupQuery,
     ) -> BoxFuture<'_, Result<Vec<ListedBackup>, CopyError>> {
         unreachable!()
     }
@@ -107,14 +112,21 @@ fn vm() -> VmId {
 }
 
 fn snapshot() -> SnapshotKey {
-    SnapshotKey { name: "one".parse().unwrap(), taken: UnixMillis(1) }
+    SnapshotKey { origin: None, name: "one".parse().unwrap(), taken: UnixMillis(1) }
 }
 
 fn orders(phase: OperationPhase, step: Step) -> DataOrders {
     DataOrders {
         operations: [(
             vm(),
-            OperationOrder { key: KEY, phase, volumes: Images::new(), rbd: [].into(), step: Some(step) },
+            OperationOrder {
+                stored_as: [].into(),
+                key: KEY,
+                phase,
+                volumes: Images::new(),
+                rbd: [].into(),
+                step: Some(step),
+            },
         )]
         .into(),
         ..DataOrders::default()

@@ -374,11 +374,7 @@ fn cache_evaluation_to(remember: &CacheEvaluation) -> envelope::RememberEvaluati
         out: vm.out.to_string(),
         system: vm.system.clone(),
         spec_digest: hash_bytes(vm.spec),
-        rollout_json: if vm.rollout.is_default() {
-            String::new()
-        } else {
-            serde_json::json!(vm.rollout).to_string()
-        },
+        rollout_json: rollout::cached_to(vm),
     };
     let key = hash_bytes(remember.key.0);
     envelope::RememberEvaluation {
@@ -393,10 +389,10 @@ fn cache_evaluation_to(remember: &CacheEvaluation) -> envelope::RememberEvaluati
 
 fn cache_evaluation_from(remember: envelope::RememberEvaluation) -> Result<CacheEvaluation, ConvertError> {
     let vm = |vm: envelope::RememberedVm| {
-        let rollout = if vm.rollout_json.is_empty() { "{}" } else { &vm.rollout_json };
+        let (rollout, data) = rollout::cached_from(&vm.rollout_json)?;
         Ok(CachedVm {
-            rollout: serde_json::from_str(rollout)
-                .map_err(|error| ConvertError::of("rollout_json", &error))?,
+            rollout,
+            data,
             attribute: vm.attribute,
             drv: store_path("drv", &vm.drv)?,
             out: store_path("out", &vm.out)?,

@@ -1,5 +1,6 @@
 //! Converts operations, snapshots and backups to their client API form, and encodes their records between nodes.
 
+use blixard_core::deploy::notes;
 use blixard_core::fencing::assignment::data::DataOrders;
 use blixard_core::model::data::{
     BackupStatus, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult, Snapshot,
@@ -79,7 +80,13 @@ pub fn operation_view(state: &ClusterState, operation: &Operation) -> v1::Operat
             .map_or(operation.error.as_deref(), OperationResult::reason)
             .unwrap_or_default()
             .to_owned(),
-        warning: operation.warning.clone().unwrap_or_default(),
+        warning: operation
+            .warning
+            .iter()
+            .cloned()
+            .chain(notes::omissions(state, operation))
+            .collect::<Vec<_>>()
+            .join("; "),
         volumes: operation.volumes.keys().map(ToString::to_string).collect(),
         temporary_vm: operation.clone_vm().map(ToString::to_string).unwrap_or_default(),
         ..v1::Operation::default()
@@ -96,6 +103,7 @@ pub fn operation_view(state: &ClusterState, operation: &Operation) -> v1::Operat
             view.snapshot = name.to_string();
             v1::OperationKind::Snapshot
         }
+        OperationKind::Rename(_) => v1::OperationKind::Rename,
         OperationKind::Export => v1::OperationKind::Export,
         OperationKind::Backup { repository, uploaded, .. } => {
             view.repository = repository.to_string();
@@ -232,6 +240,16 @@ pub(super) fn change_view(change: &DataChange) -> (&'static str, String) {
         DataChange::SnapshotDeleted { name } => ("snapshot-deleted", name.to_string()),
         DataChange::ProtectionSet => ("protection-set", String::new()),
         DataChange::BackupFailed { reason } => ("backup-failed", reason.clone()),
+        DataChange::Renamed { from, to } => ("renamed", format!("the data of {from} now belongs to {to}")),
+        DataChange::Pinned { directories } => {
+            ("pinned", format!("it stays on its host, because it has data in {}", directories.join(", ")))
+        }
+        DataChange::Unpinned => ("unpinned", "it leaves the files of its shares behind".to_owned()),
+        DataChange::Held => ("data-in-doubt", "it waits for a decision; see `blixard vm explain`".to_owned()),
+        DataChange::Chosen => ("data-chosen", String::new()),
+        DataChange::Found { volume } => ("volume-found", volume.to_string()),
+        DataChange::Imported { volume } => ("volume-imported", volume.to_string()),
+        DataChange::Warning { text } => ("data-warning", text.clone()),
         DataChange::TrialEnded => ("trial-ended", String::new()),
     }
 }

@@ -115,6 +115,7 @@ mod tests {
         let (before, after) = (Some(GenerationNumber(1)), GenerationNumber(2));
         let step = |phase| Step { before, after, phase, reverts: false, deleted: false, cause: None };
         Deployment {
+            notes: Vec::new(),
             kept: Vec::new(),
             kind: DeploymentKind::Deploy,
             source: "git+https://example.org/infra".parse().unwrap(),

@@ -3,7 +3,7 @@
 use blixard_core::deploy::history::{self, GenerationOutcome};
 use blixard_core::deploy::progress::runs_on;
 use blixard_core::host::failure::describe_failure;
-use blixard_core::model::pending::WaitingOn;
+use blixard_core::model::pending::{WaitingOn, restore_hint};
 use blixard_core::model::{
     ClosurePresence, ClusterState, Deletion, DeploymentKind, Desired, Diagnosis, Generation, HealthStatus,
     Phase, Run, Unplaced, Vm,
@@ -220,7 +220,11 @@ fn replacement_status(vm: &Vm) -> (VmStatus, String) {
 }
 
 /// Returns the status of a new VM that its deployment has not started.
-fn held_status(state: &ClusterState, id: &VmId) -> (VmStatus, String) {
+fn held_status(state: &ClusterState, id: &VmId, now: Option<UnixMillis>) -> (VmStatus, String) {
+    let is_waiting = state.open_step(id).is_some_and(|step| !step.is_finished() && !step.reverts);
+    if let Some(reason) = state.blocked_reason(id, now.unwrap_or_default()).filter(|_| !is_waiting) {
+        return (VmStatus::Stopped, reason.to_string());
+    }
     match state.latest_step(id) {
         Some((_, record, _)) if record.kind == DeploymentKind::Scale => (
             VmStatus::Stopped,
@@ -265,13 +269,23 @@ pub fn vm_status(
         let role = if vm.wanted() { "next" } else { "earlier" };
         reason = format!("the {role} instance of {}", state.owner_of(id));
     }
+    let backup_age_ms = now.and_then(|now| state.backup_age_ms(id, now));
+    if status == VmStatus::Failed {
+        // A host that misses an image knows nothing of the VM's backups.
+        reason = reason.replacen("run `blixard backup restore`", &restore_hint(id, backup_age_ms), 1);
+    }
     let Some(host) = state.may_run_on_lost_host(vm).map(|host| state.name_of(host)) else {
         return (status, reason);
     };
     // The host's last report is out of date, and the VM must not be shown as healthy.
     let is_ending = matches!(status, VmStatus::Deleting | VmStatus::Stopping);
+    let restore = state
+        .volumes_of(id)
+        .next()
+        .map(|_| format!("; if its disk is lost, then {}", restore_hint(id, backup_age_ms)))
+        .unwrap_or_default();
     let reason = format!(
-        "{host} is lost and may still be running it; if {host} is powered off, run `blixard node lost {host} --confirm`"
+        "{host} is lost and may still be running it; if {host} is powered off, run `blixard node lost {host} --confirm`{restore}"
     );
     (if is_ending { status } else { VmStatus::Unhealthy }, reason)
 }
@@ -321,14 +335,16 @@ fn reported_status(
         Run::Unplaced { .. } if !wanted => {
             (VmStatus::Stopped, vm.kill_reason().unwrap_or_default().to_owned())
         }
-        Run::Unplaced { .. } if vm.rollout.held => held_status(state, id),
+        Run::Unplaced { .. } if vm.rollout.held => held_status(state, id, now),
         Run::Unplaced { .. } if vm.is_done() => (VmStatus::Succeeded, nothing),
         Run::Unplaced { .. } if vm.task.idle => {
             let is_scheduled = vm.task.scheduled_until.is_some();
             let reason = if is_scheduled { "waiting for its schedule" } else { "its run was cancelled" };
             (VmStatus::Stopped, reason.to_owned())
         }
-        Run::Unplaced { why: Unplaced::Failed { .. } } if vm.kill_reason().is_none() => {
+        Run::Unplaced { why: Unplaced::Failed { .. } }
+            if vm.kill_reason().is_none() && !matches!(waiting, Some(WaitingOn::Blocked { .. })) =>
+        {
             (VmStatus::Failed, describe_failure(state, vm, waiting, now))
         }
         Run::Unplaced { .. } => (VmStatus::Pending, waiting.map(ToString::to_string).unwrap_or_default()),

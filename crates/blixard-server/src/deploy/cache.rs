@@ -69,7 +69,9 @@ async fn rooted_runners(server: &Server, builder: &Builder) -> BTreeSet<StorePat
 
 fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {
     let vm = |vm: &CachedVm| {
-        let spec = vm.rollout.to_json_with_spec(state.specs.get(&vm.spec)?).ok()?;
+        let stored = state.specs.get(&vm.spec)?;
+        let mut spec = vm.rollout.to_json_with_spec(stored).ok()?;
+        vm.data.write(&mut spec, stored);
         let CachedVm { attribute, drv, out, system, .. } = vm.clone();
         // The cache does not store `output`, so use a fixed value. It appears only in validation errors, and a cache
         // entry with errors is treated as a miss.
@@ -94,6 +96,7 @@ pub(super) fn entry(key: EvaluationKey, found: &Validated) -> Option<CacheEvalua
             system,
             spec: vm.spec.digest().ok()?,
             rollout: vm.rollout.clone(),
+            data: vm.data.clone(),
         })
     };
     let vms = found.vms.iter().map(vm).collect::<Option<_>>()?;

@@ -24,12 +24,15 @@ impl Resolved {
         self.observer.affects(&vms);
     }
 
-    /// Checks the requester's role in each tenant, and then each tenant's `allow` and quota.
-    pub(super) async fn check_policy(&self, flake: &Flake, vms: &[ValidatedVm]) -> Result<(), DeployError> {
-        check_roles(&self.order.grants, vms)?;
+    /// Checks each tenant's `allow` and quota.
+    pub(super) async fn check_limits(&self, flake: &Flake, vms: &[ValidatedVm]) -> Result<(), DeployError> {
         let specs = specs(vms);
-        self.check_current(|state| Ok(state.check_limits_after_scaling(&specs, &flake.rollout.settings)?))
-            .await
+        self.check_current(|state| {
+            Ok(state
+                .before_checks(&specs, &flake.rollout, flake.identity())?
+                .check_limits_after_scaling(&specs, &flake.rollout.settings)?)
+        })
+        .await
     }
 
     pub(super) async fn check_vms(&self, flake: &Flake, vms: &[ValidatedVm]) -> Result<(), DeployError> {
@@ -46,8 +49,13 @@ impl Resolved {
                 .map_err(|error| DeployError::Schedule(vm.clone(), error))?;
         }
         self.check_current(|state| Ok(state.check_repositories(&flake.rollout)?)).await?;
-        self.check_current(|state| state.check_routes(&flake.vms, &flake.rollout)).await?;
         let specs = specs(vms);
+        self.check_current(|state| {
+            state
+                .before_checks(&specs, &flake.rollout, flake.identity())?
+                .check_routes(&flake.vms, &flake.rollout)
+        })
+        .await?;
         self.check_current(|state| state.check_order(&specs, &flake.rollout.settings)).await?;
         if vms.iter().any(|vm| vm.spec.has_secret_keys()) {
             // The secret may just have been set through another server.

@@ -71,13 +71,24 @@ impl Resolved {
             let (&number, record) =
                 state.rollouts.deployments.iter().rev().find(|(_, record)| record.revision == revision)?;
             let surplus = |vm: &VmId| {
-                let is_deferred = state.vms.get(vm).is_some_and(Vm::is_retiring);
+                let is_deferred = state.is_outgoing(vm) || state.vms.get(vm).is_some_and(Vm::is_retiring);
                 Unlisted { vm: vm.clone(), fate: Fate::Surplus { is_deferred } }
             };
-            Some((number, record.removed.iter().map(surplus).collect::<Vec<_>>()))
+            Some((
+                number,
+                record
+                    .removed
+                    .iter()
+                    .filter(|vm| !prune::is_renamed(state, &flake, vm))
+                    .map(surplus)
+                    .collect::<Vec<_>>(),
+            ))
         });
         let (number, mut unlisted) = record.unwrap_or_default();
-        unlisted.extend(self.prune(&flake, base_revision).await);
+        let listed = prune::removed(&unlisted);
+        unlisted.extend(
+            self.prune(&flake, base_revision).await.into_iter().filter(|entry| !listed.contains(&entry.vm)),
+        );
         Ok(Committed { deployment, number, vms, unlisted })
     }
 }

@@ -57,6 +57,8 @@ pub(crate) enum DeployError {
     Closure(#[from] ClosureError),
     #[error("plan {0} is stale: the flake, the arguments or one of its VMs has changed")]
     StalePlan(String),
+    #[error("VM {0} cannot be rehearsed, because the deployment renames its data")]
+    RehearsesRename(VmId),
     #[error(transparent)]
     Propose(#[from] ProposeFailure),
     #[error("the request ID was already used by another call")]

@@ -71,11 +71,12 @@ impl Resolved {
             protection: replicas::protection(&vms),
             routes: replicas::routes(&vms),
             gitops: self.order.gitops.clone(),
+            data: Box::default(),
         };
         // This comes before the expansion, which a small flake could otherwise use to allocate millions of VMs.
         size::check_count(replicas::count(&vms))?;
         let mut vms = replicas::expand(vms);
-        let flake = Flake {
+        let mut flake = Flake {
             location: self.order.location.clone(),
             named: name.map(|name| NamedFlake { name, commit: commit_of(source) }),
             rollout,
@@ -86,14 +87,24 @@ impl Resolved {
             self.announce_affected(&flake);
         }
         // This comes before the other checks, whose errors describe the tenant's VMs and secrets.
-        self.check_policy(&flake, &vms).await?;
+        super::checks::check_roles(&self.order.grants, &vms)?;
+        let drops_settings = self.plan_outgoing(&mut flake, &vms)?;
+        self.check_limits(&flake, &vms).await?;
         // A cache entry refers to the deployed specs, so there is none if they differ from the evaluated ones.
         let is_adjusted = self
             .server
             .state
             .read(|state| omit_live_migration(state, &mut vms) | keep_former_default(state, &mut vms));
         self.check_vms(&flake, &vms).await?;
-        Ok(Evaluated { flake, vms, missing, cache_entry: cache_entry.filter(|_| !is_adjusted) })
+        for note in self.describe_data(&mut flake, &vms).await?.iter().filter(|_| is_first_attempt) {
+            self.observer.progress(Progress::Message(note.to_string())).await;
+        }
+        Ok(Evaluated {
+            flake,
+            vms,
+            missing,
+            cache_entry: cache_entry.filter(|_| !is_adjusted && !drops_settings),
+        })
     }
 
     async fn run_evaluator(

@@ -1,4 +1,5 @@
-//! Finds VMs that were removed from the flake, and deletes them if pruning was requested.
+//! Finds VMs that were removed from the flake, and says what becomes of them. From state machine version 11, the
+//! leader deletes them when their deployment has succeeded.
 //!
 //! Deploying only part of a flake prunes nothing. A VM that may have been deployed by the name of a NixOS configuration
 //! is never pruned.
@@ -22,7 +23,7 @@ pub(crate) struct Unlisted {
 
 /// What a deployment does with a VM that its flake no longer lists.
 pub(crate) enum Fate {
-    /// A change of `replicas` deletes it, with or without pruning. If deferred, only once the deployment has succeeded.
+    /// The deployment itself deletes it. If deferred, only once it has succeeded.
     Surplus {
         is_deferred: bool,
     },
@@ -43,6 +44,12 @@ pub(crate) fn removed(unlisted: &[Unlisted]) -> BTreeSet<VmId> {
     removed.map(|entry| entry.vm.clone()).collect()
 }
 
+/// Whether this deployment, or one in progress, renames the VM. The deployment's notes say so.
+pub(super) fn is_renamed(state: &ClusterState, flake: &Flake, vm: &VmId) -> bool {
+    flake.rollout.data.renames.values().any(|old| old == vm)
+        || state.is_outgoing(vm) && state.rollouts.handovers.get(vm).is_some_and(|own| own.heir.is_some())
+}
+
 impl Resolved {
     /// What a commit in this state would do with the VMs that the flake no longer lists.
     pub(crate) fn preview_unlisted(&self, state: &ClusterState, flake: &Flake) -> Vec<Unlisted> {
@@ -58,6 +65,13 @@ impl Resolved {
     /// kept, because the evaluated commit may predate it.
     pub(super) async fn prune(&self, flake: &Flake, base_revision: Revision) -> Vec<Unlisted> {
         let mut unlisted = self.server.state.read(|state| self.absent(state, flake));
+        for entry in unlisted.iter_mut().filter(|entry| matches!(entry.fate, Fate::Surplus { .. })) {
+            if !self.server.state.read(|state| state.is_outgoing(&entry.vm)) {
+                entry.fate = Fate::NotDeleted(
+                    "it was deployed meanwhile, or a VM of the flake is not healthy".to_owned(),
+                );
+            }
+        }
         for entry in unlisted.iter_mut().filter(|entry| matches!(entry.fate, Fate::Pruned)) {
             if let Err(reason) = self.delete(flake, entry.vm.clone(), base_revision).await {
                 entry.fate = Fate::NotDeleted(reason);
@@ -105,6 +119,10 @@ impl Resolved {
             flake.configurations.as_deref(),
         );
         let decide = |(vm, absence)| match (absence == Absence::Gone, self.order.prune) {
+            _ if is_renamed(state, flake, &vm) => None,
+            (true, true) if state.has(Feature::Handovers) => {
+                Some(Unlisted { vm, fate: Fate::Surplus { is_deferred: true } })
+            }
             (true, true) => Some(Unlisted { vm, fate: Fate::Pruned }),
             (false, false) => None,
             _ => Some(Unlisted { vm, fate: Fate::Left(absence) }),

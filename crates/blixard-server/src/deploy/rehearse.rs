@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::model::command::{Command, Deploy, DeployRollout, Outcome, VmDefinition};
+use blixard_core::model::command::{Command, Deploy, DeployData, DeployRollout, Outcome, VmDefinition};
 use blixard_core::model::signature::{BuilderSignature, statement};
 use blixard_core::model::{ClusterState, Feature};
 use blixard_core::rules::groups::units_of;
-use blixard_types::DeploymentId;
+use blixard_types::{DeploymentId, VmId};
 
 use super::{Built, DeployError, Resolved};
 
@@ -15,6 +15,13 @@ fn is_changed(state: &ClusterState, new: &VmDefinition) -> bool {
         state.target_spec(vm) != Some(&new.spec)
             || vm.target_generation().is_none_or(|old| old.closure != new.closure)
     })
+}
+
+/// A rehearsal finds volumes by their current names, so it would boot such a VM on empty ones.
+fn renames_data(state: &ClusterState, data: &DeployData, id: &VmId, unit: &VmId) -> bool {
+    let mut old_names = data.settings.get(unit).into_iter().flat_map(|own| own.renamed_volumes.values());
+    data.renames.get(id).is_some_and(|old| state.volumes.contains_key(old))
+        || old_names.any(|old| state.volumes_of(id).any(|(name, _)| name == old))
 }
 
 impl Resolved {
@@ -31,7 +38,14 @@ impl Resolved {
             let mut seen = BTreeSet::new();
             let changed =
                 built.vms.iter().filter(|new| is_changed(state, new) && seen.insert(units.get(&new.vm)));
-            changed.map(|new| Ok(state.check_rehearsal(new).map(|()| new)?)).collect()
+            let check = |new: &'a VmDefinition| {
+                let unit = units.get(&new.vm).copied().unwrap_or(&new.vm);
+                if renames_data(state, &built.flake.rollout.data, &new.vm, unit) {
+                    return Err(DeployError::RehearsesRename(new.vm.clone()));
+                }
+                Ok(state.check_rehearsal(new).map(|()| new)?)
+            };
+            changed.map(check).collect()
         })
     }
 

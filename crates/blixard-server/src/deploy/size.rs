@@ -80,6 +80,7 @@ mod tests {
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_fakes::nix::{FakeFlake, FakeNix};
     use blixard_proto::{decode_outcome, encode_envelope};
+    use blixard_types::spec::DataSettings;
     use blixard_types::spec::Rollout;
     use blixard_types::{ClusterId, LogPosition, RequestId, Spec, StorePath};
 
@@ -117,6 +118,7 @@ mod tests {
     fn admitted(count: usize) -> Vec<ValidatedVm> {
         let name = "n".repeat(40);
         let vm = |number: usize| ValidatedVm {
+            data: DataSettings::default(),
             vm: format!("{name}/{name}-{number}").parse().unwrap(),
             drv: store_path(&format!("microvm-{name}-{number}.drv")),
             out: store_path(&format!("microvm-{name}-{number}")),
@@ -173,6 +175,7 @@ mod tests {
             "resources": { "memoryMib": 512 << (number % 3), "overheadMib": 1280, "vcpus": 1 + number % 2 },
         });
         ValidatedVm {
+            data: DataSettings::default(),
             vm: name.parse().unwrap(),
             drv: path(format!("{name}.drv")),
             out: path(name.clone()),

@@ -11,7 +11,7 @@ use blixard_core::ports::nix::{EvaluatedVm, FlakeEvaluator as _, NixStore as _};
 use blixard_core::ports::signer::Signer;
 use blixard_fakes::git::{FakeGit, FakeLogs};
 use blixard_fakes::nix::{FakeFlake, FakeNix, FakeVm, fake_store_path};
-use blixard_types::spec::Rollout;
+use blixard_types::spec::{DataSettings, Rollout};
 use blixard_types::{ClusterId, Spec};
 use ed25519_dalek::{Signer as _, SigningKey};
 use futures_util::FutureExt as _;
@@ -19,6 +19,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 
 use super::*;
+use crate::ConsoleAccess;
 use crate::leader::leases::tests::bench::Bench;
 
 const DEPLOYMENT: DeploymentId = DeploymentId([1; 16]);
@@ -115,7 +116,8 @@ impl Scene {
     }
 
     async fn resolve(&self, order: Order) -> Resolved {
-        resolve(&self.server, &BuildsInFlight::default(), order, self.steps.clone()).await.unwrap()
+        let hosts: Arc<dyn ConsoleAccess> = Arc::new(crate::gate::tests::NoHosts);
+        resolve(&self.server, &BuildsInFlight::default(), &hosts, order, self.steps.clone()).await.unwrap()
     }
 
     async fn deploy(&self, order: Order) -> Result<Vec<DeployedVm>, DeployError> {
@@ -144,7 +146,15 @@ fn deployer_of_shop() -> Grants {
 
 fn validated(name: &str, vm: &EvaluatedVm, spec: Spec) -> ValidatedVm {
     let EvaluatedVm { drv, out, system, .. } = vm.clone();
-    ValidatedVm { vm: name.parse().unwrap(), drv, out, system, spec, rollout: Rollout::default() }
+    ValidatedVm {
+        data: DataSettings::default(),
+        vm: name.parse().unwrap(),
+        drv,
+        out,
+        system,
+        spec,
+        rollout: Rollout::default(),
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -66,7 +66,13 @@ fn object(record: &Record, path: &str, message: &[u8]) -> Option<String> {
             Some(format!("repository {name}"))
         }
         "VmService/Restart" => vm(&v1::RestartVmRequest::decode(message).ok()?.vm),
-        "OperationService/Move" => vm(&v1::MoveVmRequest::decode(message).ok()?.vm),
+        "VolumeService/Choose" => vm(&v1::ChooseDataRequest::decode(message).ok()?.vm),
+        "VolumeBackupService/Unpin" | "VolumeBackupService/Delete" => {
+            vm(&v1::ChangeBackupRequest::decode(message).ok()?.source?.vm)
+        }
+        "OperationService/Move" | "OperationService/MoveWithoutShares" => {
+            vm(&v1::MoveVmRequest::decode(message).ok()?.vm)
+        }
         "OperationService/MoveVolumes" => node(&v1::MoveVolumesRequest::decode(message).ok()?.node),
         "VmService/Delete" => vm(&v1::DeleteVmRequest::decode(message).ok()?.vm),
         "VmService/Logs" => vm(&v1::LogsRequest::decode(message).ok()?.vm),

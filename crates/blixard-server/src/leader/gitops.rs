@@ -1,6 +1,7 @@
 //! The leader has a builder poll each repository: at its interval, on request, and after an interrupted build.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::model::gitops::{AttemptStage, Obstacle, Tracker};
@@ -16,7 +17,7 @@ use tonic::{Code, Status};
 use crate::deploy::failure::summary;
 use crate::roots::BuildsInFlight;
 use crate::service::LastBuilder;
-use crate::{Server, gitops, status};
+use crate::{ConsoleAccess, Server, gitops, status};
 
 /// The delay after a poll that has no result, because its builder or the quorum was lost.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -45,11 +46,12 @@ fn due(tracker: &Tracker, last: Option<Polled>, now: Instant) -> Option<Instant>
 }
 
 /// Runs until the server stops.
-pub async fn run(server: Server, builds: BuildsInFlight) {
-    super::while_leading(&server, |state| !state.gitops.is_empty(), || follow_all(&server, &builds)).await;
+pub async fn run(server: Server, builds: BuildsInFlight, hosts: Arc<dyn ConsoleAccess>) {
+    super::while_leading(&server, |state| !state.gitops.is_empty(), || follow_all(&server, &builds, &hosts))
+        .await;
 }
 
-async fn follow_all(server: &Server, builds: &BuildsInFlight) {
+async fn follow_all(server: &Server, builds: &BuildsInFlight, hosts: &Arc<dyn ConsoleAccess>) {
     let (mut changes, builders) = (server.state.changes(), LastBuilder::default());
     let (mut followed, mut followers) = (BTreeSet::new(), FuturesUnordered::new());
     loop {
@@ -59,7 +61,7 @@ async fn follow_all(server: &Server, builds: &BuildsInFlight) {
             .read(|state| state.gitops.keys().filter(|name| !followed.contains(*name)).cloned().collect());
         for name in new {
             followed.insert(name.clone());
-            followers.push(follow(server, builds, &builders, name));
+            followers.push(follow(server, builds, hosts, &builders, name));
         }
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
@@ -72,6 +74,7 @@ async fn follow_all(server: &Server, builds: &BuildsInFlight) {
 async fn follow(
     server: &Server,
     builds: &BuildsInFlight,
+    hosts: &Arc<dyn ConsoleAccess>,
     builders: &LastBuilder,
     name: GitopsName,
 ) -> GitopsName {
@@ -86,7 +89,7 @@ async fn follow(
         let is_running = match read {
             None => false,
             Some((Some(at), request)) if at <= now => {
-                let polled = poll(server, builds, builders, &name).await;
+                let polled = poll(server, builds, hosts, builders, &name).await;
                 let round = server.state.read(|state| Some(state.gitops.get(&name)?.round));
                 last = round.filter(|_| polled.is_ok()).map(|round| Polled {
                     at: Instant::now(),
@@ -112,11 +115,12 @@ async fn follow(
 async fn poll(
     server: &Server,
     builds: &BuildsInFlight,
+    hosts: &Arc<dyn ConsoleAccess>,
     builders: &LastBuilder,
     name: &GitopsName,
 ) -> Result<(), Status> {
     if server.builder.is_some() {
-        return Box::pin(gitops::poll(server, builds, name)).await;
+        return Box::pin(gitops::poll(server, builds, hosts, name)).await;
     }
     match builders.find(server).await {
         Ok((_, channel)) => GitopsPeerServiceClient::new(channel)

@@ -1,4 +1,5 @@
-//! The leader begins the scheduled backups of VMs, and ends the rehearsals whose temporary VM cannot be placed.
+//! The leader begins the scheduled backups of VMs, ends the rehearsals whose temporary VM cannot be placed, and stops
+//! outgoing VMs whose capacity is needed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,7 +32,12 @@ pub(super) struct OperationScan {
 impl OperationScan {
     /// Returns the delay until the next call, if one is needed.
     pub(super) async fn scan(&mut self, server: &Server, planner: &mut Planner) -> Option<Duration> {
-        if server.state.read(|state| state.data.protected.is_empty() && state.data.operations.is_empty()) {
+        let has_outgoing = server
+            .state
+            .read(|state| !state.rollouts.pruned.is_empty() || !state.rollouts.handovers.is_empty());
+        if !has_outgoing
+            && server.state.read(|state| state.data.protected.is_empty() && state.data.operations.is_empty())
+        {
             return None;
         }
         if self.scanned.is_some_and(|at| at.elapsed() < INTERVAL_MIN) {
@@ -39,6 +45,14 @@ impl OperationScan {
         }
         self.scanned = Some(Instant::now());
         let now = server.clock.wall();
+        if let Some(command) = server.state.read(|state| blixard_core::scheduler::room::plan(state, now)) {
+            super::propose(
+                server,
+                Command::Rollout(command),
+                "stopping VMs that are to be pruned, to make room",
+            )
+            .await;
+        }
         let commands = server
             .state
             .read(|state| [backups::plan(state, now), self.overdue(state, planner, now)].concat());

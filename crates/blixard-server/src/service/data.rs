@@ -4,6 +4,7 @@ mod backup;
 mod export;
 mod moves;
 pub(super) mod peer;
+mod repository;
 mod snapshot;
 
 use std::sync::Arc;
@@ -200,7 +201,15 @@ impl OperationService for DataApi {
         request: Request<v1::MoveVmRequest>,
     ) -> Result<Response<v1::MoveVmResponse>, Status> {
         let (request, caller) = self.server.called(request)?;
-        self.server.move_vm(&caller, request).await.map(Response::new)
+        self.server.move_vm(&caller, request, OperationRequest::Move).await.map(Response::new)
+    }
+
+    async fn move_without_shares(
+        &self,
+        request: Request<v1::MoveVmRequest>,
+    ) -> Result<Response<v1::MoveVmResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        self.server.move_without_shares(&caller, request).await.map(Response::new)
     }
 
     async fn move_volumes(

@@ -184,7 +184,8 @@ async fn run(
         call.caller.only_reads();
     }
     let failed = |error| status::deploy(&error, &call.caller);
-    let resolved = resolve(&call.server, &builds, order, Arc::<Call>::clone(&call)).await.map_err(failed)?;
+    let resolved =
+        resolve(&call.server, &builds, &hosts, order, Arc::<Call>::clone(&call)).await.map_err(failed)?;
     let deployed = match effect {
         Effect::DryRun => return call.dry_run(&resolved).await,
         Effect::Plan => return call.plan(&resolved).await,

@@ -17,8 +17,9 @@ use blixard_proto::hint::with_hint;
 use blixard_proto::v1::deploy_event::{Event, Message};
 use blixard_proto::v1::deployment_service_server::DeploymentService;
 use blixard_proto::v1::{
-    ControlDeploymentRequest, DeployEvent, DeploymentRecord, GetDeploymentRequest, ListDeploymentsRequest,
-    ListDeploymentsResponse, RollbackPreview, RollbackRequest, RollbackVmRequest, ScaleRequest,
+    ControlDeploymentRequest, DeployEvent, DeploymentNotes, DeploymentRecord, GetDeploymentRequest,
+    ListDeploymentsRequest, ListDeploymentsResponse, RollbackPreview, RollbackRequest, RollbackVmRequest,
+    ScaleRequest,
 };
 use blixard_proto::{deployment_view, vm_id};
 use blixard_types::{DeploymentId, GenerationNumber, RequestId, VmId};
@@ -67,6 +68,28 @@ impl DeploymentService for DeploymentApi {
         let number =
             if number == 0 { self.server.state.read(|state| newest(state, &caller))? } else { number };
         self.respond(number, &caller)
+    }
+
+    async fn notes(
+        &self,
+        request: Request<GetDeploymentRequest>,
+    ) -> Result<Response<DeploymentNotes>, Status> {
+        let caller = self.server.caller(&request)?;
+        let number = self.get(request).await?.get_ref().number;
+        let lines = self.server.state.read(|state| {
+            let record = state.rollouts.deployments.get(&number)?;
+            let kept = record
+                .kept
+                .iter()
+                .map(|vm| (vm, format!("{vm}: kept, because the deployment did not succeed")));
+            let all = record.notes.iter().map(|note| (&note.vm, note.to_string())).chain(kept);
+            Some(
+                all.filter(|(vm, _)| caller.sees(vm.tenant()))
+                    .map(|(_, line)| caller.redact(state, &line))
+                    .collect(),
+            )
+        });
+        Ok(Response::new(DeploymentNotes { lines: lines.unwrap_or_default() }))
     }
 
     async fn promote(
@@ -346,6 +369,7 @@ mod tests {
     /// Deployments 2 and 3 are in progress, and 4 has ended. 1 is no longer recorded.
     fn state() -> ClusterState {
         let record = |vms: &[&str], is_open: bool| Deployment {
+            notes: Vec::new(),
             kind: DeploymentKind::Deploy,
             source: "git+https://example.org/infra".parse().unwrap(),
             named: None,

@@ -1,5 +1,7 @@
 //! `GitopsService` and `GitopsPeerService`. A request only changes the state; the leader then starts the poll.
 
+use std::sync::Arc;
+
 use blixard_core::frozen::rollout;
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::TenantRole;
@@ -19,12 +21,13 @@ use tonic::{Request, Response, Status};
 
 use super::deployment;
 use crate::roots::BuildsInFlight;
-use crate::{Caller, Server, gitops, status};
+use crate::{Caller, ConsoleAccess, Server, gitops, status};
 
 #[derive(Clone)]
 pub struct GitopsApi {
     pub(super) server: Server,
     pub(super) builds: BuildsInFlight,
+    pub(super) hosts: Arc<dyn ConsoleAccess>,
 }
 
 fn parse(name: &str) -> Result<GitopsName, Status> {
@@ -160,7 +163,8 @@ impl GitopsPeerService for GitopsApi {
         if !self.server.is_server(self.server.calling_member(request.extensions())?) {
             return Err(Status::permission_denied("only servers may call this service"));
         }
-        Box::pin(gitops::poll(&self.server, &self.builds, &parse(&request.get_ref().name)?)).await?;
+        Box::pin(gitops::poll(&self.server, &self.builds, &self.hosts, &parse(&request.get_ref().name)?))
+            .await?;
         Ok(Response::new(PollGitopsResponse {}))
     }
 }

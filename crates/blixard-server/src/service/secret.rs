@@ -142,7 +142,9 @@ impl SecretService for SecretApi {
     async fn host_key(&self, request: Request<HostKeyRequest>) -> Result<Response<HostKeyResponse>, Status> {
         let vm = vm_id(&request.get_ref().vm)?;
         self.server.caller(&request)?.require_on(&vm, TenantRole::Viewer)?;
-        let key = self.server.key_for(KeyPurpose::HostKeys).await?.host_key(&vm).map_err(internal)?;
+        let key = self.server.key_for(KeyPurpose::HostKeys).await?;
+        let key =
+            key.host_key(&self.server.state.read(|state| state.key_name(&vm).clone())).map_err(internal)?;
         let delivered = self.server.state.read(|state| {
             state.vms.get(&vm).and_then(|vm| state.target_spec(vm)).is_some_and(|spec| spec.host_key)
         });

@@ -1,20 +1,25 @@
-//! `VolumeService`: list, delete, forget, export.
+//! `VolumeService`: list, delete, forget, choose, export.
 
 use std::collections::BTreeSet;
 
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::TenantRole;
-use blixard_core::model::command::{Command, VolumeCommand};
+use blixard_core::model::command::{Command, DataChoice, DataCommand, VolumeCommand};
+use blixard_core::model::pending::restore_hint;
 use blixard_core::model::rejection::Rejection;
+use blixard_proto::v1::choose_data_request::Choice;
+use blixard_proto::v1::data_identities::{Entry, entry};
 use blixard_proto::v1::volume_service_server::VolumeService;
 use blixard_proto::v1::{
-    DeleteVolumeRequest, DeleteVolumeResponse, ExportVolumeRequest, ExportVolumeResponse,
-    ForgetVolumesRequest, ForgetVolumesResponse, ForgottenVolume, ListVolumesRequest, ListVolumesResponse,
+    ChooseDataRequest, ChooseDataResponse, DataIdentities, DeleteVolumeRequest, DeleteVolumeResponse,
+    ExportVolumeRequest, ExportVolumeResponse, ForgetVolumesRequest, ForgetVolumesResponse, ForgottenVolume,
+    ListVolumesRequest, ListVolumesResponse,
 };
 use blixard_proto::{vm_id, volume_id, volume_view};
 use blixard_types::{Epoch, NodeId, TenantName, VmId, VolumeId, VolumeName};
 use tonic::{Request, Response, Status};
 
+use super::cluster::change::find as find_node;
 use super::data::DataApi;
 use super::{ResponseStream, parse_optional};
 use crate::{Server, status};
@@ -33,6 +38,21 @@ fn forgotten(state: &ClusterState, vm: &VmId, name: VolumeName, node: NodeId) ->
     let (size_mib, instance) =
         record.map(|(_, record)| (record.size_mib, record.instance.0)).unwrap_or_default();
     ForgottenVolume { volume: VolumeId { vm: vm.clone(), name }.to_string(), node, size_mib, life: instance }
+}
+
+fn identities<'a>(state: &'a ClusterState, vm: &'a VmId) -> impl Iterator<Item = Entry> + 'a {
+    let of_volumes = state
+        .images_of(vm)
+        .filter_map(|(name, own)| Some((name, entry::Image::Instance(own.instance.0), own.identity?)));
+    let of_snapshots = state.data.snapshots_of(vm).flat_map(|(snapshot, own)| {
+        own.identities.iter().map(|(name, data)| (name, entry::Image::Snapshot(snapshot.to_string()), *data))
+    });
+    of_volumes.chain(of_snapshots).map(|(name, image, data)| Entry {
+        vm: vm.to_string(),
+        volume: name.to_string(),
+        image: Some(image),
+        data: data.to_string(),
+    })
 }
 
 #[tonic::async_trait]
@@ -92,6 +112,46 @@ impl VolumeService for VolumeApi {
         Ok(Response::new(DeleteVolumeResponse { volume: Some(volume), gone }))
     }
 
+    async fn list_identities(
+        &self,
+        request: Request<ListVolumesRequest>,
+    ) -> Result<Response<DataIdentities>, Status> {
+        let (ListVolumesRequest { tenant, stale }, caller) = self.server.called(request)?;
+        let tenant = parse_optional::<TenantName>(&tenant)?;
+        self.server.linearize_unless(stale).await?;
+        Ok(Response::new(self.server.state.read(|state| {
+            let is_listed = |vm: &&VmId| {
+                caller.sees(vm.tenant()) && tenant.as_ref().is_none_or(|only| only == vm.tenant())
+            };
+            let vms: BTreeSet<&VmId> = state.disk_owners().filter(is_listed).collect();
+            DataIdentities {
+                cluster: state.identity.map(|own| own.cluster.to_string()).unwrap_or_default(),
+                entries: vms.into_iter().flat_map(|vm| identities(state, vm)).collect(),
+            }
+        })))
+    }
+
+    async fn choose(
+        &self,
+        request: Request<ChooseDataRequest>,
+    ) -> Result<Response<ChooseDataResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        let (server, vm) = (&self.server, vm_id(&request.vm)?);
+        caller.require_on(&vm, TenantRole::Deployer)?;
+        let (choice, detail) = match &request.choice {
+            Some(Choice::Empty(true)) => (DataChoice::Empty, "empty"),
+            Some(Choice::Current(true)) => (DataChoice::Current, "current"),
+            Some(Choice::Node(name)) => {
+                (DataChoice::Node(server.state.read(|state| find_node(state, name))?), name.as_str())
+            }
+            _ => return Err(Status::invalid_argument("a choice is required")),
+        };
+        caller.describe("volume choose", detail);
+        let command = Command::Data(DataCommand::Choose { vm, choice });
+        server.ask_for(server.request_id(&request.request_id)?, caller.principal(), command).await?;
+        Ok(Response::new(ChooseDataResponse {}))
+    }
+
     type ExportStream = ResponseStream<ExportVolumeResponse>;
 
     async fn export(
@@ -124,11 +184,17 @@ impl VolumeService for VolumeApi {
             let host = state.name_of(state.placement_ended_by_forget(&vm)?.0);
             Some(format!("{vm} may still be running on {host}, and would then run twice; make sure that {host} is powered off"))
         });
+        let age_ms = self.server.state.read(|state| state.backup_age_ms(&vm, self.server.clock.wall()));
+        let restore = age_ms
+            .map(|_| format!("{vm} will start empty; to get its data back, {}", restore_hint(&vm, age_ms)));
         if !request.dry_run {
             let request_id = self.server.request_id(&request.request_id)?;
             let command = VolumeCommand::Forget { vm, volume: name };
             self.server.ask_for(request_id, caller.principal(), Command::Volume(command)).await?;
         }
-        Ok(Response::new(ForgetVolumesResponse { volumes, warnings: warnings.into_iter().collect() }))
+        Ok(Response::new(ForgetVolumesResponse {
+            volumes,
+            warnings: restore.into_iter().chain(warnings).collect(),
+        }))
     }
 }

@@ -1,6 +1,6 @@
 //! Statuses and hints for rejected commands about operations, snapshots and backups.
 
-use blixard_core::model::rejection::{DataRejection as Refused, Unmovable};
+use blixard_core::model::rejection::{DataRejection as Refused, RenameObstacle, Unmovable};
 use blixard_proto::hint::with_hint;
 use tonic::{Code, Status};
 
@@ -30,7 +30,7 @@ fn hint(rejection: &Refused) -> Option<String> {
         Refused::NotLive { vm, .. } => format!("stop it first with `blixard vm stop {vm}`"),
         Refused::Apart { .. } => "run `blixard volume list`, and delete the volume that is left over".to_owned(),
         Refused::Host { node, .. } => format!("run `blixard node show {node}`; a backup can be restored on another host with `--node`"),
-        Refused::OldHost { node } => format!("upgrade blixardd on {node}"),
+        Refused::OldHost { node } | Refused::HostLacksIdentities { node } => format!("upgrade blixardd on {node}"),
         Refused::MayRun { node, .. } => {
             format!("wait for {node} to return, or make sure that it is powered off and run `blixard node lost {node} --confirm`")
         }
@@ -65,6 +65,29 @@ fn hint(rejection: &Refused) -> Option<String> {
         },
         Refused::UnknownOperation { .. } => "run `blixard operation list` to see the operations".to_owned(),
         Refused::Committed { operation } => format!("wait for it with `blixard operation wait {operation}`"),
+        Refused::Renaming { vm } => format!("try again when `blixard deployment list` and `blixard operation list` show that it has ended; if its host is permanently lost, run `blixard volume forget {vm}`, and then restore a backup"),
+        Refused::Rename { from, to, reason } => rename_hint(from, to, *reason),
+        Refused::LacksVolume { volume, host, .. } => format!("restore a backup on {host}, or move the VM first with `blixard vm move`; if {host} is lost, run `blixard volume forget {volume}`"),
+        Refused::SharesElsewhere { vm, .. } => format!("copy the files yourself, and run `blixard vm move {vm} --leave-directories`; if the VM does not need them, mark the share as `disposable`"),
+        Refused::Blocked { vm } | Refused::NoChoice { vm } => format!("run `blixard vm explain {vm}`"),
         Refused::Ended { .. } | Refused::Outdated => return None,
     })
+}
+
+fn rename_hint(from: &str, to: &str, reason: RenameObstacle) -> String {
+    match reason {
+        RenameObstacle::StillDeclared | RenameObstacle::Twice => {
+            "remove one of the two VMs, or its `renamedFrom`".to_owned()
+        }
+        RenameObstacle::BothHaveData => format!(
+            "to keep the data of {from}, stop the VM and remove that of {to} with `blixard volume delete` and `snapshot delete`; otherwise remove `renamedFrom`"
+        ),
+        RenameObstacle::OtherFlake => format!("deploy {from} from this flake with `--take-over` first"),
+        RenameObstacle::PartOfFlake => {
+            format!("deploy the whole flake, or first run `blixard vm delete {from}`, which keeps its data")
+        }
+        RenameObstacle::Unsettled => {
+            format!("run `blixard vm show {from}`, and deploy again when that is over")
+        }
+    }
 }

@@ -71,6 +71,9 @@ pub(crate) fn deploy(error: &DeployError, caller: &Caller) -> Status {
             Code::FailedPrecondition,
             "nothing was deployed; run `blixard plan` again, and pass the same arguments to `blixard deploy`",
         ),
+        DeployError::RehearsesRename(_) => {
+            hinted(Code::FailedPrecondition, "deploy the rename alone, and then rehearse the other changes")
+        }
         DeployError::RequestReused => Status::already_exists(text),
         DeployError::Root(error) if error.cause.kind() == std::io::ErrorKind::NotFound => hinted(
             Code::Unavailable,

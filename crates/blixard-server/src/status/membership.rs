@@ -43,6 +43,7 @@ pub(super) fn rejection(rejection: &MembershipRejection) -> Status {
         MembershipRejection::HostsVms { .. } => precondition("move the VMs away with `blixard node drain`"),
         MembershipRejection::HasVolumes { .. } => precondition(
             "move them to other hosts with `blixard node drain --move-volumes`. \
+             If its disk is lost, `blixard backup restore` gives each VM its data on another host. \
              Otherwise `blixard volume delete` destroys each, or `blixard volume forget` leaves its image on the node and \
              gives the VM an empty one. After a recovery, `blixardd rejoin` keeps the node with its volumes",
         ),

@@ -84,7 +84,7 @@ impl Ceph {
             Formatter::default().format(&wanted, &file::create(&path, wanted.size_mib << 20)?.into())?;
             Ok(path)
         });
-        let uploaded = async { self.upload(&formatted.await?, image, epoch.0).await }.await;
+        let uploaded = async { self.upload(&formatted.await?, image, epoch.0, false).await }.await;
         blocking(move || remove(&dir)).await.and(uploaded)
     }
 

@@ -61,7 +61,10 @@ impl DiskCopies {
         let (mut done, total) =
             (0, manifest.volumes.values().fold(0, |sum, chain| chain.size_bytes.saturating_add(sum)));
         for (name, image) in &job.order.volumes {
-            let chain = manifest.volumes.get(name).filter(|chain| chain.size_bytes <= image.size_mib << 20);
+            let chain = manifest
+                .volumes
+                .get(job.order.stored_name(name))
+                .filter(|chain| chain.size_bytes <= image.size_mib << 20);
             let chain =
                 chain.ok_or_else(|| damaged(format!("it has no volume {name} of the listed size")))?;
             check(chain, &restored)?;

@@ -12,7 +12,7 @@ use blixard_core::model::command::PhaseResult;
 use blixard_core::model::data::Images;
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
-use blixard_types::VmId;
+use blixard_types::{VmId, VolumeName};
 
 use super::file::{self, Pair};
 use super::{DiskCopies, image_in};
@@ -33,7 +33,7 @@ struct Installation {
     kept: Option<(PathBuf, Kept)>,
 }
 
-fn is_other_file_system(error: &VolumeError) -> bool {
+pub(super) fn is_other_file_system(error: &VolumeError) -> bool {
     matches!(error, VolumeError::Disk { cause, .. } if cause.kind() == ErrorKind::CrossesDevices)
 }
 
@@ -44,6 +44,21 @@ fn copy(source: File, target: &File, path: &Path) -> Result<(), CopyError> {
         offset = pair.copy_from(offset)?;
     }
     target.sync_all().map_err(failed("sync", path))
+}
+
+/// Copies a file from another file system into a VM's directory, where it gets its name only when it is complete.
+pub(super) fn copy_in(
+    source: File,
+    vm_dir: &VmDir,
+    volume: &VolumeName,
+    image: &str,
+) -> Result<(), CopyError> {
+    let path = PathBuf::from(vm_dir.path_of(""));
+    let target = vm_dir.create_unnamed(source.metadata().map_err(failed("inspect", &path))?.len())?;
+    copy(source, &target, &path)?;
+    let new = format!(".{volume}.new");
+    vm_dir.remove(&new).and_then(|()| vm_dir.give_name(&target, &new))?;
+    Ok(vm_dir.rename(&new, image, None)?)
 }
 
 impl Installation {
@@ -65,6 +80,11 @@ impl Installation {
         self.work.clear_conflicts(&images)?;
         for wanted in &images {
             if image_in(&self.copies, &wanted.name).exists() {
+                // An imported disk would replace the restored image at the next start.
+                let import = crate::import::import_name(&wanted.name);
+                if self.work.register.entries().all(|(_, entry)| entry.image != import) {
+                    keep_replaced(&self.work.vm_dir, &wanted.name, &import)?;
+                }
                 self.make_room(wanted)?;
                 self.place(wanted)?;
             }
@@ -110,13 +130,7 @@ impl Installation {
         set_mode(&path, 0o600)?;
         match vm_dir.move_in(&path, &wanted.image) {
             Err(error) if is_other_file_system(&error) => {
-                let source = file::open(&self.copies, &wanted.name)?;
-                let target =
-                    vm_dir.create_unnamed(source.metadata().map_err(failed("inspect", &path))?.len())?;
-                copy(source, &target, Path::new(&vm_dir.path_of("")))?;
-                let new = format!(".{}.new", wanted.name);
-                vm_dir.remove(&new).and_then(|()| vm_dir.give_name(&target, &new))?;
-                vm_dir.rename(&new, &wanted.image, None)?;
+                copy_in(file::open(&self.copies, &wanted.name)?, vm_dir, &wanted.name, &wanted.image)?;
                 remove(&path)?;
             }
             moved => moved?,

@@ -67,8 +67,7 @@ impl DiskCopies {
             }
             if !installed.exists() {
                 file::open(&work, name)?;
-                ceph.remove(image).await?;
-                ceph.upload(&copy, image, 0).await?;
+                ceph.upload(&copy, image, 0, true).await?;
                 mark(&installed).await?;
             }
         }

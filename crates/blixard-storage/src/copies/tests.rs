@@ -47,7 +47,7 @@ pub(super) fn vm() -> VmId {
 }
 
 fn key(name: &str) -> SnapshotKey {
-    SnapshotKey { name: name.parse().unwrap(), taken: UnixMillis(1) }
+    SnapshotKey { origin: None, name: name.parse().unwrap(), taken: UnixMillis(1) }
 }
 
 pub(super) fn job(operation: u64, size_mib: u64, step: Step) -> Job {
@@ -56,6 +56,7 @@ pub(super) fn job(operation: u64, size_mib: u64, step: Step) -> Job {
     };
     let key = WorkKey { operation: OperationId(operation), started: UnixMillis(1) };
     let order = OperationOrder {
+        stored_as: [].into(),
         key,
         phase: OperationPhase::Copying,
         volumes: VOLUMES.map(image).into(),

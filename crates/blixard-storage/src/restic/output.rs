@@ -65,6 +65,8 @@ pub(super) struct Output {
     pub(super) summary: Summary,
     /// The seconds that restic waits before its latest retry.
     pub(super) retry_delay: f64,
+    /// Whether the latest error is about storing a lock.
+    pub(super) cannot_lock: bool,
     errors: Vec<String>,
 }
 
@@ -78,6 +80,9 @@ impl Output {
             Ok(Message::Error { error: text } | Message::ExitError(text)) => text.message,
             Err(_) => line.to_owned(),
         };
+        if text.contains("retrying after ") || text.contains("unable to create lock") {
+            self.cannot_lock = text.contains("Save(<lock/") || text.contains("unable to create lock");
+        }
         let retry = text.split_once("retrying after ").and_then(|(_, rest)| rest.split_once(": "));
         if let Some((delay, _)) = retry {
             let seconds = delay.strip_suffix('s').and_then(|seconds| seconds.parse().ok());

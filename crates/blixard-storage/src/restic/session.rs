@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use blixard_core::model::data::{Backend, Repository};
 use blixard_core::ports::copies::{CopyError, ProgressSink, RepositoryAccess};
@@ -60,16 +60,18 @@ impl<'a> Call<'a> {
 
 pub(super) struct Finished {
     pub(super) stdout: Vec<u8>,
-    summary: Summary,
+    pub(super) summary: Summary,
 }
 
 /// A repository whose secrets are in files until this is dropped.
 pub(super) struct Session<'a> {
-    restic: &'a Restic,
-    repository: &'a Repository,
+    pub(super) restic: &'a Restic,
+    pub(super) access: &'a RepositoryAccess,
     /// This node's files for the repository.
     pub(super) dir: PathBuf,
-    secrets: PathBuf,
+    pub(super) secrets: PathBuf,
+    was_killed: AtomicBool,
+    refuses_locks: AtomicBool,
     /// The file for each variable.
     files: BTreeMap<String, PathBuf>,
 }
@@ -120,10 +122,18 @@ impl<'a> Session<'a> {
         let dir = restic
             .state_dir
             .join(Sha256Hash::of(repository.url.as_bytes()).0.map(|byte| format!("{byte:02x}")).concat());
-        let secrets = restic.secrets_dir.join(restic.sessions.fetch_add(1, Ordering::Relaxed).to_string());
+
         make_dir(&restic.state_dir, &dir.join("cache")).and_then(|()| set_mode(&dir.join("cache"), 0o777))?;
-        make_dir(&restic.secrets_dir, &secrets)?;
-        let mut session = Self { restic, repository, dir, secrets, files: BTreeMap::new() };
+        let secrets = restic.new_secrets_dir()?;
+        let mut session = Self {
+            restic,
+            access,
+            dir,
+            secrets,
+            was_killed: false.into(),
+            refuses_locks: false.into(),
+            files: BTreeMap::new(),
+        };
         for (variable, value) in values {
             let path = session.secrets.join(variable);
             fs::write(&path, value).map_err(failed("write", &path))?;
@@ -142,11 +152,16 @@ impl<'a> Session<'a> {
     }
 
     fn command(&self, call: &Call<'_>) -> Result<SandboxedProgram, CopyError> {
-        let (Repository { url, region, .. }, backend) = (self.repository, self.repository.backend());
+        let (Repository { url, region, .. }, backend) =
+            (&self.access.repository, self.access.repository.backend());
         let mut mounts =
             vec![Mount { from: self.dir.join("cache"), to: CACHE.into(), mode: MountMode::Write }];
         mounts.extend(call.files.clone());
-        let mut argv = vec![self.restic.programs.find(RESTIC)?, format!("--cache-dir={CACHE}")];
+        let mut argv = self.restic.wrapper.clone();
+        let sets_host_name = !argv.is_empty();
+        argv.push(self.restic.programs.find(RESTIC)?);
+        argv.extend(sets_host_name.then(|| "--".to_owned()));
+        argv.push(format!("--cache-dir={CACHE}"));
         match backend {
             Backend::Directory => {
                 let mode = if call.creates { MountMode::Create } else { MountMode::Optional };
@@ -158,7 +173,8 @@ impl<'a> Session<'a> {
         }
         argv.extend(call.arguments.iter().map(|&argument| argument.to_owned()));
         let directory = call.files.as_ref().map(|_| FILES);
-        let access = Access { mounts, directory, merges_output: !call.is_query, ..Access::default() };
+        let access =
+            Access { mounts, directory, merges_output: !call.is_query, sets_host_name, ..Access::default() };
         let mut command = self.restic.programs.command("restic", argv, access);
         let variables = [("TZ", "UTC"), ("RESTIC_PROGRESS_FPS", "2")]
             .into_iter()
@@ -179,34 +195,33 @@ impl<'a> Session<'a> {
         let delay_max = if call.is_query { QUERY_RETRY_DELAY_MAX } else { RETRY_DELAY_MAX };
         let read = |line: &str| {
             output.read(line, call.progress);
+            // A restore can do without its lock.
+            let delay_max =
+                if call.reads_backup && output.cannot_lock { QUERY_RETRY_DELAY_MAX } else { delay_max };
             if output.retry_delay >= delay_max || output.lacks_bucket() && !call.creates {
                 stuck.notify_one();
             }
         };
-        let (status, stdout) = tokio::select! {
-            ended = self.restic.programs.run(RESTIC, self.command(call)?, read) => ended?,
-            () = stuck.notified() => (1, Vec::new()),
+        let ended = tokio::select! {
+            ended = self.restic.programs.run(RESTIC, self.command(call)?, read) => ended.map(Some),
+            () = stuck.notified() => Ok(None),
         };
+        self.was_killed.fetch_or(!matches!(ended, Ok(Some(_))), Ordering::Relaxed);
+        self.refuses_locks.store(output.cannot_lock, Ordering::Relaxed);
+        let (status, stdout) = ended?.unwrap_or((1, Vec::new()));
         if status != 0 {
-            return Err(output.error(status, self.repository, call.reads_backup));
+            return Err(output.error(status, &self.access.repository, call.reads_backup));
         }
         Ok(Finished { stdout, summary: output.summary })
     }
 
-    /// Runs a command that locks the repository. If it is locked, this removes the locks of processes that have died,
-    /// and waits for the others.
-    pub(super) async fn run_locked(&self, call: &Call<'_>, timeout: &str) -> Result<Summary, CopyError> {
-        let finished = match self.run(call).await {
-            Err(CopyError::Locked { .. }) => {
-                self.run(&Call::of(&["unlock"])).await?;
-                self.run(&Call {
-                    arguments: [&call.arguments[..], &["--retry-lock", timeout]].concat(),
-                    ..call.clone()
-                })
-                .await
-            }
-            finished => finished,
-        };
-        Ok(finished?.summary)
+    /// Whether a call has ended in a way that may leave its lock behind.
+    pub(super) fn was_killed(&self) -> bool {
+        self.was_killed.load(Ordering::Relaxed)
+    }
+
+    /// Whether the repository has refused to store the lock of the latest call.
+    pub(super) fn refuses_locks(&self) -> bool {
+        self.refuses_locks.load(Ordering::Relaxed)
     }
 }

@@ -83,7 +83,7 @@ fn confinement(
     all.extend(memory.data_limit(program.limits.memory_max).map(|limit| ("LimitDATA", limit.into())));
     all.extend(identity(program, options));
     all.extend(network(program.network));
-    all.extend(sandbox(options));
+    all.extend(sandbox(&program.access, options));
     all.extend(mounts(&program.access, options));
     all
 }
@@ -194,7 +194,11 @@ fn network(network: Network) -> Vec<Setting> {
     }
 }
 
-fn sandbox(options: &SandboxOptions) -> Vec<Setting> {
+fn sandbox(access: &Access, options: &SandboxOptions) -> Vec<Setting> {
+    const CAP_SYS_ADMIN: u64 = 1 << 21;
+    const CLONE_NEWUTS: u64 = 0x0400_0000;
+    let (capabilities, namespaces) =
+        if access.sets_host_name { (CAP_SYS_ADMIN, CLONE_NEWUTS) } else { (0, 0) };
     // Hide the system bus, because it offers services to unprivileged users too.
     let mut hidden = vec!["-/run/dbus".to_owned()];
     hidden.extend(options.hidden.iter().map(|path| format!("-{}", path.display())));
@@ -205,15 +209,15 @@ fn sandbox(options: &SandboxOptions) -> Vec<Setting> {
         ("PrivateTmp", true.into()),
         ("PrivateDevices", true.into()),
         ("NoNewPrivileges", true.into()),
-        ("CapabilityBoundingSet", 0_u64.into()),
-        ("AmbientCapabilities", 0_u64.into()),
+        ("CapabilityBoundingSet", capabilities.into()),
+        ("AmbientCapabilities", capabilities.into()),
         ("ProtectKernelTunables", true.into()),
         ("ProtectKernelModules", true.into()),
         ("ProtectKernelLogs", true.into()),
         ("ProtectControlGroups", true.into()),
         ("ProtectClock", true.into()),
         ("ProtectProc", "invisible".into()),
-        ("RestrictNamespaces", 0_u64.into()),
+        ("RestrictNamespaces", namespaces.into()),
         ("RestrictRealtime", true.into()),
         ("RestrictSUIDSGID", true.into()),
         ("LockPersonality", true.into()),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blixard_core::fencing::assignment::data::Upload;
+use blixard_core::fencing::assignment::data::{History, Upload};
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, DataCommand};
 use blixard_core::schedule::backups::is_due;
@@ -63,6 +63,7 @@ async fn back_up(api: &BackupApi, restic: &Restic) -> Result<UnixMillis, String>
             (state.data.policy.own()?, state.data.policy.cluster.as_ref()?.keep);
         // A changed declaration may create the repository again.
         let upload = Upload {
+            history: History::default(),
             cluster: state.identity?.cluster,
             taken,
             keep,

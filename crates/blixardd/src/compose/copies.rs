@@ -9,7 +9,7 @@ use blixard_systemd::{Systemd, SystemdSandbox, UserRecords};
 use blixard_types::chain;
 
 use super::nix::sandbox;
-use crate::config::Config;
+use crate::config::{Config, directories};
 
 /// In memory, beside the secrets of VMs.
 const SECRETS_DIR: &str = "/run/blixard/repositories";
@@ -24,7 +24,9 @@ pub(super) fn restic(config: &Config, systemd: &Systemd) -> Restic {
         tracing::warn!(error = chain(&error), "this node cannot make backups");
     }
     let sandbox = Arc::new(sandbox(config, systemd, Some(UserRecords::BACKUP_USER.to_owned())));
+    let blixardd = std::env::current_exe().unwrap_or_default().display().to_string();
     Restic::new(programs(sandbox), &config.host.state_dir, SECRETS_DIR.into())
+        .with_own_host_name(vec![blixardd, "with-host-name".to_owned()])
 }
 
 pub(super) fn ceph(config: &Config, systemd: &Systemd) -> Option<Arc<Ceph>> {
@@ -46,5 +48,11 @@ pub(super) fn operations(
         DiskCopies::new(volumes, mirrors, Arc::new(Qmp::default()), programs(sandbox), restic)
             .with_ceph(ceph),
     );
-    Operations::new(copies.clone()).with_moves(Mover { moves: copies, links })
+    let shared = config.host.shared_directories.clone();
+    let portable = move || {
+        directories::portable(&shared, &std::fs::read_to_string("/proc/self/mounts").unwrap_or_default())
+    };
+    Operations::new(copies.clone())
+        .with_moves(Mover { moves: copies, links })
+        .with_portable(Arc::new(portable))
 }

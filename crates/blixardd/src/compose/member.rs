@@ -167,6 +167,7 @@ mod tests {
     #[test]
     fn cluster_with_volume_is_in_use() {
         let volume = || Volume {
+            identity: None,
             rbd: None,
             node: FIRST_NODE,
             instance: Epoch(1),

@@ -167,7 +167,8 @@ async fn serve(
         lease_requests,
         config.fencing.timings(),
     )));
-    spawn_duties(&mut parts, &server, &builds);
+    spawn_duties(&mut parts, &server);
+    parts.spawn(background(leader::gitops::run(server.clone(), builds.clone(), hosts.clone())));
     parts.spawn(background(leader::certificates::run(server.clone(), hosts.clone(), acme)));
     parts.spawn(background(leader::notifications::run(server.clone(), hosts, webhook)));
     parts.spawn(background(leader::retention::run(server.clone(), config.storage.keep_generations)));
@@ -185,7 +186,7 @@ async fn serve(
 }
 
 /// Starts the tasks that depend only on the server.
-fn spawn_duties(parts: &mut JoinSet<Result<(), RunError>>, server: &Server, builds: &BuildsInFlight) {
+fn spawn_duties(parts: &mut JoinSet<Result<(), RunError>>, server: &Server) {
     parts.spawn(run_until_stopped(leader::run(server.clone())));
     parts.spawn(run_until_stopped(leader::members::run(server.clone())));
     parts.spawn(run_until_stopped(leader::digest_check::run(server.clone())));
@@ -194,7 +195,7 @@ fn spawn_duties(parts: &mut JoinSet<Result<(), RunError>>, server: &Server, buil
     parts.spawn(run_until_stopped(stopped(Arc::clone(&server.log))));
     parts.spawn(background(run_certificate_renewal(server.clone())));
     parts.spawn(background(fetch_authority(server.clone())));
-    parts.spawn(background(leader::gitops::run(server.clone(), builds.clone())));
+
     parts.spawn(background(blixard_server::check_evaluations(server.clone())));
 }
 

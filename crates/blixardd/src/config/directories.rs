@@ -1,7 +1,7 @@
 //! `[host.shared_directories]`: the host directories that VMs may share in addition to the Nix store. Also checks that
 //! VMs cannot replace the files of `[host.shared_volumes]`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use blixard_core::model::DirectoryUse;
@@ -18,6 +18,43 @@ const EXPOSED: &str = "which VMs can write to: a VM could replace it with a syml
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct SharedDirectory {
     pub(crate) writable: bool,
+    /// Whether every host that lists the directory has the same files in it. By default, a network file system does.
+    pub(crate) same_on_all_hosts: Option<bool>,
+}
+
+/// The types of file systems that several hosts mount at once.
+const NETWORK_TYPES: [&str; 13] = [
+    "nfs",
+    "nfs4",
+    "cifs",
+    "smb3",
+    "ceph",
+    "fuse.ceph-fuse",
+    "fuse.glusterfs",
+    "fuse.sshfs",
+    "fuse.juicefs",
+    "lustre",
+    "beegfs",
+    "gfs2",
+    "ocfs2",
+];
+
+/// The writable directories that keep no VM on this host. `mounts` is the text of `/proc/mounts`, which can be read while a
+/// file server is down.
+pub(crate) fn portable(directories: &BTreeMap<String, SharedDirectory>, mounts: &str) -> BTreeSet<String> {
+    let is_on_network = |path: &str| {
+        let mounted = mounts.lines().filter_map(|line| {
+            let mut fields = line.split(' ').skip(1);
+            Some((fields.next()?.replace(r"\040", " "), fields.next()?))
+        });
+        let nearest =
+            mounted.filter(|(at, _)| Path::new(path).starts_with(at)).max_by_key(|(at, _)| at.len());
+        nearest.is_some_and(|(_, kind)| NETWORK_TYPES.contains(&kind))
+    };
+    let found = directories
+        .iter()
+        .filter(|(path, own)| own.writable && own.same_on_all_hosts.unwrap_or_else(|| is_on_network(path)));
+    found.map(|(path, _)| path.clone()).collect()
 }
 
 /// The directories that may be shared with guests, in the form reported to the cluster.
@@ -70,4 +107,25 @@ fn volume_problem(host: &Host) -> Option<String> {
 
 fn overlap(own: &Path, path: &Path) -> bool {
     own.starts_with(path) || path.starts_with(own)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nearest_mount_decides_unless_the_host_declares() {
+        let mounts = "/dev/a / ext4 rw\nauto /my\\040nas autofs rw\nnas:/ /my\\040nas nfs4 rw\n/dev/b /my\\040nas/disk xfs rw\n";
+        let declared = [
+            ("/my nas/a", None),
+            ("/my nas/disk/a", None),
+            ("/my nas/own", Some(false)),
+            ("/my nas2", None),
+            ("/synced", Some(true)),
+        ];
+        let directories = declared.map(|(path, same_on_all_hosts)| {
+            (path.to_owned(), SharedDirectory { writable: true, same_on_all_hosts })
+        });
+        assert_eq!(Vec::from_iter(portable(&directories.into(), mounts)), ["/my nas/a", "/synced"]);
+    }
 }

@@ -190,7 +190,7 @@ fn start_services(server: &Server, webhook: Arc<FakeWebhook>) -> Routes {
     tokio::spawn(leader::run(server.clone()));
     tokio::spawn(leader::members::run(server.clone()));
     tokio::spawn(leader::certificates::run(server.clone(), hosts.clone(), acme.clone()));
-    tokio::spawn(leader::gitops::run(server.clone(), builds.clone()));
+    tokio::spawn(leader::gitops::run(server.clone(), builds.clone(), hosts.clone()));
     tokio::spawn(leader::notifications::run(server.clone(), hosts.clone(), webhook.clone()));
     tokio::spawn(leader::retention::run(server.clone(), 10));
     tokio::spawn(blixard_server::follow_cluster_key(server.clone()));

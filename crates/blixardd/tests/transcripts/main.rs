@@ -62,6 +62,7 @@ transcripts![
     notifications,
     placement,
     recovery,
+    renames,
     rollouts,
     single_daemon,
     snapshots,

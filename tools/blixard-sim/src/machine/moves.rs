@@ -6,19 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::sync::Arc;
 
+use blixard_core::backups::ListedBackup;
 use blixard_core::fencing::assignment::data::{Step, WorkKey};
 use blixard_core::model::Creation;
 use blixard_core::model::command::PhaseResult;
-use blixard_core::model::data::{Images, MoveMethod, OperationPhase, SnapshotKey};
+use blixard_core::model::data::{Image, Images, MoveMethod, OperationPhase, SnapshotKey};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{
-    Copies, CopyError, ImageReader, Job, ListedBackup, ProgressSink, RepositoryAccess,
+    BackupQuery, Copies, CopyError, ImageReader, Job, ProgressSink, RepositoryAccess,
 };
 use blixard_core::ports::hypervisor::{Hypervisor, HypervisorError, Pause, RunningGuest};
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget, Moves, Pace, Transfer};
 use blixard_core::ports::volumes::{ImageOrigin, VolumeImage, Volumes as _};
 use blixard_fakes::volumes::contract::Fixture as _;
-use blixard_types::{Epoch, NodeId, Sha256Hash, VmId};
+use blixard_types::{Epoch, NodeId, Sha256Hash, VmId, VolumeId};
 
 use super::SimMachine;
 use crate::profile::BrokenRule;
@@ -110,10 +111,14 @@ impl Copies for Mover {
         unused()
     }
 
-    fn list_backups(
+    fn inventory(&self) -> BoxFuture<'_, Vec<(VolumeId, Image)>> {
+        Box::pin(async { Vec::new() })
+    }
+
+    fn query_backups(
         &self,
         _: RepositoryAccess,
-        _: VmId,
+        _: BackupQuery,
     ) -> BoxFuture<'_, Result<Vec<ListedBackup>, CopyError>> {
         unused()
     }

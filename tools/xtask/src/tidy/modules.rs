@@ -15,7 +15,7 @@ const CORE: &[&[&str]] = &[
     &["rules"],
     &["frozen"],
     // One layer, so that `apply` runs no current planner, and no planner changes the state.
-    &["apply", "schedule", "scheduler", "fencing", "network", "store", "access", "notify"],
+    &["apply", "schedule", "scheduler", "fencing", "network", "store", "access", "notify", "backups"],
     &["ports"],
     &["host", "cluster"],
     &["deploy"],

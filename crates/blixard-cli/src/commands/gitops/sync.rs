@@ -55,7 +55,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &SyncArgs) -> Result {
     if args.no_wait {
         return session.print_line(&repository_json(&known), format_args!("{name}: a poll is requested"));
     }
-    let mut shown = String::new();
+    let (mut shown, mut noted) = (String::new(), 0);
     loop {
         let is_served = known.served_request >= own;
         let is_reached = match known.status() {
@@ -65,7 +65,19 @@ pub(super) async fn run(session: &mut Session<'_>, args: &SyncArgs) -> Result {
             }
             _ => true,
         };
+        if is_served && ![0, noted].contains(&known.deployment) {
+            noted = known.deployment;
+            crate::resources::deployment::report_notes(session, noted).await;
+        }
         if is_served && is_reached {
+            for vm in known
+                .record
+                .iter()
+                .filter(|record| record.ended_at_ms.is_some())
+                .flat_map(|record| &record.removed)
+            {
+                session.reporter.line(format_args!("{}: removed", cell(vm)));
+            }
             return conclude(session, &known);
         }
         let line = progress(&known, is_served);

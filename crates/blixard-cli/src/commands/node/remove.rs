@@ -34,6 +34,10 @@ pub(super) async fn run(session: &mut Session<'_>, args: &RemoveArgs) -> Result 
     let wait = if args.no_wait { Duration::ZERO } else { REMOVE_WAIT };
     let request =
         RemoveNodeRequest { request_id: request_id()?, node: args.node.clone(), wait_ms: millis(wait) };
+    // The removal itself explains why a node is unknown, or the cluster cannot be read.
+    if let Ok(node) = read_all(session, false).await.and_then(|mut all| take(&mut all.nodes, &args.node)) {
+        warn_of_copies(session, &node.node).await;
+    }
     if !args.no_wait {
         session.reporter.line(format_args!(
             "waiting up to {} for {} to leave the cluster",
@@ -60,6 +64,13 @@ pub(super) async fn run(session: &mut Session<'_>, args: &RemoveArgs) -> Result 
     Err(Failure::unfinished(format!("node {} has not been removed yet: {reason}", args.node)))
 }
 
+/// Lists the copies that the cluster forgets with a node.
+pub(super) async fn warn_of_copies(session: &mut Session<'_>, node: &str) {
+    for copy in crate::resources::copies::on_node(session, node).await.unwrap_or_default() {
+        session.reporter.warning(format_args!("removing {node} drops {copy}; its files stay on that disk"));
+    }
+}
+
 /// Runs `node remove --dry-run`. Repeats the cluster's checks for removing a node, and fails if the real removal would.
 pub(super) async fn preview(session: &mut Session<'_>, name: &str) -> Result {
     let mut others = read_all(session, false).await?.nodes;
@@ -79,6 +90,7 @@ pub(super) async fn preview(session: &mut Session<'_>, name: &str) -> Result {
     ];
     let blockers: Vec<String> =
         blockers.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect();
+    warn_of_copies(session, name).await;
     let json = serde_json::json!({ "node": name, "dryRun": true, "blockers": blockers });
     if blockers.is_empty() {
         let leader = if node.raft_role == Some("leader") { ", after transferring leadership" } else { "" };

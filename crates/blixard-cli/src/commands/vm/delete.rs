@@ -20,7 +20,7 @@ use crate::session::{Session, millis, request_id, unconfirmed, waiting_call};
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     pub(crate) change: ChangeArgs,
-    /// Also delete the VM's volumes and all other files in its state directory. Requires `--confirm`.
+    /// Also delete the VM's volumes, its snapshots and all other files in its state directory. Requires `--confirm`.
     #[arg(long)]
     pub(crate) volumes: bool,
     /// Show what would be deleted, without deleting it.
@@ -46,6 +46,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &DeleteArgs) -> Result 
 async fn delete(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
     let no_wait = args.change.no_wait;
     let targets = targets::resolve(session, &args.change, !no_wait).await?;
+    warn_of_snapshots(session, args, &targets).await?;
     let wait = |target: &Target| if no_wait { Duration::ZERO } else { target.stop_wait() };
     let mut calls = Vec::new();
     for target in &targets {
@@ -87,6 +88,19 @@ async fn delete(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
         }),
     };
     Failure::all(failures).and(written)
+}
+
+async fn warn_of_snapshots(session: &mut Session<'_>, args: &DeleteArgs, targets: &[Target]) -> Result {
+    let snapshots =
+        if args.volumes { crate::resources::copies::snapshots(session).await? } else { Vec::new() };
+    for own in snapshots.iter().filter(|own| targets.iter().any(|target| target.id.to_string() == own.vm)) {
+        session.reporter.warning(format_args!(
+            "{}: `--volumes` also deletes snapshot {}",
+            own.vm,
+            one_line(&own.name)
+        ));
+    }
+    Ok(())
 }
 
 fn outcome(vm: &VmId, response: DeleteVmResponse, volumes: &[Volume]) -> Deleted {
@@ -136,7 +150,9 @@ fn report_kept(session: &mut Session<'_>, deleted: &Deleted) {
 async fn preview(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
     let removed = if args.volumes { volumes(session, args).await? } else { Vec::new() };
     let mut vms: Vec<(Vm, Vec<Volume>)> = Vec::new();
-    for target in targets::resolve(session, &args.change, false).await? {
+    let targets = targets::resolve(session, &args.change, false).await?;
+    warn_of_snapshots(session, args, &targets).await?;
+    for target in targets {
         let vm = vm::get(session, &target.id, false).await?;
         let prefix = format!("{}:", target.id);
         vms.push((

@@ -33,6 +33,9 @@ pub(crate) struct MoveArgs {
     /// Shut the guest down, and boot it on the target.
     #[arg(long)]
     restart: bool,
+    /// Leave the files in the VM's writable shares behind. This also releases the VM from a lost host.
+    #[arg(long, conflicts_with_all = ["live", "cancel"])]
+    leave_directories: bool,
     /// Show where and how the VM would move, without changing anything.
     #[arg(long)]
     dry_run: bool,
@@ -55,9 +58,16 @@ pub(super) async fn run(session: &mut Session<'_>, args: &MoveArgs) -> Result {
         live: (args.live || args.restart).then_some(args.live),
         dry_run: args.dry_run,
     };
-    let MoveVmResponse { operation, why_not_live, size_mib } =
-        session.operations().r#move(call(request)).await.requires(Feature::Moves)?;
-    let operation = operation.unwrap_or_default();
+    let MoveVmResponse { operation, why_not_live, size_mib } = if args.leave_directories {
+        session.operations().move_without_shares(call(request)).await.requires(Feature::DataIdentity)?
+    } else {
+        session.operations().r#move(call(request)).await.requires(Feature::Moves)?
+    };
+    let Some(operation) = operation else {
+        let verb = if args.dry_run { "would be released" } else { "released" };
+        let line = format!("{vm}: {verb} from its host, without the files of its shares");
+        return session.print_line(&json!({ "vm": vm, "released": true, "dryRun": args.dry_run }), line);
+    };
     let copied =
         if size_mib > 0 { format!("; its volumes have {}", mebibytes(size_mib)) } else { String::new() };
     let route = one_line(&format!("{}{copied}", move_route(&operation)));

@@ -6,7 +6,7 @@ use blixard_types::spec::Protection;
 use super::ApplyContext;
 use crate::model::command::Deploy;
 use crate::model::data::{BackupFailure, BackupPolicy, BackupStatus, Operation, OperationKind, Protected};
-use crate::model::{ClusterState, DataChange, EventKind};
+use crate::model::{ClusterState, DataChange, EventKind, Feature};
 use crate::rules::groups::units_of;
 use crate::time::UnixMillis;
 
@@ -48,6 +48,17 @@ impl ClusterState {
         }
         if policy.cluster.is_some() && policy.cluster != self.data.policy.cluster {
             self.data.cluster_backup.since = context.at;
+        }
+        // A repository at another address has none of the earlier backups.
+        for (id, own) in
+            self.data.protected.iter_mut().filter(|_| self.machine_version.has(Feature::DataIdentity))
+        {
+            let url = |policy: &BackupPolicy| {
+                Some(policy.repository(id.tenant(), &own.settings.backup.as_ref()?.to)?.url.clone())
+            };
+            if url(&policy) != url(&self.data.policy) {
+                own.backups = BackupStatus { since: context.at, ..BackupStatus::default() };
+            }
         }
         self.data.policy = policy;
     }

@@ -3,7 +3,7 @@
 use blixard_types::{Epoch, NodeId, VmId, VolumeName};
 
 use super::ApplyContext;
-use crate::model::data::{Images, Operation, OperationKind, OperationPhase, OperationResult, SnapshotReason};
+use crate::model::data::{Operation, OperationKind, OperationPhase, OperationResult, SnapshotReason};
 use crate::model::rejection::Rejection;
 use crate::model::{ClusterState, Creation, Volume, VolumeDisposition};
 
@@ -53,7 +53,9 @@ impl ClusterState {
             return Ok(());
         };
         operation.volumes = self.restored_images(id, node, &operation.volumes)?;
+        self.check_complete(&operation, node)?;
         let replaced = self.replaced_images(&operation);
+        let identities = self.identities_of(id, &replaced);
         let (prefix, reason) = if operation.is_trial {
             ("failed-update", SnapshotReason::Revert)
         } else {
@@ -65,20 +67,26 @@ impl ClusterState {
             .and_then(|vm| vm.rollback.as_ref())
             .filter(|_| operation.is_trial)
             .map(|rollback| rollback.from);
-        let writer = failed.or(vm.map(|vm| vm.target));
+        let tried = self.data.trials.get(id).and_then(|trial| trial.tried);
+        let writer = tried.or(failed).or(vm.map(|vm| vm.target));
         self.return_to_generation(&operation, context)?;
         if !operation.is_trial {
             self.data.trials.remove(id);
+            self.end_doubt(id);
         }
         let elsewhere =
             self.volumes_of(id).filter(|(_, volume)| volume.stored_on().is_some_and(|host| host != node));
         let elsewhere: Vec<VolumeName> = elsewhere.map(|(name, _)| name.clone()).collect();
         self.abandon(id, &elsewhere, context);
-        self.record_volumes(id, node, &mut operation.volumes);
+        self.record_volumes(id, node, &mut operation);
         if let (OperationKind::Restore { kept, .. }, false) = (&mut operation.kind, replaced.is_empty()) {
             *kept = Some(name.clone());
             let snapshot = super::snapshot::snapshot_of(&operation, node, replaced, reason, context);
-            self.add_snapshot(id, name, crate::model::data::Snapshot { generation: writer, ..snapshot });
+            self.add_snapshot(
+                id,
+                name,
+                crate::model::data::Snapshot { generation: writer, identities, ..snapshot },
+            );
         }
         self.data.operations.insert(id.clone(), operation);
         self.enter_phase(id, OperationPhase::Installing, context);
@@ -86,7 +94,8 @@ impl ClusterState {
     }
 
     /// Records that the images are the volumes of a VM without a placement, and sets their instances.
-    pub(super) fn record_volumes(&mut self, id: &VmId, node: NodeId, images: &mut Images) {
+    pub(super) fn record_volumes(&mut self, id: &VmId, node: NodeId, operation: &mut Operation) {
+        let images = &mut operation.volumes;
         let is_new = |name: &VolumeName| self.volumes_of(id).all(|(known, _)| known != name);
         let fresh = if images.keys().any(is_new) { self.take_epoch(id) } else { Epoch(0) };
         for (name, image) in images {
@@ -100,6 +109,7 @@ impl ClusterState {
                 made: Creation::Created,
                 disposition: VolumeDisposition::Keep,
                 rbd: known.map_or_else(|| self.new_rbd_name(id, name, fresh), |record| record.rbd.clone()),
+                identity: operation.identities.get(name).copied().or_else(|| self.new_identity(id)),
             };
             self.volumes.entry(id.clone()).or_default().insert(name.clone(), record);
         }
@@ -123,6 +133,7 @@ impl ClusterState {
                 (*kept, snapshot.deleting) = (None, true);
             }
         }
+        self.data.holds.remove(id);
         // The old data may be why a service has failed. A task would run again.
         let is_service = self.vms.get(id).is_some_and(|vm| !self.is_task(vm));
         if let Some(vm) = self.vms.get_mut(id).filter(|_| is_service) {

@@ -119,6 +119,9 @@ impl ClusterState {
         if let Some(operation) = self.data.operations.get_mut(id) {
             (operation.node, operation.copied) = (Some(moved.to), Some(context.at));
         }
+        if let Some(host) = self.data.share_hosts.get_mut(id) {
+            *host = moved.to;
+        }
         self.place_on_target(id, &moved, context);
     }
 
@@ -197,6 +200,7 @@ impl ClusterState {
                 image: image.image.clone(),
                 made: Creation::Begun,
                 rbd: None,
+                identity: None,
                 disposition,
             };
             self.abandoned.entry(operation.vm.clone()).or_default().push((name.clone(), copy));
@@ -229,7 +233,10 @@ impl ClusterState {
     pub(in crate::apply) fn begin_relocation(&mut self, id: &VmId, from: NodeId, context: ApplyContext) {
         let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
         // A VM with local volumes only stops, and waits for its host.
-        if self.check_idle(id).is_ok() && spec.is_some_and(|spec| self.volumes_on(id, spec).is_none()) {
+        if self.check_idle(id).is_ok()
+            && spec
+                .is_some_and(|spec| self.volumes_on(id, spec).or_else(|| self.share_pin(id, spec)).is_none())
+        {
             let operation = self.new_operation(id, OperationKind::Relocation { from }, Source::Stopped);
             let surges = self.rollouts.surges.contains_key(id);
             let phase = if surges { OperationPhase::Booting } else { OperationPhase::Stopping };

@@ -9,7 +9,7 @@ use crate::model::data::{
     StoredBackup,
 };
 use crate::model::rejection::DataRejection as Refused;
-use crate::model::{ClusterState, DataChange, EventKind, Restart};
+use crate::model::{ClusterState, DataChange, EventKind, Feature, Restart};
 
 impl ClusterState {
     pub(super) fn begin_operation(&mut self, operation: Operation, context: ApplyContext) -> Outcome {
@@ -35,6 +35,8 @@ impl ClusterState {
         let change =
             DataChange::OperationEnded { operation: operation.id, kind, result: result.without_console() };
         self.note(context, EventKind::Data { vm: id.clone(), change });
+        // After a recovery, the snapshot may long be complete.
+        let is_in_doubt = self.has(Feature::DataIdentity) && matches!(result, OperationResult::Cancelled(_));
         match (&operation.kind, &result) {
             (_, OperationResult::Succeeded) if self.is_tracked_backup(&operation) => {
                 self.record_backup(Some(id), Ok(operation.copied.unwrap_or(context.at)), context);
@@ -42,7 +44,9 @@ impl ClusterState {
             (_, OperationResult::Failed(reason)) if self.is_tracked_backup(&operation) => {
                 self.record_backup(Some(id), Err(reason.clone()), context);
             }
-            (OperationKind::Snapshot { name }, _) if !has_succeeded && operation.is_committed() => {
+            (OperationKind::Snapshot { name }, _)
+                if !has_succeeded && operation.is_committed() && !is_in_doubt =>
+            {
                 self.discard_snapshots(id, |known, _| known == name, context);
             }
             (OperationKind::Move(moved), _) if !operation.is_committed() => {
@@ -149,7 +153,7 @@ impl ClusterState {
     }
 
     /// Ends the VM's placement, and leaves its desired state as it is. [`Self::held_by`] delays the next placement.
-    pub(super) fn stop_for_operation(&mut self, id: &VmId, context: ApplyContext) {
+    pub(in crate::apply) fn stop_for_operation(&mut self, id: &VmId, context: ApplyContext) {
         if self
             .vms
             .get(id)

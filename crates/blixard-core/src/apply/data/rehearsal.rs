@@ -87,7 +87,7 @@ impl ClusterState {
         let Some((clone, node)) = clone.zip(operation.node) else {
             return self.end_operation(id, OperationResult::Cancelled(REMOVED.to_owned()), context);
         };
-        self.record_volumes(&clone, node, &mut operation.volumes);
+        self.record_volumes(&clone, node, &mut operation);
         self.data.operations.insert(id.clone(), operation);
         self.enter_phase(id, OperationPhase::Installing, context);
         self.note(context, EventKind::RestartRequested { vm: clone });

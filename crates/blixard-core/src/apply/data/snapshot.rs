@@ -6,6 +6,7 @@ use super::ApplyContext;
 use crate::model::command::Outcome;
 use crate::model::data::{
     Images, Operation, OperationKind, OperationPhase, Snapshot, SnapshotKey, SnapshotReason, Source,
+    TrialStage,
 };
 use crate::model::rejection::{DataRejection as Refused, Rejection};
 use crate::model::{ClusterState, DataChange, EventKind};
@@ -18,7 +19,19 @@ pub(super) fn snapshot_of(
     context: ApplyContext,
 ) -> Snapshot {
     let Operation { id, generation, by, .. } = *operation;
-    Snapshot { node, volumes, generation, taken: context.at, operation: id, by, reason, deleting: false }
+    let identities = operation.identities.clone();
+    Snapshot {
+        identities,
+        origin: None,
+        node,
+        volumes,
+        generation,
+        taken: context.at,
+        operation: id,
+        by,
+        reason,
+        deleting: false,
+    }
 }
 
 impl ClusterState {
@@ -52,7 +65,9 @@ impl ClusterState {
             open.id == snapshot.operation || open.source == Source::Snapshot { name: name.clone() }
         };
         if self.data.operations.get(id).is_some_and(is_used)
-            || self.data.trials.get(id).is_some_and(|trial| trial.snapshot() == Some(name))
+            || self.data.trials.get(id).is_some_and(|trial| {
+                trial.snapshot() == Some(name) && !matches!(trial.stage, TrialStage::Unreverted(..))
+            })
         {
             return Err(Refused::SnapshotInUse { vm: id.clone(), name: name.clone() }.into());
         }

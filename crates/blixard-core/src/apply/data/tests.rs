@@ -1,10 +1,14 @@
 //! Operations from their request to their end, with the reports of a host.
 
+mod handover;
+mod identity;
+mod model;
 mod moves;
 mod rbd;
 mod rehearsal;
 mod restore;
 mod schedule;
+mod shares;
 mod trial;
 
 use blixard_types::spec::{Hypervisor, VolumeKind};

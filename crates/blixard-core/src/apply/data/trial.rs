@@ -1,13 +1,18 @@
 //! `update.rollbackData`: a snapshot before a new generation starts, and its restore if that is never healthy.
 
+use std::collections::BTreeSet;
+
 use blixard_types::{GenerationNumber, SnapshotName, VmId};
 
 use super::ApplyContext;
 use crate::model::data::{
-    Operation, OperationKind, OperationPhase, OperationResult, SnapshotReason, Source, Trial, TrialStage,
+    Hold, Operation, OperationKind, OperationPhase, OperationResult, Snapshot, SnapshotReason, Source, Trial,
+    TrialStage,
 };
 use crate::model::rejection::Rejection;
-use crate::model::{ClusterState, DataChange, Deletion, Desired, EventKind, HealthHistory, Rollback};
+use crate::model::{
+    ClusterState, DataChange, Deletion, Desired, EventKind, Feature, HealthHistory, Rollback,
+};
 
 impl ClusterState {
     /// Called when the VM's target changes from `from` to `to`. A trial that is already in progress continues, because
@@ -15,7 +20,7 @@ impl ClusterState {
     pub(in crate::apply) fn begin_trial(&mut self, id: &VmId, from: GenerationNumber, to: GenerationNumber) {
         let is_wanted = self.data.protected.get(id).is_some_and(|own| own.settings.rollback_data);
         if is_wanted && to > from && self.was_healthy(id, from) && !self.was_healthy(id, to) {
-            self.data.trials.entry(id.clone()).or_insert(Trial { from, stage: TrialStage::Capturing });
+            self.data.trials.entry(id.clone()).or_insert(Trial::new(from, TrialStage::Capturing));
         }
     }
 
@@ -32,19 +37,48 @@ impl ClusterState {
         let has_snapshot = |name| self.data.snapshot(id, name).is_some_and(|found| Some(found.node) == node);
         let Some(target) = target.filter(|_| node.is_some() && trial.snapshot().is_none_or(has_snapshot))
         else {
-            return self.set_trial(id, None, context);
+            return self.abandon_trial(id, context);
         };
         let is_back = target <= trial.from;
+        let has_left = is_back || trial.tried.is_some_and(|tried| tried != target);
+        let is_started = self.vms.get(id).is_some_and(|vm| vm.desired == Desired::Running);
+        let reverting =
+            |name: &SnapshotName| Some(Trial { stage: TrialStage::Reverting(name.clone()), ..trial });
         match &trial.stage {
             TrialStage::Capturing if is_back => self.set_trial(id, None, context),
-            TrialStage::Testing(name) if is_back => self.set_trial(
-                id,
-                Some(Trial { stage: TrialStage::Reverting(name.clone()), ..trial }),
-                context,
-            ),
+            TrialStage::Testing(name) if has_left => self.set_trial(id, reverting(name), context),
+            TrialStage::Testing(_)
+                if self.has(Feature::DataIdentity) && trial.tried.is_none() && self.is_placed(id) =>
+            {
+                self.set_trial(id, Some(Trial { tried: Some(target), ..trial.clone() }), context)
+            }
+            TrialStage::Unreverted(name, failed) => {
+                // An operator's own restore ends the trial, and must not be cancelled for it.
+                let is_restoring = self.data.operations.get(id).is_some_and(Operation::is_restore);
+                (is_started || *failed != target)
+                    && !is_restoring
+                    && self.set_trial(id, reverting(name), context)
+            }
             TrialStage::Testing(_) => self.was_healthy(id, target) && self.set_trial(id, None, context),
             TrialStage::Capturing | TrialStage::Reverting(_) => self.run_trial_operation(id, &trial, context),
         }
+    }
+
+    /// Ends a trial that has no result. Always returns true.
+    pub(super) fn abandon_trial(&mut self, id: &VmId, context: ApplyContext) -> bool {
+        let needed = self.data.trials.get(id).and_then(Trial::needed_snapshot);
+        if let Some(name) = needed.filter(|_| self.has(Feature::DataIdentity)).cloned()
+            && self.keep_snapshot(id, &name)
+        {
+            self.hold(id, Hold::UnfinishedUpdate(name), context);
+        }
+        self.set_trial(id, None, context)
+    }
+
+    /// Keeps a snapshot until a user deletes it. Returns whether it exists.
+    fn keep_snapshot(&mut self, id: &VmId, name: &SnapshotName) -> bool {
+        let found = self.data.snapshots.get_mut(id).and_then(|all| all.get_mut(name));
+        found.filter(|own| !own.deleting).map(|own| own.reason = SnapshotReason::Request).is_some()
     }
 
     /// Always returns true.
@@ -71,6 +105,7 @@ impl ClusterState {
                     context,
                 );
             }
+            None if self.awaits_volume_rename(id) => return false,
             None => match trial
                 .snapshot()
                 .map_or_else(|| self.plan_trial_snapshot(id, trial), |name| self.plan_revert(id, name))
@@ -88,10 +123,11 @@ impl ClusterState {
         let (node, volumes) = self.created_images(id, |_| true)?;
         self.check_host_version(node)?;
         let kind = OperationKind::Snapshot { name: self.free_snapshot_name(id, "before-update")? };
-        let (phase, generation) = (OperationPhase::Stopping, Some(trial.from));
+        let (phase, generation) = (OperationPhase::Stopping, Some(trial.from).filter(|from| from.0 > 0));
         let operation = Operation {
             phase,
             node: Some(node),
+            identities: self.identities_of(id, &volumes),
             volumes,
             generation,
             ..self.new_operation(id, kind, Source::Stopped)
@@ -107,12 +143,18 @@ impl ClusterState {
     /// No limit refuses a revert.
     fn plan_revert(&self, id: &VmId, name: &SnapshotName) -> Result<Operation, Rejection> {
         let snapshot = self.known_snapshot(id, name)?;
-        let volumes = self.restored_images(id, snapshot.node, &snapshot.volumes)?;
+
         let (kind, source) = (
             OperationKind::Restore { kept: None, generation: None },
             Source::Snapshot { name: name.clone() },
         );
-        Ok(Operation { node: Some(snapshot.node), volumes, ..self.new_operation(id, kind, source) })
+        let operation = self.reading(
+            self.new_operation(id, kind, source),
+            snapshot.node,
+            &snapshot.volumes,
+            &snapshot.identities,
+        )?;
+        Ok(Operation { volumes: self.restored_images(id, snapshot.node, &operation.volumes)?, ..operation })
     }
 
     pub(super) fn end_trial_operation(
@@ -131,10 +173,22 @@ impl ClusterState {
             (_, Some(name)) => (SnapshotReason::Revert, name.clone()),
             (_, None) => return,
         };
-        self.discard_snapshots(id, |_, old| old.reason == reason && old.operation != operation.id, context);
+        // An earlier snapshot may be the last copy of data that the volumes no longer have.
+        let current = operation
+            .identities
+            .iter()
+            .flat_map(|(name, own)| self.names_of(id, name).map(|name| (name.clone(), *own)));
+        let current: BTreeSet<_> = current.collect();
+        let is_covered =
+            |old: &Snapshot| old.identities.iter().all(|(name, own)| current.contains(&(name.clone(), *own)));
+        self.discard_snapshots(
+            id,
+            |_, old| old.reason == reason && old.operation != operation.id && is_covered(old),
+            context,
+        );
         // After a revert, a later deployment may already have set another new generation.
         let goes_on = self.vms.get(id).is_some_and(|vm| vm.target > trial.from);
-        self.set_trial(id, goes_on.then_some(Trial { stage: TrialStage::Testing(name), ..trial }), context);
+        self.set_trial(id, goes_on.then_some(Trial::new(trial.from, TrialStage::Testing(name))), context);
     }
 
     /// Without a snapshot, the new generation must not start. Without the restore, the old one must not.
@@ -144,6 +198,14 @@ impl ClusterState {
         let Some(from) = self.vms.get(id).map(|vm| vm.target) else { return };
         if let Some(name) = trial.snapshot() {
             drop(self.set_desired(id, Desired::Stopped, context));
+            if self.has(Feature::DataIdentity) && self.keep_snapshot(id, name) {
+                let stage = TrialStage::Unreverted(name.clone(), from);
+                self.set_trial(id, Some(Trial { stage, ..trial }), context);
+                self.fail_open_step(
+                    id,
+                    format!("the VM is stopped, because snapshot {name} was not restored: {reason}"),
+                );
+            }
             if let Some(rollback) = self.vms.get_mut(id).and_then(|vm| vm.rollback.as_mut()) {
                 let failed = format!("the VM is stopped, because snapshot {name} was not restored: {reason}");
                 rollback.reason = format!("{failed}; {}", rollback.reason);
@@ -153,6 +215,11 @@ impl ClusterState {
         self.set_target(id, trial.from, context);
         let reason =
             format!("it was not started, because the snapshot for `update.rollbackData` failed: {reason}");
+        if trial.from.0 == 0 {
+            // The data returns to its old name. If it has none, the VM must still not start on it.
+            self.fail_open_step(id, reason);
+            return self.vms.get_mut(id).into_iter().for_each(|vm| vm.rollout.held = true);
+        }
         if let Some(vm) = self.vms.get_mut(id) {
             vm.rollback = Some(Rollback { from, reason: reason.clone() });
         }

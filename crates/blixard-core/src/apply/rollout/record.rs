@@ -10,8 +10,8 @@ use blixard_types::{GenerationNumber, VmId};
 use super::ApplyContext;
 use crate::model::command::{Deploy, DeployedVm, VmChange};
 use crate::model::{
-    ClusterState, DEPLOYMENTS_KEPT, Deployment, DeploymentEnd, DeploymentKind, DeploymentResult, Failure,
-    FlakeIdentity, RolloutChange, STEPS_KEPT, Step, StepPhase, Vm,
+    ClusterState, DEPLOYMENTS_KEPT, DataChange, Deployment, DeploymentEnd, DeploymentKind, DeploymentResult,
+    Failure, FlakeIdentity, RolloutChange, STEPS_KEPT, Step, StepPhase, Vm,
 };
 use crate::rules::order;
 
@@ -44,6 +44,7 @@ pub(super) fn new_record(
         steps: BTreeMap::new(),
         removed: Vec::new(),
         kept: Vec::new(),
+        notes: Vec::new(),
     }
 }
 
@@ -83,11 +84,12 @@ impl ClusterState {
         deploy: &Deploy,
         deployed: &[DeployedVm],
         before: &[Option<GenerationNumber>],
-        removed: Vec<VmId>,
+        mut removed: Vec<VmId>,
         context: ApplyContext,
     ) {
         let (needed, unfinished) = (order::prerequisites(self), self.unfinished_units());
-        let (mut steps, mut changes) = (BTreeMap::new(), !removed.is_empty());
+        let outgoing = self.newly_outgoing(&deploy.rollout.data);
+        let (mut steps, mut changes) = (BTreeMap::new(), !removed.is_empty() || !outgoing.is_empty());
         for (DeployedVm { vm: id, generation, change }, &before) in deployed.iter().zip(before) {
             let open = self.open_step(id).filter(|_| unfinished.contains(self.unit_of(id)));
             let same = open.filter(|step| step.after == *generation && !step.reverts);
@@ -100,7 +102,11 @@ impl ClusterState {
                 Some(step) if is_rolled || needed.contains(id) || step.phase == StepPhase::Waiting => {
                     step.clone()
                 }
-                None if *change != VmChange::Unchanged || is_held || cancels => {
+                None if *change != VmChange::Unchanged
+                    || is_held
+                    || cancels
+                    || !outgoing.is_empty() && self.must_prove(id) =>
+                {
                     changes = true;
                     let started = StepPhase::Started { at: context.at, stuck: false };
                     new_step(
@@ -120,9 +126,14 @@ impl ClusterState {
             }
         }
         if changes {
+            removed.extend(outgoing);
+            let notes = deploy.rollout.data.notes.clone();
+            for note in notes.iter().filter(|note| note.is_warning) {
+                self.note_data(&note.vm, DataChange::Warning { text: note.text.clone() }, context);
+            }
             let (commit, on_failure) = (deploy.rollout.commit.clone(), deploy.rollout.on_failure);
             let record = new_record(DeploymentKind::Deploy, self.flake_of(deploy), context);
-            self.open_deployment(Deployment { commit, on_failure, steps, removed, ..record }, context);
+            self.open_deployment(Deployment { commit, on_failure, steps, removed, notes, ..record }, context);
         }
     }
 
@@ -131,12 +142,19 @@ impl ClusterState {
         self.rollouts.settings.contains_key(self.future_unit(id))
     }
 
+    pub(super) fn next_deployment(&self) -> u64 {
+        let last = self.rollouts.deployments.keys().next_back().copied();
+        last.unwrap_or_default().max(self.rollouts.forgotten) + 1
+    }
+
     /// Adds a record, which takes its VMs over from earlier deployments.
     pub(super) fn open_deployment(&mut self, deployment: Deployment, context: ApplyContext) {
-        let last = self.rollouts.deployments.keys().next_back().copied();
-        let number = last.unwrap_or_default().max(self.rollouts.forgotten) + 1;
-        // A deployment that only removes replicas ends at once.
-        let mut waits = deployment.removed.iter().any(|id| self.vms.get(id).is_some_and(Vm::is_retiring));
+        let number = self.next_deployment();
+        // A deployment that only removes VMs ends at once.
+        let mut waits = deployment
+            .removed
+            .iter()
+            .any(|id| self.is_outgoing(id) || self.vms.get(id).is_some_and(Vm::is_retiring));
         for (id, step) in &deployment.steps {
             let earlier = self.vms.get_mut(id).and_then(|vm| vm.rollout.deployment.replace(number));
             let earlier = earlier.and_then(|earlier| self.rollouts.deployments.get_mut(&earlier));

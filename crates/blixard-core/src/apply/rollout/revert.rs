@@ -20,6 +20,15 @@ impl ClusterState {
         self.unit_of(id) != id || deployment.is_some_and(|record| record.on_failure == OnFailure::RevertAll)
     }
 
+    /// Fails the VM's step, if it is in progress.
+    pub(in crate::apply) fn fail_open_step(&mut self, id: &VmId, reason: String) {
+        let is_current =
+            |step: &Step| !step.is_finished() && step.goal() == self.vms.get(id).map(|vm| vm.target);
+        if let Some((number, ..)) = self.latest_step(id).filter(|(_, _, step)| is_current(step)) {
+            self.fail_step(number, id, Cause::Reported(reason));
+        }
+    }
+
     pub(super) fn fail_step(&mut self, number: u64, id: &VmId, cause: Cause) {
         let unit =
             self.members_of(self.unit_of(id)).into_iter().map(|(id, _)| id.clone()).collect::<Vec<_>>();
@@ -109,10 +118,11 @@ impl ClusterState {
         let Some(spec) = self.target_spec(vm).filter(|_| !self.runs_once(vm)) else { return false };
         let is_wanted =
             scope == Scope::Deployment || (is_update && self.is_rolled(id) && spec.update.rollback);
-        let Some(before) = step.before else { return is_wanted };
+        let Some(before) = step.before else { return is_wanted || self.predecessors(id).next().is_some() };
         let Some(before) = vm.generations.get(&before) else { return false };
         // The new generation may have changed the data on a volume that the old one does not expect.
-        let same_volumes = self.specs.get(&before.spec).is_some_and(|then| then.volumes == spec.volumes);
+        let same_volumes =
+            self.specs.get(&before.spec).is_some_and(|then| self.has_same_volumes(id, then, spec));
         let is_proven = scope == Scope::Deployment || before.health_history == HealthHistory::EverHealthy;
         is_wanted && same_volumes && is_proven
     }

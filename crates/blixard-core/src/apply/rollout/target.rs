@@ -92,7 +92,7 @@ impl ClusterState {
         let schedule = self.schedule_of(id);
         let spec = self.generation(id, number).ok().and_then(|generation| self.specs.get(&generation.spec));
         let Some(spec) = spec.cloned() else { return };
-        let rule = self.partition_rule(&spec, self.vms.get(id).and_then(|vm| vm.run.host()));
+        let rule = self.partition_rule(id, &spec, self.vms.get(id).and_then(|vm| vm.run.host()));
         let Some(vm) = self.vms.get_mut(id) else { return };
         set_partition_rule(vm, rule);
         let before = vm.target;

@@ -1,7 +1,7 @@
 //! The evaluation cache and the specs that it shares.
 
 use blixard_types::Sha256Hash;
-use blixard_types::spec::{OnFailure, Rollout};
+use blixard_types::spec::{DataSettings, OnFailure, Rollout};
 
 use crate::fixture::{Cluster, delete, spec, store_path};
 use crate::model::command::{CacheEvaluation, Command, Outcome};
@@ -16,6 +16,7 @@ fn key(name: &str) -> EvaluationKey {
 /// Caches an evaluation of one VM with this much memory.
 fn remember(name: &str, memory_mib: u64) -> Command {
     let vm = CachedVm {
+        data: DataSettings::default(),
         attribute: "web".to_owned(),
         drv: store_path("web.drv"),
         out: store_path("web"),

@@ -106,9 +106,9 @@ fn volume_pins_vm_even_to_lost_host() {
     let waiting = plan(&cluster.state, cluster.at).waiting.remove(&vm("db")).unwrap();
     assert_eq!(
         waiting.to_string(),
-        "the VM's volume data is on n1, which is not eligible: the host is lost; wait for that host to \
-         return, or abandon the volume with \
-         `blixard volume forget default/db:data` and start without the data"
+        "the VM's volume data is on n1, which is not eligible: the host is lost; if that host does not return, \
+         run `blixard backup restore default/db` (if it has a backup), or start without the data after \
+         `blixard volume forget default/db:data`"
     );
     let explained = explain(&cluster.state, &vm("db"), cluster.at).unwrap();
     assert_eq!(explained.best, None);

@@ -53,10 +53,11 @@ fn confirmed_node_is_removed_unless_it_has_volumes() {
     let departure = |node| cluster.state.nodes[&NodeId(node)].departure;
     assert_eq!([2, 3].map(departure), [Departure::Requested, Departure::NotRequested]);
     assert_eq!(steps[1], "blixard cluster token create --node n3");
-    assert!(steps[4].starts_with("#   blixard volume forget default/db:data --confirm"), "{steps:?}");
-    assert_eq!(steps[5], "#   blixard node remove n3");
+    assert!(steps[4].starts_with("#   blixard backup restore default/db"), "{steps:?}");
+    assert!(steps[5].starts_with("#   blixard volume forget default/db:data --confirm"), "{steps:?}");
+    assert_eq!(steps[6], "#   blixard node remove n3");
     assert!(
-        steps[6].starts_with("blixard deploy ") && steps[6].ends_with("default/db, default/kept"),
+        steps[7].starts_with("blixard deploy ") && steps[7].ends_with("default/db, default/kept"),
         "{steps:?}"
     );
 }

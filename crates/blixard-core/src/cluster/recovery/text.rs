@@ -1,11 +1,13 @@
 //! The text that `blixardd recover` prints: the consequences of a recovery, and the steps that follow it.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use blixard_types::text::count;
-use blixard_types::{NodeName, VolumeId};
+use blixard_types::{NodeName, VmId, VolumeId};
 
 use super::{BackupSource, Recovery};
+use crate::model::pending::{backup_note, restore_hint};
 
 fn list<'a>(names: impl IntoIterator<Item = &'a NodeName>) -> String {
     names.into_iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
@@ -46,6 +48,13 @@ impl fmt::Display for Recovery {
             writeln!(
                 out,
                 "{node} has no lease deadline. No VM starts until you confirm that {node} is off."
+            )?;
+        }
+        if !self.ended.is_empty() {
+            writeln!(
+                out,
+                "This work may have been completed since, and will be ended: {}.",
+                self.ended.join(", ")
             )?;
         }
         for (volume, node) in &self.volumes {
@@ -92,7 +101,8 @@ impl Recovery {
              machine is running as {name}."
         )?;
         self.own_volumes.iter().try_for_each(|volume| {
-            writeln!(out, "Volume {volume} must be on this machine. If it is lost, `blixard volume forget {volume}` gives its VM an empty one.")
+            let restore = restore_hint(&volume.vm, self.backup_ages_ms.get(&volume.vm).copied());
+            writeln!(out, "Volume {volume} must be on this machine. If it is lost, {restore}. Otherwise `blixard volume forget {volume}` gives its VM an empty one.")
         })
     }
 
@@ -109,15 +119,23 @@ impl Recovery {
         for node in self.cut_off.iter().filter(listed) {
             let lost = format!("blixard node lost {node} --confirm  # only once {node} is off");
             let volumes = self.volumes.iter().filter(|(_, on)| on == node);
+            let vms: BTreeSet<&VmId> = volumes.clone().map(|(volume, _)| &volume.vm).collect();
+            let restores = vms.into_iter().map(|vm| {
+                format!(
+                    "blixard backup restore {vm}  # {}",
+                    backup_note(self.backup_ages_ms.get(vm).copied())
+                )
+            });
             let forget = |(volume, _): &(VolumeId, _)| {
                 format!(
-                    "blixard volume forget {volume} --confirm  # abandons the data; the VM gets an empty volume"
+                    "blixard volume forget {volume} --confirm  # only without a backup; the VM gets an empty volume"
                 )
             };
             let forget: Vec<String> = volumes.map(forget).collect();
             let has_data = !forget.is_empty();
             let lost = (!self.is_off(node)).then_some(lost);
-            let removal = lost.into_iter().chain(forget).chain([format!("blixard node remove {node}")]);
+            let removal =
+                lost.into_iter().chain(restores).chain(forget).chain([format!("blixard node remove {node}")]);
             if has_data {
                 // The steps that abandon data are comments, so that pasting the whole list loses nothing.
                 steps.push(format!("blixard cluster token create --node {node}"));
@@ -127,6 +145,7 @@ impl Recovery {
                 steps.push(format!("# Only if the disks of {node} are lost, instead:"));
                 steps.extend(removal.map(|step| format!("#   {step}")));
             } else {
+                steps.extend(self.backup.as_ref().map(|_| format!("# If {node} has received volumes since the backup, keep them with `blixardd rejoin`. Otherwise:")));
                 steps.extend(removal);
             }
         }

@@ -1,3 +1,4 @@
+use blixard_types::spec::DataSettings;
 use blixard_types::{Revision, Spec};
 
 use super::*;
@@ -10,6 +11,7 @@ use crate::model::{Files, HealthStatus, SourceId};
 fn admitted(name: &str, runner: &str, spec: Spec) -> ValidatedVm {
     let (drv, out) = (store_path(&format!("{runner}.drv")), store_path(runner));
     ValidatedVm {
+        data: DataSettings::default(),
         vm: vm(name),
         drv,
         out,

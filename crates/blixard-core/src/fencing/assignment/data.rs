@@ -8,9 +8,10 @@ use blixard_types::{ClusterId, Epoch, NodeId, OperationId, SnapshotName, VmId, V
 use serde::{Deserialize, Serialize};
 
 use crate::model::data::{
-    Image, Images, Move, MoveMethod, Operation, OperationKind, OperationPhase, SnapshotKey, Source,
+    Identities, Image, Images, Move, MoveMethod, NameSpan, Operation, OperationKind, OperationPhase, Rename,
+    SnapshotKey, Source,
 };
-use crate::model::{ClusterState, VolumeDisposition};
+use crate::model::{ClusterState, Feature, VolumeDisposition};
 use crate::time::UnixMillis;
 
 /// What a host must do with the copies of volumes. It removes the working files of everything that is not listed, but
@@ -42,6 +43,16 @@ pub struct OperationOrder {
     pub rbd: BTreeMap<VolumeName, String>,
     /// `None` in a phase in which the host only keeps the work directory.
     pub step: Option<Step>,
+    /// The name in the snapshot or backup of each volume that has been renamed since.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub stored_as: BTreeMap<VolumeName, VolumeName>,
+}
+
+impl OperationOrder {
+    /// A volume's name in the copy that the operation reads.
+    pub fn stored_name<'a>(&'a self, name: &'a VolumeName) -> &'a VolumeName {
+        self.stored_as.get(name).unwrap_or(name)
+    }
 }
 
 /// Names an operation's work directory. A recovered cluster may repeat a number, but not its time.
@@ -76,6 +87,8 @@ pub enum Step {
         kept: Option<Kept>,
     },
     Upload(Upload),
+    /// Moves the images of a VM that does not run to their new names.
+    Rename(Rename),
     /// Streams the only image, from the work directory or else from a snapshot.
     Send(Option<SnapshotKey>),
     /// Creates the empty images of a VM that moves to this host.
@@ -115,6 +128,21 @@ pub struct Upload {
     pub keep: Keep,
     /// Whether the repository may be created although this host has used it before.
     pub initializes: bool,
+    /// Older hosts ignore this.
+    #[serde(default)]
+    pub history: History,
+}
+
+/// How a backup relates to the earlier ones of its VM.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct History {
+    pub identities: Identities,
+    /// The backups that are subject to `keep`. If it is empty, they are those with the same name.
+    pub series: Vec<NameSpan>,
+    pub is_pinned: bool,
+    /// Whether the cluster knows of an earlier backup, so that a missing repository is not a new one.
+    pub has_backups: bool,
 }
 
 impl DataOrders {
@@ -146,7 +174,14 @@ impl DataOrders {
             let rbd = own.filter_map(|(name, volume)| Some((name.clone(), volume.rbd.clone()?))).collect();
             self.operations.insert(
                 id.clone(),
-                OperationOrder { key, phase, volumes, rbd, step: step(state, operation) },
+                OperationOrder {
+                    key,
+                    phase,
+                    volumes,
+                    rbd,
+                    step: step(state, operation),
+                    stored_as: operation.stored_as.clone(),
+                },
             );
         }
     }
@@ -193,6 +228,7 @@ fn move_order(
         phase,
         volumes,
         rbd: BTreeMap::new(),
+        stored_as: BTreeMap::new(),
         step,
     })
 }
@@ -210,15 +246,23 @@ fn step(state: &ClusterState, operation: &Operation) -> Option<Step> {
         (OperationPhase::Copying, _, Source::Backup(backup)) => Step::Download(backup.id.clone()),
         (OperationPhase::Sending, _, Source::Snapshot { name }) => Step::Send(Some(key(name)?)),
         (OperationPhase::Sending, ..) => Step::Send(None),
-        (OperationPhase::Uploading, OperationKind::Backup { repository, initializes, .. }, _) => {
+        (OperationPhase::Uploading, OperationKind::Backup { repository, initializes, is_pinned, .. }, _) => {
             let settings = state.data.protected.get(id).and_then(|own| own.settings.backup.as_ref());
+            let settings = settings.filter(|backup| backup.to == *repository);
+            // An older host would also remove pinned backups, and the last ones of other data.
+            let may_remove =
+                !state.has(Feature::DataIdentity) || state.check_host_has_identities(operation.node?).is_ok();
+            let history = History {
+                identities: operation.identities.clone(),
+                series: state.backup_series(id),
+                is_pinned: *is_pinned,
+                has_backups: settings.is_some() && state.backup_age_ms(id, operation.started).is_some(),
+            };
             Step::Upload(Upload {
+                history,
                 cluster: state.identity?.cluster,
                 taken: operation.copied?,
-                keep: settings
-                    .filter(|backup| backup.to == *repository)
-                    .map(|backup| backup.keep)
-                    .unwrap_or_default(),
+                keep: settings.filter(|_| may_remove).map(|backup| backup.keep).unwrap_or_default(),
                 initializes: *initializes,
             })
         }
@@ -232,6 +276,7 @@ fn step(state: &ClusterState, operation: &Operation) -> Option<Step> {
             });
             Step::Install { vm: id.clone(), kept }
         }
+        (OperationPhase::Installing, OperationKind::Rename(rename), _) => Step::Rename(rename.clone()),
         (OperationPhase::Installing, ..) => Step::Install { vm: operation.clone_vm()?.clone(), kept: None },
         _ => return None,
     })

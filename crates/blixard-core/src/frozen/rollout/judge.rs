@@ -125,8 +125,8 @@ impl Planner<'_> {
         let StepPhase::Started { at, stuck } = step.phase else { return None };
         let is_excused = self.state.is_offline(vm) || self.state.fencing.quarantine == Quarantine::Waiting;
         let cause = match &vm.run {
-            // No released log has an operation.
-            _ if is_excused || self.state.held_by(id).is_some() => None,
+            // No log before version 10 has an operation, and none before version 11 a blocker.
+            _ if is_excused || self.state.held_by(id).is_some() || self.state.blocker(id).is_some() => None,
             // A failed task waits for its next attempt.
             Run::Unplaced { why: Unplaced::Failed { host_failed: false, .. } } if vm.tries() > 0 => None,
             Run::Unplaced { why: Unplaced::Failed { reason, .. } } if vm.tries() > 0 => {

@@ -116,7 +116,7 @@ impl TenantUse {
         self.memory_mib += resources.memory_mib + resources.overhead_mib.saturating_sub(FREE_OVERHEAD_MIB);
         self.disk_mib +=
             spec.volumes_of(VolumeKind::Ephemeral).map(|(_, volume)| volume.size_mib).sum::<u64>();
-        for (_, wanted, record) in state.managed_volumes(id, spec) {
+        for (_, wanted, record) in state.managed_volumes(state.data_owner(id), spec) {
             self.disk_mib += wanted.size_mib.saturating_sub(record.map_or(0, |record| record.size_mib));
         }
     }
@@ -143,6 +143,7 @@ impl ClusterState {
         let mut uses: BTreeMap<TenantName, TenantUse> = BTreeMap::new();
         let others = self.vms.iter().filter(|(id, _)| selected(id.tenant()) && !defined.contains_key(id));
         let others = others.filter(|(_, vm)| !vm.rollout.surplus || counts_retiring && vm.is_retiring());
+        let others = others.filter(|(id, _)| counts_retiring || !self.is_outgoing(id));
         let others = others.filter_map(|(id, vm)| Some((id, self.target_spec(vm)?)));
         let new = defined.iter().map(|(id, spec)| (*id, *spec)).filter(|(id, _)| selected(id.tenant()));
         for (id, spec) in others.chain(new) {

@@ -1,11 +1,13 @@
 //! The commands for long operations, snapshots and backups. They need state machine version 10.
 
+use std::collections::BTreeSet;
+
 use blixard_types::{
-    DaemonId, GenerationNumber, NodeId, OperationId, RepositoryName, SnapshotName, VmId, VolumeName,
+    DaemonId, GenerationNumber, NodeId, OperationId, RepositoryName, SnapshotName, VmId, VolumeId, VolumeName,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::model::data::{Images, OperationPhase, Progress, SnapshotKey, StoredBackup, Uploaded};
+use crate::model::data::{Image, Images, OperationPhase, Progress, SnapshotKey, StoredBackup, Uploaded};
 use crate::time::UnixMillis;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +39,49 @@ pub enum DataCommand {
     },
     /// Records the time of the cluster's scheduled backup, or why it has failed.
     EndClusterBackup(Result<UnixMillis, String>),
+    /// Lets a VM start that waits for a decision about its data.
+    Choose {
+        vm: VmId,
+        choice: DataChoice,
+    },
+    /// Lets a VM that does not run leave the host of its shares, for this host or for any.
+    ReleaseShares {
+        vm: VmId,
+        to: Option<NodeId>,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DataChoice {
+    Empty,
+    /// The volumes as they are.
+    Current,
+    /// The images that this host has reported after a recovery.
+    Node(NodeId),
+}
+
+impl DataCommand {
+    /// Whether the command needs state machine version 11.
+    pub(crate) fn needs_identities(&self) -> bool {
+        match self {
+            Self::Begin {
+                request: OperationRequest::RestoreBackup(own) | OperationRequest::Verify(own),
+                ..
+            } => !own.backup.identities.is_empty(),
+            Self::Begin {
+                request: OperationRequest::PinnedBackup { .. } | OperationRequest::MoveWithoutShares(_),
+                ..
+            }
+            | Self::Report {
+                report: DataReport::Inventory(_) | DataReport::Portable(_) | DataReport::Imported(_),
+                ..
+            }
+            | Self::Choose { .. }
+            | Self::ReleaseShares { .. } => true,
+            _ => false,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +106,13 @@ pub enum OperationRequest {
     RestoreBackup(Download),
     Verify(Download),
     Move(MoveRequest),
+    /// Retention never removes this backup.
+    PinnedBackup {
+        repository: RepositoryName,
+        initializes: bool,
+    },
+    /// The files in the VM's shares stay behind.
+    MoveWithoutShares(MoveRequest),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,13 +144,19 @@ pub enum DataReport {
         status: PhaseStatus,
     },
     RbdGone {
-        volume: blixard_types::VolumeId,
+        volume: VolumeId,
         instance: blixard_types::Epoch,
     },
     SnapshotGone {
         vm: VmId,
         snapshot: SnapshotKey,
     },
+    /// Some of the local volumes that the host had when its daemon started.
+    Inventory(Vec<(VolumeId, Image)>),
+    /// The shared directories that are the same on all hosts.
+    Portable(BTreeSet<String>),
+    /// A disk has been imported, and replaces the volume's data at the VM's next start.
+    Imported(VolumeId),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,10 +1,12 @@
 //! The commands for rollouts and rollbacks. They need state machine version 9.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::spec::{OnFailure, Protection, Rollout, Routes};
-use blixard_types::{GenerationNumber, VmId};
+use blixard_types::spec::{DataSettings, OnFailure, Protection, Rollout, Routes};
+use blixard_types::{GenerationNumber, VmId, VolumeId};
 use serde::{Deserialize, Serialize};
+
+use crate::time::UnixMillis;
 
 /// How a deployment is rolled out.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -25,6 +27,45 @@ pub struct DeployRollout {
     /// The attempt of a repository that the deployment belongs to. Needs state machine version 10.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gitops: Option<super::GitopsRound>,
+    #[serde(skip_serializing_if = "DeployData::is_empty")]
+    pub data: Box<DeployData>,
+}
+
+/// What a deployment does with data, and with the VMs that its flake no longer defines. Needs state machine version 11.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct DeployData {
+    /// Those that differ from the default, by the name of the flake's attribute.
+    pub settings: BTreeMap<VmId, DataSettings>,
+    /// The old name of each VM that is renamed now.
+    pub renames: BTreeMap<VmId, VmId>,
+    pub pruned: BTreeSet<VmId>,
+    /// The new VMs of which only another cluster has backups, with the time of the newest.
+    pub foreign_backups: BTreeMap<VmId, UnixMillis>,
+    /// The volumes that become unused, each with one that starts empty.
+    pub displaced: BTreeMap<VolumeId, VolumeId>,
+    pub notes: Vec<Note>,
+}
+
+impl DeployData {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// A consequence of a deployment for one VM's data. The builder words it, so the text may differ between releases.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Note {
+    pub vm: VmId,
+    pub text: String,
+    pub is_warning: bool,
+}
+
+impl std::fmt::Display for Note {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "{}{}: {}", if self.is_warning { "warning: " } else { "" }, self.vm, self.text)
+    }
 }
 
 /// A command that advances, controls or undoes a deployment.
@@ -53,6 +94,11 @@ pub enum RolloutCommand {
     Scale {
         group: VmId,
         replicas: u32,
+    },
+    /// Stops VMs that are to be pruned, because `successor` has no host beside them. Needs state machine version 11.
+    MakeRoom {
+        vms: Vec<VmId>,
+        successor: VmId,
     },
 }
 

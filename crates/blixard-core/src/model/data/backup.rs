@@ -1,9 +1,12 @@
 //! What the cluster records about backups. The list of backups is in their repository.
 
+use std::collections::BTreeMap;
+
 use blixard_types::spec::Protection;
 use blixard_types::{RepositoryName, VmId};
 use serde::{Deserialize, Serialize};
 
+use crate::model::data::Identities;
 use crate::time::UnixMillis;
 
 /// A VM's settings for its data, from its latest deployment.
@@ -44,6 +47,9 @@ pub struct StoredBackup {
     pub taken: UnixMillis,
     /// The VM of which it was made.
     pub vm: VmId,
+    /// Set only from state machine version 11.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub identities: Identities,
 }
 
 impl StoredBackup {

@@ -5,6 +5,7 @@
 //! export                   (copying) ─▶ sending
 //! backup                   copying ─▶ uploading
 //! restore                  copying ─▶ stopping ─▶ INSTALLING
+//! rename                                          INSTALLING
 //! rehearsal                copying ─────────────▶ INSTALLING ─▶ booting ─▶ REMOVING
 //! ```
 //! [`Move`] has the phases of moves. The phases in capitals are committed: they cannot be cancelled, and are repeated until they succeed. The host
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Move, MoveMethod, StoredBackup, Uploaded};
 use crate::model::Principal;
+use crate::model::data::Identities;
 use crate::time::UnixMillis;
 
 /// The images of several volumes of one VM.
@@ -61,6 +63,22 @@ pub struct Operation {
     /// A limit of the result that the user should know.
     pub warning: Option<String>,
     pub end: Option<OperationEnd>,
+    /// Those of the copied data. This and the next are set only from state machine version 11.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub identities: Identities,
+    /// The name in the source of each volume that has been renamed since.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub stored_as: BTreeMap<VolumeName, VolumeName>,
+}
+
+/// Where the images of a rename come from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Rename {
+    /// It is the operation's own VM if only volumes are renamed.
+    pub from: VmId,
+    /// The former name and instance of each volume.
+    pub volumes: BTreeMap<VolumeName, (VolumeName, Epoch)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +93,8 @@ pub enum OperationKind {
         /// Whether the repository may be created although this host has used it before.
         initializes: bool,
         uploaded: Option<Uploaded>,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_pinned: bool,
     },
     Restore {
         /// The snapshot that keeps the replaced images. Set at the commit, if any are replaced.
@@ -88,6 +108,7 @@ pub enum OperationKind {
         clone: Option<VmId>,
     },
     Move(Box<Move>),
+    Rename(Rename),
     /// A drain or a rebalance restarts the VM on the host that the scheduler chooses. Nothing is copied.
     Relocation {
         from: NodeId,
@@ -186,6 +207,7 @@ impl Operation {
     pub const fn noun(&self) -> &'static str {
         match (&self.kind, &self.source) {
             (OperationKind::Snapshot { .. }, _) => "snapshot",
+            (OperationKind::Rename(_), _) => "rename",
             (OperationKind::Export, _) => "export",
             (OperationKind::Backup { .. }, _) => "backup",
             (OperationKind::Restore { .. }, _) => "restore",
@@ -205,6 +227,10 @@ impl Operation {
 
     pub const fn is_restore(&self) -> bool {
         matches!(self.kind, OperationKind::Restore { .. })
+    }
+
+    pub const fn is_rename(&self) -> bool {
+        matches!(self.kind, OperationKind::Rename(_))
     }
 
     pub fn size_mib(&self) -> u64 {
@@ -245,6 +271,7 @@ impl Operation {
                 return self.vm == *vm && moved.method == MoveMethod::Offline && has_stopped;
             }
             OperationKind::Relocation { .. } => return false,
+            OperationKind::Rename(rename) => return self.vm == *vm || rename.from == *vm,
             _ => {}
         }
         if self.clone_vm() == Some(vm) {

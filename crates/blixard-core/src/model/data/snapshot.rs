@@ -1,12 +1,14 @@
 //! Snapshots, and the trial of a generation that can be reverted to one.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
-use blixard_types::{GenerationNumber, NodeId, OperationId, SnapshotName};
+use blixard_types::{GenerationNumber, NodeId, OperationId, SnapshotName, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::Images;
 use crate::model::Principal;
+use crate::model::data::Identities;
 use crate::time::UnixMillis;
 
 /// Maximum number of snapshots of one VM. The automatic ones of a trial may exceed it.
@@ -26,6 +28,12 @@ pub struct Snapshot {
     pub reason: SnapshotReason,
     /// Whether the host must delete the images, and report that.
     pub deleting: bool,
+    /// This and the next are set only from state machine version 11.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub identities: Identities,
+    /// The name that the VM had, if it has been renamed since. The files stay where they are.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<VmId>,
 }
 
 /// Why a snapshot was taken. A VM keeps only its newest snapshot of each of the last two kinds.
@@ -46,6 +54,9 @@ pub enum SnapshotReason {
 pub struct SnapshotKey {
     pub name: SnapshotName,
     pub taken: UnixMillis,
+    /// The VM whose directory has the snapshot, if that is another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<VmId>,
 }
 
 impl fmt::Display for SnapshotKey {
@@ -60,7 +71,7 @@ impl Snapshot {
     }
 
     pub fn key(&self, name: &SnapshotName) -> SnapshotKey {
-        SnapshotKey { name: name.clone(), taken: self.taken }
+        SnapshotKey { name: name.clone(), taken: self.taken, origin: self.origin.clone() }
     }
 }
 
@@ -69,9 +80,12 @@ impl Snapshot {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Trial {
-    /// The last generation that was healthy with the data.
+    /// The last generation that was healthy with the data. It is 0 for a VM that has just got the data by a rename.
     pub from: GenerationNumber,
     pub stage: TrialStage,
+    /// The generation that may have written to the data. Set only from state machine version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tried: Option<GenerationNumber>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,9 +97,20 @@ pub enum TrialStage {
     Testing(SnapshotName),
     /// The VM's target is the old generation again, which waits for the restore.
     Reverting(SnapshotName),
+    /// The restore has failed while the VM had this target. A start or another target repeats it.
+    Unreverted(SnapshotName, GenerationNumber),
 }
 
 impl Trial {
+    pub(crate) const fn new(from: GenerationNumber, stage: TrialStage) -> Self {
+        Self { from, stage, tried: None }
+    }
+
+    /// The snapshot, if the volumes may differ from it.
+    pub(crate) fn needed_snapshot(&self) -> Option<&SnapshotName> {
+        self.snapshot().filter(|_| self.tried.is_some() || self.holds_vm())
+    }
+
     pub(crate) const fn holds_vm(&self) -> bool {
         !matches!(self.stage, TrialStage::Testing(_))
     }
@@ -93,7 +118,9 @@ impl Trial {
     pub(crate) const fn snapshot(&self) -> Option<&SnapshotName> {
         match &self.stage {
             TrialStage::Capturing => None,
-            TrialStage::Testing(name) | TrialStage::Reverting(name) => Some(name),
+            TrialStage::Testing(name) | TrialStage::Reverting(name) | TrialStage::Unreverted(name, _) => {
+                Some(name)
+            }
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use blixard_types::{
     GenerationNumber, NodeName, OperationId, RepositoryName, SecretId, SnapshotName, TenantName, VmId,
+    VolumeId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -77,6 +78,38 @@ pub enum DataRejection {
     Committed { operation: OperationId },
     #[error("the report about an operation or a snapshot is outdated")]
     Outdated,
+    #[error("a rename of VM {vm} or of its volumes is in progress")]
+    Renaming { vm: VmId },
+    #[error("cannot rename {from} to {to}: {reason}")]
+    Rename { from: String, to: String, reason: RenameObstacle },
+    #[error("the version of Blixard on {node} is too old for this")]
+    HostLacksIdentities { node: NodeName },
+    #[error("the copy lacks volume {volume}, which is on {host}, so it would start empty on {node}")]
+    LacksVolume { volume: Box<VolumeId>, host: String, node: NodeName },
+    #[error("VM {vm} has data in shared directories of {host}, which it would leave behind")]
+    SharesElsewhere { vm: VmId, host: String },
+    #[error("VM {vm} waits for its data or for another VM")]
+    Blocked { vm: VmId },
+    #[error("VM {vm} does not wait for that decision about its data")]
+    NoChoice { vm: VmId },
+}
+
+/// Why a VM or a volume cannot be renamed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RenameObstacle {
+    #[error("the flake still declares the old name")]
+    StillDeclared,
+    #[error("another VM has the same `renamedFrom`")]
+    Twice,
+    #[error("both names have data")]
+    BothHaveData,
+    #[error("another flake owns the old VM")]
+    OtherFlake,
+    #[error("only a part of the flake is deployed, so it may still declare the old name")]
+    PartOfFlake,
+    #[error("the old VM has an update or an operation in progress, or waits for a decision about its data")]
+    Unsettled,
 }
 
 /// Why a VM cannot move to any host.

@@ -19,6 +19,9 @@ impl ClusterState {
     /// The host that a VM would move from, and the images that it would take along. Fails if it can move nowhere.
     pub fn move_source(&self, id: &VmId) -> Result<(NodeId, Images), Rejection> {
         self.check_idle(id)?;
+        if self.doubt(id).is_some() {
+            return Err(Refused::Blocked { vm: id.clone() }.into());
+        }
         let (vm, refused) = (self.vms.get(id), |reason| Refused::Unmovable { vm: id.clone(), reason });
         if let Some(reason) = self.move_obstacle(id, vm) {
             return Err(refused(reason).into());
@@ -83,7 +86,7 @@ impl ClusterState {
             to,
             method,
             epoch: vm.map_or(self.retired_epoch, |vm| vm.last_epoch).next(),
-            in_partition: spec.map(|spec| self.partition_rule(spec, Some(to))).unwrap_or_default(),
+            in_partition: spec.map(|spec| self.partition_rule(id, spec, Some(to))).unwrap_or_default(),
             reserved,
             daemons: [source.session.as_ref().map_or(session.daemon, |own| own.daemon), session.daemon],
             incarnation: self.incarnation(),

@@ -17,7 +17,9 @@ impl ClusterState {
                 return Some(OperationResult::Failed("its host was removed".to_owned()));
             };
             // A restore may have replaced only some images, and the VM of a trial cannot run elsewhere anyway.
-            let waits = operation.is_trial || operation.is_restore() && operation.is_committed();
+            let waits = operation.is_trial
+                || operation.is_rename()
+                || operation.is_restore() && operation.is_committed();
             if host.presence != Presence::Present && !waits && operation.phase != OperationPhase::Removing {
                 return Some(OperationResult::Failed(format!("its host {} is lost", host.name)));
             }

@@ -45,8 +45,12 @@ impl ClusterState {
         self.data_host(id, download.node)?;
         let (kind, source) =
             (OperationKind::Rehearsal { clone: None }, Source::Backup(download.backup.clone()));
-        let (node, volumes) = (Some(download.node), download.volumes.clone());
-        let operation = Operation { node, volumes, ..self.new_operation(id, kind, source) };
+        let operation = self.reading(
+            self.new_operation(id, kind, source),
+            download.node,
+            &download.volumes,
+            &download.backup.identities,
+        )?;
         let definition = self.vms.get(id).and_then(|vm| {
             let (generation, spec) = (vm.target_generation()?.clone(), self.target_spec(vm)?.clone());
             let (drv, system, closure) = (generation.drv, generation.system, generation.closure);
@@ -56,7 +60,7 @@ impl ClusterState {
             None => format!("VM {id} is not deployed"),
             Some(definition) => match isolate(id, &definition.spec) {
                 Ok(_) => {
-                    let volumes = self.restored_images(id, download.node, &download.volumes)?;
+                    let volumes = self.restored_images(id, download.node, &operation.volumes)?;
                     return self.with_clone(Operation { volumes, ..operation }, definition);
                 }
                 Err(resource) => format!("VM {id} has {resource}"),

@@ -1,13 +1,16 @@
 //! Plans the restore of a snapshot or a backup.
 
 use blixard_types::spec::{Volume as SpecVolume, VolumeKind};
-use blixard_types::{GenerationNumber, NodeId, SnapshotName, Spec, VmId, VolumeId};
+use blixard_types::{GenerationNumber, NodeId, SnapshotName, Spec, VmId, VolumeId, VolumeName};
 
 use crate::model::command::Download;
-use crate::model::data::{Image, Images, Operation, OperationKind, SnapshotReason, Source, StoredBackup};
+use crate::model::data::{
+    Identities, Image, Images, Operation, OperationKind, SnapshotReason, Source, StoredBackup, declares,
+};
 use crate::model::rejection::{DataRejection as Refused, Rejection, VolumeRejection};
-use crate::model::{ClusterState, Creation, VolumeDisposition, managed};
+use crate::model::{ClusterState, Creation, Feature, VolumeDisposition, managed};
 use crate::rules::host;
+use crate::rules::pinning::stored_name;
 
 impl ClusterState {
     /// The newest snapshot of a generation that the VM still has: of `wanted`, or else of any earlier one.
@@ -43,14 +46,76 @@ impl ClusterState {
         let snapshot = self.known_snapshot(id, name)?;
         let kind = OperationKind::Restore { kept: None, generation };
         let operation = self.new_operation(id, kind, Source::Snapshot { name: name.clone() });
-        self.plan_restore(operation, snapshot.node, &snapshot.volumes)
+        self.plan_restore(
+            self.reading(operation, snapshot.node, &snapshot.volumes, &snapshot.identities)?,
+            snapshot.node,
+        )
     }
 
     pub(super) fn plan_backup_restore(&self, id: &VmId, download: &Download) -> Result<Operation, Rejection> {
         self.check_download(id, download)?;
         let kind = OperationKind::Restore { kept: None, generation: None };
         let operation = self.new_operation(id, kind, Source::Backup(download.backup.clone()));
-        self.plan_restore(operation, download.node, &download.volumes)
+        self.plan_restore(
+            self.reading(operation, download.node, &download.volumes, &download.backup.identities)?,
+            download.node,
+        )
+    }
+
+    /// Gives an operation the volumes of a copy, under the names that they have now.
+    pub(crate) fn reading(
+        &self,
+        mut operation: Operation,
+        node: NodeId,
+        stored: &Images,
+        identities: &Identities,
+    ) -> Result<Operation, Refused> {
+        let id = &operation.vm;
+        let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
+        for (name, image) in stored {
+            let identity = identities.get(name).copied();
+            let record = |other: &VolumeName| self.volumes.get(id)?.get(other);
+            let candidates = self.names_of(id, name).filter(|other| {
+                *other == name || !stored.contains_key(*other) && !operation.volumes.contains_key(*other)
+            });
+            // The old name may belong to another volume by now.
+            let rank = |other: &&VolumeName| {
+                let has_data =
+                    identity.is_some() && record(other).is_some_and(|own| own.identity == identity);
+                (!has_data, !spec.is_some_and(|spec| declares(spec, other)), record(other).is_none())
+            };
+            let current = candidates.min_by_key(rank).unwrap_or(name).clone();
+            if current != *name {
+                self.check_host_has_identities(node)?;
+                operation.stored_as.insert(current.clone(), name.clone());
+            }
+            operation.identities.extend(identity.map(|identity| (current.clone(), identity)));
+            operation.volumes.insert(current, image.clone());
+        }
+        Ok(Operation { node: Some(node), ..operation })
+    }
+
+    /// Checks that a restore on `node` leaves no data behind that the VM uses.
+    pub(crate) fn check_complete(&self, operation: &Operation, node: NodeId) -> Result<(), Refused> {
+        let id = &operation.vm;
+        let Some(host) = self.nodes.get(&node).filter(|_| self.has(Feature::DataIdentity)) else {
+            return Ok(());
+        };
+        let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
+        let left = self.volumes_of(id).find(|(name, volume)| {
+            volume.stored_on().is_some_and(|own| own != node)
+                && volume.disposition == VolumeDisposition::Keep
+                && !operation.volumes.contains_key(*name)
+                && spec.is_none_or(|spec| declares(spec, name))
+        });
+        match left {
+            Some((name, volume)) => Err(Refused::LacksVolume {
+                volume: Box::new(VolumeId { vm: id.clone(), name: name.clone() }),
+                host: stored_name(self, volume.node),
+                node: host.name.clone(),
+            }),
+            None => self.check_shares_on(id, Some(node)),
+        }
     }
 
     /// Anyone who has a repository's password can write its contents, so they get the checks of a spec.
@@ -70,12 +135,7 @@ impl ClusterState {
         if is_valid { Ok(()) } else { Err(Refused::InvalidBackup) }
     }
 
-    fn plan_restore(
-        &self,
-        operation: Operation,
-        node: NodeId,
-        stored: &Images,
-    ) -> Result<Operation, Rejection> {
+    fn plan_restore(&self, operation: Operation, node: NodeId) -> Result<Operation, Rejection> {
         let id = &operation.vm;
         let host = self.data_host(id, node)?;
         let vm = self.vms.get(id);
@@ -93,8 +153,9 @@ impl ClusterState {
                 reason: Box::new(reason),
             })?;
         }
-        let volumes = self.restored_images(id, node, stored)?;
-        let operation = Operation { node: Some(node), volumes, ..operation };
+        let volumes = self.restored_images(id, node, &operation.volumes)?;
+        self.check_complete(&operation, node)?;
+        let operation = Operation { volumes, ..operation };
         let replaced: u64 = self.replaced_images(&operation).values().map(|image| image.size_mib).sum();
         if replaced > 0 {
             self.check_snapshot_count(&operation.vm)?;

@@ -52,6 +52,7 @@ pub fn request(
             .is_ok_and(|operation| operation.as_move().is_some_and(|moved| moved.method == MoveMethod::Live))
     };
     let needs_move = state.volumes_of(id).any(|(_, volume)| volume.stored_on() == Some(node))
+        || state.target_share_pin(id) == Some(node)
         || matches!(policy, MovePolicy::Live | MovePolicy::Never);
     // A VM that surges moves without downtime anyway.
     let surges = vm.is_some_and(|vm| state.moves_by_surge(id, vm));

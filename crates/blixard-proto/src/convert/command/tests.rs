@@ -11,7 +11,7 @@ use blixard_core::model::{
     Desired, DirectoryUse, Files, HealthStatus, HostPolicy, NodeFacts, Preemption, Role, SharedStorage,
     Sharing, VmReport,
 };
-use blixard_types::spec::{Check, Hypervisor, OnPartition, Rollout};
+use blixard_types::spec::{Check, DataSettings, Hypervisor, OnPartition, Rollout};
 use blixard_types::{CertificateSerial, ClosureRef, GenerationNumber, Sha256Hash, Spec, StorePath, VmId};
 
 use super::*;
@@ -70,6 +70,7 @@ fn deploy(take_over: TakeOver, vms: Vec<VmDefinition>) -> Command {
 
 fn remember(attributes: Vec<&str>) -> Command {
     let vm = |attribute: &str| CachedVm {
+        data: DataSettings::default(),
         attribute: attribute.to_owned(),
         drv: store_path("runner.drv"),
         out: store_path("runner"),

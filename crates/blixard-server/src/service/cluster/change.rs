@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use blixard_core::cluster::membership::obstacle;
 use blixard_core::model::command::{Command, MembershipCommand};
+use blixard_core::model::pending::restore_hint;
 use blixard_core::model::rejection::MembershipRejection;
-use blixard_core::model::{ClusterState, Departure, Node, Principal, Role, Roles};
+use blixard_core::model::{ClusterState, Departure, Node, Presence, Principal, Role, Roles};
+use blixard_core::time::UnixMillis;
 use blixard_pki::{JoinToken, KeyPin, TokenSecret};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -138,7 +140,12 @@ impl ClusterApi {
         let node = self.server.state.read(|state| find(state, &request.node))?;
         let was_server = self.server.is_server(node);
         let remove = Command::Membership(MembershipCommand::RemoveNode { node });
-        self.server.ask_for(id, by, remove).await?;
+        self.server.ask_for(id, by, remove).await.map_err(|refusal| {
+            match self.server.state.read(|state| lost_disk_hint(state, node, self.server.clock.wall())) {
+                Some(hint) if refusal.code() == tonic::Code::FailedPrecondition => with_hint(refusal, &hint),
+                _ => refusal,
+            }
+        })?;
         Ok(RemoveNodeResponse { was_server, ..self.wait_for_removal(request, node).await? })
     }
 
@@ -264,6 +271,27 @@ fn addresses(state: &ClusterState, here: NodeId) -> Vec<NodeAddress> {
         servers.filter_map(|(&id, node)| Some((id != here, node.address.clone()?))).collect();
     addresses.sort();
     addresses.into_iter().map(|(_, address)| address).collect()
+}
+
+/// The steps that get the VMs with volumes off a lost host.
+fn lost_disk_hint(state: &ClusterState, node: NodeId, now: UnixMillis) -> Option<String> {
+    let name = &state.nodes.get(&node).filter(|host| host.presence != Presence::Present)?.name;
+    let vms =
+        state.volumes.iter().filter(|(_, own)| own.values().any(|volume| volume.stored_on() == Some(node)));
+    let restores: Vec<String> =
+        vms.take(3).map(|(id, _)| restore_hint(id, state.backup_age_ms(id, now))).collect();
+    let confirm = if state.vms.on(node).is_empty() {
+        String::new()
+    } else {
+        format!("run `blixard node lost {name} --confirm`, then ")
+    };
+    (!restores.is_empty()).then(|| {
+        format!(
+            "if its disk is lost, {confirm}{}. Without a backup, `blixard volume forget` gives a VM an empty volume. \
+             After a recovery, `blixardd rejoin` keeps the node with its volumes",
+            restores.join(", and ")
+        )
+    })
 }
 
 #[cfg(test)]

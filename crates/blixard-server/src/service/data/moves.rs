@@ -1,7 +1,7 @@
 //! The calls that move one VM, or everything on a host.
 
 use blixard_core::model::access::TenantRole;
-use blixard_core::model::command::{Command, FenceCommand, MoveRequest, OperationRequest};
+use blixard_core::model::command::{Command, DataCommand, FenceCommand, MoveRequest, OperationRequest};
 use blixard_core::model::data::Operation;
 use blixard_core::model::rejection::{DataRejection, Rejection};
 use blixard_core::model::{ClusterState, Feature};
@@ -40,10 +40,43 @@ fn preview(state: &ClusterState, operation: &Operation) -> v1::Operation {
 }
 
 impl Server {
+    pub(super) async fn move_without_shares(
+        &self,
+        caller: &Caller,
+        request: MoveVmRequest,
+    ) -> Result<MoveVmResponse, Status> {
+        let vm = vm_id(&request.vm)?;
+        if request.dry_run {
+            caller.only_reads();
+        }
+        caller.require_on(&vm, TenantRole::Deployer)?;
+        self.linearize().await?;
+        let only_releases = self.state.read(|state| {
+            let has_more = state.volumes_of(&vm).any(|(_, own)| own.stored_on().is_some())
+                || state.vms.get(&vm).is_some_and(|own| own.run.host().is_some());
+            state.target_share_pin(&vm).is_some_and(|host| !has_more || state.data_host(&vm, host).is_err())
+        });
+        if !only_releases {
+            let moved = self.move_vm(caller, request, OperationRequest::MoveWithoutShares).await;
+            caller.describe("vm move --leave-directories", "");
+            return moved;
+        }
+        let to = self.state.read(|state| {
+            let to = (!request.node.is_empty()).then(|| find_node(state, &request.node)).transpose()?;
+            state.check_release(&vm, to).map(|()| to).map_err(refused)
+        })?;
+        if !request.dry_run {
+            let command = Command::Data(DataCommand::ReleaseShares { vm, to });
+            self.ask_for(self.request_id(&request.request_id)?, caller.principal(), command).await?;
+        }
+        Ok(MoveVmResponse::default())
+    }
+
     pub(super) async fn move_vm(
         &self,
         caller: &Caller,
         request: MoveVmRequest,
+        kind: fn(MoveRequest) -> OperationRequest,
     ) -> Result<MoveVmResponse, Status> {
         let (vm, live) = (vm_id(&request.vm)?, request.live);
         if request.dry_run {
@@ -54,7 +87,7 @@ impl Server {
         self.linearize().await?;
         let chosen = self.state.read(|state| match request.node.as_str() {
             "" => match (
-                moves::choose(state, &mut Planner::of(state), &vm, live),
+                moves::choose_for(state, &mut Planner::of(state), &vm, live, kind),
                 state.data.operations.get(&vm),
             ) {
                 // `apply` decides, so that a repeated request gets the move that it has begun.
@@ -67,7 +100,7 @@ impl Server {
             name => Ok(MoveRequest { to: find_node(state, name)?, live, is_drain: false }),
         })?;
         let plan = self.state.read(|state| {
-            let operation = planned(state, &vm, chosen)?;
+            let operation = state.plan_operation(&vm, &kind(chosen))?;
             let why_not_live = operation.node.and_then(|from| state.live_obstacle(&vm, from, chosen.to));
             Ok::<_, Rejection>(MoveVmResponse {
                 operation: Some(preview(state, &operation)),
@@ -78,7 +111,7 @@ impl Server {
         if request.dry_run {
             return plan.map_err(refused);
         }
-        let begun = self.begin(caller, &request.request_id, &vm, OperationRequest::Move(chosen)).await?;
+        let begun = self.begin(caller, &request.request_id, &vm, kind(chosen)).await?;
         Ok(MoveVmResponse { operation: Some(begun), ..plan.unwrap_or_default() })
     }
 

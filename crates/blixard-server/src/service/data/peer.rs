@@ -1,6 +1,6 @@
 //! `OperationPeerService`: takes hosts' reports, and sends them the secrets of the repository that they need now.
 
-use blixard_core::model::command::{Command, DataCommand};
+use blixard_core::model::command::{Command, DataCommand, DataReport};
 use blixard_core::model::data::Repository;
 use blixard_core::model::rejection::{DataRejection, Rejection};
 use blixard_core::ports::copies::RepositoryAccess;
@@ -60,6 +60,12 @@ impl OperationPeerService for OperationPeerApi {
             return Err(Status::invalid_argument(format!("a report has at most {REPORT_MAX} bytes")));
         }
         let (daemon, report) = (DaemonId(random_id("daemon_id", daemon_id)?), decode_json("report", report)?);
+        // Only a recovered cluster can lack the record of an image.
+        if matches!(report, DataReport::Inventory(_))
+            && self.server.state.read(|state| state.incarnation().0 == 1)
+        {
+            return Ok(Response::new(OperationReportResponse { applied: false }));
+        }
         let applied = match self
             .server
             .proposer()

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use blixard_core::deploy::progress::{Stage, after_rollback, rollback_of, stages};
 use blixard_core::model::command::{DeployedVm, VmChange};
+use blixard_core::model::pending::WaitingOn;
 use blixard_core::model::{ClusterState, Vm};
 use blixard_core::scheduler;
 use blixard_core::time::{BootMillis, UnixMillis};
@@ -148,7 +149,10 @@ fn current(
             let is_replaced = vm.run.generation().is_some_and(|runs| runs != vm.target);
             vm.run.host().is_some() && (is_replaced || !vm.should_keep_placement())
         };
-        let frees_capacity = some_wait && (state.rollouts.surges.len() > 1 || state.vms.values().any(goes));
+        let frees_capacity = some_wait
+            && (!state.rollouts.handovers.is_empty()
+                || state.rollouts.surges.len() > 1
+                || state.vms.values().any(goes));
         // After a recovery, no VM is placed for a fixed period (the quarantine). That period ends by itself, so the
         // placement timeout starts after it.
         if state.fencing.quarantine == blixard_core::model::Quarantine::Waiting {
@@ -188,7 +192,7 @@ fn fail_on_timeout(
     let since = *unplaced_since.entry(vm.clone()).or_insert(now);
     match waiting {
         // An operation takes as long as its data needs.
-        Some(blixard_core::model::pending::WaitingOn::Operation { .. }) => {
+        Some(WaitingOn::Operation { .. } | WaitingOn::Blocked { needs_operator: false, .. }) => {
             unplaced_since.remove(vm);
             Stage::Placing(waiting)
         }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_core::deploy::notes;
 use blixard_core::frozen::rollout;
 use blixard_core::model::notification::{Topic, TopicKind as Kind};
 use blixard_core::model::{Eligibility, Failure, RunResult};
@@ -99,6 +100,10 @@ pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements) -> Findings 
             let summary = format!("the certificate for {} has a problem: {reason}", site.domain);
             found.add(Kind::Certificate, site.domain, problem(summary, "ingress list"));
         }
+    }
+    for own in notes::problems(view.state) {
+        let entry = found.0.entry(Topic { kind: Kind::Vm, subject: own.vm.to_string() }).or_default();
+        entry.get_or_insert_with(|| lasting(format!("VM {} {}", own.vm, own.summary), &own.command));
     }
     disks::find(view, measured, &mut found);
     found.0

@@ -3,6 +3,7 @@
 use std::cell::LazyCell;
 use std::cmp::Reverse;
 
+use blixard_core::deploy::notes;
 use blixard_core::frozen::rollout;
 use blixard_core::model::data::OperationPhase;
 use blixard_core::model::gitops::Tracker;
@@ -65,6 +66,10 @@ fn problems(view: &ClusterView<'_>, vms: &[VmRow<'_>], max: usize) -> (Vec<Probl
     problems.extend(deployment_problems(view));
     problems.extend(evaluation_problems(view));
     problems.extend(backup_problems(view).chain(operation_problems(view)));
+    problems.extend(notes::problems(view.state).filter(|own| view.caller.sees(own.vm.tenant())).map(|own| {
+        let summary = view.caller.redact(view.state, &own.summary);
+        problem(Severity::Warning, Some(Subject::Vm(own.vm.to_string())), summary, &own.command)
+    }));
     let mut affected: Vec<_> = vms.iter().filter_map(|row| Some((row.problem?, row))).collect();
     let total = problems.len() + affected.len();
     affected.sort_by_key(|(severity, _)| Reverse(*severity));

@@ -14,7 +14,7 @@ use super::probe::Observation;
 use crate::Caller;
 
 /// A page has up to 12,000 reasons.
-const REASON_MAX_CHARS: usize = 240;
+const REASON_MAX_CHARS: usize = 320;
 /// The limits for free disk space are those of `blixard doctor`.
 const FREE_BYTES_CRITICAL: u64 = 1 << 30;
 const FREE_BYTES_LOW: u64 = 5 << 30;

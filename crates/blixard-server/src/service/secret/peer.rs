@@ -62,7 +62,8 @@ impl SecretPeerService for SecretPeerApi {
         }
         if host_key {
             let key = self.server.key_for(KeyPurpose::HostKeys).await?;
-            let private = key.host_key(&vm).map_err(internal)?.private;
+            let name = self.server.state.read(|state| state.key_name(&vm).clone());
+            let private = key.host_key(&name).map_err(internal)?.private;
             credentials.insert(HOST_KEY_CREDENTIAL.to_owned(), private.into());
         }
         tracing::info!(%vm, %node, "sent a VM's secrets to its host");

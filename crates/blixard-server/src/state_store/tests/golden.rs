@@ -23,7 +23,9 @@ use blixard_core::model::{
     CachedVm, Desired, Eligibility, EvaluationKey, FlakeCommit, HealthStatus, HostPolicy, LeaderStamp,
     NamedFlake, NodeFacts, Preemption, Principal, Role, VmReport,
 };
-use blixard_types::spec::{Identity, Network, OnPartition, Port, Protocol, VmKind, Volume, VolumeKind};
+use blixard_types::spec::{
+    DataSettings, Identity, Network, OnPartition, Port, Protocol, VmKind, Volume, VolumeKind,
+};
 use blixard_types::{
     ClosureRef, DaemonId, DeploymentId, Epoch, GenerationNumber, Incarnation, NodeId, Sha256Hash, Spec,
     StorePath,
@@ -169,6 +171,7 @@ fn instances() -> Vec<Command> {
         Command::CacheEvaluation(CacheEvaluation {
             key: EvaluationKey(Sha256Hash::of(b"key")),
             vms: vec![CachedVm {
+                data: DataSettings::default(),
                 attribute: "web".to_owned(),
                 drv: store_path("web-1.drv"),
                 out: store_path("web-1"),

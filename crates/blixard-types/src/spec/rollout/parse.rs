@@ -99,6 +99,7 @@ impl Rollout {
     /// Returns the first problem and its key.
     pub fn parse_with_spec(json: &Value) -> Result<(Spec, Self), SpecError> {
         check_schema(json)?;
+        let json = &crate::spec::data::without_keys(json);
         let Written { replicas, update, backup, ports } =
             serde_path_to_error::deserialize(json).map_err(|error| {
                 let key = error.path().to_string();
@@ -270,4 +271,5 @@ pub(in crate::spec) fn extend_schema(root: &mut Value) {
             object.extend(copies);
         }
     }
+    crate::spec::data::extend_schema(root);
 }

@@ -189,7 +189,8 @@ fn facts(node: NodeId) -> NodeFacts {
 /// A running VM has no QMP socket, so only the volumes of a stopped one can be copied.
 fn operations(volumes: DiskVolumes, state_dir: &Path) -> Operations {
     let programs = Programs::new(Arc::new(MountNamespaces), std::env::var("PATH").unwrap());
-    let restic = Restic::new(programs.clone(), state_dir, state_dir.join("repository-secrets"));
+    let restic = Restic::new(programs.clone(), state_dir, state_dir.join("repository-secrets"))
+        .with_own_host_name(vec!["/run/test/bin/with-host-name".to_owned()]);
     let mirrors = Arc::new(QmpMirrors::new(Qmp::default(), Arc::new(MountNamespaces)));
     Operations::new(Arc::new(DiskCopies::new(volumes, mirrors, Arc::new(Qmp::default()), programs, restic)))
 }

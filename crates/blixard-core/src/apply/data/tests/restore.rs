@@ -15,7 +15,8 @@ pub(super) fn request(name: &str) -> Command {
 pub(super) fn download(node: u64, image: &str) -> Download {
     let (repository, id) = ("offsite".parse().unwrap(), "0123abcd".to_owned());
     let data = Image { image: image.to_owned(), size_mib: 50, instance: Epoch(0) };
-    let backup = StoredBackup { repository, id, taken: UnixMillis(0), vm: vm("other") };
+    let backup =
+        StoredBackup { identities: [].into(), repository, id, taken: UnixMillis(0), vm: vm("other") };
     Download { backup, volumes: [("data".parse().unwrap(), data)].into(), node: NodeId(node) }
 }
 
@@ -84,7 +85,13 @@ fn restore_on_another_host_abandons_the_old_volumes() {
     let mut cluster = cluster();
     cluster.add_repository();
     cluster.refuses(begin(OperationRequest::RestoreBackup(download(2, "../x"))), "invalid");
-    cluster.ok(begin(OperationRequest::RestoreBackup(download(2, "other.img"))));
+    let mut whole = download(2, "other.img");
+    cluster.refuses(begin(OperationRequest::RestoreBackup(whole.clone())), "lacks volume default/db:log");
+    whole.volumes.insert(
+        "log".parse().unwrap(),
+        Image { image: "log.img".to_owned(), size_mib: 1, instance: Epoch(0) },
+    );
+    cluster.ok(begin(OperationRequest::RestoreBackup(whole)));
     cluster.finish(OperationPhase::Copying);
     cluster.halt("db");
     cluster.finish(OperationPhase::Installing);

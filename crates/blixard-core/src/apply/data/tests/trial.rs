@@ -48,13 +48,10 @@ fn generation_that_was_healthy_keeps_its_data() {
 }
 
 #[test]
-fn second_update_reuses_the_snapshot_of_an_unproven_one() {
+fn second_update_first_undoes_the_writes_of_an_unproven_one() {
     let mut cluster = on_trial();
     cluster.boot("db", 1, HealthStatus::Pending);
     cluster.deploy_protected("three", WITH_DATA);
-    assert!(cluster.state.data.operations.is_empty());
-    cluster.ok(report(1, "db", 2, starting(3)));
-    cluster.ok(report(1, "db", 2, running(3, unhealthy())));
     assert_eq!(
         cluster.operation().source,
         crate::model::data::Source::Snapshot { name: "before-update-1".parse().unwrap() }
@@ -81,6 +78,10 @@ fn old_generation_does_not_start_without_its_restore() {
     cluster.boot("db", 1, unhealthy());
     cluster.ok(cluster.phase_report(PhaseStatus::Failed("full".to_owned())));
     assert_eq!(cluster.vm("db").desired, Desired::Stopped);
+    cluster.halt("db");
+    cluster.deploy_protected("three", WITH_DATA);
+    assert!(cluster.operation().is_restore());
+    assert_eq!(cluster.snapshots(), ["before-update-1"]);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! The size of encoded deployments.
 
+use blixard_types::spec::DataSettings;
+
 use super::*;
 
 #[test]
@@ -22,6 +24,7 @@ fn overhead_with_cached_evaluation_is_under_1_kib() {
         name: None,
         key: EvaluationKey(Sha256Hash::of(b"key")),
         vms: vec![CachedVm {
+            data: DataSettings::default(),
             attribute: name,
             drv: one.drv.clone(),
             out: one.closure.root.clone(),

@@ -355,7 +355,7 @@ fn admin(objects: &Objects) -> Vec<Case> {
 fn daemon() -> Vec<Case> {
     let services: [(&str, &[&str]); 18] = [
         ("GitopsPeerService", &["Poll"]),
-        ("HostDataService", &["ListBackups", "ReadBackup", "Read"]),
+        ("HostDataService", &["ListBackups", "QueryBackups", "ReadBackup", "Read"]),
         ("MoveTargetService", &["Call", "Connect"]),
         ("OperationPeerService", &["Report", "Repository"]),
         ("AuditPeerService", &["Follow"]),

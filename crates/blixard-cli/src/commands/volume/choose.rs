@@ -1,0 +1,47 @@
+//! `blixard volume choose`.
+
+use blixard_core::model::Feature;
+use blixard_proto::v1::ChooseDataRequest;
+use blixard_proto::v1::choose_data_request::Choice;
+use blixard_types::{NodeName, VmId};
+use clap::{ArgGroup, Args};
+use serde_json::json;
+
+use crate::compatibility::Requires;
+use crate::error::Result;
+use crate::session::{Session, call, request_id};
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("choice").required(true))]
+pub(crate) struct ChooseArgs {
+    /// VM name: `tenant/name`, or `name` in your only tenant or in `default`.
+    #[arg(value_name = "VM")]
+    vm: VmId,
+    /// Start with empty volumes.
+    #[arg(long, group = "choice")]
+    empty: bool,
+    /// Start with the volumes as they are.
+    #[arg(long, group = "choice")]
+    current: bool,
+    /// Start with the images that this host has reported after a recovery, and abandon the others.
+    #[arg(long, value_name = "NODE", group = "choice")]
+    node: Option<NodeName>,
+}
+
+pub(super) async fn run(
+    session: &mut Session<'_>,
+    ChooseArgs { vm, empty, current, node }: &ChooseArgs,
+) -> Result {
+    session.announce_target();
+    let (choice, data) = match node {
+        Some(node) => (Choice::Node(node.to_string()), format!("the images on {node}")),
+        None if *empty => (Choice::Empty(true), "empty volumes".to_owned()),
+        None => (Choice::Current(true), "its current volumes".to_owned()),
+    };
+    let request = ChooseDataRequest { request_id: request_id()?, vm: vm.to_string(), choice: Some(choice) };
+    session.volumes().choose(call(request)).await.requires(Feature::DataIdentity)?;
+    session.print_line(
+        &json!({ "vm": vm, "empty": empty, "current": current, "node": node }),
+        format_args!("{vm}: starts with {data}"),
+    )
+}

@@ -1,0 +1,278 @@
+//! Pruning at the end of a deployment, and renames.
+
+use std::collections::BTreeMap;
+
+use blixard_types::VolumeId;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::deploy::validate::ValidatedVm;
+use crate::deploy::{notes, renames, replicas, validate};
+use crate::fixture::{SYSTEM, closure, store_path};
+use crate::model::command::{Deploy, RolloutCommand, VmDefinition};
+use crate::model::rejection::Rejection;
+use crate::model::{Deletion, Feature};
+use crate::ports::nix::{EvaluatedVm, FlakeOutput};
+
+/// A VM's name, its runner, and the keys of its spec.
+pub(super) type Written<'a> = (&'a str, &'a str, Value);
+
+impl Cluster {
+    /// The command that a builder would propose for a whole flake, and the volumes that it says start empty.
+    pub(super) fn plan_flake(
+        &self,
+        vms: &[Written<'_>],
+        prunes: bool,
+    ) -> Result<(Deploy, Vec<VolumeId>), Rejection> {
+        let evaluated = vms.iter().cloned().map(|(name, runner, mut spec)| {
+            spec["schema"] = json!(1);
+            spec["resources"] = json!({ "vcpus": 1, "memoryMib": 64 });
+            let (drv, out) = (store_path(&format!("{runner}.drv")), store_path(runner));
+            EvaluatedVm {
+                output: FlakeOutput::Microvms,
+                attribute: name.to_owned(),
+                drv,
+                out,
+                system: SYSTEM.to_owned(),
+                spec,
+            }
+        });
+        let units = validate::admit(evaluated.collect()).unwrap();
+        let vms = replicas::expand(units.clone());
+        let define = |own: &ValidatedVm| VmDefinition {
+            closure: closure(own.out.as_str().split_once('-').unwrap().1),
+            ..definition(&own.vm.to_string(), "runner", own.spec.clone())
+        };
+        let Command::Deploy(mut command) = deploy(vms.iter().map(define).collect()) else { panic!() };
+        let (rollout, state) = (&mut command.rollout, &self.state);
+        (rollout.settings, rollout.protection, rollout.routes) =
+            (replicas::settings(&units), replicas::protection(&units), replicas::routes(&units));
+        let specs: BTreeMap<_, _> = vms.iter().map(|own| (&own.vm, &own.spec)).collect();
+        let absent = state
+            .vms
+            .iter()
+            .filter(|(id, vm)| !specs.contains_key(id) && vm.deletion == Deletion::Keep)
+            .map(|(id, _)| id.clone())
+            .collect();
+        if state.has(Feature::Handovers) {
+            rollout.data.renames = renames::plan(state, &vms, rollout, Some(&absent))?;
+            rollout.data.settings = units.into_iter().map(|own| (own.vm, own.data)).collect();
+            rollout.data.pruned.extend(absent.iter().filter(|_| prunes).cloned());
+        }
+        let then = state.before_checks(&specs, rollout, (&command.source).into())?;
+        let found = notes::of(&then, &vms, &rollout.data, &absent);
+        (rollout.data.notes, rollout.data.displaced) = (found.notes, found.displaced);
+        Ok((command, found.empty))
+    }
+
+    /// Deploys with pruning, and returns the notes.
+    #[track_caller]
+    pub(super) fn push(&mut self, vms: &[Written<'_>]) -> String {
+        self.at.0 += 1000;
+        let (command, _) = self.plan_flake(vms, true).unwrap();
+        let notes: Vec<_> = command.rollout.data.notes.iter().map(ToString::to_string).collect();
+        self.ok(Command::Deploy(command));
+        notes.join("\n")
+    }
+
+    /// Boots a VM on the first host, and lets its deployment go on.
+    #[track_caller]
+    pub(super) fn prove(&mut self, name: &str, is_healthy: bool) {
+        self.boot(
+            name,
+            1,
+            if is_healthy {
+                HealthStatus::Healthy
+            } else {
+                HealthStatus::Unhealthy { reason: "broken".to_owned() }
+            },
+        );
+        self.ok(Command::Rollout(RolloutCommand::Advance));
+    }
+
+    #[track_caller]
+    fn finish_rename(&mut self, name: &str) {
+        let open = &self.state.data.operations[&vm(name)];
+        assert!(open.is_rename());
+        let report = DataReport::Phase {
+            operation: open.id,
+            phase: open.phase,
+            status: PhaseStatus::Done(PhaseResult::default()),
+        };
+        self.ok(Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1, 1), report }));
+    }
+
+    fn is_deleted(&self, name: &str) -> bool {
+        self.state.vms.get(&vm(name)).is_none_or(|own| own.deletion == Deletion::Requested)
+    }
+
+    fn volume_names(&self) -> Vec<String> {
+        self.state
+            .volumes
+            .iter()
+            .flat_map(|(id, own)| own.keys().map(move |name| format!("{}:{name}", id.name())))
+            .collect()
+    }
+}
+
+/// `db` with these keys, healthy on the first of two hosts.
+pub(super) fn running_with(keys: Value) -> Cluster {
+    let mut cluster = Cluster::with_hosts(&[(1, 1024), (2, 1024)]);
+    cluster.push(&[("db", "one", keys)]);
+    cluster.prove("db", true);
+    cluster
+}
+
+pub(super) fn with_volume(name: &str, [old_vm, old_volume]: [Option<&str>; 2]) -> Value {
+    json!({ "renamedFrom": old_vm, "volumes": [{ "name": name, "image": format!("{name}.img"), "sizeMib": 8, "renamedFrom": old_volume }] })
+}
+
+#[test]
+fn only_a_successful_deployment_prunes() {
+    let mut cluster = running_with(json!({}));
+    cluster.push(&[("jobs", "bad", json!({}))]);
+    let mut good = cluster.clone();
+    cluster.prove("jobs", false);
+    assert_eq!(cluster.state.rollouts.deployments[&2].kept, [vm("db")]);
+    cluster.push(&[("jobs", "bad", json!({}))]);
+    assert!(!cluster.is_deleted("db") && !good.is_deleted("db"));
+    good.prove("jobs", true);
+    assert!(good.is_deleted("db"));
+    assert_eq!(good.state.rollouts.deployments[&2].removed, [vm("db")]);
+}
+
+#[test]
+fn domain_port_and_quota_pass_to_a_healthy_successor() {
+    let keys = json!({ "identity": {}, "network": {}, "ports": { "http": { "port": 80, "publish": 8080, "domains": ["a.test"] } } });
+    for (is_healthy, expected) in [(true, "shop"), (false, "db")] {
+        let mut cluster = running_with(keys.clone());
+        cluster.ok(policy(
+            r#"{"tenants":{"default":{"quota":{"vms":1},"allow":{"domains":["a.test"],"ports":[8080]}}}}"#,
+        ));
+        let owners = |cluster: &Cluster| {
+            cluster.state.ingress.sites().map(|site| site.unit.clone()).collect::<Vec<_>>()
+        };
+        cluster.push(&[("shop", "two", keys.clone())]);
+        assert!(owners(&cluster) == [vm("db")] && cluster.vm("db").should_keep_placement());
+        cluster.prove("shop", is_healthy);
+        assert_eq!(owners(&cluster), [vm(expected)]);
+        cluster.push(&[(expected, "three", keys.clone())]);
+    }
+}
+
+#[test]
+fn vms_with_one_claim_take_turns() {
+    let mut cluster = running_with(json!({ "vsockCid": 7 }));
+    cluster.push(&[("pg", "bad", json!({ "vsockCid": 7 }))]);
+    assert_eq!(cluster.waiting("pg").unwrap(), "waiting for default/db to stop");
+    cluster.halt("db");
+    cluster.prove("pg", false);
+    assert_eq!(cluster.waiting("db").unwrap(), "waiting for default/pg to stop");
+    cluster.halt("pg");
+    cluster.prove("db", true);
+    cluster.ok(desired("pg", Desired::Running));
+    assert!(cluster.waiting("pg").unwrap().contains("failed to replace default/db"));
+    cluster.push(&[("pg", "fixed", json!({ "vsockCid": 7 }))]);
+    cluster.halt("db");
+    cluster.prove("pg", true);
+    assert!(cluster.is_deleted("db") && cluster.state.rollouts.handovers.is_empty());
+}
+
+#[test]
+fn pruned_vm_stops_early_only_if_its_capacity_is_needed() {
+    let mut cluster = running_with(json!({}));
+    cluster.push(&[("pg", "two", json!({}))]);
+    assert_eq!(scheduler::room::plan(&cluster.state, cluster.at), None);
+    cluster.ok(lost(2));
+    cluster.ok(session(1, 1, facts(400)));
+    cluster.ok(Command::Rollout(scheduler::room::plan(&cluster.state, cluster.at).unwrap()));
+    assert!(!cluster.vm("db").wanted());
+    cluster.halt("db");
+    cluster.prove("pg", false);
+    assert!(cluster.vm("db").wanted() && !cluster.vm("pg").wanted());
+}
+
+/// `db` has a snapshot, and is renamed to `pg`, which is about to start.
+fn renamed() -> Cluster {
+    let mut cluster = running_with(with_volume("data", [None, None]));
+    cluster.take_snapshot("a");
+    cluster.push(&[("pg", "two", with_volume("state", [Some("db"), Some("data")]))]);
+    cluster.halt("db");
+    cluster.finish_rename("pg");
+    cluster
+}
+
+#[test]
+fn rename_keeps_data_snapshots_and_key_beyond_its_option() {
+    let mut cluster = renamed();
+    cluster.prove("pg", true);
+    assert!(cluster.is_deleted("db"));
+    let notes = cluster.push(&[("pg", "two", with_volume("state", [None, None])), ("db", "new", json!({}))]);
+    assert!(notes.starts_with("warning: default/db: this name was renamed to default/pg"), "{notes}");
+    assert_eq!(
+        [cluster.state.key_name(&vm("pg")), cluster.state.key_name(&vm("db"))],
+        [&vm("db"), &vm("pg")]
+    );
+    let request = OperationRequest::RestoreSnapshot { name: "a".parse().unwrap(), generation: None };
+    let restore = cluster.state.plan_operation(&vm("pg"), &request).unwrap();
+    assert_eq!(json!(restore.stored_as), json!({ "state": "data" }));
+    assert_eq!(restore.identities, cluster.state.identities_of(&vm("pg"), &restore.volumes));
+}
+
+#[test]
+fn failure_and_reverted_commit_rename_back() {
+    for is_healthy in [false, true] {
+        let mut cluster = renamed();
+        cluster.prove("pg", is_healthy);
+        cluster.push(&[("db", "one", with_volume("data", [None, None]))]);
+        cluster.halt("pg");
+        cluster.finish_rename("db");
+        cluster.prove("db", true);
+        assert_eq!(cluster.volume_names(), ["db:data"]);
+        assert!(cluster.state.data.key_names.is_empty() && cluster.is_deleted("pg"));
+    }
+}
+
+#[test]
+fn volume_is_renamed_back_with_its_generation() {
+    let mut cluster = running_with(with_volume("data", [None, None]));
+    cluster.push(&[("db", "bad", with_volume("state", [None, Some("data")]))]);
+    for (name, is_healthy) in [("db:state", false), ("db:data", true)] {
+        cluster.halt("db");
+        cluster.finish_rename("db");
+        assert_eq!(cluster.volume_names(), [name]);
+        cluster.prove("db", is_healthy);
+    }
+}
+
+#[test]
+fn rename_without_its_option_warns_and_stays_a_problem() {
+    let mut cluster = running_with(with_volume("data", [None, None]));
+    assert!(
+        cluster
+            .push(&[("pg", "two", with_volume("data", [None, None]))])
+            .ends_with(r#"set `renamedFrom = "db"` on the VM"#)
+    );
+    cluster.prove("pg", true);
+    cluster.halt("db");
+    assert_eq!(notes::problems(&cluster.state).count(), 1);
+    cluster.ok(crate::fixture::delete_volume("db:data"));
+    cluster.ok(crate::fixture::volume_gone(1, "db", "data", 1));
+    assert_eq!(notes::problems(&cluster.state).count(), 0);
+}
+
+#[test]
+fn rename_is_refused_if_the_old_name_is_not_free() {
+    let (old, new) =
+        (with_volume("data", [None, None]), ("pg", "two", with_volume("data", [Some("db"), None])));
+    let refusal =
+        |cluster: &Cluster, vms: &[Written<'_>]| cluster.plan_flake(vms, true).unwrap_err().to_string();
+    let mut cluster = running_with(old.clone());
+    assert!(refusal(&cluster, &[new.clone(), ("db", "one", old.clone())]).contains("still declares"));
+    let mut foreign = cluster.clone();
+    foreign.state.vms.get_mut(&vm("db")).unwrap().source = "path:/other".parse().unwrap();
+    assert!(refusal(&foreign, std::slice::from_ref(&new)).contains("another flake"));
+    cluster.push(&[("pg", "two", old)]);
+    cluster.prove("pg", true);
+    assert!(refusal(&cluster, &[new]).contains("both names have data"));
+}

@@ -1,0 +1,88 @@
+//! A writable share keeps its VM on its host.
+
+use serde_json::{Value, json};
+
+use crate::model::command::{FenceCommand, MoveRequest};
+use crate::model::{DataChange, DirectoryUse, EventKind, InPartition};
+
+use super::*;
+
+fn portable(node: u64, directories: &[&str]) -> Command {
+    let report = DataReport::Portable(directories.iter().map(|&own| own.to_owned()).collect());
+    Command::Data(DataCommand::Report { node: NodeId(node), daemon: daemon(node, 1), report })
+}
+
+/// `db` runs on the first of two hosts that share `/srv`. Without `reported`, they have not been upgraded.
+fn sharing(reported: Option<&[&str]>, is_disposable: bool, mut keys: Value) -> Cluster {
+    let mut cluster = Cluster::with_hosts(&[(1, 1024), (2, 1024)]);
+    for node in [1, 2] {
+        let mut facts = facts(1024);
+        facts.policy.sharing.directories.insert("/srv".to_owned(), DirectoryUse::Write);
+        cluster.ok(session(node, 1, facts));
+        if let Some(directories) = reported {
+            cluster.ok(portable(node, directories));
+        }
+    }
+    keys["shares"] = json!([{ "tag": "a", "source": "/srv", "protocol": "9p", "disposable": is_disposable }]);
+    cluster.push(&[("db", "one", keys)]);
+    cluster.prove("db", true);
+    cluster
+}
+
+#[test]
+fn only_a_share_with_local_data_pins_and_prevents_a_surge() {
+    for (reported, is_disposable, on_partition, expected) in [
+        (&[][..], false, "auto", (true, InPartition::MayRun, false)),
+        (&[], false, "stop", (true, InPartition::Stops, false)),
+        (&[], false, "replace", (false, InPartition::Replaced, false)),
+        (&[], true, "auto", (false, InPartition::Stops, true)),
+        (&["/srv"], false, "auto", (false, InPartition::Stops, true)),
+    ] {
+        let keys = json!({ "placement": { "onPartition": on_partition }, "update": { "strategy": "surge" } });
+        let cluster = sharing(Some(reported), is_disposable, keys);
+        let (state, own) = (&cluster.state, cluster.vm("db"));
+        assert_eq!(
+            (
+                state.target_share_pin(&vm("db")).is_some(),
+                own.in_partition,
+                state.moves_by_surge(&vm("db"), own)
+            ),
+            expected
+        );
+    }
+}
+
+#[test]
+fn drain_and_move_leave_a_vm_with_its_share() {
+    for moves_volumes in [false, true] {
+        let mut cluster = sharing(Some(&[]), false, json!({}));
+        cluster.ok(Command::Fence(FenceCommand::Drain {
+            node: NodeId(1),
+            max_parallel: 1,
+            within_ms: None,
+            moves_volumes,
+        }));
+        let plan = scheduler::drain::plan(&cluster.state, cluster.at);
+        assert!(plan.staying[&vm("db")].is_lasting() && plan.moves.is_empty() && plan.operations.is_empty());
+        let request = MoveRequest { to: NodeId(2), live: None, is_drain: false };
+        cluster.refuses(begin(OperationRequest::Move(request)), "shared directories of n1");
+        cluster.ok(begin(OperationRequest::MoveWithoutShares(request)));
+    }
+}
+
+#[test]
+fn upgrade_pins_without_a_restart_until_the_pin_is_released() {
+    let mut cluster = sharing(None, false, json!({}));
+    let grant = assignments_of(&cluster.state, NodeId(1));
+    cluster.ok(portable(1, &[]));
+    assert_eq!(assignments_of(&cluster.state, NodeId(1)), grant);
+    assert!(matches!(
+        cluster.state.events.iter().last().unwrap().kind,
+        EventKind::Data { change: DataChange::Pinned { .. }, .. }
+    ));
+    cluster.ok(lost(1));
+    assert!(cluster.waiting("db").unwrap().contains("--leave-directories"));
+    cluster.refuses(place("db", 2, 2), "shared directories of n1");
+    cluster.ok(Command::Data(DataCommand::ReleaseShares { vm: vm("db"), to: None }));
+    cluster.ok(place("db", 2, 2));
+}

@@ -1,0 +1,192 @@
+//! Checks and records which VMs a deployment prunes or renames. This precedes its other checks, so that an outgoing VM does
+//! not block its successor.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use blixard_types::{Spec, VmId, VolumeName};
+
+use crate::apply::ApplyContext;
+use crate::model::command::{Deploy, DeployData, DeployRollout};
+use crate::model::rejection::{Rejection, RenameObstacle};
+use crate::model::{
+    ClusterState, Deletion, Desired, Files, FlakeIdentity, Handover, HandoverStage, HealthHistory, Vm,
+};
+use crate::rules::groups::units_of;
+use crate::time::UnixMillis;
+
+type Defined<'a> = BTreeMap<&'a VmId, &'a Spec>;
+
+impl ClusterState {
+    /// A copy of the state with the deployment's outgoing VMs, unless it would be the same.
+    pub(in crate::apply) fn with_outgoing(
+        &self,
+        deploy: &Deploy,
+        context: ApplyContext,
+    ) -> Result<Option<Self>, Rejection> {
+        if !self.changes_outgoing(&deploy.rollout.data) {
+            return Ok(None);
+        }
+        let (flake, mut rollout) = (self.flake_of(deploy), deploy.rollout.clone());
+        // The evaluated commit may predate a VM that was deployed meanwhile.
+        rollout.data.pruned.retain(|id| {
+            self.check_seen(id, deploy.base_revision).is_ok() && self.check_deployer([id], context.by).is_ok()
+        });
+        rollout.data.renames.values().try_for_each(|old| self.check_seen(old, deploy.base_revision))?;
+        let defined = deploy.vms.iter().map(|definition| (&definition.vm, &definition.spec)).collect();
+        self.clone().record_outgoing(&defined, &rollout, flake, context).map(Some)
+    }
+
+    /// The state against which `apply` would check a deployment of these VMs.
+    pub fn before_checks(
+        &self,
+        defined: &Defined<'_>,
+        rollout: &DeployRollout,
+        flake: FlakeIdentity<'_>,
+    ) -> Result<Cow<'_, Self>, Rejection> {
+        if !self.changes_outgoing(&rollout.data) {
+            return Ok(Cow::Borrowed(self));
+        }
+        let context = ApplyContext {
+            revision: self.applied.revision(),
+            term: self.applied.term,
+            at: UnixMillis(0),
+            by: None,
+        };
+        self.clone().record_outgoing(defined, rollout, flake, context).map(Cow::Owned)
+    }
+
+    fn changes_outgoing(&self, data: &DeployData) -> bool {
+        !(data.pruned.is_empty()
+            && data.renames.is_empty()
+            && data.settings.values().all(|own| own.renamed_volumes.is_empty())
+            && self.rollouts.pruned.is_empty()
+            && self.rollouts.handovers.is_empty())
+    }
+
+    fn record_outgoing(
+        mut self,
+        defined: &Defined<'_>,
+        rollout: &DeployRollout,
+        flake: FlakeIdentity<'_>,
+        context: ApplyContext,
+    ) -> Result<Self, Rejection> {
+        let data = &rollout.data;
+        self.rollouts.pruned.retain(|id, _| !defined.contains_key(id));
+        for (old, own) in self.rollouts.handovers.clone() {
+            self.review_handover(&old, &own, defined, data, context)?;
+        }
+        for (new, old) in &data.renames {
+            if defined.contains_key(old) || !defined.contains_key(new) {
+                return Err(RenameObstacle::StillDeclared.between(old, new));
+            }
+            self.check_rename(old, new, flake)?;
+            let spec = self.vms.get(old).and_then(|vm| self.target_spec(vm));
+            let is_exclusive = self.volumes.contains_key(old)
+                || spec.is_some_and(|spec| {
+                    spec.surge_obstacle().is_some() || self.data_shares(old, spec).next().is_some()
+                });
+            self.rollouts.pruned.remove(old);
+            let own = self.rollouts.handovers.entry(old.clone()).or_default();
+            own.successors.insert(new.clone());
+            own.is_exclusive |= is_exclusive;
+            (own.heir, own.stage) = (Some(new.clone()), HandoverStage::Waiting);
+        }
+        let number = self.next_deployment();
+        for old in data.pruned.iter().filter(|id| !defined.contains_key(id)) {
+            let is_own = self
+                .vms
+                .get(old)
+                .is_some_and(|vm| vm.deletion == Deletion::Keep && flake.matches(vm.flake()));
+            if is_own && self.rollouts.handovers.get(old).is_none_or(|own| own.heir.is_none()) {
+                self.rollouts.pruned.entry(old.clone()).or_insert(number);
+            }
+        }
+        for old in data.pruned.iter().chain(data.renames.values()) {
+            for (&new, spec) in defined {
+                let is_changed = self.vms.get(new).is_none_or(|vm| {
+                    vm.rollout.held || self.target_spec(vm) != Some(*spec) || self.must_prove(new)
+                });
+                if is_changed
+                    && self.is_outgoing(old)
+                    && self.excludes(old, spec)
+                    && !self.take_turns(old, new)
+                {
+                    self.stop_for(old, new);
+                }
+            }
+        }
+        for (id, unit) in units_of(defined.keys().copied(), &rollout.settings) {
+            for (new, old) in data.settings.get(unit).into_iter().flat_map(|own| &own.renamed_volumes) {
+                self.record_volume_name(id, old, new)?;
+            }
+        }
+        Ok(self)
+    }
+
+    /// Adapts an earlier deployment's handover to a deployment that names one of its VMs.
+    fn review_handover(
+        &mut self,
+        old: &VmId,
+        own: &Handover,
+        defined: &Defined<'_>,
+        data: &DeployData,
+        context: ApplyContext,
+    ) -> Result<(), Rejection> {
+        let has_successor = own.successors.iter().any(|id| defined.contains_key(id));
+        let leaves = data.pruned.contains(old) || data.renames.values().any(|from| from == old);
+        if defined.contains_key(old) && !has_successor {
+            self.revert_handover(old, context);
+        } else if defined.contains_key(old) || own.is_reverted() && (has_successor || leaves) {
+            self.check_not_renaming(old)?;
+            self.revert_handover(old, context);
+            self.rollouts.handovers.remove(old);
+            // Nothing would keep them from starting beside the VM that they have failed to replace.
+            for id in own.successors.iter().filter(|id| !defined.contains_key(id)) {
+                if self.vms.get(id).is_some_and(|vm| vm.last_healthy().is_none()) {
+                    self.delete_vm(id, Files::Keep, context)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn record_volume_name(&mut self, id: &VmId, old: &VolumeName, new: &VolumeName) -> Result<(), Rejection> {
+        let owner = self.data_owner(id).clone();
+        let has = |name| self.volumes.get(&owner).is_some_and(|own| own.contains_key(name));
+        if has(old) && has(new) {
+            return Err(
+                RenameObstacle::BothHaveData.between(&format!("{owner}:{old}"), &format!("{id}:{new}"))
+            );
+        }
+        if has(old) {
+            self.check_renaming_hosts(&owner)?;
+        }
+        self.data.lineages.entry(owner).or_default().join([old.clone(), new.clone()].into());
+        Ok(())
+    }
+
+    /// A VM that an operator has stopped stays stopped under its new name.
+    pub(in crate::apply) fn inherit_desired(&mut self, data: &DeployData, context: ApplyContext) {
+        for (new, old) in &data.renames {
+            if self.vms.get(old).is_some_and(|vm| vm.desired == Desired::Stopped) {
+                drop(self.set_desired(new, Desired::Stopped, context));
+            }
+        }
+    }
+
+    /// The VMs that the record of the current deployment lists as removed.
+    pub(super) fn newly_outgoing(&self, data: &DeployData) -> Vec<VmId> {
+        let number = self.next_deployment();
+        let pruned = data.pruned.iter().filter(|id| self.rollouts.pruned.get(*id) == Some(&number));
+        pruned.chain(data.renames.values().filter(|old| self.vms.contains_key(*old))).cloned().collect()
+    }
+
+    /// Whether a deployment must see an unchanged VM healthy before it removes others. Otherwise repeating a failed
+    /// deployment would succeed.
+    pub(super) fn must_prove(&self, id: &VmId) -> bool {
+        let vm = self.vms.get(id).filter(|vm| !self.is_task(vm));
+        vm.and_then(Vm::target_generation).is_some_and(|target| target.health_history == HealthHistory::None)
+            || self.predecessors(id).any(|(_, own)| own.stage == HandoverStage::Waiting)
+    }
+}

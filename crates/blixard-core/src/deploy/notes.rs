@@ -1,0 +1,268 @@
+//! Says what a deployment means for data: which volumes start empty, become unused or appear elsewhere in the guest, and which
+//! shares nothing protects.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blixard_types::spec::OnPartition;
+use blixard_types::text::one_line;
+use blixard_types::{Spec, VmId, VolumeId};
+
+use crate::deploy::validate::ValidatedVm;
+use crate::model::command::{DeployData, Note};
+use crate::model::data::{Operation, OperationKind, TrialStage, declares};
+use crate::model::{ClusterState, managed};
+
+#[derive(Debug, Default)]
+pub struct Notes {
+    pub notes: Vec<Note>,
+    /// The volumes that become unused, each with one that starts empty.
+    pub displaced: BTreeMap<VolumeId, VolumeId>,
+    pub empty: Vec<VolumeId>,
+    unused: Vec<VolumeId>,
+}
+
+/// `state` is the result of [`ClusterState::before_checks`]. `absent` has the deployed VMs that the flake no longer defines.
+pub fn of(state: &ClusterState, vms: &[ValidatedVm], data: &DeployData, absent: &BTreeSet<VmId>) -> Notes {
+    let mut found = Notes::default();
+    for own in vms {
+        found.names(state, own, data);
+        found.volumes(state, own);
+        found.shares(state, own);
+    }
+    let replaced =
+        absent.iter().filter(|id| state.rollouts.handovers.get(*id).is_none_or(|own| own.heir.is_none()));
+    for id in replaced.filter(|id| state.data_owner(id) == *id) {
+        found.absent(state, id, vms, data.pruned.contains(id));
+    }
+    found.pair();
+    found
+}
+
+fn spec_of<'a>(state: &'a ClusterState, id: &VmId) -> Option<&'a Spec> {
+    state.target_spec(state.vms.get(id)?)
+}
+
+impl Notes {
+    fn say(&mut self, vm: &VmId, text: &str) {
+        self.notes.push(Note { vm: vm.clone(), text: one_line(text), is_warning: false });
+    }
+
+    pub fn warn(&mut self, vm: &VmId, text: &str) {
+        self.notes.push(Note { vm: vm.clone(), text: one_line(text), is_warning: true });
+    }
+
+    fn names(&mut self, state: &ClusterState, ValidatedVm { vm: id, .. }: &ValidatedVm, data: &DeployData) {
+        match (data.renames.get(id), state.renamed_to(id)) {
+            (Some(old), _) if state.vms.contains_key(old) || state.has_data(old) => {
+                self.say(
+                    id,
+                    &format!("renamed from {old}, with its volumes, snapshots, backups and SSH host key"),
+                );
+            }
+            (Some(old), _) => {
+                self.warn(id, &format!("`renamedFrom` names {old}, which does not exist and has no data"));
+            }
+            (None, Some(heir)) if !state.vms.contains_key(id) => {
+                self.warn(
+                    id,
+                    &format!("this name was renamed to {heir}, which keeps the data and the SSH host key"),
+                );
+            }
+            (None, _) => {}
+        }
+    }
+
+    fn volumes(&mut self, state: &ClusterState, ValidatedVm { vm: id, spec, data, .. }: &ValidatedVm) {
+        let owner = state.data_owner(id);
+        let before = spec_of(state, owner);
+        let mut used = BTreeSet::new();
+        for (name, wanted) in managed(spec) {
+            let Some((old, _)) = state.record_for(owner, spec, &name) else {
+                if let Some(other) = state
+                    .names_of(owner, &name)
+                    .find(|other| state.volumes_of(owner).any(|(known, _)| known == *other))
+                {
+                    self.warn(id, &format!("volume {name} was renamed to {other}, which keeps the data"));
+                }
+                self.empty.push(VolumeId { vm: id.clone(), name });
+                continue;
+            };
+            used.insert(old);
+            if *old != name {
+                self.say(id, &format!("volume {old} is renamed to {name}"));
+            }
+            let earlier =
+                before.and_then(|before| before.volumes.iter().find(|own| own.name == old.as_str()));
+            if before.is_some() && earlier.is_none() {
+                self.warn(
+                    id,
+                    &format!("volume {name} is used again, with the data from when it was last used"),
+                );
+            }
+            if let Some(label) = earlier
+                .and_then(|own| own.label.as_ref())
+                .filter(|own| wanted.label.as_ref().is_some_and(|new| new != *own))
+            {
+                self.warn(id, &format!("the file system of volume {name} keeps its label, so the guest may not find it; set `label = {label:?}`"));
+            }
+            let mounted = state.data.settings.get(owner).and_then(|own| own.mount_points.get(old));
+            if let Some((from, to)) =
+                mounted.zip(data.mount_points.get(&name)).filter(|(from, to)| from != to)
+            {
+                self.warn(id, &format!("the mount point of volume {name} changes from {from} to {to}, and its files move with it"));
+            }
+        }
+        let unused = state
+            .volumes_of(owner)
+            .filter(|(name, _)| !used.contains(name) && before.is_some_and(|before| declares(before, name)));
+        self.unused.extend(unused.map(|(name, _)| VolumeId { vm: id.clone(), name: name.clone() }));
+    }
+
+    fn shares(
+        &mut self,
+        state: &ClusterState,
+        ValidatedVm { vm: id, spec, data, rollout, .. }: &ValidatedVm,
+    ) {
+        // A group is described by its first replica.
+        if rollout.replicas.is_some() && !id.name().as_str().ends_with("-0") {
+            return;
+        }
+        for source in spec
+            .writable_shares()
+            .map(|share| &share.source)
+            .filter(|source| !data.disposable.contains(*source))
+        {
+            let uncovered = format!("snapshots and backups do not cover the writable share {source}");
+            if rollout.protection.is_default() {
+                self.say(id, &uncovered);
+            } else {
+                self.warn(id, &uncovered);
+            }
+            let is_local = state.nodes.iter().any(|(node, host)| {
+                host.session
+                    .as_ref()
+                    .is_some_and(|open| open.facts.policy.sharing.directories.contains_key(source))
+                    && state.data.portable.get(node).is_none_or(|own| !own.contains(source))
+            });
+            if is_local && !rollout.strategy.is_default() {
+                self.warn(id, &format!("it restarts instead of surging, because two instances would write to the share {source}"));
+            }
+            if is_local && spec.placement.on_partition == OnPartition::Replace {
+                self.warn(id, &format!("with `onPartition = \"replace\"`, it may start on a host that lacks the files of the writable share {source}"));
+            }
+        }
+    }
+
+    fn absent(&mut self, state: &ClusterState, id: &VmId, vms: &[ValidatedVm], is_pruned: bool) {
+        let Some(spec) = spec_of(state, id) else { return };
+        // A VM that is not pruned keeps its volumes, but may still have been meant as renamed.
+        if is_pruned || self.empty.iter().any(|volume| !state.vms.contains_key(&volume.vm)) {
+            let used = state.volumes_of(id).filter(|(name, _)| declares(spec, name));
+            self.unused.extend(used.map(|(name, _)| VolumeId { vm: id.clone(), name: name.clone() }));
+        }
+        let Some(host) = state.share_pin(id, spec) else { return };
+        let local = state.local_shares(id, spec, host);
+        for new in vms.iter().filter(|own| !state.vms.contains_key(&own.vm)) {
+            if let Some(share) =
+                new.spec.writable_shares().find(|share| local.contains(&share.source.as_str()))
+            {
+                let text = format!(
+                    "it may start on another host than {}, where {id} has its files in {}; if it is that VM, set `renamedFrom = \"{}\"`",
+                    state.name_of(host),
+                    share.source,
+                    id.name()
+                );
+                self.warn(&new.vm, &text);
+            }
+        }
+    }
+
+    /// Matches each unused volume with the empty one that most probably replaces it.
+    fn pair(&mut self) {
+        let empty = self.empty.clone();
+        for old in std::mem::take(&mut self.unused) {
+            let distance = |new: &&VolumeId| {
+                (new.vm != old.vm, new.vm.tenant() != old.vm.tenant(), new.name != old.name)
+            };
+            let Some(new) = empty.iter().min_by_key(distance) else {
+                self.say(&old.vm, &format!("volume {} becomes unused, and keeps its data", old.name));
+                continue;
+            };
+            let text = format!(
+                "volume {} starts empty, while the flake no longer uses {old}; to keep that data, {}",
+                new.name,
+                remedy(&old, new)
+            );
+            self.warn(&new.vm, &text);
+            self.displaced.insert(old, new.clone());
+        }
+        for new in &empty {
+            if !self.displaced.values().any(|named| named == new) {
+                self.say(&new.vm, &format!("volume {} starts empty", new.name));
+            }
+        }
+    }
+}
+
+/// How the data of `old` reaches `new`.
+pub fn remedy(old: &VolumeId, new: &VolumeId) -> String {
+    if old.vm.tenant() != new.vm.tenant() {
+        return "use `blixard volume export` and `import`".to_owned();
+    }
+    let options = [
+        (old.vm != new.vm).then(|| format!("`renamedFrom = \"{}\"` on the VM", old.vm.name())),
+        (old.name != new.name).then(|| format!("`renamedFrom = \"{}\"` on the volume", old.name)),
+    ];
+    format!("set {}", options.into_iter().flatten().collect::<Vec<_>>().join(" and "))
+}
+
+/// What the copy of an operation leaves out.
+pub fn omissions(state: &ClusterState, operation: &Operation) -> Vec<String> {
+    let id = &operation.vm;
+    let is_copy = matches!(operation.kind, OperationKind::Snapshot { .. } | OperationKind::Backup { .. });
+    let vm = state.vms.get(id).filter(|_| is_copy || operation.is_restore());
+    let spec = vm.and_then(|vm| state.specs.get(&vm.generations.get(&operation.generation?)?.spec));
+    let Some(spec) = spec else { return Vec::new() };
+    let shares = state
+        .data_shares(id, spec)
+        .map(|source| format!("the {} does not cover the writable share {source}", operation.noun()));
+    let lacking = state
+        .managed_volumes(id, spec)
+        .filter(|(name, ..)| !is_copy && !operation.volumes.contains_key(name));
+    let lacking = lacking.map(|(name, _, record)| {
+        format!(
+            "the copy lacks volume {name}, which {}",
+            if record.is_some() { "keeps its newer data" } else { "starts empty" }
+        )
+    });
+    lacking.chain(shares).collect()
+}
+
+/// A lasting consequence of a deployment that needs an operator.
+#[derive(Debug, PartialEq, Eq)]
+pub struct DataProblem<'a> {
+    pub vm: &'a VmId,
+    /// It continues the VM's name.
+    pub summary: String,
+    /// Without `blixard`.
+    pub command: String,
+}
+
+pub fn problems(state: &ClusterState) -> impl Iterator<Item = DataProblem<'_>> {
+    let is_unused = |old: &VolumeId| spec_of(state, &old.vm).is_none_or(|spec| !declares(spec, &old.name));
+    let displaced = state.data.displaced.iter().filter(move |(old, _)| is_unused(old)).map(|(old, new)| DataProblem {
+vm: &old.vm,
+summary: format!(
+"has the unused volume {}, while {new} was started empty; delete the one that you do not need, and for the old data {}",
+old.name, remedy(old, new)
+),
+command: "volume list".to_owned(),
+});
+    displaced.chain(state.data.trials.iter().filter_map(|(vm, trial)| {
+        let TrialStage::Unreverted(name, _) = &trial.stage else { return None };
+        let summary = format!(
+            "is stopped, because snapshot {name} was not restored after a failed update; a start tries again"
+        );
+        Some(DataProblem { vm, summary, command: format!("vm start {vm}") })
+    }))
+}

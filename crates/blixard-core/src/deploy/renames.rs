@@ -1,0 +1,83 @@
+//! Finds the renames that a deployment has to make.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blixard_types::VmId;
+
+use crate::deploy::validate::ValidatedVm;
+use crate::model::ClusterState;
+use crate::model::command::DeployRollout;
+use crate::model::rejection::{Rejection, RenameObstacle};
+use crate::rules::groups::units_of;
+
+/// The old name of each VM that is renamed now. `absent` has the deployed VMs that the flake no longer defines, and is `None`
+/// if only a part of the flake is deployed.
+pub fn plan(
+    state: &ClusterState,
+    vms: &[ValidatedVm],
+    rollout: &DeployRollout,
+    absent: Option<&BTreeSet<VmId>>,
+) -> Result<BTreeMap<VmId, VmId>, Rejection> {
+    let units = units_of(vms.iter().map(|own| &own.vm), &rollout.settings);
+    let (mut renames, mut taken) = (BTreeMap::new(), BTreeSet::new());
+    for ValidatedVm { vm: new, data, .. } in vms {
+        let unit = units.get(new).copied().unwrap_or(new);
+        let Some(from) = &data.renamed_from else {
+            renames.extend(undone_rename(state, new, unit, absent).map(|old| (new.clone(), old.clone())));
+            continue;
+        };
+        let old = former_member(state, new, unit, from);
+        if units.contains_key(&old) || units.values().any(|unit| *unit == from) {
+            return Err(RenameObstacle::StillDeclared.between(from, unit));
+        }
+        if !taken.insert(old.clone()) {
+            return Err(RenameObstacle::Twice.between(from, unit));
+        }
+        if is_due(state, &old, new) {
+            if absent.is_none() && state.vms.contains_key(&old) {
+                return Err(RenameObstacle::PartOfFlake.between(from, unit));
+            }
+            renames.insert(new.clone(), old);
+        }
+    }
+    Ok(renames)
+}
+
+/// The VM that has had the place of `new` in the unit `from`. A single VM corresponds to a group's first replica.
+fn former_member(state: &ClusterState, new: &VmId, unit: &VmId, from: &VmId) -> VmId {
+    let index = new
+        .name()
+        .as_str()
+        .rsplit_once('-')
+        .filter(|_| new != unit)
+        .and_then(|(_, index)| index.parse().ok());
+    let is_single = match index {
+        None => state.replicas_of(from).is_empty(),
+        Some(index) => index == 0 && (state.vms.contains_key(from) || state.has_data(from)),
+    };
+    from.replica(index.unwrap_or(0)).ok().filter(|_| !is_single).unwrap_or_else(|| from.clone())
+}
+
+fn is_due(state: &ClusterState, old: &VmId, new: &VmId) -> bool {
+    if let Some(own) = state.rollouts.handovers.get(old).filter(|own| own.heir.as_ref() == Some(new)) {
+        return own.is_reverted();
+    }
+    if state.renamed_to(old) == Some(new) {
+        return state.has_data(old) && !state.has_data(new);
+    }
+    // In a new cluster, the old name may still have backups.
+    let is_new = !state.vms.contains_key(new) && !state.has_data(new);
+    state.vms.contains_key(old) || state.has_data(old) || is_new
+}
+
+/// The VM whose `renamedFrom` a reverted commit takes back: it is gone from the flake, and its old name has returned.
+fn undone_rename<'a>(
+    state: &'a ClusterState,
+    id: &VmId,
+    unit: &VmId,
+    absent: Option<&BTreeSet<VmId>>,
+) -> Option<&'a VmId> {
+    let heir = state.renamed_to(id).filter(|_| !state.vms.contains_key(id) && !state.has_data(id))?;
+    (absent?.contains(heir) && state.data.settings.get(heir)?.renamed_from.as_ref() == Some(unit))
+        .then_some(heir)
+}

@@ -1,0 +1,70 @@
+//! Has a host read or change the list of backups in a repository.
+
+use std::collections::BTreeSet;
+
+use blixard_core::backups::ListedBackup;
+use blixard_core::model::data::{NameSpan, StoredBackup};
+use blixard_core::ports::copies::BackupQuery;
+use blixard_core::time::UnixMillis;
+use blixard_proto::v1::host_data_service_client::HostDataServiceClient;
+use blixard_proto::v1::{HostBackupQuery, HostBackupsRequest, OpenRepository};
+use blixard_proto::{decode_json, encode_json};
+use blixard_types::VmId;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+type Client = HostDataServiceClient<Channel>;
+
+/// A host reads no more than this from restic.
+const LIST_MAX_BYTES: usize = 16 << 20;
+
+pub(crate) async fn query(
+    client: &mut Client,
+    repository: &OpenRepository,
+    query: &BackupQuery,
+) -> Result<Vec<ListedBackup>, Status> {
+    let request =
+        HostBackupQuery { repository: Some(repository.clone()), query: encode_json("query", query)? };
+    let response = client.clone().max_decoding_message_size(LIST_MAX_BYTES).query_backups(request).await?;
+    Ok(decode_json("backups", &response.get_ref().backups)?)
+}
+
+/// The backups of a series, oldest first.
+pub(crate) async fn list(
+    client: &mut Client,
+    repository: &OpenRepository,
+    series: &[NameSpan],
+) -> Result<Vec<ListedBackup>, Status> {
+    let names: BTreeSet<VmId> = series.iter().map(|span| span.vm.clone()).collect();
+    let mut listed = match query(client, repository, &BackupQuery::List(names.clone())).await {
+        Err(error) if matches!(error.code(), Code::Unimplemented | Code::PermissionDenied) => {
+            list_on_older_host(client, repository, names).await?
+        }
+        listed => listed?,
+    };
+    listed.retain(|backup| StoredBackup::is_id(&backup.id) && backup.belongs_to(series));
+    Ok(listed)
+}
+
+/// Such a host lists one name at a time, and reads no tags.
+async fn list_on_older_host(
+    client: &mut Client,
+    repository: &OpenRepository,
+    names: BTreeSet<VmId>,
+) -> Result<Vec<ListedBackup>, Status> {
+    let mut all = Vec::new();
+    for vm in names {
+        let request = HostBackupsRequest { repository: Some(repository.clone()), vm: vm.to_string() };
+        all.extend(client.list_backups(request).await?.into_inner().backups.into_iter().map(|own| {
+            ListedBackup {
+                id: own.id,
+                taken: UnixMillis(own.taken_at_ms),
+                added_bytes: own.added_bytes,
+                vm: Some(vm.clone()),
+                ..ListedBackup::default()
+            }
+        }));
+    }
+    all.sort_by_key(|backup| backup.taken);
+    Ok(all)
+}

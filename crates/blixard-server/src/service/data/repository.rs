@@ -1,0 +1,239 @@
+//! Reads a VM's backups. Their list is in their repository, so a server asks a host for it.
+
+use blixard_core::backups;
+use blixard_core::backups::ListedBackup;
+use blixard_core::model::command::Download;
+use blixard_core::model::data::{NameSpan, StoredBackup};
+use blixard_core::model::pending::rough_age;
+use blixard_core::model::rejection::Rejection;
+use blixard_core::model::{ClusterState, Feature, Role};
+use blixard_core::ports::copies::BackupQuery;
+use blixard_core::time::UnixMillis;
+use blixard_proto::hint::with_hint;
+use blixard_proto::v1::host_data_service_client::HostDataServiceClient;
+use blixard_proto::v1::{self, BackupSource, HostBackupRequest, OpenRepository, VolumeBackup};
+use blixard_proto::{decode_json, encode_repository, vm_id};
+use blixard_types::{ClusterId, NodeId, NodeName, RepositoryName, VmId};
+use tonic::Status;
+use tonic::transport::Channel;
+
+use super::{DataApi, refused};
+use crate::backups::{list, query};
+use crate::service::parse_optional;
+use crate::status;
+
+/// A repository, and a host that reads it.
+pub(super) struct Reader {
+    vm: VmId,
+    series: Vec<NameSpan>,
+    cluster: ClusterId,
+    has_identities: bool,
+    pub(super) name: RepositoryName,
+    repository: OpenRepository,
+    /// The hosts that may receive the volumes. The first one is asked.
+    nodes: Vec<NodeId>,
+    pub(super) node_name: String,
+    client: HostDataServiceClient<Channel>,
+}
+
+/// The repository that a request means.
+pub(super) fn repository_of(state: &ClusterState, vm: &VmId, named: &str) -> Result<RepositoryName, Status> {
+    status::require(state, Feature::Operations)?;
+    let own = state.data.protected.get(vm).and_then(|own| own.settings.backup.as_ref());
+    if let Some(name) = parse_optional(named)?.or_else(|| own.map(|backup| backup.to.clone())) {
+        return Ok(name);
+    }
+    let tenant = vm.tenant();
+    let declared: Vec<_> =
+        state.data.policy.repositories.get(tenant).into_iter().flatten().map(|(name, _)| name).collect();
+    let (text, hint) = match declared[..] {
+        [only] => return Ok(only.clone()),
+        [] => (
+            format!("tenant {tenant} has no backup repository"),
+            format!(
+                "an admin declares one in `blixard.cluster.backupRepositories.{tenant}`, and runs `blixard cluster apply`"
+            ),
+        ),
+        _ => (
+            format!("VM {vm} names no backup repository"),
+            format!("pass `--repository` with one of: {}", status::listed(declared.iter()).join(", ")),
+        ),
+    };
+    Err(with_hint(Status::failed_precondition(text), &hint))
+}
+
+/// The named host, or else the host of the VM's volumes, or else every host that is usable.
+fn hosts_for(state: &ClusterState, vm: &VmId, named: &str) -> Result<Vec<NodeId>, Status> {
+    let hosts = || state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Host));
+    if let Some(name) = parse_optional::<NodeName>(named)? {
+        let unknown = || {
+            with_hint(
+                Status::not_found(format!("there is no host {name}")),
+                "run `blixard node list` to see the nodes",
+            )
+        };
+        let (&node, _) = hosts().find(|(_, node)| node.name == name).ok_or_else(unknown)?;
+        return state.data_host(vm, node).map(|_| vec![node]).map_err(refused);
+    }
+    let is_usable = |node: &NodeId| state.data_host(vm, *node).is_ok();
+    let own = state.volumes_of(vm).map(|(_, volume)| volume.node).find(is_usable);
+    Ok(own.map_or_else(|| hosts().map(|(node, _)| *node).filter(is_usable).collect(), |own| vec![own]))
+}
+
+impl Reader {
+    fn failed(&self, error: &Status) -> Status {
+        if status::is_remote(error) {
+            return Status::with_metadata(
+                error.code(),
+                format!("{}: {}", self.node_name, error.message()),
+                error.metadata().clone(),
+            );
+        }
+        let text = format!("cannot reach {}: {}", self.node_name, status::first_line(error));
+        with_hint(Status::unavailable(text), "name another host with `--node`")
+    }
+
+    pub(super) async fn list(&mut self) -> Result<Vec<ListedBackup>, Status> {
+        list(&mut self.client, &self.repository, &self.series).await.map_err(|error| self.failed(&error))
+    }
+
+    /// The backup whose ID begins with `prefix`, or else the newest one, preferably of this cluster.
+    pub(super) fn find<'a>(&self, all: &'a [ListedBackup], prefix: &str) -> Result<&'a ListedBackup, Status> {
+        if !prefix.is_empty() && !StoredBackup::is_id(prefix) {
+            return Err(Status::invalid_argument("a backup's ID has 8 to 64 hexadecimal digits"));
+        }
+        let found = if prefix.is_empty() {
+            backups::candidates(all, self.cluster).first().copied()
+        } else {
+            all.iter().rfind(|backup| backup.id.starts_with(prefix))
+        };
+        found.ok_or_else(|| {
+            let (vm, name, node) = (&self.vm, &self.name, &self.node_name);
+            let text = format!(
+                "{node} finds no backup {prefix}{}of VM {vm} in the repository {name}",
+                if prefix.is_empty() { "" } else { " " }
+            );
+            with_hint(
+                Status::not_found(text),
+                &format!("run `blixard backup list {vm}`; for a directory, name its host with `--node`"),
+            )
+        })
+    }
+
+    /// Fails if the newest backup may not be the one that the user means.
+    pub(super) fn check_unambiguous(&self, all: &[ListedBackup], now: UnixMillis) -> Result<(), Status> {
+        let candidates = backups::candidates(all, self.cluster);
+        if candidates.len() <= 1 {
+            return Ok(());
+        }
+        let describe = |backup: &&ListedBackup| {
+            let data: Vec<String> = backup.data().iter().map(ToString::to_string).collect();
+            let cluster = if backup.cluster == Some(self.cluster) { "this" } else { "another" };
+            format!(
+                "\n{:.8}: data {} of {cluster} cluster, {} old",
+                backup.id,
+                data.join(","),
+                rough_age(now.since(backup.taken))
+            )
+        };
+        let lines: String = candidates.iter().take(8).map(describe).collect();
+        let text = format!(
+            "the backups of VM {} differ in their data or cluster; the newest of each:{lines}",
+            self.vm
+        );
+        let hint = format!(
+            "name one: `blixard backup restore {} ID`; `blixard volume list --wide` shows the current data",
+            self.vm
+        );
+        Err(with_hint(Status::failed_precondition(text), &hint))
+    }
+
+    pub(super) fn details(&self, all: &[ListedBackup], backup: &ListedBackup) -> v1::BackupDetails {
+        let is_elsewhere =
+            |data| all.iter().any(|other| other.id != backup.id && other.data().contains(data));
+        let data = backup.data();
+        v1::BackupDetails {
+            backup: Some(VolumeBackup {
+                id: backup.id.clone(),
+                taken_at_ms: backup.taken.0,
+                added_bytes: backup.added_bytes,
+            }),
+            vm: backup.vm.as_ref().unwrap_or(&self.vm).to_string(),
+            cluster: backup.cluster.map(|id| id.to_string()).unwrap_or_default(),
+            of_this_cluster: backup.cluster == Some(self.cluster),
+            data: data.iter().map(ToString::to_string).collect(),
+            pinned: backup.is_pinned,
+            last_copy: !data.iter().all(is_elsewhere),
+        }
+    }
+
+    /// Unpins or deletes the backup with this ID. Either ends that ID.
+    pub(super) async fn change(&mut self, id: &str, change: &BackupQuery) -> Result<(), Status> {
+        query(&mut self.client, &self.repository, change).await.map_err(|error| self.failed(&error))?;
+        // restic succeeds even if the repository refuses the removal.
+        if self.list().await?.iter().any(|backup| backup.id == id) {
+            let status =
+                Status::failed_precondition(format!("the repository {} still has backup {id:.8}", self.name));
+            return Err(with_hint(status, "check that its login may delete files"));
+        }
+        Ok(())
+    }
+
+    /// The download of a backup for each host that may receive it.
+    pub(super) async fn downloads(mut self, found: &ListedBackup) -> Result<Vec<Download>, Status> {
+        let request = HostBackupRequest { repository: Some(self.repository.clone()), id: found.id.clone() };
+        let read = self.client.read_backup(request).await.map_err(|error| self.failed(&error))?;
+        let volumes: blixard_core::model::data::Images = decode_json("volumes", &read.get_ref().volumes)?;
+        let known = volumes.keys().filter(|_| self.has_identities);
+        let identities = known.filter_map(|name| Some((name.clone(), found.identity_of(name)?))).collect();
+        let backup = StoredBackup {
+            repository: self.name,
+            id: found.id.clone(),
+            taken: found.taken,
+            identities,
+            vm: self.vm,
+        };
+        Ok(self
+            .nodes
+            .into_iter()
+            .map(|node| Download { backup: backup.clone(), volumes: volumes.clone(), node })
+            .collect())
+    }
+}
+
+impl DataApi {
+    /// `receiver` is the VM that the volumes are for.
+    pub(super) async fn reader(&self, source: &BackupSource, receiver: &VmId) -> Result<Reader, Status> {
+        let (server, vm) = (&self.server, vm_id(&source.vm)?);
+        server.linearize().await?;
+        let (name, repository, nodes) = server.state.read(|state| {
+            let name = repository_of(state, &vm, &source.repository)?;
+            let repository = state.usable_repository(vm.tenant(), &name).map_err(refused)?.clone();
+            let mut nodes = hosts_for(state, receiver, &source.node)?;
+            // A directory may exist only on the host that has written it.
+            nodes.sort_by_key(|node| state.volumes_of(&vm).all(|(_, volume)| volume.node != *node));
+            Ok::<_, Status>((name, repository, nodes))
+        })?;
+        let none = || {
+            with_hint(
+                Status::unavailable(format!("no host is available for VM {receiver}")),
+                "run `blixard node list`",
+            )
+        };
+        let &node = nodes.first().ok_or_else(none)?;
+        let repository = encode_repository(server.open_repository(vm.tenant(), repository).await?)?;
+        let (client, node_name) =
+            (self.hosts.data_of(node).await?, server.state.read(|state| state.name_of(node)));
+        let (mut series, identity, has_identities) = server
+            .state
+            .read(|state| (state.backup_series(&vm), state.identity, state.has(Feature::DataIdentity)));
+        // Until a VM's old name is used again, it still finds the backups that were made under it.
+        if let Some(own) =
+            series.last_mut().filter(|_| server.state.read(|state| !state.vms.contains_key(&vm)))
+        {
+            own.after = UnixMillis(0);
+        }
+        let cluster = identity.ok_or_else(|| refused(Rejection::NotInitialised))?.cluster;
+        Ok(Reader { vm, series, cluster, has_identities, name, repository, nodes, node_name, client })
+    }
+}

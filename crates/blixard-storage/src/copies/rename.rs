@@ -1,0 +1,103 @@
+//! Moves the images of a VM that does not run to the names that a rename gives them. The old entry in the register goes last,
+//! so after a crash a repetition continues where it stopped. No image is ever overwritten.
+
+use std::path::Path;
+
+use blixard_core::model::data::{Image, Rename};
+use blixard_core::ports::copies::{CopyError, Job};
+use blixard_types::{Epoch, VolumeId};
+
+use super::DiskCopies;
+use super::install::{copy_in, is_other_file_system};
+use crate::image::VmDir;
+use crate::import::{import_name, keep_replaced};
+use crate::register::{Entry, Kind, Register};
+
+impl DiskCopies {
+    pub(super) async fn rename(&self, job: &Job, rename: &Rename) -> Result<(), CopyError> {
+        let _source = if rename.from == job.vm {
+            None
+        } else {
+            Some(self.volumes.lock_of(&rename.from).lock_owned().await)
+        };
+        for (name, image) in job.order.volumes.clone() {
+            let Some((old, instance)) = rename.volumes.get(&name).cloned() else { continue };
+            let (from, to) =
+                (VolumeId { vm: rename.from.clone(), name: old }, VolumeId { vm: job.vm.clone(), name });
+            self.volumes
+                .with_vm_lock(&job.vm, move |state_dir| {
+                    Ok(move_volume(state_dir, (&from, instance), &to, image))
+                })
+                .await??;
+        }
+        Ok(())
+    }
+}
+
+fn move_volume(
+    state_dir: &Path,
+    (from, instance): (&VolumeId, Epoch),
+    to: &VolumeId,
+    image: Image,
+) -> Result<(), CopyError> {
+    let found = Register::read(state_dir, &from.vm)?.get(&from.name).cloned();
+    let Some(old) = found.filter(|entry| entry.instance == instance) else { return Ok(()) };
+    let (source, target) = (VmDir::make(state_dir, &from.vm)?, VmDir::make(state_dir, &to.vm)?);
+    let new = Entry { image: image.image, kind: Kind::Local, instance: image.instance, format: None };
+    let mut register = Register::read(state_dir, &to.vm)?;
+    for (name, entry) in register.all() {
+        let is_own = (&name, &entry) == (&to.name, &new) || (&to.vm, &name) == (&from.vm, &from.name);
+        if !is_own && (name == to.name || entry.image == new.image) {
+            target.set_aside(&entry.image, &crate::aside(&name, entry.instance))?;
+            register.drop_entry(&name)?;
+        }
+    }
+    register.add(&to.name, new.clone())?;
+    for (before, after) in [(old.image, new.image), (import_name(&from.name), import_name(&to.name))] {
+        let Some(file) = source.open(&before)?.filter(|_| (&from.vm, &before) != (&to.vm, &after)) else {
+            continue;
+        };
+        keep_replaced(&target, &to.name, &after)?;
+        target.sync_parents(&after)?;
+        match source.rename_into(&before, &target, &after, None) {
+            Err(error) if is_other_file_system(&error) => {
+                copy_in(file, &target, &to.name, &after)?;
+                source.remove(&before)?;
+            }
+            moved => moved?,
+        }
+    }
+    Ok(Register::read(state_dir, &from.vm)?.drop_entry(&from.name)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    fn put(dir: &Path, volume: &VolumeId, image: &str, instance: u64) {
+        let entry =
+            Entry { image: image.to_owned(), kind: Kind::Local, instance: Epoch(instance), format: None };
+        Register::read(dir, &volume.vm).unwrap().add(&volume.name, entry).unwrap();
+        fs::write(VmDir::make(dir, &volume.vm).unwrap().path_of(image), instance.to_string()).unwrap();
+    }
+
+    #[test]
+    fn rename_can_be_repeated_and_keeps_an_image_in_its_way() {
+        for (to, image) in [("pg:data", "data.img"), ("db:state", "state.img"), ("db:state", "data.img")] {
+            let dir = tempfile::tempdir().unwrap();
+            let [from, to]: [VolumeId; 2] = ["db:data", to].map(|name| name.parse().unwrap());
+            put(dir.path(), &from, "data.img", 1);
+            put(dir.path(), &to, "state.img", 2);
+            let image = Image { image: image.to_owned(), size_mib: 1, instance: Epoch(3) };
+            for _ in 0..2 {
+                move_volume(dir.path(), (&from, Epoch(1)), &to, image.clone()).unwrap();
+            }
+            let read =
+                |file: &str| fs::read_to_string(dir.path().join(format!("vms/{}/{file}", to.vm))).unwrap();
+            assert_eq!([read(&image.image), read(&format!("{}.life-2", to.name))], ["1", "2"]);
+            assert_eq!(crate::DiskVolumes::new(dir.path()).local_volumes(), [(to, image)]);
+        }
+    }
+}

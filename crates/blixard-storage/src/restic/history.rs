@@ -1,0 +1,151 @@
+//! Tags backups with their origin, lists them, and removes them.
+//!
+//! The tags are `cluster:ID`, `data:VOLUME=ID` for each volume, and `pinned`.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::time::Duration;
+
+use blixard_core::backups::{self, ListedBackup};
+use blixard_core::fencing::assignment::data::Upload;
+use blixard_core::ports::copies::{BackupQuery, CopyError, RepositoryAccess};
+use blixard_core::time::UnixMillis;
+use blixard_types::VmId;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use super::Restic;
+use super::output::Summary;
+use super::session::{Call, RESTIC, Session};
+use crate::disk::failed;
+
+const PINNED: &str = "pinned";
+/// Pruning reads the whole index and locks the repository, so it is rarer than a backup.
+const PRUNE_INTERVAL_MS: u64 = 23 * 3_600_000;
+const RETENTION_WAIT: Duration = Duration::from_mins(5);
+/// How long a command that a user waits for waits for a lock.
+const COMMAND_WAIT: Duration = Duration::from_mins(1);
+
+/// One of restic's snapshots.
+#[derive(Deserialize)]
+struct Listed {
+    id: String,
+    time: jiff::Timestamp,
+    #[serde(default)]
+    hostname: String,
+    #[serde(default)]
+    tags: Vec<String>,
+    #[serde(default)]
+    summary: Summary,
+}
+
+fn cluster_tag(upload: &Upload) -> String {
+    format!("cluster:{}", upload.cluster)
+}
+
+/// The value of `--tag` for a new backup.
+pub(super) fn tags(upload: &Upload) -> String {
+    let data = upload.history.identities.iter().map(|(volume, id)| format!("data:{volume}={id}"));
+    let pin = upload.history.is_pinned.then(|| PINNED.to_owned());
+    [cluster_tag(upload)].into_iter().chain(data).chain(pin).collect::<Vec<_>>().join(",")
+}
+
+fn parse<T: DeserializeOwned + Default>(output: &[u8]) -> Result<T, CopyError> {
+    let parsed = if output.is_empty() { Ok(T::default()) } else { serde_json::from_slice(output) };
+    parsed.map_err(|_| RESTIC.failed("its list of snapshots is invalid"))
+}
+
+/// Oldest first.
+fn backups_of(mut listed: Vec<Listed>) -> Vec<ListedBackup> {
+    listed.sort_by_key(|backup| (backup.time, backup.summary.backup_start));
+    let identity = |tag: &String| {
+        let (volume, id) = tag.strip_prefix("data:")?.split_once('=')?;
+        Some((volume.parse().ok()?, id.parse().ok()?))
+    };
+    let backup = |Listed { id, time, hostname, tags, summary }| ListedBackup {
+        id,
+        taken: UnixMillis(time.as_millisecond().try_into().unwrap_or_default()),
+        added_bytes: summary.data_added_packed,
+        vm: hostname.parse().ok(),
+        cluster: tags.iter().find_map(|tag| tag.strip_prefix("cluster:")?.parse().ok()),
+        identities: tags.iter().filter_map(identity).collect(),
+        is_pinned: tags.iter().any(|tag| tag == PINNED),
+    };
+    listed.into_iter().map(backup).collect()
+}
+
+impl Restic {
+    pub(crate) async fn query(
+        &self,
+        repository: &RepositoryAccess,
+        query: &BackupQuery,
+    ) -> Result<Vec<ListedBackup>, CopyError> {
+        let session = Session::open(self, repository)?;
+        let change = match query {
+            BackupQuery::List(vms) => return self.list(&session, vms).await,
+            BackupQuery::Unpin(id) => Call::of(&["tag", "--remove", PINNED, "--", id]),
+            BackupQuery::Delete(id) => Call::of(&["forget", "--quiet", "--", id]),
+        };
+        session.run_locked(&change, COMMAND_WAIT).await.map(|_| Vec::new())
+    }
+
+    async fn list(
+        &self,
+        session: &Session<'_>,
+        vms: &BTreeSet<VmId>,
+    ) -> Result<Vec<ListedBackup>, CopyError> {
+        let hosts: Vec<String> = vms.iter().map(|vm| format!("--host={vm}")).collect();
+        let mut call = Call::query(&["snapshots", "--json", "--no-lock"]);
+        call.arguments.extend(hosts.iter().map(String::as_str));
+        let _turn = self.queries.acquire().await;
+        match session.run(&call).await {
+            Err(CopyError::NoRepository { .. }) if !session.dir.join("used").exists() => Ok(Vec::new()),
+            output => Ok(backups_of(parse(&output?.stdout)?)),
+        }
+    }
+}
+
+/// Applies `keep`. restic decides which backups have expired, and [`backups::removable`] which of those must stay.
+pub(super) async fn expire(session: &Session<'_>, host: &str, upload: &Upload) -> Result<(), CopyError> {
+    #[derive(Deserialize)]
+    struct Group {
+        keep: Option<Vec<Listed>>,
+        remove: Option<Vec<Listed>>,
+    }
+    let mut options: Vec<String> =
+        upload.keep.rules().map(|(rule, count)| format!("--keep-{rule}={count}")).collect();
+    if options.is_empty() {
+        return Ok(());
+    }
+    let series = &upload.history.series;
+    options.extend(series.iter().map(|span| format!("--host={}", span.vm)));
+    options.extend([format!("--host={host}"), format!("--tag={}", cluster_tag(upload))]);
+    let (mut all, mut expired) = (Vec::new(), BTreeSet::new());
+    // All names count as one series, unless another VM's backups under one of them would take the places of this one's.
+    for grouping in ["--group-by=", "--group-by=host"] {
+        let mut call = Call::query(&["forget", "--dry-run", "--no-lock", "--json", grouping]);
+        call.arguments.extend(options.iter().map(String::as_str));
+        let groups: Vec<Group> = parse(&session.run(&call).await?.stdout)?;
+        expired =
+            groups.iter().flat_map(|group| group.remove.iter().flatten()).map(|own| own.id.clone()).collect();
+        all = backups_of(
+            groups.into_iter().flat_map(|group| [group.keep, group.remove]).flatten().flatten().collect(),
+        );
+        if series.len() <= 1 || all.iter().all(|backup| backup.belongs_to(series)) {
+            break;
+        }
+    }
+    for some in backups::removable(&all, series, |backup| expired.contains(&backup.id)).chunks(500) {
+        let mut call = Call::of(&["forget", "--quiet", "--"]);
+        call.arguments.extend(some.iter().map(|backup| backup.id.as_str()));
+        session.run_locked(&call, RETENTION_WAIT).await?;
+    }
+    let marker = session.dir.join("pruned");
+    let pruned = fs::read_to_string(&marker).ok().and_then(|text| text.parse().ok());
+    if pruned.is_none_or(|at| upload.taken.0.abs_diff(at) >= PRUNE_INTERVAL_MS) {
+        // The marker comes first, so that the other VMs of this host do not queue for the same work.
+        fs::write(&marker, upload.taken.0.to_string()).map_err(failed("write", &marker))?;
+        session.run_locked(&Call::of(&["prune", "--quiet"]), RETENTION_WAIT).await?;
+    }
+    Ok(())
+}
