@@ -20,6 +20,15 @@ let
       }
     ];
   };
+  renamed.blixard.vm = {
+    renamedFrom = "db";
+    volumes = lib.singleton {
+      name = "photos";
+      renamedFrom = "media";
+      sizeMib = 16;
+      mountPoint = "/srv";
+    };
+  };
   bind = device: {
     fileSystems."/var/lib" = {
       inherit device;
@@ -57,6 +66,18 @@ lib.runTests {
     "postgresql.service /var/lib/postgresql"
     "ntfy-sh.service /var/lib/private/ntfy-sh"
   ] (lost [ applications ]);
+  testRenamedVolumeKeepsItsLabel = is [ "db" "media" "media" "/srv" ] (
+    let
+      inherit ((guest [ renamed ]).config.blixard.vm) spec mountPoints;
+      volume = lib.head spec.volumes;
+    in
+    [
+      spec.renamedFrom
+      volume.renamedFrom
+      volume.label
+      mountPoints.photos
+    ]
+  );
   testStateKeepsThemAll = is [ ] (lost [ applications state ]);
   testSideDatabaseIsFound = is [ "postgresql.service /var/lib/postgresql" ] (lost [ gitea (volumeAt "/var/lib/gitea") ]);
   testSimilarMountPointKeepsNothing = is [ "app.service /var/lib/app" ] (lost [ app (volumeAt "/var/lib/ap") ]);

@@ -232,6 +232,7 @@ in
                     default = false;
                     description = "Whether VMs may write to the directory.";
                   };
+                  options.same_on_all_hosts = key types.bool "Whether every host has the same files there, so that a VM that writes to them can run on any host. By default, this holds only on a network file system.";
                 }
               );
             };

@@ -170,8 +170,15 @@ let
 
   # The rollout settings that differ from their defaults. They stay out of the runner, so changing them restarts nothing.
   isSet = declared: name: value: value != declared.${name}.default;
+  withoutUnset = keys: lib.filterAttrs (key: value: lib.elem key keys -> value != null && value != false);
+  withKey = key: lib.zipListsWith (item: own: item // withoutUnset [ key ] (only [ key ] own));
   rollout =
-    withoutNull { inherit (cfg) replicas backup; }
+    withoutNull {
+      inherit (cfg) replicas renamedFrom;
+      backup = lib.mapNullable (withoutUnset [ "startEmpty" ]) cfg.backup;
+      volumes = withKey "renamedFrom" spec.volumes cfg.volumes;
+      shares = withKey "disposable" spec.shares cfg.shares;
+    }
     // lib.optionalAttrs (cfg.ports != { }) { ports = portsWith (key: value: value != route.${key}); }
     // {
       update = spec.update // lib.filterAttrs (isSet options.blixard.vm.update) cfg.update;
@@ -205,7 +212,7 @@ let
         spec = builtins.toJSON (lib.recursiveUpdate { placement.onPartition = "stop"; } (spec // unseen));
         passthru = plain.passthru or { } // {
           blixard = cfg.spec;
-          inherit (cfg) liveMigration;
+          inherit (cfg) liveMigration mountPoints;
         };
         meta.mainProgram = "microvm-run";
       }
@@ -247,6 +254,7 @@ in
   config = {
     blixard.vm = {
       spec = spec // rollout;
+      mountPoints = lib.listToAttrs (map (own: lib.nameValuePair own.name (toString own.mountPoint)) cfg.volumes);
       kind = lib.mkIf cfg.task "task";
       resources.memoryMib = lib.mkDefault cfg.memory;
       resources.vcpus = lib.mkDefault cfg.vcpus;

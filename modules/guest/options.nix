@@ -68,8 +68,10 @@ in
               };
               config.image = lib.mkDefault "${config.name}.img";
               config.fsType = lib.mkDefault "ext4";
-              # Blixard does not format shared volumes, so it does not know their label.
-              config.label = lib.mkIf (config.kind != "shared") (lib.mkDefault (labelOf config.name));
+              # Blixard does not format shared volumes, so it does not know their label. A rename keeps the label.
+              config.label = lib.mkIf (config.kind != "shared") (
+                lib.mkDefault (labelOf (if config.renamedFrom == null then config.name else config.renamedFrom))
+              );
             }
           )
         );
@@ -97,6 +99,11 @@ in
         description = "Whether the VM runs to completion instead of being restarted. Short for `kind = \"task\"`.";
       };
 
+      mountPoints = mkOption {
+        type = types.attrsOf types.str;
+        internal = true;
+        description = "The mount point of each volume, which the builder adds to the spec.";
+      };
       spec = mkOption {
         type = types.attrsOf types.anything;
         readOnly = true;

@@ -1,10 +1,12 @@
-# Snapshots, backups, a rehearsal and a rollback with data, for a guest with two volumes.
+# Snapshots, backups, a rehearsal, a rollback with data and a rename, for a guest with two volumes.
 { blixard, infra, ... }:
 let
   versions = [
     "one"
     "two"
+    "renamed"
   ];
+  nameIn = version: if version == "renamed" then "ledger" else "db";
   policy = ''
     blixard.cluster = blixard.lib.mkCluster {
       backupRepositories.default.local = { url = "/srv/backups"; secret = "restic"; };
@@ -15,7 +17,7 @@ let
   '';
   flake = version: {
     name = "${version}/flake.nix";
-    value.source = "${infra.flakeWith policy ''{ db = import (blixard + "/checks/nixos/data/guest.nix") blixard "${version}"; }''}/flake.nix";
+    value.source = "${infra.flakeWith policy ''{ ${nameIn version} = import (blixard + "/checks/nixos/data/guest.nix") blixard "${version}"; }''}/flake.nix";
   };
 in
 {
@@ -27,6 +29,6 @@ in
     environment.etc = builtins.listToAttrs (map flake versions);
     virtualisation.additionalPaths =
       infra.sources
-      ++ builtins.concatMap (version: infra.runners { db = import ./guest.nix blixard version; }) versions;
+      ++ builtins.concatMap (version: infra.runners { ${nameIn version} = import ./guest.nix blixard version; }) versions;
   };
 }

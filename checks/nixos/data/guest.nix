@@ -1,23 +1,27 @@
-blixard: version: {
+blixard: version:
+let
+  isRenamed = version == "renamed";
+  volume = name: {
+    inherit name;
+    sizeMib = 32;
+    mountPoint = "/srv/${name}";
+  };
+  rename = {
+    name = "archive";
+    renamedFrom = "second";
+  };
+in
+{
   imports = [ blixard.vmProfiles.minimal ];
   environment.etc."version".text = version;
   system.stateVersion = "26.05";
-  blixard.vm.volumesWithFixedOwners = [
-    "first"
-    "second"
-  ];
-  blixard.vm = {
-    volumes =
-      map
-        (name: {
-          inherit name;
-          sizeMib = 32;
-          mountPoint = "/srv/${name}";
-        })
-        [
-          "first"
-          "second"
-        ];
+  blixard.vm = rec {
+    renamedFrom = if isRenamed then "db" else null;
+    volumes = [
+      (volume "first")
+      (volume "second" // (if isRenamed then rename else { }))
+    ];
+    volumesWithFixedOwners = builtins.catAttrs "name" volumes;
     update.rollbackData = true;
     backup.to = "local";
     backup.schedule = null;

@@ -3,9 +3,9 @@ def use(version):
     machine.succeed("nix flake lock /root/infra")
 
 
-def in_guest(script):
-    machine.wait_until_succeeds("blixard vm exec db -- test -d /srv/second/lost+found", timeout=600)
-    return machine.succeed(f"blixard vm exec db -- sh -c '{script}'").split()
+def in_guest(script, vm="db"):
+    machine.wait_until_succeeds(f"blixard vm exec {vm} -- test -d /srv/second/lost+found", timeout=600)
+    return machine.succeed(f"blixard vm exec {vm} -- sh -c '{script}'").split()
 
 
 def write(text):
@@ -26,7 +26,7 @@ with subtest("a snapshot of the running guest has its synced writes"):
     machine.succeed("grep -q in-the-snapshot /root/db.img && ! grep -q in-the-backup /root/db.img")
 
 with subtest("a backup boots"):
-    machine.succeed("blixard backup create db && blixard backup create db")
+    machine.succeed("blixard backup create db --pin && blixard backup create db")
     machine.succeed("blixard backup verify db | grep healthy", timeout=900)
     machine.wait_until_succeeds("blixard backup list | grep '(cluster).*current'", timeout=180)
 
@@ -40,3 +40,12 @@ with subtest("code and data are rolled back together"):
     write("after-the-update")
     machine.succeed("blixard vm rollback db --with-data --confirm", timeout=900)
     assert in_guest("cat /srv/*/note /etc/version") == ["in-the-backup", "in-the-backup", "one"]
+
+with subtest("a renamed VM and volume keep their data, snapshots and backups"):
+    use("renamed")
+    machine.succeed("blixard deploy /root/infra", timeout=1200)
+    assert in_guest("cat /srv/*/note /etc/version", "ledger") == ["in-the-backup", "in-the-backup", "renamed"]
+    machine.succeed("blixard volume export ledger:archive --snapshot first /root/ledger.img")
+    machine.succeed("cmp /root/db.img /root/ledger.img")
+    machine.succeed("blixard backup create ledger && blixard backup create ledger")
+    machine.succeed("blixard backup list ledger | grep pinned")
