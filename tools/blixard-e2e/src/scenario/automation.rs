@@ -2,6 +2,7 @@
 
 #![allow(clippy::print_stdout, reason = "the scenarios log the commands' output and the messages")]
 
+mod data_lifecycle;
 mod gitops;
 mod node_update;
 mod notifications;
@@ -13,8 +14,13 @@ use super::cluster::{Kind, await_voters, bootstrap_config, join};
 use super::{Context, Scenario};
 use crate::host::Host;
 
-pub(super) const SCENARIOS: &[Scenario] =
-    &[gitops::SCENARIO, notifications::SCENARIO, node_update::SCENARIO, recipes::SCENARIO];
+pub(super) const SCENARIOS: &[Scenario] = &[
+    gitops::SCENARIO,
+    notifications::SCENARIO,
+    node_update::SCENARIO,
+    recipes::SCENARIO,
+    data_lifecycle::SCENARIO,
+];
 
 /// Starts three servers of these kinds, and a fourth machine. With a kind, that is a node too.
 fn start(context: &mut Context, servers: [Kind; 3], fourth: Option<Kind>) -> anyhow::Result<[Host; 4]> {

@@ -6,7 +6,8 @@ mod disaster_recovery;
 mod moves;
 pub(super) mod rbd;
 mod rehearsal;
-mod servers;
+mod restic_locks;
+pub(super) mod servers;
 mod snapshots;
 
 use anyhow::{Context as _, ensure};
@@ -20,6 +21,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     snapshots::SCENARIO,
     snapshots::WITH_REFLINKS,
     backups::SCENARIO,
+    restic_locks::SCENARIO,
     data_rollback::SCENARIO,
     rehearsal::SCENARIO,
     disaster_recovery::SCENARIO,

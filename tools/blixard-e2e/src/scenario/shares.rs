@@ -47,12 +47,15 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let guest = Guest { host, name: VM };
     sees_its_directories(guest, 1)?;
     let run = guest.healthy()?;
-    is_not_shared(&server.run_ok(&["blixard", "vm", "explain", VM])?, "/srv/work")?;
+    server.shell(&format!(
+        "blixard vm explain {VM} | grep 'has data in shared directories of {}'",
+        host.name()
+    ))?;
 
     let run = virtiofsd_survives_hypervisor_restart(guest, &run)?;
     let run = guest_restarts_with_virtiofsd(guest, &run)?;
     outlives_the_daemon(guest, &run)?;
-    ends_with_the_lease(context, server, sharing, host)?;
+    moves_only_on_request(context, server, sharing, host)?;
     nothing_is_left(server, sharing)
 }
 
@@ -145,8 +148,8 @@ fn processes(host: &Host) -> anyhow::Result<String> {
     Ok(host.run(&["pgrep", "--list-full", "virtiofsd|qemu"])?.stdout)
 }
 
-/// A partitioned host fences both processes, and the VM moves to the other host with the directory.
-fn ends_with_the_lease(
+/// A partitioned host fences both processes, and the VM waits until an operator abandons its files.
+fn moves_only_on_request(
     context: &mut Context,
     server: &Host,
     sharing: &[Host],
@@ -154,10 +157,13 @@ fn ends_with_the_lease(
 ) -> anyhow::Result<()> {
     context.last_cluster()?.cut(host)?;
     let other = sharing.iter().find(|other| other.name() != host.name()).context("no other host")?;
-    wait::until("the partitioned host to be fenced", LIMIT, || {
-        let left = processes(host)?;
-        Ok(if left.is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
-    })?;
+    server.await_success(&format!("blixard node list | grep '^{}.*lost'", host.name()))?;
+    let left = processes(host)? + &processes(other)?;
+    ensure!(left.is_empty(), "the hosts run {left}");
+    server.shell(&format!(
+        "blixard vm explain {VM} | grep leave-directories
+        blixard vm move {VM} --leave-directories"
+    ))?;
     let guest = Guest { host: other, name: VM };
     wait::until("the VM to run on the other host", LIMIT, || {
         let written = other.run(&["cat", "/srv/work/book"])?.stdout;

@@ -71,7 +71,7 @@ fn removed_vm_needs_prune(host: &Host, flake: &str) -> anyhow::Result<()> {
     let left = "default/world: removed from the flake, kept";
     ensure!(printed.contains(left), "the output lacks {left:?}: {printed}");
     let planned = deploy(&["--prune", "--dry-run"])?;
-    ensure!(planned.contains("default/world: removed from the flake, pruned"), "{planned}");
+    ensure!(planned.contains("default/world: removed from the flake, deleted once"), "{planned}");
     await_state(host, "world", "healthy").context("after the dry run")?;
     deploy(&["--prune"])?;
     wait::until("world to leave the list", SETTLE_LIMIT, || {

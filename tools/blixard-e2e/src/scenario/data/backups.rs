@@ -22,7 +22,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 const PASSWORD: &str = "correct-horse-battery";
 const DIRECTORY: &str = "/srv/backups/ledger";
-const IS_UPLOADING: &str = "pgrep -x restic";
+const IS_UPLOADING: &str = r#"pgrep -f "^[^ ]*restic .* backup ""#;
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;

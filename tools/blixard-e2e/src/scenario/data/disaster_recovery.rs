@@ -57,7 +57,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let flake =
         ledger::write(new, &json!({ "cluster": { "backupRepositories": repositories }, "spec": spec }))?;
     new.shell(&format!(
-        "{}; blixard cluster apply {flake}; blixard backup restore ledger --confirm; blixard deploy {flake}",
+        "{}; blixard cluster apply {flake}; blixard deploy --no-wait {flake}
+        blixard status | grep 'only another cluster has backups'; blixard backup restore ledger --confirm",
         secrets("default")
     ))?;
     let records = Ledger::on(new).check_found(acked)?;

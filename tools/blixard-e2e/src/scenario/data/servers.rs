@@ -27,7 +27,7 @@ pub(super) fn s3(host: &Host) -> anyhow::Result<impl Fn(&str) -> Value + use<>> 
 }
 
 /// Starts sshd. Returns the declaration of a repository there, and the private key for the secret `ssh`.
-pub(super) fn sftp(host: &Host) -> anyhow::Result<(Value, String)> {
+pub(in crate::scenario) fn sftp(host: &Host) -> anyhow::Result<(Value, String)> {
     host.shell(
         "useradd --create-home --password '*' store; cd /root
         for key in host_key client_key; do ssh-keygen -q -t ed25519 -N '' -C '' -f $key; done

@@ -204,7 +204,11 @@ fn await_waiting(trio: &Trio, (host, queried): (&Host, &Host)) -> anyhow::Result
         Ok(if waits { Seen::Done(()) } else { Seen::Instead(shown.to_string()) })
     })?;
     let explained = queried.run_ok(&["blixard", "vm", "explain", VM])?;
-    ensure!(explained.contains("`blixard volume forget default/ledger:data` and"), "{explained}");
+    ensure!(
+        explained.contains("backup restore")
+            && explained.contains("`blixard volume forget default/ledger:data`"),
+        "{explained}"
+    );
     ensure!(explained.contains("does not have volume data"), "{explained}");
     ensure!(trio.run_of(VM).is_err(), "the VM is running: {:?}", trio.watch.spans());
     Ok(())

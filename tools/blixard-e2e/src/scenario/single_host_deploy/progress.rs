@@ -53,7 +53,10 @@ fn no_wait_returns_before_vms_are_healthy(host: &Host) -> anyhow::Result<()> {
 fn no_wait_prunes(host: &Host) -> anyhow::Result<()> {
     let flake = runners::write(host, &[QUICK])?;
     let printed = host.shell(&format!("blixard deploy {flake} --no-wait --prune 2>&1"))?;
-    ensure!(printed.contains("default/slow: removed from the flake, pruned"), "{printed}");
+    ensure!(
+        printed.contains("default/slow: removed from the flake") && printed.contains("volumes are kept"),
+        "{printed}"
+    );
     host.await_success("blixard vm show slow || code=$?; [ \"${code-}\" = 5 ]").map(drop)
 }
 

@@ -1,0 +1,45 @@
+//! Blixard shares a repository with a restic that root runs on the same host.
+
+use crate::runners::{self, Runner};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "restic_locks",
+    shows: "another program's restic lock stays, a restore holds one, and that of a killed process goes",
+    tier: Tier::Ci,
+    area: Area::Data,
+    needs: Needs::Blixard,
+    run,
+};
+
+const RESTIC: &str = "RESTIC_PASSWORD=password restic --no-cache -r /srv/repository";
+const LOCKS: &str = "ls /srv/repository/locks | grep -v tmp";
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    let binaries = context.binaries()?;
+    let host = context.test_cluster(1)?.host(0)?;
+    host.install_blixard(&binaries)?;
+    crate::ingress::apply(
+        host,
+        r#"backupRepositories.default.main = { url = "/srv/repository"; secret = "restic"; };"#,
+    )?;
+    let spec = r#"volumes = [ { name = "data"; image = "data.img"; sizeMib = 8; } ]; backup = { to = "main"; schedule = null; };"#;
+    let flake =
+        runners::write(host, &[Runner { name: "db", build: "", script: "exec sleep infinity", spec }])?;
+    host.shell(&format!(
+        "echo password | blixard secret set restic; blixard deploy {flake}; blixard vm stop db; blixard backup create db
+        systemd-run --quiet --unit=other sh -c 'sleep infinity | {RESTIC} backup --stdin'"
+    ))?;
+    let foreign = host.await_success(LOCKS)?;
+    // As on a server, where all clients have one account.
+    host.shell("chown -R blixard-backup /srv/repository")?;
+
+    // restic waits 200 ms after it has written its lock.
+    let own = "--uid blixard-backup -x restic";
+    host.shell(&format!(
+        "blixard backup restore db --confirm --no-wait
+        timeout 60 sh -c 'until [ $({LOCKS} | wc -l) = 2 ]; do sleep 0.005; done'; pkill -KILL {own}"
+    ))?;
+    host.await_success(&format!("test \"$({LOCKS})\" = {}", foreign.trim()))?;
+    host.shell(&format!("blixard backup create db; test \"$({LOCKS})\" = {}", foreign.trim())).map(drop)
+}
