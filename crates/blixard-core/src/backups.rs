@@ -23,6 +23,8 @@ pub struct ListedBackup {
     /// Empty if it was made before state machine version 11.
     pub identities: Identities,
     pub is_pinned: bool,
+    /// Its cluster's incarnation, if that had been recovered.
+    pub recovery: Option<u64>,
 }
 
 impl ListedBackup {
@@ -64,8 +66,9 @@ pub fn removable<'a>(
     let (mut volumes, mut data, mut removable) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
     for backup in all.iter().rev().filter(|backup| series.is_empty() || backup.belongs_to(series)) {
         let known = volumes.len() + data.len();
-        volumes.extend(&backup.identities);
-        data.extend(backup.data());
+        // A recovery may forget a restore or an import, so the same identity may mean other data afterwards.
+        volumes.extend(backup.identities.iter().map(|own| (backup.recovery, own)));
+        data.extend(backup.data().into_iter().map(|own| (backup.recovery, own)));
         let is_last_copy = volumes.len() + data.len() > known;
         if is_expired(backup) && !backup.is_pinned && !is_last_copy {
             removable.push(backup);
@@ -125,6 +128,15 @@ mod tests {
         assert_eq!(ids(&removable(&all, &[], |_| true)), "741");
         let reused = [NameSpan { vm: vm("db"), after: UnixMillis(5), until: None }];
         assert_eq!(ids(&removable(&all, &reused, |_| true)), "7");
+    }
+
+    #[test]
+    fn retention_spares_the_last_backup_before_a_recovery() {
+        let mut all = listed(&[(1, OLD); 4]);
+        for later in &mut all[2..] {
+            later.recovery = Some(7);
+        }
+        assert_eq!(ids(&removable(&all, &[], |_| true)), "31");
     }
 
     #[test]

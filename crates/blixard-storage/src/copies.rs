@@ -28,13 +28,13 @@ use std::sync::Arc;
 use blixard_core::backups::ListedBackup;
 use blixard_core::fencing::assignment::data::{Step, Upload, WorkKey};
 use blixard_core::model::command::PhaseResult;
-use blixard_core::model::data::{Image, Images, SnapshotKey};
+use blixard_core::model::data::{FoundVolume, Images, SnapshotKey};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{BackupQuery, Copies, CopyError, ImageReader, Job, RepositoryAccess};
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::migration::Migrations;
 use blixard_core::ports::mirror::Mirrors;
-use blixard_types::{VmId, VolumeId, VolumeName};
+use blixard_types::{VmId, VolumeName};
 
 use crate::DiskVolumes;
 use crate::disk::{blocking, failed, make_dir, names, remove, sync};
@@ -234,14 +234,17 @@ fn vms_in(root: &Path) -> impl Iterator<Item = (VmId, PathBuf)> {
 impl Copies for DiskCopies {
     fn run(&self, job: Job) -> BoxFuture<'_, Result<PhaseResult, CopyError>> {
         Box::pin(async {
-            self.run_step(job).await.map_err(|error| match error {
+            let (vm, identities) = (job.vm.clone(), job.order.identities.clone());
+            let result = self.run_step(job).await.map_err(|error| match error {
                 CopyError::Volume(blixard_core::ports::volumes::VolumeError::Disk { cause, .. })
                     if matches!(cause.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
                 {
                     file::no_space(&self.root())
                 }
                 other => other,
-            })
+            })?;
+            self.volumes.record_identities(&vm, identities).await?;
+            Ok(result)
         })
     }
 
@@ -283,11 +286,9 @@ impl Copies for DiskCopies {
         })
     }
 
-    fn inventory(&self) -> BoxFuture<'_, Vec<(VolumeId, Image)>> {
+    fn inventory(&self) -> BoxFuture<'_, Vec<FoundVolume>> {
         let volumes = self.volumes.clone();
-        let present =
-            move || Ok(volumes.local_volumes().into_iter().filter(|(_, image)| image.size_mib > 0).collect());
-        Box::pin(async { blocking(present).await.unwrap_or_default() })
+        Box::pin(async { blocking(move || Ok(volumes.inventory())).await.unwrap_or_default() })
     }
 
     fn query_backups(

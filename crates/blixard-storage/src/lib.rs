@@ -29,7 +29,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use blixard_core::model::Creation;
-use blixard_core::model::data::Image;
+use blixard_core::model::data::{FoundVolume, Identities, Image};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
 use blixard_types::spec::{Account, OwnNumber};
@@ -65,6 +65,25 @@ impl DiskVolumes {
     #[must_use]
     pub fn formatting_by(self, dir: impl Into<PathBuf>, limit: Duration) -> Self {
         Self { formatter: Formatter::new(dir.into(), limit), ..self }
+    }
+
+    fn inventory(&self) -> Vec<FoundVolume> {
+        let found = |(volume, image): (VolumeId, Image)| {
+            let register = Register::read(&self.state_dir, &volume.vm).ok();
+            FoundVolume { identity: register.and_then(|own| own.identity(&volume.name)), volume, image }
+        };
+        self.local_volumes().into_iter().filter(|(_, image)| image.size_mib > 0).map(found).collect()
+    }
+
+    async fn record_identities(&self, vm: &VmId, identities: Identities) -> Result<(), VolumeError> {
+        for (name, identity) in identities {
+            let id = vm.clone();
+            self.with_vm_lock(vm, move |state_dir| {
+                Register::read(state_dir, &id)?.set_identity(&name, identity)
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     /// The local volumes in the register. Entries that cannot be read are left out, and a missing image has the size 0.

@@ -8,6 +8,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use atomic_write_file::AtomicWriteFile;
+use blixard_core::model::data::DataId;
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
 use blixard_types::spec::FileSystem;
 use blixard_types::{Epoch, VmId, VolumeName};
@@ -131,9 +132,30 @@ impl Register {
         self.sync()
     }
 
+    /// Records which data a registered image holds. It has a file of its own, because older daemons reject new keys.
+    pub(crate) fn set_identity(&self, name: &VolumeName, identity: DataId) -> Result<(), VolumeError> {
+        let Some(entry) = self.get(name) else { return Ok(()) };
+        let path = self.identity_file(name);
+        let written = AtomicWriteFile::open(&path).and_then(|mut file| {
+            write!(file, "{} {identity}", entry.instance.0)?;
+            file.commit()
+        });
+        written.map_err(refused("write", &path))
+    }
+
+    pub(crate) fn identity(&self, name: &VolumeName) -> Option<DataId> {
+        let text = fs::read_to_string(self.identity_file(name)).ok()?;
+        text.strip_prefix(&format!("{} ", self.get(name)?.instance.0))?.parse().ok()
+    }
+
+    fn identity_file(&self, name: &VolumeName) -> PathBuf {
+        self.dir.join(format!("{name}.identity"))
+    }
+
     pub(crate) fn drop_entry(&mut self, name: &VolumeName) -> Result<(), VolumeError> {
-        let path = self.file(name);
-        gone(fs::remove_file(&path)).map_err(refused("remove", &path))?;
+        for path in [self.identity_file(name), self.file(name)] {
+            gone(fs::remove_file(&path)).map_err(refused("remove", &path))?;
+        }
         self.sync()?;
         self.entries.remove(name);
         if self.entries.is_empty() {

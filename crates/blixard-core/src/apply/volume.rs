@@ -63,6 +63,7 @@ impl ClusterState {
                         disposition,
                         rbd,
                         identity: self.new_identity(id),
+                        before_import: None,
                     },
                 )
             })
@@ -107,6 +108,7 @@ impl ClusterState {
         for (name, _) in managed(spec) {
             if let Some(record) = records.get_mut(&name).filter(|record| record.node == node) {
                 record.made = Creation::Created;
+                record.before_import = None;
             }
         }
     }

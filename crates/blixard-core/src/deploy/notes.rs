@@ -10,7 +10,7 @@ use blixard_types::{Spec, VmId, VolumeId};
 use crate::deploy::validate::ValidatedVm;
 use crate::model::command::{DeployData, Note};
 use crate::model::data::{Operation, OperationKind, TrialStage, declares};
-use crate::model::{ClusterState, managed};
+use crate::model::{ClusterState, Creation, managed};
 
 #[derive(Debug, Default)]
 pub struct Notes {
@@ -77,7 +77,7 @@ impl Notes {
         let before = spec_of(state, owner);
         let mut used = BTreeSet::new();
         for (name, wanted) in managed(spec) {
-            let Some((old, _)) = state.record_for(owner, spec, &name) else {
+            let Some((old, record)) = state.record_for(owner, spec, &name) else {
                 if let Some(other) = state
                     .names_of(owner, &name)
                     .find(|other| state.volumes_of(owner).any(|(known, _)| known == *other))
@@ -88,6 +88,9 @@ impl Notes {
                 continue;
             };
             used.insert(old);
+            if record.made != Creation::Created && (owner, old) != (id, &name) {
+                self.empty.push(VolumeId { vm: id.clone(), name: name.clone() });
+            }
             if *old != name {
                 self.say(id, &format!("volume {old} is renamed to {name}"));
             }
@@ -250,14 +253,15 @@ pub struct DataProblem<'a> {
 
 pub fn problems(state: &ClusterState) -> impl Iterator<Item = DataProblem<'_>> {
     let is_unused = |old: &VolumeId| spec_of(state, &old.vm).is_none_or(|spec| !declares(spec, &old.name));
-    let displaced = state.data.displaced.iter().filter(move |(old, _)| is_unused(old)).map(|(old, new)| DataProblem {
-vm: &old.vm,
-summary: format!(
-"has the unused volume {}, while {new} was started empty; delete the one that you do not need, and for the old data {}",
-old.name, remedy(old, new)
-),
-command: "volume list".to_owned(),
-});
+    let displaced = state.data.displaced.iter().filter(move |(old, _)| is_unused(old)).map(|(old, new)| {
+        let summary = format!(
+            "has the unused volume {}, while {new} was started empty; delete the one that you do not need, \
+             and for the old data {}",
+            old.name,
+            remedy(old, new)
+        );
+        DataProblem { vm: &old.vm, summary, command: "volume list".to_owned() }
+    });
     displaced.chain(state.data.trials.iter().filter_map(|(vm, trial)| {
         let TrialStage::Unreverted(name, _) = &trial.stage else { return None };
         let summary = format!(

@@ -19,7 +19,7 @@ use crate::time::UnixMillis;
 
 pub use backup::{BackupFailure, BackupStatus, Protected, StoredBackup, Uploaded};
 pub(crate) use identity::declares;
-pub use identity::{DataId, Hold, Identities, Lineage, NameSpan};
+pub use identity::{DataId, FoundVolume, Hold, Identities, Lineage, NameSpan};
 pub use moves::{Move, MoveMethod};
 pub use operation::{
     Image, Images, Operation, OperationEnd, OperationKind, OperationPhase, OperationResult, Progress, Rename,

@@ -51,6 +51,9 @@ pub struct Volume {
     /// Set from state machine version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<DataId>,
+    /// The data that the image still holds, while an imported disk waits for the VM's next start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before_import: Option<DataId>,
 }
 
 impl Volume {

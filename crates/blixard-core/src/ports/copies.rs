@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use blixard_types::{VmId, VolumeId, VolumeName};
+use blixard_types::{VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::BoxFuture;
@@ -13,7 +13,7 @@ use super::volumes::VolumeError;
 use crate::backups::ListedBackup;
 use crate::fencing::assignment::data::{OperationOrder, WorkKey};
 use crate::model::command::PhaseResult;
-use crate::model::data::{Image, Images, Repository, SnapshotKey};
+use crate::model::data::{FoundVolume, Images, Repository, SnapshotKey};
 
 /// Receives the bytes that are done, and their total. It must not block.
 pub type ProgressSink = Arc<dyn Fn(u64, u64) + Send + Sync>;
@@ -157,7 +157,7 @@ pub trait Copies: Send + Sync + 'static {
     fn vms(&self) -> BoxFuture<'_, BTreeSet<VmId>>;
 
     /// The local volumes on this host.
-    fn inventory(&self) -> BoxFuture<'_, Vec<(VolumeId, Image)>>;
+    fn inventory(&self) -> BoxFuture<'_, Vec<FoundVolume>>;
 
     /// Only a list has a result.
     fn query_backups(

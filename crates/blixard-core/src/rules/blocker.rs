@@ -1,4 +1,4 @@
-//! Why a VM must not run although it is wanted: its data is in doubt, is being renamed, or belongs to another VM for now.
+//! Why a VM must not run although it is wanted: its data is in doubt, is being renamed, or belongs to another VM.
 
 use blixard_types::{NodeId, VmId, VolumeName};
 
@@ -80,6 +80,10 @@ impl ClusterState {
             ),
             Blocker::Hold(Hold::UnfinishedUpdate(name)) => format!(
                 "an unfinished update may have changed its data; run `blixard snapshot restore {id} {name}`, or `{choose} --current`"
+            ),
+            Blocker::Hold(Hold::FoundAs(other)) => format!(
+                "its data may have been renamed to {other} since the cluster's backup; delete this VM and deploy that one without \
+                 `renamedFrom`, or run `{choose} --current`"
             ),
             Blocker::Rival(node) => format!(
                 "{node} has images of its volumes that may be newer than those that the recovered cluster knows; run \

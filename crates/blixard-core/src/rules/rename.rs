@@ -73,7 +73,7 @@ impl ClusterState {
         self.held_by(id).is_some_and(Operation::is_rename)
     }
 
-    /// Fails unless the VM's data has the name that it will have for now.
+    /// Fails while a rename of the VM's data is due or in progress.
     pub(crate) fn check_has_own_data(&self, id: &VmId) -> Result<(), Refused> {
         let is_passing = self.rename_of(id).is_some_and(|(_, own)| own.has_passed == own.is_reverted());
         if is_passing || self.data_owner(id) != id || self.moves_files(id) || self.awaits_volume_rename(id) {

@@ -3,7 +3,7 @@
 use blixard_core::backups::ListedBackup;
 use blixard_core::fencing::assignment::data::{Step, WorkKey};
 use blixard_core::model::command::{PhaseResult, PhaseStatus};
-use blixard_core::model::data::{Image, Images};
+use blixard_core::model::data::{FoundVolume, Images};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{BackupQuery, CopyError, ImageReader, Job, RepositoryAccess};
 use blixard_core::time::UnixMillis;
@@ -58,7 +58,7 @@ impl Copies for Recorder {
         Box::pin(async { [vm()].into() })
     }
 
-    fn inventory(&self) -> BoxFuture<'_, Vec<(VolumeId, Image)>> {
+    fn inventory(&self) -> BoxFuture<'_, Vec<FoundVolume>> {
         Box::pin(async { Vec::new() })
     }
 
@@ -120,6 +120,7 @@ fn orders(phase: OperationPhase, step: Step) -> DataOrders {
         operations: [(
             vm(),
             OperationOrder {
+                identities: [].into(),
                 stored_as: [].into(),
                 key: KEY,
                 phase,

@@ -33,13 +33,7 @@ impl Resolved {
     /// The deployed VMs that the flake no longer defines. `None` if only a part of it is deployed.
     fn gone(&self, state: &ClusterState, flake: &Flake) -> Option<BTreeSet<VmId>> {
         (self.order.selection == Selection::All).then(|| {
-            let absent = dry_run::unlisted(
-                state,
-                flake.identity(),
-                self.order.by,
-                &flake.vms,
-                flake.configurations.as_deref(),
-            );
+            let absent = self.not_in_flake(state, flake);
             let surplus = state.surplus(&flake.vms, &flake.rollout.settings);
             absent
                 .into_iter()

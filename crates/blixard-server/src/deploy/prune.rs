@@ -106,18 +106,16 @@ impl Resolved {
             .map_err(|failure| failure.to_string())
     }
 
+    pub(super) fn not_in_flake(&self, state: &ClusterState, flake: &Flake) -> Vec<(VmId, Absence)> {
+        dry_run::unlisted(state, flake.identity(), self.order.by, &flake.vms, flake.configurations.as_deref())
+    }
+
     /// Those that may be NixOS configurations are usually intended, so they are included only when pruning.
     fn absent(&self, state: &ClusterState, flake: &Flake) -> Vec<Unlisted> {
         if self.order.selection != Selection::All {
             return Vec::new();
         }
-        let absent = dry_run::unlisted(
-            state,
-            flake.identity(),
-            self.order.by,
-            &flake.vms,
-            flake.configurations.as_deref(),
-        );
+        let absent = self.not_in_flake(state, flake);
         let decide = |(vm, absence)| match (absence == Absence::Gone, self.order.prune) {
             _ if is_renamed(state, flake, &vm) => None,
             (true, true) if state.has(Feature::Handovers) => {

@@ -56,6 +56,7 @@ pub(super) fn job(operation: u64, size_mib: u64, step: Step) -> Job {
     };
     let key = WorkKey { operation: OperationId(operation), started: UnixMillis(1) };
     let order = OperationOrder {
+        identities: [].into(),
         stored_as: [].into(),
         key,
         phase: OperationPhase::Copying,
@@ -255,4 +256,15 @@ fn manifest_names_only_its_own_files() {
     let parse = |from, to| Manifest::parse(MANIFEST.replace(from, to).as_bytes()).unwrap_err();
     assert!(matches!(parse("data.1.qcow2", "../../etc/shadow"), CopyError::Damaged { .. }));
     assert!(matches!(parse(r#""version": 1"#, r#""version": 2"#), CopyError::NewerBackup { version: 2 }));
+}
+
+#[tokio::test]
+async fn inventory_has_the_identity_of_a_restored_volume() {
+    let disk = Disk::with_snapshot().await;
+    disk.copies.run(job(2, 8, Step::CopySnapshot(key("one")))).await.unwrap();
+    let mut job = install();
+    job.order.identities.insert(VOLUMES[0].parse().unwrap(), "2a".parse().unwrap());
+    disk.copies.run(job).await.unwrap();
+    let found: Vec<_> = disk.copies.inventory().await.iter().map(|own| own.identity).collect();
+    assert_eq!(found, ["2a".parse().ok(), None]);
 }

@@ -47,7 +47,8 @@ fn cluster_tag(upload: &Upload) -> String {
 pub(super) fn tags(upload: &Upload) -> String {
     let data = upload.history.identities.iter().map(|(volume, id)| format!("data:{volume}={id}"));
     let pin = upload.history.is_pinned.then(|| PINNED.to_owned());
-    [cluster_tag(upload)].into_iter().chain(data).chain(pin).collect::<Vec<_>>().join(",")
+    let recovery = upload.history.recovery.map(|number| format!("recovery:{number}"));
+    [cluster_tag(upload)].into_iter().chain(data).chain(pin).chain(recovery).collect::<Vec<_>>().join(",")
 }
 
 fn parse<T: DeserializeOwned + Default>(output: &[u8]) -> Result<T, CopyError> {
@@ -70,6 +71,7 @@ fn backups_of(mut listed: Vec<Listed>) -> Vec<ListedBackup> {
         cluster: tags.iter().find_map(|tag| tag.strip_prefix("cluster:")?.parse().ok()),
         identities: tags.iter().filter_map(identity).collect(),
         is_pinned: tags.iter().any(|tag| tag == PINNED),
+        recovery: tags.iter().find_map(|tag| tag.strip_prefix("recovery:")?.parse().ok()),
     };
     listed.into_iter().map(backup).collect()
 }

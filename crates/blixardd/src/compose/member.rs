@@ -168,6 +168,7 @@ mod tests {
     fn cluster_with_volume_is_in_use() {
         let volume = || Volume {
             identity: None,
+            before_import: None,
             rbd: None,
             node: FIRST_NODE,
             instance: Epoch(1),

@@ -65,7 +65,9 @@ impl ClusterState {
             .retain(|old, _| self.volumes.get(&old.vm).is_some_and(|own| own.contains_key(&old.name)));
         self.data.holds.retain(|id, hold| match hold {
             Hold::ForeignBackup(_) => self.vms.contains_key(id),
-            Hold::InterruptedRestore | Hold::UnfinishedUpdate(_) => self.volumes.contains_key(id),
+            Hold::InterruptedRestore | Hold::UnfinishedUpdate(_) | Hold::FoundAs(_) => {
+                self.volumes.contains_key(id)
+            }
         });
         let held = self.data.holds.keys().chain(self.abandoned.keys()).filter(|id| self.doubt(id).is_some());
         for id in held.cloned().collect::<Vec<_>>() {
@@ -133,6 +135,7 @@ impl ClusterState {
         let identity = self.new_identity(&volume.vm);
         let record = self.volumes.get_mut(&volume.vm).and_then(|own| own.get_mut(&volume.name));
         if let Some(record) = record.filter(|record| record.stored_on() == Some(node)) {
+            record.before_import = record.before_import.or(record.identity);
             record.identity = identity;
             self.note_data(&volume.vm, DataChange::Imported { volume: volume.name.clone() }, context);
         }

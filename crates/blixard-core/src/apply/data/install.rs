@@ -55,7 +55,10 @@ impl ClusterState {
         operation.volumes = self.restored_images(id, node, &operation.volumes)?;
         self.check_complete(&operation, node)?;
         let replaced = self.replaced_images(&operation);
-        let identities = self.identities_of(id, &replaced);
+        let records = self.volumes_of(id).filter(|(name, _)| replaced.contains_key(*name));
+        let identities = records
+            .filter_map(|(name, own)| Some((name.clone(), own.before_import.or(own.identity)?)))
+            .collect();
         let (prefix, reason) = if operation.is_trial {
             ("failed-update", SnapshotReason::Revert)
         } else {
@@ -110,6 +113,7 @@ impl ClusterState {
                 disposition: VolumeDisposition::Keep,
                 rbd: known.map_or_else(|| self.new_rbd_name(id, name, fresh), |record| record.rbd.clone()),
                 identity: operation.identities.get(name).copied().or_else(|| self.new_identity(id)),
+                before_import: None,
             };
             self.volumes.entry(id.clone()).or_default().insert(name.clone(), record);
         }

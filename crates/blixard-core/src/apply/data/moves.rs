@@ -201,6 +201,7 @@ impl ClusterState {
                 made: Creation::Begun,
                 rbd: None,
                 identity: None,
+                before_import: None,
                 disposition,
             };
             self.abandoned.entry(operation.vm.clone()).or_default().push((name.clone(), copy));

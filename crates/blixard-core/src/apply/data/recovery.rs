@@ -1,11 +1,11 @@
 //! A recovered cluster knows an earlier time than its hosts' disks do. It must neither repeat old work on them, nor start a
 //! VM on an image that a newer one has replaced.
 
-use blixard_types::{Epoch, NodeId, VolumeId, VolumeName};
+use blixard_types::{Epoch, NodeId, VmId, VolumeId, VolumeName};
 
 use crate::apply::ApplyContext;
 use crate::apply::fence::floor_of;
-use crate::model::data::{Hold, Image, Operation, OperationKind, OperationResult, Rename};
+use crate::model::data::{FoundVolume, Hold, Operation, OperationKind, OperationResult, Rename};
 use crate::model::{ClusterState, Creation, DataChange, Files, Volume, VolumeDisposition};
 
 impl ClusterState {
@@ -41,17 +41,27 @@ impl ClusterState {
     }
 
     /// Records the images from before the recovery that the state lacks.
-    pub(super) fn record_inventory(
+    pub(super) fn record_inventory(&mut self, node: NodeId, images: &[FoundVolume], context: ApplyContext) {
+        let floor = Epoch(floor_of(self.incarnation()));
+        for found in images.iter().filter(|found| found.image.instance <= floor) {
+            if !self.is_known_image(node, &found.volume, found.image.instance) {
+                self.record_found(node, found, context);
+                self.hold_earlier_names(found, context);
+            }
+        }
+    }
+
+    fn hold_earlier_names(
         &mut self,
-        node: NodeId,
-        images: &[(VolumeId, Image)],
+        FoundVolume { volume: VolumeId { vm, .. }, identity, .. }: &FoundVolume,
         context: ApplyContext,
     ) {
-        let floor = Epoch(floor_of(self.incarnation()));
-        for (volume, image) in images.iter().filter(|(_, image)| image.instance <= floor) {
-            if !self.is_known_image(node, volume, image.instance) {
-                self.record_found(node, volume, image, context);
-            }
+        let has_it = |other: &&VmId| {
+            self.volumes_of(other).any(|(_, own)| identity.is_some() && own.identity == *identity)
+        };
+        let others = self.volumes.keys().filter(|other| *other != vm && other.tenant() == vm.tenant());
+        for other in others.filter(has_it).cloned().collect::<Vec<_>>() {
+            self.hold(&other, Hold::FoundAs(vm.clone()), context);
         }
     }
 
@@ -77,8 +87,7 @@ impl ClusterState {
     fn record_found(
         &mut self,
         node: NodeId,
-        VolumeId { vm: id, name }: &VolumeId,
-        image: &Image,
+        FoundVolume { volume: VolumeId { vm: id, name }, image, identity }: &FoundVolume,
         context: ApplyContext,
     ) {
         self.drop_abandoned(|of, known, own| {
@@ -98,8 +107,8 @@ impl ClusterState {
             made: Creation::Created,
             disposition: if is_older || is_only { VolumeDisposition::Keep } else { VolumeDisposition::Rival },
             rbd: None,
-            // Nothing proves that it continues known data.
-            identity: self.new_identity(id),
+            identity: identity.or_else(|| self.new_identity(id)),
+            before_import: None,
         };
         if is_only {
             self.volumes.entry(id.clone()).or_default().insert(name.clone(), found);

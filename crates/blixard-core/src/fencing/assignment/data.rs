@@ -46,6 +46,9 @@ pub struct OperationOrder {
     /// The name in the snapshot or backup of each volume that has been renamed since.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub stored_as: BTreeMap<VolumeName, VolumeName>,
+    /// The data of the volumes that the step leaves on the host, which reports it to a recovered cluster.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub identities: Identities,
 }
 
 impl OperationOrder {
@@ -143,6 +146,8 @@ pub struct History {
     pub is_pinned: bool,
     /// Whether the cluster knows of an earlier backup, so that a missing repository is not a new one.
     pub has_backups: bool,
+    /// The incarnation of a cluster that has been recovered.
+    pub recovery: Option<u64>,
 }
 
 impl DataOrders {
@@ -181,9 +186,23 @@ impl DataOrders {
                     rbd,
                     step: step(state, operation),
                     stored_as: operation.stored_as.clone(),
+                    identities: arriving(state, operation, host),
                 },
             );
         }
+    }
+}
+
+fn arriving(state: &ClusterState, operation: &Operation, host: NodeId) -> Identities {
+    let arrives = match operation.phase {
+        OperationPhase::Installing => operation.is_restore() || operation.is_rename(),
+        OperationPhase::Preparing => operation.as_move().is_some_and(|moved| moved.to == host),
+        _ => false,
+    };
+    if arrives && state.check_host_has_identities(host).is_ok() {
+        state.identities_of(&operation.vm, &operation.volumes)
+    } else {
+        Identities::new()
     }
 }
 
@@ -229,6 +248,7 @@ fn move_order(
         volumes,
         rbd: BTreeMap::new(),
         stored_as: BTreeMap::new(),
+        identities: arriving(state, operation, host),
         step,
     })
 }
@@ -256,6 +276,7 @@ fn step(state: &ClusterState, operation: &Operation) -> Option<Step> {
                 identities: operation.identities.clone(),
                 series: state.backup_series(id),
                 is_pinned: *is_pinned,
+                recovery: Some(state.incarnation().0).filter(|number| *number > 1),
                 has_backups: settings.is_some() && state.backup_age_ms(id, operation.started).is_some(),
             };
             Step::Upload(Upload {

@@ -7,7 +7,9 @@ use blixard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::model::data::{Image, Images, OperationPhase, Progress, SnapshotKey, StoredBackup, Uploaded};
+use crate::model::data::{
+    FoundVolume, Images, OperationPhase, Progress, SnapshotKey, StoredBackup, Uploaded,
+};
 use crate::time::UnixMillis;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,7 +154,7 @@ pub enum DataReport {
         snapshot: SnapshotKey,
     },
     /// Some of the local volumes that the host had when its daemon started.
-    Inventory(Vec<(VolumeId, Image)>),
+    Inventory(Vec<FoundVolume>),
     /// The shared directories that are the same on all hosts.
     Portable(BTreeSet<String>),
     /// A disk has been imported, and replaces the volume's data at the VM's next start.

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use blixard_types::{ClusterId, Sha256Hash, SnapshotName, Spec, VmId, VolumeName};
+use blixard_types::{ClusterId, Sha256Hash, SnapshotName, Spec, VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 
-use crate::model::data::Images;
+use crate::model::data::{Image, Images};
 use crate::model::{ClusterState, Deletion, Feature, Volume, VolumeDisposition, managed};
 use crate::time::UnixMillis;
 
@@ -42,6 +42,16 @@ impl std::str::FromStr for DataId {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         u32::from_str_radix(text, 16).map(Self)
     }
+}
+
+/// A local volume as its host knows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FoundVolume {
+    pub volume: VolumeId,
+    pub image: Image,
+    /// Set if the image has arrived by a move, a restore or a rename.
+    pub identity: Option<DataId>,
 }
 
 /// The names that a VM's data has had. Like the data, it outlives the VM.
@@ -82,6 +92,8 @@ pub enum Hold {
     InterruptedRestore,
     /// A generation that was not yet healthy may have changed the data since this snapshot.
     UnfinishedUpdate(SnapshotName),
+    /// After a recovery, a host has reported the VM's data under this name.
+    FoundAs(VmId),
 }
 
 impl ClusterState {

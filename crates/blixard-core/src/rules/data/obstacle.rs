@@ -1,7 +1,7 @@
 //! What ends an operation early. A stop, a deployment, a drain and a failover never wait for an uncommitted one.
 
 use crate::model::data::{Operation, OperationKind, OperationPhase, OperationResult, Source};
-use crate::model::{ClusterState, Deletion, Desired, Presence, Run, Vm, VolumeDisposition};
+use crate::model::{ClusterState, Deletion, Desired, Feature, Presence, Run, Vm, VolumeDisposition};
 
 impl ClusterState {
     /// The result of an operation that cannot continue.
@@ -24,7 +24,13 @@ impl ClusterState {
                 return Some(OperationResult::Failed(format!("its host {} is lost", host.name)));
             }
         }
-        self.conflict(operation).map(|reason| OperationResult::Cancelled(reason.to_owned()))
+        let reason = self.conflict(operation)?;
+        Some(OperationResult::Cancelled(match &operation.kind {
+            OperationKind::Restore { kept: Some(name), .. } if self.has(Feature::DataIdentity) => {
+                format!("{reason}; snapshot {name} lacks the images that were not replaced yet")
+            }
+            _ => reason.to_owned(),
+        }))
     }
 
     fn conflict(&self, operation: &Operation) -> Option<&'static str> {

@@ -7,7 +7,7 @@ use super::handover::{running_with, with_volume};
 use super::*;
 use crate::model::LeaderStamp;
 use crate::model::command::{DataChoice, FenceCommand};
-use crate::model::data::Image;
+use crate::model::data::{FoundVolume, Image};
 
 fn choose(choice: DataChoice) -> Command {
     Command::Data(DataCommand::Choose { vm: vm("db"), choice })
@@ -30,11 +30,10 @@ fn newer_instance_on_a_rejoined_host_stops_the_vm() {
     let mut cluster = cluster();
     recover(&mut cluster);
     cluster.boot("db", 1, HealthStatus::Healthy);
-    let image = |name| {
-        (
-            format!("db:{name}").parse().unwrap(),
-            Image { image: format!("{name}.img"), size_mib: 100, instance: Epoch(2) },
-        )
+    let image = |name| FoundVolume {
+        volume: format!("db:{name}").parse().unwrap(),
+        image: Image { image: format!("{name}.img"), size_mib: 100, instance: Epoch(2) },
+        identity: None,
     };
     let report = DataReport::Inventory(vec![image("data"), image("log")]);
     let inventory = Command::Data(DataCommand::Report { node: NodeId(2), daemon: daemon(2, 1), report });

@@ -23,6 +23,10 @@ use crate::model::version::{SUPPORTED_VERSIONS, StateMachineVersion};
 /// The commands of one sequence. Short ones keep a failure readable.
 const STEPS_PER_SEED: u64 = 40;
 
+/// Sequences with a rare combination: a rename or a restore that a recovery forgets, a restore over an import, a rename before
+/// the first start, and `volume forget` during a restore.
+const RARE_SEEDS: [u64; 5] = [326, 1398, 598, 1124, 1576];
+
 type Contents = BTreeMap<VolumeName, Content>;
 
 struct World {
@@ -113,9 +117,12 @@ impl World {
 }
 
 /// The shortest trace for each kind of fault.
-fn faults(version: StateMachineVersion, steps: u64) -> BTreeMap<&'static str, Vec<String>> {
+fn faults(
+    version: StateMachineVersion,
+    seeds: impl Iterator<Item = u64>,
+) -> BTreeMap<&'static str, Vec<String>> {
     let mut found: BTreeMap<_, Vec<String>> = BTreeMap::new();
-    for seed in 0..steps / STEPS_PER_SEED {
+    for seed in seeds {
         let mut world = World::new(seed, version);
         world.trace.push(format!("seed {seed}"));
         for step in 0..STEPS_PER_SEED {
@@ -142,14 +149,14 @@ fn faults(version: StateMachineVersion, steps: u64) -> BTreeMap<&'static str, Ve
 
 #[test]
 fn no_sequence_of_commands_loses_data_or_serves_the_wrong_data() {
-    let steps = std::env::var("BLIXARD_MODEL_STEPS").map_or(4000, |steps| steps.parse().unwrap());
-    let found = faults(SUPPORTED_VERSIONS.newest, steps);
+    let steps = std::env::var("BLIXARD_MODEL_STEPS").map_or(2000, |steps| steps.parse().unwrap());
+    let found = faults(SUPPORTED_VERSIONS.newest, (0..steps / STEPS_PER_SEED).chain(RARE_SEEDS));
     assert!(found.is_empty(), "{found:#?}");
 }
 
 #[test]
 fn model_finds_the_faults_of_version_10() {
-    let found = faults(StateMachineVersion(10), 4000);
+    let found = faults(StateMachineVersion(10), 0..100);
     for fault in [oracle::DAMAGED, oracle::EMPTY, oracle::LAST_BACKUP, oracle::UNREQUESTED] {
         assert!(found.contains_key(fault), "{fault}: {:#?}", found.keys());
     }

@@ -1,6 +1,11 @@
 //! The golden log of state machine version 11.
 
 use blixard_core::model::Diagnosis;
+use blixard_core::model::command::{
+    DataChoice, DataCommand, DataReport, OperationRequest, PhaseResult, PhaseStatus,
+};
+use blixard_core::model::data::OperationPhase;
+use blixard_types::OperationId;
 
 use super::version_9::flake;
 use super::*;
@@ -25,4 +30,62 @@ fn version_11_log_matches_golden_digests() {
     log.extend([announce(1), announce(2), flake("a", 2), place("store", 1, 1)]);
     log.extend((1..).zip(reports).map(|(sequence, own)| report(1, sequence, "store", 1, own)));
     insta::assert_snapshot!(Sha256Hash::of(made_of(log).as_bytes()), @"sha256-Ydd5mulCjv2GuVHgFEOZl3yHr3HeHfqdum9co0jr3RE=");
+}
+
+/// An import, a rename, a pinned backup, and a recovery after which a host reports another image.
+#[test]
+fn version_11_data_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V11 };
+    let facts = Box::new(NodeFacts { machine_version: StateMachineVersion::V11, ..facts() });
+    let session = Command::OpenSession { node: NodeId(1), daemon: daemon(1), boot: "boot".to_owned(), facts };
+    let host = |json: &str| {
+        Command::Data(DataCommand::Report {
+            node: NodeId(1),
+            daemon: daemon(1),
+            report: serde_json::from_str(json).unwrap(),
+        })
+    };
+    let volumes = r#"[{"name": "data", "image": "data.img", "sizeMib": 100}]"#;
+    let with_data = |name| deploy(name, "a", |spec| spec.volumes = serde_json::from_str(volumes).unwrap());
+    let Command::Deploy(mut rename) = with_data("pg") else { panic!() };
+    let vm = || "pg".parse().unwrap();
+    rename.rollout.data.renames.insert(vm(), "db".parse().unwrap());
+    let policy = r#"{"backupRepositories": {"default": {"local": {"url": "/srv", "secret": "key"}}}}"#;
+    let renamed = DataReport::Phase {
+        operation: OperationId(1),
+        phase: OperationPhase::Installing,
+        status: PhaseStatus::Done(PhaseResult::default()),
+    };
+    let request = OperationRequest::PinnedBackup { repository: "local".parse().unwrap(), initializes: false };
+    let found = r#"{"inventory": [{"volume": "pg:data", "image": {"image": "data.img", "sizeMib": 100, "instance": 9}}]}"#;
+    let log = vec![
+        announce(1),
+        announce(2),
+        session.clone(),
+        Command::Access(AccessCommand::ApplyPolicy { policy: Box::new(Policy::parse(policy).unwrap()) }),
+        host(r#"{"portable": ["/srv/nfs"]}"#),
+        with_data("db"),
+        place("db", 1, 1),
+        report(
+            1,
+            1,
+            "db",
+            1,
+            VmReport::Running { generation: GenerationNumber(1), health: HealthStatus::Healthy },
+        ),
+        host(r#"{"imported": "db:data"}"#),
+        Command::Deploy(rename),
+        report(1, 2, "db", 1, VmReport::Stopped),
+        Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1), report: renamed }),
+        Command::Data(DataCommand::Begin { vm: vm(), request }),
+        Command::Fence(FenceCommand::BeginIncarnation {
+            incarnation: Incarnation(77),
+            survivor: Some(NodeId(1)),
+        }),
+        session,
+        host(found),
+        Command::Data(DataCommand::Choose { vm: vm(), choice: DataChoice::Node(NodeId(1)) }),
+        Command::Data(DataCommand::ReleaseShares { vm: vm(), to: None }),
+    ];
+    insta::assert_snapshot!(made_of([members(), log].concat()), @"");
 }

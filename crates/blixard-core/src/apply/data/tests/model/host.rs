@@ -11,7 +11,7 @@ use crate::fencing::assignment::data::{Kept, OperationOrder, Step, Upload};
 use crate::fencing::assignment::{Intent, RunIntent, assignments_of};
 use crate::fixture::{copied, daemon, failed, report, running, starting};
 use crate::model::command::{Command, DataCommand, DataReport, PhaseResult, PhaseStatus};
-use crate::model::data::{Operation, SnapshotKey};
+use crate::model::data::{DataId, Operation, SnapshotKey};
 use crate::model::{Creation, HealthStatus, VmReport};
 
 #[derive(Default)]
@@ -19,6 +19,7 @@ pub(super) struct Host {
     pub(super) images: BTreeMap<(VolumeId, Epoch), Content>,
     /// The instance that has each volume's own file name.
     pub(super) register: BTreeMap<VolumeId, Epoch>,
+    pub(super) identities: BTreeMap<(VolumeId, Epoch), DataId>,
     pub(super) imports: BTreeMap<VolumeId, Content>,
     snapshots: BTreeMap<(VmId, String), Contents>,
     work: BTreeMap<String, Contents>,
@@ -178,6 +179,11 @@ impl World {
         let is_done = self.below(8) > 0 && self.execute(node, &open, order, step).is_some();
         self.trace.push(format!("  n{node} {} of {id}: {:?} {is_done}", open.noun(), open.phase));
         let status = if is_done {
+            let arrived = order
+                .identities
+                .iter()
+                .map(|(name, own)| ((named(id, name), order.volumes[name].instance), *own));
+            self.host(node).identities.extend(arrived);
             PhaseStatus::Done(PhaseResult::default())
         } else {
             PhaseStatus::Failed("full".to_owned())
@@ -198,8 +204,19 @@ impl World {
             Step::Capture { .. } => drop(host.work.insert(work, host.capture(id, order)?)),
             Step::CopySnapshot(key) => {
                 let copies = host.snapshot(id, key).and_then(read);
-                self.oracle
-                    .require(copies.is_some() || self.oracle.has_recovered, "a snapshot cannot be read");
+                let warning = format!("snapshot {} lacks", key.name);
+                let is_known = self
+                    .cluster
+                    .state
+                    .data
+                    .ended
+                    .iter()
+                    .filter_map(|own| own.end.as_ref()?.result.reason())
+                    .any(|reason| reason.contains(&warning));
+                self.oracle.require(
+                    copies.is_some() || is_known || self.oracle.has_recovered,
+                    "a snapshot cannot be read",
+                );
                 host.work.insert(work, copies?);
             }
             Step::Download(wanted) => drop(
@@ -285,6 +302,7 @@ impl World {
             cluster,
             identities,
             is_pinned: history.is_pinned,
+            recovery: history.recovery,
         };
         self.repository.push((backup, contents));
         let all: Vec<_> = self.repository.iter().map(|(backup, _)| backup.clone()).collect();

@@ -12,7 +12,7 @@ use crate::model::command::{
     Command, DataChoice, DataCommand, DataReport, Download, FenceCommand, MoveRequest, OperationRequest,
     RolloutCommand,
 };
-use crate::model::data::{Image, StoredBackup, declares};
+use crate::model::data::{FoundVolume, Image, StoredBackup, declares};
 use crate::model::{Desired, Eligibility, Feature, LeaderStamp};
 
 /// An application in the flake. It and its first volume each alternate between two names.
@@ -301,8 +301,13 @@ impl World {
             host.images.values_mut().for_each(|own| own.damaged_by = None);
             let present =
                 host.images.keys().filter(|(volume, instance)| host.register.get(volume) == Some(instance));
-            let inventory =
-                present.map(|(volume, instance)| (volume.clone(), image(&volume.name, *instance))).collect();
+            let inventory = present
+                .map(|key @ (volume, instance)| FoundVolume {
+                    volume: volume.clone(),
+                    image: image(&volume.name, *instance),
+                    identity: host.identities.get(key).copied(),
+                })
+                .collect();
             self.submit(fixture::session(node, 1, fixture::facts(4096)));
             if self.is_current() {
                 self.report_data(node, DataReport::Inventory(inventory));
