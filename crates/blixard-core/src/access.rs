@@ -5,3 +5,4 @@
 mod automation;
 pub mod changes;
 pub mod methods;
+pub mod redact;

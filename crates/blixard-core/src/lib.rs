@@ -22,6 +22,8 @@
 //! | [`host`] | a host's lease and reconcile plan, and its systemd units, shares and images |
 //! | [`cluster`] | Raft membership, the node directory and recovery |
 //! | [`deploy`] | validation of an evaluated flake, dry runs and progress |
+//! | [`status`] | the statuses that users see |
+//! | [`problems`] | everything that needs an operator |
 
 pub mod access;
 pub mod apply;
@@ -37,8 +39,10 @@ pub mod model;
 pub mod network;
 pub mod notify;
 pub mod ports;
+pub mod problems;
 pub mod rules;
 pub mod schedule;
 pub mod scheduler;
+pub mod status;
 pub mod store;
 pub mod time;

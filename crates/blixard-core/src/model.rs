@@ -5,6 +5,7 @@
 
 pub mod access;
 pub mod command;
+mod crashes;
 pub mod data;
 mod deployment;
 mod device;
@@ -58,6 +59,7 @@ use crate::model::data::Data;
 use crate::model::ingress::Ingress;
 use crate::model::version::StateMachineVersion;
 
+pub use crashes::{CRASH_LOOP_COUNT, CRASH_LOOP_MS};
 pub use deployment::{
     Cause, DEPLOYMENTS_KEPT, Deployment, DeploymentEnd, DeploymentKind, DeploymentResult, Failure,
     STEPS_KEPT, Step, StepPhase,

@@ -10,11 +10,12 @@ use blixard_core::model::data::Snapshot;
 use blixard_core::model::ingress::Site;
 use blixard_core::model::{ClusterState, Departure, DeploymentResult, Eligibility, Presence, Role};
 use blixard_core::ports::members::Progress;
+use blixard_core::problems::{Problem, Severity};
 use blixard_core::schedule::backups;
 use blixard_core::time::UnixMillis;
 use blixard_proto::v1::VmStatus;
 use blixard_proto::{certificate_problem, vm_status};
-use blixard_types::NodeId;
+use blixard_types::{NodeId, TenantName};
 
 use crate::Samples;
 use crate::samples::vm_labels;
@@ -61,6 +62,28 @@ pub fn add_vm_labels(out: &mut Samples, state: &ClusterState, keys: &[String]) {
         });
         let labels: Vec<(&str, &str)> = vm_labels(id).into_iter().chain(chosen).collect();
         out.gauge("vm_labels", "The VM's labels that `metrics.vm_labels` lists.").add(&labels, 1);
+    }
+}
+
+/// Adds one series for each kind, subject, tenant and severity.
+pub fn add_problems(out: &mut Samples, problems: &[Problem]) {
+    let mut counts = std::collections::BTreeMap::new();
+    for problem in problems {
+        *counts.entry((&problem.topic, &problem.tenant, problem.severity)).or_insert(0_u64) += 1;
+    }
+    for ((topic, tenant, severity), count) in counts {
+        let severity = if severity == Severity::Critical { "critical" } else { "warning" };
+
+        let tenant = tenant.as_ref().map_or("", TenantName::as_str);
+        out.gauge("problem", "The open problems that `blixard status` lists.").add(
+            &[
+                ("kind", &topic.kind.name()),
+                ("subject", &topic.subject),
+                ("tenant", tenant),
+                ("severity", severity),
+            ],
+            count,
+        );
     }
 }
 

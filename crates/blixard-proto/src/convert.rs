@@ -20,6 +20,7 @@ pub(crate) mod network;
 pub(crate) mod outcome;
 pub(crate) mod placement;
 pub(crate) mod secret;
+mod status;
 pub(crate) mod task;
 pub(crate) mod vm;
 pub(crate) mod volume;

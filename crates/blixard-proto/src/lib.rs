@@ -32,6 +32,7 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 pub use blixard_core::model::exit::split_console;
 pub use blixard_core::ports::nix::SourcePosition;
+pub use blixard_core::status::ingress::{certificate_problem, ingress_problems};
 pub use convert::closure::{ManifestReader, closure_from, fetch_closure, manifest_parts, manifest_request};
 pub use convert::cluster::{HostLoad, host_loads, node_state, node_view, node_view_with, role_name};
 pub use convert::command::compress::{UNCOMPRESSED_MAX_BYTES, compress_envelope};
@@ -51,7 +52,7 @@ pub use convert::host::{
     Hello, HostReport, SESSION_TAKEN, decode_grant, decode_heartbeat, decode_hello, decode_host_report,
     encode_grant, encode_heartbeat, encode_hello, encode_host_report,
 };
-pub use convert::ingress::{certificate_problem, domain_view, ingress_problems};
+pub use convert::ingress::domain_view;
 pub use convert::membership::roles_to;
 pub use convert::network::{
     address_range, address_view, decode_map_change, decode_network_report, encode_map_change,

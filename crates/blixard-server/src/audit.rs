@@ -9,11 +9,11 @@
 //!       follow_audit
 //! ```
 
+pub(crate) mod actions;
 mod files;
 mod follow;
-mod query;
-mod record;
-pub(crate) mod service;
+pub(crate) mod query;
+pub(crate) mod record;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -114,6 +114,28 @@ impl AuditLog {
         if let Ok(shared) = self.shared() {
             let _ = shared.flush().await;
         }
+    }
+
+    pub(crate) async fn search(&self, query: query::Query) -> Result<query::Found, Status> {
+        let log = self.shared()?;
+        // The thread holds the permit, because it continues if the caller disconnects.
+        let permit = Arc::clone(&log.querying).acquire_owned().await;
+        log.flush().await?;
+        log.read(move |dir| {
+            let _permit = permit;
+            query.run(dir)
+        })
+        .await
+    }
+
+    /// Sends another server the records that it lacks, and then each new one.
+    pub(crate) async fn feed(
+        &self,
+        follower: NodeId,
+        after: BTreeMap<u64, u64>,
+        to: tokio::sync::mpsc::Sender<AuditBatch>,
+    ) -> Result<(), Status> {
+        self.shared()?.feed(follower, after, to).await
     }
 
     fn shared(&self) -> Result<&Shared, Status> {

@@ -8,8 +8,9 @@ use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{ClusterState, Roles};
 use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
 
+use crate::Server;
+use crate::proposer::ProposeFailure;
 use crate::proposer::Proposer;
-use crate::{ProposeFailure, Server};
 
 /// Initialises the cluster if it has no identity yet, and registers this node with the given name and roles.
 /// Idempotent.

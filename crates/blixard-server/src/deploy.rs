@@ -20,6 +20,7 @@ pub(crate) mod prune;
 mod rehearse;
 mod size;
 pub(crate) mod stale;
+mod to_status;
 mod trace;
 
 use std::collections::BTreeSet;
@@ -40,9 +41,11 @@ pub(crate) use self::error::DeployError;
 pub(crate) use self::evaluate::Evaluated;
 use self::failure::Log;
 pub(crate) use self::size::VMS_MAX;
+pub(crate) use self::to_status::to_status;
 use self::trace::Stage;
+use crate::hosts::ConsoleAccess;
 use crate::roots::{BuildsInFlight, UploadGuard};
-use crate::{Builder, ConsoleAccess, Server};
+use crate::{Builder, Server};
 
 /// What to deploy, and for whom.
 #[expect(clippy::struct_excessive_bools, reason = "each is an independent option")]

@@ -10,7 +10,6 @@ mod identity;
 mod limits;
 mod observer;
 mod record;
-mod redact;
 mod refused_object;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -36,8 +35,9 @@ pub(crate) use identity::TokenCall;
 pub use identity::{ApiClient, LOGIN, LocalLogin};
 pub use observer::CallObserver;
 
+use crate::Server;
 use crate::audit::AuditResult;
-use crate::{LocalUser, Server};
+use crate::principal::LocalUser;
 use drained::Drains;
 use identity::{Credential, Identity};
 use limits::{Account, Limits};

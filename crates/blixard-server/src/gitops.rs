@@ -20,8 +20,11 @@ use tonic::Status;
 use crate::deploy::failure::summary;
 use crate::deploy::prune::Fate;
 use crate::deploy::{DeployError, Observer, Order, Progress, resolve};
+use crate::gate::Caller;
+use crate::hosts::ConsoleAccess;
+use crate::proposer::ProposeFailure;
 use crate::roots::BuildsInFlight;
-use crate::{Builder, Caller, ConsoleAccess, ProposeFailure, Server, status};
+use crate::{Builder, Server, status};
 
 /// Remembers the number of the failed build.
 #[derive(Default)]
@@ -190,7 +193,8 @@ async fn deploy(
     let deployed =
         async { resolve(server, builds, hosts, order, observer.clone()).await?.deploy(None).await };
     let Err(error) = Box::pin(deployed).await else { return Ok(()) };
-    let failure = failure(&round.name, &error, &status::deploy(&error, &caller), observer.0.get().copied());
+    let failure =
+        failure(&round.name, &error, &crate::deploy::to_status(&error, &caller), observer.0.get().copied());
     tracing::warn!(repository = %round.name, reason = failure.reason, "cannot deploy the commit");
     report(server, round, GitopsReport::Failed(failure)).await.map(drop)
 }

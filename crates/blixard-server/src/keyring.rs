@@ -3,9 +3,13 @@
 //! Creates the CA once, renews the node certificate, and notifies the listener of changes. File I/O is blocking,
 //! because the files are a few kilobytes and rarely written.
 
+mod api_tls;
 mod cluster_key;
+pub(crate) mod issue;
 mod reencrypt;
+pub(crate) mod reissue;
 mod rotation;
+mod secrets;
 
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
@@ -29,7 +33,7 @@ pub use reencrypt::follow_cluster_key;
 pub(crate) use rotation::begin_rotation;
 pub use rotation::{RotationServers, TrustError, follow_rotation};
 
-use crate::service::certify;
+use self::issue::{certify, no_key};
 use crate::status::internal;
 use crate::{Server, status};
 
@@ -132,7 +136,7 @@ pub(crate) async fn found(server: &Server, address: &NodeAddress) -> Result<Sha2
     let known = server.state.read(|state| state.registry.authority);
     let authority = match (server.keyring.authority(), known) {
         (Some(authority), _) => authority,
-        (None, Some(_)) => return Err(crate::service::no_key()),
+        (None, Some(_)) => return Err(no_key()),
         (None, None) => {
             let identity = server.state.read(|state| state.identity);
             let cluster =

@@ -3,21 +3,27 @@
 //! This crate turns calls into commands and state into responses, runs deployments from a locked flake to healthy VMs,
 //! and proposes the scheduler's placements while this node leads.
 //!
+//! Its modules import only from lower layers, which `cargo xtask tidy` checks. `service` is the top one.
+//!
 //! Out of scope: the implementation of the log, running Nix, the host agent, and the rules in `blixard-core`.
 
 mod audit;
 pub mod auto_gc;
 mod backups;
 pub mod bootstrap;
+mod builders;
 mod deploy;
 mod election;
 mod forward;
 mod gate;
 mod gitops;
+mod hosts;
 mod keyring;
 pub mod leader;
+mod monitor;
 mod principal;
 mod proposer;
+mod quorum;
 pub mod roots;
 mod service;
 mod state_store;
@@ -45,19 +51,20 @@ pub use forward::{Forwarding, PeerChannels};
 pub use gate::{
     ApiClient, CallObserver, Caller, Gate, Guarded, LOGIN, Listener, LocalLogin, is_root_or_declared_admin,
 };
+pub use hosts::ConsoleAccess;
 pub use keyring::{
     Keyring, RotationServers, TrustError, fetch_authority, follow_cluster_key, follow_rotation,
     run_certificate_renewal, run_certificate_renewal_with,
 };
 pub use leader::leases::LeaseManagerHandle;
-pub use principal::LocalUser;
+pub use monitor::Monitor;
+pub use principal::{CallingNode, LocalUser, PeerCertificate};
 pub use proposer::{ProposeFailure, Proposer};
-pub use service::console::ConsoleAccess;
 pub use service::failover::{pause_before_shutdown, resume_after_restart};
 pub use service::network::report::report_addresses;
 pub use service::{
-    Bounded, CallingNode, DownNodes, NotificationService, PeerCertificate, Services, StoreApi, StoreService,
-    access_service, host_store_service, network_service, notification_service, services, store_service,
+    Bounded, NotificationService, Services, StoreApi, StoreService, access_service, host_store_service,
+    network_service, notification_service, services, store_service,
 };
 
 /// The components of a server.

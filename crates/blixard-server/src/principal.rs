@@ -6,50 +6,31 @@
 //! API listener ─ token ───────▶ the token's user
 //! ```
 
-use crate::PeerCertificate;
 use blixard_core::model::PeerStatus;
-use blixard_core::model::access::Grants;
 use blixard_core::model::command::{Command, Outcome};
 use blixard_core::model::{Principal, Role};
 use blixard_proto::principal::told_principal;
-use blixard_types::{NodeId, RequestId};
+use blixard_types::{CertificateSerial, NodeId, RequestId};
 use tonic::metadata::MetadataMap;
-use tonic::{Extensions, Request, Status};
+use tonic::{Extensions, Status};
 
-use crate::{Caller, CallingNode, Server};
+use crate::Server;
 
 /// The uid of a caller on the local socket, as reported by the kernel. Present in the extensions of exactly the
 /// requests that arrive on that socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LocalUser(pub u32);
 
+/// The calling node, according to its certificate. Present in the extensions of exactly the requests that arrive over
+/// mutual TLS.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CallingNode(pub NodeId);
+
+/// The serial number of the caller's certificate. Present together with [`CallingNode`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PeerCertificate(pub CertificateSerial);
+
 impl Server {
-    /// Splits a request into its message and its principal (the user or node that sent it). A node may act for its own
-    /// users. A server may also act for the callers whose requests it forwards.
-    pub(crate) fn with_principal<T>(&self, request: Request<T>) -> Result<(T, Option<Principal>), Status> {
-        let by = self.caller(&request)?.principal();
-        Ok((request.into_inner(), by))
-    }
-
-    /// Splits a request into its message and its caller.
-    pub(crate) fn called<T>(&self, request: Request<T>) -> Result<(T, Caller), Status> {
-        let caller = self.caller(&request)?;
-        Ok((request.into_inner(), caller))
-    }
-
-    /// The caller that the gate admitted. Tests and simulations have no gate; their callers are identified here.
-    pub(crate) fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
-        if let Some(caller) = request.extensions().get::<Caller>() {
-            return Ok(caller.clone());
-        }
-        let by = who(self.node, request.extensions(), request.metadata(), |node| self.is_server(node))?;
-        let grants = self.state.read(|state| match by {
-            Some(by) => state.grants(by),
-            None => Grants { admin: state.access.policy.is_none(), ..Grants::default() },
-        });
-        Ok(Caller::unaudited(by, grants))
-    }
-
     /// The calling node. Root on the local socket is this node's own host agent. Call this after a linearizable read,
     /// because the listener also admits certificates that a lagging state does not know.
     pub(crate) fn calling_member(&self, extensions: &Extensions) -> Result<NodeId, Status> {
@@ -60,18 +41,6 @@ impl Server {
             (None, None) if extensions.get::<LocalUser>() == Some(&LocalUser(0)) => Ok(self.node),
             _ => Err(Status::permission_denied("only nodes of this cluster may call this service")),
         }
-    }
-
-    /// Fails for the Unix accounts of a node that is not a server. They are admins until a policy exists, but a
-    /// compromised host must not be able to obtain the CA key.
-    pub(crate) fn require_trusted_node(&self, caller: &Caller, what: &str) -> Result<(), Status> {
-        let node = caller.principal().and_then(Principal::node);
-        if node.is_none_or(|node| node == self.node || self.is_server(node)) {
-            return Ok(());
-        }
-        let refused =
-            Status::permission_denied(format!("the accounts of a node that is not a server cannot {what}"));
-        Err(blixard_proto::hint::with_hint(refused, "run the command on a server"))
     }
 
     /// Parses the request ID of a call. A call without one gets a new ID, so repeating it repeats its effect.
@@ -98,7 +67,7 @@ impl Server {
     }
 }
 
-fn who(
+pub(crate) fn who(
     here: NodeId,
     extensions: &Extensions,
     metadata: &MetadataMap,

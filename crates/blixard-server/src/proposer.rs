@@ -15,7 +15,7 @@ use blixard_proto::{
 };
 use blixard_types::RequestId;
 
-use crate::StateStore;
+use crate::state_store::StateStore;
 
 #[derive(Clone)]
 pub struct Proposer {

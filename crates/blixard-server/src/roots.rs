@@ -15,7 +15,8 @@ use blixard_types::{DeploymentId, UploadId, VmId};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 
-use crate::{Server, StateStore};
+use crate::Server;
+use crate::state_store::StateStore;
 
 /// Delay before retrying a linearizable read without a quorum.
 const QUORUM_RETRY_DELAY: Duration = Duration::from_secs(1);

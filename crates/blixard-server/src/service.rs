@@ -1,10 +1,10 @@
 //! The gRPC services of a server. Handlers decode a request, query or propose, and map the result.
 
 mod access;
+mod audit;
 mod bounded;
 mod build;
 mod cluster;
-pub(crate) mod console;
 mod data;
 mod deploy;
 mod deployment;
@@ -28,9 +28,7 @@ use std::fmt::Display;
 use std::pin::Pin;
 use std::str::FromStr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use blixard_core::model::ClusterState;
 use blixard_proto::v1::access_service_server::AccessServiceServer;
 use blixard_proto::v1::audit_peer_service_server::AuditPeerServiceServer;
 use blixard_proto::v1::audit_service_server::AuditServiceServer;
@@ -63,22 +61,14 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::audit::service::{AuditApi, AuditPeerApi};
+use self::audit::{AuditApi, AuditPeerApi};
+use crate::Server;
+use crate::hosts::ConsoleAccess;
 use crate::roots::BuildsInFlight;
-use crate::service::console::ConsoleAccess;
-use crate::{Server, status};
 
 pub use bounded::Bounded;
-pub(crate) use cluster::admission_action;
-pub(crate) use deploy::LastBuilder;
-pub(crate) use guest::session_action;
-pub use monitoring::DownNodes;
-pub(crate) use monitoring::findings::Inspector;
 pub use notification::{NotificationService, notification_service};
-pub use peer::{CallingNode, PeerCertificate};
-pub(crate) use peer::{answer_rotation, certify, no_key};
 pub use store::{StoreApi, host_store_service, store_service};
-pub(crate) use vm::desired_action;
 
 /// The stream of responses of a streaming gRPC method.
 pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -161,7 +151,7 @@ pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn Conso
         deploy: Bounded(DeployServiceServer::new(deploy::DeployApi {
             server: server.clone(),
             builds,
-            builders: deploy::LastBuilder::default(),
+            builders: crate::builders::LastBuilder::default(),
             hosts: Arc::clone(&consoles),
         })),
         deployment: Bounded(DeploymentServiceServer::new(deployment::DeploymentApi {
@@ -200,76 +190,10 @@ pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn Conso
     }
 }
 
-/// Upper bound for how long an API call may wait for a result, long enough for any node drain. Waiting is cheap, and a
-/// call ends when its caller disconnects.
-const WAIT_MAX: Duration = Duration::from_hours(30 * 24);
-
-/// How often a waiting call checks that this server still has a quorum.
-const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-
-impl Server {
-    /// Waits until the predicate `arrived` is true of the cluster state, or the timeout expires. The local state is up
-    /// to date afterwards, and the caller checks which of the two happened.
-    /// Fails if this server loses its quorum or stops.
-    async fn wait(&self, wait_ms: u64, arrived: impl Fn(&ClusterState) -> bool) -> Result<(), Status> {
-        if wait_ms == 0 {
-            // The caller's command was just applied here, so this server's copy of the cluster state is recent enough.
-            return Ok(());
-        }
-        let mut changes = self.state.changes();
-        let arrival = async {
-            loop {
-                changes.mark_unchanged();
-                if self.state.read(&arrived) {
-                    return Ok(());
-                }
-                if changes.changed().await.is_err() {
-                    return Err(Status::unavailable("this server has stopped"));
-                }
-            }
-        };
-        let waited = tokio::select! {
-            biased;
-            ended = arrival => ended,
-            () = tokio::time::sleep(Duration::from_millis(wait_ms).min(WAIT_MAX)) => self.linearize().await,
-            error = self.quorum_lost() => Err(error),
-        };
-        waited.map_err(|status| progress_unknown(&status))
-    }
-
-    /// Returns once this server has no quorum. It then receives no changes, so waiting for one would never end.
-    pub(crate) async fn quorum_lost(&self) -> Status {
-        loop {
-            tokio::time::sleep(QUORUM_CHECK_INTERVAL).await;
-            if let Err(status) = self.linearize().await {
-                return status;
-            }
-        }
-    }
-
-    /// Waits until this server has applied all committed log entries, so that the next read of the local cluster state
-    /// is up to date.
-    pub(crate) async fn linearize(&self) -> Result<(), Status> {
-        self.consensus.linearize().await.map(|_| ()).map_err(|error| status::linearize(&error))
-    }
-
-    /// Like [`Self::linearize`], but does nothing for a request that accepts a `stale` state.
-    async fn linearize_unless(&self, stale: bool) -> Result<(), Status> {
-        if stale { Ok(()) } else { self.linearize().await }
-    }
-}
-
 /// Parses a field of a request that may be empty.
 pub(crate) fn parse_optional<T: FromStr<Err: Display>>(text: &str) -> Result<Option<T>, Status> {
     let parsed = (!text.is_empty()).then(|| text.parse::<T>()).transpose();
     parsed.map_err(|error| Status::invalid_argument(error.to_string()))
-}
-
-/// Rewords the error of a call that failed while waiting for its command to take effect, so that the caller knows that
-/// the command is already in the log.
-fn progress_unknown(status: &Status) -> Status {
-    let text = format!("the request was accepted, but its progress is unknown: {}", status.message());
-    Status::with_metadata(status.code(), text, status.metadata().clone())
 }
 
 /// Streams the messages that `work` sends, followed by its error if it fails. The stream drives the work, so dropping
@@ -292,59 +216,4 @@ where
     // Deliver all response messages before the final error, including those that were sent just before the work failed.
     let sent = stream::select(sent, driven);
     Box::pin(sent.chain(failure.into_stream().filter_map(|failure| std::future::ready(failure.ok()))))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicBool, Ordering};
-
-    use blixard_core::model::Role;
-    use blixard_core::model::command::Command;
-    use blixard_core::ports::consensus::LinearizeError;
-    use blixard_proto::hint::hint_of;
-    use tonic::Code;
-
-    use super::*;
-    use crate::leader::leases::tests::bench::{Bench, settle};
-
-    #[tokio::test(start_paused = true)]
-    async fn wait_lasts_for_hours_long_drain() {
-        let (is_empty, ended) = (AtomicBool::new(false), AtomicBool::new(false));
-        let bench = Bench::elected(None);
-        let wait = async {
-            bench.server.wait(8 * 3_600_000, |_| is_empty.load(Ordering::Relaxed)).await.unwrap();
-            ended.store(true, Ordering::Relaxed);
-        };
-        let drained = async {
-            tokio::time::advance(Duration::from_hours(3)).await;
-            settle().await;
-            assert!(!ended.load(Ordering::Relaxed), "the wait ended early");
-            is_empty.store(true, Ordering::Relaxed);
-            let (node, name) = (blixard_types::NodeId(9), "n9".parse().unwrap());
-            bench.log.append(Command::RegisterNode { node, name, roles: [Role::Host].into() });
-        };
-        tokio::join!(wait, drained);
-    }
-
-    /// Waits for a condition that never holds. After 20 s the quorum round ends with `majority`.
-    async fn waited(wait_ms: u64, majority: Result<(), LinearizeError>) -> Result<(), Status> {
-        let bench = Bench::elected(None);
-        let asked = async {
-            bench.pass(20_000).await;
-            bench.elsewhere.end_round(majority).await;
-        };
-        let (ended, ()) = tokio::join!(bench.server.wait(wait_ms, |_| false), asked);
-        ended
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn wait_without_quorum_fails_with_hint() {
-        for wait_ms in [1_000, 3_600_000] {
-            let status = waited(wait_ms, Err(LinearizeError::NoQuorum)).await.unwrap_err();
-            assert_eq!(status.code(), Code::Unavailable, "{wait_ms}");
-            assert!(status.message().starts_with("the request was accepted"), "{}", status.message());
-            assert!(hint_of(&status).unwrap().contains("blixard cluster status"), "{wait_ms}");
-        }
-        waited(1_000, Ok(())).await.unwrap();
-    }
 }

@@ -2,12 +2,11 @@
 
 mod access;
 mod data;
-mod deploy;
 mod gitops;
 mod ingress;
 mod membership;
 mod network;
-mod nix;
+pub(crate) mod nix;
 mod rollout;
 mod secret;
 mod task;
@@ -22,7 +21,6 @@ use blixard_core::ports::consensus::{LinearizeError, ProposeError};
 use blixard_core::rules::upgrade::NeedsUpgrade;
 use blixard_proto::hint::with_hint;
 use blixard_types::{NodeName, VmId, chain};
-pub(crate) use deploy::{deploy, not_a_builder};
 pub(crate) use nix::{closure, nix_command, root, take};
 use tonic::Status;
 
@@ -198,4 +196,9 @@ pub(crate) fn listed(items: impl ExactSizeIterator<Item = impl std::fmt::Display
     const LISTED_MAX: usize = 20;
     let more = items.len().checked_sub(LISTED_MAX + 1).map(|more| format!("and {} more", more + 1));
     items.take(LISTED_MAX).map(|item| item.to_string()).chain(more).collect()
+}
+
+pub(crate) fn not_a_builder() -> Status {
+    let status = Status::failed_precondition(DeployError::NotABuilder.to_string());
+    with_hint(status, "run the command on a node with the `builder` role")
 }

@@ -78,6 +78,7 @@ pub static METHODS: &[Method] = &[
     internal("/blixard.v1.HostService/AnnounceTunnel"),
     internal("/blixard.v1.PeerService/Propose"),
     internal("/blixard.v1.PeerService/ReadIndex"),
+    internal("/blixard.v1.PeerService/Replication"),
     internal("/blixard.v1.PeerService/Renew"),
     internal("/blixard.v1.PeerService/Authority"),
     internal("/blixard.v1.PeerService/Leader"),

@@ -78,6 +78,9 @@ impl ClusterState {
                 self.report_data(*node, *daemon, report, context)?;
             }
             DataCommand::MissBackup { vm, reason } => self.record_backup(Some(vm), Err(cut(reason)), context),
+            DataCommand::EndClusterRetention(error) => {
+                self.data.cluster_backup.retention_error = error.as_deref().map(cut);
+            }
             DataCommand::EndClusterBackup(result) => {
                 self.record_backup(None, result.as_ref().copied().map_err(|reason| cut(reason)), context);
             }

@@ -364,6 +364,7 @@ fn spec_digests(vms: &[VmDefinition]) -> Result<Vec<Sha256Hash>, Rejection> {
 pub(super) fn new_vm(source: SourceId, last_epoch: Epoch) -> Vm {
     Vm {
         last_diagnosis: None,
+        exits: Vec::new(),
         source,
         named: None,
         desired: Desired::Running,

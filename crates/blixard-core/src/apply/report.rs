@@ -37,6 +37,8 @@ impl ClusterState {
             let result = PrefetchResult { generation: *generation, last_error: last_error.as_deref() };
             return self.record_standby_copy(id, node, epoch, result, context);
         }
+        let counts_exits =
+            self.has(Feature::Problems) && self.vms.get(id).is_some_and(|vm| !self.is_task(vm));
         let vm = self.known_vm(id)?;
         if !matches!(vm.run, Run::Placed { node: host, epoch: current, .. } if (host, current) == (node, epoch))
         {
@@ -47,6 +49,14 @@ impl ClusterState {
             return Err(Rejection::Overtaken { vm: id.clone() });
         }
         vm.last_report_sequence = sequence;
+        // systemd restarts a guest within its placement, whose health is then pending again.
+        if counts_exits
+            && let VmReport::Running { generation, health: HealthStatus::Pending }
+            | VmReport::Starting { generation }
+            | VmReport::Failed { generation, .. } = report
+        {
+            vm.record_exit(*generation, context.at);
+        }
         match report {
             VmReport::Fetching { generation } => {
                 let reached = Phase::Fetching { generation: *generation };

@@ -9,7 +9,7 @@ use blixard_types::{Spec, VmId, VolumeId};
 
 use crate::deploy::validate::ValidatedVm;
 use crate::model::command::{DeployData, Note};
-use crate::model::data::{Operation, OperationKind, TrialStage, declares};
+use crate::model::data::{Operation, OperationKind, declares};
 use crate::model::{ClusterState, Creation, managed};
 
 #[derive(Debug, Default)]
@@ -239,34 +239,4 @@ pub fn omissions(state: &ClusterState, operation: &Operation) -> Vec<String> {
         )
     });
     lacking.chain(shares).collect()
-}
-
-/// A lasting consequence of a deployment that needs an operator.
-#[derive(Debug, PartialEq, Eq)]
-pub struct DataProblem<'a> {
-    pub vm: &'a VmId,
-    /// It continues the VM's name.
-    pub summary: String,
-    /// Without `blixard`.
-    pub command: String,
-}
-
-pub fn problems(state: &ClusterState) -> impl Iterator<Item = DataProblem<'_>> {
-    let is_unused = |old: &VolumeId| spec_of(state, &old.vm).is_none_or(|spec| !declares(spec, &old.name));
-    let displaced = state.data.displaced.iter().filter(move |(old, _)| is_unused(old)).map(|(old, new)| {
-        let summary = format!(
-            "has the unused volume {}, while {new} was started empty; delete the one that you do not need, \
-             and for the old data {}",
-            old.name,
-            remedy(old, new)
-        );
-        DataProblem { vm: &old.vm, summary, command: "volume list".to_owned() }
-    });
-    displaced.chain(state.data.trials.iter().filter_map(|(vm, trial)| {
-        let TrialStage::Unreverted(name, _) = &trial.stage else { return None };
-        let summary = format!(
-            "is stopped, because snapshot {name} was not restored after a failed update; a start tries again"
-        );
-        Some(DataProblem { vm, summary, command: format!("vm start {vm}") })
-    }))
 }

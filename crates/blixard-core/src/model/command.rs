@@ -212,7 +212,8 @@ impl Command {
             | Self::Data(
                 DataCommand::Report { .. }
                 | DataCommand::MissBackup { .. }
-                | DataCommand::EndClusterBackup(_),
+                | DataCommand::EndClusterBackup(_)
+                | DataCommand::EndClusterRetention(_),
             )
             | Self::Ingress(IngressCommand::Begin { .. } | IngressCommand::End { .. })
             | Self::Automation(

@@ -128,6 +128,7 @@ features! {
         Diagnoses: "checking ports and reporting a guest's problems",
         DataIdentity: "identities of data, pinned backups, `volume choose` and `vm move --leave-directories`",
         Handovers: "`renamedFrom`, and pruning at the end of a deployment",
+        Problems: "reporting crash loops and failed retention, and notifications of every problem",
     }
 }
 
@@ -189,6 +190,7 @@ impl Command {
     pub fn feature(&self) -> Option<Feature> {
         Some(match self {
             Self::Report { report: VmReport::Diagnosed { .. }, .. } => Feature::Diagnoses,
+            Self::Data(super::command::DataCommand::EndClusterRetention(_)) => Feature::Problems,
             Self::Data(command) if command.needs_identities() => Feature::DataIdentity,
             Self::CacheEvaluation(cached) if cached.vms.iter().any(|vm| !vm.data.is_default()) => {
                 Feature::DataIdentity

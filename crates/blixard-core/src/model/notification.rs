@@ -58,7 +58,7 @@ pub struct Topic {
     pub subject: String,
 }
 
-/// Likely causes precede their effects. The names appear in JSON messages.
+/// A kind of problem. The order is part of the stored state, so a new kind goes last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TopicKind {
@@ -76,6 +76,27 @@ pub enum TopicKind {
     Task,
     Volume,
     Vm,
+    /// This and the following kinds are stored only from state machine version 11.
+    Quorum,
+    Failover,
+    Replication,
+    PortConflict,
+    Ingress,
+    RepositoryPaused,
+    Receiver,
+    Rollout,
+    Evaluation,
+    Retention,
+    Operation,
+    Data,
+    CrashLoop,
+}
+
+impl TopicKind {
+    /// The name in JSON messages and metrics.
+    pub fn name(self) -> String {
+        serde_json::json!(self).as_str().unwrap_or_default().to_owned()
+    }
 }
 
 /// One problem of a topic.

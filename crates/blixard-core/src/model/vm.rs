@@ -120,6 +120,9 @@ pub struct Vm {
     /// May describe an earlier run; see [`Vm::diagnosis`]. Set only from state machine version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_diagnosis: Option<Box<RunDiagnosis>>,
+    /// The latest unrequested exits, newest first. Recorded from state machine version 11.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exits: Vec<(GenerationNumber, UnixMillis)>,
 }
 
 /// A rollback from a generation that never became healthy.

@@ -36,6 +36,19 @@ fn recovery(Topic { kind, subject }: &Topic) -> String {
         TopicKind::Task => format!("task {subject} no longer fails"),
         TopicKind::Volume => format!("VM {subject} no longer has a full volume"),
         TopicKind::Vm => format!("VM {subject} no longer has a problem"),
+        TopicKind::Quorum => "the cluster has a quorum again".to_owned(),
+        TopicKind::Failover => "failover is no longer paused".to_owned(),
+        TopicKind::Replication => format!("server {subject} is no longer cut off from the log"),
+        TopicKind::PortConflict => format!("node {subject} no longer has a port conflict"),
+        TopicKind::Ingress => "the ingress no longer has a problem".to_owned(),
+        TopicKind::RepositoryPaused => format!("repository {subject} is no longer paused"),
+        TopicKind::Receiver => format!("receiver {subject} no longer fails"),
+        TopicKind::Rollout => format!("deployment {subject} is no longer paused or being reverted"),
+        TopicKind::Evaluation => format!("{subject} no longer has an outdated evaluation"),
+        TopicKind::Retention => format!("removing old backups of {subject} no longer fails"),
+        TopicKind::Operation => format!("VM {subject} no longer has an operation that cannot finish"),
+        TopicKind::Data => format!("the data of VM {subject} no longer needs a decision"),
+        TopicKind::CrashLoop => format!("VM {subject} no longer keeps crashing"),
     }
 }
 

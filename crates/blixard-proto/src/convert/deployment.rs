@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::frozen::rollout::Wait;
-use blixard_core::model::{
-    ClusterState, Deployment, DeploymentKind, DeploymentResult, Failure, Step, StepPhase,
-};
+use blixard_core::model::{ClusterState, Deployment, DeploymentKind, Step, StepPhase};
+use blixard_core::status::deployment::{reason, status};
 use blixard_types::VmId;
 use blixard_types::spec::OnFailure;
 
@@ -28,26 +27,20 @@ pub fn deployment_view(
         DeploymentKind::Secret { goes_back: true } => (v1::DeploymentKind::SecretRollback, None, None),
         DeploymentKind::Scale => (v1::DeploymentKind::Scale, None, None),
     };
-    let reason = match &deployment.failure {
-        // The cause may quote the other tenant's spec or host.
-        Some(Failure::Vm { vm, .. }) if !is_visible(vm) => "a VM of another tenant failed".to_owned(),
-        failure => failure.as_ref().map(ToString::to_string).unwrap_or_default(),
-    };
     let visible = deployment.steps.iter().filter(|(vm, _)| is_visible(vm));
     let steps: Vec<_> = visible.map(|(vm, step)| step_view(vm, step, waiting.get(vm))).collect();
-    let awaits_promotion = waiting.values().any(|wait| matches!(wait, Wait::Promotion(of) if *of == number));
     let tenants: BTreeSet<_> = deployment.vms().filter(|vm| is_visible(vm)).map(VmId::tenant).collect();
     v1::DeploymentRecord {
         number,
         kind: kind.into(),
-        status: status(deployment, awaits_promotion).into(),
+        status: DeploymentStatus::from(status(number, deployment, waiting)).into(),
         source: deployment.source.to_string(),
         flake_name: deployment.named.as_ref().map(|named| named.name.to_string()).unwrap_or_default(),
         commit: deployment.commit.clone().unwrap_or_default(),
         by: deployment.by.map(|by| by.named(state)).unwrap_or_default(),
         started_at_ms: deployment.started.0,
         ended_at_ms: deployment.end.map(|end| end.at.0),
-        reason,
+        reason: reason(deployment, &is_visible),
         revert_all: deployment.on_failure == OnFailure::RevertAll,
         undoes_from,
         restores,
@@ -56,21 +49,6 @@ pub fn deployment_view(
         steps,
         tenants: tenants.iter().map(ToString::to_string).collect(),
         removed: deployment.removed.iter().filter(|vm| is_visible(vm)).map(ToString::to_string).collect(),
-    }
-}
-
-fn status(deployment: &Deployment, awaits_promotion: bool) -> DeploymentStatus {
-    let is_reverting = |step: &Step| step.reverts && !step.is_finished();
-    match deployment.end.map(|end| end.result) {
-        Some(DeploymentResult::Succeeded) => DeploymentStatus::Succeeded,
-        Some(DeploymentResult::Failed) => DeploymentStatus::Failed,
-        Some(DeploymentResult::Reverted) => DeploymentStatus::Reverted,
-        Some(DeploymentResult::Aborted) => DeploymentStatus::Aborted,
-        Some(DeploymentResult::Superseded) => DeploymentStatus::Superseded,
-        None if deployment.steps.values().any(is_reverting) => DeploymentStatus::Reverting,
-        None if deployment.paused => DeploymentStatus::Paused,
-        None if awaits_promotion => DeploymentStatus::AwaitingPromotion,
-        None => DeploymentStatus::Running,
     }
 }
 
@@ -100,7 +78,7 @@ fn step_view(vm: &VmId, step: &Step, wait: Option<&Wait>) -> v1::DeploymentStep 
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::model::Cause;
+    use blixard_core::model::{Cause, Failure};
     use blixard_core::time::UnixMillis;
     use blixard_types::{GenerationNumber, Revision};
 

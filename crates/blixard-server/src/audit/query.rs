@@ -10,22 +10,22 @@ use blixard_types::{NodeId, TenantName};
 use super::record::{OBJECT_SEPARATOR, Record, tenant_of};
 use super::{AuditResult, files};
 
-pub(super) struct Query {
-    pub(super) since_ms: u64,
-    pub(super) user: Option<String>,
-    pub(super) tenant: Option<TenantName>,
-    pub(super) limit: usize,
+pub(crate) struct Query {
+    pub(crate) since_ms: u64,
+    pub(crate) user: Option<String>,
+    pub(crate) tenant: Option<TenantName>,
+    pub(crate) limit: usize,
     /// The caller's name, as it appears in records.
-    pub(super) reader: String,
-    pub(super) grants: Grants,
+    pub(crate) reader: String,
+    pub(crate) grants: Grants,
 }
 
 /// The newest matching calls.
 #[derive(Default)]
-pub(super) struct Found {
+pub(crate) struct Found {
     /// The last record of each call, by the time of its start, its server and its sequence number.
-    pub(super) calls: BTreeMap<(u64, NodeId, u64), Record>,
-    pub(super) truncated: bool,
+    pub(crate) calls: BTreeMap<(u64, NodeId, u64), Record>,
+    pub(crate) truncated: bool,
 }
 
 impl Query {

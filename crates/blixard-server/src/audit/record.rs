@@ -13,27 +13,27 @@ const TEXT_MAX: usize = 1024;
 /// Maximum length of `who` and `action`, in bytes.
 const NAME_MAX: usize = 128;
 const TENANTS_MAX: usize = 64;
-pub(super) const OBJECT_SEPARATOR: &str = ", ";
+pub(crate) const OBJECT_SEPARATOR: &str = ", ";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
-    pub(super) v: u32,
+pub(crate) struct Record {
+    pub(crate) v: u32,
     /// Increases with each record of a server.
-    pub(super) seq: u64,
+    pub(crate) seq: u64,
     /// 32 hexadecimal digits.
-    pub(super) call: String,
+    pub(crate) call: String,
     /// Milliseconds since the Unix epoch.
-    pub(super) at: u64,
-    pub(super) who: String,
-    pub(super) action: String,
+    pub(crate) at: u64,
+    pub(crate) who: String,
+    pub(crate) action: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(super) object: String,
+    pub(crate) object: String,
     /// The tenants of the objects, including those that `object` omits because of its length.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) tenants: BTreeSet<TenantName>,
-    pub(super) result: AuditResult,
+    pub(crate) tenants: BTreeSet<TenantName>,
+    pub(crate) result: AuditResult,
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(super) detail: String,
+    pub(crate) detail: String,
 }
 
 impl Record {

@@ -17,7 +17,8 @@ use blixard_types::StorePath;
 use blixard_types::spec::OnFailure;
 
 use super::Resolved;
-use crate::{Builder, ProposeFailure, Server};
+use crate::proposer::ProposeFailure;
+use crate::{Builder, Server};
 
 /// The validated result of an evaluation, in which a group is still one VM.
 pub(super) struct Validated {

@@ -12,7 +12,7 @@ use blixard_core::schedule::cron::ScheduleError;
 use blixard_types::{Sha256Hash, StorePath, VmId};
 
 use super::size::VMS_MAX;
-use crate::ProposeFailure;
+use crate::proposer::ProposeFailure;
 
 /// The failure of a stage. The deployment may be in the log only after `Propose`, `Root` or `Internal`.
 #[derive(Debug, thiserror::Error)]

@@ -13,7 +13,8 @@ use blixard_core::time::UnixMillis;
 use blixard_types::{ClosureRef, DeploymentId, NodeId, Revision, Sha256Hash};
 
 use super::{DeployError, Flake, Order};
-use crate::{ProposeFailure, proposer};
+use crate::proposer;
+use crate::proposer::ProposeFailure;
 
 /// Maximum number of VMs in one deployment. Each replica counts.
 pub(crate) const VMS_MAX: usize = 5000;

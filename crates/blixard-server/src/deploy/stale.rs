@@ -8,7 +8,8 @@ use blixard_core::ports::nix::{Selection, StaleResult};
 use blixard_types::text::one_line;
 
 use super::Resolved;
-use crate::{ProposeFailure, Server};
+use crate::Server;
+use crate::proposer::ProposeFailure;
 
 /// A flake can give an attribute a name of any length.
 const NAME_MAX_CHARS: usize = 100;

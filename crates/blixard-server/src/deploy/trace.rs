@@ -11,8 +11,8 @@ use tracing::Span;
 use tracing::field::Empty;
 
 use super::{DeployError, Order};
-use crate::StateStore;
 use crate::roots::BuildsInFlight;
+use crate::state_store::StateStore;
 
 /// An open span.
 pub(super) struct Stage(Span);

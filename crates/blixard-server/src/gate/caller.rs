@@ -3,16 +3,17 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
+use blixard_core::access::redact::redact;
 use blixard_core::model::access::{Grants, TenantRole};
 use blixard_core::model::exit::split_console;
 use blixard_core::model::{ClusterState, Principal};
 use blixard_proto::hint::with_hint;
 use blixard_types::{Sha256Hash, TenantName, VmId};
-use tonic::{Extensions, Status};
+use tonic::{Extensions, Request, Status};
 
 use super::record::Record;
-use super::redact::redact;
-use crate::LocalUser;
+use crate::Server;
+use crate::principal::{LocalUser, who};
 
 pub(super) const ROLE_HINT: &str =
     "run `blixard whoami` to see your roles; an admin grants roles in `blixard.cluster.users`";
@@ -156,4 +157,44 @@ pub fn is_root_or_declared_admin(extensions: &Extensions) -> bool {
         caller.grants().admin && matches!(caller.principal(), Some(Principal::Named { .. }))
     };
     extensions.get() == Some(&LocalUser(0)) || extensions.get().is_some_and(is_declared_admin)
+}
+
+impl Server {
+    /// Splits a request into its message and its principal (the user or node that sent it). A node may act for its own
+    /// users. A server may also act for the callers whose requests it forwards.
+    pub(crate) fn with_principal<T>(&self, request: Request<T>) -> Result<(T, Option<Principal>), Status> {
+        let by = self.caller(&request)?.principal();
+        Ok((request.into_inner(), by))
+    }
+
+    /// Splits a request into its message and its caller.
+    pub(crate) fn called<T>(&self, request: Request<T>) -> Result<(T, Caller), Status> {
+        let caller = self.caller(&request)?;
+        Ok((request.into_inner(), caller))
+    }
+
+    /// The caller that the gate admitted. Tests and simulations have no gate; their callers are identified here.
+    pub(crate) fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
+        if let Some(caller) = request.extensions().get::<Caller>() {
+            return Ok(caller.clone());
+        }
+        let by = who(self.node, request.extensions(), request.metadata(), |node| self.is_server(node))?;
+        let grants = self.state.read(|state| match by {
+            Some(by) => state.grants(by),
+            None => Grants { admin: state.access.policy.is_none(), ..Grants::default() },
+        });
+        Ok(Caller::unaudited(by, grants))
+    }
+
+    /// Fails for the Unix accounts of a node that is not a server. They are admins until a policy exists, but a
+    /// compromised host must not be able to obtain the CA key.
+    pub(crate) fn require_trusted_node(&self, caller: &Caller, what: &str) -> Result<(), Status> {
+        let node = caller.principal().and_then(Principal::node);
+        if node.is_none_or(|node| node == self.node || self.is_server(node)) {
+            return Ok(());
+        }
+        let refused =
+            Status::permission_denied(format!("the accounts of a node that is not a server cannot {what}"));
+        Err(blixard_proto::hint::with_hint(refused, "run the command on a server"))
+    }
 }

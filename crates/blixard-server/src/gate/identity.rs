@@ -19,8 +19,9 @@ use tonic::metadata::MetadataMap;
 
 use super::Listener;
 use super::limits::Account;
+use crate::Server;
 use crate::principal::acting_for;
-use crate::{CallingNode, LocalUser, Server};
+use crate::principal::{CallingNode, LocalUser};
 
 /// The gRPC metadata key under which a host names the Unix account of the user that it acts for.
 pub const LOGIN: &str = "blixard-login";

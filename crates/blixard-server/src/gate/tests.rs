@@ -241,7 +241,8 @@ async fn texts_name_only_the_callers_tenants() {
     let (bench, _) = cluster();
     let grants = Grants { admin: false, roles: [("shop".parse().unwrap(), TenantRole::Viewer)].into() };
     let text = "shop/web: port 80/tcp is held by bank/db (ü bank/db/data), see /nix/store.";
-    let redact = |grants| bench.server.state.read(|state| redact::redact(state, grants, text));
+    let redact =
+        |grants| bench.server.state.read(|state| blixard_core::access::redact::redact(state, grants, text));
     assert_eq!(
         redact(&grants),
         "shop/web: port 80/tcp is held by (another tenant) (ü (another tenant)), see /nix/store."

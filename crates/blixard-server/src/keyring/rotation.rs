@@ -16,8 +16,9 @@ use blixard_types::RequestId;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use super::issue::no_key;
+use super::reissue::answer_rotation;
 use super::{Keyring, request_key};
-use crate::service::{answer_rotation, no_key};
 use crate::status::internal;
 use crate::{Server, status};
 

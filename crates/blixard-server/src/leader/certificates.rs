@@ -19,8 +19,9 @@ use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
+use crate::Server;
+use crate::hosts::ConsoleAccess;
 use crate::status::internal;
-use crate::{ConsoleAccess, Server};
 
 /// The longest sleep, so that a change of the clock is noticed.
 const SLEEP_MAX: Duration = Duration::from_mins(1);

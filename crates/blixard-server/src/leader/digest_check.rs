@@ -3,7 +3,8 @@
 
 use blixard_core::model::command::Command;
 
-use crate::{Server, StateDigest};
+use crate::Server;
+use crate::state_store::StateDigest;
 
 /// Periodically makes the servers compare the hashes of their cluster states, until this server stops.
 pub async fn run(server: Server) {

@@ -14,10 +14,11 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
 
+use crate::builders::LastBuilder;
 use crate::deploy::failure::summary;
+use crate::hosts::ConsoleAccess;
 use crate::roots::BuildsInFlight;
-use crate::service::LastBuilder;
-use crate::{ConsoleAccess, Server, gitops, status};
+use crate::{Server, gitops, status};
 
 /// The delay after a poll that has no result, because its builder or the quorum was lost.
 const RETRY_DELAY: Duration = Duration::from_secs(2);

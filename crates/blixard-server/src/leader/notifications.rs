@@ -6,32 +6,35 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_core::model::access::Grants;
 use blixard_core::model::command::{AutomationCommand, Command};
-use blixard_core::model::notification::Receiver;
+use blixard_core::model::notification::{Receiver, Topic, TopicKind};
 use blixard_core::notify::message::{Message, render};
 use blixard_core::notify::{Findings, Outbox};
 use blixard_core::ports::webhook::Webhook;
+use blixard_core::problems;
 use blixard_types::{ReceiverName, SecretId};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use crate::service::Inspector;
-use crate::{ConsoleAccess, Server};
+use crate::Server;
+use crate::hosts::ConsoleAccess;
+use crate::monitor::Monitor;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Runs until the server stops.
 pub async fn run(server: Server, hosts: Arc<dyn ConsoleAccess>, webhook: Arc<dyn Webhook>) {
-    let duty = || notify(&server, Inspector::new(server.clone(), Arc::clone(&hosts)), webhook.as_ref());
+    let duty = || notify(&server, Monitor::new(server.clone(), Arc::clone(&hosts)), webhook.as_ref());
     super::while_leading(&server, |state| !state.receivers.is_empty(), duty).await;
 }
 
-async fn notify(server: &Server, mut inspector: Inspector, webhook: &dyn Webhook) {
+async fn notify(server: &Server, monitor: Monitor, webhook: &dyn Webhook) {
     let mut senders: BTreeMap<ReceiverName, Sender> = BTreeMap::new();
     loop {
         // Without a quorum there are no findings, and the heartbeat stops.
-        if let Some(findings) = inspector.findings().await {
+        if let Some(findings) = findings(&monitor).await {
             let receivers = server.state.read(|state| state.receivers.clone());
             senders.retain(|name, _| receivers.contains_key(name));
             for name in receivers.keys() {
@@ -47,6 +50,14 @@ async fn notify(server: &Server, mut inspector: Inspector, webhook: &dyn Webhook
         }
         sleep(ROUND_INTERVAL).await;
     }
+}
+
+async fn findings(monitor: &Monitor) -> Option<Findings> {
+    let measured = monitor.measure().await;
+    let found = monitor.read(Grants::admin(), move |view| {
+        view.observed.stale.is_none().then(|| problems::derive(view, &measured).findings(view.state))
+    });
+    found.await.ok()?
 }
 
 /// Sends a request to the URL in a secret.
@@ -79,7 +90,10 @@ impl Sender {
         Receiver { policy, reported, error: known, heartbeat_error: known_of_heartbeat }: &Receiver,
         findings: &Findings,
     ) {
-        let batch = self.outbox.observe(findings, reported, server.clock.boot());
+        // A message about its own failure would keep the receiver's outbox from emptying.
+        let mut findings = findings.clone();
+        findings.remove(&Topic { kind: TopicKind::Receiver, subject: name.to_string() });
+        let batch = self.outbox.observe(&findings, reported, server.clock.boot());
         let mut error = known.clone().filter(|_| !self.outbox.is_empty());
         if let Some(batch) = batch {
             let message = render(policy.format, &cluster_id(server), &batch);

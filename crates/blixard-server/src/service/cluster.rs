@@ -14,12 +14,12 @@ use blixard_core::ports::consensus::RaftStatus;
 use blixard_core::ports::members::{Member, MemberRole};
 use blixard_proto::v1::cluster_service_server::ClusterService;
 use blixard_proto::v1::{
-    Admission, CreateTokenRequest, CreateTokenResponse, DeclareLostRequest, DeclareLostResponse,
-    FailoverStatus, InitRequest, InitResponse, ListNodesRequest, ListNodesResponse, ListTokensRequest,
-    ListTokensResponse, MemberRole as ShownRole, Node, NodeState, RemoveNodeRequest, RemoveNodeResponse,
-    RenameNodeRequest, RenameNodeResponse, RevokeTokenRequest, RevokeTokenResponse, RotateCaRequest,
-    RotateCaResponse, SetAdmissionRequest, SetAdmissionResponse, SetFailoverRequest, StatusRequest,
-    StatusResponse, WatchRequest, WatchResponse,
+    CreateTokenRequest, CreateTokenResponse, DeclareLostRequest, DeclareLostResponse, FailoverStatus,
+    InitRequest, InitResponse, ListNodesRequest, ListNodesResponse, ListTokensRequest, ListTokensResponse,
+    MemberRole as ShownRole, Node, NodeState, RemoveNodeRequest, RemoveNodeResponse, RenameNodeRequest,
+    RenameNodeResponse, RevokeTokenRequest, RevokeTokenResponse, RotateCaRequest, RotateCaResponse,
+    SetAdmissionRequest, SetAdmissionResponse, SetFailoverRequest, StatusRequest, StatusResponse,
+    WatchRequest, WatchResponse,
 };
 use blixard_proto::{host_loads, node_view_with};
 use blixard_types::{NodeId, NodeName};
@@ -29,6 +29,7 @@ pub(super) use change::find;
 pub(super) use watch::visible as visible_event;
 
 use super::{ResponseStream, answers};
+use crate::audit::actions::admission_action;
 use crate::{Caller, Server};
 pub(super) use rotation::require_root_or_admin;
 
@@ -67,15 +68,6 @@ pub(super) fn listed_node(mut view: Node, raft_status: &RaftStatus, caller: &Cal
     }
     view.leads = raft_status.leader == Some(id);
     view
-}
-
-/// The name of a `SetAdmission` call in the audit log.
-pub(crate) fn admission_action(request: &SetAdmissionRequest) -> &'static str {
-    match request.admission() {
-        Admission::Open => "node uncordon",
-        Admission::Draining => "node drain",
-        Admission::Cordoned | Admission::Unspecified => "node cordon",
-    }
 }
 
 /// Names a node as the object of a call's audit entry, unless the name is invalid.

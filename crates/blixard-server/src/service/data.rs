@@ -22,8 +22,8 @@ use blixard_proto::v1::{
 use blixard_types::{OperationId, VmId};
 use tonic::{Request, Response, Status};
 
-use super::console::ConsoleAccess;
 use super::parse_optional;
+use crate::hosts::ConsoleAccess;
 use crate::roots::BuildsInFlight;
 use crate::{Caller, Server, status};
 

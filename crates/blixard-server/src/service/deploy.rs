@@ -28,9 +28,9 @@ use self::diff::diff;
 use self::events::Call;
 pub(super) use self::events::redact;
 pub(super) use self::follow::follow;
-pub(crate) use self::forward::LastBuilder;
 pub(super) use self::forward::{builder_lost, on_behalf_of};
 use super::{ResponseStream, answers};
+use crate::builders::LastBuilder;
 use crate::deploy::{Order, resolve};
 use crate::gate::Caller;
 use crate::roots::BuildsInFlight;
@@ -183,7 +183,7 @@ async fn run(
     if matches!(effect, Effect::DryRun | Effect::Plan) {
         call.caller.only_reads();
     }
-    let failed = |error| status::deploy(&error, &call.caller);
+    let failed = |error| crate::deploy::to_status(&error, &call.caller);
     let resolved =
         resolve(&call.server, &builds, &hosts, order, Arc::<Call>::clone(&call)).await.map_err(failed)?;
     let deployed = match effect {

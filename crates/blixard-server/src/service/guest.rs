@@ -20,8 +20,9 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use self::leaderless::Deadline;
 use super::ResponseStream;
-use super::console::ConsoleAccess;
+use crate::audit::actions::session_action;
 use crate::gate::TokenCall;
+use crate::hosts::ConsoleAccess;
 use crate::{Caller, Server, status};
 
 pub struct GuestApi {
@@ -126,19 +127,6 @@ impl GuestApi {
                 &format!("run `blixard vm show {vm}` to see the VM's status"),
             )
         }
-    }
-}
-
-/// The action and the detail of a session in the audit log. A command's arguments are left out, because they may be
-/// secret.
-pub(crate) fn session_action(open: &GuestOpen) -> (&'static str, String) {
-    match &open.operation {
-        Some(Operation::Exec(exec)) => ("vm exec", exec.argv.first().cloned().unwrap_or_default()),
-        Some(Operation::Dial(port)) => ("vm forward", format!("port {port}")),
-        Some(Operation::Download(path)) => ("vm cp", format!("from {path}")),
-        Some(Operation::Upload(upload)) => ("vm cp", format!("to {}", upload.path)),
-        Some(Operation::Console(_)) => ("vm console", String::new()),
-        None => ("vm session", String::new()),
     }
 }
 

@@ -30,9 +30,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::network::announce_tunnel;
 use super::network::feed::MapFeed;
-use super::peer::CallingNode;
 use super::{ResponseStream, answers};
 use crate::leader::leases::{Granting, NotGranted};
+use crate::principal::CallingNode;
 use crate::{ProposeFailure, Proposer, Server, status};
 
 /// Messages buffered for a host's stream. A host has one open heartbeat and at most one report per VM, so this absorbs

@@ -12,7 +12,7 @@ use blixard_proto::{node_address, node_name, roles};
 use blixard_types::{NodeId, NodeName, Sha256Hash};
 use tonic::{Request, Response, Status};
 
-use super::peer::{issue, no_key};
+use crate::keyring::issue::{issue, no_key};
 use crate::{Server, status};
 
 #[derive(Clone)]

@@ -1,26 +1,19 @@
 //! `MonitoringService`: the cluster's health, and the resources that its VMs and hosts use.
-//!
-//! [`probe`] observes the quorum and the other nodes. Responses are functions of that observation and of this server's
-//! copy of the state, so no method needs a quorum.
 
 mod events;
-pub(super) mod findings;
 mod groups;
 mod health;
-mod liveness;
 mod overview;
 mod page;
-mod probe;
 #[cfg(test)]
 mod tests;
 mod usage;
 mod view;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use blixard_core::model::access::TenantRole;
-use blixard_core::scheduler::Planner;
+use blixard_core::problems::ClusterView;
 use blixard_proto::v1::monitoring_service_server::MonitoringService;
 use blixard_proto::v1::{
     ClusterHealth, ClusterHealthRequest, OverviewRequest, OverviewResponse, RecentEventsRequest,
@@ -28,71 +21,30 @@ use blixard_proto::v1::{
     UsageHistory, UsageHistoryRequest, UsageRequest, UsageResponse,
 };
 use blixard_proto::vm_id;
-use blixard_types::NodeId;
-use tokio::sync::Mutex;
 use tonic::{Request, Response, Status};
 
-use super::console::ConsoleAccess;
+use crate::hosts::ConsoleAccess;
+use crate::monitor::Monitor;
 use crate::{Caller, Server};
-use probe::Prober;
-use view::ClusterView;
-
-/// Finds the nodes that are lost or do not respond. Keep it between calls: each probes only some of the silent hosts.
-#[derive(Default)]
-pub struct DownNodes(Prober);
-
-impl DownNodes {
-    /// Takes up to a second if a node is dead.
-    pub async fn find(&self, server: &Server) -> BTreeSet<NodeId> {
-        let observed = self.0.observe(server).await;
-        server.state.read(|state| {
-            let lost = state.nodes.iter().filter(|(_, node)| view::is_lost(state, node)).map(|(id, _)| id);
-            lost.chain(&observed.silent).copied().collect()
-        })
-    }
-}
 
 #[derive(Clone)]
 pub struct MonitoringApi {
     server: Server,
     hosts: Arc<dyn ConsoleAccess>,
-    prober: Arc<Prober>,
-    /// Explains why VMs are pending. It is kept while there are any, because building it visits every VM.
-    planner: Arc<Mutex<Option<Planner>>>,
+    monitor: Arc<Monitor>,
 }
 
 impl MonitoringApi {
     pub(super) fn new(server: Server, hosts: Arc<dyn ConsoleAccess>) -> Self {
-        Self { server, hosts, prober: Arc::default(), planner: Arc::default() }
+        Self { monitor: Arc::new(Monitor::new(server.clone(), Arc::clone(&hosts))), server, hosts }
     }
 
-    /// Responses visit every VM. They are computed one at a time on a blocking thread, so that they cannot delay leases.
     async fn read<T: Send + 'static>(
         &self,
         caller: Caller,
         respond: impl FnOnce(&ClusterView<'_>) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
-        let observed = self.prober.observe(&self.server).await;
-        let (raft, now) = (self.server.log.raft_status(), self.server.clock.wall());
-        let mut planner = Arc::clone(&self.planner).lock_owned().await;
-        let state_store = Arc::clone(&self.server.state);
-        let response = tokio::task::spawn_blocking(move || {
-            state_store.read(|state| {
-                let has_pending = state.vms.values().any(|vm| vm.run.host().is_none() && vm.wanted());
-                *planner = has_pending.then(|| planner.take().unwrap_or_else(|| Planner::of(state)));
-                let waiting =
-                    planner.as_mut().map(|planner| planner.plan(state, now).waiting).unwrap_or_default();
-                respond(&ClusterView {
-                    state,
-                    caller: &caller,
-                    observed: &observed,
-                    raft: &raft,
-                    waiting,
-                    now,
-                })
-            })
-        });
-        response.await.map_err(|_| Status::internal("the monitoring task ended unexpectedly"))?
+        self.monitor.read(caller.grants().clone(), respond).await?
     }
 }
 
@@ -103,7 +55,11 @@ impl MonitoringService for MonitoringApi {
         request: Request<ClusterHealthRequest>,
     ) -> Result<Response<ClusterHealth>, Status> {
         let (request, caller) = self.server.called(request)?;
-        self.read(caller, move |view| Ok(health::health(view, request))).await.map(Response::new)
+        let leader = self.server.log.raft_status().leader;
+        let measured = self.monitor.measure().await;
+        self.read(caller, move |view| Ok(health::health(view, &measured, leader, request)))
+            .await
+            .map(Response::new)
     }
 
     async fn overview(
@@ -111,7 +67,10 @@ impl MonitoringService for MonitoringApi {
         request: Request<OverviewRequest>,
     ) -> Result<Response<OverviewResponse>, Status> {
         let (request, caller) = self.server.called(request)?;
-        self.read(caller, move |view| overview::nodes(view, &request)).await.map(Response::new)
+        let raft = self.server.log.raft_status();
+        self.read(caller.clone(), move |view| overview::nodes(view, &raft, &caller, &request))
+            .await
+            .map(Response::new)
     }
 
     async fn search_vms(

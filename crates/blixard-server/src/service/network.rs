@@ -27,7 +27,7 @@ use futures_util::future::join_all;
 use ipnet::Ipv4Net;
 use tonic::{Code, Request, Response, Status};
 
-use super::console::ConsoleAccess;
+use crate::hosts::ConsoleAccess;
 use crate::{Server, status};
 
 /// How long a host has to list its routes.

@@ -1,38 +1,27 @@
 //! `PeerService`: requests from other nodes over mutual TLS.
 
-mod rotation;
-
 use blixard_core::cluster::directory::Directory;
 use blixard_core::model::Principal;
-use blixard_core::model::command::{Command, MembershipCommand, Outcome};
 use blixard_core::ports::consensus::{LinearizeError, ProposeError};
-use blixard_pki::{PeerIdentity, SigningRequest, Subject};
+use blixard_pki::{PeerIdentity, SigningRequest};
 use blixard_proto::v1::peer_service_server::PeerService;
 use blixard_proto::v1::propose_response::{Applied, OutcomeUnknown, Result as Proposed};
 use blixard_proto::v1::read_index_response::{NoQuorum, Result as Read};
 use blixard_proto::v1::{
     AnnounceRequest, AnnounceResponse, AuthorityRequest, AuthorityResponse, DirectoryRequest,
     DirectoryResponse, LeaderRequest, LeaderResponse, NotLeader, ProposeRequest, ProposeResponse,
-    ReadIndexRequest, ReadIndexResponse, RenewRequest, RenewResponse, RotationRequest, RotationResponse,
+    ReadIndexRequest, ReadIndexResponse, RenewRequest, RenewResponse, ReplicationRequest,
+    ReplicationResponse, RotationRequest, RotationResponse,
 };
 use blixard_proto::{decode_envelope, directory_to, node_address, node_name};
-use blixard_types::{CertificateSerial, NodeId};
+use blixard_types::NodeId;
 use tonic::{Request, Response, Status};
 
-pub(crate) use rotation::answer_rotation;
-pub(super) use rotation::phase_to;
-
 use crate::bootstrap::{Introduction, introduce};
+use crate::keyring::issue::certify;
+use crate::keyring::reissue::{answer_rotation, issuer_of};
+use crate::principal::{CallingNode, PeerCertificate};
 use crate::{Server, proposer, status};
-
-/// The calling node, according to its certificate. Present in the extensions of exactly the requests that arrive over
-/// mutual TLS.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CallingNode(pub NodeId);
-
-/// The serial number of the caller's certificate. Present together with [`CallingNode`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PeerCertificate(pub CertificateSerial);
 
 #[derive(Clone)]
 pub struct PeerApi {
@@ -122,7 +111,7 @@ impl PeerService for PeerApi {
     ) -> Result<Response<AuthorityResponse>, Status> {
         self.server.linearize().await?;
         let node = self.server_calls(&request)?;
-        let authority = rotation::issuer_of(&self.server, identity(&request)?)?;
+        let authority = issuer_of(&self.server, identity(&request)?)?;
         tracing::info!(%node, "sent the CA key to a server");
         Ok(Response::new(AuthorityResponse { key: authority.key_pem() }))
     }
@@ -132,6 +121,16 @@ impl PeerService for PeerApi {
         let leader = raft_status.leader.map(|leader| leader.0);
         let key = self.server.keyring.identity().map(|identity| identity.key.0.to_vec()).unwrap_or_default();
         Ok(Response::new(LeaderResponse { term: raft_status.term, leader, key: key.into() }))
+    }
+
+    async fn replication(
+        &self,
+        request: Request<ReplicationRequest>,
+    ) -> Result<Response<ReplicationResponse>, Status> {
+        self.server_calls(&request)?;
+        Ok(Response::new(ReplicationResponse {
+            silent: crate::monitor::unreplicated(&self.server).iter().map(|node| node.0).collect(),
+        }))
     }
 
     async fn directory(
@@ -174,39 +173,6 @@ impl PeerService for PeerApi {
         }
         Ok(Response::new(AnnounceResponse {}))
     }
-}
-
-/// The error of a server that has just joined and has not fetched the CA key yet.
-pub(crate) fn no_key() -> Status {
-    Status::unavailable("this server does not have the CA key yet; try another server")
-}
-
-/// Records a node's new certificate in the Raft log, and returns the certificate in DER encoding. `shown` identifies
-/// the node's current certificate.
-pub(crate) async fn certify(
-    server: &Server,
-    node: NodeId,
-    shown: Option<CertificateSerial>,
-    request: &SigningRequest,
-) -> Result<Vec<u8>, Status> {
-    // Recording a new certificate revokes an older one, so first check that this server has the CA key needed to issue
-    // it.
-    server.keyring.authority().ok_or_else(no_key)?;
-    let command = Command::Membership(MembershipCommand::CertifyNode { node, shown });
-    let outcome = server.proposer().submit(command).await?;
-    issue(server, &outcome, request)
-}
-
-/// Issues the node certificate that the applied command with this `outcome` recorded in the cluster state.
-pub(super) fn issue(server: &Server, outcome: &Outcome, request: &SigningRequest) -> Result<Vec<u8>, Status> {
-    let Outcome::Certified { node, serial, .. } = outcome else {
-        return Err(Status::internal("the certificate was not recorded in the log"));
-    };
-    let cluster = server.state.read(|state| state.identity).ok_or_else(no_key)?.cluster;
-    let subject = Subject { node: *node, cluster, serial: *serial, server: server.is_server(*node) };
-    let authority = server.keyring.authority().ok_or_else(no_key)?;
-    let issued = authority.issue(request, subject, server.clock.wall());
-    issued.map_err(|error| Status::invalid_argument(blixard_types::chain(&error)))
 }
 
 #[cfg(test)]

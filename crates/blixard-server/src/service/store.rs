@@ -23,8 +23,8 @@ use blixard_types::{GenerationNumber, VmId};
 use tonic::{Request, Response, Status};
 
 use super::Bounded;
-use super::peer::CallingNode;
 use crate::Server;
+use crate::principal::CallingNode;
 
 use blixard_core::ports::nix::{GarbageCollector, NixStore};
 use blixard_proto::v1::store_service_server::StoreServiceServer;

@@ -27,8 +27,9 @@ use blixard_types::{NodeId, Revision, TenantName, VmId};
 use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
 
-use super::console::ConsoleAccess;
 use super::{ResponseStream, answers, parse_optional};
+use crate::audit::actions::desired_action;
+use crate::hosts::ConsoleAccess;
 use crate::{Caller, Server, status};
 
 /// Number of lines buffered for a caller that follows a console. A full buffer applies backpressure to the host.
@@ -87,11 +88,6 @@ fn redacted_explanation(
         }
     }
     view
-}
-
-/// The name of a `SetDesired` call in the audit log.
-pub(crate) fn desired_action(request: &SetDesiredRequest) -> &'static str {
-    if request.desired() == blixard_proto::v1::Desired::Running { "vm start" } else { "vm stop" }
 }
 
 /// Converts a failure to read a VM's console. Passes on the host's own errors, and adds context to transport errors.

@@ -75,11 +75,16 @@ impl<'a> NodeMetrics<'a> {
     }
 
     /// Adds a server's metrics, and returns the gate that counts its calls.
-    pub(super) fn add_server(&mut self, server: &Server) -> Gate {
+    pub(super) fn add_server(
+        &mut self,
+        server: &Server,
+        hosts: Arc<dyn blixard_server::ConsoleAccess>,
+    ) -> Gate {
         let last_backup = LastBackup::below(&self.config.storage.data_dir);
         self.sources.local.push(Arc::new(ServerSource { server: server.clone(), last_backup }));
-        let (down, vm_labels) = (blixard_server::DownNodes::default(), self.config.metrics.vm_labels.clone());
-        self.sources.cluster.push(Arc::new(ClusterSource { server: server.clone(), down, vm_labels }));
+        let monitor = blixard_server::Monitor::new(server.clone(), hosts);
+        let vm_labels = self.config.metrics.vm_labels.clone();
+        self.sources.cluster.push(Arc::new(ClusterSource { server: server.clone(), monitor, vm_labels }));
         let calls = ApiMetrics::register(&mut self.sources.registry);
         Gate::new(server.clone()).with_observer(Arc::new(ApiObserver(calls)))
     }

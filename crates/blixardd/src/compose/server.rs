@@ -122,7 +122,7 @@ async fn serve(
     });
     let host = host.transpose()?.map(|host| metrics.add_host(host));
     let apis = api::Apis {
-        gate: metrics.add_server(&server),
+        gate: metrics.add_server(&server, hosts.clone()),
         standard: standard_services::create(Arc::clone(&server.consensus))?,
         services: made,
         stores: store_service(&server, nix.clone()),

@@ -6,8 +6,11 @@ use super::source::is_tests_file;
 use super::{Finding, Text};
 
 /// A crate's source directory and its top-level modules, lowest layer first. A module may import only from lower layers.
-const CRATES: [(&str, &[&[&str]]); 2] =
-    [("crates/blixard-core/src/", CORE), ("crates/blixard-cli/src/", CLI)];
+const CRATES: [(&str, &[&[&str]]); 3] = [
+    ("crates/blixard-core/src/", CORE),
+    ("crates/blixard-cli/src/", CLI),
+    ("crates/blixard-server/src/", SERVER),
+];
 
 const CORE: &[&[&str]] = &[
     &["time"],
@@ -19,6 +22,8 @@ const CORE: &[&[&str]] = &[
     &["ports"],
     &["host", "cluster"],
     &["deploy"],
+    &["status"],
+    &["problems"],
     &["fixture"],
 ];
 
@@ -38,6 +43,21 @@ const CLI: &[&[&str]] = &[
     &["commands"],
     &["usage"],
     &["run"],
+];
+
+const SERVER: &[&[&str]] = &[
+    // The crate's root defines these two.
+    &["Server", "Builder"],
+    &["state_store", "election", "hosts", "auto_gc"],
+    &["proposer", "forward", "roots"],
+    &["status"],
+    &["quorum", "principal"],
+    &["audit", "keyring", "bootstrap", "backups", "builders", "upload", "monitor"],
+    &["gate"],
+    &["deploy"],
+    &["gitops"],
+    &["leader"],
+    &["service"],
 ];
 
 /// An import cannot show a call of a method, so only these modules of the core may add methods to the state.
@@ -62,12 +82,18 @@ pub(super) fn check(text: &Text) -> Vec<Finding> {
     let code: String =
         lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
     let upward = imports(&code, path.split('/').count())
-        .filter(|module| *module != own && layer_of(module).is_none_or(|layer| layer >= own_layer))
+        // Only the top layer may use the root's re-exports, which hide their module.
+        .filter(|module| *module != own && layer_of(module).unwrap_or(layers.len() - 2) >= own_layer)
         .map(|module| finding(format!("{own} imports {module}, which is not a module of a lower layer")));
     let extends_state = code.contains("\nimpl ClusterState {") && !STATE_MODULES.contains(&own);
     let extension =
         extends_state.then(|| finding(format!("{own} adds methods to ClusterState; write a function")));
-    upward.chain(extension).collect()
+    let mut blocks = code.split("\nimpl Server {").skip(1).filter_map(|rest| rest.split("\n}").next());
+    let exports =
+        own == "service" && blocks.any(|block| block.contains("pub(crate) ") || block.contains("pub "));
+    let export =
+        exports.then(|| finding("lower layers could call this method of Server; move it down".to_owned()));
+    upward.chain(extension).chain(export).collect()
 }
 
 /// The first name after each path to the crate's root, in a file that is `depth` modules below it. A group of names, as in
@@ -140,6 +166,19 @@ mod tests {
             reasons("model.rs", "//! [`crate::apply`]\nmod tests {\n    use crate::deploy;\n}"),
             [""; 0]
         );
+    }
+
+    #[test]
+    fn server_cannot_reach_its_services_through_the_root_or_a_method() {
+        for (path, content, count) in [
+            ("gate.rs", "use crate::{Server, Services};", 1),
+            ("service/vm.rs", "use crate::Caller;", 0),
+            ("service/vm.rs", "\nimpl Server {\n    pub(crate) fn a() {}\n}", 1),
+        ] {
+            let text =
+                Text { path: format!("crates/blixard-server/src/{path}"), content: content.to_owned() };
+            assert_eq!(check(&text).len(), count, "{content}");
+        }
     }
 
     #[test]

@@ -25,6 +25,7 @@ use crate::model::command::{
 };
 use crate::model::data::{Operation, OperationPhase, OperationResult, Progress};
 use crate::model::{Desired, HealthStatus, NodeFacts, VmReport};
+use crate::problems::Kind;
 use crate::scheduler;
 
 fn database() -> Spec {
@@ -246,4 +247,33 @@ fn snapshots_are_deleted_with_the_volumes_of_their_vm() {
     );
     cluster.ok(Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1, 1), report }));
     assert!(cluster.state.data.snapshots.is_empty());
+}
+
+#[test]
+fn failed_backup_and_retention_are_problems_until_the_next_backup() {
+    let mut cluster = cluster();
+    cluster.add_repository();
+    cluster.deploy_protected("a", r#"{"backup": {"to": "offsite"}}"#);
+    cluster.ok(Command::Data(DataCommand::MissBackup { vm: vm("db"), reason: "full".to_owned() }));
+    for (kind, words, warning) in
+        [(Kind::Backup, "failed backup: full", Some("denied")), (Kind::Retention, "denied", None)]
+    {
+        cluster.ok(begin(OperationRequest::Backup {
+            repository: "offsite".parse().unwrap(),
+            initializes: false,
+        }));
+        cluster.finish(OperationPhase::Copying);
+        let result = PhaseResult { warning: warning.map(str::to_owned), ..PhaseResult::default() };
+        cluster.clears(kind, words, cluster.phase_report(PhaseStatus::Done(result)));
+    }
+}
+
+#[test]
+fn committed_operation_is_a_problem_while_it_fails() {
+    let mut cluster = cluster();
+    cluster.ok(snapshot("a"));
+    cluster.finish(OperationPhase::Copying);
+    cluster.ok(cluster.phase_report(PhaseStatus::Failed("full".to_owned())));
+    let done = cluster.phase_report(PhaseStatus::Done(PhaseResult::default()));
+    cluster.clears(Kind::Operation, "cannot finish snapshot 1: full", done);
 }

@@ -41,6 +41,8 @@ pub enum DataCommand {
     },
     /// Records the time of the cluster's scheduled backup, or why it has failed.
     EndClusterBackup(Result<UnixMillis, String>),
+    /// Records why its expired backups could not be removed.
+    EndClusterRetention(Option<String>),
     /// Lets a VM start that waits for a decision about its data.
     Choose {
         vm: VmId,

@@ -27,6 +27,9 @@ pub struct BackupStatus {
     pub last: Option<UnixMillis>,
     /// The latest failure, unless a backup has succeeded since.
     pub failure: Option<BackupFailure>,
+    /// Why the newest backup could not remove the expired ones. Recorded from state machine version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention_error: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

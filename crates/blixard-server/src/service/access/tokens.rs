@@ -3,7 +3,7 @@
 use blixard_core::model::access::{ApiToken, UserName};
 use blixard_core::model::command::{AccessCommand, Command};
 use blixard_core::model::{ClusterState, Feature, KeyPurpose, Principal, Role};
-use blixard_pki::{AccessToken, ApiTls, TokenSecret};
+use blixard_pki::{AccessToken, TokenSecret};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::{self, CreateApiTokenRequest, CreateApiTokenResponse, RenewApiTokenRequest};
 use blixard_types::{NodeAddress, NodeId, Sha256Hash};
@@ -11,27 +11,12 @@ use tonic::Status;
 
 use super::AccessApi;
 use crate::gate::token_id;
-use crate::status::internal;
-use crate::{Caller, Server, status};
+use crate::{Caller, status};
 
 /// Maximum number of addresses in a token.
 const ADDRESSES_MAX: usize = 16;
 /// A longer note is refused before it reaches the log. The state machine has the exact limit.
 const NOTE_PROPOSED_MAX: usize = 4096;
-
-impl Server {
-    /// The TLS server of the API listener, which is the same on every server, and the fingerprint of the key that it
-    /// is derived from. Creates the cluster key if necessary.
-    pub async fn api_tls(&self) -> Result<(ApiTls, Sha256Hash), Status> {
-        let key = self.key_for(KeyPurpose::Api).await?;
-        Ok((ApiTls::new(key.derive("api-tls")).map_err(internal)?, key.fingerprint()))
-    }
-
-    /// Returns once a rotation has replaced this key of the API.
-    pub async fn api_key_replaced(&self, fingerprint: Sha256Hash) {
-        self.await_other_key(Some(fingerprint), |secrets| secrets.key_for(KeyPurpose::Api)).await;
-    }
-}
 
 impl AccessApi {
     pub(super) async fn make_token(

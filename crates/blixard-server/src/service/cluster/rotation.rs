@@ -7,7 +7,7 @@ use blixard_proto::v1::{RotateCaRequest, RotateCaResponse};
 use tonic::{Extensions, Status};
 
 use super::ClusterApi;
-use crate::service::peer::phase_to;
+use crate::keyring::reissue::phase_to;
 use crate::{is_root_or_declared_admin, keyring, status};
 
 impl ClusterApi {

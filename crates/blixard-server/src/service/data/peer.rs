@@ -1,19 +1,16 @@
 //! `OperationPeerService`: takes hosts' reports, and sends them the secrets of the repository that they need now.
 
 use blixard_core::model::command::{Command, DataCommand, DataReport};
-use blixard_core::model::data::Repository;
 use blixard_core::model::rejection::{DataRejection, Rejection};
-use blixard_core::ports::copies::RepositoryAccess;
 use blixard_proto::v1::operation_peer_service_server::OperationPeerService;
 use blixard_proto::v1::{
     OpenRepository, OperationReport, OperationReportResponse, OperationRepositoryRequest,
 };
 use blixard_proto::{decode_json, encode_repository, random_id};
-use blixard_types::{DaemonId, OperationId, TenantName};
+use blixard_types::{DaemonId, OperationId};
 use tonic::{Request, Response, Status};
 
 use super::refused;
-use crate::keyring::Encrypted;
 use crate::{ProposeFailure, Server};
 
 /// Maximum size of a report in bytes, so that a host cannot fill the log.
@@ -22,29 +19,6 @@ const REPORT_MAX: usize = 16 << 10;
 #[derive(Clone)]
 pub struct OperationPeerApi {
     pub(in crate::service) server: Server,
-}
-
-impl Server {
-    /// Decrypts the secrets of a repository.
-    pub async fn open_repository(
-        &self,
-        tenant: &TenantName,
-        repository: Repository,
-    ) -> Result<RepositoryAccess, Status> {
-        let mut values = Vec::new();
-        for secret in repository.secrets(tenant).collect::<Vec<_>>() {
-            let stored = self.state.read(|state| Encrypted::of(&state.secrets, &secret));
-            values.push(
-                self.decrypt(&stored.ok_or_else(|| refused(DataRejection::NoSecret { secret }))?).await?,
-            );
-        }
-        let mut values = values.into_iter();
-        Ok(RepositoryAccess {
-            repository,
-            password: values.next().unwrap_or_default(),
-            login: values.next().unwrap_or_default(),
-        })
-    }
 }
 
 #[tonic::async_trait]

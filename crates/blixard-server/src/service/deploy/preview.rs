@@ -28,7 +28,7 @@ impl Call {
     pub(super) async fn dry_run(&self, resolved: &Resolved) -> Result<(), Status> {
         let evaluated = resolved.evaluate().await;
         let Evaluated { flake, vms, missing, .. } =
-            evaluated.map_err(|error| status::deploy(&error, &self.caller))?;
+            evaluated.map_err(|error| crate::deploy::to_status(&error, &self.caller))?;
         let unbuilt: BTreeSet<VmId> =
             vms.iter().filter(|vm| missing.contains(&vm.out)).map(|vm| vm.vm.clone()).collect();
         let now = self.server.clock.wall();
@@ -53,7 +53,7 @@ impl Call {
         let server = &self.server;
         // The ID only names the GC roots of the build, which are removed when `built` is dropped.
         let built = resolved.build(DeploymentId(server.entropy.id())).await;
-        let mut built = built.map_err(|error| status::deploy(&error, &self.caller))?;
+        let mut built = built.map_err(|error| crate::deploy::to_status(&error, &self.caller))?;
         let vms = std::mem::take(&mut built.vms);
         let flake = &built.flake;
         server.linearize().await?;

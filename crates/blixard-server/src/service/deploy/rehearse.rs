@@ -9,12 +9,11 @@ use super::events::{Call, emit};
 use crate::deploy::Resolved;
 use crate::roots::BuildsInFlight;
 use crate::service::data::CancelOnDrop;
-use crate::status;
 
 impl Call {
     pub(super) async fn rehearse(&self, resolved: &Resolved, tasks: &BuildsInFlight) -> Result<(), Status> {
         let Self { server, caller, events } = self;
-        let failed = |error| status::deploy(&error, caller);
+        let failed = |error| crate::deploy::to_status(&error, caller);
         // The GC roots of the build are removed when `built` is dropped, and no generation keeps them.
         let deployment = DeploymentId(server.entropy.id());
         let built = resolved.build(deployment).await.map_err(failed)?;

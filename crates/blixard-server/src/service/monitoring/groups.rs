@@ -3,14 +3,15 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use blixard_proto::v1::{GroupSummary, SearchGroupsRequest, SearchGroupsResponse, VmStatus};
+use blixard_core::problems::{ClusterView, VmRow};
+use blixard_core::status::vm::VmStatus;
+use blixard_proto::v1::{GroupSummary, SearchGroupsRequest, SearchGroupsResponse};
 use blixard_proto::vm_id;
 use blixard_types::VmId;
 use tonic::Status;
 
 use super::overview::{domains, vm_matches};
 use super::page::{Search, page};
-use super::view::{ClusterView, VmRow};
 
 pub(super) fn search(
     view: &ClusterView<'_>,
@@ -27,7 +28,7 @@ pub(super) fn search(
         }
     }
     groups.retain(|group, replicas| {
-        view.caller.sees(group.tenant())
+        view.sees(group.tenant())
             && only.as_ref().is_none_or(|only| only == *group)
             && (search.occurs_in(group) || replicas.iter().any(|row| vm_matches(view, &search, row)))
     });
@@ -58,6 +59,6 @@ fn summary(
         stopped: count(|row| row.status == VmStatus::Stopped),
         urls: domains(state, group).map(|domain| state.ingress.url_of(domain)).collect(),
         deployment: steps.map(|(number, ..)| number).max().unwrap_or_default(),
-        vms: replicas.iter().filter(|_| with_vms).map(|row| view.summary(row)).collect(),
+        vms: replicas.iter().filter(|_| with_vms).map(|row| super::view::summary(view, row)).collect(),
     }
 }

@@ -4,6 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use blixard_core::model::{ClusterState, Node};
+use blixard_core::ports::consensus::RaftStatus;
+use blixard_core::problems::{ClusterView, VmRow};
 use blixard_proto::v1::{
     NodeOverview, OverviewRequest, OverviewResponse, SearchVmsRequest, SearchVmsResponse,
 };
@@ -12,7 +14,8 @@ use blixard_types::{Domain, NodeId, Spec, VmId};
 use tonic::Status;
 
 use super::page::{Search, page};
-use super::view::{Allocations, ClusterView, VmRow};
+use super::view::{Allocations, summary};
+use crate::Caller;
 use crate::service::cluster::{find, listed_node};
 
 const VMS_PER_NODE: usize = 24;
@@ -24,7 +27,12 @@ struct NodeRow<'a> {
     vms: Vec<VmRow<'a>>,
 }
 
-pub(super) fn nodes(view: &ClusterView<'_>, request: &OverviewRequest) -> Result<OverviewResponse, Status> {
+pub(super) fn nodes(
+    view: &ClusterView<'_>,
+    raft: &RaftStatus,
+    caller: &Caller,
+    request: &OverviewRequest,
+) -> Result<OverviewResponse, Status> {
     let search = Search::new(&request.search)?;
     let mut placed = BTreeMap::<_, Vec<_>>::new();
     for row in view.vms() {
@@ -44,7 +52,7 @@ pub(super) fn nodes(view: &ClusterView<'_>, request: &OverviewRequest) -> Result
     });
     let (total, loads) = (rows.len() as u64, host_loads(view.state));
     let nodes = page(rows, request.offset, request.limit)
-        .map(|row| node_overview(view, loads.get(&row.id).copied().unwrap_or_default(), row));
+        .map(|row| node_overview(view, raft, caller, loads.get(&row.id).copied().unwrap_or_default(), row));
     Ok(OverviewResponse { nodes: nodes.collect(), total })
 }
 
@@ -62,7 +70,7 @@ pub(super) fn vm_matches(view: &ClusterView<'_>, search: &Search, row: &VmRow<'_
             || search.port.is_some() && ports.any(|port| port == search.port)
     };
     search.occurs_in(row.id)
-        || search.status == Some(row.status)
+        || search.status == Some(row.status.into())
         || search.address.is_some() && state.address_in_use(row.id) == search.address
         || state.target_spec(row.vm).is_some_and(spec_matches)
         || domains(state, row.vm.rollout.group.as_ref().unwrap_or(row.id))
@@ -79,6 +87,8 @@ pub(super) fn domains<'a>(
 
 fn node_overview(
     view: &ClusterView<'_>,
+    raft: &RaftStatus,
+    caller: &Caller,
     load: HostLoad,
     NodeRow { id, node, mut vms }: NodeRow<'_>,
 ) -> NodeOverview {
@@ -86,9 +96,9 @@ fn node_overview(
     allocations.add(node, load.used);
     vms.sort_by_key(|row| Reverse(row.problem));
     NodeOverview {
-        node: Some(listed_node(node_view_with(view.state, id, node, load), view.raft, view.caller)),
+        node: Some(listed_node(node_view_with(view.state, id, node, load), raft, caller)),
         down: view.is_down(id),
-        vms: vms.iter().take(VMS_PER_NODE).map(|row| view.summary(row)).collect(),
+        vms: vms.iter().take(VMS_PER_NODE).map(|row| summary(view, row)).collect(),
         vms_total: vms.len() as u64,
         memory_mib: Some(allocations.memory_mib),
         vcpus: Some(allocations.vcpus),
@@ -105,7 +115,7 @@ pub(super) fn vms(view: &ClusterView<'_>, request: &SearchVmsRequest) -> Result<
     rows.sort_by_key(|row| Reverse(row.urgency()));
     let total = rows.len() as u64;
     Ok(SearchVmsResponse {
-        vms: page(rows, request.offset, request.limit).map(|row| view.summary(&row)).collect(),
+        vms: page(rows, request.offset, request.limit).map(|row| summary(view, &row)).collect(),
         total,
     })
 }

@@ -11,13 +11,14 @@ use blixard_core::model::{
     Cause, ClusterState, DeploymentEnd, DeploymentResult, Desired, Failure, HealthStatus, Pause, Presence,
     VmReport,
 };
+use blixard_core::problems::{FAILURE_SHOWN_MS, Observation};
 use blixard_core::scheduler;
 use blixard_core::time::UnixMillis;
 use blixard_proto::v1::Problem;
+use blixard_types::NodeId;
 use blixard_types::{Epoch, GenerationNumber, Revision};
 use tonic::Code;
 
-use super::probe::Observation;
 use super::*;
 use crate::leader::leases::tests::bench::{Bench, daemon};
 
@@ -91,12 +92,11 @@ impl Inputs {
     }
 
     fn view(&self) -> ClusterView<'_> {
-        let Self { state, caller, observed, raft, now } = self;
+        let Self { state, caller, observed, now, .. } = self;
         ClusterView {
             state,
-            caller,
+            grants: caller.grants(),
             observed,
-            raft,
             waiting: scheduler::plan(state, *now).waiting,
             now: *now,
         }
@@ -104,13 +104,18 @@ impl Inputs {
 
     fn problems(&self) -> Vec<String> {
         let line = |one: &Problem| format!("{:?} {:.40} ({})", one.severity(), one.summary, one.command);
-        health::health(&self.view(), ClusterHealthRequest::default()).problems.iter().map(line).collect()
+        health::health(&self.view(), &[].into(), None, ClusterHealthRequest::default())
+            .problems
+            .iter()
+            .map(line)
+            .collect()
     }
 
     /// Each node as `NAME:VM,VM`.
     fn overview(&self, search: &str) -> Vec<String> {
         let request = OverviewRequest { search: search.to_owned(), ..Default::default() };
-        let nodes = overview::nodes(&self.view(), &request).unwrap().nodes.into_iter();
+        let nodes =
+            overview::nodes(&self.view(), &self.raft, &self.caller, &request).unwrap().nodes.into_iter();
         let names =
             |vms: Vec<blixard_proto::v1::VmSummary>| vms.into_iter().map(|vm| vm.vm).collect::<Vec<_>>();
         nodes.map(|one| format!("{}:{}", one.node.unwrap().name, names(one.vms).join(","))).collect()
@@ -130,7 +135,7 @@ async fn totals_leave_out_down_hosts() {
     bench.log.append(Command::SetDesired { vm: bench.deployed("shop/old", 64), desired: Desired::Stopped });
     let mut inputs = Inputs::of(&bench);
     let totals = |inputs: &Inputs| {
-        let health = health::health(&inputs.view(), ClusterHealthRequest::default());
+        let health = health::health(&inputs.view(), &[].into(), None, ClusterHealthRequest::default());
         let memory = health.memory_mib.unwrap();
         [
             health.nodes_down,
@@ -161,15 +166,19 @@ async fn problems_are_ordered_by_severity_then_cause() {
     bench.deployed("shop/huge", 5000);
     bench.deployed("shop/about-to-be-placed", 64);
     let mut inputs = Inputs::of(&bench);
-    inputs.observed =
-        Observation { stale: None, silent: [NodeId(2)].into(), free_bytes: [(NodeId(1), 2 << 30)].into() };
+    inputs.observed = Observation {
+        stale: None,
+        unreplicated: [].into(),
+        silent: [NodeId(2)].into(),
+        free_bytes: [(NodeId(1), 2 << 30)].into(),
+    };
     inputs.state.pause =
         Some(Pause { since: Revision(1), by_operator: true, for_servers: [].into(), unconfirmed: [].into() });
     insta::assert_snapshot!(inputs.problems().join("\n"), @"
     Critical does not respond (blixard node show n2)
     Critical has failed: exited with status 3 (attemp (blixard vm show shop/mail)
     Warning failover is paused by an operator, so th (blixard cluster failover resume)
-    Warning has only 2048 MiB free on the disk of it (blixard gc)
+    Warning has only 2048 MiB free on the disk of it (blixard gc --node n1 --only-blixard)
     Warning is unhealthy: timeout (blixard vm show shop/api)
     Warning cannot be placed: no eligible node: n1:  (blixard vm explain shop/huge)
     ");
@@ -184,7 +193,7 @@ async fn failed_deployment_is_a_problem_while_latest_and_recent() {
         record.end = Some(DeploymentEnd { at: inputs.now, result: DeploymentResult::Failed });
     }
     assert_eq!(inputs.problems(), ["Warning has failed: shop/db: crashed (blixard deployment show 2)"]);
-    inputs.now.0 += health::FAILURE_SHOWN_MS;
+    inputs.now.0 += FAILURE_SHOWN_MS;
     assert!(inputs.problems().is_empty());
 }
 
@@ -237,15 +246,21 @@ async fn responses_are_bounded_and_report_totals() {
         run(&bench, &format!("app-{number}"), 2 + number % 2, unhealthy(&"é".repeat(400)));
     }
     let inputs = Inputs::of(&bench);
-    let health = health::health(&inputs.view(), ClusterHealthRequest::default());
+    let health = health::health(&inputs.view(), &[].into(), None, ClusterHealthRequest::default());
     assert_eq!((health.problems.len(), health.problems_total), (50, 60));
     assert_eq!(
-        health::health(&inputs.view(), ClusterHealthRequest { all_problems: true }).problems.len(),
+        health::health(&inputs.view(), &[].into(), None, ClusterHealthRequest { all_problems: true })
+            .problems
+            .len(),
         60
     );
-    let second =
-        overview::nodes(&inputs.view(), &OverviewRequest { offset: 1, limit: 1, ..Default::default() })
-            .unwrap();
+    let second = overview::nodes(
+        &inputs.view(),
+        &inputs.raft,
+        &inputs.caller,
+        &OverviewRequest { offset: 1, limit: 1, ..Default::default() },
+    )
+    .unwrap();
     let [node] = &second.nodes[..] else { panic!("{second:?}") };
     assert_eq!((second.total, node.vms.len(), node.vms_total), (3, 24, 30));
     assert_eq!((node.vms[0].node.as_str(), node.vms[0].reason.chars().count()), ("n3", 321));

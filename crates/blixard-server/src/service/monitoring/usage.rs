@@ -5,18 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use blixard_core::model::Role;
+use blixard_core::problems::ClusterView;
 use blixard_proto::hint::with_hint;
 use blixard_proto::host_loads;
 use blixard_proto::v1::{
-    HostUsageRequest, HostUsageResponse, NodeUsage, UsageHistory, UsageHistoryRequest, UsageRequest,
-    UsageResponse, VmUsage,
+    HostUsageRequest, NodeUsage, UsageHistory, UsageHistoryRequest, UsageRequest, UsageResponse, VmUsage,
 };
 use blixard_types::{NodeId, TenantName, VmId};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Response, Status};
 
-use super::view::ClusterView;
 use crate::service::cluster::find;
 use crate::service::parse_optional;
 use crate::{ConsoleAccess, status};
@@ -105,7 +104,7 @@ pub(super) fn rows(view: &ClusterView<'_>, request: &UsageRequest) -> Result<Vec
         rows.vms.push(VmUsage {
             vm: row.id.to_string(),
             node: rows.host.name.clone(),
-            status: row.status.into(),
+            status: blixard_proto::v1::VmStatus::from(row.status).into(),
             sample: None,
             volumes: Vec::new(),
             vcpus: resources.map_or(0, |resources| resources.vcpus.into()),
@@ -154,24 +153,6 @@ async fn measure_host(hosts: &dyn ConsoleAccess, mut rows: HostRows, deadline: I
         Err(error) => rows.node.error = error.to_string(),
     }
     rows
-}
-
-/// The raw measurements of each node that responds.
-pub(super) async fn of_nodes(
-    hosts: &dyn ConsoleAccess,
-    nodes: Vec<Host>,
-) -> BTreeMap<NodeId, HostUsageResponse> {
-    let ask = |host: Host| async move {
-        let usage =
-            host.ask(async { hosts.monitoring_of(host.id).await?.usage(HostUsageRequest {}).await }).await;
-        usage.ok().map(|usage| (host.id, HostUsageResponse { vms: BTreeMap::new(), ..usage }))
-    };
-    stream::iter(nodes)
-        .map(ask)
-        .buffer_unordered(CONCURRENT_HOSTS)
-        .filter_map(std::future::ready)
-        .collect()
-        .await
 }
 
 pub(super) fn host_of(view: &ClusterView<'_>, id: &VmId) -> Result<Option<Host>, Status> {

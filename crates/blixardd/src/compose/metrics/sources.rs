@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::access::methods::Method;
+use blixard_core::model::access::Grants;
 use blixard_core::ports::BoxFuture;
+use blixard_core::problems;
 use blixard_metrics::node::{DaemonStatus, ServerStatus};
 use blixard_metrics::{ApiMetrics, Samples, Source, cluster};
-use blixard_server::{CallObserver, DownNodes, Keyring, Server};
+use blixard_server::{CallObserver, Keyring, Monitor, Server};
 use tokio::time::timeout;
 use tonic::Code;
 
@@ -57,7 +59,7 @@ impl Source for ServerSource {
 
 pub(super) struct ClusterSource {
     pub(super) server: Server,
-    pub(super) down: DownNodes,
+    pub(super) monitor: Monitor,
     /// The keys of the VMs' labels to export.
     pub(super) vm_labels: Vec<String>,
 }
@@ -66,16 +68,16 @@ impl Source for ClusterSource {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         Box::pin(async {
             let (server, keys) = (&self.server, self.vm_labels.clone());
-            let (down, state_store) = (self.down.find(server).await, Arc::clone(&server.state));
-            let (replication, now) = (server.membership.progress().unwrap_or_default(), server.clock.wall());
-            blocking(move || {
-                state_store.read(|state| {
-                    let mut samples = cluster::samples(state, &down, &replication, now);
-                    cluster::add_vm_labels(&mut samples, state, &keys);
-                    samples
-                })
-            })
-            .await
+            let measured = self.monitor.measure().await;
+            let replication = server.membership.progress().unwrap_or_default();
+            let samples = self.monitor.read(Grants::admin(), move |view| {
+                let down = view.state.nodes.keys().copied().filter(|id| view.is_down(*id)).collect();
+                let mut samples = cluster::samples(view.state, &down, &replication, view.now);
+                cluster::add_vm_labels(&mut samples, view.state, &keys);
+                cluster::add_problems(&mut samples, &problems::derive(view, &measured).open);
+                samples
+            });
+            samples.await.unwrap_or_default()
         })
     }
 }

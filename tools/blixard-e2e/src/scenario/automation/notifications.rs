@@ -69,8 +69,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     admin.shell("! blixard task run job; ! blixard backup create data")?;
     for problem in [
         "deployment promote 2",
-        "run 1 of task default/job has failed",
-        "backup of VM default/data has failed",
+        "task default/job has failed in run 1",
+        "VM default/data has a failed backup",
     ] {
         forge.await_request("text", problem)?;
     }
@@ -102,7 +102,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     worker.shell("rm /usr/local/sick; touch /usr/local/job-succeeds")?;
     admin.shell("blixard task run job; blixard vm stop sick; blixard vm start sick")?;
-    for recovery in ["task default/job no longer fails", "VM default/sick is no longer unhealthy"] {
+    for recovery in ["task default/job no longer fails", "VM default/sick no longer has a problem"] {
         forge.await_request("text", &format!("RESOLVED: {recovery}"))?;
     }
     await_armed(admin)?;
@@ -118,7 +118,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     println!("{}", all.replace('|', "\n"));
     for once in [
         "task default/job has failed",
-        "backup of VM default/data has failed",
+        "VM default/data has a failed backup",
         "deployment 3 of",
         "VM default/sick has",
     ] {

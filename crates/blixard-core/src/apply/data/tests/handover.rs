@@ -150,7 +150,7 @@ fn domain_port_and_quota_pass_to_a_healthy_successor() {
             r#"{"tenants":{"default":{"quota":{"vms":1},"allow":{"domains":["a.test"],"ports":[8080]}}}}"#,
         ));
         let owners = |cluster: &Cluster| {
-            cluster.state.ingress.sites().map(|site| site.unit.clone()).collect::<Vec<_>>()
+            cluster.state.ingress.sites().map(|site| site.workload.clone()).collect::<Vec<_>>()
         };
         cluster.push(&[("shop", "two", keys.clone())]);
         assert!(owners(&cluster) == [vm("db")] && cluster.vm("db").should_keep_placement());
@@ -255,10 +255,10 @@ fn rename_without_its_option_warns_and_stays_a_problem() {
     );
     cluster.prove("pg", true);
     cluster.halt("db");
-    assert_eq!(notes::problems(&cluster.state).count(), 1);
+    assert_eq!(cluster.problems(Kind::Data).len(), 1);
     cluster.ok(crate::fixture::delete_volume("db:data"));
     cluster.ok(crate::fixture::volume_gone(1, "db", "data", 1));
-    assert_eq!(notes::problems(&cluster.state).count(), 0);
+    assert_eq!(cluster.problems(Kind::Data).len(), 0);
 }
 
 #[test]

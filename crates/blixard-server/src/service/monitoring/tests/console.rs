@@ -26,7 +26,7 @@ async fn responses(bench: &Bench, caller: Caller) -> [String; 6] {
         format!("{listed:?}"),
         format!("{:?}", events::recent(&inputs.state, &inputs.caller, &RecentEventsRequest::default())),
         format!("{explained:?}"),
-        format!("{:?}", health::health(&inputs.view(), ClusterHealthRequest::default())),
+        format!("{:?}", health::health(&inputs.view(), &[].into(), None, ClusterHealthRequest::default())),
         format!("{:?}", overview::vms(&inputs.view(), &SearchVmsRequest::default())),
     ]
 }

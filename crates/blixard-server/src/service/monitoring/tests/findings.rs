@@ -1,20 +1,14 @@
 //! The problems that notifications report.
 
-use std::collections::BTreeMap;
-
 use blixard_core::model::Eligibility;
-use blixard_core::model::access::Policy;
-use blixard_core::model::data::BackupFailure;
 use blixard_core::model::exit::CONSOLE_TAIL;
-use blixard_core::model::ingress::Certificate;
-use blixard_proto::v1::{DiskUsage, HostUsageResponse, VolumeUsage};
+use blixard_core::problems::{Measurements, NodeSpace, Space, derive};
 
 use super::*;
-use crate::service::monitoring::findings::find;
 
 /// Each problem as `SECONDS SUMMARY (COMMAND)`, with the time for which it must last.
-fn problems(inputs: &Inputs, measured: &BTreeMap<NodeId, HostUsageResponse>) -> Vec<String> {
-    let found = find(&inputs.view(), measured).into_values().flatten();
+fn problems(inputs: &Inputs, measured: &Measurements) -> Vec<String> {
+    let found = derive(&inputs.view(), measured).findings(&inputs.state).into_values().flatten();
     found.map(|one| format!("{} {} ({})", one.hold_ms / 1000, one.summary, one.command)).collect()
 }
 
@@ -29,7 +23,7 @@ async fn vms_of_a_lost_host_share_one_problem() {
     inputs.state.nodes.get_mut(&NodeId(2)).unwrap().presence = Presence::Lost;
     let expected = [
         "0 node n2 is lost (blixard node show n2)",
-        "60 no other host has taken over 20 VMs of node n2, such as default/app-0 (blixard vm explain default/app-0)",
+        "60 no other host has taken over 20 VMs of node n2, such as default/app-0 (blixard vm show default/app-0)",
     ];
     assert_eq!(problems(&inputs, &[].into()), expected);
 }
@@ -63,15 +57,19 @@ async fn console_output_stays_out_of_a_problem() {
 async fn disk_without_a_measurement_has_not_recovered() {
     let inputs = Inputs::of(&cluster());
     let usage = |available_bytes: u64| {
-        let disks = vec![DiskUsage { directory: "/data".to_owned(), available_bytes, size_bytes: 100 << 20 }];
-        HostUsageResponse { disks, ..Default::default() }
+        let disks = vec![Space { name: "/data".to_owned(), available_bytes, size_bytes: 100 << 20 }];
+        NodeSpace { disks, ..Default::default() }
     };
     let measured = [(NodeId(1), usage(50 << 20)), (NodeId(2), usage(3 << 20))].into();
     assert_eq!(
         problems(&inputs, &measured),
         ["0 node n2 has only 3 MiB free in /data (blixard gc --node n2 --only-blixard)"]
     );
-    let subjects: Vec<_> = find(&inputs.view(), &measured).into_keys().map(|topic| topic.subject).collect();
+    let subjects: Vec<_> = derive(&inputs.view(), &measured)
+        .findings(&inputs.state)
+        .into_keys()
+        .map(|topic| topic.subject)
+        .collect();
     assert_eq!(subjects, ["n2", "n3"]);
 }
 
@@ -84,53 +82,16 @@ async fn only_the_host_of_a_vm_can_report_its_full_volume() {
     let vm = bench.deployed_with("db", spec);
     bench.log.append(Command::Place { vm, node: NodeId(2), epoch: Epoch(1) });
     let reported = |host, volume: &str, free_mib: u64| {
-        let (used_bytes, available_bytes) = ((100 - free_mib) << 20, free_mib << 20);
-        let volumes = vec![VolumeUsage { volume: volume.to_owned(), used_bytes, available_bytes }];
-        let measured = [(NodeId(host), HostUsageResponse { volumes, ..Default::default() })].into();
+        let volumes =
+            vec![Space { name: volume.to_owned(), size_bytes: 100 << 20, available_bytes: free_mib << 20 }];
+        let measured = [(NodeId(host), NodeSpace { volumes, ..Default::default() })].into();
         problems(&Inputs::of(&bench), &measured)
     };
-    let full = "0 volume default/db:data has only 9 MiB free (blixard volume list)";
+    let full = "0 VM default/db has only 9 MiB free on volume data (blixard volume list)";
     assert_eq!(reported(2, "default/db:data", 9), [full]);
     for (host, volume, free_mib) in
         [(2, "default/db:data", 10), (3, "default/db:data", 9), (2, "default/db2:data", 9)]
     {
         assert_eq!(reported(host, volume, free_mib), [""; 0], "{host} {volume}");
     }
-}
-
-#[tokio::test]
-async fn own_backup_is_a_problem_when_overdue_or_failed() {
-    let mut inputs = Inputs::of(&cluster());
-    let own = r#"{"repository": {"url": "/srv/backups", "secret": "own"}}"#;
-    inputs.state.data.policy.cluster = Some(serde_json::from_str(own).unwrap());
-    assert_eq!(problems(&inputs, &[].into()), [""; 0]);
-    inputs.now.0 += 48 * 3_600_000;
-    assert_eq!(
-        problems(&inputs, &[].into()),
-        ["0 the cluster's own backup is overdue (blixard backup list)"]
-    );
-    let failure = BackupFailure { at: inputs.now, reason: "no space".to_owned() };
-    inputs.state.data.cluster_backup.failure = Some(failure);
-    let failed = "0 the cluster's own backup has failed: no space (blixard backup list)";
-    assert_eq!(problems(&inputs, &[].into()), [failed]);
-}
-
-#[tokio::test]
-async fn failed_renewal_is_a_problem() {
-    let mut inputs = Inputs::of(&cluster());
-    let policy =
-        Policy::parse(r#"{"ingress": {"acme": {"email": "a@b.test", "acceptTerms": true}}}"#).unwrap();
-    let (ingress, domain) = (&mut inputs.state.ingress, "a.test".parse().unwrap());
-    ingress.policy = policy.ingress;
-    ingress.routes.insert(
-        "web".parse().unwrap(),
-        serde_json::from_str(r#"{"http": {"domains": ["a.test"]}}"#).unwrap(),
-    );
-    ingress
-        .certificates
-        .insert(domain, Certificate { error: Some("refused".to_owned()), ..Certificate::default() });
-    assert_eq!(
-        problems(&inputs, &[].into()),
-        ["0 the certificate for a.test has a problem: refused (blixard ingress list)"]
-    );
 }

@@ -12,8 +12,8 @@ use futures_util::future::BoxFuture;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Channel, Endpoint};
 
-use super::super::liveness::{Liveness, PROBES_MAX, Round};
 use super::*;
+use crate::monitor::liveness::{Liveness, PROBES_MAX, Round};
 
 /// n2 runs an older version. n3 is behind this channel, and never responds without one.
 pub(super) struct Hosts(pub(super) Option<Channel>);
@@ -107,14 +107,24 @@ async fn health_without_quorum_names_the_dead_server_within_a_second() {
         (MonitoringApi::new(bench.server.clone(), Arc::new(Hosts(None))), Caller::unrestricted());
     let both = async {
         tokio::try_join!(
-            api.read(caller.clone(), |view| Ok(health::health(view, ClusterHealthRequest::default()))),
-            api.read(caller.clone(), |view| Ok(health::health(view, ClusterHealthRequest::default())))
+            api.read(caller.clone(), |view| Ok(health::health(
+                view,
+                &[].into(),
+                None,
+                ClusterHealthRequest::default()
+            ))),
+            api.read(caller.clone(), |view| Ok(health::health(
+                view,
+                &[].into(),
+                None,
+                ClusterHealthRequest::default()
+            )))
         )
     };
     let (health, _) = tokio::time::timeout(Duration::from_millis(1100), both).await.unwrap().unwrap();
     let summaries: Vec<_> = health.problems.iter().map(|problem| problem.summary.as_str()).collect();
     assert_eq!(summaries, ["no quorum: the cluster has no leader", "does not respond"]);
-    assert_eq!(DownNodes::default().find(&bench.server).await, [node].into());
+    assert_eq!(health.nodes_down, 1);
 }
 
 #[tokio::test]

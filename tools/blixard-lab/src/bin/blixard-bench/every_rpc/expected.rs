@@ -370,7 +370,17 @@ fn daemon() -> Vec<Case> {
         ("LocalService", &["JoinCluster"]),
         (
             "PeerService",
-            &["Propose", "ReadIndex", "Renew", "Authority", "Leader", "Directory", "Announce", "Rotation"],
+            &[
+                "Propose",
+                "ReadIndex",
+                "Replication",
+                "Renew",
+                "Authority",
+                "Leader",
+                "Directory",
+                "Announce",
+                "Rotation",
+            ],
         ),
         ("RaftService", &["Append", "Heartbeat", "Vote", "PreVote", "TransferLeadership", "InstallSnapshot"]),
         ("SecretPeerService", &["Fetch", "FetchCertificates", "GetKey", "PutKey"]),

@@ -6,18 +6,18 @@ use blixard_proto::hint::with_hint;
 use blixard_types::chain;
 use tonic::{Code, Status};
 
-use super::listed;
 use crate::deploy::{DeployError, VMS_MAX};
-use crate::{Caller, status};
-
-pub(super) const SPLIT_HINT: &str = "deploy the flake in parts with `blixard deploy .#name`";
+use crate::gate::Caller;
+use crate::status;
+use crate::status::SPLIT_HINT;
+use crate::status::listed;
 
 /// The hint for a missing role depends on the roles that `caller` has.
-pub(crate) fn deploy(error: &DeployError, caller: &Caller) -> Status {
+pub(crate) fn to_status(error: &DeployError, caller: &Caller) -> Status {
     let text = chain(error);
     let hinted = |code, hint: &str| with_hint(Status::new(code, &text), hint);
     match error {
-        DeployError::NotABuilder => not_a_builder(),
+        DeployError::NotABuilder => status::not_a_builder(),
         DeployError::NotUploaded { .. } => {
             hinted(Code::FailedPrecondition, "run `blixard deploy` again to upload the missing path")
         }
@@ -92,11 +92,6 @@ pub(crate) fn deploy(error: &DeployError, caller: &Caller) -> Status {
     }
 }
 
-pub(crate) fn not_a_builder() -> Status {
-    let status = Status::failed_precondition(DeployError::NotABuilder.to_string());
-    with_hint(status, "run the command on a node with the `builder` role")
-}
-
 #[cfg(test)]
 mod tests {
     use blixard_core::model::access::Grants;
@@ -109,7 +104,7 @@ mod tests {
         let roles = [("shop".parse().unwrap(), TenantRole::Deployer)].into();
         let caller = Caller::unaudited(None, Grants { roles, ..Grants::default() });
         let vms = ["api", "blog/db"].map(|name| name.parse().unwrap());
-        let denied = deploy(&DeployError::NotDeployer(vms.into()), &caller);
+        let denied = to_status(&DeployError::NotDeployer(vms.into()), &caller);
         assert!(denied.message().ends_with("the refused VMs are: default/api, blog/db"), "{denied}");
         assert!(hint_of(&denied).unwrap().contains("blixard.vm.tenant"));
     }
@@ -118,7 +113,7 @@ mod tests {
     fn entry_that_compression_could_shrink_suggests_an_upgrade() {
         for (is_compressed, hint) in [(false, "upgrade blixardd"), (true, "deploy the flake in parts")] {
             let error = DeployError::TooLarge { vms: 1500, size: 2, limit: 1, is_compressed };
-            let refused = deploy(&error, &Caller::unrestricted());
+            let refused = to_status(&error, &Caller::unrestricted());
             assert_eq!(refused.code(), Code::ResourceExhausted);
             assert!(hint_of(&refused).unwrap().starts_with(hint));
         }

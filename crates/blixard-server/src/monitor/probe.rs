@@ -2,14 +2,16 @@
 //!
 //! Rounds run on demand, so a cluster that no client watches sends no probes. Concurrent callers share one round.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::model::Role;
+use blixard_core::problems::Observation;
 use blixard_core::time::BootMillis;
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
-use blixard_proto::v1::{ListNodesRequest, StatusRequest};
+use blixard_proto::v1::peer_service_client::PeerServiceClient;
+use blixard_proto::v1::{ListNodesRequest, ReplicationRequest, StatusRequest};
 use blixard_types::NodeId;
 use futures_util::future::join_all;
 use tokio::sync::Mutex;
@@ -21,17 +23,10 @@ use crate::{Server, status};
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 /// A shorter timeout for a node that is already silent, so that a dead node does not delay every response by a second.
 const SILENT_NODE_TIMEOUT: Duration = Duration::from_millis(350);
+/// A healthy server acknowledges several messages of the leader in each second.
+const UNREPLICATED_MS: u64 = 5000;
 /// How long an observation is reused.
 const MAX_AGE: Duration = Duration::from_secs(1);
-
-#[derive(Debug, Default)]
-pub(super) struct Observation {
-    /// Why this server's state may be out of date.
-    pub(super) stale: Option<String>,
-    pub(super) silent: BTreeSet<NodeId>,
-    /// The free space on the disk of the Raft log, for each server that reported it.
-    pub(super) free_bytes: BTreeMap<NodeId, u64>,
-}
 
 #[derive(Default)]
 pub(super) struct Prober(Mutex<Rounds>);
@@ -78,18 +73,51 @@ async fn round(server: &Server, liveness: &mut Liveness) -> Observation {
         let suspects = server.state.read(|state| liveness.suspects(state, started));
         (heartbeats.is_some(), join_all(suspects.into_iter().map(probe_in_time)).await)
     };
-    let (stale, servers, (has_heartbeats, others)) =
-        tokio::join!(staleness(server), join_all(servers.into_iter().map(probe_in_time)), others);
+    let (stale, unreplicated, servers, (has_heartbeats, others)) = tokio::join!(
+        staleness(server),
+        timeout_at(deadline, ask_unreplicated(server)),
+        join_all(servers.into_iter().map(probe_in_time)),
+        others
+    );
     let probes = servers.iter().chain(&others).map(|(node, reply)| (*node, reply.is_some())).collect();
     let round = Round { started, probes, has_heartbeats: has_heartbeats && stale.is_none() };
     server.state.read(|state| liveness.record_round(state, &round));
     let free_bytes = servers.into_iter().filter_map(|(node, reply)| Some((node, reply?.free_bytes?)));
     // A server reports 0 if it cannot read its free space.
     Observation {
+        unreplicated: unreplicated.ok().flatten().unwrap_or_default(),
         stale,
         silent: liveness.silent(),
         free_bytes: free_bytes.filter(|(_, free)| *free > 0).collect(),
     }
+}
+
+/// The servers that do not acknowledge this one's log. Empty unless it leads.
+pub(crate) fn unreplicated(server: &Server) -> BTreeSet<NodeId> {
+    let members = server.membership.progress().into_iter().flatten();
+    members
+        .filter(|own| own.silent_ms.is_none_or(|ms| ms > UNREPLICATED_MS))
+        .map(|own| own.member.node)
+        .collect()
+}
+
+async fn ask_unreplicated(server: &Server) -> Option<BTreeSet<NodeId>> {
+    let leader = server.log.raft_status().leader?;
+    if leader == server.node {
+        return Some(unreplicated(server));
+    }
+    let mut client = PeerServiceClient::new(server.peers.channel(leader).await.ok()?);
+    Some(
+        client
+            .replication(ReplicationRequest {})
+            .await
+            .ok()?
+            .into_inner()
+            .silent
+            .into_iter()
+            .map(NodeId)
+            .collect(),
+    )
 }
 
 async fn staleness(server: &Server) -> Option<String> {

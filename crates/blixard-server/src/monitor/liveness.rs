@@ -13,11 +13,11 @@ use blixard_types::NodeId;
 const MISSED_HEARTBEATS: u64 = 3;
 const SILENT_AFTER_MIN_MS: u64 = 3000;
 /// The most nodes, apart from servers, that one round probes. The others get their turn in later rounds.
-pub(super) const PROBES_MAX: usize = 64;
+pub(crate) const PROBES_MAX: usize = 64;
 
 /// The contacts with each node, over all rounds.
 #[derive(Debug, Default)]
-pub(super) struct Liveness(BTreeMap<NodeId, Contact>);
+pub(crate) struct Liveness(BTreeMap<NodeId, Contact>);
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Contact {
@@ -27,12 +27,12 @@ struct Contact {
 }
 
 /// The results of one round.
-pub(super) struct Round {
-    pub(super) started: BootMillis,
+pub(crate) struct Round {
+    pub(crate) started: BootMillis,
     /// Whether each probed node responded.
-    pub(super) probes: BTreeMap<NodeId, bool>,
+    pub(crate) probes: BTreeMap<NodeId, bool>,
     /// Whether a leader with a quorum reported its heartbeats, so that a missing heartbeat counts against a host.
-    pub(super) has_heartbeats: bool,
+    pub(crate) has_heartbeats: bool,
 }
 
 impl Contact {
@@ -43,13 +43,13 @@ impl Contact {
 }
 
 impl Liveness {
-    pub(super) fn record_heartbeat(&mut self, node: NodeId, at: BootMillis) {
+    pub(crate) fn record_heartbeat(&mut self, node: NodeId, at: BootMillis) {
         let contact = self.0.entry(node).or_default();
         contact.seen = contact.seen.max(Some(at));
     }
 
     /// The nodes to probe in addition to the servers, which every round probes.
-    pub(super) fn suspects(&self, state: &ClusterState, now: BootMillis) -> Vec<NodeId> {
+    pub(crate) fn suspects(&self, state: &ClusterState, now: BootMillis) -> Vec<NodeId> {
         let contact = |id: &NodeId| self.0.get(id).copied().unwrap_or_default();
         let candidates = state.nodes.iter().filter(|(_, node)| {
             node.address.is_some()
@@ -64,7 +64,7 @@ impl Liveness {
     }
 
     /// A node about which the round has no evidence keeps its previous result.
-    pub(super) fn record_round(&mut self, state: &ClusterState, round: &Round) {
+    pub(crate) fn record_round(&mut self, state: &ClusterState, round: &Round) {
         self.0.retain(|id, _| state.nodes.contains_key(id));
         for (id, node) in &state.nodes {
             let (contact, probe) = (self.0.entry(*id).or_default(), round.probes.get(id));
@@ -79,7 +79,7 @@ impl Liveness {
         }
     }
 
-    pub(super) fn silent(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn silent(&self) -> BTreeSet<NodeId> {
         self.0.iter().filter(|(_, contact)| contact.is_silent).map(|(id, _)| *id).collect()
     }
 }

@@ -1,13 +1,14 @@
 //! Removes other tenants' names from texts such as the scheduler's reasons.
 
-use blixard_core::model::ClusterState;
-use blixard_core::model::access::{Grants, TenantRole};
 use blixard_types::TenantName;
+
+use crate::model::ClusterState;
+use crate::model::access::{Grants, TenantRole};
 
 const REPLACEMENT: &str = "(another tenant)";
 
 /// Replaces each word `TENANT/…` whose tenant exists and is hidden from the caller.
-pub(super) fn redact(state: &ClusterState, grants: &Grants, text: &str) -> String {
+pub fn redact(state: &ClusterState, grants: &Grants, text: &str) -> String {
     if grants.admin || !text.contains('/') {
         return text.to_owned();
     }

@@ -1,7 +1,5 @@
 //! `AuditService` for users, and `AuditPeerService` for other servers.
 
-use std::sync::Arc;
-
 use blixard_core::model::PeerStatus;
 use blixard_core::model::access::TenantRole;
 use blixard_proto::v1::audit_peer_service_server::AuditPeerService;
@@ -10,9 +8,9 @@ use blixard_proto::v1::{AuditBatch, AuditedCall, FollowAuditRequest, ListAuditRe
 use blixard_types::{NodeId, TenantName};
 use tonic::{Extensions, Request, Response, Status};
 
-use super::AuditResult;
-use super::query::Query;
-use super::record::Record;
+use crate::audit::AuditResult;
+use crate::audit::query::Query;
+use crate::audit::record::Record;
 use crate::service::{ResponseStream, answers, parse_optional};
 use crate::{CallingNode, PeerCertificate, Server};
 
@@ -42,15 +40,7 @@ impl AuditService for AuditApi {
             reader: reader.unwrap_or_default(),
             grants: caller.grants().clone(),
         };
-        let log = self.server.audit.shared()?;
-        // The thread holds the permit, because it continues if the caller disconnects.
-        let permit = Arc::clone(&log.querying).acquire_owned().await;
-        log.flush().await?;
-        let found = log.read(move |dir| {
-            let _permit = permit;
-            query.run(dir)
-        });
-        let found = found.await?;
+        let found = self.server.audit.search(query).await?;
         let calls = self.server.state.read(|state| {
             let name = |node: NodeId| {
                 state.nodes.get(&node).map_or_else(|| node.to_string(), |known| known.name.to_string())
@@ -104,6 +94,6 @@ impl AuditPeerService for AuditPeerApi {
     ) -> Result<Response<Self::FollowStream>, Status> {
         let follower = self.follower(request.extensions())?;
         let (log, after) = (self.server.audit.clone(), request.into_inner().after);
-        Ok(Response::new(answers(1, |to| async move { log.shared()?.feed(follower, after, to).await })))
+        Ok(Response::new(answers(1, |to| async move { log.feed(follower, after, to).await })))
     }
 }

@@ -11,7 +11,7 @@ use blixard_proto::v1::{RotationPhase, RotationRequest, RotationResponse};
 use blixard_types::Sha256Hash;
 use tonic::Status;
 
-use super::no_key;
+use super::issue::no_key;
 use crate::Server;
 use crate::status::internal;
 
@@ -36,7 +36,7 @@ pub(crate) async fn answer_rotation(
     Ok(RotationResponse { phase, root: rotation.root.into(), certificate: certificate.into() })
 }
 
-pub(in crate::service) fn phase_to(phase: model::RotationPhase) -> RotationPhase {
+pub(crate) fn phase_to(phase: model::RotationPhase) -> RotationPhase {
     match phase {
         model::RotationPhase::Trust => RotationPhase::Trust,
         model::RotationPhase::Issue => RotationPhase::Issue,
@@ -45,7 +45,7 @@ pub(in crate::service) fn phase_to(phase: model::RotationPhase) -> RotationPhase
 }
 
 /// The CA that issued the caller's certificate. A server receives no other CA key.
-pub(super) fn issuer_of(server: &Server, caller: PeerIdentity) -> Result<Authority, Status> {
+pub(crate) fn issuer_of(server: &Server, caller: PeerIdentity) -> Result<Authority, Status> {
     require_member(server, caller)?;
     let files = server.keyring.files();
     let roots = files.trusted_roots().map_err(internal)?;

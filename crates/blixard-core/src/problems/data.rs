@@ -1,0 +1,81 @@
+//! Problems of backups, operations and volumes.
+
+use blixard_types::VmId;
+
+use super::{ClusterView, Kind, LASTING_MS, Problem, Problems, Severity, Subject, because};
+use crate::deploy::notes::remedy;
+use crate::model::ClusterState;
+use crate::model::data::{BackupStatus, OperationPhase, TrialStage, declares};
+use crate::schedule::backups::{BackupHealth, cluster_health, health_of};
+
+pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
+    let state = view.state;
+    if let Some(health) = cluster_health(state, view.now).filter(|_| view.grants.admin) {
+        backups(None, health, &state.data.cluster_backup, found);
+    }
+    for (vm, own) in &state.data.protected {
+        if let Some(health) = health_of(state, vm, view.now) {
+            backups(Some(vm), health, &own.backups, found);
+        }
+    }
+    for open in state.data.operations.values().filter(|open| open.phase == OperationPhase::Installing) {
+        let Some(error) = &open.error else { continue };
+        let summary = format!("cannot finish {} {}: {error}", open.noun(), open.id);
+        let severity = if open.is_restore() { Severity::Critical } else { Severity::Warning };
+        found.add(
+            Problem::new(Kind::Operation, Subject::Vm(open.vm.clone()), summary, "operation list")
+                .with(severity)
+                .held(LASTING_MS),
+        );
+    }
+    volumes(state, found);
+}
+
+/// Without `vm`, they are the cluster's own.
+fn backups(vm: Option<&VmId>, health: BackupHealth, status: &BackupStatus, found: &mut Problems) {
+    let subject = vm.cloned().map_or(Subject::Cluster, Subject::Vm);
+    let command = vm.map_or_else(|| "backup list".to_owned(), |vm| format!("backup create {vm}"));
+    if let Some(error) = &status.retention_error {
+        let summary = if vm.is_some() {
+            "has failing retention"
+        } else {
+            "the cluster's own backup has failing retention"
+        };
+        found.add(Problem::new(Kind::Retention, subject.clone(), because(summary, error), &command));
+    }
+    let (kind, summary) = match (health, vm) {
+        (BackupHealth::Failed, Some(_)) => (Kind::Backup, "has a failed backup"),
+        (BackupHealth::Overdue, Some(_)) => (Kind::Backup, "has an overdue backup"),
+        (BackupHealth::Failed, None) => (Kind::ClusterBackup, "the cluster's own backup has failed"),
+        (BackupHealth::Overdue, None) => (Kind::ClusterBackup, "the cluster's own backup is overdue"),
+        _ => return,
+    };
+    let reason = status.failure.as_ref().map_or("", |failure| &failure.reason);
+    found.add(Problem::new(kind, subject, because(summary, reason), &command));
+}
+
+/// The lasting consequences of deployments.
+fn volumes(state: &ClusterState, found: &mut Problems) {
+    let mut add = |vm: &VmId, summary: String, command: &str| {
+        found.add(Problem::new(Kind::Data, Subject::Vm(vm.clone()), summary, command).held(LASTING_MS));
+    };
+    for (old, new) in &state.data.displaced {
+        let spec = state.vms.get(&old.vm).and_then(|vm| state.target_spec(vm));
+        if spec.is_none_or(|spec| !declares(spec, &old.name)) {
+            let summary = format!(
+                "has the unused volume {}, while {new} was started empty; delete the one that you do not \
+                 need, and for the old data {}",
+                old.name,
+                remedy(old, new)
+            );
+            add(&old.vm, summary, "volume list");
+        }
+    }
+    for (vm, trial) in &state.data.trials {
+        let TrialStage::Unreverted(name, _) = &trial.stage else { continue };
+        let summary = format!(
+            "is stopped, because snapshot {name} was not restored after a failed update; a start tries again"
+        );
+        add(vm, summary, &format!("vm start {vm}"));
+    }
+}

@@ -1,0 +1,109 @@
+//! Problems of the quorum, the nodes, the ingress and the receivers.
+
+use std::cell::LazyCell;
+
+use blixard_types::NodeId;
+
+use super::{ClusterView, Kind, LASTING_MS, MAINTENANCE_MS, Problem, Problems, Severity, Subject, is_lost};
+use crate::model::{Eligibility, Node};
+use crate::network::map::NetworkMap;
+use crate::status::ingress::{certificate_problem, ingress_problems};
+
+pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
+    if let Some(reason) = &view.observed.stale {
+        found.add(
+            Problem::new(Kind::Quorum, Subject::Cluster, reason, "cluster status").with(Severity::Critical),
+        );
+    }
+    found.open.extend(failover(view));
+    for (id, node) in &view.state.nodes {
+        if view.is_down(*id) {
+            found.add(down(view, *id, node));
+            found.undecided(Kind::Replication, &node.name);
+        } else if view.observed.unreplicated.contains(id) {
+            let address = node.address.as_ref().map(|own| format!(" at {own}")).unwrap_or_default();
+            let summary = format!("runs, but receives no log: the leader cannot reach it{address}");
+            let problem = Problem::new(
+                Kind::Replication,
+                Subject::Node(node.name.to_string()),
+                summary,
+                "cluster status",
+            );
+            found.add(problem.with(Severity::Critical).held(LASTING_MS));
+        }
+    }
+    network(view, found);
+    receivers(view, found);
+}
+
+fn failover(view: &ClusterView<'_>) -> Option<Problem> {
+    let pause = view.state.pause.as_ref()?;
+    let (cause, command) = if pause.by_operator {
+        ("by an operator".to_owned(), "cluster failover resume")
+    } else {
+        let servers: Vec<_> = pause.for_servers.iter().map(|server| view.state.name_of(*server)).collect();
+        (format!("for the restart of {}", servers.join(", ")), "cluster status")
+    };
+    let summary = format!("failover is paused {cause}, so the VMs of a dead host are not moved");
+    Some(Problem::new(Kind::Failover, Subject::Cluster, summary, command).held(MAINTENANCE_MS))
+}
+
+fn down(view: &ClusterView<'_>, id: NodeId, node: &Node) -> Problem {
+    let (summary, hold_ms) =
+        if is_lost(view.state, node) { ("is lost", 0) } else { ("does not respond", LASTING_MS) };
+    // `node show` needs a quorum.
+    let command = if view.observed.stale.is_some() {
+        "cluster status".to_owned()
+    } else {
+        format!("node show {}", node.name)
+    };
+    let is_maintained = node.eligibility != Eligibility::Open && view.state.vms.on(id).is_empty();
+    Problem::new(Kind::Node, Subject::Node(node.name.to_string()), summary, &command)
+        .with(Severity::Critical)
+        .held(if is_maintained { MAINTENANCE_MS } else { hold_ms })
+}
+
+fn network(view: &ClusterView<'_>, found: &mut Problems) {
+    let state = view.state;
+    let published = LazyCell::new(|| NetworkMap::of(state).published_ports());
+    for (node, conflict) in state.network.conflicts() {
+        if !view.is_down(node) && published.contains(&(conflict.protocol, conflict.port)) {
+            let summary = format!("has a conflict: {conflict}");
+            found.add(
+                Problem::new(
+                    Kind::PortConflict,
+                    Subject::Node(state.name_of(node)),
+                    summary,
+                    "network check",
+                )
+                .held(LASTING_MS),
+            );
+        }
+    }
+    for summary in ingress_problems(state) {
+        // Every domain may be down.
+        found.add(
+            Problem::new(Kind::Ingress, Subject::Cluster, format!("ingress: {summary}"), "ingress list")
+                .held(LASTING_MS / 2),
+        );
+    }
+    for site in state.ingress.sites() {
+        let Some(reason) = certificate_problem(state, site.domain, view.now) else { continue };
+        let summary = format!("the certificate for {} has a problem: {reason}", site.domain);
+        let problem = Problem::new(Kind::Certificate, Subject::Cluster, summary, "ingress list");
+        found.add(Problem { tenant: Some(site.unit.tenant().clone()), ..problem.about(site.domain) });
+    }
+}
+
+fn receivers(view: &ClusterView<'_>, found: &mut Problems) {
+    for (name, receiver) in view.state.receivers.iter().filter(|_| view.grants.admin) {
+        let summary = match (&receiver.error, &receiver.heartbeat_error) {
+            (Some(error), _) => format!("cannot send notifications to {name}: {error}"),
+            (None, Some(error)) => format!("cannot send the heartbeat of {name}: {error}"),
+            (None, None) => continue,
+        };
+        let problem =
+            Problem::new(Kind::Receiver, Subject::Cluster, summary, &format!("notification test {name}"));
+        found.add(problem.about(name).held(MAINTENANCE_MS));
+    }
+}

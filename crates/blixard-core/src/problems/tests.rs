@@ -1,0 +1,214 @@
+//! Each kind of problem appears, reaches notifications, has an entry in the manual, and clears.
+
+use blixard_types::spec::{VmKind, VolumeKind};
+use blixard_types::{NodeId, Spec};
+
+use super::*;
+use crate::fixture::*;
+use crate::model::access::Grants;
+use crate::model::command::{
+    AutomationCommand, Command, DataCommand, GitopsControl, GitopsReport, GitopsRound, RolloutCommand,
+};
+use crate::model::gitops::Obstacle;
+use crate::model::version::StateMachineVersion;
+use crate::model::{CRASH_LOOP_MS, HealthStatus, StaleEvaluation};
+
+impl Cluster {
+    fn observed(&self, kind: Kind, observed: &Observation, measured: &Measurements) -> Vec<String> {
+        let waiting = crate::scheduler::plan(&self.state, self.at).waiting;
+        let view =
+            ClusterView { state: &self.state, grants: &Grants::admin(), observed, waiting, now: self.at };
+        let manual = include_str!("../../../../docs/manual/troubleshooting.md");
+        assert!(manual.contains(&format!("| `{}` |", kind.name())), "undocumented: {kind:?}");
+        let findings = derive(&view, measured).findings(&self.state).into_iter();
+        findings.filter(|(topic, _)| topic.kind == kind).filter_map(|(_, own)| Some(own?.summary)).collect()
+    }
+
+    /// The sentences that a receiver gets.
+    pub(crate) fn problems(&self, kind: Kind) -> Vec<String> {
+        self.observed(kind, &Observation::default(), &[].into())
+    }
+
+    /// Checks that the problem is open, and that the command ends it.
+    #[track_caller]
+    pub(crate) fn clears(&mut self, kind: Kind, words: &str, remedy: Command) {
+        assert!(self.problems(kind).concat().contains(words), "{:?}", self.problems(kind));
+        self.ok(remedy);
+        assert_eq!(self.problems(kind), [""; 0]);
+    }
+}
+
+fn healthy() -> Command {
+    report(1, "web", 1, running(1, HealthStatus::Healthy))
+}
+
+fn serving(spec: Spec) -> Cluster {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
+    cluster.deploy("web", "a", spec);
+    cluster.ok(place("web", 1, 1));
+    cluster.ok(healthy());
+    cluster.ok(Command::Rollout(RolloutCommand::Advance));
+    cluster
+}
+
+fn cluster() -> Cluster {
+    serving(Spec { volumes: vec![volume("data", 10, VolumeKind::Local)], ..spec(100) })
+}
+
+#[test]
+fn observed_problems_last_as_long_as_their_observation() {
+    let cluster = cluster();
+    let observed = Observation {
+        stale: Some("no quorum".to_owned()),
+        silent: [NodeId(2)].into(),
+        unreplicated: [NodeId(1), NodeId(2)].into(),
+        free_bytes: [].into(),
+    };
+    let full = |name: &str| vec![Space { name: name.to_owned(), available_bytes: 0, size_bytes: 100 }];
+    let measured = [(NodeId(1), NodeSpace { disks: full("/nix"), volumes: full("default/web:data") })].into();
+    for (kind, expected) in [
+        (Kind::Quorum, "no quorum"),
+        (Kind::Node, "node n2 does not respond"),
+        (Kind::Replication, "node n1 runs, but receives no log: the leader cannot reach it"),
+        (Kind::Disk, "node n1 has only 0 MiB free in /nix"),
+        (Kind::Volume, "VM default/web has only 0 MiB free on volume data"),
+    ] {
+        assert_eq!(cluster.observed(kind, &observed, &measured), [expected]);
+        assert_eq!(cluster.problems(kind), [""; 0]);
+    }
+}
+
+#[test]
+fn vm_is_a_problem_while_unhealthy_or_stranded() {
+    let mut cluster = cluster();
+    cluster.ok(report(1, "web", 1, running(1, HealthStatus::Unhealthy { reason: "slow".to_owned() })));
+    cluster.clears(Kind::Vm, "VM default/web is unhealthy: slow", healthy());
+    cluster.ok(lost(1));
+    cluster.clears(Kind::StrandedVms, "1 VM of node n1", back(1));
+}
+
+#[test]
+fn fourth_exit_is_a_crash_loop_until_it_ages_or_is_replaced() {
+    let mut cluster = cluster();
+    for _ in 0..4 {
+        assert_eq!(cluster.problems(Kind::CrashLoop), [""; 0]);
+        cluster.ok(report(1, "web", 1, running(1, HealthStatus::Pending)));
+        cluster.ok(healthy());
+    }
+    let mut mixed = cluster.clone();
+    mixed.state.machine_version = StateMachineVersion::V10;
+    assert_eq!(mixed.problems(Kind::CrashLoop), [""; 0], "an older server cannot record the delivery");
+    cluster.clone().clears(
+        Kind::CrashLoop,
+        "keeps crashing",
+        deploy(vec![definition("web", "b", spec(100))]),
+    );
+    cluster.at.0 += CRASH_LOOP_MS;
+    assert_eq!(cluster.problems(Kind::CrashLoop), [""; 0]);
+}
+
+#[test]
+fn failed_task_is_one_problem() {
+    let mut cluster = serving(Spec { kind: VmKind::Task, ..spec(100) });
+    for epoch in 1..10 {
+        cluster.ok(report(1, "web", epoch, failed(1, "exited")));
+        if !cluster.problems(Kind::Task).is_empty() {
+            break;
+        }
+        cluster.ok(place("web", 1, epoch + 1));
+    }
+    assert_eq!(cluster.problems(Kind::Vm), [""; 0]);
+    cluster.clears(Kind::Task, "task default/web has failed in run 1: exited", delete("web"));
+}
+
+#[test]
+fn own_backup_is_a_problem_when_overdue_failed_or_not_pruned() {
+    let mut cluster = cluster();
+    cluster.ok(policy(r#"{"backup": {"repository": {"url": "/srv/backups", "secret": "own"}}}"#));
+    cluster.at.0 += 2 * FAILURE_SHOWN_MS;
+    let ended = |result| Command::Data(DataCommand::EndClusterBackup(result));
+    cluster.clears(Kind::ClusterBackup, "is overdue", ended(Ok(cluster.at)));
+    cluster.ok(ended(Err("no space".to_owned())));
+    cluster.clears(Kind::ClusterBackup, "has failed: no space", ended(Ok(cluster.at)));
+    let pruned = |error| Command::Data(DataCommand::EndClusterRetention(error));
+    cluster.ok(pruned(Some("denied".to_owned())));
+    cluster.clears(Kind::Retention, "failing retention: denied", pruned(None));
+}
+
+#[test]
+fn repository_is_a_problem_while_unreachable_refused_or_paused() {
+    let mut cluster = cluster();
+    cluster.ok(policy(r#"{"gitops": {"infra": {"url": "https://a.test/infra", "user": "admin"}}}"#));
+    let (name, tracker) = cluster.state.gitops.clone().pop_first().unwrap();
+    let checked = |obstacle| {
+        Command::Automation(AutomationCommand::Report {
+            round: GitopsRound { name: name.clone(), round: tracker.round },
+            report: GitopsReport::Checked { serves: 0, obstacle },
+        })
+    };
+    for (kind, commit) in [(Kind::Repository, None), (Kind::Commit, "a".repeat(40).try_into().ok())] {
+        cluster.ok(checked(Some(Obstacle { commit, reason: "no".to_owned(), hint: String::new() })));
+        cluster.clears(kind, "repository infra: no", checked(None));
+    }
+    let control = |control| Command::Automation(AutomationCommand::Control { name: name.clone(), control });
+    cluster.ok(control(GitopsControl::Pause));
+    cluster.clears(Kind::RepositoryPaused, "paused", control(GitopsControl::Resume));
+}
+
+#[test]
+fn receiver_is_a_problem_until_a_delivery() {
+    let mut cluster = cluster();
+    cluster.ok(policy(r#"{"notifications": {"ops": {"urlSecret": "hook"}}}"#));
+    let status = |error| {
+        Command::Automation(AutomationCommand::DeliveryStatus {
+            name: "ops".parse().unwrap(),
+            error,
+            heartbeat_error: None,
+        })
+    };
+    cluster.ok(status(Some("refused".to_owned())));
+    cluster.clears(Kind::Receiver, "to ops: refused", status(None));
+}
+
+#[test]
+fn outdated_evaluation_is_a_problem_until_resolved() {
+    let mut cluster = cluster();
+    let stale =
+        StaleEvaluation { source: cluster.vm("web").source.clone(), name: "web".to_owned(), at: cluster.at };
+    cluster.ok(Command::StaleEvaluation { stale: stale.clone(), is_resolved: false });
+    cluster.clears(
+        Kind::Evaluation,
+        "outdated evaluation of web",
+        Command::StaleEvaluation { stale, is_resolved: true },
+    );
+}
+
+#[test]
+fn domain_needs_a_proxy_and_a_certificate() {
+    let mut cluster = cluster();
+    cluster.ok(policy(r#"{"ingress": {"acme": {"email": "a@b.test", "acceptTerms": true}}}"#));
+    cluster
+        .state
+        .ingress
+        .routes
+        .insert(vm("web"), serde_json::from_str(r#"{"http": {"domains": ["*.a.test"]}}"#).unwrap());
+    cluster.clears(Kind::Certificate, "needs a DNS challenge", policy("{}"));
+    cluster.clears(
+        Kind::Ingress,
+        "no host serves the domains",
+        deploy(vec![definition("web", "b", spec(100))]),
+    );
+}
+
+#[test]
+fn failed_deployment_is_a_problem_until_the_next() {
+    let mut cluster = serving(spec(100));
+    cluster.deploy("web", "b", spec(100));
+    cluster.ok(report(1, "web", 1, running(2, HealthStatus::Unhealthy { reason: "slow".to_owned() })));
+    cluster.ok(Command::Rollout(RolloutCommand::Advance));
+    assert!(cluster.problems(Kind::Rollout).concat().contains("2 is being reverted"));
+    cluster.ok(healthy());
+    cluster.ok(Command::Rollout(RolloutCommand::Advance));
+    assert_eq!(cluster.problems(Kind::Rollout), [""; 0]);
+    cluster.clears(Kind::Deployment, "was reverted", deploy(vec![definition("web", "c", spec(100))]));
+}

@@ -1,0 +1,77 @@
+//! Problems of VMs and tasks.
+
+use super::{
+    ClusterView, FAILURE_SHOWN_MS, Kind, LASTING_MS, Problem, Problems, Subject, VmRow, because, is_lost,
+};
+use crate::model::{CRASH_LOOP_COUNT, CRASH_LOOP_MS, RunResult};
+use crate::status::vm::VmStatus;
+
+pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
+    for row in view.vms() {
+        let has_failed_run = view.state.is_task(row.vm) && task(view, &row, found);
+        if !(has_failed_run && row.status == VmStatus::Failed) {
+            condition(view, &row, found);
+        }
+        if row.vm.wanted() && row.vm.keeps_crashing(view.now) {
+            let summary = format!(
+                "keeps crashing: it has exited at least {CRASH_LOOP_COUNT} times in {} minutes",
+                CRASH_LOOP_MS / 60_000
+            );
+            found.add(Problem::new(
+                Kind::CrashLoop,
+                Subject::Vm(row.id.clone()),
+                summary,
+                &format!("vm logs {}", row.id),
+            ));
+        }
+    }
+}
+
+fn condition(view: &ClusterView<'_>, row @ &VmRow { id, vm, status, .. }: &VmRow<'_>, found: &mut Problems) {
+    let state = view.state;
+    let host = vm.run.host().or(vm.last_host).and_then(|host| state.nodes.get(&host));
+    let lost = host.filter(|node| is_lost(state, node));
+    let is_well = match status {
+        VmStatus::Healthy => row.problem.is_none(),
+        VmStatus::Running => state.is_task(vm),
+        VmStatus::Stopped | VmStatus::Succeeded | VmStatus::Deleting => true,
+        _ => !vm.wanted(),
+    };
+    if !is_well {
+        found.undecided(Kind::Vm, id);
+    }
+    let Some(severity) = row.problem else { return };
+    let (summary, verb) = match status {
+        VmStatus::Failed => ("has failed", "show"),
+        VmStatus::Unhealthy => ("is unhealthy", "show"),
+        VmStatus::Paused => ("is paused", "show"),
+        VmStatus::Healthy => ("has a problem", "show"),
+        _ => ("cannot be placed", "explain"),
+    };
+    let own = (status != VmStatus::Healthy).then(|| view.reason(row));
+    let reasons: Vec<_> = own.into_iter().chain(view.guest_problems(row)).collect();
+    let problem = |kind| {
+        Problem::new(
+            kind,
+            Subject::Vm(id.clone()),
+            because(summary, &reasons.join("; ")),
+            &format!("vm {verb} {id}"),
+        )
+        .with(severity)
+        .held(LASTING_MS)
+    };
+    found.add(lost.map_or_else(|| problem(Kind::Vm), |node| problem(Kind::StrandedVms).about(&node.name)));
+}
+
+/// Returns whether the task's last run has failed.
+fn task(view: &ClusterView<'_>, &VmRow { id, vm, status, .. }: &VmRow<'_>, found: &mut Problems) -> bool {
+    let mut ended = vm.task.runs.iter().rev().filter_map(|run| Some((run.number, run.end.as_ref()?)));
+    let Some((number, end)) = ended.find(|(_, end)| end.result != RunResult::Cancelled) else { return false };
+    let RunResult::Failed { reason, .. } = &end.result else { return false };
+    found.undecided(Kind::Task, id);
+    if status == VmStatus::Failed || view.now.since(end.at) < FAILURE_SHOWN_MS {
+        let summary = because(&format!("has failed in run {number}"), reason);
+        found.add(Problem::new(Kind::Task, Subject::Vm(id.clone()), summary, &format!("vm logs {id}")));
+    }
+    true
+}

@@ -1,0 +1,125 @@
+//! The status of a Git repository.
+
+use blixard_types::GitopsName;
+
+use crate::model::gitops::{Attempt, AttemptStage, TRIES_MAX, Tracker};
+use crate::model::{ClusterState, DeploymentResult};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum GitopsStatus {
+    #[default]
+    Waiting,
+    Building,
+    Deploying,
+    AwaitingPromotion,
+    Deployed,
+    BuildFailed,
+    Failed,
+    Reverted,
+    Aborted,
+    Superseded,
+    Refused,
+    FetchFailed,
+    Paused,
+}
+
+#[derive(Debug, Default)]
+pub struct Condition {
+    pub status: GitopsStatus,
+    /// The status of the last accepted commit.
+    pub outcome: GitopsStatus,
+    pub error: String,
+    pub hint: String,
+    /// The number of the commit's deployment, or 0.
+    pub deployment: u64,
+    /// The number of its failed build, or 0.
+    pub build: u64,
+}
+
+/// `awaits_promotion` tells whether the deployment of this number does.
+pub fn condition(
+    state: &ClusterState,
+    name: &GitopsName,
+    tracker: &Tracker,
+    awaits_promotion: impl FnOnce(u64) -> bool,
+) -> Condition {
+    let own = tracker
+        .attempt
+        .as_ref()
+        .map(|attempt| of_attempt(name, attempt, awaits_promotion))
+        .unwrap_or_default();
+    let (status, error, hint) = match (&tracker.pause, &tracker.obstacle) {
+        (Some(pause), _) => {
+            let by = pause.by.map(|by| format!(" by {}", by.named(state))).unwrap_or_default();
+            let cause = pause
+                .rollback
+                .map_or_else(|| format!("paused{by}"), |number| format!("paused by rollback {number}"));
+            (
+                GitopsStatus::Paused,
+                cause,
+                format!("run `blixard gitops resume {name}` to deploy new commits again"),
+            )
+        }
+        (None, Some(obstacle)) => {
+            let status =
+                if obstacle.commit.is_some() { GitopsStatus::Refused } else { GitopsStatus::FetchFailed };
+            (status, obstacle.reason.clone(), obstacle.hint.clone())
+        }
+        (None, None) => (own.outcome, own.error.clone(), own.hint.clone()),
+    };
+    Condition { status, error, hint, ..own }
+}
+
+fn of_attempt(name: &GitopsName, attempt: &Attempt, awaits_promotion: impl FnOnce(u64) -> bool) -> Condition {
+    let mut own = Condition::default();
+    let commit = attempt.commit.short();
+    let outcome = match &attempt.stage {
+        AttemptStage::Building => GitopsStatus::Building,
+        AttemptStage::Cancelled => GitopsStatus::Waiting,
+        AttemptStage::Unchanged => GitopsStatus::Deployed,
+        AttemptStage::Failed(failure) => {
+            let tries = if failure.may_retry {
+                format!(" (try {} of {TRIES_MAX})", attempt.tries)
+            } else {
+                String::new()
+            };
+            own.error = format!("commit {commit} was not deployed{tries}: {}", failure.reason);
+            (own.hint, own.build) = (failure.hint.clone(), failure.build.unwrap_or(0));
+            GitopsStatus::BuildFailed
+        }
+        AttemptStage::Deploying { number } => {
+            own.deployment = *number;
+            if awaits_promotion(*number) {
+                own.hint = format!(
+                    "run `blixard deployment promote {number}` or `blixard deployment abort {number}`"
+                );
+                GitopsStatus::AwaitingPromotion
+            } else {
+                GitopsStatus::Deploying
+            }
+        }
+        AttemptStage::Ended { number, result, failure } => {
+            own.deployment = *number;
+            let (outcome, verb) = match result {
+                DeploymentResult::Succeeded => (GitopsStatus::Deployed, ""),
+                DeploymentResult::Failed => (GitopsStatus::Failed, "has failed"),
+                DeploymentResult::Reverted => (GitopsStatus::Reverted, "has failed and was reverted"),
+                DeploymentResult::Aborted => (GitopsStatus::Aborted, "was aborted"),
+                DeploymentResult::Superseded => {
+                    (GitopsStatus::Superseded, "was superseded by another deployment")
+                }
+            };
+            if !verb.is_empty() {
+                let cause = failure.as_ref().filter(|_| outcome != GitopsStatus::Aborted);
+                let cause = cause.map(|failure| format!(": {failure}")).unwrap_or_default();
+                own.error = format!("commit {commit} {verb}{cause}");
+                own.hint = format!(
+                    "run `blixard deployment show {number}`; then push a fix, or repeat the rollout with `blixard \
+                     gitops sync {name} --force`"
+                );
+            }
+            outcome
+        }
+    };
+    Condition { outcome, ..own }
+}

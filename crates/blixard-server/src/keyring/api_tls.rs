@@ -1,0 +1,23 @@
+//! The key of the API listener.
+
+use blixard_core::model::KeyPurpose;
+use blixard_pki::ApiTls;
+use blixard_types::Sha256Hash;
+use tonic::Status;
+
+use crate::Server;
+use crate::status::internal;
+
+impl Server {
+    /// The TLS server of the API listener, which is the same on every server, and the fingerprint of the key that it
+    /// is derived from. Creates the cluster key if necessary.
+    pub async fn api_tls(&self) -> Result<(ApiTls, Sha256Hash), Status> {
+        let key = self.key_for(KeyPurpose::Api).await?;
+        Ok((ApiTls::new(key.derive("api-tls")).map_err(internal)?, key.fingerprint()))
+    }
+
+    /// Returns once a rotation has replaced this key of the API.
+    pub async fn api_key_replaced(&self, fingerprint: Sha256Hash) {
+        self.await_other_key(Some(fingerprint), |secrets| secrets.key_for(KeyPurpose::Api)).await;
+    }
+}

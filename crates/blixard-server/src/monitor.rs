@@ -1,0 +1,102 @@
+//! Gathers what [`blixard_core::problems`] needs: this server's copy of the state, probes of the other nodes, and their disks.
+//! Nothing here needs a quorum.
+
+pub(crate) mod liveness;
+mod probe;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use blixard_core::model::access::Grants;
+use blixard_core::problems::{ClusterView, Measurements, NodeSpace, Space, is_lost};
+use blixard_core::scheduler::Planner;
+use blixard_proto::v1::HostUsageRequest;
+use blixard_types::NodeId;
+use futures_util::{StreamExt as _, stream};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+use self::probe::Prober;
+pub(crate) use self::probe::unreplicated;
+use crate::Server;
+use crate::hosts::ConsoleAccess;
+
+const CONCURRENT_HOSTS: usize = 64;
+/// The time for all measurements, because `status` waits for them.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(2);
+const MEASURE_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Keep it between calls: each probes only some of the silent hosts.
+pub struct Monitor {
+    server: Server,
+    hosts: Arc<dyn ConsoleAccess>,
+    prober: Prober,
+    /// Explains why VMs are pending. It is kept while there are any, because building it visits every VM.
+    planner: Arc<Mutex<Option<Planner>>>,
+    measured: Mutex<Option<(Instant, Arc<Measurements>)>>,
+}
+
+impl Monitor {
+    pub fn new(server: Server, hosts: Arc<dyn ConsoleAccess>) -> Self {
+        Self { server, hosts, prober: Prober::default(), planner: Arc::default(), measured: Mutex::default() }
+    }
+
+    /// Results visit every VM. They are computed one at a time on a blocking thread, so that they cannot delay leases.
+    pub async fn read<T: Send + 'static>(
+        &self,
+        grants: Grants,
+        compute: impl FnOnce(&ClusterView<'_>) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let observed = self.prober.observe(&self.server).await;
+        let now = self.server.clock.wall();
+        let mut planner = Arc::clone(&self.planner).lock_owned().await;
+        let state_store = Arc::clone(&self.server.state);
+        let result = tokio::task::spawn_blocking(move || {
+            state_store.read(|state| {
+                let has_pending = state.vms.values().any(|vm| vm.run.host().is_none() && vm.wanted());
+                *planner = has_pending.then(|| planner.take().unwrap_or_else(|| Planner::of(state)));
+                let waiting =
+                    planner.as_mut().map(|planner| planner.plan(state, now).waiting).unwrap_or_default();
+                compute(&ClusterView { state, grants: &grants, observed: &observed, waiting, now })
+            })
+        });
+        result.await.map_err(|_| Status::internal("the monitoring task ended unexpectedly"))
+    }
+
+    /// The recent measurements of the nodes that respond.
+    pub async fn measure(&self) -> Arc<Measurements> {
+        let observed = self.prober.observe(&self.server).await;
+        let mut measured = self.measured.lock().await;
+        if let Some((_, known)) = measured.as_ref().filter(|(at, _)| at.elapsed() < MEASURE_INTERVAL) {
+            return Arc::clone(known);
+        }
+        let nodes: Vec<NodeId> = self.server.state.read(|state| {
+            let up = state
+                .nodes
+                .iter()
+                .filter(|(id, node)| !observed.silent.contains(id) && !is_lost(state, node));
+            up.map(|(id, _)| *id).collect()
+        });
+        let responses =
+            stream::iter(nodes).map(|node| self.space_of(node)).buffer_unordered(CONCURRENT_HOSTS);
+        let all = responses.take_until(sleep(MEASURE_TIMEOUT)).filter_map(std::future::ready).collect().await;
+        Arc::clone(&measured.insert((Instant::now(), Arc::new(all))).1)
+    }
+
+    async fn space_of(&self, node: NodeId) -> Option<(NodeId, NodeSpace)> {
+        let usage =
+            self.hosts.monitoring_of(node).await.ok()?.usage(HostUsageRequest {}).await.ok()?.into_inner();
+        let disks = usage.disks.into_iter().map(|disk| Space {
+            name: disk.directory,
+            available_bytes: disk.available_bytes,
+            size_bytes: disk.size_bytes,
+        });
+        let volumes = usage.volumes.into_iter().map(|own| Space {
+            name: own.volume,
+            available_bytes: own.available_bytes,
+            size_bytes: own.available_bytes.saturating_add(own.used_bytes),
+        });
+        Some((node, NodeSpace { disks: disks.collect(), volumes: volumes.collect() }))
+    }
+}

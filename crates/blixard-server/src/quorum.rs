@@ -1,0 +1,133 @@
+//! Reads that a quorum confirms, and waiting for a change of the state.
+
+use std::time::Duration;
+
+use blixard_core::model::ClusterState;
+use tonic::Status;
+
+use crate::{Server, status};
+
+/// Upper bound for how long an API call may wait for a result, long enough for any node drain. Waiting is cheap, and a
+/// call ends when its caller disconnects.
+const WAIT_MAX: Duration = Duration::from_hours(30 * 24);
+
+/// How often a waiting call checks that this server still has a quorum.
+pub(crate) const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+impl Server {
+    /// Waits until the predicate `arrived` is true of the cluster state, or the timeout expires. The local state is up
+    /// to date afterwards, and the caller checks which of the two happened.
+    /// Fails if this server loses its quorum or stops.
+    pub(crate) async fn wait(
+        &self,
+        wait_ms: u64,
+        arrived: impl Fn(&ClusterState) -> bool,
+    ) -> Result<(), Status> {
+        if wait_ms == 0 {
+            // The caller's command was just applied here, so this server's copy of the cluster state is recent enough.
+            return Ok(());
+        }
+        let mut changes = self.state.changes();
+        let arrival = async {
+            loop {
+                changes.mark_unchanged();
+                if self.state.read(&arrived) {
+                    return Ok(());
+                }
+                if changes.changed().await.is_err() {
+                    return Err(Status::unavailable("this server has stopped"));
+                }
+            }
+        };
+        let waited = tokio::select! {
+            biased;
+            ended = arrival => ended,
+            () = tokio::time::sleep(Duration::from_millis(wait_ms).min(WAIT_MAX)) => self.linearize().await,
+            error = self.quorum_lost() => Err(error),
+        };
+        waited.map_err(|status| progress_unknown(&status))
+    }
+
+    /// Returns once this server has no quorum. It then receives no changes, so waiting for one would never end.
+    pub(crate) async fn quorum_lost(&self) -> Status {
+        loop {
+            tokio::time::sleep(QUORUM_CHECK_INTERVAL).await;
+            if let Err(status) = self.linearize().await {
+                return status;
+            }
+        }
+    }
+
+    /// Waits until this server has applied all committed log entries, so that the next read of the local cluster state
+    /// is up to date.
+    pub(crate) async fn linearize(&self) -> Result<(), Status> {
+        self.consensus.linearize().await.map(|_| ()).map_err(|error| status::linearize(&error))
+    }
+
+    /// Like [`Self::linearize`], but does nothing for a request that accepts a `stale` state.
+    pub(crate) async fn linearize_unless(&self, stale: bool) -> Result<(), Status> {
+        if stale { Ok(()) } else { self.linearize().await }
+    }
+}
+
+/// Rewords the error of a call that failed while waiting for its command to take effect, so that the caller knows that
+/// the command is already in the log.
+fn progress_unknown(status: &Status) -> Status {
+    let text = format!("the request was accepted, but its progress is unknown: {}", status.message());
+    Status::with_metadata(status.code(), text, status.metadata().clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use blixard_core::model::Role;
+    use blixard_core::model::command::Command;
+    use blixard_core::ports::consensus::LinearizeError;
+    use blixard_proto::hint::hint_of;
+    use tonic::Code;
+
+    use super::*;
+    use crate::leader::leases::tests::bench::{Bench, settle};
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_lasts_for_hours_long_drain() {
+        let (is_empty, ended) = (AtomicBool::new(false), AtomicBool::new(false));
+        let bench = Bench::elected(None);
+        let wait = async {
+            bench.server.wait(8 * 3_600_000, |_| is_empty.load(Ordering::Relaxed)).await.unwrap();
+            ended.store(true, Ordering::Relaxed);
+        };
+        let drained = async {
+            tokio::time::advance(Duration::from_hours(3)).await;
+            settle().await;
+            assert!(!ended.load(Ordering::Relaxed), "the wait ended early");
+            is_empty.store(true, Ordering::Relaxed);
+            let (node, name) = (blixard_types::NodeId(9), "n9".parse().unwrap());
+            bench.log.append(Command::RegisterNode { node, name, roles: [Role::Host].into() });
+        };
+        tokio::join!(wait, drained);
+    }
+
+    /// Waits for a condition that never holds. After 20 s the quorum round ends with `majority`.
+    async fn waited(wait_ms: u64, majority: Result<(), LinearizeError>) -> Result<(), Status> {
+        let bench = Bench::elected(None);
+        let asked = async {
+            bench.pass(20_000).await;
+            bench.elsewhere.end_round(majority).await;
+        };
+        let (ended, ()) = tokio::join!(bench.server.wait(wait_ms, |_| false), asked);
+        ended
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_without_quorum_fails_with_hint() {
+        for wait_ms in [1_000, 3_600_000] {
+            let status = waited(wait_ms, Err(LinearizeError::NoQuorum)).await.unwrap_err();
+            assert_eq!(status.code(), Code::Unavailable, "{wait_ms}");
+            assert!(status.message().starts_with("the request was accepted"), "{}", status.message());
+            assert!(hint_of(&status).unwrap().contains("blixard cluster status"), "{wait_ms}");
+        }
+        waited(1_000, Ok(())).await.unwrap();
+    }
+}
