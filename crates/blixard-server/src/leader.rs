@@ -4,14 +4,15 @@
 //! The planner's cache is derived from the state, so a new leader continues where the previous one stopped. Rejected
 //! placements and VMs that wait for capacity are planned again when the state changes.
 
-pub mod certificates;
-pub mod digest_check;
-pub mod gitops;
+pub(crate) mod certificates;
+pub(crate) mod digest_check;
+pub mod duties;
+pub(crate) mod gitops;
 pub mod leases;
-pub mod members;
-pub mod notifications;
+pub(crate) mod members;
+pub(crate) mod notifications;
 mod operations;
-pub mod retention;
+pub(crate) mod retention;
 mod schedules;
 mod standbys;
 
@@ -19,7 +20,6 @@ use std::time::Duration;
 
 use blixard_core::fencing::assignment::trace::{TRACE_TARGET, deployment_of};
 use blixard_core::frozen::rollout;
-use blixard_core::model::ClusterState;
 use blixard_core::model::command::{
     Command, DataCommand, OperationRequest, PlacementCommand, RolloutCommand,
 };
@@ -29,7 +29,7 @@ use blixard_core::scheduler::rebalance::execute::RebalanceStep;
 use blixard_core::scheduler::{Planner, drain};
 use blixard_core::time::UnixMillis;
 use blixard_types::{NodeId, VmId};
-use futures_util::future::{OptionFuture, join_all};
+use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
 use tokio::time::Instant;
 use tracing::field::{Empty, display};
@@ -86,29 +86,6 @@ pub async fn run(server: Server) {
             raft_status = raft_statuses.next().fuse() => if raft_status.is_none() { return },
             changed = changes.changed().fuse() => if changed.is_err() { return },
             () = again.fuse() => {}
-        }
-    }
-}
-
-/// Runs `duty` whenever this server leads and `is_needed` holds, and drops it otherwise. Ends with the Raft node.
-async fn while_leading<F: Future<Output = ()>>(
-    server: &Server,
-    is_needed: fn(&ClusterState) -> bool,
-    duty: impl Fn() -> F,
-) {
-    let (mut statuses, mut changes) = (server.log.raft_statuses(), server.state.changes());
-    let mut running = None;
-    loop {
-        changes.mark_unchanged();
-        if !(server.log.raft_status().leads() && server.state.read(is_needed)) {
-            running = None;
-        } else if running.is_none() {
-            running = Some(Box::pin(duty()));
-        }
-        tokio::select! {
-            status = statuses.next() => if status.is_none() { return },
-            changed = changes.changed() => if changed.is_err() { return },
-            Some(()) = OptionFuture::from(running.as_mut()) => return,
         }
     }
 }

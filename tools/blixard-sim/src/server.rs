@@ -23,8 +23,11 @@ use blixard_core::model::{ClusterState, EVENTS_KEPT, Role, Roles};
 use blixard_core::ports::Clock;
 use blixard_core::ports::consensus::SharedConsensus;
 use blixard_fakes::git::{FakeGit, FakeLogs};
+use blixard_fakes::ingress::HungAcmeClient;
+use blixard_fakes::webhook::FakeWebhook;
 use blixard_pki::{ClusterKey, KeyFiles};
 use blixard_raft::RaftNode;
+use blixard_server::leader::duties::{self, DutyPorts};
 use blixard_server::leader::leases::LeaseRequests;
 use blixard_server::roots::BuildsInFlight;
 use blixard_server::{
@@ -133,9 +136,15 @@ pub(crate) fn start_duties(
     };
     let granting = Server { log, ..server.clone() };
     tasks.spawn(leader::run(server.clone()));
-    tasks.spawn(leader::members::run(server.clone()));
+    let ports = DutyPorts {
+        builds: builds.clone(),
+        hosts: Arc::new(NoConsoles),
+        acme: Arc::new(HungAcmeClient::default()),
+        webhook: Arc::new(FakeWebhook::default()),
+        keep_generations: blixard_core::model::GENERATIONS_KEPT,
+    };
+    tasks.spawn(duties::run(server.clone(), duties::all(ports)));
     tasks.spawn(leader::leases::run(granting, lease_requests, timings));
-    tasks.spawn(leader::digest_check::run(server.clone()));
     let (name, announced) = (name(&node_name(server.node))?, server.clone());
     tasks.spawn(async move {
         let known = |state: &ClusterState| state.nodes.contains_key(&announced.node);

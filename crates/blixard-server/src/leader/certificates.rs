@@ -19,6 +19,7 @@ use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
+use super::duties::Duty;
 use crate::Server;
 use crate::hosts::ConsoleAccess;
 use crate::status::internal;
@@ -27,11 +28,10 @@ use crate::status::internal;
 const SLEEP_MAX: Duration = Duration::from_mins(1);
 /// The shortest time between two searches for a due certificate.
 const SEARCH_PAUSE: Duration = Duration::from_millis(200);
-const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How long the proxies have to learn a domain before its challenge.
 const PROXY_TIMEOUT: Duration = Duration::from_secs(8);
 
-struct Duty {
+struct Issuer {
     server: Server,
     hosts: Arc<dyn ConsoleAccess>,
     client: Arc<dyn AcmeClient>,
@@ -39,15 +39,20 @@ struct Duty {
 
 type Queue = fn(&Source<'_>) -> bool;
 
-/// Runs until the server stops.
-pub async fn run(server: Server, hosts: Arc<dyn ConsoleAccess>, client: Arc<dyn AcmeClient>) {
-    let duty = Duty { server, hosts, client };
+pub(crate) fn duties(hosts: &Arc<dyn ConsoleAccess>, client: &Arc<dyn AcmeClient>) -> Vec<Duty> {
     let queues: [Queue; 3] = [
         |source| matches!(source, Source::Http(_)),
         |source| matches!(source, Source::Dns(..)),
         |source| matches!(source, Source::Secret(_)),
     ];
-    join_all(queues.map(|queue| duty.work(queue))).await;
+    let duty = |queue| {
+        let (hosts, client) = (Arc::clone(hosts), Arc::clone(client));
+        let work = move |server| {
+            Issuer { server, hosts: Arc::clone(&hosts), client: Arc::clone(&client) }.work(queue)
+        };
+        Duty::new("certificates", work).only_if(|state| !state.ingress.routes.is_empty())
+    };
+    queues.map(duty).into()
 }
 
 fn before_contact(reason: impl Into<String>) -> OrderFailure {
@@ -61,39 +66,17 @@ fn next(state: &ClusterState, queue: Queue) -> Option<(UnixMillis, Domain)> {
     due.min().map(|(at, name)| (at, name.clone()))
 }
 
-impl Duty {
-    async fn work(&self, queue: Queue) {
-        let server = &self.server;
-        let mut changes = server.state.changes();
+impl Issuer {
+    async fn work(self, queue: Queue) -> Result<(), Status> {
+        let mut changes = self.server.state.changes();
         loop {
             changes.mark_unchanged();
-            let due = server.state.read(|state| next(state, queue));
-            let wait = due.as_ref().map(|(at, _)| Duration::from_millis(at.since(server.clock.wall())));
-            match due.filter(|_| wait == Some(Duration::ZERO) && server.log.raft_status().leads()) {
-                Some((_, name)) => {
-                    let deposed =
-                        server.log.raft_statuses().any(|status| std::future::ready(!status.leads()));
-                    tokio::select! {
-                        ended = self.attempt(&name) => if let Err(status) = ended {
-                            tracing::debug!(%name, reason = status.message(), "cannot record a certificate; retrying");
-                            sleep(RETRY_DELAY).await;
-                        },
-                        _ = deposed => sleep(SEARCH_PAUSE).await,
-                    }
-                }
-                None if wait.is_none() && server.state.read(|state| state.ingress.routes.is_empty()) => {
-                    if changes.changed().await.is_err() {
-                        return;
-                    }
-                }
-                None => {
-                    // A follower with a due certificate may become the leader without a change of the state.
-                    let wait = wait.map_or(SLEEP_MAX, |wait| {
-                        if wait.is_zero() { RETRY_DELAY } else { wait.min(SLEEP_MAX) }
-                    });
-                    if let Ok(Err(_)) = timeout(wait, changes.changed()).await {
-                        return;
-                    }
+            let now = self.server.clock.wall();
+            match self.server.state.read(|state| next(state, queue)) {
+                Some((at, name)) if at <= now => self.attempt(&name).await?,
+                due => {
+                    let wait = due.map_or(SLEEP_MAX, |(at, _)| Duration::from_millis(at.since(now)));
+                    drop(timeout(wait.min(SLEEP_MAX), changes.changed()).await);
                     sleep(SEARCH_PAUSE).await;
                 }
             }

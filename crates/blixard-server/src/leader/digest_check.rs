@@ -2,25 +2,22 @@
 //! diverged, and stops.
 
 use blixard_core::model::command::Command;
+use tonic::Status;
 
 use crate::Server;
 use crate::state_store::StateDigest;
 
-/// Periodically makes the servers compare the hashes of their cluster states, until this server stops.
-pub async fn run(server: Server) {
+pub(super) async fn run(server: Server) -> Result<(), Status> {
     let mut digests = server.state.digests();
     while digests.changed().await.is_ok() {
         let newest = *digests.borrow_and_update();
-        let Some(StateDigest { revision, machine_version, digest }) =
-            newest.filter(|_| server.log.raft_status().leads())
-        else {
+        let Some(StateDigest { revision, machine_version, digest }) = newest else {
             continue;
         };
         let check_digests = Command::CheckDigest { revision, digest, machine_version };
-        if let Err(failure) = server.proposer().submit(check_digests).await {
-            tracing::info!(%revision, %failure, "cannot propose the state digest check");
-        }
+        server.proposer().submit(check_digests).await?;
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -37,6 +34,7 @@ mod tests {
 
     use super::*;
     use crate::StateStore;
+    use crate::leader::duties;
     use crate::leader::leases::tests::bench::{Bench, HERE, settle};
 
     /// Applies an entry on a thread without a runtime, where the digest is computed synchronously.
@@ -54,7 +52,8 @@ mod tests {
         let bench = Bench::elected(None);
         let state_store = Arc::new(StateStore::with_digest_interval(4));
         let mut auditing = JoinSet::new();
-        auditing.spawn(run(Server { state: Arc::clone(&state_store), ..bench.server.clone() }));
+        let server = Server { state: Arc::clone(&state_store), ..bench.server.clone() };
+        auditing.spawn(duties::run(server, vec![duties::Duty::new("digest-check", run)]));
         for (leader, term, index) in [(7, 2, 4), (HERE.0, 3, 7), (HERE.0, 3, 8)] {
             bench.log.led_by(Some(leader), term).await;
             apply(&state_store, index);

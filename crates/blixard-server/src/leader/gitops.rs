@@ -14,14 +14,12 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
 
+use super::duties::{BACKOFF, Duty};
 use crate::builders::LastBuilder;
 use crate::deploy::failure::summary;
 use crate::hosts::ConsoleAccess;
 use crate::roots::BuildsInFlight;
 use crate::{Server, gitops, status};
-
-/// The delay after a poll that has no result, because its builder or the quorum was lost.
-const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// What the last poll has covered.
 #[derive(Debug, Clone, Copy)]
@@ -46,13 +44,16 @@ fn due(tracker: &Tracker, last: Option<Polled>, now: Instant) -> Option<Instant>
     Some(last.map_or(now, |last| last.at + Duration::from_millis(tracker.policy.interval_ms)))
 }
 
-/// Runs until the server stops.
-pub async fn run(server: Server, builds: BuildsInFlight, hosts: Arc<dyn ConsoleAccess>) {
-    super::while_leading(&server, |state| !state.gitops.is_empty(), || follow_all(&server, &builds, &hosts))
-        .await;
+pub(super) fn duty(builds: BuildsInFlight, hosts: Arc<dyn ConsoleAccess>) -> Duty {
+    Duty::new("gitops", move |server| follow_all(server, builds.clone(), Arc::clone(&hosts)))
+        .only_if(|state| !state.gitops.is_empty())
 }
 
-async fn follow_all(server: &Server, builds: &BuildsInFlight, hosts: &Arc<dyn ConsoleAccess>) {
+async fn follow_all(
+    server: Server,
+    builds: BuildsInFlight,
+    hosts: Arc<dyn ConsoleAccess>,
+) -> Result<(), Status> {
     let (mut changes, builders) = (server.state.changes(), LastBuilder::default());
     let (mut followed, mut followers) = (BTreeSet::new(), FuturesUnordered::new());
     loop {
@@ -62,10 +63,10 @@ async fn follow_all(server: &Server, builds: &BuildsInFlight, hosts: &Arc<dyn Co
             .read(|state| state.gitops.keys().filter(|name| !followed.contains(*name)).cloned().collect());
         for name in new {
             followed.insert(name.clone());
-            followers.push(follow(server, builds, hosts, &builders, name));
+            followers.push(follow(&server, &builds, &hosts, &builders, name));
         }
         tokio::select! {
-            changed = changes.changed() => if changed.is_err() { return },
+            changed = changes.changed() => if changed.is_err() { return Ok(()) },
             Some(name) = followers.next() => drop(followed.remove(&name)),
         }
     }
@@ -80,6 +81,8 @@ async fn follow(
     name: GitopsName,
 ) -> GitopsName {
     let (mut changes, mut last) = (server.state.changes(), None);
+    // Each repository backs off by itself, so that a failure cancels no other build.
+    let mut backoff = BACKOFF;
     loop {
         changes.mark_unchanged();
         let now = Instant::now();
@@ -100,7 +103,9 @@ async fn follow(
                 // An outdated poll was ended by a change that the next one must see at once.
                 if let Some(status) = polled.err().filter(|status| status.code() != Code::Aborted) {
                     tracing::info!(repository = %name, reason = status::first_line(&status), "the poll failed; retrying");
-                    sleep(RETRY_DELAY).await;
+                    sleep(backoff.next_delay()).await;
+                } else {
+                    backoff = BACKOFF;
                 }
                 true
             }

@@ -5,8 +5,7 @@ use std::time::Duration;
 use blixard_core::cluster::membership::{Group, MembershipStep, plan};
 use blixard_core::model::command::{Command, MembershipCommand};
 use blixard_core::ports::members::MembershipError;
-use blixard_core::time::UnixMillis;
-use futures_util::StreamExt as _;
+use tonic::Status;
 
 use crate::Server;
 
@@ -14,23 +13,13 @@ use crate::Server;
 /// change of the state.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Keeps the Raft membership in line with the cluster's servers, until the future is dropped.
-pub async fn run(server: Server) {
-    let mut leads_since: Option<(u64, UnixMillis)> = None;
+pub(super) async fn run(server: Server) -> Result<(), Status> {
+    let since = server.clock.wall();
     loop {
-        let raft_status = server.log.raft_status();
-        if raft_status.leads() {
-            let now = server.clock.wall();
-            let (_, since) = *leads_since.get_or_insert((raft_status.term, now));
-            if let Some(group) = group(&server, now.since(since))
-                && let Some(step) = server.state.read(|state| plan(state, &group))
-            {
-                take(&server, step).await;
-            }
-        }
-        leads_since = leads_since.filter(|(term, _)| raft_status.leads() && *term == raft_status.term);
-        if !raft_status.leads() {
-            server.log.raft_statuses().any(|status| std::future::ready(status.leads())).await;
+        if let Some(group) = group(&server, server.clock.wall().since(since))
+            && let Some(step) = server.state.read(|state| plan(state, &group))
+        {
+            take(&server, step).await;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -16,7 +16,9 @@ use blixard_core::problems;
 use blixard_types::{ReceiverName, SecretId};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
+use tonic::Status;
 
+use super::duties::Duty;
 use crate::Server;
 use crate::hosts::ConsoleAccess;
 use crate::monitor::Monitor;
@@ -24,13 +26,17 @@ use crate::monitor::Monitor;
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Runs until the server stops.
-pub async fn run(server: Server, hosts: Arc<dyn ConsoleAccess>, webhook: Arc<dyn Webhook>) {
-    let duty = || notify(&server, Monitor::new(server.clone(), Arc::clone(&hosts)), webhook.as_ref());
-    super::while_leading(&server, |state| !state.receivers.is_empty(), duty).await;
+pub(super) fn duty(hosts: Arc<dyn ConsoleAccess>, webhook: Arc<dyn Webhook>) -> Duty {
+    Duty::new("notifications", move |server| notify(server, Arc::clone(&hosts), Arc::clone(&webhook)))
+        .only_if(|state| !state.receivers.is_empty())
 }
 
-async fn notify(server: &Server, monitor: Monitor, webhook: &dyn Webhook) {
+async fn notify(
+    server: Server,
+    hosts: Arc<dyn ConsoleAccess>,
+    webhook: Arc<dyn Webhook>,
+) -> Result<(), Status> {
+    let monitor = Monitor::new(server.clone(), hosts);
     let mut senders: BTreeMap<ReceiverName, Sender> = BTreeMap::new();
     loop {
         // Without a quorum there are no findings, and the heartbeat stops.
@@ -41,11 +47,9 @@ async fn notify(server: &Server, monitor: Monitor, webhook: &dyn Webhook) {
                 senders.entry(name.clone()).or_default();
             }
             let pairs = senders.values_mut().zip(&receivers);
-            join_all(
-                pairs.map(|(sender, (name, receiver))| {
-                    sender.serve(server, webhook, name, receiver, &findings)
-                }),
-            )
+            join_all(pairs.map(|(sender, (name, receiver))| {
+                sender.serve(&server, &*webhook, name, receiver, &findings)
+            }))
             .await;
         }
         sleep(ROUND_INTERVAL).await;

@@ -5,23 +5,27 @@ use std::time::Duration;
 use blixard_core::model::GENERATIONS_KEPT;
 use blixard_core::model::command::Command;
 use blixard_core::rules::retention::forgettable;
+use tonic::Status;
 
+use super::duties::Duty;
 use crate::Server;
 
 /// The command makes every host's assignments be recomputed, so one should cover many VMs.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs until it is dropped. Returns at once if `keep` is the default.
-pub async fn run(server: Server, keep: usize) {
+pub(super) fn duty(keep: usize) -> Duty {
+    Duty::new("generations", move |server| forget(server, keep))
+}
+
+async fn forget(server: Server, keep: usize) -> Result<(), Status> {
     if keep >= GENERATIONS_KEPT {
-        return;
+        return Ok(());
     }
     loop {
         tokio::time::sleep(INTERVAL).await;
-        if server.log.raft_status().leads() && server.state.read(|state| !forgettable(state, keep).is_empty())
-        {
-            let what = format!("deleting old generations, because `storage.keep_generations` is {keep}");
-            super::propose(&server, Command::ForgetGenerations { keep: keep as u64 }, &what).await;
+        if server.state.read(|state| !forgettable(state, keep).is_empty()) {
+            server.proposer().submit(Command::ForgetGenerations { keep: keep as u64 }).await?;
+            tracing::info!("deleting old generations, because `storage.keep_generations` is {keep}");
         }
     }
 }
@@ -39,7 +43,12 @@ mod tests {
                 bench.deployed("web", memory_mib);
             }
             bench.log.led_by(Some(leader), 2).await;
-            tokio::time::timeout(INTERVAL * 3 / 2, run(bench.server.clone(), keep)).await.unwrap_err();
+            tokio::time::timeout(
+                INTERVAL * 3 / 2,
+                crate::leader::duties::run(bench.server.clone(), vec![duty(keep)]),
+            )
+            .await
+            .unwrap_err();
             let command = Command::ForgetGenerations { keep: keep as u64 };
             assert_eq!(bench.elsewhere.commands().contains(&command), proposes, "{leader} {keep}");
         }

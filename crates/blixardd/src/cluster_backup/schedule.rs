@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use blixard_core::fencing::assignment::data::{History, Upload};
-use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, DataCommand};
+use blixard_core::model::{ClusterState, Feature};
 use blixard_core::schedule::backups::is_due;
 use blixard_core::time::UnixMillis;
 use blixard_proto::hint::hint_of;
-use blixard_server::Server;
+use blixard_server::leader::duties::Duty;
 use blixard_storage::Restic;
 use blixard_types::chain;
 use tonic::Status;
@@ -20,16 +20,14 @@ const HOST: &str = "cluster";
 const FILE: &str = "blixard.backup";
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Runs until the server stops.
-pub(crate) async fn run(api: BackupApi, restic: Restic) {
+pub(crate) fn duty(api: BackupApi, restic: Restic) -> Duty {
+    Duty::new("cluster-backup", move |_| run(api.clone(), restic.clone()))
+        .only_if(|state| state.data.policy.cluster.is_some())
+}
+
+async fn run(api: BackupApi, restic: Restic) -> Result<(), Status> {
     let server = &api.server;
-    let mut changes = server.state.changes();
     loop {
-        while server.state.read(|state| state.data.policy.cluster.is_none()) {
-            if changes.changed().await.is_err() {
-                return;
-            }
-        }
         let due = |state: &ClusterState| {
             state
                 .data
@@ -38,12 +36,20 @@ pub(crate) async fn run(api: BackupApi, restic: Restic) {
                 .as_ref()
                 .is_some_and(|own| is_due(&own.schedule, &state.data.cluster_backup, server.clock.wall()))
         };
-        if server.consensus.raft_status().leads() && server.state.read(due) {
+        if server.state.read(due) {
             let result = back_up(&api, &restic).await;
             if let Err(reason) = &result {
                 tracing::warn!(reason, "the cluster's scheduled backup has failed");
             }
-            record(server, result).await;
+            let retention =
+                result.as_ref().ok().filter(|_| server.state.read(|state| state.has(Feature::Problems)));
+            let retention = retention.map(|(_, error)| DataCommand::EndClusterRetention(error.clone()));
+            let proposer = server.proposer();
+            for command in
+                [DataCommand::EndClusterBackup(result.map(|(taken, _)| taken))].into_iter().chain(retention)
+            {
+                proposer.propose(proposer.fresh_request(), Command::Data(command)).await?;
+            }
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
@@ -55,7 +61,8 @@ fn reason(status: Status) -> String {
         .map_or_else(|| status.message().to_owned(), |hint| format!("{}; {hint}", status.message()))
 }
 
-async fn back_up(api: &BackupApi, restic: &Restic) -> Result<UnixMillis, String> {
+/// Returns the backup's time, and the error of its retention.
+async fn back_up(api: &BackupApi, restic: &Restic) -> Result<(UnixMillis, Option<String>), String> {
     let server = &api.server;
     let (taken, _, file) = api.make(Vec::new()).await.map_err(reason)?;
     let found = server.state.read(|state| {
@@ -79,12 +86,5 @@ async fn back_up(api: &BackupApi, restic: &Restic) -> Result<UnixMillis, String>
         .map_err(|error| chain(&error))?;
     api.last_backup.record(server.state.read(|state| state.identity), taken);
     tracing::info!(warning = result.warning, "backed up the cluster");
-    Ok(taken)
-}
-
-async fn record(server: &Server, result: Result<UnixMillis, String>) {
-    let (proposer, command) = (server.proposer(), Command::Data(DataCommand::EndClusterBackup(result)));
-    if let Err(failure) = proposer.propose(proposer.fresh_request(), command).await {
-        tracing::warn!(%failure, "cannot record the result of the cluster's backup");
-    }
+    Ok((taken, result.warning))
 }

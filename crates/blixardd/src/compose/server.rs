@@ -8,6 +8,7 @@ use blixard_core::model::Role;
 use blixard_nix::{LogFiles, NixCli};
 use blixard_pki::KeyFiles;
 use blixard_raft::{NodeStopped, RaftNode};
+use blixard_server::leader::duties::{self, DutyPorts};
 use blixard_server::roots::BuildsInFlight;
 use blixard_server::{
     AuditLog, Builder, Forwarding, Keyring, LeaseManagerHandle, Listener, Server, Services, StateStore,
@@ -132,7 +133,10 @@ async fn serve(
         usage: metrics.usage_service(),
         last_backup: LastBackup::below(&config.storage.data_dir),
     };
-    parts.spawn(background(cluster_backup::schedule::run(apis.backups(&server), restic)));
+    let keep_generations = config.storage.keep_generations;
+    let mut all = duties::all(DutyPorts { builds: builds.clone(), hosts, acme, webhook, keep_generations });
+    all.push(cluster_backup::schedule::duty(apis.backups(&server), restic));
+    parts.spawn(run_until_stopped(duties::run(server.clone(), all)));
     let state_store = Arc::clone(&server.state);
     parts.spawn(background(metrics.run(node, Arc::new(move || state_store.read(Directory::of)))));
     let for_users = apis.for_direct_users(&server, local_api);
@@ -167,11 +171,7 @@ async fn serve(
         lease_requests,
         config.fencing.timings(),
     )));
-    spawn_duties(&mut parts, &server);
-    parts.spawn(background(leader::gitops::run(server.clone(), builds.clone(), hosts.clone())));
-    parts.spawn(background(leader::certificates::run(server.clone(), hosts.clone(), acme)));
-    parts.spawn(background(leader::notifications::run(server.clone(), hosts, webhook)));
-    parts.spawn(background(leader::retention::run(server.clone(), config.storage.keep_generations)));
+    spawn_tasks(&mut parts, &server);
     parts.spawn(background(auto_gc::run(nix.clone(), nix.clone(), config.storage.gc_below_bytes())));
     parts.spawn(background(bootstrap::announce(server.clone(), name, roles)));
     // The task that removes unneeded GC roots returns immediately on a node that is not a builder, which must not stop
@@ -186,10 +186,8 @@ async fn serve(
 }
 
 /// Starts the tasks that depend only on the server.
-fn spawn_duties(parts: &mut JoinSet<Result<(), RunError>>, server: &Server) {
+fn spawn_tasks(parts: &mut JoinSet<Result<(), RunError>>, server: &Server) {
     parts.spawn(run_until_stopped(leader::run(server.clone())));
-    parts.spawn(run_until_stopped(leader::members::run(server.clone())));
-    parts.spawn(run_until_stopped(leader::digest_check::run(server.clone())));
     parts.spawn(run_until_stopped(blixard_server::follow_cluster_key(server.clone())));
     parts.spawn(run_until_stopped(blixard_server::follow_audit(server.clone())));
     parts.spawn(run_until_stopped(stopped(Arc::clone(&server.log))));

@@ -28,6 +28,7 @@ use blixard_network::Lego;
 use blixard_nix::LogFiles;
 use blixard_pki::KeyFiles;
 use blixard_raft::{RaftNode, RaftOptions};
+use blixard_server::leader::duties::{self, DutyPorts};
 use blixard_server::roots::{self, BuildsInFlight};
 use blixard_server::{
     AuditLog, Builder, CallingNode, Forwarding, Gate, Keyring, LeaseManagerHandle, Listener, LocalLogin,
@@ -188,11 +189,14 @@ fn start_services(server: &Server, webhook: Arc<FakeWebhook>) -> Routes {
     let (builds, hosts) = (BuildsInFlight::default(), Arc::new(Sockets(FIRST)));
     let acme = Arc::new(Lego::new(Arc::new(programs::MountNamespaces), std::env::var("PATH").unwrap()));
     tokio::spawn(leader::run(server.clone()));
-    tokio::spawn(leader::members::run(server.clone()));
-    tokio::spawn(leader::certificates::run(server.clone(), hosts.clone(), acme.clone()));
-    tokio::spawn(leader::gitops::run(server.clone(), builds.clone(), hosts.clone()));
-    tokio::spawn(leader::notifications::run(server.clone(), hosts.clone(), webhook.clone()));
-    tokio::spawn(leader::retention::run(server.clone(), 10));
+    let ports = DutyPorts {
+        builds: builds.clone(),
+        hosts: hosts.clone(),
+        acme: acme.clone(),
+        webhook: webhook.clone(),
+        keep_generations: 10,
+    };
+    tokio::spawn(duties::run(server.clone(), duties::all(ports)));
     tokio::spawn(blixard_server::follow_cluster_key(server.clone()));
     tokio::spawn(blixard_server::follow_audit(server.clone()));
     tokio::spawn(roots::run(server.clone(), builds.clone()));

@@ -189,7 +189,8 @@ async fn hung_dns_order_delays_no_other_domain_and_no_challenge_goes_out_without
     with_domains(&bench);
     let server = Server { consensus: bench.log.clone(), ..bench.server.clone() };
     let client = Arc::new(blixard_fakes::ingress::HungAcmeClient::default());
-    let duty = crate::leader::certificates::run(server, Arc::new(OldHosts), client.clone());
+    let duties = crate::leader::certificates::duties(&(Arc::new(OldHosts) as _), &(client.clone() as _));
+    let duty = crate::leader::duties::run(server, duties);
     let _ = tokio::time::timeout(Duration::from_secs(1), duty).await;
 
     assert_eq!(client.ordered(), ["dns.test".parse().unwrap()]);
