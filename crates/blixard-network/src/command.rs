@@ -43,12 +43,6 @@ pub(crate) async fn run(line: &str, input: &str) -> Result<String, HostNetworkEr
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// The path of a program in one of the directories of `path`.
-pub(crate) fn find(path: &str, program: &str) -> Option<String> {
-    let mut files = std::env::split_paths(path).map(|dir| dir.join(program));
-    files.find(|file| file.is_absolute() && file.is_file()).map(|file| file.display().to_string())
-}
-
 fn package(program: &str) -> &'static str {
     match program {
         "nft" => "nftables",

@@ -4,22 +4,11 @@
 
 mod text;
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-
 use blixard_core::model::ingress::{CHAIN_MAX_BYTES, OrderFailure};
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::ingress::{AcmeClient, Order};
+use blixard_core::ports::ingress::{AcmeClient, AcmeClientMissing, Order};
 use blixard_core::ports::sandbox::{Access, Limits, Network, ProgramEnd, Sandbox, SandboxedProgram};
-
-use crate::command::find;
-use crate::host::write_file;
-
-/// In memory, and only for root.
-const SECRETS_DIR: &str = "/run/blixard/acme";
+use blixard_launcher::Launcher;
 
 /// lego 5 takes its options after the command, and keeps the account's key one directory higher. The provider's variables
 /// come from a file, because every user can read the environment of a unit.
@@ -49,73 +38,35 @@ const LIMITS: Limits = Limits {
 /// Some providers need many minutes to publish a record.
 const DNS_TIME_MS: u64 = 30 * 60_000;
 
-pub struct Lego {
-    sandbox: Arc<dyn Sandbox>,
-    /// The directories with lego and the usual tools, in the form of `PATH`.
-    path: String,
-}
-
-/// A directory that is deleted with this value.
-struct Scratch(PathBuf);
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
+pub struct Lego(pub Launcher);
 
 fn before_contact(reason: String) -> OrderFailure {
     OrderFailure { reason, has_reached_authority: false }
 }
 
 impl Lego {
-    /// Deletes the secrets of any order that an earlier daemon left unfinished.
-    #[must_use]
-    pub fn new(sandbox: Arc<dyn Sandbox>, path: String) -> Self {
-        drop(Scratch(SECRETS_DIR.into()));
-        Self { sandbox, path }
-    }
-
-    fn program(&self) -> Result<String, String> {
-        find(&self.path, "lego")
-            .ok_or_else(|| "lego is not installed: install the package lego on every server".to_owned())
-    }
-
-    fn command(&self, order: &Order, variables: &str, dir: &Path) -> Result<SandboxedProgram, String> {
-        let trusted = order.acme.ca_certificate.as_deref().map(|pem| ("LEGO_CA_CERTIFICATES", pem));
-        let given = [
-            ("ACCOUNT_KEY", order.account_key.as_str()),
-            ("REQUEST", &order.request),
-            ("VARIABLES", variables),
-        ];
-        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-        made.map_err(|cause| format!("cannot create {}: {cause}", dir.display()))?;
-        let mut files = BTreeMap::new();
-        for (name, text) in given.into_iter().chain(trusted) {
-            write_file(&dir.join(name), text.as_bytes(), 0o600).map_err(|error| error.0)?;
-            files.insert(name.to_owned(), dir.join(name));
-        }
+    fn command(&self, order: &Order) -> Result<SandboxedProgram, AcmeClientMissing> {
         let script = ["/bin/sh", "-ec", SCRIPT, "sh"].map(str::to_owned);
-        Ok(SandboxedProgram {
-            purpose: "acme",
-            argv: script.into_iter().chain([self.program()?]).chain(arguments(order)).collect(),
-            environment: [("PATH".to_owned(), self.path.clone())].into(),
-            files,
-            groups: Vec::new(),
-            network: Network::Host,
-            limits: if order.dns.is_some() { Limits { time_ms: DNS_TIME_MS, ..LIMITS } } else { LIMITS },
-            access: Access { directory: Some("/tmp"), ..Access::default() },
-        })
+        let lego = self.0.find("lego").ok_or(AcmeClientMissing)?;
+        let argv = script.into_iter().chain([lego]).chain(arguments(order)).collect();
+        let limits = if order.dns.is_some() { Limits { time_ms: DNS_TIME_MS, ..LIMITS } } else { LIMITS };
+        let access = Access { directory: Some("/tmp"), ..Access::default() };
+        Ok(SandboxedProgram { network: Network::Host, access, ..self.0.command("acme", argv, limits) })
     }
 
     async fn run(&self, order: Order) -> Result<String, OrderFailure> {
         let variables =
             text::variables(order.dns.as_ref().map_or(&[], |(_, secret)| secret)).map_err(before_contact)?;
         let lines: Vec<_> = variables.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
-        let dir = Scratch(Path::new(SECRETS_DIR).join(order.name.as_str()));
-        let command = self.command(&order, &lines.concat(), &dir.0).map_err(before_contact)?;
+        let mut secrets = vec![
+            ("ACCOUNT_KEY", order.account_key.clone().into_bytes()),
+            ("REQUEST", order.request.clone().into()),
+            ("VARIABLES", lines.concat().into()),
+        ];
+        secrets.extend(order.acme.ca_certificate.clone().map(|pem| ("LEGO_CA_CERTIFICATES", pem.into())));
+        let command = self.command(&order).map_err(|error| before_contact(error.to_string()))?;
         let mut log = Vec::new();
-        let ended = self.sandbox.run(command, &mut |bytes| log.extend_from_slice(bytes)).await;
+        let ended = self.0.run(command, &secrets, &mut |bytes| log.extend_from_slice(bytes)).await;
         let log = String::from_utf8_lossy(&log);
         match ended {
             Ok(output) if output.end == ProgramEnd::Exited(0) => {
@@ -155,8 +106,8 @@ fn arguments(Order { name, acme, dns, .. }: &Order) -> Vec<String> {
 }
 
 impl AcmeClient for Lego {
-    fn check(&self) -> Result<(), String> {
-        self.program().map(drop)
+    fn check(&self) -> Result<(), AcmeClientMissing> {
+        self.0.find("lego").map(drop).ok_or(AcmeClientMissing)
     }
 
     fn order(&self, order: Order) -> BoxFuture<'_, Result<String, OrderFailure>> {

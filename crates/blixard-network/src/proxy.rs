@@ -17,11 +17,11 @@ use blixard_core::network::map::NetworkMap;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{NetworkService, NetworkServices, ServiceKind};
 use blixard_core::ports::ingress::{Bundle, Proxy, Responses};
+use blixard_launcher::find;
 use blixard_types::{Domain, Sha256Hash, chain};
 use tokio::sync::Mutex;
 
 use self::socket::Worker;
-use crate::command::find;
 
 const UNIT: &str = "blixard-ingress.service";
 const NOT_INSTALLED: &str = "HAProxy is not installed: install the package haproxy, in version 2.8 or newer";

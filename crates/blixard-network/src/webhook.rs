@@ -2,18 +2,16 @@
 //!
 //! The URL is a credential, so curl reads it from standard input, and errors are built from numbers alone.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
 use std::sync::Arc;
 
 use blixard_core::notify::message::Message;
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::sandbox::{Access, Input, Limits, Network, ProgramEnd, Sandbox, SandboxedProgram};
-use blixard_core::ports::webhook::Webhook;
+use blixard_core::ports::sandbox::{Access, Input, Limits, Network, ProgramEnd, SandboxedProgram};
+use blixard_core::ports::webhook::{Webhook, WebhookError};
+use blixard_launcher::Launcher;
 use rustix::fs::{MemfdFlags, memfd_create};
-
-use crate::command::find;
 
 const LIMITS: Limits = Limits {
     time_ms: 15_000,
@@ -24,15 +22,8 @@ const LIMITS: Limits = Limits {
 };
 const OPTIONS: &str = "--disable --silent --globoff --proto =http,https --max-time 10 --output /dev/null \
     --user-agent blixard --write-out %{http_code} --config -";
-/// The variables that curl inherits from the daemon.
-const INHERITED: [&str; 7] =
-    ["http_proxy", "https_proxy", "HTTPS_PROXY", "all_proxy", "no_proxy", "NO_PROXY", "NIX_SSL_CERT_FILE"];
 
-pub struct Curl {
-    sandbox: Arc<dyn Sandbox>,
-    /// In the form of `PATH`.
-    path: String,
-}
+pub struct Curl(pub Launcher);
 
 /// A string in curl's configuration.
 fn quoted(text: &str) -> String {
@@ -42,11 +33,11 @@ fn quoted(text: &str) -> String {
     )
 }
 
-fn configuration(url: &str, message: Option<&Message>) -> Result<String, String> {
+fn configuration(url: &str, message: Option<&Message>) -> Result<String, WebhookError> {
     let is_url = ["https://", "http://"].iter().any(|scheme| url.starts_with(scheme))
         && !url.contains(|char: char| char.is_whitespace() || char.is_control());
     if !is_url {
-        return Err("the secret is not one URL that begins with https:// or http://".to_owned());
+        return Err(WebhookError::InvalidUrl);
     }
     let post = message.map(|Message { content_type, body }| {
         format!(
@@ -58,31 +49,22 @@ fn configuration(url: &str, message: Option<&Message>) -> Result<String, String>
 }
 
 /// `code` is one of curl's exit codes, and `status` that of HTTP.
-fn outcome(code: i32, status: &str) -> Result<(), String> {
+fn outcome(code: i32, status: &str) -> Result<(), WebhookError> {
     let status: u16 = status.trim().parse().unwrap_or(0);
     let problem = match (code, status) {
         // A response that is cut off still means that the receiver has the message.
         (_, 200..=299) => return Ok(()),
-        (_, 300..=399) => {
-            format!("the receiver redirects (HTTP {status}); put the final URL into the secret")
-        }
-        (_, 401 | 403) => {
-            format!("the receiver rejected the credential in the URL (HTTP {status}); replace the secret")
-        }
-        (_, 404 | 410) => format!("the receiver does not know the URL (HTTP {status}); replace the secret"),
-        (_, 400 | 415 | 422) => format!("the receiver rejected the message (HTTP {status}); check `format`"),
-        (_, 405..) => format!("the receiver responded with HTTP {status}; check its logs"),
-        (3, _) => "the secret is not a valid URL".to_owned(),
-        (6, _) => "the receiver's host name does not resolve; check the URL in the secret".to_owned(),
-        (7, _) => {
-            "cannot connect to the receiver; check that it runs, and that the servers can reach it".to_owned()
-        }
-        (28, _) => "the receiver did not respond within 10 s; check that it runs".to_owned(),
-        (35 | 60, _) => {
-            "cannot verify the receiver's TLS certificate; check the servers' certificate authorities"
-                .to_owned()
-        }
-        _ => format!("the request failed with exit code {code} of curl (HTTP {status}); see `man curl`"),
+        (_, 300..=399) => WebhookError::Redirect(status),
+        (_, 401 | 403) => WebhookError::Credential(status),
+        (_, 404 | 410) => WebhookError::UnknownUrl(status),
+        (_, 400 | 415 | 422) => WebhookError::Format(status),
+        (_, 405..) => WebhookError::Status(status),
+        (3, _) => WebhookError::InvalidUrl,
+        (6, _) => WebhookError::Unresolved,
+        (7, _) => WebhookError::Unreachable,
+        (28, _) => WebhookError::Timeout,
+        (35 | 60, _) => WebhookError::Certificate,
+        _ => WebhookError::Other { code, status },
     };
     Err(problem)
 }
@@ -95,42 +77,29 @@ fn in_memory(text: &str) -> io::Result<Input> {
 }
 
 impl Curl {
-    #[must_use]
-    pub fn new(sandbox: Arc<dyn Sandbox>, path: String) -> Self {
-        Self { sandbox, path }
-    }
-
-    async fn request(&self, url: &str, message: Option<&Message>) -> Result<(), String> {
-        let input =
-            in_memory(&configuration(url, message)?).map_err(|error| format!("cannot run curl: {error}"))?;
-        let curl = find(&self.path, "curl")
-            .ok_or("curl is not installed; install the package curl on every server")?;
-        let inherited =
-            INHERITED.into_iter().filter_map(|name| Some((name.to_owned(), std::env::var(name).ok()?)));
-        let program = SandboxedProgram {
-            purpose: "webhook",
-            argv: std::iter::once(curl).chain(OPTIONS.split(' ').map(str::to_owned)).collect(),
-            environment: inherited.collect(),
-            files: BTreeMap::new(),
-            groups: Vec::new(),
-            network: Network::Host,
-            limits: LIMITS,
-            access: Access { input: Some(input), ..Access::default() },
-        };
-        let output = self
-            .sandbox
-            .run(program, &mut |_| {})
-            .await
-            .map_err(|error| format!("cannot run curl: {error}"))?;
+    async fn request(&self, url: &str, message: Option<&Message>) -> Result<(), WebhookError> {
+        let failed = |reason| WebhookError::Program { reason };
+        let input = in_memory(&configuration(url, message)?).map_err(|error| failed(error.to_string()))?;
+        let curl = self.0.find("curl").ok_or(WebhookError::NotInstalled)?;
+        let argv = std::iter::once(curl).chain(OPTIONS.split(' ').map(str::to_owned)).collect();
+        let access = Access { input: Some(input), ..Access::default() };
+        let program =
+            SandboxedProgram { network: Network::Host, access, ..self.0.command("webhook", argv, LIMITS) };
+        let output =
+            self.0.run(program, &[], &mut |_| {}).await.map_err(|error| failed(error.to_string()))?;
         match output.end {
             ProgramEnd::Exited(code) => outcome(code, &String::from_utf8_lossy(&output.stdout)),
-            ProgramEnd::Killed(signal) => Err(format!("curl was killed by signal {signal}")),
+            ProgramEnd::Killed(signal) => Err(failed(format!("it was killed by signal {signal}"))),
         }
     }
 }
 
 impl Webhook for Curl {
-    fn send<'a>(&'a self, url: &'a str, message: Option<&'a Message>) -> BoxFuture<'a, Result<(), String>> {
+    fn send<'a>(
+        &'a self,
+        url: &'a str,
+        message: Option<&'a Message>,
+    ) -> BoxFuture<'a, Result<(), WebhookError>> {
         Box::pin(self.request(url, message))
     }
 }
@@ -147,7 +116,10 @@ mod tests {
         assert_eq!((lines[0], lines.len()), (r#"url = "https://a.test/\"b""#, 4));
         assert_eq!(lines[3], r#"data-raw = "@/etc/passwd\"\noutput = \\x""#);
         for url in ["file:///etc/passwd", "https://a.test/\noutput = x", "a.test", ""] {
-            assert!(configuration(url, None).unwrap_err().starts_with("the secret is not one URL"), "{url}");
+            assert!(
+                configuration(url, None).unwrap_err().to_string().starts_with("the secret is not one URL"),
+                "{url}"
+            );
         }
     }
 
@@ -161,7 +133,7 @@ mod tests {
             (28, "000", "within 10 s"),
         ];
         for (code, status, cause) in cases {
-            assert!(outcome(code, status).unwrap_err().contains(cause), "{status}");
+            assert!(outcome(code, status).unwrap_err().to_string().contains(cause), "{status}");
         }
     }
 }

@@ -5,15 +5,11 @@
 mod failure;
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use blixard_core::model::gitops::{CommitId, Obstacle, Remote, public_key};
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::git::{FetchOrder, Fetched, GitFetcher};
+use blixard_core::ports::git::{FetchOrder, Fetched, GitFetcher, LockError};
 use blixard_core::ports::nix::{GitTree, LockedSource};
 use blixard_core::ports::sandbox::{Limits, ProgramEnd, SandboxError};
 use blixard_types::chain;
@@ -23,9 +19,6 @@ use serde::Deserialize;
 use self::failure::unfetched;
 use crate::command::{NixCommand, SandboxProfile};
 use crate::internal_json::Interpreter;
-
-/// In memory, and only for root.
-const CREDENTIALS_DIR: &str = "/run/blixard/git";
 
 /// The shell expands the variables, which name the unit's credentials.
 const SSH: &str = "ssh -F /dev/null -o IdentityFile=\"$KEY\" -o IdentitiesOnly=yes -o UserKnownHostsFile=\"$HOSTS\" \
@@ -41,19 +34,17 @@ pub struct Git {
 }
 
 impl Git {
-    /// Deletes any credential that an earlier daemon has left.
     pub(crate) fn new(nix: PathBuf, fetching: SandboxProfile, evaluation: SandboxProfile) -> Self {
-        drop(Credentials(CREDENTIALS_DIR.into()));
         Self { nix, fetching, evaluation }
     }
 }
 
 impl GitFetcher for Git {
     fn fetch(&self, order: FetchOrder) -> BoxFuture<'_, Result<Fetched, Obstacle>> {
-        Box::pin(fetch(&self.nix, &self.fetching, Path::new(CREDENTIALS_DIR), order))
+        Box::pin(fetch(&self.nix, &self.fetching, order))
     }
 
-    fn check_lock<'a>(&'a self, source: &'a LockedSource) -> BoxFuture<'a, Result<(), String>> {
+    fn check_lock<'a>(&'a self, source: &'a LockedSource) -> BoxFuture<'a, Result<(), LockError>> {
         Box::pin(check_lock(&self.nix, &self.evaluation, source))
     }
 }
@@ -94,34 +85,6 @@ impl Printed<'_> {
         };
         let subject = one_line(self.value("subject").unwrap_or_default().trim()).chars().take(200).collect();
         Some(Fetched::New { commit, subject, source: Box::new(source) })
-    }
-}
-
-/// A directory of files for a sandbox, which is deleted with this value.
-struct Credentials(PathBuf);
-
-impl Credentials {
-    fn new(parent: &Path) -> Self {
-        static COUNT: AtomicU64 = AtomicU64::new(0);
-        Self(parent.join(COUNT.fetch_add(1, Ordering::Relaxed).to_string()))
-    }
-
-    fn write(&self, files: Vec<(&str, String)>) -> io::Result<BTreeMap<String, PathBuf>> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
-        let write = |(name, text): (&str, String)| {
-            let path = self.0.join(name);
-            let mut file =
-                fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
-            file.write_all(text.as_bytes())?;
-            Ok((name.to_owned(), path))
-        };
-        files.into_iter().map(write).collect()
-    }
-}
-
-impl Drop for Credentials {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 
@@ -176,13 +139,8 @@ fn git_environment(Remote { authority, .. }: Remote<'_>, has_login: bool) -> BTr
     all
 }
 
-/// `cell` has a network. The credential is written below `dir`.
-async fn fetch(
-    nix: &Path,
-    cell: &SandboxProfile,
-    dir: &Path,
-    order: FetchOrder,
-) -> Result<Fetched, Obstacle> {
+/// `cell` has a network.
+async fn fetch(nix: &Path, cell: &SandboxProfile, order: FetchOrder) -> Result<Fetched, Obstacle> {
     let internal = |reason: String| {
         unfetched(format!("cannot run git: {reason}"), "see `journalctl -u blixardd` on the builder")
     };
@@ -211,12 +169,11 @@ async fn fetch(
     let cell = SandboxProfile { purpose: "git", conf: None, limits, ..cell.clone() };
     let program = NixCommand::new(Path::new("/bin/sh"), "git").args(arguments).sandboxed_program(&cell);
     let mut program = program.map_err(|error| internal(chain(&error)))?;
-    let credentials = Credentials::new(dir);
-    let files = credentials.write(files(&order, remote.is_ssh, credential.as_deref())?);
-    program.files = files.map_err(|error| internal(format!("cannot write to {}: {error}", dir.display())))?;
-    program.environment.extend(git_environment(remote, program.files.contains_key("LOGIN")));
+    let files = files(&order, remote.is_ssh, credential.as_deref())?;
+    let secrets: Vec<_> = files.into_iter().map(|(name, text)| (name, text.into_bytes())).collect();
+    program.environment.extend(git_environment(remote, !remote.is_ssh && credential.is_some()));
     let mut stderr = Vec::new();
-    let output = cell.sandbox.run(program, &mut |bytes| stderr.extend_from_slice(bytes)).await;
+    let output = cell.launcher().run(program, &secrets, &mut |bytes| stderr.extend_from_slice(bytes)).await;
     let output = output.map_err(|error| match error {
         SandboxError::Limit(limit) => unfetched(
             format!("the fetch was stopped: {limit}"),
@@ -240,7 +197,7 @@ async fn fetch(
 }
 
 /// `cell` is that of evaluations. Nix reads the inputs of `flake.nix`, and fetches none that is locked.
-async fn check_lock(nix: &Path, cell: &SandboxProfile, source: &LockedSource) -> Result<(), String> {
+async fn check_lock(nix: &Path, cell: &SandboxProfile, source: &LockedSource) -> Result<(), LockError> {
     let dir = if source.subdir.is_empty() { String::new() } else { format!("?dir={}", source.subdir) };
     let command = NixCommand::new(nix, "flake metadata")
         .args(["flake", "metadata", "--json", "--offline", "--no-update-lock-file"])
@@ -248,8 +205,7 @@ async fn check_lock(nix: &Path, cell: &SandboxProfile, source: &LockedSource) ->
         .args(["--extra-experimental-features", "nix-command flakes", "--option", "flake-registry", ""])
         .args(["--log-format", "internal-json"]);
     let mut log = Interpreter::default();
-    let finished =
-        command.run_sandboxed(cell, |line| drop(log.line(line))).await.map_err(|error| chain(&error))?;
+    let finished = command.run_sandboxed(cell, |line| drop(log.line(line))).await?;
     if finished.status.success() {
         return Ok(());
     }
@@ -258,12 +214,12 @@ async fn check_lock(nix: &Path, cell: &SandboxProfile, source: &LockedSource) ->
             if fault.trace.contains("while updating the lock file")
                 || fault.message.contains("lock file") =>
         {
-            "flake.lock does not match the inputs in flake.nix".to_owned()
+            return Err(LockError::Outdated);
         }
         Some(fault) => fault.message.clone(),
         None => log.stderr_tail(),
     };
-    Err(message.replace(&format!("{}/", source.path), ""))
+    Err(LockError::Invalid { message: message.replace(&format!("{}/", source.path), "") })
 }
 
 #[cfg(test)]

@@ -117,7 +117,7 @@ impl Ceph {
         let argv = [self.programs.find(program)?].into_iter().chain(pool).chain(own).collect();
         let (mut command, mut last) = (self.command(argv, Access::default()), String::new());
         command.limits.time_ms = if arguments.first() == Some(&"rm") { u64::MAX } else { TIME_LIMIT_MS };
-        let ended = self.programs.run(program, command, |line| line.clone_into(&mut last)).await;
+        let ended = self.programs.run(program, command, &[], |line| line.clone_into(&mut last)).await;
         let remedy = "check `ceph status`, and `host.ceph` in blixardd.toml";
         match ended.map_err(|error| unusable(image, format!("{error}; {remedy}")))? {
             (0, output) => Ok(Some(output)),

@@ -1,14 +1,19 @@
 //! Runs the programs for copies and backups in a sandbox, and reads their output line by line.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::sync::Arc;
-
 use blixard_core::ports::copies::CopyError;
-use blixard_core::ports::sandbox::{Access, Limits, Network, ProgramEnd, Sandbox, SandboxedProgram};
+use blixard_core::ports::sandbox::{Access, Limits, ProgramEnd, SandboxedProgram};
+use blixard_launcher::{Launcher, SecretFile};
 
 /// The rest of a longer line is dropped.
 const LINE_MAX: usize = 8 << 10;
+
+const LIMITS: Limits = Limits {
+    time_ms: u64::MAX,
+    memory_max: 4 << 30,
+    tasks_max: 512,
+    stdout_max: 16 << 20,
+    stderr_max: u64::MAX,
+};
 
 /// A program, and the Debian package that has it.
 #[derive(Debug, Clone, Copy)]
@@ -23,24 +28,13 @@ impl Program {
     }
 }
 
-/// A sandbox, and the directories in which its programs are found.
+/// The launcher, with this crate's limits and errors.
 #[derive(Debug, Clone)]
-pub struct Programs {
-    sandbox: Arc<dyn Sandbox>,
-    path: String,
-}
+pub struct Programs(pub Launcher);
 
 impl Programs {
-    /// `path` has the form of the variable `PATH`.
-    #[must_use]
-    pub fn new(sandbox: Arc<dyn Sandbox>, path: String) -> Self {
-        Self { sandbox, path }
-    }
-
     pub(crate) fn find(&self, Program { name, package }: Program) -> Result<String, CopyError> {
-        let mut found = std::env::split_paths(&self.path).map(|dir| dir.join(name));
-        let found = found.find(|file: &PathBuf| file.is_absolute() && file.is_file());
-        found.map(|file| file.display().to_string()).ok_or(CopyError::NotInstalled { program: name, package })
+        self.0.find(name).ok_or(CopyError::NotInstalled { program: name, package })
     }
 
     /// A program without a network or a time limit.
@@ -50,24 +44,9 @@ impl Programs {
         argv: Vec<String>,
         access: Access,
     ) -> SandboxedProgram {
-        SandboxedProgram {
-            purpose,
-            argv,
-            environment: [("PATH", self.path.as_str()), ("LC_ALL", "C")]
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .into(),
-            files: BTreeMap::new(),
-            groups: Vec::new(),
-            network: Network::None,
-            limits: Limits {
-                time_ms: u64::MAX,
-                memory_max: 4 << 30,
-                tasks_max: 512,
-                stdout_max: 16 << 20,
-                stderr_max: u64::MAX,
-            },
-            access,
-        }
+        let mut command = SandboxedProgram { access, ..self.0.command(purpose, argv, LIMITS) };
+        command.environment.insert("LC_ALL".to_owned(), "C".to_owned());
+        command
     }
 
     /// Returns the exit status and standard output. `read` gets each line of standard error.
@@ -75,6 +54,7 @@ impl Programs {
         &self,
         program: Program,
         command: SandboxedProgram,
+        secrets: &[SecretFile],
         mut read: impl FnMut(&str) + Send,
     ) -> Result<(i32, Vec<u8>), CopyError> {
         let mut line = Vec::new();
@@ -88,8 +68,11 @@ impl Programs {
                 }
             }
         };
-        let output =
-            self.sandbox.run(command, &mut split).await.map_err(|error| program.failed(error.to_string()))?;
+        let output = self
+            .0
+            .run(command, secrets, &mut split)
+            .await
+            .map_err(|error| program.failed(error.to_string()))?;
         split(b"\n");
         match output.end {
             ProgramEnd::Exited(status) => Ok((status, output.stdout)),

@@ -11,6 +11,7 @@ mod credentials;
 mod device_groups;
 mod directory;
 mod error;
+mod hardening;
 mod journal;
 mod lease_watchdog;
 mod logind;

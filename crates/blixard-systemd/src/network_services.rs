@@ -5,6 +5,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{NetworkService, NetworkServices, ServiceKind};
 use blixard_core::ports::units::{UnitError, UnitState};
 
+use crate::hardening::{Allowed, baseline, unprivileged};
 use crate::manager::Systemd;
 use crate::settings::{PATH, Setting};
 use crate::tap_unit::{ENV, NET_ADMIN};
@@ -48,6 +49,17 @@ fn marker(service: &NetworkService) -> String {
     format!("{ENV_DESCRIPTION}={}", service.description)
 }
 
+fn hardening(kind: ServiceKind) -> Vec<Setting> {
+    let capabilities = match kind {
+        ServiceKind::Settings => return baseline(&["ProtectKernelTunables"]),
+        // `ProtectClock` implies a list of allowed devices, which lacks /dev/net/tun.
+        ServiceKind::Tunnel => return baseline(&["ProtectClock"]),
+        ServiceKind::Unprivileged => 0,
+        ServiceKind::Proxy { .. } => NET_BIND_SERVICE,
+    };
+    baseline(&[]).into_iter().chain(unprivileged(Allowed { capabilities, ..Allowed::default() })).collect()
+}
+
 fn settings(service: &NetworkService) -> Vec<Setting> {
     let argv: Vec<String> = std::iter::once(ENV.to_owned()).chain(service.argv.iter().cloned()).collect();
     let mut all: Vec<Setting> = vec![
@@ -56,23 +68,18 @@ fn settings(service: &NetworkService) -> Vec<Setting> {
         ("ExecStartEx", vec![(ENV, argv, vec!["no-env-expand"])].into()),
         ("Environment", vec![format!("PATH={PATH}"), marker(service)].into()),
         ("CollectMode", "inactive-or-failed".into()),
-        ("NoNewPrivileges", true.into()),
-        ("ProtectHome", "yes".into()),
-        ("ProtectSystem", "strict".into()),
     ];
+    all.extend(hardening(service.kind));
     let restart: [Setting; 2] = [("Restart", "always".into()), ("Type", "exec".into())];
     match service.kind {
         ServiceKind::Unprivileged => all.extend(restart.into_iter().chain([
             ("DynamicUser", true.into()),
-            ("CapabilityBoundingSet", 0_u64.into()),
             ("PrivateDevices", true.into()),
             ("MemoryMax", MEMORY_MAX.into()),
             ("RestrictAddressFamilies", (true, vec!["AF_INET", "AF_INET6", "AF_UNIX"]).into()),
         ])),
         ServiceKind::Proxy { files } => all.extend(restart.into_iter().chain([
             ("DynamicUser", true.into()),
-            ("CapabilityBoundingSet", NET_BIND_SERVICE.into()),
-            ("AmbientCapabilities", NET_BIND_SERVICE.into()),
             ("BindReadOnlyPaths", vec![(files, FILES_DIR, false, 0_u64)].into()),
             ("RuntimeDirectory", vec![SOCKET_DIR.trim_start_matches("/run/")].into()),
             ("RuntimeDirectoryMode", 0o700_u32.into()),
@@ -85,14 +92,6 @@ fn settings(service: &NetworkService) -> Vec<Setting> {
             ("RestartSteps", 8_u32.into()),
             ("RestartMaxDelayUSec", 5_000_000_u64.into()),
             ("PrivateDevices", true.into()),
-            ("ProtectProc", "invisible".into()),
-            ("ProtectKernelTunables", true.into()),
-            ("ProtectKernelModules", true.into()),
-            ("ProtectControlGroups", true.into()),
-            ("RestrictNamespaces", 0_u64.into()),
-            ("LockPersonality", true.into()),
-            ("SystemCallFilter", (true, vec!["@system-service"]).into()),
-            ("SystemCallErrorNumber", 1_i32.into()),
             ("RestrictAddressFamilies", (true, vec!["AF_INET", "AF_INET6", "AF_UNIX"]).into()),
         ])),
         ServiceKind::Tunnel => all.extend(restart.into_iter().chain([

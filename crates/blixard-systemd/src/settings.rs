@@ -9,6 +9,8 @@ use blixard_core::ports::units::{GracefulStop, Readiness, RestartPolicy, Transie
 use blixard_types::spec::{Account, ENV_IDENTITY};
 use zbus::zvariant::Value;
 
+use crate::hardening::{Allowed, baseline, unprivileged};
+
 /// One property of a systemd unit: its name and its value.
 pub(crate) type Setting = (&'static str, Value<'static>);
 
@@ -21,14 +23,6 @@ const STOP_MEMORY_MAX: u64 = 256 << 20;
 
 /// Maximum number of processes and threads of a VM's shutdown program.
 const STOP_TASKS_MAX: u64 = 64;
-
-/// Allowed system calls: those of ordinary services, plus those that QEMU uses to sandbox itself. `@system-service`
-/// lacks the latter before systemd 254.
-const CALLS: [&str; 5] =
-    ["@system-service", "seccomp", "landlock_create_ruleset", "landlock_add_rule", "landlock_restrict_self"];
-
-/// A filtered system call fails with this error instead of killing the program.
-const EPERM: i32 = 1;
 
 /// The `PATH` of VM units. It lets the VMs' start scripts find `rm`, `mv`, `cat` and `sleep`, which systemd's default
 /// `PATH` lacks on NixOS. The daemon's own `PATH` is unsuitable, because its store paths may be garbage-collected while
@@ -250,34 +244,12 @@ pub(crate) fn resources(unit: &TransientUnit) -> Vec<Setting> {
 /// (no `MemoryDenyWriteExecute=`, for QEMU without KVM), the host's users (no `PrivateUsers=`, because they own taps
 /// and directories), and the host's network (taps and forwarded ports).
 fn sandbox(account: Option<&Account>) -> Vec<Setting> {
-    let mut all = vec![
-        ("NoNewPrivileges", true.into()),
-        ("PrivateTmp", true.into()),
-        ("ProtectHome", "yes".into()),
-        ("ProtectSystem", "strict".into()),
-        ("ProtectKernelTunables", true.into()),
-        ("ProtectKernelModules", true.into()),
-        ("ProtectKernelLogs", true.into()),
-        ("ProtectControlGroups", true.into()),
-        ("ProtectClock", true.into()),
-        ("RestrictSUIDSGID", true.into()),
-        ("RestrictRealtime", true.into()),
-        ("LockPersonality", true.into()),
-        ("UMask", 0o077_u32.into()),
-    ];
+    let mut all = baseline(&[]);
     // Drop privileges only for non-root accounts. A VM start script that runs as root needs them to set up and then
     // switch users.
     if account.is_some_and(|account| account.user != ROOT) {
-        all.extend([
-            ("CapabilityBoundingSet", 0_u64.into()),
-            ("RestrictNamespaces", 0_u64.into()),
-            ("SystemCallArchitectures", vec!["native".to_owned()].into()),
-            ("SystemCallFilter", (true, CALLS.map(str::to_owned).to_vec()).into()),
-            ("SystemCallErrorNumber", EPERM.into()),
-            ("RestrictAddressFamilies", (true, families()).into()),
-            // Hides the processes of other users.
-            ("ProtectProc", "invisible".into()),
-        ]);
+        all.extend(unprivileged(Allowed::default()));
+        all.push(("RestrictAddressFamilies", (true, families()).into()));
     }
     all
 }

@@ -10,6 +10,7 @@
 use blixard_core::ports::units::{FilesUnit, RestartPolicy, TransientUnit};
 use blixard_types::spec::ENV_IDENTITY;
 
+use crate::hardening::baseline;
 use crate::settings::{BadUnit, Setting, execution, lifecycle, order, resources, restart};
 
 /// The open file limit of virtiofsd, which keeps a descriptor for every file that the guest has looked up
@@ -79,21 +80,18 @@ pub(crate) fn settings(unit: &TransientUnit, files: &FilesUnit) -> Result<Vec<Se
         ("UMask", 0_u32.into()),
         ("LimitNOFILE", OPEN_FILES.into()),
         ("DevicePolicy", "closed".into()),
-        ("NoNewPrivileges", true.into()),
         ("CapabilityBoundingSet", capabilities.into()),
-        ("ProtectSystem", "strict".into()),
         // Make home directories read-only too, because `ProtectSystem=strict` leaves them writable.
         ("ProtectHome", "read-only".into()),
         ("ReadWritePaths", writable.collect::<Vec<_>>().into()),
         ("PrivateNetwork", true.into()),
-        ("ProtectKernelTunables", true.into()),
-        ("ProtectKernelModules", true.into()),
-        ("ProtectControlGroups", true.into()),
         // A guest must not create setuid programs on the host.
         ("RestrictSUIDSGID", (!has_own_filter).into()),
         // Allow only native system calls, because the system call filter covers no others.
         ("SystemCallArchitectures", vec!["native".to_owned()].into()),
     ]);
+    // Three of these are set above, and a shared directory may be below /tmp.
+    all.extend(baseline(&["UMask", "ProtectHome", "RestrictSUIDSGID", "PrivateTmp"]));
     Ok(all)
 }
 

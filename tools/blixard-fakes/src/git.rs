@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use blixard_core::model::gitops::{CommitId, Obstacle};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::build_logs::BuildLogs;
-use blixard_core::ports::git::{FetchOrder, Fetched, GitFetcher};
+use blixard_core::ports::git::{FetchOrder, Fetched, GitFetcher, LockError};
 use blixard_core::ports::nix::LockedSource;
 use blixard_types::DeploymentId;
 
@@ -55,7 +55,7 @@ impl GitFetcher for FakeGit {
         Box::pin(ready(self.newest(&order)))
     }
 
-    fn check_lock<'a>(&'a self, _: &'a LockedSource) -> BoxFuture<'a, Result<(), String>> {
+    fn check_lock<'a>(&'a self, _: &'a LockedSource) -> BoxFuture<'a, Result<(), LockError>> {
         Box::pin(ready(Ok(())))
     }
 }

@@ -7,7 +7,7 @@ use blixard_core::model::ingress::OrderFailure;
 use blixard_core::model::{PROXY_PORTS, ProxyReport};
 use blixard_core::network::map::NetworkMap;
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::ingress::{AcmeClient, Bundle, Order, Proxy, Responses};
+use blixard_core::ports::ingress::{AcmeClient, AcmeClientMissing, Bundle, Order, Proxy, Responses};
 use blixard_types::Domain;
 
 /// A proxy that listens on both ports, and never has a certificate.
@@ -40,7 +40,7 @@ impl HungAcmeClient {
 }
 
 impl AcmeClient for HungAcmeClient {
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), AcmeClientMissing> {
         Ok(())
     }
 

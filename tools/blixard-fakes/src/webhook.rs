@@ -4,7 +4,7 @@ use std::sync::{Mutex, PoisonError};
 
 use blixard_core::notify::message::Message;
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::webhook::Webhook;
+use blixard_core::ports::webhook::{Webhook, WebhookError};
 
 /// Accepts every request, unless its URL ends in `/down`.
 #[derive(Debug, Default)]
@@ -18,10 +18,14 @@ impl FakeWebhook {
 }
 
 impl Webhook for FakeWebhook {
-    fn send<'a>(&'a self, url: &'a str, message: Option<&'a Message>) -> BoxFuture<'a, Result<(), String>> {
+    fn send<'a>(
+        &'a self,
+        url: &'a str,
+        message: Option<&'a Message>,
+    ) -> BoxFuture<'a, Result<(), WebhookError>> {
         Box::pin(async move {
             if url.ends_with("/down") {
-                return Err("cannot connect to the receiver".to_owned());
+                return Err(WebhookError::Unreachable);
             }
             self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(message.map(|one| one.body.clone()));
             Ok(())

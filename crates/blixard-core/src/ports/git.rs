@@ -3,7 +3,7 @@
 use blixard_types::GitopsName;
 
 use super::BoxFuture;
-use super::nix::LockedSource;
+use super::nix::{LockedSource, NixCommandError};
 use crate::model::gitops::{CommitId, GitopsPolicy, Obstacle};
 
 #[derive(Clone, PartialEq, Eq)]
@@ -31,10 +31,20 @@ pub enum Fetched {
     },
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum LockError {
+    #[error("flake.lock does not match the inputs in flake.nix")]
+    Outdated,
+    #[error("{message}")]
+    Invalid { message: String },
+    #[error(transparent)]
+    Command(#[from] NixCommandError),
+}
+
 pub trait GitFetcher: Send + Sync + 'static {
     /// The obstacle's texts contain no credential. Dropping the future ends the fetch.
     fn fetch(&self, order: FetchOrder) -> BoxFuture<'_, Result<Fetched, Obstacle>>;
 
-    /// Fails, with Nix's message, unless the flake is valid and its lock file has each of its inputs.
-    fn check_lock<'a>(&'a self, source: &'a LockedSource) -> BoxFuture<'a, Result<(), String>>;
+    /// Fails unless the flake is valid and its lock file has each of its inputs.
+    fn check_lock<'a>(&'a self, source: &'a LockedSource) -> BoxFuture<'a, Result<(), LockError>>;
 }

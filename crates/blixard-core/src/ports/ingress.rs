@@ -53,8 +53,12 @@ pub struct Order {
 /// Obtains certificates from an authority.
 pub trait AcmeClient: Send + Sync + 'static {
     /// Fails, with the fix, if the client is not installed.
-    fn check(&self) -> Result<(), String>;
+    fn check(&self) -> Result<(), AcmeClientMissing>;
 
     /// Returns the chain in PEM. Dropping the future ends the order.
     fn order(&self, order: Order) -> BoxFuture<'_, Result<String, OrderFailure>>;
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("lego is not installed: install the package lego on every server")]
+pub struct AcmeClientMissing;

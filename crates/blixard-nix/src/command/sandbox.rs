@@ -14,27 +14,13 @@ use blixard_core::ports::nix::NixCommandError;
 use blixard_core::ports::sandbox::{
     Access, LimitReached, Limits, Network, ProgramEnd, Sandbox, SandboxError, SandboxedProgram,
 };
+use blixard_launcher::Launcher;
 
 use super::{Finished, LineSplitter, NixCommand};
 use crate::memory;
 
 /// Where nix-daemon listens.
 const DAEMON_SOCKET_DIR: &str = "/nix/var/nix/daemon-socket";
-
-/// The environment variables for proxies and certificates that Nix and git inherit from Blixard's daemon.
-const PROXY_VARIABLES: [&str; 11] = [
-    "http_proxy",
-    "https_proxy",
-    "ftp_proxy",
-    "all_proxy",
-    "no_proxy",
-    "HTTP_PROXY",
-    "HTTPS_PROXY",
-    "FTP_PROXY",
-    "ALL_PROXY",
-    "NO_PROXY",
-    "NIX_SSL_CERT_FILE",
-];
 
 /// The sandbox settings and limits of a Nix client.
 #[derive(Debug, Clone)]
@@ -46,6 +32,12 @@ pub(crate) struct SandboxProfile {
     pub(crate) conf: Option<PathBuf>,
     pub(crate) limits: Limits,
     pub(crate) access: Access,
+}
+
+impl SandboxProfile {
+    pub(crate) fn launcher(&self) -> Launcher {
+        Launcher::new(Arc::clone(&self.sandbox))
+    }
 }
 
 impl NixCommand {
@@ -64,7 +56,7 @@ impl NixCommand {
         };
         tracing::debug!(command = self.label, "starting in a sandbox");
         let mut take = |bytes: &[u8]| splitter.push(bytes, &mut watch);
-        let ended = cell.sandbox.run(self.sandboxed_program(cell)?, &mut take).await;
+        let ended = cell.launcher().run(self.sandboxed_program(cell)?, &[], &mut take).await;
         splitter.finish(&mut watch);
         let output = ended.map_err(|error| self.sandbox_error(error))?;
         let status = match output.end {
@@ -83,25 +75,29 @@ impl NixCommand {
         &self,
         cell: &SandboxProfile,
     ) -> Result<SandboxedProgram, NixCommandError> {
-        let program = absolute(&self.program).ok_or_else(|| NixCommandError::Start {
+        let launcher = cell.launcher();
+        let program = if self.program.components().count() > 1 {
+            std::path::absolute(&self.program).ok()
+        } else {
+            launcher.find(&self.program.to_string_lossy()).map(PathBuf::from)
+        };
+        let program = program.ok_or_else(|| NixCommandError::Start {
             program: self.program_name(),
             cause: std::io::ErrorKind::NotFound.into(),
         })?;
         let mut argv = vec![program.to_string_lossy().into_owned()];
         argv.extend(self.arguments.iter().cloned());
-        let mut environment = environment(cell.network, &cell.limits, |name| std::env::var(name).ok());
+        let mut command = launcher.command(cell.purpose, argv, cell.limits);
+        command.environment.extend(environment(&cell.limits));
         if let Some(bytes) = memory::initial_heap(cell.limits.memory_max, memory::available()) {
-            environment.insert("GC_INITIAL_HEAP_SIZE".to_owned(), bytes.to_string());
+            command.environment.insert("GC_INITIAL_HEAP_SIZE".to_owned(), bytes.to_string());
         }
         Ok(SandboxedProgram {
-            purpose: cell.purpose,
-            argv,
-            environment,
             files: cell.conf.iter().map(|file| ("NIX_USER_CONF_FILES".to_owned(), file.clone())).collect(),
             groups: daemon_group(Path::new(DAEMON_SOCKET_DIR)).into_iter().collect(),
             network: cell.network,
-            limits: cell.limits,
             access: cell.access.clone(),
+            ..command
         })
     }
 
@@ -120,16 +116,12 @@ impl NixCommand {
 }
 
 /// The environment variables of a sandboxed Nix client. Nix rejects a home directory that another user owns, and
-/// creates a missing one. `own` looks up a variable in this process's environment.
-fn environment(
-    network: Network,
-    limits: &Limits,
-    own: impl Fn(&str) -> Option<String>,
-) -> BTreeMap<String, String> {
+/// creates a missing one.
+fn environment(limits: &Limits) -> BTreeMap<String, String> {
     // Keep Nix's heap limit below the cgroup's memory limit, so that Nix can report running out of memory before it is
     // killed.
     let heap_max = limits.memory_max / 8 * 7;
-    let mut environment = BTreeMap::from(
+    BTreeMap::from(
         [
             ("NIX_REMOTE", "daemon".to_owned()),
             ("HOME", "/tmp/home".to_owned()),
@@ -137,14 +129,7 @@ fn environment(
             ("GC_MAXIMUM_HEAP_SIZE", heap_max.to_string()),
         ]
         .map(|(name, value)| (name.to_owned(), value)),
-    );
-    let reaching: &[&str] = match network {
-        Network::None => &[],
-        Network::Host => &PROXY_VARIABLES,
-    };
-    let taken = std::iter::once(&"PATH").chain(reaching);
-    environment.extend(taken.filter_map(|&name| Some((name.to_owned(), own(name)?))));
-    environment
+    )
 }
 
 /// Returns the group required to reach nix-daemon, on systems that restrict its socket, such as Debian.
@@ -162,15 +147,6 @@ fn reports_full_heap(line: &[u8]) -> bool {
         || text.starts_with("GC Warning: Failed to expand heap")
         || text.ends_with("error:\\u001b[0m out of memory\"}")
         || text.contains("std::bad_alloc")
-}
-
-/// Returns the program's absolute path. A name without a slash is looked up in this process's `PATH`.
-fn absolute(program: &Path) -> Option<PathBuf> {
-    if program.components().count() > 1 {
-        return std::path::absolute(program).ok();
-    }
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|dir| dir.join(program)).find(|file| file.is_file())
 }
 
 #[cfg(test)]
@@ -201,29 +177,5 @@ mod tests {
         let own = dir.path().metadata().unwrap().gid();
         assert_eq!(group(0o770), Some(own).filter(|&group| group != 0));
         assert_eq!(daemon_group(Path::new("/nowhere")), None);
-    }
-
-    #[test]
-    fn proxy_variables_are_passed_only_with_network() {
-        let limits = Limits { time_ms: 1, memory_max: 1 << 30, tasks_max: 1, stdout_max: 1, stderr_max: 1 };
-        let own = |name: &str| match name {
-            "PATH" => Some("/bin".to_owned()),
-            "https_proxy" | "no_proxy" | "SECRET" => Some("proxy".to_owned()),
-            _ => None,
-        };
-        let taken = |network| {
-            let all = environment(network, &limits, own);
-            let names = all.into_keys().filter(|name| own(name).is_some());
-            names.collect::<Vec<String>>().join(" ")
-        };
-        assert_eq!(taken(Network::None), "PATH");
-        assert_eq!(taken(Network::Host), "PATH https_proxy no_proxy");
-    }
-
-    #[test]
-    fn program_is_resolved_through_path() {
-        assert!(absolute(Path::new("sh")).is_some_and(|file| file.is_absolute()));
-        assert_eq!(absolute(Path::new("no-such-program-anywhere")), None);
-        assert_eq!(absolute(Path::new("/nowhere/nix")), Some("/nowhere/nix".into()));
     }
 }

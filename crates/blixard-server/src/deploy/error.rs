@@ -4,6 +4,7 @@ use blixard_core::deploy::validate::ValidationError;
 use blixard_core::host::unit::RUN_PROGRAM;
 use blixard_core::model::rejection::{Rejection, SecretRejection};
 use blixard_core::ports::consensus::LinearizeError;
+use blixard_core::ports::git::LockError;
 use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, NixCommandError, ProgramError, RootError, group_vm_errors,
 };
@@ -25,8 +26,8 @@ pub(crate) enum DeployError {
     SourceHash { path: StorePath, found: Sha256Hash, locked: Sha256Hash },
     #[error(transparent)]
     Evaluate(#[from] EvaluateError),
-    #[error("cannot use the flake: {0}")]
-    Lock(String),
+    #[error("cannot use the flake: {}", blixard_types::chain(.0))]
+    Lock(LockError),
     #[error("the flake's `microvms` is empty")]
     NoVms,
     #[error("{}", describe(.0))]

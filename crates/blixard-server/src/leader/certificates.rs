@@ -130,7 +130,7 @@ impl Issuer {
                 (acme, Some((settings.clone(), variables)))
             }
         };
-        self.client.check().map_err(before_contact)?;
+        self.client.check().map_err(|error| before_contact(error.to_string()))?;
         if dns.is_none() {
             self.await_proxies().await?;
         }

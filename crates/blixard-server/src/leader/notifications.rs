@@ -72,7 +72,10 @@ pub(crate) async fn send(
     message: Option<&Message>,
 ) -> Result<(), String> {
     let (url, _) = server.secret_value(secret).await?;
-    webhook.send(String::from_utf8_lossy(&url).trim_start_matches('\u{feff}').trim(), message).await
+    webhook
+        .send(String::from_utf8_lossy(&url).trim_start_matches('\u{feff}').trim(), message)
+        .await
+        .map_err(|error| error.to_string())
 }
 
 pub(crate) fn cluster_id(server: &Server) -> String {

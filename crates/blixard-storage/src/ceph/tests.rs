@@ -51,7 +51,10 @@ async fn attach(keys: &str, fault: &str) -> (String, String, String, bool) {
     for (name, text) in [("keys", keys), ("calls", ""), (fault, "")] {
         fs::write(path(name), text).unwrap();
     }
-    let programs = Programs::new(Arc::new(ChildProcesses), dir.path().display().to_string());
+    let programs = Programs(blixard_launcher::Launcher::with_path(
+        Arc::new(ChildProcesses),
+        dir.path().display().to_string(),
+    ));
     let access = CephAccess { config: path("calls"), keyring: path("calls"), ..CephAccess::default() };
     let ceph = Ceph::new(access, programs, Arc::new(Daemons(dir.path().to_owned())), dir.path());
     let volume = VolumeImage {

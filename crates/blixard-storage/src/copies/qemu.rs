@@ -52,7 +52,7 @@ pub(crate) async fn run(
         None if line.is_empty() => {}
         None => line.trim_start_matches(program.name).trim_start_matches(": ").clone_into(last),
     };
-    match programs.run(program, command, read).await? {
+    match programs.run(program, command, &[], read).await? {
         (0, _) => Ok(()),
         _ => Err(program.failed(reason)),
     }

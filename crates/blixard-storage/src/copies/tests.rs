@@ -86,7 +86,8 @@ impl Disk {
     /// The snapshot `one` has `old`, and the volumes have `new`.
     async fn with_snapshot() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let programs = Programs::new(Arc::new(ChildProcesses), String::new());
+        let programs =
+            Programs(blixard_launcher::Launcher::with_path(Arc::new(ChildProcesses), String::new()));
         let restic = Restic::new(programs.clone(), dir.path(), dir.path().join("secrets"));
         let disk = Self {
             copies: DiskCopies::new(

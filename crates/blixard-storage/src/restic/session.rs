@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use blixard_core::model::data::{Backend, Repository};
 use blixard_core::ports::copies::{CopyError, ProgressSink, RepositoryAccess};
 use blixard_core::ports::sandbox::{Access, Mount, MountMode, Network, SandboxedProgram};
+use blixard_launcher::SecretFile;
 use blixard_types::Sha256Hash;
 use tokio::sync::Notify;
 
@@ -63,7 +64,7 @@ pub(super) struct Finished {
     pub(super) summary: Summary,
 }
 
-/// A repository whose secrets are in files until this is dropped.
+/// A repository, with a directory in memory that is deleted with this value.
 pub(super) struct Session<'a> {
     pub(super) restic: &'a Restic,
     pub(super) access: &'a RepositoryAccess,
@@ -72,8 +73,7 @@ pub(super) struct Session<'a> {
     pub(super) secrets: PathBuf,
     was_killed: AtomicBool,
     refuses_locks: AtomicBool,
-    /// The file for each variable.
-    files: BTreeMap<String, PathBuf>,
+    files: Vec<SecretFile>,
 }
 
 impl Drop for Session<'_> {
@@ -125,21 +125,15 @@ impl<'a> Session<'a> {
 
         make_dir(&restic.state_dir, &dir.join("cache")).and_then(|()| set_mode(&dir.join("cache"), 0o777))?;
         let secrets = restic.new_secrets_dir()?;
-        let mut session = Self {
+        Ok(Self {
             restic,
             access,
             dir,
             secrets,
             was_killed: false.into(),
             refuses_locks: false.into(),
-            files: BTreeMap::new(),
-        };
-        for (variable, value) in values {
-            let path = session.secrets.join(variable);
-            fs::write(&path, value).map_err(failed("write", &path))?;
-            session.files.insert(variable.to_owned(), path);
-        }
-        Ok(session)
+            files: values,
+        })
     }
 
     /// A directory in memory that has one file, and is removed with the session.
@@ -180,7 +174,7 @@ impl<'a> Session<'a> {
             .into_iter()
             .chain(region.as_deref().map(|region| ("AWS_DEFAULT_REGION", region)));
         command.environment.extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
-        command.files.clone_from(&self.files);
+
         if backend != Backend::Directory {
             command.network = Network::Host;
         }
@@ -203,7 +197,7 @@ impl<'a> Session<'a> {
             }
         };
         let ended = tokio::select! {
-            ended = self.restic.programs.run(RESTIC, self.command(call)?, read) => ended.map(Some),
+            ended = self.restic.programs.run(RESTIC, self.command(call)?, &self.files, read) => ended.map(Some),
             () = stuck.notified() => Ok(None),
         };
         self.was_killed.fetch_or(!matches!(ended, Ok(Some(_))), Ordering::Relaxed);

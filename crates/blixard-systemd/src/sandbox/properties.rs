@@ -9,6 +9,7 @@ use super::memory::MemoryController;
 use super::streams::Ends;
 use super::{SLICE, SandboxOptions};
 use crate::credentials;
+use crate::hardening::{Allowed, baseline, unprivileged};
 use crate::settings::{Setting, microseconds};
 
 const SIGKILL: i32 = 9;
@@ -197,30 +198,16 @@ fn network(network: Network) -> Vec<Setting> {
 fn sandbox(access: &Access, options: &SandboxOptions) -> Vec<Setting> {
     const CAP_SYS_ADMIN: u64 = 1 << 21;
     const CLONE_NEWUTS: u64 = 0x0400_0000;
-    let (capabilities, namespaces) =
-        if access.sets_host_name { (CAP_SYS_ADMIN, CLONE_NEWUTS) } else { (0, 0) };
+    let allowed = access.sets_host_name.then_some(Allowed {
+        capabilities: CAP_SYS_ADMIN,
+        namespaces: CLONE_NEWUTS,
+        system_calls: &["sethostname"],
+    });
     // Hide the system bus, because it offers services to unprivileged users too.
     let mut hidden = vec!["-/run/dbus".to_owned()];
     hidden.extend(options.hidden.iter().map(|path| format!("-{}", path.display())));
-    vec![
-        ("InaccessiblePaths", hidden.into()),
-        ("ProtectSystem", "strict".into()),
-        ("ProtectHome", "yes".into()),
-        ("PrivateTmp", true.into()),
-        ("PrivateDevices", true.into()),
-        ("NoNewPrivileges", true.into()),
-        ("CapabilityBoundingSet", capabilities.into()),
-        ("AmbientCapabilities", capabilities.into()),
-        ("ProtectKernelTunables", true.into()),
-        ("ProtectKernelModules", true.into()),
-        ("ProtectKernelLogs", true.into()),
-        ("ProtectControlGroups", true.into()),
-        ("ProtectClock", true.into()),
-        ("ProtectProc", "invisible".into()),
-        ("RestrictNamespaces", namespaces.into()),
-        ("RestrictRealtime", true.into()),
-        ("RestrictSUIDSGID", true.into()),
-        ("LockPersonality", true.into()),
-        ("UMask", 0o077_u32.into()),
-    ]
+    let mut all = vec![("InaccessiblePaths", hidden.into()), ("PrivateDevices", true.into())];
+    all.extend(baseline(&[]));
+    all.extend(unprivileged(allowed.unwrap_or_default()));
+    all
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use blixard_host::{MoveLinks, Mover, Operations};
+use blixard_launcher::Launcher;
 use blixard_linux::qmp::{Qmp, QmpMirrors};
 use blixard_storage::{Ceph, DiskCopies, DiskVolumes, Programs, Restic};
 use blixard_systemd::{Systemd, SystemdSandbox, UserRecords};
@@ -15,7 +16,7 @@ use crate::config::{Config, directories};
 const SECRETS_DIR: &str = "/run/blixard/repositories";
 
 fn programs(sandbox: Arc<SystemdSandbox>) -> Programs {
-    Programs::new(sandbox, std::env::var("PATH").unwrap_or_default())
+    Programs(Launcher::new(sandbox))
 }
 
 /// restic has a fixed account, because the files of a repository in a directory outlive its units.

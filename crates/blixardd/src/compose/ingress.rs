@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use blixard_core::ports::ingress::{AcmeClient, Proxy};
 use blixard_core::ports::webhook::Webhook;
+use blixard_launcher::Launcher;
 use blixard_network::{Curl, HaProxy, Lego};
 use blixard_systemd::{Systemd, UNIT_PATH};
 
@@ -22,9 +23,9 @@ pub(super) async fn proxy(config: &Config, systemd: &Arc<Systemd>) -> Option<Arc
 }
 
 pub(super) fn acme_client(config: &Config, systemd: &Systemd) -> Arc<dyn AcmeClient> {
-    Arc::new(Lego::new(Arc::new(sandbox(config, systemd, None)), std::env::var("PATH").unwrap_or_default()))
+    Arc::new(Lego(Launcher::new(Arc::new(sandbox(config, systemd, None)))))
 }
 
 pub(super) fn webhook(config: &Config, systemd: &Systemd) -> Arc<dyn Webhook> {
-    Arc::new(Curl::new(Arc::new(sandbox(config, systemd, None)), std::env::var("PATH").unwrap_or_default()))
+    Arc::new(Curl(Launcher::new(Arc::new(sandbox(config, systemd, None)))))
 }

@@ -10,6 +10,7 @@ use blixard_systemd::{SandboxOptions, Systemd, SystemdSandbox};
 use crate::config::Config;
 
 pub(super) fn nix(config: &Config, systemd: &Systemd) -> Arc<NixCli> {
+    blixard_launcher::remove_left_secrets();
     let sandbox: Arc<dyn Sandbox> = Arc::new(sandbox(config, systemd, config.evaluation.user.clone()));
     let nix = NixCli::new(options(config), &sandbox);
     nix.sweep_uploads();

@@ -24,6 +24,7 @@ use blixard_fakes::git::FakeGit;
 use blixard_fakes::nix::FakeNix;
 use blixard_fakes::units::FakeProgram;
 use blixard_fakes::webhook::FakeWebhook;
+use blixard_launcher::Launcher;
 use blixard_network::Lego;
 use blixard_nix::LogFiles;
 use blixard_pki::KeyFiles;
@@ -187,7 +188,7 @@ impl FakeNode {
 /// Starts the server's tasks, and returns its services.
 fn start_services(server: &Server, webhook: Arc<FakeWebhook>) -> Routes {
     let (builds, hosts) = (BuildsInFlight::default(), Arc::new(Sockets(FIRST)));
-    let acme = Arc::new(Lego::new(Arc::new(programs::MountNamespaces), std::env::var("PATH").unwrap()));
+    let acme = Arc::new(Lego(Launcher::new(Arc::new(programs::MountNamespaces))));
     tokio::spawn(leader::run(server.clone()));
     let ports = DutyPorts {
         builds: builds.clone(),

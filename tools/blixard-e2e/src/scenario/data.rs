@@ -82,5 +82,5 @@ fn await_operation(host: &Host, id: u64) -> anyhow::Result<()> {
 fn await_tidy(ledger: Ledger<'_>) -> anyhow::Result<()> {
     let copies = ledger.copies();
     let units = "systemctl list-units --plain --no-legend 'blixard-confined-*'";
-    ledger.host.await_success(&format!("! {{ ls -d {copies}/work {copies}/mirrors /run/blixard/repositories/*; {units}; }} 2>/dev/null | grep .")).map(drop)
+    ledger.host.await_success(&format!("! {{ ls -d {copies}/work {copies}/mirrors /run/blixard/repositories/* /run/blixard/confined/*; {units}; }} 2>/dev/null | grep .")).map(drop)
 }

@@ -26,6 +26,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("blixard-types", Layer::Types),
     ("blixard-core", Layer::Core),
     ("blixard-raft", Layer::Adapter),
+    ("blixard-launcher", Layer::Adapter),
     ("blixard-linux", Layer::Adapter),
     ("blixard-storage", Layer::Adapter),
     ("blixard-vm-shim", Layer::Adapter),
@@ -53,8 +54,8 @@ const LAYERS: &[(&str, Layer)] = &[
     ("xtask", Layer::Tooling),
 ];
 
-/// The only adapter that other adapters may use: the generated code and its conversions.
-const SHARED_ADAPTER: &str = "blixard-proto";
+/// The only adapters that other adapters may use.
+const SHARED_ADAPTERS: [&str; 2] = ["blixard-proto", "blixard-launcher"];
 
 /// Crates that core and types may not depend on.
 const IMPURE: [&str; 8] = ["tokio", "rand", "getrandom", "fastrand", "uuid", "tonic", "zbus", "openraft"];
@@ -96,7 +97,7 @@ fn broken_edge(from: Layer, need: &str, to: Layer) -> Option<&'static str> {
         (Layer::Tooling, _) => None,
         (_, Layer::Tooling) => Some("tooling must not be part of a shipped binary; make it a dev-dependency"),
         _ if from > to => None,
-        (Layer::Adapter, Layer::Adapter) if need == SHARED_ADAPTER => None,
+        (Layer::Adapter, Layer::Adapter) if SHARED_ADAPTERS.contains(&need) => None,
         (Layer::Adapter, Layer::Adapter) => {
             Some("an adapter wraps one external system and must not depend on another adapter")
         }

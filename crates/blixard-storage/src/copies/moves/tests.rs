@@ -28,7 +28,8 @@ impl Host {
     /// Has two empty images of 8 MiB.
     async fn new() -> Self {
         let (dir, guest) = (tempfile::tempdir().unwrap(), FakeMigrations::default());
-        let programs = Programs::new(Arc::new(ChildProcesses), String::new());
+        let programs =
+            Programs(blixard_launcher::Launcher::with_path(Arc::new(ChildProcesses), String::new()));
         let restic = Restic::new(programs.clone(), dir.path(), dir.path().join("secrets"));
         let volumes = DiskVolumes::new(dir.path());
         let copies =

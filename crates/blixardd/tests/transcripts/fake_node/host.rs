@@ -25,6 +25,7 @@ use blixard_host::guest::{self, Guests};
 use blixard_host::network::ClusterNetwork;
 use blixard_host::probe::NetworkProbe;
 use blixard_host::{AccessError, Host, Offload, Operations, RestartLease, ServerAccess, console, import};
+use blixard_launcher::Launcher;
 use blixard_linux::qmp::{Qmp, QmpMirrors};
 use blixard_metrics::{MeteredUnits, UsageMonitor};
 use blixard_network::{HaProxy, LinuxNetwork, NetworkSettings};
@@ -188,7 +189,7 @@ fn facts(node: NodeId) -> NodeFacts {
 
 /// A running VM has no QMP socket, so only the volumes of a stopped one can be copied.
 fn operations(volumes: DiskVolumes, state_dir: &Path) -> Operations {
-    let programs = Programs::new(Arc::new(MountNamespaces), std::env::var("PATH").unwrap());
+    let programs = Programs(Launcher::new(Arc::new(MountNamespaces)));
     let restic = Restic::new(programs.clone(), state_dir, state_dir.join("repository-secrets"))
         .with_own_host_name(vec!["/run/test/bin/with-host-name".to_owned()]);
     let mirrors = Arc::new(QmpMirrors::new(Qmp::default(), Arc::new(MountNamespaces)));
