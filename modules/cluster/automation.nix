@@ -48,6 +48,11 @@ let
       description = "Whether VMs that a commit removes are deleted, as by `deploy --prune`. Their volumes stay.";
     };
     credentialSecret = secret "admin/deploy-key" "The secret with the private SSH key, or with `USER:TOKEN` for HTTPS.";
+    credentialForInputs = mkOption {
+      type = types.bool;
+      default = false;
+      description = "Whether Git inputs on the same server are fetched with that credential. Everyone who can push can then read all that it can.";
+    };
     knownHosts = keys "The server's public SSH keys, or the lines that `ssh-keyscan` prints. SSH needs at least one.";
     signers = keys "The public SSH keys of which one must have signed the newest commit. With none, any commit is deployed.";
     intervalMs = mkOption {

@@ -9,6 +9,7 @@ mod blocker;
 mod claims;
 pub(crate) mod data;
 mod failover;
+pub(crate) mod gitops;
 pub mod groups;
 pub(crate) mod host;
 pub(crate) mod in_place;

@@ -18,6 +18,7 @@ use serde::Deserialize;
 
 use self::failure::unfetched;
 use crate::command::{NixCommand, SandboxProfile};
+use crate::inputs;
 use crate::internal_json::Interpreter;
 
 /// The shell expands the variables, which name the unit's credentials.
@@ -41,7 +42,7 @@ impl Git {
 
 impl GitFetcher for Git {
     fn fetch(&self, order: FetchOrder) -> BoxFuture<'_, Result<Fetched, Obstacle>> {
-        Box::pin(fetch(&self.nix, &self.fetching, order))
+        Box::pin(async move { fetch(&self.nix, &self.fetching, &order).await })
     }
 
     fn check_lock<'a>(&'a self, source: &'a LockedSource) -> BoxFuture<'a, Result<(), LockError>> {
@@ -84,7 +85,22 @@ impl Printed<'_> {
             git: Some(GitTree { dirty_rev: None, submodules: false }),
         };
         let subject = one_line(self.value("subject").unwrap_or_default().trim()).chars().take(200).collect();
-        Some(Fetched::New { commit, subject, source: Box::new(source) })
+        Some(Fetched::New { commit, subject, source: Box::new(source), warning: self.warning() })
+    }
+
+    fn warning(&self) -> Option<String> {
+        let describe = |(key, effect)| Some(format!("{effect}, such as {:.200}", one_line(self.value(key)?)));
+        let effects = [
+            ("pointer", "files in Git LFS are deployed as pointers"),
+            ("submodule", "submodules are deployed empty"),
+        ];
+        let found: Vec<_> = effects.into_iter().filter_map(describe).collect();
+        (!found.is_empty()).then(|| {
+            format!(
+                "{}; if a VM needs them, commit them as plain files, or use a flake input",
+                found.join(", and ")
+            )
+        })
     }
 }
 
@@ -112,7 +128,13 @@ fn files(
             let hint = format!("run `blixard secret set {secret}` with `USER:TOKEN`");
             return Err(unfetched("the credential for HTTPS must be one line", hint));
         }
-        Some(text) => Some(("LOGIN", format!("username={}\npassword={}\n", login(text).0, login(text).1))),
+        Some(text) => {
+            let named = order.policy.remote().and_then(|remote| remote.user).filter(|_| !text.contains(':'));
+            Some((
+                "LOGIN",
+                format!("username={}\npassword={}\n", named.unwrap_or(login(text).0), login(text).1),
+            ))
+        }
     };
     let hosts = keys("repository", &order.policy.known_hosts).map(|text| ("HOSTS", text));
     let signers = keys("signer", &order.policy.signers).map(|text| ("SIGNERS", text));
@@ -139,17 +161,14 @@ fn git_environment(Remote { authority, .. }: Remote<'_>, has_login: bool) -> BTr
     all
 }
 
+fn internal(reason: impl std::fmt::Display) -> Obstacle {
+    unfetched(format!("cannot run git: {reason}"), "see `journalctl -u blixardd` on the builder")
+}
+
 /// `cell` has a network.
-async fn fetch(nix: &Path, cell: &SandboxProfile, order: FetchOrder) -> Result<Fetched, Obstacle> {
-    let internal = |reason: String| {
-        unfetched(format!("cannot run git: {reason}"), "see `journalctl -u blixardd` on the builder")
-    };
+async fn fetch(nix: &Path, cell: &SandboxProfile, order: &FetchOrder) -> Result<Fetched, Obstacle> {
     let policy = &order.policy;
-    let remote = policy.remote().ok_or_else(|| internal("the URL is invalid".to_owned()))?;
-    let credential = order
-        .credential
-        .as_ref()
-        .map(|bytes| String::from_utf8_lossy(bytes).trim_start_matches('\u{feff}').trim().to_owned());
+    let remote = policy.remote().ok_or_else(|| internal("the URL is invalid"))?;
     let known: Vec<String> = order.known.iter().map(ToString::to_string).collect();
     let arguments = [
         "-c".to_owned(),
@@ -164,12 +183,58 @@ async fn fetch(nix: &Path, cell: &SandboxProfile, order: FetchOrder) -> Result<F
         // Over HTTPS, only the probe has a short timeout for a server that does not respond.
         if order.expects_known || !remote.is_ssh { "probes" } else { "" }.to_owned(),
     ];
+    let stdout =
+        with_credential(NixCommand::new(Path::new("/bin/sh"), "git").args(arguments), cell, order).await?;
+    let fetched = Printed(&stdout).fetched(order).ok_or_else(|| internal("unexpected output"))?;
+    if let Fetched::New { source, .. } = &fetched {
+        fetch_inputs(nix, cell, order, source).await?;
+    }
+    Ok(fetched)
+}
+
+/// Copies the inputs that may use the credential to the store. No code of the flake runs, so it cannot read the credential.
+async fn fetch_inputs(
+    nix: &Path,
+    cell: &SandboxProfile,
+    order: &FetchOrder,
+    source: &LockedSource,
+) -> Result<(), Obstacle> {
+    for input in inputs::of(source) {
+        if input.plain_git_url().is_some_and(|url| order.policy.lends_credential_to(url))
+            && !input.path.as_path().exists()
+        {
+            let command = NixCommand::new(nix, "eval").args([
+                "eval",
+                "--extra-experimental-features",
+                "nix-command flakes",
+                "--json",
+                "--expr",
+                &input.expression(),
+            ]);
+            with_credential(command, cell, order).await.map_err(|cause| unfetched(one_line(&input.missing(cause.reason).to_string()), "check that the input's revision is pushed, and that the credential may read its repository"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the command's standard output.
+async fn with_credential(
+    command: NixCommand,
+    cell: &SandboxProfile,
+    order: &FetchOrder,
+) -> Result<String, Obstacle> {
+    let policy = &order.policy;
+    let remote = policy.remote().ok_or_else(|| internal("the URL is invalid"))?;
+    let credential = order
+        .credential
+        .as_ref()
+        .map(|bytes| String::from_utf8_lossy(bytes).trim_start_matches('\u{feff}').trim().to_owned());
     // `/tmp` may be in memory.
     let limits = Limits { memory_max: cell.limits.memory_max + (policy.max_size_mib << 21), ..cell.limits };
     let cell = SandboxProfile { purpose: "git", conf: None, limits, ..cell.clone() };
-    let program = NixCommand::new(Path::new("/bin/sh"), "git").args(arguments).sandboxed_program(&cell);
+    let program = command.sandboxed_program(&cell);
     let mut program = program.map_err(|error| internal(chain(&error)))?;
-    let files = files(&order, remote.is_ssh, credential.as_deref())?;
+    let files = files(order, remote.is_ssh, credential.as_deref())?;
     let secrets: Vec<_> = files.into_iter().map(|(name, text)| (name, text.into_bytes())).collect();
     program.environment.extend(git_environment(remote, !remote.is_ssh && credential.is_some()));
     let mut stderr = Vec::new();
@@ -179,7 +244,7 @@ async fn fetch(nix: &Path, cell: &SandboxProfile, order: FetchOrder) -> Result<F
             format!("the fetch was stopped: {limit}"),
             "check the server; `sources.fetch_time_limit_s` in the builder's blixardd.toml sets the time",
         ),
-        other => internal(other.to_string()),
+        other => internal(other),
     })?;
     let stdout = String::from_utf8_lossy(&output.stdout);
     let mut stderr = String::from_utf8_lossy(&stderr).into_owned();
@@ -188,10 +253,8 @@ async fn fetch(nix: &Path, cell: &SandboxProfile, order: FetchOrder) -> Result<F
         stderr = stderr.replace(token, "[hidden]");
     }
     match output.end {
-        ProgramEnd::Exited(0) => {
-            Printed(&stdout).fetched(&order).ok_or_else(|| internal("unexpected output".to_owned()))
-        }
-        ProgramEnd::Exited(status) => Err(failure::of(&order, status, &Printed(&stdout), &stderr)),
+        ProgramEnd::Exited(0) => Ok(stdout.into_owned()),
+        ProgramEnd::Exited(status) => Err(failure::of(order, status, &Printed(&stdout), &stderr)),
         ProgramEnd::Killed(signal) => Err(internal(format!("it was killed by signal {signal}"))),
     }
 }

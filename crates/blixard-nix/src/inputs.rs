@@ -75,6 +75,18 @@ impl LockedInput {
         }
     }
 
+    /// The URL of a Git input that refers to no other place.
+    pub(crate) fn plain_git_url(&self) -> Option<&str> {
+        let is_off = |key| self.tree.get(key).is_none_or(|value| *value == false);
+        (self.text("type") == "git" && is_off("submodules") && is_off("lfs")).then(|| self.text("url"))
+    }
+
+    /// The expression returns the store path, because Nix 2.35 copies a fetched tree only if the result refers to it.
+    pub(crate) fn expression(&self) -> String {
+        let tree = nix_string(&Value::Object(self.tree.clone()).to_string());
+        format!("(builtins.fetchTree (builtins.fromJSON {tree})).outPath")
+    }
+
     fn is_on_callers_machine(&self) -> bool {
         self.text("type") == "path" || self.text("url").starts_with("file:")
     }
@@ -181,12 +193,17 @@ impl<'a> Fetcher<'a> {
         if input.is_on_callers_machine() {
             return Err(input.missing("it is a path on the caller's machine"));
         }
-        let tree = nix_string(&Value::Object(input.tree.clone()).to_string());
-        // The expression must return the store path, because Nix 2.35 copies a fetched tree to the store only if the
-        // result refers to it.
-        let expression = format!("(builtins.fetchTree (builtins.fromJSON {tree})).outPath");
-        let output = self.run("eval", &["--json", "--expr", &expression]).await?;
-        if self.queries.has(&input.path).await? { Ok(()) } else { Err(input.missing(output.stderr_tail())) }
+        let output = self.run("eval", &["--json", "--expr", &input.expression()]).await?;
+        if self.queries.has(&input.path).await? {
+            return Ok(());
+        }
+        // Nix blames the revision for any failure of git.
+        let is_ssh = input.text("url").starts_with("ssh:");
+        Err(input.missing(if is_ssh {
+            "it needs SSH, and the builder has no key for it".to_owned()
+        } else {
+            output.stderr_tail()
+        }))
     }
 
     /// Runs a Nix command that fetches a flake input. Ignores the exit status, because the store shows whether the

@@ -27,7 +27,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use blixard_core::model::access::Grants;
-use blixard_core::model::command::{DeployRollout, DeployedVm, GitopsRound, TakeOver};
+use blixard_core::model::command::{
+    AutomationCommand, Command, DeployRollout, DeployedVm, GitopsReport, GitopsRound, TakeOver,
+};
 use blixard_core::model::{FlakeIdentity, NamedFlake, Principal, SourceId};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::{LockedSource, NixProgress, ProgressSink, Selection};
@@ -187,6 +189,16 @@ impl Resolved {
             }
         };
 
+        if let Some(round) = self.order.gitops.clone()
+            && self
+                .server
+                .state
+                .read(|state| state.only_undoes_scaling(&round.name, &built.vms, &built.flake.rollout))
+        {
+            let report = AutomationCommand::Report { round, report: GitopsReport::Unchanged };
+            self.server.proposer().submit(Command::Automation(report)).await?;
+            return Ok(Vec::new());
+        }
         let cache_entry = built.cache_entry.take();
         let this = Arc::new(self);
         let detached = Arc::clone(&this);

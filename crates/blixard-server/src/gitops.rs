@@ -4,6 +4,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use blixard_core::model::Feature;
 use blixard_core::model::command::{
     AutomationCommand, Command, GitopsReport, GitopsRound, Outcome, TakeOver,
 };
@@ -99,7 +100,7 @@ pub(crate) async fn poll(
         };
         return report(server, &round, GitopsReport::Failed(failure)).await.map(drop);
     }
-    let (commit, subject, source) =
+    let (commit, subject, source, warning) =
         match while_current(server, &round, fetch(server, builder, name, &tracker)).await? {
             Err(obstacle) => return report_check(server, name, &tracker, Some(obstacle)).await,
             Ok(Fetched::Known(commit)) if tracker.settled_commit() == Some(&commit) => {
@@ -108,13 +109,19 @@ pub(crate) async fn poll(
             // The commit is the refused one, or waits for the end of the previous one's rollout.
             Ok(Fetched::Known(_)) => return Ok(()),
             Ok(Fetched::New { .. }) if tracker.is_deploying() => return Ok(()),
-            Ok(Fetched::New { commit, subject, source }) => (commit, subject, *source),
+            Ok(Fetched::New { commit, subject, source, warning }) => (commit, subject, *source, warning),
         };
     let upload = UploadId(server.entropy.id());
     let _roots = builds.begin_upload(upload);
     let roots = vec![(upload_root(upload, &source.path), source.path.clone())];
-    let accepted =
-        GitopsReport::Accepted { serves: tracker.requests.last, commit, subject, builder: server.node };
+    let warning = warning.filter(|_| server.state.read(|state| state.has(Feature::GitopsInputs)));
+    let accepted = GitopsReport::Accepted {
+        serves: tracker.requests.last,
+        commit,
+        subject,
+        builder: server.node,
+        warning,
+    };
     // Without the root, the pipeline finds the source missing, or does not need it.
     let (_, outcome) = tokio::join!(builder.store.reserve_roots(roots), report(server, &round, accepted));
     let Outcome::Changed { revision } = outcome? else { return Ok(()) };
@@ -223,7 +230,10 @@ fn failure(name: &GitopsName, error: &DeployError, status: &Status, build: Optio
     let sync = format!("`blixard gitops sync {name}`");
     let hint = match (error, build) {
         (DeployError::Evaluate(EvaluateError::MissingInput { .. }), _) => {
-            format!("for a private input, give the builders a token in `sources.nix_conf_file`; then run {sync}")
+            format!(
+                "for a private Git input on the repository's server, set `credentialForInputs`; for HTTPS elsewhere, \
+                 give the builders a token in `sources.nix_conf_file`; then run {sync}"
+            )
         }
         (
             DeployError::Rejected(Rejection::OtherSource { .. })

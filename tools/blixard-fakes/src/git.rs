@@ -45,7 +45,12 @@ impl FakeGit {
         {
             Err(obstacle(Some(commit), "the commit does not descend from the last accepted one"))
         } else {
-            Ok(Fetched::New { commit, subject: "a change".to_owned(), source: Box::new(source) })
+            Ok(Fetched::New {
+                commit,
+                subject: "a change".to_owned(),
+                source: Box::new(source),
+                warning: None,
+            })
         }
     }
 }

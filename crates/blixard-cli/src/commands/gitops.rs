@@ -48,7 +48,8 @@ pub(crate) struct NameArg {
     name: Option<GitopsName>,
 }
 
-const NONE_DECLARED: &str = "no repositories; declare one in `blixard.cluster.gitops`";
+const NONE_DECLARED: &str =
+    "no repositories that your roles can see; an admin declares them in `blixard.cluster.gitops`";
 
 async fn read_all(session: &Session<'_>, stale: bool) -> Result<Vec<GitopsRepository>> {
     Ok(session.gitops().list(call(ListGitopsRequest { stale })).await.requires(Feature::Gitops)?.repositories)

@@ -21,6 +21,7 @@ pub(super) fn repository_facts(policy: &GitopsPolicy) -> Vec<String> {
         Some(format!("as user {}", policy.user)),
         policy.prune.then(|| "prunes".to_owned()),
         policy.credential_secret.as_ref().map(|secret| format!("credential in secret {secret}")),
+        policy.credential_for_inputs.then(|| "also for inputs".to_owned()),
         keys("host key", &policy.known_hosts),
         keys("signer", &policy.signers),
         Some(format!("every {} ms", policy.interval_ms)).filter(|_| policy.interval_ms != 60_000),

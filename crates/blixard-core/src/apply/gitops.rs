@@ -13,7 +13,8 @@ use crate::model::gitops::{
     Attempt, AttemptStage, GitopsChange, GitopsPause, GitopsPolicy, Obstacle, SyncRequests, Tracker,
 };
 use crate::model::rejection::{GitopsRejection as Refused, Rejection};
-use crate::model::{ClusterState, Deployment, DeploymentKind, DeploymentResult, EventKind, FlakeIdentity};
+use crate::model::{ClusterState, Deployment, DeploymentKind, DeploymentResult, EventKind, Feature};
+use crate::rules::gitops::declaration_digest;
 
 /// Outdates the poll or the build in progress.
 fn begin_round(tracker: &mut Tracker, context: ApplyContext) {
@@ -53,6 +54,7 @@ impl ClusterState {
                 pause: None,
                 requests: SyncRequests::default(),
                 named: None,
+                declared: None,
             });
             if tracker.policy != *policy {
                 begin_round(&mut tracker, context);
@@ -105,6 +107,7 @@ impl ClusterState {
 
     fn pause_gitops(&mut self, name: &GitopsName, rollback: Option<u64>, context: ApplyContext) {
         let Some(tracker) = self.gitops.get_mut(name) else { return };
+        tracker.declared = tracker.declared.filter(|_| rollback.is_none());
         tracker.pause = Some(GitopsPause { by: context.by, at: context.at, rollback });
         tracker.requests.served = tracker.requests.last;
         begin_round(tracker, context);
@@ -116,15 +119,7 @@ impl ClusterState {
         if !matches!(record.kind, DeploymentKind::Rollback { .. } | DeploymentKind::VmRollback) {
             return;
         }
-        let is_affected = |tracker: &Tracker| {
-            let Some(source) = &tracker.policy.location() else { return false };
-            // Another tenant may have given its flake the same name.
-            let grants = self.grants(tracker.principal());
-            FlakeIdentity { source, named: tracker.named.as_ref() }.matches(record.flake())
-                && record.vms().any(|vm| grants.has(vm.tenant(), TenantRole::Deployer))
-        };
-        let affected = self.gitops.iter().filter(|(_, tracker)| is_affected(tracker));
-        for name in affected.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+        for name in self.repositories_of(record) {
             let Some(tracker) = self.gitops.get_mut(&name) else { continue };
             if let Some(attempt) = tracker.attempt.as_mut().filter(|attempt| attempt.is_deployed()) {
                 attempt.stage =
@@ -160,18 +155,24 @@ impl ClusterState {
                 set_obstacle(tracker, obstacle.as_ref())
             }
             GitopsReport::Accepted { .. } if tracker.is_deploying() => return Err(outdated()),
-            GitopsReport::Accepted { serves, commit, subject, builder } => {
+            GitopsReport::Accepted { serves, commit, subject, builder, warning } => {
                 let requests = tracker.requests;
                 let repeated = tracker.attempt.as_ref().filter(|last| {
                     last.commit == *commit
                         && last.stage != AttemptStage::Cancelled
                         && *serves <= requests.served
                 });
+                let is_undone =
+                    |last: &Attempt| matches!(last.stage, AttemptStage::Ended { .. }) && !last.is_deployed();
+                if requests.last_forced > requests.served || tracker.attempt.as_ref().is_none_or(is_undone) {
+                    tracker.declared = None;
+                }
                 let is_take_over = requests.last_take_over > requests.served;
                 tracker.attempt = Some(Attempt {
                     commit: commit.clone(),
                     subject: subject.clone(),
                     builder: *builder,
+                    warning: warning.clone(),
                     started: context.at,
                     tries: repeated.map_or(1, |last| last.tries + 1),
                     takes_over: is_take_over || repeated.is_some_and(|last| last.takes_over),
@@ -180,6 +181,13 @@ impl ClusterState {
                 (tracker.round, tracker.obstacle) = (context.revision, None);
                 tracker.requests.served = requests.served.max(*serves);
                 Some(GitopsChange::Accepted { commit: commit.clone() })
+            }
+            GitopsReport::Unchanged => {
+                let attempt =
+                    tracker.attempt.as_mut().filter(|attempt| attempt.stage == AttemptStage::Building);
+                let attempt = attempt.ok_or_else(outdated)?;
+                attempt.stage = AttemptStage::Unchanged;
+                Some(GitopsChange::Deployed { commit: attempt.commit.clone() })
             }
             GitopsReport::Failed(failure) => {
                 let attempt =
@@ -212,6 +220,9 @@ impl ClusterState {
             newest.filter(|(_, record)| record.revision == context.revision).map(|(number, _)| *number);
         let Some(tracker) = self.gitops.get_mut(&round.name) else { return Ok(outcome) };
         (tracker.named, tracker.revision) = (deploy.named.clone(), context.revision);
+        if self.machine_version.has(Feature::GitopsInputs) {
+            tracker.declared = declaration_digest(&deploy.vms, &deploy.rollout);
+        }
         if let Some(attempt) = &mut tracker.attempt {
             attempt.stage =
                 number.map_or(AttemptStage::Unchanged, |number| AttemptStage::Deploying { number });

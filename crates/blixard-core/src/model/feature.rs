@@ -129,6 +129,7 @@ features! {
         DataIdentity: "identities of data, pinned backups, `volume choose` and `vm move --leave-directories`",
         Handovers: "`renamedFrom`, and pruning at the end of a deployment",
         Problems: "reporting crash loops and failed retention, and notifications of every problem",
+        GitopsInputs: "`credentialForInputs`, a hidden `directory`, or a user in an HTTPS `url`",
     }
 }
 
@@ -191,6 +192,11 @@ impl Command {
         Some(match self {
             Self::Report { report: VmReport::Diagnosed { .. }, .. } => Feature::Diagnoses,
             Self::Data(super::command::DataCommand::EndClusterRetention(_)) => Feature::Problems,
+            Self::Access(AccessCommand::ApplyPolicy { policy })
+                if policy.gitops.values().any(super::gitops::GitopsPolicy::has_newer_keys) =>
+            {
+                Feature::GitopsInputs
+            }
             Self::Data(command) if command.needs_identities() => Feature::DataIdentity,
             Self::CacheEvaluation(cached) if cached.vms.iter().any(|vm| !vm.data.is_default()) => {
                 Feature::DataIdentity

@@ -64,6 +64,9 @@ pub struct Tracker {
     pub requests: SyncRequests,
     /// The flake's name at its last deployment, by which a rollback is recognised.
     pub named: Option<NamedFlake>,
+    /// The digest of what its last deployment declared, unless that has failed. Set from state machine version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared: Option<blixard_types::Sha256Hash>,
 }
 
 /// The calls of `gitops sync` are numbered from 1.
@@ -87,6 +90,9 @@ pub struct Attempt {
     pub started: UnixMillis,
     pub tries: u32,
     pub takes_over: bool,
+    /// Names the files that the copy of the commit lacks. Set from state machine version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
     pub stage: AttemptStage,
 }
 

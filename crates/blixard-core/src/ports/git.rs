@@ -28,6 +28,8 @@ pub enum Fetched {
         commit: CommitId,
         subject: String,
         source: Box<LockedSource>,
+        /// Names the files that the copy lacks.
+        warning: Option<String>,
     },
 }
 

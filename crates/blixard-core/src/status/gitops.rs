@@ -121,5 +121,8 @@ fn of_attempt(name: &GitopsName, attempt: &Attempt, awaits_promotion: impl FnOnc
             outcome
         }
     };
+    if outcome == GitopsStatus::Deployed {
+        own.hint = attempt.warning.clone().unwrap_or_default();
+    }
     Condition { outcome, ..own }
 }

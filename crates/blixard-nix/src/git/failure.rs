@@ -83,6 +83,11 @@ fn of_transport(order: &FetchOrder, key: &str, stderr: &str) -> Obstacle {
             "check the key that `ssh-keyscan` prints with the server's admin, and set `{key}.knownHosts`"
         );
         unfetched(format!("the SSH host key of {host} is not in `knownHosts`"), hint)
+    } else if has(&["mismatched algorithms"]) {
+        unfetched(
+            "the repository uses SHA-256, and Nix needs SHA-1",
+            "push the files to a repository with the object format SHA-1",
+        )
     } else if has(&["Load key "]) {
         let hint =
             secret.map(|secret| format!("run `blixard secret set {secret} < KEY_FILE`")).unwrap_or_default();

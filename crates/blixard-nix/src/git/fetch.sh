@@ -49,6 +49,9 @@ echo '* -export-ignore -export-subst' >.git/info/attributes
 [ "$(git archive "$commit" | head -c $((limit + 1)) | wc -c)" -le "$limit" ] || exit 13
 rm .git/info/attributes
 
+# git quotes unusual names, so each is one line.
+git grep -lIE '^oid sha256:[0-9a-f]{64}$' "$commit" | head -n 1 | cut -d : -f 2- | while read -r name; do printf 'pointer %s\n' "$name"; done
+git ls-tree -r "$commit" | while read -r mode _ _ name; do [ "$mode" != 160000 ] || { printf 'submodule %s\n' "$name"; break; }; done
 echo "count $(git rev-list --count "$commit")"
 git log -1 --format='time %ct%nsubject %<(200,trunc)%s' "$commit"
 # This reads no Nix code, so a flake cannot name the credential as its input.

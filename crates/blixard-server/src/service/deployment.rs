@@ -32,6 +32,7 @@ use crate::{Caller, ConsoleAccess, Server, status};
 /// Number of progress events buffered for a slow caller.
 const EVENTS_QUEUED: usize = 1024;
 
+const SCALING_UNDONE: &str = "warning: GitOps undoes this at the next commit that changes a VM; set `replicas` in the flake to keep it";
 const LIST_HINT: &str = "run `blixard deployment list` to see the recent deployments";
 
 #[derive(Clone)]
@@ -260,7 +261,11 @@ impl DeploymentApi {
             let left = left.map(|change| format!("warning: not restored: {change}"));
             let removed = created.into_iter().flat_map(|(_, record)| &record.removed);
             let removed = removed.map(|vm| format!("{vm}: deleting; its files and volumes are kept"));
-            (created.map_or(0, |(number, _)| *number), left.chain(removed).collect::<Vec<_>>())
+            let scaling =
+                created.filter(|(_, record)| record.kind == blixard_core::model::DeploymentKind::Scale);
+            let is_followed = scaling.is_some_and(|(_, record)| !state.repositories_of(record).is_empty());
+            let undone = is_followed.then(|| SCALING_UNDONE.to_owned());
+            (created.map_or(0, |(number, _)| *number), left.chain(removed).chain(undone).collect::<Vec<_>>())
         });
         if let Some(Event::Accepted(accepted)) = &mut accepted.event {
             accepted.number = number;

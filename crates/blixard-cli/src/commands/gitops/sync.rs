@@ -144,7 +144,9 @@ fn conclude(session: &mut Session<'_>, one: &GitopsRepository) -> Result {
                 &repository_json(one),
                 format_args!("{name}: {commit} is {} ({deployment})", one.status().label()),
             )?;
-            if !one.hint.is_empty() {
+            if !one.hint.is_empty() && one.status() == GitopsStatus::Deployed {
+                session.reporter.warning(format_args!("{}", one_line(&one.hint)));
+            } else if !one.hint.is_empty() {
                 session.reporter.line(format_args!("hint: {}", one_line(&one.hint)));
             }
             return Ok(());

@@ -53,7 +53,13 @@ fn accept(cluster: &Cluster, digit: &str) -> Command {
     let serves = tracker(cluster).requests.last;
     poll(
         cluster,
-        GitopsReport::Accepted { serves, commit: commit(digit), subject: String::new(), builder: NodeId(1) },
+        GitopsReport::Accepted {
+            serves,
+            commit: commit(digit),
+            subject: String::new(),
+            builder: NodeId(1),
+            warning: None,
+        },
     )
 }
 
@@ -196,6 +202,7 @@ fn policy_refuses_what_git_could_misread_and_quotes_no_password() {
         (json!({ "branch": "--upload-pack=id" }), "branch"),
         (json!({ "branch": "a:b" }), "branch"),
         (json!({ "directory": "../x" }), "directory"),
+        (json!({ "url": format!("https://{}@a.test/x", "hunter2".repeat(6)) }), "url"),
         (json!({ "user": "mallory" }), "user"),
         (json!({ "signers": ["ssh-ed25519 AAAA\n* ssh-ed25519 AAAB"] }), "signers"),
         (json!({ "signers": ["@revoked * ssh-ed25519 AAAA"] }), "signers"),
@@ -207,5 +214,32 @@ fn policy_refuses_what_git_could_misread_and_quotes_no_password() {
         let error = Policy::parse(&declared(&keys)).unwrap_err();
         assert_eq!(error.key, format!("blixard.cluster.gitops.infra.{key}"), "{keys}");
         assert!(!error.problem.contains("hunter2"));
+    }
+}
+
+#[test]
+fn usual_spellings_name_the_same_flake() {
+    let location = |url: &str, directory: &str| {
+        let mut policy = Policy::parse(&declared(&json!({ "url": url, "directory": directory }))).unwrap();
+        policy.gitops.pop_first().unwrap().1.location().unwrap()
+    };
+    for url in ["https://me@a.test/x", "git+https://a.test/x/"] {
+        for (written, meant) in [(".", ""), ("./", ""), ("./nix/prod/", "nix/prod"), ("./.nix", ".nix")] {
+            assert_eq!(location(url, written), location("https://a.test/x", meant));
+        }
+    }
+}
+
+#[test]
+fn credential_is_lent_only_on_request_and_to_its_own_server() {
+    let mut cluster = cluster();
+    assert!(!tracker(&cluster).policy.lends_credential_to("https://example.org/private"));
+    let lending = policy(&declared(&json!({ "credentialForInputs": true })));
+    assert_eq!(lending.feature(), Some(crate::model::Feature::GitopsInputs));
+    cluster.ok(lending);
+    assert!(tracker(&cluster).policy.lends_credential_to("https://example.org/private"));
+    for url in ["https://example.org@a.test/x", "https://example.org:8/x", "ssh://example.org/x", "file:///x"]
+    {
+        assert!(!tracker(&cluster).policy.lends_credential_to(url), "{url}");
     }
 }

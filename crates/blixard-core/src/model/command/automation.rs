@@ -66,6 +66,10 @@ pub enum GitopsReport {
         commit: CommitId,
         subject: String,
         builder: NodeId,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        warning: Option<String>,
     },
     Failed(AttemptFailure),
+    /// The commit is built, and deploying it would only undo `vm scale`. Needs state machine version 11.
+    Unchanged,
 }

@@ -3,7 +3,7 @@
 //! These values become arguments of git and lines of ssh's files, so each has a narrow form.
 
 use blixard_types::SecretId;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::model::SourceId;
 use crate::model::access::{UserName, number};
@@ -16,11 +16,12 @@ const PATH_MAX: usize = 100;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, expecting = "an attribute set")]
 pub struct GitopsPolicy {
+    #[serde(deserialize_with = "url")]
     pub url: String,
     #[serde(default = "main")]
     pub branch: String,
     /// The directory of `flake.nix`. Empty for the root.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "directory")]
     pub directory: String,
     /// The user with whose roles the commits are deployed.
     pub user: UserName,
@@ -29,6 +30,9 @@ pub struct GitopsPolicy {
     /// The secret with the private SSH key, or with `USER:TOKEN` for HTTPS.
     #[serde(default)]
     pub credential_secret: Option<SecretId>,
+    /// Whether the flake's Git inputs on the same server are fetched with that credential.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub credential_for_inputs: bool,
     #[serde(default)]
     pub known_hosts: Vec<String>,
     /// The SSH keys of which one must have signed a commit. If there is none, signatures are not checked.
@@ -39,6 +43,18 @@ pub struct GitopsPolicy {
     /// The limit for the branch's packed history, and for the files of a commit.
     #[serde(default = "default_size", deserialize_with = "number::repository_size")]
     pub max_size_mib: u64,
+}
+
+/// Also accepts the schemes of flake references.
+fn url<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    let text = String::deserialize(from)?;
+    Ok(text.strip_prefix("git+").unwrap_or(&text).to_owned())
+}
+
+/// Also accepts `.`, `./a` and `a/`. A leading slash stays, because it is probably a Nix path.
+fn directory<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    let text = String::deserialize(from)?;
+    Ok(text.trim_end_matches('/').split('/').filter(|name| *name != ".").collect::<Vec<_>>().join("/"))
 }
 
 fn main() -> String {
@@ -57,8 +73,9 @@ const fn default_size() -> u64 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Remote<'a> {
     pub is_ssh: bool,
-    /// `USER@HOST:PORT`, of which only the host is required.
+    /// `USER@HOST:PORT`, of which only the host is required. For HTTPS, it has no user.
     pub authority: &'a str,
+    pub user: Option<&'a str>,
     pub path: &'a str,
 }
 
@@ -68,8 +85,17 @@ fn is_made_of(text: &str, symbols: &str) -> bool {
 }
 
 fn is_relative_path(text: &str) -> bool {
-    let is_name = |name: &str| !name.is_empty() && !name.starts_with(['-', '.']) && !name.contains("..");
+    let is_name = |name: &str| !name.is_empty() && !name.starts_with('-') && !name.contains("..");
     text.len() <= PATH_MAX && is_made_of(text, "/._-") && text.split('/').all(is_name)
+}
+
+fn has_hidden_name(path: &str) -> bool {
+    path.split('/').any(|name| name.starts_with('.'))
+}
+
+/// Forges accept a token in place of the user, but viewers can read the URL.
+fn may_be_token(user: &str) -> bool {
+    user.len() > 32 || user.starts_with("glpat-")
 }
 
 /// The type and the data of the key in a line of a `.pub` file or of `known_hosts`.
@@ -98,18 +124,37 @@ impl GitopsPolicy {
         let begins_well =
             |text: &str| text.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '[');
         let is_valid = self.url.len() <= URL_MAX
-            && user.is_none_or(|user| is_ssh && begins_well(user) && is_made_of(user, "._-"))
+            && user.is_none_or(|user| {
+                (is_ssh || !may_be_token(user)) && begins_well(user) && is_made_of(user, "._-")
+            })
             && begins_well(host)
             && is_made_of(host, "._-:[]")
             && !path.is_empty()
             && !path.starts_with('-')
             && is_made_of(path, "/._-~+%");
-        is_valid.then_some(Remote { is_ssh, authority, path })
+        is_valid.then_some(Remote { is_ssh, authority: if is_ssh { authority } else { host }, user, path })
+    }
+
+    /// Whether a server before state machine version 11 would reject it.
+    pub(crate) fn has_newer_keys(&self) -> bool {
+        self.credential_for_inputs
+            || has_hidden_name(&self.directory)
+            || self.remote().is_some_and(|remote| !remote.is_ssh && remote.user.is_some())
+    }
+
+    /// Whether the credential may be used for the input with this URL.
+    pub fn lends_credential_to(&self, url: &str) -> bool {
+        let input = Self { url: url.to_owned(), ..self.clone() };
+        self.credential_for_inputs
+            && self
+                .remote()
+                .zip(input.remote())
+                .is_some_and(|(own, other)| (own.is_ssh, own.authority) == (other.is_ssh, other.authority))
     }
 
     /// The ID of the flake. It includes the branch, so that two branches do not prune each other's VMs.
     pub fn location(&self) -> Option<SourceId> {
-        let Remote { is_ssh, authority, path } = self.remote()?;
+        let Remote { is_ssh, authority, path, .. } = self.remote()?;
         let (scheme, path) = (if is_ssh { "ssh" } else { "https" }, path.trim_matches('/'));
         let dir = if self.directory.is_empty() { String::new() } else { format!("dir={}&", self.directory) };
         format!("git+{scheme}://{authority}/{path}?{dir}ref={}", self.branch).parse().ok()
@@ -126,7 +171,11 @@ impl GitopsPolicy {
             |keys: &[String]| keys.len() <= KEYS_MAX && keys.iter().all(|key| public_key(key).is_some());
         let keys = "expected up to 256 public SSH keys, one per entry, such as `ssh-ed25519 AAAA…`";
         let problems = [
-            (!is_relative_path(&self.branch), "branch", "expected the name of a branch, such as main"),
+            (
+                !is_relative_path(&self.branch) || has_hidden_name(&self.branch),
+                "branch",
+                "expected the name of a branch, such as main",
+            ),
             (
                 !self.directory.is_empty() && !is_relative_path(&self.directory),
                 "directory",
