@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use blixard_core::model::command::{Command, MembershipCommand};
 use blixard_core::model::rejection::{MembershipRejection, Rejection};
-use blixard_core::model::version::SUPPORTED_VERSIONS;
+use blixard_core::model::version::{SUPPORTED_VERSIONS, StateMachineVersion};
 use blixard_core::model::{ClusterState, Roles};
+use blixard_proto::v1::AnnounceRequest;
+use blixard_proto::v1::peer_service_client::PeerServiceClient;
 use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
 
 use crate::Server;
@@ -95,8 +97,14 @@ pub async fn announce_key(server: &Server) -> Result<(), ProposeFailure> {
 
 /// Announces the newest version of the replicated state machine that this binary supports. The cluster switches to a
 /// version once every server has announced it.
-async fn announce_version(server: &Server) -> Result<(), ProposeFailure> {
-    let (node, newest) = (server.node, SUPPORTED_VERSIONS.newest);
+async fn announce_version(server: &Server, hold: Option<StateMachineVersion>) -> Result<(), ProposeFailure> {
+    let node = server.node;
+    let active = server.state.read(|state| state.machine_version);
+    let newest =
+        hold.map_or(SUPPORTED_VERSIONS.newest, |hold| hold.max(active).min(SUPPORTED_VERSIONS.newest));
+    if newest < SUPPORTED_VERSIONS.newest {
+        tracing::warn!(version = %newest, "the upgrade is held; remove `cluster.hold_version` to finish it");
+    }
     if server.state.read(|state| state.has_announced(node, newest)) {
         return Ok(());
     }
@@ -114,10 +122,11 @@ const ANNOUNCE_RETRY_DELAY: Duration = Duration::from_secs(2);
 const NAME_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Updates this node's record to the configured name, roles and address. Retries while another node has the name.
-pub async fn announce(server: Server, name: NodeName, roles: Roles) {
+/// `hold` keeps the cluster from switching to a later state machine version.
+pub async fn announce(server: Server, name: NodeName, roles: Roles, hold: Option<StateMachineVersion>) {
     let mut last_logged = None;
     loop {
-        let pause = match attempt(&server, &name, &roles).await {
+        let pause = match attempt(&server, &name, &roles, hold).await {
             Ok(None) => return,
             Ok(Some(taken)) | Err(ProposeFailure::Rejected(taken @ Rejection::NameTaken { .. })) => {
                 if last_logged.as_ref() != Some(&taken) {
@@ -139,13 +148,28 @@ pub async fn announce(server: Server, name: NodeName, roles: Roles) {
     }
 }
 
+/// Has another server record this one's address. Until then, the log may go to an earlier one, and nothing can be proposed here.
+async fn send_address(server: &Server, name: &NodeName) {
+    let Some(address) = &server.address else { return };
+    for other in server.other_servers() {
+        let request = AnnounceRequest { name: name.to_string(), address: Some(address.to_string()) };
+        let call =
+            async { PeerServiceClient::new(server.peers.channel(other).await?).announce(request).await };
+        if let Ok(Ok(_)) = tokio::time::timeout(ANNOUNCE_RETRY_DELAY, call).await {
+            return;
+        }
+    }
+}
+
 /// Makes one attempt to update this node's record in the cluster state. Returns the name conflict, if there is one.
 async fn attempt(
     server: &Server,
     name: &NodeName,
     roles: &Roles,
+    hold: Option<StateMachineVersion>,
 ) -> Result<Option<Rejection>, ProposeFailure> {
     if server.consensus.linearize().await.is_err() {
+        send_address(server, name).await;
         return Err(blixard_core::ports::consensus::ProposeError::NoQuorum.into());
     }
     let node = server.node;
@@ -159,7 +183,7 @@ async fn attempt(
     let (name, roles) = (name.clone(), roles.clone());
     let taken = introduce(server, &server.proposer(), &Introduction { node, name, roles, address }).await?;
     announce_key(server).await?;
-    announce_version(server).await?;
+    announce_version(server, hold).await?;
     Ok(taken)
 }
 

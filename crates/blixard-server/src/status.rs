@@ -187,7 +187,7 @@ pub(crate) fn require(state: &ClusterState, feature: Feature) -> Result<(), Stat
 
 pub(crate) fn upgrade(error: &NeedsUpgrade) -> Status {
     let servers: Vec<_> = error.servers.iter().map(NodeName::as_str).collect();
-    let hint = format!("upgrade blixardd on {}", servers.join(", "));
+    let hint = format!("upgrade blixardd on {}, or remove `cluster.hold_version` there", servers.join(", "));
     with_hint(Status::failed_precondition(error.to_string()), &hint)
 }
 

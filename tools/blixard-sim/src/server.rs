@@ -151,7 +151,7 @@ pub(crate) fn start_duties(
         while !announced.state.read(known) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        bootstrap::announce(announced, name, every_role()).await;
+        bootstrap::announce(announced, name, every_role(), None).await;
     });
     tasks.spawn(roots::run(server.clone(), builds));
     Some(())

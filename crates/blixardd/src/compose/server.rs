@@ -173,7 +173,7 @@ async fn serve(
     )));
     spawn_tasks(&mut parts, &server);
     parts.spawn(background(auto_gc::run(nix.clone(), nix.clone(), config.storage.gc_below_bytes())));
-    parts.spawn(background(bootstrap::announce(server.clone(), name, roles)));
+    parts.spawn(background(bootstrap::announce(server.clone(), name, roles, config.cluster.hold_version)));
     // The task that removes unneeded GC roots returns immediately on a node that is not a builder, which must not stop
     // the daemon.
     parts.spawn(background(roots::run(server, builds)));

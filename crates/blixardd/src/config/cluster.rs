@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use blixard_core::model::version::StateMachineVersion;
 use blixard_types::{NodeAddress, NodeName};
 use serde::Deserialize;
 
@@ -21,6 +22,8 @@ pub(crate) struct Cluster {
     pub(crate) peers: BTreeMap<NodeName, NodeAddress>,
     /// A file with the token for joining a cluster. Ignored once the node has joined.
     pub(crate) join_file: Option<PathBuf>,
+    /// The newest state machine version to which an existing cluster may switch.
+    pub(crate) hold_version: Option<StateMachineVersion>,
 }
 
 impl Cluster {

@@ -105,7 +105,7 @@ impl FakeNode {
         };
         let (name, roles) = ("n1".parse().unwrap(), Roles::from([Role::Server, Role::Host, Role::Builder]));
         bootstrap::found_cluster(&server, &name, &roles).await.unwrap();
-        bootstrap::announce(server.clone(), name, roles).await;
+        bootstrap::announce(server.clone(), name, roles, None).await;
         // No lease may expire because the machine is busy.
         tokio::spawn(leader::leases::run(server.clone(), lease_requests, Some(Profile::Relaxed.timings())));
         let (gate, routes) = (Gate::new(server.clone()), start_services(&server, webhook.clone()));

@@ -30,6 +30,7 @@ mod rebalance;
 mod recover_keeps_volumes;
 mod runners;
 mod scheduled_task;
+mod server_new_address;
 pub(super) mod status;
 mod story;
 mod switch_reboot;
@@ -74,6 +75,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     cluster_secrets::SCENARIO,
     host_only_node::SCENARIO,
     node_names::SCENARIO,
+    server_new_address::SCENARIO,
     quorum_lost::SCENARIO,
     backup_restore::SCENARIO,
     recover_keeps_volumes::SCENARIO,
