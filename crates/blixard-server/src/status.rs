@@ -39,7 +39,14 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         Rejection::EmptyDeployment | Rejection::NamedTwice { .. } | Rejection::SpecEncoding { .. } => {
             Status::invalid_argument(text)
         }
-        Rejection::NameTaken { .. } | Rejection::AlreadyInitialised => Status::already_exists(text),
+        Rejection::NameTaken { name, .. } => with_hint(
+            Status::already_exists(text),
+            &format!(
+                "choose another name; or, if {name} was reinstalled, run `blixard node lost {name} --confirm`, then \
+                 `blixard backup restore` for each VM that waits, and `blixard node remove {name}`"
+            ),
+        ),
+        Rejection::AlreadyInitialised => Status::already_exists(text),
         Rejection::BeingDeleted { .. } => with_hint(
             Status::failed_precondition(text),
             "if the deletion does not finish, `blixard vm list` shows what it is waiting for",
@@ -135,7 +142,7 @@ fn log(error: &ProposeError) -> Status {
     let text = error.to_string();
     match error {
         ProposeError::NotLeader { .. } => Status::unavailable(text),
-        ProposeError::TooLarge { .. } => with_hint(Status::resource_exhausted(text), deploy::SPLIT_HINT),
+        ProposeError::TooLarge { .. } => with_hint(Status::resource_exhausted(text), SPLIT_HINT),
         ProposeError::OutcomeUnknown => {
             with_hint(Status::aborted(text), "check `blixard vm list`; it is safe to run the command again")
         }
@@ -147,6 +154,8 @@ fn log(error: &ProposeError) -> Status {
 
 const QUORUM_HINT: &str = "this server is partitioned or too many servers are down; run `blixard cluster status`, or pass \
      `--stale` to read this server's last known state";
+
+pub(crate) const SPLIT_HINT: &str = "deploy the flake in parts with `blixard deploy .#name`";
 
 /// Whether the remote service returned this gRPC status. A status with a source error comes from a local transport
 /// error.
@@ -199,6 +208,6 @@ pub(crate) fn listed(items: impl ExactSizeIterator<Item = impl std::fmt::Display
 }
 
 pub(crate) fn not_a_builder() -> Status {
-    let status = Status::failed_precondition(DeployError::NotABuilder.to_string());
+    let status = Status::failed_precondition("this node is not a builder");
     with_hint(status, "run the command on a node with the `builder` role")
 }

@@ -96,12 +96,11 @@ impl OperationProgress {
         {
             reporter.line(format_args!("{head}: {}", phase.label()));
         }
-        if phase == OperationPhase::Installing
-            && !operation.reason.is_empty()
-            && operation.reason != self.reason
+        if operation.ended_at_ms.is_none() && !operation.reason.is_empty() && operation.reason != self.reason
         {
             self.reason.clone_from(&operation.reason);
-            reporter.warning(format_args!("{head} is being repeated: {}", one_line(&operation.reason)));
+            let verb = if phase == OperationPhase::Installing { " is being repeated" } else { "" };
+            reporter.warning(format_args!("{head}{verb}: {}", one_line(&operation.reason)));
         }
         let figures = operation_progress(operation)
             .map(|text| format!(" [{}] {text}", bar(operation.done_bytes, operation.total_bytes)));

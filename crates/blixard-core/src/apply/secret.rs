@@ -44,6 +44,7 @@ impl ClusterState {
                     return Err(SecretRejection::InUse { id: id.clone(), vm }.into());
                 }
                 self.check_not_for_backups(id)?;
+                self.check_not_for_automation(id)?;
                 self.check_not_for_certificates(id)?;
                 self.secrets.values.remove(id).ok_or_else(|| SecretRejection::Unknown { id: id.clone() })?;
                 self.secrets.previous.remove(id);

@@ -91,3 +91,14 @@ pub fn replaced_by(
     let recorded = before.find(|before| *before != number && vm.generations.contains_key(before));
     recorded.or_else(|| vm.generations.range(..number).next_back().map(|(number, _)| *number))
 }
+
+/// The commit of the generation that a named flake's VM runs, or else will run.
+pub fn commit_of<'a>(state: &'a ClusterState, vm: &'a Vm) -> Option<&'a str> {
+    let named = vm.named.as_ref()?;
+    let number = vm.run.generation().unwrap_or(vm.target);
+    // Later commits that change nothing also describe the newest generation.
+    if vm.generations.keys().next_back() == Some(&number) {
+        return Some(&named.commit.as_ref()?.rev);
+    }
+    added_by(state, vm.generations.get(&number)?)?.1.commit.as_deref()
+}

@@ -38,6 +38,16 @@ impl ClusterState {
         used.map_or(Ok(()), |(vm, secret)| Err(DataRejection::ClusterSecret { secret, vm }))
     }
 
+    pub(crate) fn check_not_for_automation(&self, id: &SecretId) -> Result<(), SecretRejection> {
+        let urls = self.receivers.values().flat_map(|receiver| receiver.policy.secrets());
+        let mut used =
+            urls.chain(self.gitops.values().filter_map(|tracker| tracker.policy.credential_secret.as_ref()));
+        if self.has(Feature::Problems) && used.any(|own| own == id) {
+            return Err(SecretRejection::InPolicy { id: id.clone() });
+        }
+        Ok(())
+    }
+
     /// Without its password, a repository's backups are lost.
     pub(crate) fn check_not_for_backups(&self, id: &SecretId) -> Result<(), DataRejection> {
         let is_used = self

@@ -2,6 +2,7 @@
 
 use blixard_core::deploy::notes;
 use blixard_core::fencing::assignment::data::DataOrders;
+use blixard_core::model::Quarantine;
 use blixard_core::model::data::{
     BackupStatus, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult, Snapshot,
     SnapshotReason, Source,
@@ -63,6 +64,8 @@ pub fn operation_view(state: &ClusterState, operation: &Operation) -> v1::Operat
         Some(OperationResult::Failed(_)) => v1::OperationStatus::Failed,
         Some(OperationResult::Cancelled(_)) => v1::OperationStatus::Cancelled,
     };
+    let wait = (state.fencing.quarantine == Quarantine::Waiting)
+        .then_some("waiting until the leases from before the recovery have expired");
     let mut view = v1::Operation {
         id: operation.id.0,
         vm: operation.vm.to_string(),
@@ -77,7 +80,7 @@ pub fn operation_view(state: &ClusterState, operation: &Operation) -> v1::Operat
         total_bytes: operation.progress.total_bytes,
         bytes_per_second: operation.progress.bytes_per_second,
         reason: result
-            .map_or(operation.error.as_deref(), OperationResult::reason)
+            .map_or(operation.error.as_deref().or(wait), OperationResult::reason)
             .unwrap_or_default()
             .to_owned(),
         warning: operation

@@ -1,13 +1,8 @@
 //! Converts VMs to their client API form.
 
 use blixard_core::deploy::history::{self, GenerationOutcome};
-use blixard_core::deploy::progress::runs_on;
-use blixard_core::host::failure::describe_failure;
-use blixard_core::model::pending::{WaitingOn, restore_hint};
-use blixard_core::model::{
-    ClosurePresence, ClusterState, Deletion, DeploymentKind, Desired, Diagnosis, Generation, HealthStatus,
-    Phase, Run, Unplaced, Vm,
-};
+use blixard_core::model::pending::WaitingOn;
+use blixard_core::model::{ClosurePresence, ClusterState, Desired, Generation, Phase, Run, Vm};
 use blixard_core::scheduler::explain::{Explanation, Verdict};
 use blixard_core::scheduler::standby::locations::closure_locations;
 use blixard_core::time::UnixMillis;
@@ -61,7 +56,7 @@ pub fn vm_view_at(
     let closure_locations = closure_locations(state, id, vm);
     let name = |node: &NodeId| state.nodes.get(node).map(|node| node.name.to_string());
     let address = state.address_in_use(id);
-    let commit = vm.named.as_ref().and_then(|named| named.commit.as_ref());
+
     Ok(v1::Vm {
         vm: id.to_string(),
         status: status.into(),
@@ -73,7 +68,7 @@ pub fn vm_view_at(
         reason,
         source: vm.source.to_string(),
         flake_name: vm.named.as_ref().map(|named| named.name.to_string()).unwrap_or_default(),
-        flake_commit: commit.map(|commit| commit.rev.clone()).unwrap_or_default(),
+        flake_commit: history::commit_of(state, vm).unwrap_or_default().to_owned(),
         group: vm.rollout.group.as_ref().map(ToString::to_string).unwrap_or_default(),
         generations: vm
             .generations

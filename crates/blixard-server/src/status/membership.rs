@@ -40,7 +40,9 @@ pub(super) fn rejection(rejection: &MembershipRejection) -> Status {
             precondition("set `cluster.advertise` in blixardd.toml on the joining machine")
         }
         MembershipRejection::LastServer { .. } => precondition("add another server before removing this one"),
-        MembershipRejection::HostsVms { .. } => precondition("move the VMs away with `blixard node drain`"),
+        MembershipRejection::HostsVms { .. } => precondition(
+            "move the VMs away with `blixard node drain`; if the machine is dead, run `blixard node lost` instead",
+        ),
         MembershipRejection::HasVolumes { .. } => precondition(
             "move them to other hosts with `blixard node drain --move-volumes`. \
              If its disk is lost, `blixard backup restore` gives each VM its data on another host. \

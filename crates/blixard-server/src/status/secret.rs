@@ -27,6 +27,9 @@ pub(super) fn rejection(rejection: &SecretRejection) -> Status {
         SecretRejection::InUse { .. } => {
             precondition("remove it from `blixard.vm.secrets` and deploy, or delete the VM")
         }
+        SecretRejection::InPolicy { .. } => {
+            precondition("remove it from `blixard.cluster` first, and run `blixard cluster apply`")
+        }
         SecretRejection::Full { .. } => {
             with_hint(Status::resource_exhausted(text), "delete unused secrets with `blixard secret delete`")
         }

@@ -1,5 +1,7 @@
 //! Events and the audit log, newest first.
 
+mod sentence;
+
 use blixard_proto::v1::{Event, ListAuditRequest, RecentEventsRequest};
 use maud::{Markup, html};
 use tonic::Status;
@@ -14,17 +16,9 @@ const RECENT_EVENTS: u32 = 6;
 const AUDITED_CALLS: u32 = 1000;
 
 fn event_table(events: &[Event]) -> Markup {
-    let rows = events.iter().map(|event| {
-        cells![
-            event.kind,
-            format::time(event.at_ms),
-            vm_link(&event.vm),
-            node_link(&event.node_name),
-            event.by,
-            message(&event.detail)
-        ]
-    });
-    widget::table(["Event", "Time", "VM", "Node", "By", "Detail"], rows)
+    let rows =
+        events.iter().map(|event| cells![sentence::sentence(event), format::time(event.at_ms), event.by]);
+    widget::table(["Event", "Time", "By"], rows)
 }
 
 /// The latest events of a VM or a node.

@@ -19,6 +19,8 @@ pub enum SecretRejection {
     Missing { vm: VmId, id: SecretId },
     #[error("secret {id} is used by VM {vm}")]
     InUse { id: SecretId, vm: VmId },
+    #[error("secret {id} is the URL of a receiver, or the credential of a Git repository")]
+    InPolicy { id: SecretId },
     #[error(
         "cannot store secret {id}: a cluster holds at most {SECRETS_MAX} secrets, and {} MiB of them after encryption",
         SECRETS_MAX_BYTES >> 20
