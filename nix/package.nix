@@ -25,6 +25,7 @@ let
       ../docs/reference/spec-v1.schema.json
       ../modules/monitoring/alerts.yml
       ../modules/monitoring/grafana-dashboard.json
+      ../patches
       ../proto
       # Cargo reads the manifest of every workspace member. Those of the tools name their targets'
       # paths, so that the sources can be absent.

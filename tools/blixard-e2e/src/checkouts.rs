@@ -51,7 +51,7 @@ pub fn prepare(host: &Host, nixpkgs_lib: &Path, microvm_nix: &Path) -> anyhow::R
 }
 
 /// The parts of this repository that belong to the flake.
-pub(crate) const OURS: [&str; 18] = [
+pub(crate) const OURS: [&str; 19] = [
     ".cargo",
     "Cargo.lock",
     "Cargo.toml",
@@ -61,6 +61,7 @@ pub(crate) const OURS: [&str; 18] = [
     "checks",
     "clippy.toml",
     "crates",
+    "patches",
     "docs",
     "flake.lock",
     "flake.nix",
