@@ -160,6 +160,7 @@ in
               };
               description = "Addresses of other nodes by name, overriding the ones that the cluster has recorded. Use it when most servers have changed their addresses at once.";
             };
+            hold_version = key types.ints.positive "The newest state machine version to which an existing cluster may switch. While it is that of the previous release, a rollback to that release still opens the data.";
             join_file = mkOption {
               type = types.nullOr types.str;
               default = cfg.join.tokenFile;

@@ -49,6 +49,7 @@ let
         cluster
         // {
           tenants = lib.mapAttrs (_: tenantOf) cluster.tenants;
+          gitops = lib.mapAttrs (_: withoutUnused { credentialForInputs = false; }) cluster.gitops;
           users = lib.mapAttrs (_: withoutUnused { tokenRenewalLimitMs = null; }) cluster.users;
         }
       );

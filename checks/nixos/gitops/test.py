@@ -36,6 +36,8 @@ with subtest("an unsigned commit is refused and reported"):
     push("-m unsigned")
     machine.wait_until_succeeds("grep 'PROBLEM: repository infra: .* no SSH signature' /root/messages", timeout=120)
     machine.fail("blixard gitops sync")
+    assert "no SSH signature" in machine.succeed("blixard status")
+    machine.fail("blixard secret delete admin/hook")
 
 with subtest("a signed commit resolves the problem"):
     push("-S/root/signer -m 'signed again'")

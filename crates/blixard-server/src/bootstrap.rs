@@ -211,7 +211,7 @@ mod tests {
         let address: NodeAddress = "here:7440".parse().unwrap();
         let server = Server { address: Some(address.clone()), ..bench.server.clone() };
         let mut announcing = JoinSet::new();
-        announcing.spawn(announce(server, "n3".parse().unwrap(), [Role::Server].into()));
+        announcing.spawn(announce(server, "n3".parse().unwrap(), [Role::Server].into(), None));
 
         bench.elsewhere.end_round(Ok(())).await;
 

@@ -167,7 +167,10 @@ mod tests {
             refused.message(),
             "a forced stop needs state machine version 2, but the cluster uses version 1"
         );
-        assert_eq!(hint_of(&refused).unwrap(), "upgrade blixardd on old");
+        assert_eq!(
+            hint_of(&refused).unwrap(),
+            "upgrade blixardd on old, or remove `cluster.hold_version` there"
+        );
         assert_eq!(bench.elsewhere.commands(), []);
     }
 }

@@ -7,7 +7,8 @@ use super::*;
 use crate::fixture::*;
 use crate::model::access::Grants;
 use crate::model::command::{
-    AutomationCommand, Command, DataCommand, GitopsControl, GitopsReport, GitopsRound, RolloutCommand,
+    AutomationCommand, Command, DataCommand, FenceCommand, GitopsControl, GitopsReport, GitopsRound,
+    RolloutCommand,
 };
 use crate::model::gitops::Obstacle;
 use crate::model::version::StateMachineVersion;
@@ -211,4 +212,15 @@ fn failed_deployment_is_a_problem_until_the_next() {
     cluster.ok(Command::Rollout(RolloutCommand::Advance));
     assert_eq!(cluster.problems(Kind::Rollout), [""; 0]);
     cluster.clears(Kind::Deployment, "was reverted", deploy(vec![definition("web", "c", spec(100))]));
+}
+
+#[test]
+fn paused_failover_is_a_problem() {
+    let mut cluster = cluster();
+    cluster.ok(Command::Fence(FenceCommand::PauseFailover { server: None }));
+    cluster.clears(
+        Kind::Failover,
+        "by an operator",
+        Command::Fence(FenceCommand::ResumeFailover { server: None }),
+    );
 }

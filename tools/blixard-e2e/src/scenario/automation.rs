@@ -4,6 +4,7 @@
 
 mod data_lifecycle;
 mod gitops;
+mod gitops_sources;
 mod node_update;
 mod notifications;
 mod recipes;
@@ -16,6 +17,7 @@ use crate::host::Host;
 
 pub(super) const SCENARIOS: &[Scenario] = &[
     gitops::SCENARIO,
+    gitops_sources::SCENARIO,
     notifications::SCENARIO,
     node_update::SCENARIO,
     recipes::SCENARIO,

@@ -253,7 +253,7 @@ fn snapshots_are_deleted_with_the_volumes_of_their_vm() {
 fn failed_backup_and_retention_are_problems_until_the_next_backup() {
     let mut cluster = cluster();
     cluster.add_repository();
-    cluster.deploy_protected("a", r#"{"backup": {"to": "offsite"}}"#);
+    cluster.deploy_protected("one", r#"{"backup": {"to": "offsite"}}"#);
     cluster.ok(Command::Data(DataCommand::MissBackup { vm: vm("db"), reason: "full".to_owned() }));
     for (kind, words, warning) in
         [(Kind::Backup, "failed backup: full", Some("denied")), (Kind::Retention, "denied", None)]

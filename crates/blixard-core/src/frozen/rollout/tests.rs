@@ -291,6 +291,8 @@ fn manual_canary_waits_for_promotion() {
     world.pass(60_000);
     assert_eq!(world.runners(), ["b", "a", "a"]);
     assert_eq!(world.wait_of("web-1"), Some(Wait::Promotion(2)));
+    let promote = Command::Rollout(RolloutCommand::Control { deployment: 2, control: Control::Promote });
+    world.cluster.clone().clears(crate::problems::Kind::Promotion, "awaits promotion", promote);
     assert_eq!(world.cluster.state.budget(&vm("web")).serving, 3);
     world.control(2, Control::Promote).unwrap();
     world.pass(30_000);

@@ -5,7 +5,7 @@ use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "restic_locks",
-    shows: "another program's restic lock stays, a restore holds one, and that of a killed process goes",
+    shows: "a backup restores; another program's restic lock stays, a restore holds one, and that of a killed process goes",
     tier: Tier::Ci,
     area: Area::Data,
     needs: Needs::Blixard,
@@ -41,5 +41,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         timeout 60 sh -c 'until [ $({LOCKS} | wc -l) = 2 ]; do sleep 0.005; done'; pkill -KILL {own}"
     ))?;
     host.await_success(&format!("test \"$({LOCKS})\" = {}", foreign.trim()))?;
-    host.shell(&format!("blixard backup create db; test \"$({LOCKS})\" = {}", foreign.trim())).map(drop)
+    host.await_success("! blixard operation list | grep -w copying")?;
+    host.shell(&format!(
+        "cd /var/lib/blixard/vms/default/db; head -c 8M /dev/urandom | tee /root/expected >data.img
+        blixard backup create db; head -c 8M /dev/zero >data.img
+        blixard backup restore db --confirm; cmp data.img /root/expected; test \"$({LOCKS})\" = {}",
+        foreign.trim()
+    ))
+    .map(drop)
 }

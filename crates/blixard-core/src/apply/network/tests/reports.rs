@@ -49,3 +49,24 @@ fn events_record_each_conflict_once() {
     let ended = EventKind::PortConflictEnded { node, conflict: on(53) };
     assert_eq!(events.collect::<Vec<_>>(), [began(53), began(80), ended, began(443)]);
 }
+
+#[test]
+fn conflict_on_a_published_port_is_a_problem() {
+    let mut net = Tracked::new();
+    net.ok(add("web", publishing(Protocol::Tcp, 80)));
+    let conflict = PortConflict {
+        protocol: Protocol::Tcp,
+        port: 80,
+        address: Ipv4Addr::LOCALHOST,
+        uid: 0,
+        privileged: true,
+    };
+    let reported = |conflicts| {
+        Command::Network(NetworkCommand::Report {
+            node: NodeId(1),
+            report: NodeReport { conflicts, ..NodeReport::default() },
+        })
+    };
+    net.ok(reported([conflict].into()));
+    net.cluster.clears(crate::problems::Kind::PortConflict, "node n1 has a conflict", reported([].into()));
+}
